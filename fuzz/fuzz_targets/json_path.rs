@@ -9,7 +9,12 @@ const DOCUMENT: &[u8] = br#"{"a":[1,2.5,"x",{"a":[[],null],"b":true}],"b":{"a":"
 
 libfuzzer_sys::fuzz_target!(|path: &[u8]| {
     let mut partition = Partition::new([0; 16]);
-    let mut run = |words: &[&[u8]]| partition.initialize(&Command::from_parts(words).expect("a command"));
+    let mut run = |words: &[&[u8]]| {
+        let mut command = Command::from_parts(words).expect("a command");
+        // The mark selects other rules, so half of the paths get it.
+        command.mark_version_5(path.len().is_multiple_of(2).then_some(16 << 20));
+        partition.initialize(&command)
+    };
     for line in [
         "JSON.GET",
         "JSON.DEL",

@@ -51,6 +51,10 @@ impl Replay {
         if command.spec().name != "xsetid" {
             command.revise();
         }
+        // The mark decides the order of the remaining members. No other change in a feed depends on it.
+        if command.spec().name == "json.del" {
+            command.mark_version_5(Some(usize::MAX));
+        }
         let is_change = command.spec().is_write() && command.spec().place() == Place::Partition;
         let key = command.keys().next().filter(|_| is_change).ok_or(MALFORMED)?;
         let reply = if command.spec().name.starts_with('x') {

@@ -78,7 +78,7 @@ fn a_command_that_outgrows_its_headroom_is_refused_only_with_the_mark() {
         format!("JSON.STRAPPEND records $..s {value}"),
         format!("JSON.ARRAPPEND records $..a {value}"),
         format!("JSON.GET missing $[?({})]", list(r#"@=~"a{1900}""#, 20, "||")),
-        format!(r#"JSON.GET records $[0][?(@=~"{}")]"#, "()".repeat(200)),
+        format!(r#"JSON.GET records $[0][?(@=~"{}")]"#, r"\w".repeat(200)),
         format!("JSON.GET prose $[{}]", list("0", 20, ",")),
         format!("JSON.GET records INDENT {value} $"),
         format!("JSON.DEL records $[*][{}]", list(r#""a""#, 40, ",")),

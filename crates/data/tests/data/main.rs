@@ -14,6 +14,7 @@ mod feed;
 mod field_expiry;
 mod golden;
 mod json;
+mod json_rules;
 mod large;
 mod moves;
 mod once;

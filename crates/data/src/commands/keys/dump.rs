@@ -62,6 +62,7 @@ pub(super) fn restore(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         false => error("Bad data format"),
     };
     payload.max_bytes = payload.max_bytes.min(spare_bytes);
+    payload.json_rules = crate::values::json::Rules::of(write.allowance);
     // Earlier releases have logged payloads of suggestions, and refused them.
     let is_known = |slot: &Slot| slot.kind() != Kind::Suggestions || write.view().is_version_5();
     let slot = payload.restore(key, write.store).filter(is_known).ok_or(failure)?;

@@ -19,10 +19,11 @@ use crate::rdb::read_libraries;
 use crate::script::{self, Call, Digest, Engine, Environment};
 use crate::store::Store;
 use crate::store::slot::Slot;
+use crate::values::json;
 use crate::values::rdb::decode::{File, Key, Part, invalid};
 use crate::values::rdb::restore::Builder;
 use crate::values::rdb::{Detail, Edition, dump};
-use crate::{Command, Partition, Place};
+use crate::{Command, Family, Partition, Place};
 
 /// Commands run at this stamp, before every deadline, because no key expires while a server loads the file.
 const FROZEN_MS: u64 = 1;
@@ -92,6 +93,8 @@ pub struct Replay {
     databases: BTreeMap<u64, Database>,
     selected: u64,
     has_flushed_all: bool,
+    /// Whether the server deleted a document together with the last child of its root.
+    deletes_emptied_documents: bool,
     libraries: BTreeMap<String, Vec<u8>>,
     scripts: BTreeMap<Digest, Vec<u8>>,
     engine: Option<Engine>,
@@ -125,6 +128,12 @@ impl Replay {
     /// `now_ms` is the Unix time.
     pub fn new(now_ms: u64) -> Replay {
         Replay { now_ms, ..Replay::default() }
+    }
+
+    /// Takes the auxiliary fields of the base. A file without one counts as older than Redis 7, which writes one by default.
+    pub fn note_server(&mut self, aux: &BTreeMap<Vec<u8>, Vec<u8>>) {
+        let major = |version: &Vec<u8>| integer(version.split(|byte| *byte == b'.').next()?);
+        self.deletes_emptied_documents = aux.get(&b"redis-ver"[..]).and_then(major) >= Some(8);
     }
 
     /// Notes which keys a command needs.
@@ -269,13 +278,37 @@ impl Replay {
         if !command.spec().is_write() {
             return Ok(Value::Null);
         }
+        if command.spec().family() == Family::Json {
+            return self.edit_document(command);
+        }
         let stamp_ms = if needs_clock(command) { EPOCH_MS + self.now_ms } else { FROZEN_MS };
         let database = self.database(self.selected)?;
         if matches!(command.spec().name, "del" | "unlink") {
             command.keys().for_each(|key| drop(database.failed.remove(key)));
         }
         command.revise();
+        if command.spec().name == "restore" {
+            command.mark_version_5(Some(usize::MAX));
+        }
         Ok(database.execute(command, stamp_ms))
+    }
+
+    fn edit_document(&mut self, command: &mut Command) -> io::Result<Value> {
+        command.mark_version_5(Some(usize::MAX));
+        let name = command.spec().name;
+        let key = command.argument(1).unwrap_or_default();
+        let keeps_key = matches!(name, "json.del" | "json.forget") && !self.deletes_emptied_documents;
+        let database = self.database(self.selected)?;
+        let path = command.argument(2).filter(|_| keeps_key);
+        let emptied = path.and_then(|path| json::emptied(database.partition.store.find(key)?, path));
+        let reply = database.execute(command, FROZEN_MS);
+        if emptied.is_some() && database.partition.store.find(key).is_none() {
+            database.put(key, emptied);
+        }
+        if name == "json.set" && reply.is_null() {
+            return Ok(ErrorReply::err("it has no effect, so the server had another document").into());
+        }
+        Ok(reply)
     }
 
     /// Before version 5.0, Redis logged scripts instead of their effects.

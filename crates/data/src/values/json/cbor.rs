@@ -1,15 +1,17 @@
 //! Reads the CBOR (RFC 8949) in which recent versions of Redis save a document, with the little-endian typed arrays of RFC 8746.
 
+use super::Rules;
 use super::node::{BYTES_MAX, DEPTH_MAX, Json, close, put_name};
+use super::precision::Precision;
 use crate::float::{from_bfloat16, from_float16};
 
 /// Redis's own tag for an array of bfloat16 numbers.
 const BFLOAT16_TAG: u64 = 0x1_0000;
 
 /// Returns the stored form, in which names may repeat and strings need not be UTF-8.
-pub(super) fn decode(mut input: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn decode(mut input: &[u8], rules: Rules) -> Option<Vec<u8>> {
     let mut out = Vec::new();
-    item(&mut input, &mut out, 0)?;
+    item(&mut input, &mut out, 0, rules)?;
     input.is_empty().then_some(out)
 }
 
@@ -31,7 +33,7 @@ fn string<'a>(input: &mut &'a [u8], major: u8) -> Option<&'a [u8]> {
     input.split_off(..length as usize)
 }
 
-fn item(input: &mut &[u8], out: &mut Vec<u8>, depth: u8) -> Option<()> {
+fn item(input: &mut &[u8], out: &mut Vec<u8>, depth: u8, rules: Rules) -> Option<()> {
     let start = out.len();
     match head(input)? {
         (0, _, number) => Json::Integer(number.into()).put(out),
@@ -43,11 +45,11 @@ fn item(input: &mut &[u8], out: &mut Vec<u8>, depth: u8) -> Option<()> {
                 if major == 5 {
                     put_name(out, string(input, 3)?);
                 }
-                item(input, out, depth + 1)?;
+                item(input, out, depth + 1, rules)?;
             }
             close(out, start, count as usize);
         }
-        (6, _, tag) if depth < DEPTH_MAX => typed_array(tag, string(input, 2)?, out)?,
+        (6, _, tag) if depth < DEPTH_MAX => typed_array(tag, string(input, 2)?, out, rules)?,
         (7, value @ (20 | 21), _) => Json::Boolean(value == 21).put(out),
         (7, 22, _) => Json::Null.put(out),
         (7, 25, bits) => Json::Float(from_float16(bits as u16).into()).put(out),
@@ -58,7 +60,7 @@ fn item(input: &mut &[u8], out: &mut Vec<u8>, depth: u8) -> Option<()> {
     (out.len() <= BYTES_MAX).then_some(())
 }
 
-fn typed_array(tag: u64, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
+fn typed_array(tag: u64, bytes: &[u8], out: &mut Vec<u8>, rules: Rules) -> Option<()> {
     let width: usize = match tag {
         64 | 69..=72 | 77..=79 => 1 << (tag & 3),
         84..=86 => 2 << (tag & 3),
@@ -73,10 +75,12 @@ fn typed_array(tag: u64, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
             _ if element.len() < width || out.len() > BYTES_MAX => return None,
             ..72 => Json::Integer(bits.into()),
             72..80 => Json::Integer(((bits << unused_bits).cast_signed() >> unused_bits).into()),
-            84 => shortest(bits, |bits| from_float16(bits as u16)),
-            85 => Json::Float(f32::from_bits(bits as u32).to_string().parse().ok()?),
+            84 if rules == Rules::Version4 => shortest(bits, |bits| from_float16(bits as u16)),
+            84 => Json::Float(Precision::Half.printed(from_float16(bits as u16).into())),
+            85 => Json::Float(Precision::Single.printed(f32::from_bits(bits as u32).into())),
             86 => Json::Float(f64::from_bits(bits)),
-            _ => shortest(bits, |bits| from_bfloat16(bits as u16)),
+            _ if rules == Rules::Version4 => shortest(bits, |bits| from_bfloat16(bits as u16)),
+            _ => Json::Float(Precision::Bfloat16.printed(from_bfloat16(bits as u16).into())),
         };
         value.put(out);
     }
@@ -84,7 +88,7 @@ fn typed_array(tag: u64, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// Redis shows an element of a typed array with the fewest digits that tell it from its neighbours in that type.
+/// The fewest digits that tell an element from its neighbours in its type. Unlike Redis, this also shortens whole numbers.
 fn shortest(bits: u64, widen: fn(u64) -> f32) -> Json<'static> {
     let [below, exact, above] = [bits.wrapping_sub(1), bits, bits + 1].map(|bits| f64::from(widen(bits)));
     let is_nearest =

@@ -1,7 +1,7 @@
 //! The rows of the `JSON.*` commands, ids 2300 to 2339, and their costs.
 
 use super::select::work_limit;
-use super::{reads, writes};
+use super::{assign, reads, writes};
 use crate::command::allowance::SHARED_NS;
 use crate::table::prelude::*;
 
@@ -36,14 +36,14 @@ macro_rules! json {
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     json!(2300 "json.set" -4, GROW, CHANGE, "Sets the values at a path, or creates a document.",
-        "key path value [NX | XX] [FPHA type]", Mutate(writes::set)).differs("`FPHA` is accepted, but numbers keep 64 bits."),
+        "key path value [NX | XX] [FPHA type]", Mutate(assign::set)).differs("`FPHA` rounds the numbers, but they still take 64 bits."),
     json!(2301 "json.get" -2, Flags::READONLY, ONE LOOK, "Returns the values at paths as JSON text.",
         "key [INDENT indent] [NEWLINE newline] [SPACE space] [path [path ...]]", Read(reads::get), get_cost),
     json!(2302 "json.mset" -4, GROW, TRIPLES CHANGE, "Sets values in several documents atomically.",
-        "key path value [key path value ...]", Mutate(writes::mset), mset_cost).across(Across::SetIfValid),
+        "key path value [key path value ...]", Mutate(assign::mset), mset_cost).across(Across::SetIfValid),
     json!(2303 "json.mget" -3, Flags::READONLY, BEFORE_PATH LOOK, "Returns the values at a path in several documents.",
         "key [key ...] path", Read(reads::mget), mget_cost).across(Across::ByPartition),
-    json!(2304 "json.merge" 4, GROW, CHANGE, "Applies a merge patch to the values at a path.", "key path value", Mutate(writes::merge)),
+    json!(2304 "json.merge" 4, GROW, CHANGE, "Applies a merge patch to the values at a path.", "key path value", Mutate(assign::merge)),
     json!(2305 "json.del" -2, Flags::WRITE, DELETE, "Deletes the values at a path.", "key [path]", Mutate(writes::del)),
     json!(2306 "json.forget" -2, Flags::WRITE, DELETE, "Is another name for JSON.DEL.", "key [path]", Mutate(writes::del)),
     json!(2307 "json.clear" -2, Flags::WRITE, CHANGE, "Empties containers, and sets numbers to 0.", "key [path]", Mutate(writes::clear)),
@@ -89,7 +89,27 @@ pub(crate) fn has_one_match(path: &[u8]) -> bool {
 fn cost(meter: &Meter<'_>, key_at: usize, path_at: usize, values: usize) -> f64 {
     let inputs = (path_at + 1..meter.arguments.len()).take(values);
     let input = inputs.map(|at| meter.argument(at).len()).sum();
-    path_ns(meter.argument(path_at), document_bytes(meter, key_at), input)
+    let path = meter.argument(path_at);
+    let bytes = document_bytes(meter, key_at);
+    let may_overlap = meter.command.spec().is_write() && !has_one_match(path);
+    path_ns(path, bytes, input) + if may_overlap { sequence_ns(path, bytes, input) } else { 0.0 }
+}
+
+/// How often the lists of a path, such as `[0,0]`, can repeat a match.
+fn repeats(path: &[u8]) -> usize {
+    let items = |step: &[u8]| step.split(|byte| *byte == b',').count();
+    path.split(|byte| *byte == b']').map(items).fold(1, usize::saturating_mul)
+}
+
+/// The further time of a write whose matches repeat or contain each other, so that it rebuilds the document for each.
+fn sequence_ns(path: &[u8], bytes: usize, input: usize) -> f64 {
+    const NEGLIGIBLE_NS: usize = 100_000;
+    if path.len() > INSPECTED_PATH_BYTES || !path.windows(2).any(|pair| pair == b".." || pair[1] == b',') {
+        return 0.0;
+    }
+    let matches = repeats(path).saturating_mul(bytes / 4);
+    let final_bytes = matches.saturating_mul(input).saturating_add(bytes);
+    matches.saturating_mul(final_bytes).saturating_sub(NEGLIGIBLE_NS).min(SHARED_NS) as f64
 }
 
 /// The time for a path in a document of so many `bytes`, and for `input` bytes of values.
@@ -99,10 +119,8 @@ fn path_ns(path: &[u8], bytes: usize, input: usize) -> f64 {
     } else if path.len() > INSPECTED_PATH_BYTES {
         return SHARED_NS as f64 + (bytes + input) as f64 * TEXT_BYTE;
     }
-    // A list such as `[0,0]` repeats its matches, and each match can get its own copy of the input.
-    let items = |step: &[u8]| step.split(|byte| *byte == b',').count();
-    let repeats = path.split(|byte| *byte == b']').map(items).fold(1, usize::saturating_mul);
-    let copied = bytes.saturating_mul(repeats.saturating_add(input / 2)) as f64 * TEXT_BYTE;
+    // Each match can get its own copy of the input.
+    let copied = bytes.saturating_mul(repeats(path).saturating_add(input / 2)) as f64 * TEXT_BYTE;
     let regexes = path.windows(2).filter(|pair| pair == b"=~").count() as f64;
     let searched = regexes * (REGEX + bytes as f64 * REGEX_BYTE);
     (work_limit(bytes, path.len()) + input) as f64 * TEXT_BYTE + (copied + searched).min(SHARED_NS as f64)

@@ -3,6 +3,9 @@
 //! The description has commands whose paths each name one value, such as `JSON.SET $["tags"][2] "new"`. In each container, the changes
 //! inside its children come first, then additions, and then deletions from the last to the first. So no command shifts an index that a later
 //! one uses, and no `JSON.DEL` empties the root, which would delete the key.
+//!
+//! As in Redis, an object's last member takes the place of a deleted one. So the order of an object's additions and deletions matters, and
+//! they are described in that order.
 
 use core::ops::Range;
 use std::borrow::Cow;
@@ -12,7 +15,8 @@ use keypact_protocol::Bug;
 use keypact_resp::ErrorReply;
 
 use super::node::{BYTES_MAX, DEPTH_MAX, Json, Node, TOO_DEEP, TOO_LARGE, close, put_name};
-use super::{path, print};
+use super::sequence::Turn;
+use super::{Rules, path, print};
 use crate::store::feed::Operation;
 
 /// What happens to one node. Values are in the stored form.
@@ -23,13 +27,15 @@ pub(super) enum Change<'a> {
     Append(&'a [u8]),
     /// Gives an object a new member.
     Add(&'a [u8], Cow<'a, [u8]>),
+    /// Deletes an object's member, in its turn among the additions.
+    Remove(&'a [u8]),
     /// Inserts elements into an array, before this index.
     Insert(usize, &'a [Vec<u8>]),
     /// Keeps only these elements of an array. The range is not empty.
     Keep(Range<usize>),
 }
 
-/// A change, with the offset of its node. Of several for one node only the first counts, except for additions.
+/// A change, with the offset of its node. Of several for one node only the first counts, except for additions and removals.
 pub(super) type Placed<'a> = (u32, Change<'a>);
 
 /// Commands with their arguments after the key.
@@ -56,6 +62,7 @@ impl Version {
     pub(super) fn of(
         root: Node<'_>,
         mut changes: Vec<Placed<'_>>,
+        rules: Rules,
         is_described: bool,
     ) -> Result<Option<Version>, ErrorReply> {
         if changes.is_empty() {
@@ -63,6 +70,7 @@ impl Version {
         }
         changes.sort_by_key(|(offset, _)| *offset);
         let mut builder = Builder {
+            rules,
             out: Vec::with_capacity(root.bytes.len() + 256),
             path: b"$".to_vec(),
             edits: is_described.then(Vec::new),
@@ -75,21 +83,27 @@ impl Version {
 }
 
 /// Adds the changes that a merge patch (RFC 7396) makes to `target`.
-pub(super) fn merge<'a>(target: Node<'_>, patch: Node<'a>, changes: &mut Vec<Placed<'a>>) {
+pub(super) fn merge<'a>(target: Node<'_>, patch: Node<'a>, rules: Rules, changes: &mut Vec<Placed<'a>>) {
     if !target.is_object() || !patch.is_object() {
         return changes.push((target.offset, Change::Replace(without_nulls(patch))));
     }
     let mut unused: BTreeMap<_, _> = patch.members().collect();
     for (name, child) in target.members() {
         match unused.remove(name) {
-            Some(value) if value.value() == Json::Null => changes.push((child.offset, Change::Delete)),
-            Some(value) => merge(child, value, changes),
-            None => {}
+            Some(value) if value.value() != Json::Null => merge(child, value, rules, changes),
+            Some(_) if rules == Rules::Version4 => changes.push((child.offset, Change::Delete)),
+            _ => {}
         }
     }
-    let added =
-        patch.members().filter(|(name, value)| unused.contains_key(name) && value.value() != Json::Null);
-    changes.extend(added.map(|(name, value)| (target.offset, Change::Add(name, without_nulls(value)))));
+    for (name, value) in patch.members() {
+        let is_new = unused.contains_key(name);
+        let is_null = value.value() == Json::Null;
+        if is_new && !is_null {
+            changes.push((target.offset, Change::Add(name, without_nulls(value))));
+        } else if !is_new && is_null && rules == Rules::Version5 {
+            changes.push((target.offset, Change::Remove(name)));
+        }
+    }
 }
 
 fn without_nulls(patch: Node<'_>) -> Cow<'_, [u8]> {
@@ -111,6 +125,7 @@ fn text_of(value: &[u8]) -> Vec<u8> {
 }
 
 struct Builder {
+    rules: Rules,
     out: Vec<u8>,
     /// The path of the current node, while there is a description.
     path: Vec<u8>,
@@ -194,6 +209,12 @@ impl Builder {
         let (start, change) = (self.out.len(), own.first().map(|(_, change)| change));
         node.value().put(&mut self.out);
         let mut deleted = self.children(node, change, inner)?;
+        let removes = own.iter().any(|(_, change)| matches!(change, Change::Remove(_)));
+        if self.swaps_members(node) && (removes || !deleted.is_empty()) {
+            deleted.sort_by_cached_key(|(index, name)| Turn::of(node, *index, name));
+            let removals: Vec<_> = deleted.iter().map(|(_, name)| Change::Remove(name)).collect();
+            return self.rearrange(node, start, removals.iter().chain(own.iter().map(|(_, change)| change)));
+        }
         let mut count = node.count().saturating_sub(deleted.len());
         let digits = |number: usize| number.to_string().into_bytes();
         match change {
@@ -234,6 +255,61 @@ impl Builder {
         Ok(())
     }
 
+    /// Whether deleted children are written at first, and left to [`Builder::rearrange`].
+    fn swaps_members(&self, node: Node<'_>) -> bool {
+        node.is_object() && self.rules == Rules::Version5
+    }
+
+    /// Applies additions and removals to the object that has been written from `start` on.
+    fn rearrange<'c>(
+        &mut self,
+        node: Node<'_>,
+        start: usize,
+        changes: impl Iterator<Item = &'c Change<'c>> + Clone,
+    ) -> Result<(), ErrorReply> {
+        close(&mut self.out, start, node.count());
+        let object = self.out.split_off(start);
+        let mut positions = BTreeMap::new();
+        for change in changes.clone() {
+            if let Change::Remove(name) = change {
+                positions.insert(*name, 0);
+            }
+        }
+        let mut members = Vec::with_capacity(node.count());
+        for (name, child) in Node::root(&object).members() {
+            positions.entry(name).and_modify(|position| *position = members.len());
+            members.push((name, child.bytes));
+        }
+        for change in changes {
+            match change {
+                Change::Add(name, value) => {
+                    // This checks and describes the value, which is written below.
+                    self.at_child(node, 0, name, |this| this.set(value, node.depth + 1))?;
+                    self.out.truncate(start);
+                    members.push((name, value));
+                }
+                Change::Remove(name) if let Some(at) = positions.remove(name) => {
+                    members.swap_remove(at);
+                    if let Some((moved, _)) = members.get(at) {
+                        positions.entry(moved).and_modify(|position| *position = at);
+                    }
+                    self.edits.take_if(|_| node.depth == 0 && members.is_empty());
+                    self.at_child(node, 0, name, |this| {
+                        this.describe(Operation::DeleteJson, core::iter::empty())
+                    });
+                }
+                _ => {}
+            }
+        }
+        Json::Object.put(&mut self.out);
+        for (name, value) in &members {
+            put_name(&mut self.out, name);
+            self.out.extend_from_slice(value);
+        }
+        close(&mut self.out, start, members.len());
+        Ok(())
+    }
+
     /// Writes the children that stay, and the elements that are inserted among them. Returns the indices and names of the deleted ones.
     fn children<'n>(
         &mut self,
@@ -262,7 +338,12 @@ impl Builder {
             }
             match changes.first() {
                 None => self.out.extend_from_slice(member),
-                Some((offset, Change::Delete)) if *offset == child.offset => deleted.push((index, name)),
+                Some((offset, Change::Delete)) if *offset == child.offset => {
+                    deleted.push((index, name));
+                    if self.swaps_members(node) {
+                        self.out.extend_from_slice(member);
+                    }
+                }
                 Some(_) => {
                     self.out.extend_from_slice(&member[..member.len() - child.bytes.len()]);
                     self.at_child(node, index, name, |this| this.node(child, changes))?;

@@ -151,11 +151,13 @@ pub struct Node<'a> {
     pub(super) offset: u32,
     /// The number of containers that enclose it.
     pub(super) depth: u8,
+    /// Whether its parent is an array.
+    pub(super) is_element: bool,
 }
 
 impl<'a> Node<'a> {
     pub(super) fn root(bytes: &'a [u8]) -> Node<'a> {
-        Node { bytes, offset: 0, depth: 0 }
+        Node { bytes, offset: 0, depth: 0, is_element: false }
     }
 
     /// Decodes the node, without its children.
@@ -217,14 +219,20 @@ impl<'a> Node<'a> {
 
     /// Numbers are compared by value, and objects without regard to order.
     pub(super) fn equals(self, other: Node<'_>) -> bool {
+        self.equals_by(other, |a, b| a.compare(b) == Some(Ordering::Equal))
+    }
+
+    pub(super) fn equals_by(self, other: Node<'_>, scalars: fn(Json<'_>, Json<'_>) -> bool) -> bool {
         match (self.value(), other.value()) {
             _ if self.count() != other.count() => false,
-            (Json::Array, Json::Array) => self.children().zip(other.children()).all(|(a, b)| a.equals(b)),
+            (Json::Array, Json::Array) => {
+                self.children().zip(other.children()).all(|(a, b)| a.equals_by(b, scalars))
+            }
             (Json::Object, Json::Object) => {
                 let others: BTreeMap<_, _> = other.members().collect();
-                self.members().all(|(name, a)| others.get(name).is_some_and(|b| a.equals(*b)))
+                self.members().all(|(name, a)| others.get(name).is_some_and(|b| a.equals_by(*b, scalars)))
             }
-            (a, b) => a.compare(b) == Some(Ordering::Equal),
+            (a, b) => scalars(a, b),
         }
     }
 }
@@ -251,6 +259,6 @@ impl<'a> Iterator for Members<'a> {
         }
         let offset = self.parent.end() - self.rest.len() as u32;
         let bytes = self.rest.split_off(..self.rest.len() - after.len())?;
-        Some((name, Node { bytes, offset, depth: self.parent.depth + 1 }))
+        Some((name, Node { bytes, offset, depth: self.parent.depth + 1, is_element: self.parent.is_array() }))
     }
 }

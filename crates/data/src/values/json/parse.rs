@@ -26,6 +26,12 @@ pub(super) fn prefix(text: &str) -> Option<(Vec<u8>, usize)> {
     parser.value(0).ok().map(|()| (parser.out, parser.at))
 }
 
+/// Decodes the escape sequence with which `text` begins, and also returns its length.
+pub(super) fn escape(text: &str) -> Option<(char, usize)> {
+    let mut parser = Parser::new(text, 0);
+    parser.escape().map(|character| (character, parser.at))
+}
+
 #[cold]
 fn failure(text: &[u8], at: usize, reason: &str) -> ErrorReply {
     let lines = || text[..at.min(text.len())].rsplit(|byte| *byte == b'\n');

@@ -7,15 +7,18 @@
 use keypact_resp::ErrorReply;
 
 use super::node::{Json, Node};
-use super::parse;
 use super::regex::Regex;
+use super::{Rules, parse};
 use crate::arguments::{error, require};
-use crate::command::allowance::Allowance;
+use crate::command::allowance::{Allowance, Balance};
 use crate::scanner::{Comparison, Scanner, unescape};
 
 pub(super) const BYTES_MAX: usize = 64 << 10;
 /// About the most memory that a byte of a path takes once it is parsed, apart from regular expressions.
 pub(super) const PARSED_BYTES: usize = 128;
+/// The allowance for parsing a path of an index or a query, and its time for each regular expression.
+const INDEX_BYTES: usize = 64 << 20;
+const INDEX_REGEX_NS: usize = 2_000_000;
 
 /// A parsed path in a JSON document.
 pub struct Path {
@@ -23,6 +26,7 @@ pub struct Path {
     /// A command replies to a legacy path with one value instead of an array, and fails if there is none.
     pub(super) is_legacy: bool,
     pub(super) text_bytes: usize,
+    pub(super) rules: Rules,
 }
 
 pub(super) enum Step {
@@ -57,15 +61,19 @@ pub(super) enum Operand {
 }
 
 impl Path {
-    /// Parses a path, without charging an allowance.
+    /// Parses a path of an index or a query. A stored definition must stay valid, so what the current rules refuse gets the earlier ones.
     pub fn parse(text: &[u8]) -> Result<Path, ErrorReply> {
-        Path::parse_within(text, Allowance::UNLIMITED)
+        let regexes = text.windows(2).filter(|pair| pair == b"=~").count();
+        let balance = Balance::new(INDEX_BYTES, regexes * INDEX_REGEX_NS);
+        Path::parse_within(text, balance.allowance())
+            .or_else(|error| Path::parse_within(text, Allowance::UNLIMITED).or(Err(error)))
     }
 
     /// Charges for its regular expressions.
     pub(crate) fn parse_within(text: &[u8], allowance: Allowance<'_>) -> Result<Path, ErrorReply> {
         let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]);
-        let mut path = Path { steps: Vec::new(), is_legacy, text_bytes: text.len() };
+        let rules = Rules::of(allowance);
+        let mut path = Path { steps: Vec::new(), is_legacy, text_bytes: text.len(), rules };
         if matches!(text, b"$" | b".") {
             return Ok(path);
         }
@@ -74,6 +82,7 @@ impl Path {
         let mut parser = Parser {
             input,
             allowance,
+            rules,
             text: str::from_utf8(text).map_err(|_| error("a path must be UTF-8"))?,
         };
         if !is_legacy {
@@ -99,6 +108,7 @@ struct Parser<'a> {
     input: Scanner<'a>,
     text: &'a str,
     allowance: Allowance<'a>,
+    rules: Rules,
 }
 
 impl Parser<'_> {
@@ -121,9 +131,7 @@ impl Parser<'_> {
             let step = self.bracketed()?;
             return self.input.require("]").map(|()| step);
         }
-        match self.input.take_while(|byte| {
-            byte.is_ascii_alphanumeric() || !byte.is_ascii() || b"_-+#$%^/:`".contains(&byte)
-        }) {
+        match self.input.take_while(|byte| is_in_name(byte, self.rules)) {
             [] => Err(self.input.fail("expected a name")),
             name => Ok(Step::Names(vec![name.to_vec()])),
         }
@@ -147,12 +155,8 @@ impl Parser<'_> {
         } else if self.input.take("?") {
             return Ok(Step::Filter(Box::new(self.filter()?)));
         } else if matches!(self.input.peek(), Some(b'"' | b'\'')) {
-            let name = |this: &mut Self| {
-                this.input
-                    .take_quoted()
-                    .map(unescape)
-                    .ok_or_else(|| this.input.fail("expected a quoted name"))
-            };
+            let name =
+                |this: &mut Self| this.string().ok_or_else(|| this.input.fail("expected a quoted name"));
             return self.list(",", name).map(Step::Names);
         }
         let (before, start) = (self.input, self.integer().unwrap_or(0));
@@ -167,6 +171,18 @@ impl Parser<'_> {
             ..=0 => Err(self.input.fail("the step of a slice must be positive")),
             stride => Ok(Step::Slice { start, end, stride: stride as usize }),
         }
+    }
+
+    fn string(&mut self) -> Option<Vec<u8>> {
+        self.input.peek()?;
+        let mut input = self.input;
+        let text = input.take_quoted()?;
+        let decoded = match self.rules {
+            Rules::Version4 => unescape(text),
+            Rules::Version5 => decode_escapes(str::from_utf8(text).ok()?)?,
+        };
+        self.input = input;
+        Some(decoded)
     }
 
     fn integer(&mut self) -> Option<i64> {
@@ -203,29 +219,68 @@ impl Parser<'_> {
         } else if !self.input.take("=~") {
             return Ok(Filter::Exists(left));
         }
-        match self.operand()? {
-            Operand::Literal(pattern) => match Regex::compile(Node::root(&pattern), self.allowance)? {
-                Some(regex) => {
-                    self.allowance.spend_bytes(regex.memory_bytes())?;
-                    Ok(Filter::Matches(left, regex))
+        // A regular expression has escapes of its own, such as `\b`.
+        let pattern = match self.input.take_quoted() {
+            Some(text) => Operand::Literal(Json::String(&unescape(text)).encode()),
+            None => self.operand()?,
+        };
+        match pattern {
+            Operand::Literal(pattern) => {
+                match Regex::compile(Node::root(&pattern), self.rules, self.allowance)? {
+                    Some(regex) => {
+                        self.allowance.spend_bytes(regex.memory_bytes())?;
+                        Ok(Filter::Matches(left, regex))
+                    }
+                    None => {
+                        Err(self.input.fail("the regular expression is invalid, too large or not supported"))
+                    }
                 }
-                None => Err(self.input.fail("the regular expression is invalid, too large or not supported")),
-            },
+            }
             pattern => Ok(Filter::MatchesValue(left, pattern)),
         }
     }
 
+    /// The steps after `@` or `$` in a filter, of which the first needs no dot.
+    fn operand_steps(&mut self) -> Result<Vec<Step>, ErrorReply> {
+        let lacks_dot = self.rules == Rules::Version5
+            && self.input.rest.first().is_some_and(|byte| *byte == b'*' || byte.is_ascii_alphabetic());
+        let first = lacks_dot.then(|| self.step_after_dot()).transpose()?;
+        Ok(first.into_iter().chain(self.steps()?).collect())
+    }
+
     fn operand(&mut self) -> Result<Operand, ErrorReply> {
         if self.input.take("@") {
-            return self.steps().map(Operand::Current);
+            return self.operand_steps().map(Operand::Current);
         } else if self.input.take("$") {
-            return self.steps().map(Operand::Root);
-        } else if let Some(text) = self.input.take_quoted() {
-            return Ok(Operand::Literal(Json::String(&unescape(text)).encode()));
+            return self.operand_steps().map(Operand::Root);
+        } else if let Some(text) = self.string() {
+            return Ok(Operand::Literal(Json::String(&text).encode()));
         }
         let literal = self.text.get(self.input.offset()..).and_then(parse::prefix);
         let (value, length) = literal.ok_or_else(|| self.input.fail("expected a path or a value"))?;
         self.input.rest = &self.input.rest[length..];
         Ok(Operand::Literal(value))
     }
+}
+
+fn is_in_name(byte: u8, rules: Rules) -> bool {
+    let is_allowed_sign = b"_-+#$%^/:`".contains(&byte) || (byte == b'~' && rules == Rules::Version5);
+    byte.is_ascii_alphanumeric() || !byte.is_ascii() || is_allowed_sign
+}
+
+/// Decodes the escapes of JSON, and those of punctuation and white space. Returns `None` for an invalid `\u`.
+fn decode_escapes(mut text: &str) -> Option<Vec<u8>> {
+    let mut out = String::with_capacity(text.len());
+    while let Some(at) = text.find('\\') {
+        let (plain, rest) = text.split_at(at);
+        let (character, length) = match *rest.as_bytes().get(1)? {
+            next if next.is_ascii_punctuation() || next.is_ascii_whitespace() => (char::from(next), 2),
+            b'u' => parse::escape(rest)?,
+            _ => parse::escape(rest).unwrap_or(('\\', 1)),
+        };
+        out.push_str(plain);
+        out.push(character);
+        text = &rest[length..];
+    }
+    Some((out + text).into_bytes())
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::commands::TEXT_BYTE;
 use super::node::Node;
-use super::{cbor, collection_of, parse, print, root};
+use super::{Rules, cbor, collection_of, parse, print, root};
 use crate::store::slot::Slot;
 use crate::values::rdb::decode::Part;
 use crate::values::rdb::{self, Restore, Target};
@@ -17,9 +17,9 @@ const CBOR_VERSION: u64 = 4;
 pub(crate) const VERSIONS: core::ops::RangeInclusive<u64> = 2..=CBOR_VERSION;
 
 /// The text of a document, given that field. Returns `None` if it is damaged or beyond the limits.
-pub(crate) fn text_of(version: u64, field: &[u8]) -> Option<Cow<'_, [u8]>> {
+pub(crate) fn text_of(version: u64, field: &[u8], rules: Rules) -> Option<Cow<'_, [u8]>> {
     Some(if version == CBOR_VERSION {
-        print::compact(Node::root(&cbor::decode(field)?)).into()
+        print::compact(Node::root(&cbor::decode(field, rules)?)).into()
     } else {
         field.into()
     })

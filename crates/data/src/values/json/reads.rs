@@ -75,7 +75,7 @@ pub(super) fn get(view: &View<'_>, arguments: &Arguments) -> Reply {
         }
     }
     if paths.is_empty() {
-        paths.push((b".", Path::parse(b".")?));
+        paths.push((b".", Path::parse_within(b".", view.allowance)?));
     }
     let Some(root) = document(view, argument(arguments, 1))? else { return Ok(Value::Null) };
     let is_legacy = paths.iter().all(|(_, path)| path.is_legacy);
@@ -181,8 +181,10 @@ pub(super) fn arrindex(view: &View<'_>, arguments: &Arguments) -> Reply {
     let bound = |index| arguments.get(index).map_or(Ok(0), integer_or_error);
     let (wanted, start, end) = (Node::root(&wanted), bound(4)?, bound(5)?);
     // Unlike a filter, this command tells 1 from 1.0.
-    let is_wanted =
-        |node: Node<'_>| node.value().type_name() == wanted.value().type_name() && node.equals(wanted);
+    let is_wanted = |node: Node<'_>| match view.is_version_5() {
+        true => node.equals_by(wanted, |a, b| a == b),
+        false => node.value().type_name() == wanted.value().type_name() && node.equals(wanted),
+    };
     Inspection { without_key: [Err(NO_KEY), Err(NO_KEY)], ..Inspection::STRICT }.run(
         view,
         arguments,

@@ -9,11 +9,13 @@ use core::cmp::Ordering;
 use keypact_resp::ErrorReply;
 use smallvec::{SmallVec, smallvec};
 
+use super::Rules;
 use super::node::{Json, Node};
 use super::path::{Filter, Operand, Path, Step};
 use super::regex::Regex;
 use crate::arguments::error;
 use crate::command::allowance::{Allowance, Balance};
+use crate::scanner::Comparison;
 
 const WORK_MAX: usize = 1 << 28;
 const MATCHES_MAX: usize = 1 << 23;
@@ -65,7 +67,7 @@ impl Path {
         allowance: Allowance<'_>,
     ) -> Result<Nodes<'a>, ErrorReply> {
         let work_left = work_limit(root.bytes.len(), self.text_bytes);
-        Selector { root, work_left, allowance, held: 0 }.follow(&self.steps[..count], root)
+        Selector { root, work_left, allowance, rules: self.rules, held: 0 }.follow(&self.steps[..count], root)
     }
 
     /// An upper estimate of the time that [`Path::select`] takes.
@@ -87,6 +89,7 @@ struct Selector<'a, 'b> {
     root: Node<'a>,
     work_left: usize,
     allowance: Allowance<'b>,
+    rules: Rules,
     /// The number of nodes in the lists of the enclosing steps and tests.
     held: usize,
 }
@@ -139,7 +142,9 @@ impl<'a> Selector<'a, '_> {
                 );
             }
             Step::Indices(indices) if node.is_array() => {
-                let inside = indices.iter().filter(|index| **index >= -(count as i64));
+                // In Redis, an index before the start stands for the first element.
+                let least = if self.rules == Rules::Version5 { i64::MIN } else { -(count as i64) };
+                let inside = indices.iter().filter(|index| **index >= least);
                 out.extend(inside.filter_map(|index| node.children().nth(clamp(*index, count))));
             }
             &Step::Slice { start, end, stride } if node.is_array() => {
@@ -173,47 +178,72 @@ impl<'a> Selector<'a, '_> {
         self.charge(0)?;
         Ok(match operand {
             Operand::Literal(value) => vec![Node::root(value)],
+            // In Redis, `$` in a filter within such a path is where that path began.
+            Operand::Current(steps) if self.rules == Rules::Version5 => {
+                let outer = core::mem::replace(&mut self.root, current);
+                let nodes = self.follow(steps, current);
+                self.root = outer;
+                nodes?.into_vec()
+            }
             Operand::Current(steps) => self.follow(steps, current)?.into_vec(),
             Operand::Root(steps) => self.follow(steps, self.root)?.into_vec(),
         })
     }
 
-    /// An operand with several values passes a test if any of them does.
+    /// An operand with several values passes a test if any of them does, but `!=` is the opposite of `==`.
     fn test(&mut self, filter: &Filter, current: Node<'a>) -> Result<bool, ErrorReply> {
         self.allowance.spend_ns(VISIT_NS)?;
         match filter {
             Filter::Any(filters) => any(filters, |filter| self.test(filter, current)),
             Filter::All(filters) => Ok(!any(filters, |filter| Ok(!self.test(filter, current)?))?),
             Filter::Not(filter) => Ok(!self.test(filter, current)?),
-            Filter::Exists(Operand::Literal(value)) => Ok(Node::root(value).value() != Json::Boolean(false)),
+            Filter::Exists(Operand::Literal(value)) if self.rules == Rules::Version4 => {
+                Ok(Node::root(value).value() != Json::Boolean(false))
+            }
             Filter::Exists(operand) => Ok(!self.values(operand, current)?.is_empty()),
             Filter::Compare(left, comparison, right) => {
                 let left = self.values(left, current)?;
                 let right = self.holding(left.len(), |this| this.values(right, current))?;
-                if left.is_empty() || right.is_empty() {
-                    return Ok(comparison.holds(None));
+                match (comparison, self.rules) {
+                    (Comparison::Unequal, Rules::Version5) => {
+                        Ok(!self.compare(&left, Comparison::Equal, &right)?)
+                    }
+                    _ => self.compare(&left, *comparison, &right),
                 }
-                any(&left, |a| {
-                    any(&right, |b| {
-                        let bytes = a.bytes.len().min(b.bytes.len());
-                        self.charge(bytes / 4)?;
-                        self.allowance.spend_ns(if a.is_container() { bytes * BYTE_NS } else { 0 })?;
-                        let order =
-                            a.value().compare(b.value()).or_else(|| a.equals(*b).then_some(Ordering::Equal));
-                        Ok(comparison.holds(order))
-                    })
-                })
             }
             Filter::Matches(operand, regex) => self.matches(operand, regex, current),
             Filter::MatchesValue(operand, patterns) => {
                 let patterns = self.values(patterns, current)?;
                 any(&patterns, |pattern| {
                     self.charge(pattern.bytes.len())?;
-                    let Some(regex) = Regex::compile(*pattern, self.allowance)? else { return Ok(false) };
+                    let Some(regex) = Regex::compile(*pattern, self.rules, self.allowance)? else {
+                        return Ok(false);
+                    };
                     self.holding(patterns.len(), |this| this.matches(operand, &regex, current))
                 })
             }
         }
+    }
+
+    fn compare(
+        &mut self,
+        left: &[Node<'_>],
+        comparison: Comparison,
+        right: &[Node<'_>],
+    ) -> Result<bool, ErrorReply> {
+        if left.is_empty() || right.is_empty() {
+            return Ok(comparison.holds(None));
+        }
+        let compares_containers = comparison == Comparison::Equal || self.rules == Rules::Version4;
+        any(left, |a| {
+            any(right, |b| {
+                let bytes = a.bytes.len().min(b.bytes.len());
+                self.charge(bytes / 4)?;
+                self.allowance.spend_ns(if a.is_container() { bytes * BYTE_NS } else { 0 })?;
+                let of_containers = || (compares_containers && a.equals(*b)).then_some(Ordering::Equal);
+                Ok(comparison.holds(a.value().compare(b.value()).or_else(of_containers)))
+            })
+        })
     }
 
     fn matches(&mut self, operand: &Operand, regex: &Regex, current: Node<'a>) -> Result<bool, ErrorReply> {

@@ -1,42 +1,59 @@
 //! The commands that change documents. Each builds the whole next version before it stores that, so an error changes nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use core::cmp::Reverse;
 
-use super::edit::{self, Change, Placed, Version};
-use super::node::{BYTES_MAX, Json, Node, TOO_LARGE};
-use super::path::{Path, Step};
+use super::edit::{Change, Placed, Version};
+use super::node::{Json, Node};
+use super::path::Path;
 use super::reads::{NO_KEY, at_most, document, number_reply, path_at, wrong_value};
 use super::select::{Nodes, clamp};
-use super::{collection_of, parse, print};
+use super::sequence::{Draft, any_neighbours, are_same, last_changed, overlap};
+use super::{Rules, collection_of, parse, print};
 use crate::command::allowance::Allowance;
 use crate::command::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
 use crate::table::prelude::*;
 
-const NOT_AT_ROOT: ErrorReply = error("new objects must be created at the root");
 /// The memory and the time for one change, with its reply.
-const CHANGE_BYTES: usize = 256;
-const CHANGE_NS: usize = 100;
+pub(super) const CHANGE_BYTES: usize = 256;
+pub(super) const CHANGE_NS: usize = 100;
 /// A feed describes each inserted element separately, which counts as this many more bytes.
 const DESCRIBED_VALUE_BYTES: usize = 16;
 /// The time to check and copy a byte of a new value.
 const COPIED_BYTE_NS: usize = 4;
 
 /// The matches of a path that a write is about to change.
-fn targets<'a>(path: &Path, root: Node<'a>, allowance: Allowance<'_>) -> Result<Nodes<'a>, ErrorReply> {
+pub(super) fn targets<'a>(
+    path: &Path,
+    root: Node<'a>,
+    allowance: Allowance<'_>,
+) -> Result<Nodes<'a>, ErrorReply> {
     let nodes = path.select_within(root, allowance)?;
     allowance.require_bytes(nodes.len() * CHANGE_BYTES)?;
     allowance.spend_ns(nodes.len() * CHANGE_NS).map(|()| nodes)
 }
 
 /// Charges for putting an argument of this size in `count` places. The first copy is free.
-fn charge_copies(bytes: usize, count: usize, allowance: Allowance<'_>) -> Result<(), ErrorReply> {
+pub(super) fn charge_copies(bytes: usize, count: usize, allowance: Allowance<'_>) -> Result<(), ErrorReply> {
     let copied = bytes * count.saturating_sub(1);
     allowance.spend_on_copies(copied)?;
     allowance.spend_ns(copied * COPIED_BYTE_NS)
 }
 
+pub(super) fn build(
+    write: &Write<'_>,
+    root: Node<'_>,
+    changes: Vec<Placed<'_>>,
+) -> Result<Option<Version>, ErrorReply> {
+    Version::of(root, changes, Rules::of(write.allowance), write.store.is_recording())
+}
+
 /// Stores the next version, if there is one. Returns the reply of `JSON.SET`.
-fn store(write: &mut Write<'_>, key: &[u8], event: &'static str, version: Option<Version>) -> Reply {
+pub(super) fn store(
+    write: &mut Write<'_>,
+    key: &[u8],
+    event: &'static str,
+    version: Option<Version>,
+) -> Reply {
     let Some(Version { document, edits }) = version else { return Ok(Value::Null) };
     write.check_length(document.len())?;
     let replace = |collection: &mut Collection<'_>| {
@@ -50,142 +67,47 @@ fn store(write: &mut Write<'_>, key: &[u8], event: &'static str, version: Option
 }
 
 /// Leaves out the matches that repeat another, or are inside another.
-fn outermost(mut nodes: Nodes<'_>) -> Nodes<'_> {
+pub(super) fn outermost(mut nodes: Nodes<'_>) -> Nodes<'_> {
     nodes.sort_unstable_by_key(|node| node.offset);
     nodes.dedup_by(|later, earlier| later.offset < earlier.end());
     nodes
 }
 
-#[derive(Clone, Copy, PartialEq)]
-enum Mode {
-    Always,
-    IfAbsent,
-    IfPresent,
-    Merge,
+/// The matches that `JSON.DEL` and `JSON.CLEAR` count, in the order of the document. Redis counts repeated ones again.
+fn counted_targets<'a>(
+    path: &Path,
+    root: Node<'a>,
+    allowance: Allowance<'_>,
+) -> Result<Nodes<'a>, ErrorReply> {
+    let mut nodes = targets(path, root, allowance)?;
+    if path.rules == Rules::Version4 {
+        return Ok(outermost(nodes));
+    }
+    nodes.sort_unstable_by_key(|node| node.offset);
+    nodes.dedup_by(|later, earlier| overlap(*earlier, *later) && !are_same(*earlier, *later));
+    Ok(nodes)
 }
 
-/// The version after a `JSON.SET` or `JSON.MERGE`, unless that has no place to write to.
-fn assign(
+/// Returns the next version, and the number of deleted values.
+fn delete(
     write: &Write<'_>,
-    root: Option<Node<'_>>,
-    path: &[u8],
-    text: &[u8],
-    mode: Mode,
-) -> Result<Option<Version>, ErrorReply> {
-    let (path, value) = (Path::parse_within(path, write.allowance)?, parse::document(text)?);
-    let root = match (root, mode) {
-        (None, Mode::IfPresent) => return Ok(None),
-        (None, _) | (_, Mode::Always | Mode::IfPresent) if path.steps.is_empty() => {
-            return Ok(Some(Version::whole(value)));
-        }
-        _ => root.ok_or(NOT_AT_ROOT)?,
-    };
-    let (targets, mut changes) = (targets(&path, root, write.allowance)?, Vec::new());
-    let targets = if mode == Mode::Merge { targets } else { outermost(targets) };
-    if targets.len().saturating_mul(value.len()) > BYTES_MAX {
-        return Err(TOO_LARGE);
+    root: Node<'_>,
+    mut nodes: Nodes<'_>,
+) -> Result<(Option<Version>, usize), ErrorReply> {
+    // A repeated name finds nothing the second time, but a repeated index finds the next element.
+    nodes.dedup_by(|later, earlier| are_same(*earlier, *later) && !later.is_element);
+    if !any_neighbours(&nodes, are_same) {
+        let changes = nodes.iter().map(|node| (node.offset, Change::Delete)).collect();
+        return Ok((build(write, root, changes)?, nodes.len()));
     }
-    charge_copies(value.len(), targets.len(), write.allowance)?;
-    if mode == Mode::IfAbsent || (targets.is_empty() && mode != Mode::IfPresent) {
-        require(path.is_static(), "wrong static path")?;
+    let mut draft = Draft::new(root, write.allowance);
+    let mut count = 0;
+    for node in nodes.into_iter().rev() {
+        let Some(offset) = draft.find(node)?.map(|found| found.offset) else { continue };
+        draft.apply(vec![(offset, Change::Delete)])?;
+        count += 1;
     }
-    match mode {
-        Mode::Always | Mode::IfAbsent | Mode::Merge if targets.is_empty() => {
-            let Some(Step::Names(names)) = path.steps.last() else {
-                return Err(error("array index out of range"));
-            };
-            let parent = path
-                .select_by_first(path.steps.len() - 1, root, write.allowance)?
-                .pop()
-                .filter(|node| node.is_object());
-            changes.extend(parent.map(|parent| (parent.offset, Change::Add(&names[0], value[..].into()))));
-        }
-        Mode::IfAbsent => {}
-        Mode::Merge => {
-            for target in &targets {
-                let before = changes.len();
-                edit::merge(*target, Node::root(&value), &mut changes);
-                write.allowance.require_bytes(changes.len() * CHANGE_BYTES)?;
-                write
-                    .allowance
-                    .spend_ns((changes.len() - before + Node::root(&value).count()) * CHANGE_NS)?;
-            }
-            // The patches of nested or repeated matches can add the same member.
-            let mut added = BTreeSet::new();
-            changes.retain(
-                |(offset, change)| !matches!(change, Change::Add(name, _) if !added.insert((*offset, *name))),
-            );
-            if changes.is_empty() {
-                return Ok(Some(Version { document: root.bytes.to_vec(), edits: Some(Vec::new()) }));
-            }
-        }
-        Mode::Always | Mode::IfPresent => {
-            changes.extend(targets.iter().map(|node| (node.offset, Change::Replace(value[..].into()))))
-        }
-    }
-    Version::of(root, changes, write.store.is_recording())
-}
-
-fn assign_and_store(write: &mut Write<'_>, arguments: &Arguments, mode: Mode, event: &'static str) -> Reply {
-    let [key, path, text] = [1, 2, 3].map(|index| argument(arguments, index));
-    let version = assign(write, document(&write.view(), key)?, path, text, mode)?;
-    store(write, key, event, version)
-}
-
-pub(super) fn set(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    let (mut words, mut mode) = (Words::new(arguments, 4), Mode::Always);
-    while !words.is_empty() {
-        if let Some(precision) = words.option("fpha") {
-            require(
-                ["bf16", "fp16", "fp32", "fp64"].iter().any(|name| is(precision, name)),
-                "invalid FPHA type",
-            )?;
-        } else if let Some(format) = words.option("format") {
-            require(
-                is(format, "json") || is(format, "string"),
-                "only FORMAT JSON and FORMAT STRING are supported",
-            )?;
-        } else if mode == Mode::Always {
-            mode = if either(words.value()?, ["nx", "xx"])? { Mode::IfPresent } else { Mode::IfAbsent };
-        } else {
-            return Err(SYNTAX);
-        }
-    }
-    assign_and_store(write, arguments, mode, "json.set")
-}
-
-pub(super) fn merge(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    assign_and_store(write, arguments, Mode::Merge, "json.merge")
-}
-
-pub(super) fn mset(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    if arguments.len() % 3 != 1 {
-        return Err(wrong_arity("json.mset"));
-    }
-    let (mut versions, mut reply) = (BTreeMap::<&[u8], Version>::new(), Value::ok());
-    for first in (1..arguments.len()).step_by(3) {
-        let [key, path, text] = [0, 1, 2].map(|index| argument(arguments, first + index));
-        let root =
-            versions.get(key).map(|earlier| Node::root(&earlier.document)).or(document(&write.view(), key)?);
-        // Each path copies its document.
-        write.allowance.spend_ns(root.map_or(0, |root| root.bytes.len() / 2))?;
-        let Some(mut version) = assign(write, root, path, text, Mode::Always)? else {
-            reply = Value::Null;
-            continue;
-        };
-        write.check_length(version.document.len())?;
-        if let Some(earlier) = versions.remove(key) {
-            version.edits = earlier.edits.zip(version.edits).map(|(mut all, later)| {
-                all.extend(later);
-                all
-            });
-        }
-        versions.insert(key, version);
-    }
-    for key in arguments.iter().skip(1).step_by(3) {
-        store(write, key, "json.mset", versions.remove(key))?;
-    }
-    Ok(reply)
+    Ok((draft.finish(), count))
 }
 
 /// As in Redis, the key is deleted together with the last child of its root.
@@ -193,20 +115,16 @@ pub(super) fn del(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     at_most(arguments, 3, "json.del")?;
     let (key, path) = (argument(arguments, 1), Path::parse_within(path_at(arguments, 2), write.allowance)?);
     let Some(root) = document(&write.view(), key)? else { return Ok(Value::Integer(0)) };
-    let changes: Vec<_> = outermost(targets(&path, root, write.allowance)?)
-        .iter()
-        .map(|node| (node.offset, Change::Delete))
-        .collect();
-    let count = number(changes.len());
-    if !path.steps.is_empty() {
-        let version = Version::of(root, changes, write.store.is_recording())?;
-        if !version.as_ref().is_some_and(Version::is_empty_container) {
-            return store(write, key, "json.del", version).map(|_| count);
-        }
+    let (version, count) = match path.steps.is_empty() {
+        true => (None, 1),
+        false => delete(write, root, counted_targets(&path, root, write.allowance)?)?,
+    };
+    if !path.steps.is_empty() && !version.as_ref().is_some_and(Version::is_empty_container) {
+        return store(write, key, "json.del", version).map(|_| number(count));
     }
     write.store.replace(write.store.locate(key), key, None);
     write.store.notify(Class::Module, "json.del", key);
-    Ok(count)
+    Ok(number(count))
 }
 
 pub(super) fn clear(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
@@ -214,8 +132,9 @@ pub(super) fn clear(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (key, path) = (argument(arguments, 1), Path::parse_within(path_at(arguments, 2), write.allowance)?);
     let root = document(&write.view(), key)?.ok_or(NO_KEY)?;
     let changes: Vec<_> =
-        outermost(targets(&path, root, write.allowance)?).into_iter().filter_map(cleared).collect();
-    let (count, version) = (number(changes.len()), Version::of(root, changes, write.store.is_recording())?);
+        counted_targets(&path, root, write.allowance)?.into_iter().filter_map(cleared).collect();
+    let count = number(changes.len());
+    let version = build(write, root, changes)?;
     store(write, key, "json.clear", version).map(|_| count)
 }
 
@@ -259,7 +178,33 @@ impl<'a> Update<'a> {
         Ok(Update { key, path: Path::parse_within(text, write.allowance)?, text, event })
     }
 
-    /// A legacy path gets the reply for its last match of the `expected` type.
+    /// Whether the reply or the change for one match can depend on the change for another.
+    fn is_sequential(&self, nodes: &[Node<'_>]) -> bool {
+        if self.path.rules == Rules::Version4 {
+            return false;
+        } else if self.event != "json.arrpop" {
+            return any_neighbours(nodes, are_same);
+        }
+        // A popped element can contain other matches.
+        let arrays: Nodes<'_> = nodes.iter().copied().filter(|node| node.is_array()).collect();
+        any_neighbours(&arrays, overlap)
+    }
+
+    /// A legacy path gets the reply for the match that Redis changes last.
+    fn last_reply(&self, root: Node<'_>, nodes: &[Node<'_>], replies: Vec<Option<Value>>) -> Option<Value> {
+        let mut answered: Vec<_> =
+            nodes.iter().zip(replies).filter_map(|(node, reply)| Some((node.offset, reply?))).collect();
+        let moves_elements = matches!(self.event, "json.arrinsert" | "json.arrpop" | "json.arrtrim");
+        if answered.len() > 1 && moves_elements && self.path.rules == Rules::Version5 {
+            let mut offsets: Vec<u32> = answered.iter().map(|(offset, _)| *offset).collect();
+            offsets.sort_unstable();
+            let last = last_changed(root, &offsets)?;
+            answered.retain(|(offset, _)| *offset == last);
+        }
+        answered.pop().map(|(_, reply)| reply)
+    }
+
+    /// A legacy path needs a match of the `expected` type.
     fn run<'c>(
         &self,
         write: &mut Write<'_>,
@@ -267,31 +212,45 @@ impl<'a> Update<'a> {
         plan: impl Fn(Node<'_>) -> Outcome<'c>,
     ) -> Reply {
         let root = document(&write.view(), self.key)?.ok_or(NO_KEY)?;
-        let (mut replies, mut changes, mut reply_bytes) = (Vec::new(), Vec::new(), 0);
-        for node in targets(&self.path, root, write.allowance)? {
-            let (reply, change) = plan(node)?.unzip();
+        let nodes = targets(&self.path, root, write.allowance)?;
+        let mut draft = self.is_sequential(&nodes).then(|| Draft::new(root, write.allowance));
+        let mut order: smallvec::SmallVec<[usize; 2]> = (0..nodes.len()).collect();
+        if draft.is_some() {
+            order.sort_by_key(|at| Reverse(nodes[*at].offset));
+        }
+        let mut replies = vec![None; nodes.len()];
+        let mut changes = Vec::new();
+        let mut reply_bytes = 0;
+        for at in order {
+            let node = draft.as_ref().map_or(Ok(Some(nodes[at])), |draft| draft.find(nodes[at]))?;
+            let (reply, change) = node.map_or(Ok(None), &plan)?.unzip();
             reply_bytes +=
                 ELEMENT_BYTES + reply.as_ref().and_then(Value::as_bytes).map_or(0, <[u8]>::len) as u64;
             if !write.view().reply_fits(reply_bytes) {
                 return Err(REPLY_TOO_LARGE);
             }
             write.allowance.require_bytes((reply_bytes as usize).saturating_sub(2 * root.bytes.len()))?;
-            replies.extend(reply.or((!self.path.is_legacy).then_some(Value::Null)));
-            changes.extend(change.flatten());
+            replies[at] = reply;
+            match (&mut draft, change.flatten()) {
+                (Some(draft), Some(change)) => {
+                    write.allowance.spend_on_copies(added_bytes(&change))?;
+                    draft.apply(vec![change])?;
+                }
+                (_, change) => changes.extend(change),
+            }
         }
         let missing =
             || ErrorReply::err(format!("Path '{}' does not exist or not {expected}", quoted(self.text)));
-        let reply =
-            if self.path.is_legacy { replies.pop().ok_or_else(missing)? } else { Value::Array(replies) };
-        let added_bytes = match changes.first() {
-            Some((_, Change::Append(suffix))) => suffix.len(),
-            Some((_, Change::Insert(_, values))) => {
-                values.iter().map(|value| value.len() + DESCRIBED_VALUE_BYTES).sum()
-            }
-            _ => 0,
+        let reply = match self.path.is_legacy {
+            true => self.last_reply(root, &nodes, replies).ok_or_else(missing)?,
+            false => array(replies.into_iter().map(|reply| reply.unwrap_or(Value::Null))),
         };
-        charge_copies(added_bytes, changes.len(), write.allowance)?;
-        let version = Version::of(root, changes, write.store.is_recording())?;
+        charge_copies(changes.first().map_or(0, added_bytes), changes.len(), write.allowance)?;
+        let version = match draft {
+            Some(draft) => draft.finish(),
+            None => build(write, root, changes)?,
+        };
+        drop(nodes);
         store(write, self.key, self.event, version).map(|_| reply)
     }
 
@@ -301,6 +260,14 @@ impl<'a> Update<'a> {
         plan: impl Fn(Node<'_>) -> Result<(Value, Option<Placed<'c>>), ErrorReply>,
     ) -> Reply {
         self.run(write, "an array", |node| node.is_array().then(|| plan(node)).transpose())
+    }
+}
+
+fn added_bytes((_, change): &Placed<'_>) -> usize {
+    match change {
+        Change::Append(suffix) => suffix.len(),
+        Change::Insert(_, values) => values.iter().map(|value| value.len() + DESCRIBED_VALUE_BYTES).sum(),
+        _ => 0,
     }
 }
 
@@ -327,7 +294,7 @@ pub(super) fn strappend(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 }
 
 /// An operation on two integers, and the same on any two numbers.
-type Arithmetic = (fn(i64, i64) -> Option<i64>, fn(f64, f64) -> f64);
+type Arithmetic = (fn(i128, i128) -> Option<i128>, fn(f64, f64) -> f64);
 
 fn calculate(
     write: &mut Write<'_>,
@@ -341,12 +308,15 @@ fn calculate(
     let float = operand.number().ok_or(error("bad input number"))?;
     update.path.is_legacy &= !resp3;
     let reply = update.run(write, "a number", |node| {
+        // Redis has unsigned integers only in arrays.
+        let may_be_unsigned = node.is_element && update.path.rules == Rules::Version5;
+        let fits = |number: i128| {
+            i64::try_from(number).is_ok() || (may_be_unsigned && u64::try_from(number).is_ok())
+        };
         let result = match (node.value(), operand) {
-            (Json::Integer(old), Json::Integer(operand))
-                if let (Ok(old), Ok(operand)) = (old.try_into(), operand.try_into()) =>
-            {
-                Json::Integer(exact(old, operand).ok_or(error("numeric overflow"))?.into())
-            }
+            (Json::Integer(old), Json::Integer(operand)) if fits(old) && fits(operand) => Json::Integer(
+                exact(old, operand).filter(|result| fits(*result)).ok_or(error("numeric overflow"))?,
+            ),
             (old, _) => match old.number().map(|old| rounded(old, float)) {
                 Some(number) if number.is_finite() => Json::Float(number),
                 Some(_) => return Err(error("result is not a number")),
@@ -366,11 +336,11 @@ fn calculate(
 }
 
 pub(super) fn numincrby(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    calculate(write, arguments, "json.numincrby", (i64::checked_add, |a, b| a + b))
+    calculate(write, arguments, "json.numincrby", (i128::checked_add, |a, b| a + b))
 }
 
 pub(super) fn nummultby(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
-    calculate(write, arguments, "json.nummultby", (i64::checked_mul, |a, b| a * b))
+    calculate(write, arguments, "json.nummultby", (i128::checked_mul, |a, b| a * b))
 }
 
 pub(super) fn numpowby(write: &mut Write<'_>, arguments: &Arguments) -> Reply {

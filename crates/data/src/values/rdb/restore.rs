@@ -9,8 +9,8 @@ use super::{MAX_VERSION, VALKEY_VERSION, unseal};
 use crate::containers::{Item, packed};
 use crate::store::Store;
 use crate::store::slot::Slot;
-use crate::values::Kind;
 use crate::values::collection::Collection;
+use crate::values::{Kind, json};
 
 /// The longest payload that a client may send. One that exceeds a log entry is staged in several.
 pub const MAX_PAYLOAD_BYTES: usize = 256 << 20;
@@ -42,6 +42,7 @@ pub(crate) struct Payload<'a> {
     edition: Edition,
     /// The most that it may expand to.
     pub(crate) max_bytes: usize,
+    pub(crate) json_rules: json::Rules,
 }
 
 impl<'a> Payload<'a> {
@@ -54,6 +55,7 @@ impl<'a> Payload<'a> {
             dialect,
             edition,
             max_bytes,
+            json_rules: json::Rules::Version4,
         })
     }
 
@@ -66,6 +68,7 @@ impl<'a> Payload<'a> {
             max_decompressed_bytes: max_bytes as u64,
             reads_narrow: is_revised,
             has_checksum: false,
+            json: self.json_rules,
         };
         let mut input = Input::new(&mut self.body, rules);
         let mut builder = Builder::new(key, store, self.edition, max_bytes);

@@ -1,12 +1,12 @@
 //! An RDB file: a signature with the version, records, an end marker, and a checksum.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead};
 use std::ops::RangeInclusive;
 
 use keypact_partitioning::hash::Slot;
 
-use super::value::{skip_module, skip_module_fields};
+use super::module_data::{self, skip_module_fields};
 use super::{Dialect, Input, Rules, Sink, invalid, read_value};
 
 /// Redis Enterprise's counterpart of [`IDLE`].
@@ -65,6 +65,8 @@ pub struct File<'a> {
     importing: Vec<bool>,
     /// The auxiliary fields so far, such as `redis-ver` and `repl-offset`. Numbers are in decimal.
     pub aux: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The aliases of search indexes so far, among other names.
+    pub possible_aliases: BTreeSet<Vec<u8>>,
 }
 
 /// Whether a file that starts with these bytes claims to be an RDB file.
@@ -91,6 +93,7 @@ impl<'a> File<'a> {
             expiry_ms: None,
             importing: Vec::new(),
             aux: BTreeMap::new(),
+            possible_aliases: BTreeSet::new(),
         })
     }
 
@@ -122,7 +125,11 @@ impl<'a> File<'a> {
                 AUX => self.read_aux()?,
                 FUNCTION => return input.name().map(Record::Library),
                 EARLY_FUNCTION => return read_early_library(input).map(Record::Library),
-                MODULE_AUX => return skip_module(input).map(Record::ModuleData),
+                MODULE_AUX => {
+                    if let Some(reason) = module_data::read_record(input, &mut self.possible_aliases)? {
+                        return Ok(Record::ModuleData(reason));
+                    }
+                }
                 SLOT_IMPORT if self.dialect == Dialect::Valkey => self.read_slot_import()?,
                 KEY_METADATA => {
                     for _ in 0..input.length()? {

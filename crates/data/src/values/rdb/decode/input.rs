@@ -3,6 +3,7 @@
 use std::io::{self, BufRead};
 
 use super::{damaged, invalid};
+use crate::values::json;
 use crate::values::rdb::codec::{Reader, crc64_update, decompress_lzf};
 use crate::values::rdb::listpack::Elements;
 
@@ -22,6 +23,8 @@ pub(crate) struct Rules {
     pub(crate) reads_narrow: bool,
     /// False if the caller has verified the checksum.
     pub(crate) has_checksum: bool,
+    /// They decide the digits of the packed floats in a document.
+    pub(crate) json: json::Rules,
 }
 
 impl Rules {
@@ -30,6 +33,7 @@ impl Rules {
         max_decompressed_bytes: u64::MAX,
         reads_narrow: true,
         has_checksum: true,
+        json: json::Rules::Version5,
     };
 }
 

@@ -8,6 +8,7 @@
 
 mod file;
 mod input;
+mod module_data;
 mod stream;
 mod value;
 mod ziplist;
@@ -18,9 +19,9 @@ use crate::values::Kind;
 pub(crate) use file::FUNCTION;
 pub use file::{File, Key, Record, has_signature};
 pub(crate) use input::{Input, Rules};
+pub use module_data::{SEARCH_INDEXES, SPELLING_DICTIONARIES};
 pub use stream::{Detail, Fields, StreamState};
 pub(crate) use stream::{Idempotence, Producer, StreamConsumer, StreamGroup};
-pub use value::SEARCH_INDEXES;
 pub(super) use value::{Dialect, read_value};
 
 /// A piece of a value. All parts of one value belong to one data type.

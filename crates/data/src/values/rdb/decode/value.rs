@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::module_data::skip_module_fields;
 use super::ziplist::{ziplist, zipmap};
 use super::{Input, Part, Sink, damaged, invalid, stream};
 use crate::float;
@@ -93,9 +94,11 @@ impl Decoder<'_, '_, '_> {
         if self.input.length()? != module::STRING {
             return Err(damaged());
         }
-        self.with_string(|this, field| match crate::values::json::rdb::text_of(version, field) {
-            Some(text) => (this.sink)(Part::Document(&text)),
-            None => (this.sink)(Part::Unsupported("the JSON document is damaged, or exceeds 64 MiB")),
+        self.with_string(|this, field| {
+            match crate::values::json::rdb::text_of(version, field, this.input.rules.json) {
+                Some(text) => (this.sink)(Part::Document(&text)),
+                None => (this.sink)(Part::Unsupported("the JSON document is damaged, or exceeds 64 MiB")),
+            }
         })?;
         skip_module_fields(self.input)
     }
@@ -328,31 +331,6 @@ fn skip_array(input: &mut Input<'_>) -> io::Result<()> {
     })
 }
 
-/// The reason for the module data in which Redis saves the definitions of its indexes.
-pub const SEARCH_INDEXES: &str = "search indexes are not copied; create them at the target with FT.CREATE";
-
-fn module_reason(id: u64) -> String {
-    match &module::name_of(id)[..] {
-        "ft_index0" => SEARCH_INDEXES.to_owned(),
-        name => format!("module type {name} is not supported"),
-    }
-}
-
-/// Skips a module's ID and data, and returns the reason to report.
-pub(super) fn skip_module(input: &mut Input<'_>) -> io::Result<String> {
-    let id = input.length()?;
-    skip_module_fields(input).map(|()| module_reason(id))
-}
-
-pub(super) fn skip_module_fields(input: &mut Input<'_>) -> io::Result<()> {
-    loop {
-        match input.length()? {
-            0 => return Ok(()),
-            1 | 2 => input.skip_lengths(1)?,
-            3 => input.skip(4)?,
-            4 => input.skip(8)?,
-            5 => drop(input.string()?),
-            _ => return Err(damaged()),
-        }
-    }
+pub(super) fn module_reason(id: u64) -> String {
+    format!("module type {} is not supported", module::name_of(id))
 }

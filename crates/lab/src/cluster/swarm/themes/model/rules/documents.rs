@@ -115,7 +115,7 @@ fn merge(target: &mut Document, patch: &Document) {
     let mut members = target.as_object().cloned().unwrap_or_default();
     for (name, change) in changes {
         if change.is_null() {
-            members.shift_remove(name);
+            members.swap_remove(name);
         } else {
             merge(members.entry(name).or_insert(Document::Null), change);
         }
@@ -188,9 +188,12 @@ fn delete(model: &mut Model) -> Outcome {
     }
     let mut document = model.store.find(key)?.unwrap_or(json!({}));
     let matches = select(&document, &steps);
-    for (parent, child) in matches.iter().rev().filter_map(|pointer| pointer.rsplit_once('/')) {
+    // Redis deletes elements from the last to the first, and members in the order of their names.
+    let mut places: Vec<_> = matches.iter().rev().filter_map(|pointer| pointer.rsplit_once('/')).collect();
+    places.sort_by_key(|(_, child)| child.parse::<usize>().is_err().then_some(*child));
+    for (parent, child) in places {
         match node_mut(&mut document, parent) {
-            Document::Object(members) => drop(members.shift_remove(child)),
+            Document::Object(members) => drop(members.swap_remove(child)),
             Document::Array(items) => drop(items.remove(child.parse().expect("it is an index"))),
             _ => unreachable!("only containers have children"),
         }
