@@ -190,7 +190,7 @@ def test_a_standby_an_import_and_files_copy_documents(make_cluster, tmp_path):
     finally:
         exporter.kill()
     for log in exporter.errors.read_text(), source.cli("export", url(imported)).stderr:
-        assert "search indexes are not copied" in log
+        assert 'copied index "i"' in log
     imported.cli("import", "--replace", url(source))
     subprocess.run(["redis-cli", "-p", str(source.port), "--rdb", tmp_path / "dump.rdb"], check=True, timeout=60)
     loaded.cli("import", tmp_path / "dump.rdb")

@@ -17,12 +17,12 @@ use crate::files::Files;
 use crate::host::channel::{Receiver, sync_channel};
 use crate::host::thread;
 use crate::peer::Peer;
-use crate::scan;
 use crate::server::Server;
 pub use crate::target::Report;
 use crate::target::Target;
 use crate::unsupported::Unsupported;
 use crate::writer::{Batch, Writer};
+use crate::{indexes, scan};
 
 pub(crate) const QUEUED_BATCHES: usize = 2;
 
@@ -45,7 +45,7 @@ impl Source {
     }
 }
 
-/// Copies every key, or those of the database that a URL names, and every function library.
+/// Copies every key, or those of the database that a URL names, every function library, and a running server's indexes.
 /// Unless `replace` is set, the target must hold no keys.
 pub fn copy(
     source: &Source,
@@ -57,13 +57,20 @@ pub fn copy(
         if let Source::Server(server) = source { server.database } else { None }.or(target.database);
     let target = Server { database: only_database, ..target };
     let unchanged = |error| Failure::cannot(format!("{error}; nothing was changed"));
-    let mut transfer = Transfer::open(target, replace).map_err(unchanged)?;
-    let source = source.open(transfer.target.clock).map_err(unchanged)?;
+    let mut transfer = Transfer::open(target.clone(), replace).map_err(unchanged)?;
+    let opened = source.open(transfer.target.clock).map_err(unchanged)?;
     transfer.target.register().map_err(unchanged)?;
     transfer.target.allow_missing(allowed_missing);
-    let copied = transfer.run(|writer| match source {
+    let mut has_indexes = false;
+    let copied = transfer.run(|writer| match opened {
         Opened::Files(files) => files.copy(writer),
-        Opened::Server(mut peer) => scan::copy(&mut peer, writer),
+        Opened::Server(mut peer) => scan::copy(&mut peer, writer).map(|found| has_indexes = found),
+    });
+    let copied = copied.and_then(|report| {
+        if has_indexes && let Source::Server(source) = source {
+            indexes::copy(source, &target).map_err(|error| ("indexes", error))?;
+        }
+        Ok(report)
     });
     copied.map_err(|(side, error)| {
         Failure::cannot(format!("{side}: {error}; the copy is incomplete, so run it again with --replace"))

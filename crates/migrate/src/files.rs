@@ -13,6 +13,7 @@ use super::meter::{Meter, Pace};
 use super::rdb::{self, Summary};
 use super::writer::Writer;
 use crate::clock::{Clock, unknown_time};
+use crate::indexes::logged::{Omissions, report_module_data};
 use crate::output::{agreeing, counted, note};
 
 /// A diskless primary sends these hexadecimal digits before and after its RDB file. `redis-cli --rdb -` keeps the second copy.
@@ -27,6 +28,7 @@ pub(super) struct Files {
     inputs: Vec<Input>,
     /// `None` if there are no commands.
     replay: Option<Replay>,
+    omissions: Omissions,
 }
 
 /// What reading a file has found.
@@ -62,13 +64,17 @@ impl Files {
             let is_part = multi_part_stem(Path::new(&input.name)).is_some()
                 || (contents.has_flag("aof-base") && contents.commands == 0);
             warn(&contents, is_part && !has_manifest);
+            if let Some(base) = &contents.rdb {
+                replay.note_server(&base.aux);
+            }
             has_commands |= contents.commands > 0;
         }
+        let mut omissions = Omissions::default();
         if has_commands {
             target_clock.ok_or_else(unknown_time)?;
-            inputs.iter().try_for_each(|input| load(input, &mut replay))?;
+            inputs.iter().try_for_each(|input| load(input, &mut replay, &mut omissions))?;
         }
-        Ok(Files { inputs, replay: has_commands.then_some(replay) })
+        Ok(Files { inputs, replay: has_commands.then_some(replay), omissions })
     }
 
     pub(super) fn copy(&self, writer: &mut Writer) -> io::Result<()> {
@@ -82,6 +88,7 @@ impl Files {
         if has_rdb {
             copy_unchanged_keys(&mut source, replay, writer)?;
         }
+        self.omissions.report(writer);
         replay.problems().for_each(|reason| writer.omit("a command of the append-only file", reason));
         replay.libraries().try_for_each(|code| writer.library(code))?;
         // The keys that commands have changed share the commands' bytes equally.
@@ -226,7 +233,7 @@ fn read(
     read().map_err(about(&input.name))
 }
 
-fn load(input: &Input, replay: &mut Replay) -> io::Result<()> {
+fn load(input: &Input, replay: &mut Replay, omissions: &mut Omissions) -> io::Result<()> {
     replay.begin_file();
     let replay = std::cell::RefCell::new(replay);
     let load_base = |source: &mut dyn BufRead| {
@@ -241,7 +248,8 @@ fn load(input: &Input, replay: &mut Replay) -> io::Result<()> {
             Record::ModuleData(_) | Record::End { .. } => Ok(()),
         })
     };
-    read(input, "replaying", load_base, |command| replay.borrow_mut().apply(command)).map(drop)
+    let apply = |command| if omissions.take(&command) { Ok(()) } else { replay.borrow_mut().apply(command) };
+    read(input, "replaying", load_base, apply).map(drop)
 }
 
 /// Copies the keys of the base that no command names.
@@ -252,7 +260,7 @@ fn copy_unchanged_keys(source: &mut dyn BufRead, replay: &Replay, writer: &mut W
             None => file.skip_value(&key),
         },
         Record::ModuleData(reason) => {
-            crate::indexes::report_module_data(&reason, writer);
+            report_module_data(&reason, writer);
             Ok(())
         }
         Record::Library(_) | Record::End { .. } => Ok(()),

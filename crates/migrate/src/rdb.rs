@@ -15,6 +15,7 @@ pub(super) struct Summary {
     pub(super) bytes: u64,
     /// Such as `repl-id`, `repl-offset` and `repl-stream-db`. Numbers are in decimal.
     pub(super) aux: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(super) possible_aliases: crate::indexes::PossibleAliases,
 }
 
 /// Copies an RDB file, and consumes no byte after it.
@@ -23,7 +24,7 @@ pub(super) fn read_file(source: &mut dyn BufRead, writer: &mut Writer) -> io::Re
         Record::Key(key) => copy_key(file, &key, key.database, writer),
         Record::Library(code) => writer.library(&code),
         Record::ModuleData(reason) => {
-            crate::indexes::report_module_data(&reason, writer);
+            crate::indexes::logged::report_module_data(&reason, writer);
             Ok(())
         }
         Record::End { .. } => Ok(()),
@@ -39,7 +40,12 @@ pub(super) fn read_records(
     loop {
         let result = match file.record() {
             Ok(Record::End { has_checksum }) => {
-                return Ok(Summary { has_checksum, bytes: file.offset(), aux: file.aux });
+                return Ok(Summary {
+                    has_checksum,
+                    bytes: file.offset(),
+                    aux: file.aux,
+                    possible_aliases: file.possible_aliases,
+                });
             }
             record => record.and_then(|record| take(&mut file, record)),
         };

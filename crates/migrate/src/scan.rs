@@ -16,7 +16,8 @@ use crate::output::note;
 const WINDOW_BYTES: u64 = 4 << 20;
 const MAX_WINDOW_KEYS: usize = 1_024;
 
-pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
+/// Returns whether the server also has search indexes.
+pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<bool> {
     // Redis Cluster, or Keypact with `local_scans`.
     if peer.info("cluster")?.contains("cluster_enabled:1") {
         writer
@@ -24,9 +25,8 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
     }
     peer.rule_out_stale_reads()?.unwrap_or_else(note);
     copy_functions(peer, writer)?;
-    if peer.call(&[b"INFO", b"search"])?.is_ok_and(|info| crate::indexes::exist(&info.concat())) {
-        crate::indexes::warn();
-    }
+    let has_indexes =
+        peer.call(&[b"INFO", b"search"])?.is_ok_and(|info| crate::indexes::exist(&info.concat()));
     let key_counts = peer.key_counts()?;
     let copied = key_counts.iter().filter(|(database, _)| writer.copies(**database));
     writer.meter().expect(copied.map(|(_, keys)| keys).sum());
@@ -39,7 +39,7 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<()> {
             ));
         }
     }
-    Ok(())
+    Ok(has_indexes)
 }
 
 /// Copies the keys that match a glob pattern. `on_page` sees their names first, and may remove some or end the copy.

@@ -122,6 +122,7 @@ bugs! {
     (AlterEmptiesIndex, "alter-empties-index", "swarm", "FT.ALTER builds its index from the start, and all queries wait for that"),
     (AddedFieldServedEarly, "added-field-served-early", "swarm", "a query of an added field is answered before all documents have that field"),
     (CursorSkipsFailover, "cursor-skips-failover", "swarm", "a cursor does not wait for a partition that has lost a replica, and takes its documents for deleted"),
+    (FollowerKeepsOldIndex, "follower-keeps-old-index", "swarm", "an import or export takes an index for current if the target has one of its name"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -36,6 +36,8 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(3351 "ft.explaincli" -3, QUERY, NONE &[], Search "8.0.0" "O(N) in the query", "Returns the tree of a query as a list of lines.",
         "index query [option [option ...]]", &[], Node),
     row!(2346 "ft._list" 1, QUERY, NONE &[], Search "8.0.0" "O(N) in the indexes", "Lists the indexes of the database.", "", &[], Node),
+    row!(3363 "ft._definitions" 1, QUERY, NONE &[], Search "0.1.0" "O(N) in the indexes",
+        "Returns the commands that create the indexes and aliases of the database.", "", &[], Node).differs("Only Keypact has it."),
     row!(2347 "ft.info" 2, QUERY, NONE &[], Search "8.0.0" "O(1) per partition", "Returns the definition and the size of an index.",
         "index", &[], Node).differs("It has fewer statistics."),
     row!(3352 "ft.tagvals" 3, QUERY.and(Flags::DANGEROUS), NONE &[], Search "8.0.0" "O(N) in the tags", "Returns the distinct values of a tag field.",

@@ -214,6 +214,7 @@ impl Standby {
 
     /// Adds the deletion of all keys of a database. The commit stores the state again.
     pub(super) fn clear(&mut self, database: u64) -> Result<(), Stop> {
+        self.may_lack_indexes = true;
         match self.layout.is_all_transactional {
             true => self.push(database, &[b"FLUSHDB", b"ASYNC"]),
             false => self.delete(database, "", |_| true),

@@ -9,6 +9,7 @@
 
 mod apply;
 mod finish;
+mod indexes;
 mod keyspaces;
 mod monitor;
 mod periodic;

@@ -11,6 +11,7 @@ use keypact_client::internal::CatchUp;
 use keypact_node::internal::NodeBug;
 
 use super::apply::Missing;
+use super::indexes::Indexes;
 use super::keyspaces::Keyspaces;
 use super::monitor::Monitor;
 use super::periodic::Copied;
@@ -45,6 +46,7 @@ pub(super) struct Run<'a> {
     /// Those that the target is known to have.
     libraries: Option<BTreeMap<String, Vec<u8>>>,
     has_warned_of_libraries: bool,
+    indexes: Indexes,
     offer: StandingOffer,
     copier: Copier<Copied>,
 }
@@ -59,6 +61,7 @@ impl<'a> Run<'a> {
         copy_every: Duration,
     ) -> Run<'a> {
         Run {
+            indexes: Indexes::new(standby.server.database),
             source,
             standby,
             monitor,
@@ -127,6 +130,7 @@ impl<'a> Run<'a> {
         self.standby.claim()?;
         self.missing = self.standby.ask(Missing::read)?;
         (self.needs_copy, self.libraries) = (false, None);
+        self.standby.may_lack_indexes = true;
         Ok(())
     }
 
@@ -160,7 +164,7 @@ impl<'a> Run<'a> {
         if self.needs_copy || self.standby.state.cursor.is_none() {
             self.copy()?;
         }
-        self.check()?;
+        self.check(false)?;
         let (selection, mut checked_at, mut catch_up) =
             (self.selection(), Instant::now(), CatchUp::default());
         let mut cursor = self.standby.state.cursor.clone().expect("a copy has ended");
@@ -184,7 +188,7 @@ impl<'a> Run<'a> {
                 catch_up.is_done() || (self.request.is_made() && NodeBug::StandbyEndsEarly.is_planted());
             let has_caught_up = self.advance_periodic_copies()? && has_read_all;
             if has_caught_up || checked_at.elapsed() >= CHECK_INTERVAL {
-                self.check()?;
+                self.check(has_caught_up)?;
                 checked_at = Instant::now();
             }
             if has_caught_up {
@@ -193,22 +197,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Repeats a request while the source is unavailable.
     fn ask<T>(&mut self, mut attempt: impl FnMut(&mut Source) -> Result<T, Error>) -> Result<T, Stop> {
-        let (mut first_failure, mut complaints) = (None, Complaints::default());
-        loop {
-            match attempt(&mut self.source) {
-                Ok(value) => return Ok(value),
-                Err(Error::Unavailable(_)) if self.request.has_waited(&mut first_failure, PATIENCE) => {
-                    return Err(Stop::Incomplete("the source did not answer".to_owned()));
-                }
-                Err(Error::Unavailable(error)) => complaints.pause("source", &error),
-                Err(error) if error.is_gap() || error.has_code("NOFEED") => {
-                    return Err(Stop::NeedsCopy(format!("the feed cannot continue ({error})")));
-                }
-                Err(error) => return Err(permanent(format!("source: {error}")).into()),
-            }
-        }
+        ask(&self.request, || attempt(&mut self.source))
     }
 
     fn selection(&self) -> String {
@@ -267,7 +257,7 @@ impl<'a> Run<'a> {
     }
 
     /// Looks for the changes that no feed has, and finds out if the target has restarted without its data.
-    fn check(&mut self) -> Result<(), Stop> {
+    fn check(&mut self, is_last: bool) -> Result<(), Stop> {
         if self.offer.is_due() && !self.request.is_made() {
             let only = self.standby.server.database;
             // After an error the offer is due again, and the feeds are followed meanwhile.
@@ -276,7 +266,8 @@ impl<'a> Run<'a> {
         self.check_keyspaces()?;
         self.monitor.record_keyspaces(&self.standby.state.keyspaces, self.copier.schedule.covered());
         self.standby.commit()?;
-        self.mirror_libraries()
+        self.mirror_libraries()?;
+        self.mirror_indexes(is_last)
     }
 
     fn uncovered_change(&self, current: Vec<Keyspace>) -> Option<String> {
@@ -294,15 +285,14 @@ impl<'a> Run<'a> {
         self.uncovered_change(latest).map_or(Ok(()), |reason| Err(Stop::NeedsCopy(reason)))
     }
 
-    fn warn_of_indexes(&mut self) -> Result<(), Stop> {
-        let exist = self.ask(|source| match source.call(&[b"INFO", b"search"]) {
-            Err(Error::Refused(_)) => Ok(false),
-            reply => reply.map(|info| crate::indexes::exist(info.as_bytes().unwrap_or_default())),
-        })?;
-        if exist {
-            crate::indexes::warn();
+    fn mirror_indexes(&mut self, is_last: bool) -> Result<(), Stop> {
+        let are_in_use =
+            self.source.index_revision().number.is_some() || !self.standby.state.indexes.is_empty();
+        if std::mem::take(&mut self.standby.may_lack_indexes) && are_in_use {
+            self.indexes.mark_stale();
         }
-        Ok(())
+        let wanted = ask(&self.request, || self.indexes.read(&mut self.source, is_last))?;
+        wanted.map_or(Ok(()), |wanted| self.indexes.write(&wanted, &mut self.standby))
     }
 
     fn mirror_libraries(&mut self) -> Result<(), Stop> {
@@ -312,7 +302,7 @@ impl<'a> Run<'a> {
         })?;
         match listed {
             Ok(wanted) if self.libraries.as_ref() != Some(&wanted) => {
-                self.warn_of_indexes()?;
+                ask(&self.request, || self.indexes.probe(&mut self.source))?;
                 let mut copied = self.standby.state.libraries.clone();
                 self.standby.ask(|target| libraries::mirror(&wanted, target, &mut copied))?;
                 (self.standby.state.libraries, self.libraries) = (copied, Some(wanted));
@@ -324,5 +314,23 @@ impl<'a> Run<'a> {
             _ => {}
         }
         Ok(())
+    }
+}
+
+/// Repeats a request while the source is unavailable.
+fn ask<T>(request: &FinishRequest, mut attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Stop> {
+    let (mut first_failure, mut complaints) = (None, Complaints::default());
+    loop {
+        match attempt() {
+            Ok(value) => return Ok(value),
+            Err(Error::Unavailable(_)) if request.has_waited(&mut first_failure, PATIENCE) => {
+                return Err(Stop::Incomplete("the source did not answer".to_owned()));
+            }
+            Err(Error::Unavailable(error)) => complaints.pause("source", &error),
+            Err(error) if error.is_gap() || error.has_code("NOFEED") => {
+                return Err(Stop::NeedsCopy(format!("the feed cannot continue ({error})")));
+            }
+            Err(error) => return Err(permanent(format!("source: {error}")).into()),
+        }
     }
 }

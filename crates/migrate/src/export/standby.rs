@@ -64,6 +64,8 @@ pub(super) struct Standby {
     /// The skipped keys that this process has named.
     pub(super) named: Seen,
     pub(super) allowed_missing: Vec<Unsupported>,
+    /// Set by a flush, with which Redis drops its indexes.
+    pub(super) may_lack_indexes: bool,
     /// The databases that the target is known to have.
     databases: BTreeSet<u64>,
     /// The source's cluster id.
@@ -112,6 +114,7 @@ impl Standby {
             seen: None,
             named: Seen::default(),
             allowed_missing: Vec::new(),
+            may_lack_indexes: false,
             databases: BTreeSet::from([home]),
             source: String::new(),
             replace: false,
@@ -206,7 +209,7 @@ impl Standby {
         self.register()
     }
 
-    /// Fences what earlier runs write outside the journal: periodic copies, deadlines and libraries. The journal fences itself.
+    /// Fences what earlier runs write outside the journal: periodic copies, deadlines, libraries and indexes. The journal fences itself.
     pub(super) fn register(&mut self) -> io::Result<()> {
         if self.server.cluster_id.is_some() && self.server.registration.is_none() {
             let mut check = || match self.journal.watch()?.as_bytes() == Some(&self.journal.stored[..]) {

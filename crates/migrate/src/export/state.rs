@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::keyspaces::Keyspaces;
 use super::skipped::Skipped;
 use crate::import::deadlines::Postponed;
+use crate::indexes::Copied;
 use crate::link::permanent;
 use crate::unsupported::Unsupported;
 
@@ -50,6 +51,8 @@ pub(super) struct State {
     /// Empty unless the target's keys are from this source.
     pub(super) keyspaces: Keyspaces,
     pub(super) libraries: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Copied::is_empty")]
+    pub(super) indexes: Copied,
     pub(super) postponed: Postponed,
     /// The operations that were left out or replaced, since the target lacks them.
     pub(super) missing_operations: BTreeSet<String>,

@@ -90,6 +90,15 @@ impl Keyspace {
     }
 }
 
+/// What `FEED INFO` says about the definitions of indexes.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) struct IndexRevision {
+    /// `None` while there is no index.
+    pub(crate) number: Option<i64>,
+    /// Whether the node is of an earlier release, which shows none.
+    pub(crate) is_hidden: bool,
+}
+
 /// The reply to `FEED LAG`.
 #[derive(Clone, Copy)]
 pub(crate) struct Lag {
@@ -104,6 +113,7 @@ pub(crate) struct Lag {
 pub(crate) struct Source {
     link: Link,
     discovered_at: Option<Instant>,
+    index_revision: IndexRevision,
 }
 
 impl Source {
@@ -119,7 +129,11 @@ impl Source {
 
     /// Connects at the first call.
     pub(crate) fn new(server: &Server) -> Source {
-        Source { link: Link::new(server, None).with_timeout(REPLY_TIMEOUT), discovered_at: None }
+        Source {
+            link: Link::new(server, None).with_timeout(REPLY_TIMEOUT),
+            discovered_at: None,
+            index_revision: IndexRevision::default(),
+        }
     }
 
     /// Another connection to the same cluster.
@@ -146,6 +160,19 @@ impl Source {
             Value::Error(reply) => Err(Error::Refused(reply)),
             value => Ok(value),
         }
+    }
+
+    /// Runs requests that select databases, on a connection of their own.
+    pub(crate) fn with_link<T>(&mut self, run: impl FnOnce(&mut Link) -> io::Result<T>) -> Result<T, Error> {
+        run(&mut self.duplicate().link).map_err(|error| {
+            self.move_to_next_node();
+            self.on_failure(error)
+        })
+    }
+
+    /// As of the last listing of keyspaces.
+    pub(crate) fn index_revision(&self) -> IndexRevision {
+        self.index_revision
     }
 
     /// Returns whether the user may list the nodes.
@@ -194,7 +221,9 @@ impl Source {
 
     /// The same with every change that preceded the call. It needs the catalog's quorum.
     pub(crate) fn latest_keyspaces(&mut self) -> Result<Vec<Keyspace>, Error> {
-        self.list_keyspaces(&[b"FEED", b"INFO", b"LATEST"])
+        let keyspaces = self.list_keyspaces(&[b"FEED", b"INFO", b"LATEST"])?;
+        self.index_revision.is_hidden = keyspaces.iter().any(|row| row.id.is_none());
+        Ok(keyspaces)
     }
 
     /// The latest keyspaces, and a cursor that follows every write to the selected ones that was acknowledged before the call.
@@ -229,6 +258,8 @@ impl Source {
     fn list_keyspaces(&mut self, command: &[&[u8]]) -> Result<Vec<Keyspace>, Error> {
         let number = |row, name| integer(field(row, name)).unwrap_or(0).unsigned_abs();
         let reply = self.call(command)?;
+        self.index_revision.number =
+            items(&reply).iter().find_map(|row| integer(field(row, "index_revision")));
         let describe = |row| Keyspace {
             name: text(field(row, "keyspace")),
             id: integer(field(row, "id")),

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::copier::{Copier, Urgency};
+use super::indexes::Indexes;
 use super::layout::Layout;
 use super::state::State;
 use super::task::{Complaints, End, Key, Task};
@@ -56,6 +57,7 @@ pub(super) struct Scanner<'a> {
     state: &'a mut State,
     source: Link,
     copier: Copier<'a>,
+    indexes: Indexes,
     has_warned: bool,
 }
 
@@ -67,13 +69,23 @@ impl<'a> Scanner<'a> {
         layout: &Layout,
     ) -> Self {
         let copier = Copier::new(task, layout.max_argument_bytes);
-        Scanner { source: task.source(), task, journal, state, copier, has_warned: false }
+        Scanner {
+            source: task.source(),
+            task,
+            journal,
+            state,
+            copier,
+            indexes: Indexes::new(task),
+            has_warned: false,
+        }
     }
 
     pub(super) fn run(mut self) -> io::Result<End> {
         self.task.allow_full_copy(self.state)?;
         self.task.progress().is_scanning = true;
         (self.state.position, self.state.dirty) = (None, Vec::new());
+        // Only the replication stream names new aliases.
+        self.state.aliases.take_if(|known| known.is_empty());
         self.journal.store(self.task, self.state)?;
         let mut complaints = Complaints::default();
         while !self.task.has_given_up() {
@@ -125,6 +137,7 @@ impl<'a> Scanner<'a> {
     fn follow(&mut self, round: &mut Round<'_>) -> io::Result<bool> {
         let started = Instant::now();
         self.copy_all()?;
+        self.copy_indexes(round)?;
         let rests_until = Instant::now() + started.elapsed() * REST_PER_COPY;
         let (mut audited_at, mut polled_at, mut gap) = (None::<Instant>, Instant::now(), None);
         while !lock(round.inbox).is_closed {
@@ -142,7 +155,8 @@ impl<'a> Scanner<'a> {
             }
             let has_applied = self.apply_events(round)?;
             if self.task.has_caught_up() {
-                return self.finish(round, gap).map(|()| true);
+                self.finish(round, gap)?;
+                return self.copy_indexes(round).map(|()| true);
             }
             if polled_at.elapsed() >= POLL_INTERVAL {
                 self.poll(round)?;
@@ -177,6 +191,9 @@ impl<'a> Scanner<'a> {
     fn audit(&mut self, round: &mut Round<'_>) -> io::Result<Option<Gap>> {
         let before = std::mem::replace(&mut round.reading, Reading::read(&mut self.source)?);
         round.may_have_changed_groups |= round.reading.may_have_changed_groups(&before);
+        if round.reading.may_have_changed_indexes(&before) {
+            self.indexes.mark_stale();
+        }
         let is_flushed = lock(round.inbox).is_flushed;
         Ok(is_flushed
             .then_some(Gap::Replaced)
@@ -194,7 +211,15 @@ impl<'a> Scanner<'a> {
         if self.state.postponed.is_any() {
             self.journal.keep_alive(self.task, self.state)?;
         }
+        self.indexes.copy_if_stale(self.task, self.journal, self.state)?;
         self.copy_libraries()
+    }
+
+    fn copy_indexes(&mut self, round: &Round<'_>) -> io::Result<()> {
+        if round.reading.may_have_search() {
+            self.indexes.mark_stale();
+        }
+        self.indexes.copy_if_stale(self.task, self.journal, self.state)
     }
 
     /// Fails if the events are off, since this user cannot turn them on.

@@ -8,7 +8,7 @@ use super::state::state_key;
 use crate::link::{Link, bytes, field, integer, item, items, number};
 
 const DEFAULT_ARGUMENT_BYTES: usize = 16 << 20;
-pub(super) const DATABASES: u64 = 16;
+pub(crate) const DATABASES: u64 = 16;
 
 struct Keyspace {
     database: u64,

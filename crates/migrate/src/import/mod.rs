@@ -15,6 +15,7 @@ mod earlier_runs;
 mod events;
 mod eviction;
 mod feed;
+mod indexes;
 pub(super) mod layout;
 mod moves;
 pub(super) mod progress;

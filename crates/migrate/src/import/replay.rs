@@ -21,6 +21,7 @@ use super::copier::Copier;
 use super::deadlines::Postponed;
 use super::dirty::Dirty;
 use super::feed::{Feed, Message};
+use super::indexes::Indexes;
 use super::layout::Layout;
 use super::moves::Window;
 use super::queue::Chunk;
@@ -83,6 +84,7 @@ pub(super) struct Replay<'a> {
     /// The commands and argument counts that the target has executed without an error.
     proven: BTreeSet<(CommandId, usize)>,
     are_libraries_stale: bool,
+    indexes: Indexes,
     copier: Copier<'a>,
     /// The source gets a rest after `copies` that were slow to read.
     rests_until: Instant,
@@ -123,6 +125,7 @@ impl<'a> Replay<'a> {
             copies: VecDeque::new(),
             proven: BTreeSet::new(),
             are_libraries_stale: true,
+            indexes: Indexes::new(task),
             copier: Copier::new(task, layout.max_argument_bytes),
             rests_until: Instant::now(),
             window: Window::new(),
@@ -140,6 +143,7 @@ impl<'a> Replay<'a> {
             return stop;
         }
         self.publish();
+        self.indexes.doubt(self.state);
         let feed = Feed::start(self.task, self.position.as_ref());
         loop {
             if let Err(stop) = self.step(&feed) {
@@ -241,6 +245,7 @@ impl<'a> Replay<'a> {
         self.task.progress().full_copies += 1;
         (self.epoch, self.received, self.position) = (epoch, position.offset, Some(position));
         self.are_libraries_stale = true;
+        self.indexes.doubt(self.state);
         self.commit().map(drop)
     }
 

@@ -5,7 +5,7 @@ use std::io::{self, BufReader};
 use std::time::Duration;
 
 use keypact_data::rdb::Detail;
-use keypact_data::rdb::decode::Record;
+use keypact_data::rdb::decode::{Record, SEARCH_INDEXES};
 
 use super::deadlines::Postponed;
 use super::queue::{Chunk, Reader};
@@ -15,6 +15,7 @@ use super::task::Task;
 use crate::copy::QUEUED_BATCHES;
 use crate::host::channel::sync_channel;
 use crate::host::thread;
+use crate::indexes::PossibleAliases;
 use crate::journal::Journal;
 use crate::link::{Pipeline, number, permanent};
 use crate::meter::Observed;
@@ -89,18 +90,20 @@ pub(super) fn load(task: &Task, file: &[Chunk], journal: &mut Journal, state: &m
         let report =
             sent.map_err(|error| if is_fatal(&error.to_string()) { permanent(error) } else { error })?;
         alive?;
-        let database =
+        let (database, aliases) =
             read.map_err(|error| permanent(format!("cannot read the source's snapshot: {error}")))?;
         if report.failed > 0 {
             return Err(permanent(format!("{} not copied; see above", report.failed)));
         }
         task.progress().skipped.extend(report.skipped.keys());
         (state.postponed, state.evicted) = (postponed, state.evicted.max(report.dropped));
+        state.aliases = aliases;
         Ok(database)
     })
 }
 
-fn copy_file(task: &Task, file: &[Chunk], writer: &mut Writer) -> io::Result<u64> {
+/// Returns the database of the stream, and the possible aliases if the file has indexes.
+fn copy_file(task: &Task, file: &[Chunk], writer: &mut Writer) -> io::Result<(u64, Option<PossibleAliases>)> {
     let meter = writer.meter();
     meter.expect(file.iter().map(|chunk| chunk.length() as u64).sum());
     let observed = Observed(Reader::new(file), |bytes| meter.advance(bytes));
@@ -110,14 +113,15 @@ fn copy_file(task: &Task, file: &[Chunk], writer: &mut Writer) -> io::Result<u64
         Record::Key(key) => rdb::copy_key(file, &key, key.database, writer),
         Record::Library(code) => writer.library(&code),
         // A module that is merely loaded may write such data, and the user could not remove it.
-        Record::ModuleData(reason) if warnings.insert(reason.clone()) => {
+        Record::ModuleData(reason) if warnings.insert(reason.clone()) && reason != SEARCH_INDEXES => {
             note(format!("warning: module data is not copied: {reason}"));
             Ok(())
         }
         _ => Ok(()),
     })?;
     writer.flush()?;
-    Ok(summary.aux.get(&b"repl-stream-db"[..]).and_then(|digits| number(digits)).unwrap_or(0))
+    let database = summary.aux.get(&b"repl-stream-db"[..]).and_then(|digits| number(digits)).unwrap_or(0);
+    Ok((database, warnings.contains(SEARCH_INDEXES).then_some(summary.possible_aliases)))
 }
 
 /// Postpones a batch's deadlines, and records its libraries.

@@ -11,6 +11,7 @@ use super::deadlines::Postponed;
 use super::eviction::{Evictable, Evictions};
 use super::task::{Key, Task};
 use crate::host::{self, Instant};
+use crate::indexes::{Copied, PossibleAliases};
 use crate::journal::{ABORTED, Journal, Outcome, refused};
 use crate::link::{Link, Pipeline, permanent};
 use crate::unsupported::Unsupported;
@@ -51,6 +52,11 @@ pub(super) struct State {
     /// The keys that may differ from the source's at that position.
     pub(super) dirty: Vec<Key>,
     pub(super) libraries: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Copied::is_empty")]
+    pub(super) indexes: Copied,
+    /// `None` until a snapshot or the stream has shown an index.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) aliases: Option<PossibleAliases>,
     pub(super) postponed: Postponed,
     /// Set if the source has other shards, since the nodes read only the state of the first.
     pub(super) others_may_postpone: bool,

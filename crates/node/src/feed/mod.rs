@@ -124,16 +124,20 @@ fn map<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
 }
 
 /// The reply to `FEED INFO`. With `LATEST` it has ids, which tell a keyspace from a dropped one of the same name.
+/// While there are indexes it has their revision, so that a follower need not poll the catalog for them.
 fn info(cx: &Services<'_>, is_latest: bool) -> Value {
     let keyspaces = cx.catalog().topology().user_keyspaces().filter(|it| it.can_be_followed());
+    let index_revision =
+        cx.catalog().has_indexes(None).then(|| cx.catalog().table_revision(crate::catalog::Table::Indexes));
     let rows = keyspaces.map(|keyspace| {
         let name = ("keyspace", Value::bulk(keyspace.name.clone()));
         let database = ("database", Value::Integer(cx.catalog().database_of(keyspace).into()));
         let size = ("size", Value::Integer(keyspace.policy.feed_bytes() as i64));
-        match is_latest {
-            true => map([name, database, size, ("id", Value::Integer(keyspace.id.0.into()))]),
-            false => map([name, database, size]),
-        }
+        let id = is_latest.then(|| ("id", Value::Integer(keyspace.id.0.into())));
+        let revision =
+            index_revision.map(|revision| ("index_revision", Value::Integer(revision.cast_signed())));
+        let fields = [name, database, size].into_iter().chain(id).chain(revision);
+        Value::Map(fields.map(|(name, value)| (Value::bulk(name), value)).collect())
     });
     Value::Array(rows.collect())
 }

@@ -4,6 +4,8 @@
 //! Every command goes through the catalog's leader, with the revision of the table that it has seen. So even a refusal or a list is never
 //! based on an outdated copy.
 
+mod definitions;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -100,6 +102,7 @@ impl<'a> Plan<'a> {
         match (command.spec().name, indexes.row(database, name)) {
             ("flushall", _) => self.changes.push(RecordChange::Clear { table: Table::Indexes }),
             ("flushdb", _) => indexes.rows(database).for_each(|(name, _)| self.delete(name)),
+            ("ft._definitions", _) => return Ok(definitions::list(indexes, database, command)),
             ("ft._list", _) => {
                 return Ok(Value::Set(
                     indexes.definitions(database).map(|it| Value::bulk(it.name().to_vec())).collect(),

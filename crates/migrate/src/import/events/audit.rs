@@ -3,6 +3,7 @@
 use std::io;
 
 use super::setting::{NAME, publishes_all};
+use crate::indexes::logged::Logged;
 use crate::link::{Link, Pipeline, info_field, item, items, text};
 
 /// They change when the source restarts, is replaced behind its address, or may load another server's data.
@@ -47,7 +48,7 @@ impl Reading {
     pub(super) fn read(source: &mut Link) -> io::Result<Reading> {
         let mut commands = Pipeline::default();
         commands.push(&[b"CONFIG", b"GET", NAME]);
-        for section in ["server", "replication", "commandstats"] {
+        for section in ["default", "replication", "commandstats"] {
             commands.push(&[b"INFO", section.as_bytes()]);
         }
         let replies = source.exchange(&commands)?;
@@ -83,6 +84,20 @@ impl Reading {
     /// A blocked `XREADGROUP` is not counted until it returns.
     pub(super) fn may_have_changed_groups(&self, before: &Reading) -> bool {
         !self.has_statistics() || self.has_run_any(before, &GROUP_COMMANDS)
+    }
+
+    /// A managed service may hide its modules or its statistics.
+    pub(super) fn may_have_search(&self) -> bool {
+        !self.has_statistics()
+            || ["name=search", "cmdstat_FT.", "cmdstat_ft."].iter().any(|sign| self.info.contains(sign))
+    }
+
+    /// The indexes are not simply polled, because `FT.INFO` would keep a temporary one from expiring.
+    pub(super) fn may_have_changed_indexes(&self, before: &Reading) -> bool {
+        let defines = |line: &&str| {
+            line.strip_prefix("cmdstat_").is_some_and(|rest| Logged::of(rest.as_bytes()).is_some())
+        };
+        self.info.lines().filter(defines).any(|line| !before.info.contains(line))
     }
 
     pub(super) fn gap_since(&self, before: &Reading) -> Option<Gap> {

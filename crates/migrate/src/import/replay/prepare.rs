@@ -1,10 +1,10 @@
-//! Adapts a batch to the target: divides its moves between partitions, and probes the keys that may have been evicted.
+//! Adapts a batch to the target: divides its moves between partitions, and probes the keys that may have been evicted or emptied.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use super::{Replay, Stop};
-use crate::import::batch::{Batch, Encoded};
+use crate::import::batch::{Batch, Encoded, Entry};
 use crate::import::eviction::Evictable;
 use crate::import::moves::{Demand, List, Lists, demands};
 use crate::import::task::Key;
@@ -19,7 +19,8 @@ impl Replay<'_> {
             self.window.adapt(size.divided, lists.0.values().map(List::bytes).sum());
             lists.divide(&mut entries, size.spare_bytes(&self.layout));
         }
-        Ok(Encoded::new(self.state.evictable.with_probes(entries), self.journal.database))
+        let entries = with_document_probes(self.state.evictable.with_probes(entries));
+        Ok(Encoded::new(entries, self.journal.database))
     }
 
     /// Commands may have been replayed without probes on keys that the target has begun to evict.
@@ -33,6 +34,26 @@ impl Replay<'_> {
             false => Err(Stop::NeedsFullCopy("the target has a new eviction policy".to_owned())),
         }
     }
+}
+
+/// Keypact deletes a document together with the last child of its root, but not every source does. So such a key is copied.
+fn with_document_probes(entries: Vec<Entry>) -> Vec<Entry> {
+    let probe = |entry: &Entry| {
+        let (database, command) = entry.replayed()?;
+        let may_empty = matches!(command.spec().name, "json.del" | "json.forget")
+            && !matches!(command.argument(2)?, b"$" | b".");
+        command.argument(1).filter(|_| may_empty).map(|key| Entry::Probe((database, key.to_vec())))
+    };
+    if entries.iter().find_map(probe).is_none() {
+        return entries;
+    }
+    let mut probed = Vec::with_capacity(entries.len());
+    for entry in entries {
+        let next = probe(&entry);
+        probed.push(entry);
+        probed.extend(next);
+    }
+    probed
 }
 
 fn read_lists(target: &mut Link, demands: &BTreeMap<Key, Demand>) -> io::Result<Lists> {

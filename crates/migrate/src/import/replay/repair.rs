@@ -1,4 +1,4 @@
-//! Brings over what replaying does not: dirty keys, function libraries and the read counters of consumer groups.
+//! Brings over what replaying does not: dirty keys, function libraries, indexes and the read counters of consumer groups.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,6 +40,7 @@ impl Replay<'_> {
             }
             self.are_libraries_stale = false;
         }
+        self.complaints.tolerate(self.indexes.copy_if_stale(self.task, self.journal, self.state))?;
         self.copy_unordered(Urgency::Paced)?;
         if self.copies.is_empty() && Instant::now() >= self.rests_until {
             self.read_copies()?;
@@ -155,6 +156,7 @@ impl Replay<'_> {
         }
         Ok(!self.state.has_uncounted_reads
             && !self.are_libraries_stale
+            && !self.indexes.is_stale()
             && self.dirty.unordered().next().is_none())
     }
 }

@@ -1,6 +1,6 @@
 //! Decides what each command of the stream becomes at the target.
 
-use keypact_data::{Command, Place};
+use keypact_data::{Command, Family, Place};
 use keypact_resp::Arguments;
 
 use super::{Replay, Stop, streams};
@@ -9,6 +9,7 @@ use crate::import::deadlines::has_duration;
 use crate::import::layout::{DATABASES, Layout};
 use crate::import::snapshot::purge;
 use crate::import::task::{End, Key};
+use crate::indexes::logged::{Logged, deletes_documents};
 use crate::link::{Pipeline, bytes, items, number, permanent};
 
 /// Payloads of this type and later ones can hold field deadlines, which a copy postpones.
@@ -21,6 +22,12 @@ enum Action {
     /// One database, or all.
     Purge(Option<u64>),
     Swap(u64, u64),
+}
+
+/// What a filter selects depends on the source's version, and differs between Redis and Valkey.
+fn has_json_filter(command: &Command) -> bool {
+    let has_filter = |key_at: usize| command.argument(key_at + 1).is_some_and(|path| path.contains(&b'?'));
+    command.spec().family() == Family::Json && command.key_indices().any(has_filter)
 }
 
 impl Replay<'_> {
@@ -92,8 +99,10 @@ impl Replay<'_> {
         } else if is_any(&["function"]) {
             self.are_libraries_stale = true;
             return Ok(None);
-        } else if crate::indexes::is_definition(name) {
-            crate::indexes::warn();
+        } else if deletes_documents(&arguments) {
+            return Err(Stop::NeedsFullCopy("the source dropped an index with its documents".to_owned()));
+        } else if let Some(logged) = Logged::of(name) {
+            self.indexes.observe(logged, &arguments, self.state);
             return Ok(None);
         } else if is_any(&["swapdb"]) {
             return Ok(Some(Action::Swap(database_at(1)?, database_at(2)?)));
@@ -140,6 +149,7 @@ impl Replay<'_> {
         };
         // The order of `SORT ALPHA` depends on the source's locale, and its patterns read keys that it does not name.
         let needs_copy = name == "sort"
+            || has_json_filter(&command)
             || source_ms.is_none()
             || command.spec().foreign_format().is_some()
             || (name == "restore"
@@ -183,7 +193,8 @@ impl Replay<'_> {
         }
     }
 
-    fn flush(&self, database: Option<u64>) -> Option<Action> {
+    fn flush(&mut self, database: Option<u64>) -> Option<Action> {
+        self.indexes.doubt(self.state);
         if database.is_some_and(|database| database >= DATABASES || !self.task.follows(database)) {
             return None;
         }
@@ -212,6 +223,7 @@ impl Replay<'_> {
             return Err(needs_full_copy("which cannot be replayed"));
         }
         self.journal.swap(first, second).map_err(|error| needs_full_copy(&format!("and {error}")))?;
+        self.indexes.doubt(self.state);
         self.dirty.swap(first, second);
         self.layout = self.task.retry(|| Layout::read(&mut self.journal.link, self.journal.database))?;
         // They name their databases as these were at the time of reading.

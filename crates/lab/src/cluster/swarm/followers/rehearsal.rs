@@ -3,6 +3,8 @@
 //! The seed's own cluster has the faults, but other workloads share it. Here the application can flush, swap and write to all
 //! databases, and every key is compared after each round, before a later write or a new copy can hide a difference.
 
+mod indexes;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -225,7 +227,7 @@ impl Rehearsal<'_> {
 pub(super) fn import(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
     let database = rehearsal.only;
     let scan = rehearsal.cluster.random.chance(250_000);
-    rehearsal.mirror(Side::Redis, Side::Cluster, |cluster| {
+    let start = |cluster: &mut NewCluster| {
         cluster.start_follower(move |target, on_start| {
             let options = import::Options {
                 source: Redis::server(database),
@@ -240,13 +242,15 @@ pub(super) fn import(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
             on_start(request.clone())?;
             import::follow(options, request)
         })
-    })?;
-    rehearsal.check_comparison()
+    };
+    rehearsal.mirror(Side::Redis, Side::Cluster, start)?;
+    rehearsal.check_comparison()?;
+    indexes::rehearse(rehearsal, Side::Redis, !scan, start)
 }
 
 pub(super) fn export(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
     let database = rehearsal.only;
-    rehearsal.mirror(Side::Cluster, Side::Redis, |cluster| {
+    let start = |cluster: &mut NewCluster| {
         cluster.start_follower(move |source, on_start| {
             let options = export::Options {
                 source: source.clone(),
@@ -258,7 +262,9 @@ pub(super) fn export(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
             };
             export::follow(&options, &offer(), on_start)
         })
-    })
+    };
+    rehearsal.mirror(Side::Cluster, Side::Redis, start)?;
+    indexes::rehearse(rehearsal, Side::Cluster, true, start)
 }
 
 /// The moment after each round must be restored exactly.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use keypact_data::rdb::crc64_update;
-use keypact_data::{Command, Partition};
+use keypact_data::{Command, Family, Partition};
 use keypact_resp::Value;
 
 use crate::cluster::feeds::change::parse;
@@ -48,6 +48,7 @@ impl Databases {
     pub(super) fn execute(&mut self, number: u8, mut command: Command) -> (Value, Vec<Vec<u8>>) {
         let database = self.0.entry(number).or_insert_with(Database::new);
         command.revise();
+        command.mark_version_5((command.spec().family() == Family::Json).then_some(usize::MAX));
         if !command.spec().is_write() {
             return (database.partition.read(FROZEN_MS, &command), Vec::new());
         }
@@ -84,14 +85,18 @@ impl Databases {
             .collect()
     }
 
-    /// All keys and these function libraries as an RDB file.
-    pub(super) fn save<'a>(&self, libraries: impl Iterator<Item = &'a Vec<u8>>) -> Vec<u8> {
+    /// All keys, these function libraries and the records of modules as an RDB file.
+    pub(super) fn save<'a>(
+        &self,
+        libraries: impl Iterator<Item = &'a Vec<u8>>,
+        module_data: &[u8],
+    ) -> Vec<u8> {
         const LONG_LENGTH: u8 = 0x80;
         const LIBRARY: u8 = 0xf5;
         const EXPIRY_MS: u8 = 0xfc;
         const SELECT: u8 = 0xfe;
         const END: u8 = 0xff;
-        let mut file = b"REDIS0012".to_vec();
+        let mut file = [b"REDIS0012", module_data].concat();
         for code in libraries {
             file.extend([LIBRARY, LONG_LENGTH]);
             file.extend((code.len() as u32).to_be_bytes());

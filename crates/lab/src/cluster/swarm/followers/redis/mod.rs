@@ -4,6 +4,7 @@
 
 mod databases;
 mod replication;
+mod search;
 mod server;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -84,6 +85,15 @@ impl Redis {
     /// Takes its JSON documents and Bloom filters away.
     pub(super) fn unload_modules(&mut self) {
         self.server.lacks_modules = true;
+    }
+
+    pub(super) fn load_search(&mut self) {
+        self.server.search = Some(search::Search::default());
+    }
+
+    /// For each index its name and those of its fields, and then for each alias its name and that of its index.
+    pub(super) fn definitions(&self) -> Vec<Vec<String>> {
+        self.server.search.iter().flat_map(search::Search::definitions).collect()
     }
 
     /// Makes `KEYSPACE` an unknown command. Otherwise the tools take it for a server with Keypact's Bloom filters.

@@ -9,6 +9,7 @@ use keypact_simulator::Random;
 
 use super::databases::Databases;
 use super::replication::Replication;
+use super::search::Search;
 use crate::cluster::feeds::change::parse;
 
 #[derive(Default)]
@@ -28,6 +29,8 @@ pub(super) struct Server {
     databases: Databases,
     /// Their code, by name.
     pub(super) libraries: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// `None` without that module.
+    pub(super) search: Option<Search>,
     replication: Replication,
     sessions: BTreeMap<u64, Session>,
     /// The writes of the command in progress, each with its database.
@@ -69,6 +72,7 @@ impl Server {
             databases: Databases::default(),
             replication: Replication::new(random.pick(&[1_000, usize::MAX, usize::MAX])),
             libraries: BTreeMap::new(),
+            search: None,
             sessions: BTreeMap::new(),
             writes: Vec::new(),
             event_flags: String::new(),
@@ -130,8 +134,10 @@ impl Server {
 
     fn add_replica(&mut self, id: u64, arguments: &Arguments) {
         let (history, next) = (arguments.get(1).unwrap_or_default(), number(arguments, 2).unwrap_or(-1));
-        let bytes =
-            self.replication.synchronize(history, next, || self.databases.save(self.libraries.values()));
+        let module_data = self.search.as_ref().map(Search::save).unwrap_or_default();
+        let bytes = self
+            .replication
+            .synchronize(history, next, || self.databases.save(self.libraries.values(), &module_data));
         self.session(id).is_replica = true;
         self.session(id).output.extend_from_slice(&bytes);
     }
@@ -260,8 +266,13 @@ impl Server {
         (self.lacks_modules && needs_module) || (self.lacks_keyspaces && command == b"keyspace")
     }
 
-    /// Runs a command on keys.
+    /// Runs a command on keys or indexes.
     fn access(&mut self, database: u8, arguments: Arguments) -> Value {
+        if let Some(search) = self.search.as_mut().filter(|_| name_of(&arguments).starts_with("ft.")) {
+            let reply = search.execute(database, &arguments);
+            self.writes.extend((reply == Value::ok()).then_some((database, arguments)));
+            return reply;
+        }
         let command = match Command::parse(arguments.clone()) {
             Ok(command) if command.spec().place() == Place::Partition => command,
             Ok(command) => return Value::error("ERR", format!("unknown command '{}'", command.spec().name)),
@@ -288,6 +299,9 @@ impl Server {
         match number(&arguments, 1).zip(number(&arguments, 2)) {
             Some((first, second)) => self.databases.swap(first, second),
             None => self.databases.flush((name == "flushdb").then_some(database)),
+        }
+        if let Some(search) = self.search.as_mut().filter(|_| name != "swapdb") {
+            *search = Search::default();
         }
         for session in self.sessions.values_mut() {
             let is_replaced = |(watched, _): &(u8, _)| name != "flushdb" || *watched == database;
