@@ -9,6 +9,7 @@ use keypact_data::internal::handlers::*;
 use keypact_data::internal::values::Kind;
 
 use crate::chinese;
+use crate::index_filter::IndexFilter;
 use crate::shape::{self, Coordinates};
 use crate::source::{Locator, Source};
 use crate::text::Analyzer;
@@ -22,7 +23,8 @@ const PATHS_BYTES_MAX: usize = 16 << 20;
 
 /// These only save memory or time in Redis, and so are accepted without effect.
 const INDEX_HINTS: [&str; 6] = ["NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS", "MAXTEXTFIELDS", "ASYNC"];
-const FIELD_FLAGS: [&str; 8] =
+/// In the order in which `FT.INFO` lists them.
+pub(crate) const FIELD_FLAGS: [&str; 8] =
     ["CASESENSITIVE", "SORTABLE", "UNF", "NOSTEM", "NOINDEX", "WITHSUFFIXTRIE", "INDEXEMPTY", "INDEXMISSING"];
 
 /// The reply to a command that names no index. Clients compare the whole text, which differs by one letter for `FT.DROPINDEX`.
@@ -80,6 +82,12 @@ pub struct Definition {
     needs_version_5: bool,
     pub(crate) kind: Kind,
     prefixes: Vec<Vec<u8>>,
+    pub(crate) filter: Option<IndexFilter>,
+    pub(crate) temporary_seconds: Option<u64>,
+    /// `INDEXALL`, which is only shown.
+    pub(crate) indexes_all: bool,
+    /// The positions of `SKIPINITIALSCAN` among the words of the client's command.
+    skip_positions: Vec<usize>,
     pub(crate) hints: Vec<&'static str>,
     /// A document's score is multiplied by its value of `score_field`, or else by `score`.
     pub(crate) score: f64,
@@ -124,16 +132,34 @@ impl FieldKind {
 impl Definition {
     /// Reads an `FT.CREATE`.
     pub fn parse(create: &Command) -> Fallible<Definition> {
-        Definition::of_words(create.arguments().iter().skip(1), PATHS_BYTES_MAX)
+        let definition = Definition::of_words(create.arguments().iter().skip(1), PATHS_BYTES_MAX)?;
+        if !definition.skips_initial_scan() {
+            return Ok(definition);
+        }
+        // That option concerns only this moment, and the stored command must also work where the documents exist.
+        let skip_positions = definition.skip_positions;
+        let words = create.arguments().iter().enumerate().skip(1);
+        let lasting = words.filter(|(at, _)| skip_positions.binary_search(at).is_err());
+        let stored = Definition::of_words(lasting.map(|(_, word)| word), PATHS_BYTES_MAX)?;
+        Ok(Definition { skip_positions, ..stored })
     }
 
     /// The definition after an `FT.ALTER`.
     pub fn altered(&self, alter: &Command) -> Fallible<Definition> {
         let mut words = Words::new(alter.arguments(), 2);
+        words.flag("skipinitialscan");
         if !(words.flag("schema") && words.flag("add")) {
             return Err(unsupported("option", words.value()?));
         }
-        Definition::of_words(self.command.arguments().iter().skip(1).chain(words), PATHS_BYTES_MAX)
+        require(words.left() >= 2, "No fields provided")?;
+        let altered =
+            Definition::of_words(self.command.arguments().iter().skip(1).chain(words), PATHS_BYTES_MAX)?;
+        let filters = self.filter.as_ref().zip(altered.filter.as_ref());
+        require(
+            filters.is_none_or(|(old, new)| old.sources().eq(new.sources())),
+            "a new field would give a name in the FILTER another meaning",
+        )?;
+        Ok(altered)
     }
 
     fn of_words<'a>(words: impl Iterator<Item = &'a [u8]>, paths_bytes_max: usize) -> Fallible<Definition> {
@@ -150,6 +176,10 @@ impl Definition {
             needs_version_5: false,
             kind: Kind::Hash,
             prefixes: Vec::new(),
+            filter: None,
+            temporary_seconds: None,
+            indexes_all: false,
+            skip_positions: Vec::new(),
             hints: Vec::new(),
             score: 1.0,
             score_field: None,
@@ -159,7 +189,7 @@ impl Definition {
             fields: Vec::new(),
         };
         let words = &mut Words::new(command.arguments(), 2);
-        definition.parse_options(words, paths_bytes_max)?;
+        let filter = definition.parse_options(words, paths_bytes_max)?;
         require(!words.is_empty(), "Fields arguments are missing")?;
         while !words.is_empty() {
             require(definition.fields.len() < FIELDS_MAX, "an index can have 1024 fields")?;
@@ -171,7 +201,22 @@ impl Definition {
             definition.needs_version_5 |= matches!(field.kind, FieldKind::Shape(_));
             definition.fields.push(field);
         }
+        let locate = |name: &[u8]| definition.locate_for_filter(name, paths_bytes_max);
+        definition.filter = filter.map(|text| IndexFilter::parse(text, locate)).transpose()?;
         Ok(definition)
+    }
+
+    /// A name outside the schema is a field of a hash, and is missing from every JSON document.
+    fn locate_for_filter(&mut self, name: &[u8], paths_bytes_max: usize) -> Fallible<Locator> {
+        match self.fields.iter().find(|field| field.name == name || field.locator.text == name) {
+            Some(field) if field.name == name => self.locator(&field.locator.text.clone(), paths_bytes_max),
+            Some(field) => Err(ErrorReply::err(format!(
+                "the FILTER must call the field `{}` by its name `{}`",
+                quoted(name),
+                quoted(&field.name)
+            ))),
+            None => Ok(Locator::of_hash(name)),
+        }
     }
 
     fn locator(&mut self, text: &[u8], paths_bytes_max: usize) -> Fallible<Locator> {
@@ -183,17 +228,41 @@ impl Definition {
         Locator::new(self.kind, text)
     }
 
-    fn parse_options(&mut self, words: &mut Words<'_>, paths_bytes_max: usize) -> Fallible<()> {
+    /// Returns the text of the `FILTER`, which needs the schema.
+    fn parse_options<'a>(
+        &mut self,
+        words: &mut Words<'a>,
+        paths_bytes_max: usize,
+    ) -> Fallible<Option<&'a [u8]>> {
+        let mut filter = None;
         let mut score_field = None;
         let mut language_field = None;
         while !words.flag("schema") {
             let word = words.next().ok_or(error("No schema found"))?;
+            self.needs_version_5 |=
+                ["filter", "temporary", "indexall", "noscoreidx"].iter().any(|new| is(word, new));
             match &word.to_ascii_lowercase()[..] {
                 b"on" => {
                     self.kind =
                         lookup("key type", words.value()?, &[("hash", Kind::Hash), ("json", Kind::Json)])?.1
                 }
                 b"prefix" => self.prefixes.extend(counted(words)?.into_iter().map(<[u8]>::to_vec)),
+                b"filter" => filter = Some(words.value()?),
+                // Redis takes -1 for a permanent index.
+                b"temporary" if words.flag("-1") => self.temporary_seconds = None,
+                b"temporary" => {
+                    let seconds =
+                        at_least(words.value()?, 1, "TEMPORARY needs a positive number of seconds")?;
+                    self.temporary_seconds = Some(seconds as u64);
+                }
+                b"skipinitialscan" => {
+                    self.skip_positions.push(self.command.arguments().len() - words.left() - 1)
+                }
+                b"indexall" => {
+                    let choices = [("enable", true), ("disable", false)];
+                    self.indexes_all = lookup("value of INDEXALL", words.value()?, &choices)?.1;
+                }
+                b"noscoreidx" => {}
                 b"score" => self.score = real(words.value()?)?,
                 b"score_field" => score_field = Some(words.value()?),
                 b"payload_field" => self.payload_field = Some(Locator::of_hash(words.value()?)),
@@ -215,7 +284,8 @@ impl Definition {
         self.needs_version_5 |=
             self.analyzer.needs_version_5() || language_field.is_some() || self.payload_field.is_some();
         self.score_field = score_field.map(|name| self.locator(name, paths_bytes_max)).transpose()?;
-        require((0.0..=1.0).contains(&self.score), "SCORE must be between 0 and 1")
+        require((0.0..=1.0).contains(&self.score), "SCORE must be between 0 and 1")?;
+        Ok(filter)
     }
 
     /// A hash of the whole definition. Equal definitions give equal indexes, so it identifies one.
@@ -232,7 +302,8 @@ impl Definition {
     pub fn memory_bytes(&self) -> u64 {
         let words_bytes = 4 * self.command.encoded_len() + 48 * self.command.arguments().len();
         let fields_bytes = self.fields.capacity() * size_of::<Field>();
-        (size_of::<Definition>() + words_bytes + fields_bytes + self.paths_bytes) as u64
+        let filter_bytes = self.filter.as_ref().map_or(0, IndexFilter::memory_bytes);
+        (size_of::<Definition>() + filter_bytes + words_bytes + fields_bytes + self.paths_bytes) as u64
     }
 
     /// The name that it was created with.
@@ -243,6 +314,21 @@ impl Definition {
     /// Each indexed key begins with one of these.
     pub fn prefixes(&self) -> &[Vec<u8>] {
         &self.prefixes
+    }
+
+    /// Whether it can have keys that begin with this.
+    pub fn overlaps(&self, start: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| prefix.starts_with(start) || start.starts_with(prefix))
+    }
+
+    /// A temporary index is dropped with its documents once it has not been used for so long.
+    pub fn idle_limit_ns(&self) -> Option<u64> {
+        self.temporary_seconds.map(|seconds| seconds.saturating_mul(1_000_000_000))
+    }
+
+    /// Whether the client's `FT.CREATE` had `SKIPINITIALSCAN`. A stored definition never has.
+    pub fn skips_initial_scan(&self) -> bool {
+        !self.skip_positions.is_empty()
     }
 
     /// Whether it indexes hashes, and not JSON documents.

@@ -2,15 +2,24 @@
 
 use keypact_data::internal::handlers::*;
 
-use crate::definition::{Definition, Field, FieldKind};
+use crate::definition::{Definition, FIELD_FLAGS, Field, FieldKind};
 use crate::reader::{DOCUMENT_NS, Reader};
 use crate::rows::{self, as_number};
 use crate::words::Fallible;
 
 const SIZES: [&str; 4] = ["inverted_sz_mb", "vector_index_sz_mb", "doc_table_size_mb", "key_table_size_mb"];
 
+/// Clients convert these to numbers. Keypact counts their memory under [`SIZES`].
+const MERGED_SIZES: [&str; 5] = [
+    "offset_vectors_sz_mb",
+    "sortable_values_size_mb",
+    "tag_overhead_sz_mb",
+    "text_overhead_sz_mb",
+    "geoshapes_sz_mb",
+];
+
 /// The first fields of the reply are those of RediSearch 2.6 in its order, because node-redis 4 reads them by
-/// position. A field that describes a structure that Keypact does not have is null.
+/// position. A figure that Keypact does not count is null.
 const LAYOUT: &str = "index_name index_options index_definition attributes num_docs max_doc_id num_terms \
     num_records inverted_sz_mb vector_index_sz_mb total_inverted_index_blocks offset_vectors_sz_mb \
     doc_table_size_mb sortable_values_size_mb key_table_size_mb records_per_doc_avg bytes_per_record_avg \
@@ -63,19 +72,28 @@ pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -
     let sizes = (FIRST_SIZE..).zip(SIZES).map(|(column, name)| (name, sum(column) / f64::from(1 << 20)));
     let mut fields = vec![
         ("index_name", copied(definition.name())),
-        ("index_options", array(definition.hints.iter().map(|hint| Value::bulk(*hint)))),
+        ("index_options", describe_options(definition)),
         ("index_definition", describe(definition, resp3)),
-        ("attributes", array(definition.fields.iter().map(|field| describe_field(field, resp3)))),
+        ("attributes", array(definition.fields.iter().map(|field| describe_field(definition, field, resp3)))),
         ("num_docs", number(documents)),
         ("num_records", unsigned(sum(POSTINGS) as u64)),
         ("total_index_memory_sz_mb", double(sizes.clone().map(|(_, size)| size).sum(), resp3)),
     ];
     fields.extend(sizes.map(|(name, size)| (name, double(size, resp3))));
+    fields.extend(MERGED_SIZES.map(|name| (name, double(0.0, resp3))));
+    fields.extend(definition.temporary_seconds.map(|seconds| ("temporary_seconds", unsigned(seconds))));
+    let average = |total: f64, count: f64| double(if count > 0.0 { total / count } else { f64::NAN }, resp3);
     let failures = unsigned(sum(FAILURES) as u64);
     fields.extend([
         ("hash_indexing_failures", failures.clone()),
         ("indexing", number(scanned < 1.0)),
         ("percent_indexed", double(scanned, resp3)),
+        ("records_per_doc_avg", average(sum(POSTINGS), documents as f64)),
+        ("bytes_per_record_avg", average(sum(FIRST_SIZE), sum(POSTINGS))),
+        ("total_inverted_index_blocks", unsigned(0)),
+        ("total_indexing_time", Value::Null),
+        ("number_of_uses", Value::Null),
+        ("cleaning", unsigned(0)),
         ("gc_stats", named([])),
         ("cursor_stats", named([])),
         ("vector_search", Value::bulk("exact")),
@@ -85,6 +103,8 @@ pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -
                 ("indexing failures", failures),
                 ("last indexing error", failure(1)),
                 ("last indexing error key", failure(0)),
+                // Redis gives a build up when it lacks memory. Here it only waits.
+                ("background indexing status", Value::bulk("OK")),
             ]),
         ),
     ]);
@@ -102,11 +122,25 @@ fn double(number: f64, resp3: bool) -> Value {
     if resp3 { Value::Double(number) } else { rows::show(Value::Double(number), false) }
 }
 
+fn describe_options(definition: &Definition) -> Value {
+    /// Redis widens a schema with more text fields by itself.
+    const NARROW_FIELDS_MAX: usize = 32;
+    let texts = definition.fields.iter().filter(|field| matches!(field.kind, FieldKind::Text { .. })).count();
+    let options = ["NOFREQS", "NOFIELDS", "NOOFFSETS", "NOHL", "MAXTEXTFIELDS"].into_iter();
+    let applies = |option: &&str| {
+        definition.hints.contains(option)
+            || (*option == "NOHL" && definition.hints.contains(&"NOOFFSETS"))
+            || (*option == "MAXTEXTFIELDS" && texts > NARROW_FIELDS_MAX)
+    };
+    array(options.filter(applies).map(Value::bulk))
+}
+
 fn describe(definition: &Definition, resp3: bool) -> Value {
     let mut fields = vec![
         ("key_type", Value::bulk(if definition.is_on_hashes() { "HASH" } else { "JSON" })),
         ("prefixes", array(definition.prefixes().iter().map(|prefix| copied(prefix)))),
     ];
+    fields.extend(definition.filter.as_ref().map(|filter| ("filter", copied(&filter.text))));
     fields.extend(
         Some(definition.analyzer.language.0)
             .filter(|name| *name != "english")
@@ -119,10 +153,11 @@ fn describe(definition: &Definition, resp3: bool) -> Value {
         definition.score_field.as_ref().map(|locator| ("score_field", Value::Bulk(locator.text.clone()))),
     );
     fields.extend(definition.payload_field.as_ref().map(|locator| ("payload_field", copied(&locator.text))));
+    fields.push(("indexes_all", Value::bulk(if definition.indexes_all { "true" } else { "false" })));
     named(fields)
 }
 
-fn describe_field(field: &Field, resp3: bool) -> Value {
+fn describe_field(definition: &Definition, field: &Field, resp3: bool) -> Value {
     let mut fields = vec![
         ("identifier", Value::Bulk(field.locator.text.clone())),
         ("attribute", Value::Bulk(field.name.clone())),
@@ -135,7 +170,12 @@ fn describe_field(field: &Field, resp3: bool) -> Value {
         FieldKind::Shape(coordinates) => fields.push(("coord_system", Value::bulk(coordinates.name()))),
         FieldKind::Numeric | FieldKind::Geo => {}
     }
-    let flags = field.flags.iter().map(|flag| Value::bulk(*flag));
+    let sorts_as_stored = field.has("SORTABLE")
+        && (!definition.is_on_hashes()
+            || matches!(field.kind, FieldKind::Numeric)
+            || field.has("CASESENSITIVE"));
+    let flags = FIELD_FLAGS.into_iter().filter(|flag| field.has(flag) || (*flag == "UNF" && sorts_as_stored));
+    let flags = flags.map(Value::bulk);
     match resp3 {
         true => named(fields.into_iter().chain([("flags", array(flags))])),
         false => array(fields.into_iter().flat_map(|(name, value)| [Value::bulk(name), value]).chain(flags)),

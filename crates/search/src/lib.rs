@@ -24,6 +24,7 @@ mod expression;
 mod gather;
 mod hits;
 mod index;
+mod index_filter;
 mod info;
 mod page;
 mod part;

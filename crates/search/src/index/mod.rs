@@ -26,6 +26,7 @@ pub use self::footprint::Footprint;
 use self::postings::Postings;
 use self::scratch::Scratch;
 use crate::definition::Definition;
+use crate::index_filter::FILTERED_OUT;
 use crate::source::Source;
 use crate::words::Fallible;
 use crate::{Account, QueryMemory};
@@ -60,8 +61,13 @@ impl Schema for Definition {
         const TEXT_BYTE_NS: u64 = 40;
         const DISK_NS: u64 = 100_000;
         let Change::Written(slot) = change else { return KEY_NS };
+        let filter_ns = self.filter.as_ref().map_or(0, |filter| filter.cost_ns(slot.value_bytes()));
         let paths_ns: u64 = self.fields.iter().map(|field| field.cost_ns(slot.value_bytes())).sum();
-        KEY_NS + paths_ns + TEXT_BYTE_NS * slot.value_bytes() + DISK_NS * u64::from(slot.is_cold())
+        KEY_NS
+            + filter_ns
+            + paths_ns
+            + TEXT_BYTE_NS * slot.value_bytes()
+            + DISK_NS * u64::from(slot.is_cold())
     }
 }
 
@@ -196,6 +202,9 @@ impl Index {
     fn extract(&self, slot: &Slot, at_ms: u64, files: &PinnedFiles, scratch: &mut Scratch) -> Extracted {
         let (document, vectors) = contain(|| {
             let loaded = files.read(slot)?;
+            if let Some(filter) = &self.definition.filter {
+                filter.check(slot.key(), &Source::of(&loaded, at_ms), self.document_bytes_max)?;
+            }
             Document::extract(
                 &self.definition,
                 slot.clone(),
@@ -237,6 +246,11 @@ impl Index {
             documents: self.contents.len() as u64,
             removals: self.removals,
         }
+    }
+
+    /// The number of keys that it leaves out because of an error.
+    pub fn failure_count(&self) -> u64 {
+        self.contents.failures.len() as u64
     }
 
     /// About the memory that it takes besides the partition's.
@@ -371,6 +385,7 @@ impl Contents {
                 let id = likely_id.filter(has_key).unwrap_or_else(|| self.find_or_add(key));
                 self.replace(id, Some(document), vectors)
             }
+            Err(error) if error == FILTERED_OUT => self.remove(key),
             Err(error) => {
                 let old = self.remove(key);
                 self.failures.put(key, error.message.as_bytes());

@@ -1,6 +1,7 @@
 //! Tests of indexes and queries, without a node.
 
 mod aggregates;
+mod definitions;
 mod harness;
 mod memory;
 mod queries;
