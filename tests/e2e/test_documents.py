@@ -73,10 +73,14 @@ def test_info_has_its_fields_where_node_redis_4_reads_them(node):
 
 def test_gossip_is_refused_and_never_left_out(node):
     run(node, "FT.CREATE hashes SCHEMA a TAG", "FT.CREATE i ON JSON SCHEMA $.a TAG", "JSON.SET k $ {}")
-    assert keyspace(node, "CREATE g REPLICATION gossip") == "OK"
+    assert "index 'hashes'" in keyspace(node, "CREATE g REPLICATION gossip") and count(node, index="hashes") == 0
+    run(node, "FT.DROPINDEX hashes", "KEYSPACE CREATE g REPLICATION gossip")
     assert node("JSON.SET", "g:k", "$", 1).startswith("UNSUPPORTED") and count(node) == 1
-    assert "keyspace 'g'" in count(node, index="hashes")
     assert "keyspace 'g'" in node("FT.CREATE", "other", "PREFIX", 1, "g:", "SCHEMA", "a", "TAG")
+    # An index stays with the number of its database, so a swap can still bring it gossip keys.
+    replies = run(node, "SELECT 1", "SET k v", "FT.CREATE hashes SCHEMA a TAG", "SWAPDB 0 1")
+    with node.connect() as client:
+        assert replies[-1] == client("SELECT", 1) == "OK" and "keyspace 'g'" in count(client, index="hashes")
 
 
 def test_results_obey_the_key_patterns_of_the_user(cluster):

@@ -101,6 +101,7 @@ pub mod internal {
     pub use crate::api::invalidation::{Cause as InvalidationCause, Invalidation, Redirect};
     pub use crate::api::job::{Job, JobId};
     pub use crate::api::stored::StoredState;
+    pub use crate::backup::indexes::StoredIndex;
     pub use crate::budgets::background::BackgroundReport;
     pub use crate::capacity::spills::{MISS_BOUNDS_US, MissLatency, ResidencyFigures};
     pub use crate::catalog::Feature;
@@ -112,6 +113,7 @@ pub mod internal {
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
     pub use crate::node::catalog_check::{CatalogCheck, CatalogVerdict};
+    pub use crate::node::indexes::IndexName;
     pub use crate::node::layouts::GroupLayout;
     pub use crate::node::members::Members;
     pub use crate::node::operations::{Save, SaveProgress};

@@ -123,6 +123,7 @@ bugs! {
     (AddedFieldServedEarly, "added-field-served-early", "swarm", "a query of an added field is answered before all documents have that field"),
     (CursorSkipsFailover, "cursor-skips-failover", "swarm", "a cursor does not wait for a partition that has lost a replica, and takes its documents for deleted"),
     (FollowerKeepsOldIndex, "follower-keeps-old-index", "swarm", "an import or export takes an index for current if the target has one of its name"),
+    (ExpiryIgnoresPeers, "expiry-ignores-peers", "swarm", "a temporary index expires although clients use it at another node"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

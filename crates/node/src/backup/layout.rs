@@ -5,7 +5,7 @@ use keypact_data::backup::put_row;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
-use crate::catalog::{KeyspaceDescriptor, Options, SPLIT_POINT_BYTES_MAX, Span, Table};
+use crate::catalog::{ExpiryMark, KeyspaceDescriptor, Options, SPLIT_POINT_BYTES_MAX, Span, Table};
 use crate::{Catalog, KeyOrdering, Partitioning, Policy, Replication};
 
 /// The tables in a backup, which names them by position: only append.
@@ -121,7 +121,8 @@ pub(super) fn revision(catalog: &Catalog) -> u64 {
 pub(super) fn rows(catalog: &Catalog) -> BytesMut {
     let mut out = BytesMut::new();
     for (number, table) in (0..).zip(TABLES) {
-        catalog.records(table).for_each(|(key, value)| put_row(number, key, value, &mut out));
+        let lasting = catalog.records(table).filter(|(key, _)| !ExpiryMark::is_row(table, key));
+        lasting.for_each(|(key, value)| put_row(number, key, value, &mut out));
     }
     out
 }

@@ -4,6 +4,7 @@
 
 mod capture;
 mod gossip_export;
+pub(crate) mod indexes;
 mod layout;
 mod marker;
 mod message;

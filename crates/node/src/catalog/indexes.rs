@@ -9,7 +9,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 use keypact_search::{Definition, Row};
 
-use super::{Catalog, Feature, Replication, Table};
+use super::{Catalog, Feature, LastUses, Replication, Table};
 
 pub(crate) fn index_key(database: u8, name: &[u8]) -> Bytes {
     [&[database], name].concat().into()
@@ -23,6 +23,7 @@ pub(crate) struct Indexes {
     definitions_bytes: u64,
     /// What the node's used memory has of that.
     accounted_bytes: u64,
+    pub(crate) last_uses: LastUses,
 }
 
 impl Indexes {
@@ -40,6 +41,7 @@ impl Indexes {
                     .or_else(|| Some((stored.clone(), contain(|| Row::decode(stored)).ok()??)));
                 self.rows.extend(row.map(|row| (Bytes::copy_from_slice(key), row)));
             }
+            self.last_uses.retain(|index| self.rows.contains_key(index));
             self.definitions_bytes = self.all().map(|(_, definition)| definition.memory_bytes()).sum();
             let needs_dictionary = self.all().any(|(_, definition)| definition.needs_dictionary());
             self.definitions_bytes += keypact_search::dictionary_bytes(needs_dictionary);
@@ -78,7 +80,7 @@ impl Indexes {
     }
 
     /// Each definition with its database.
-    fn all(&self) -> impl Iterator<Item = (u8, &Definition)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (u8, &Definition)> {
         self.rows.iter().filter_map(|(key, (_, row))| match row {
             Row::Index(definition) => Some((*key.first()?, &**definition)),
             Row::Alias(_) => None,

@@ -305,6 +305,7 @@ impl Env<'_> {
         for module in [Module::Controller, Module::Backup, Module::Acl, Module::Transactions, Module::Feed] {
             self.notify(module, notice.clone());
         }
+        self.notify(Module::Search, notice.clone());
         self.notify(Module::Session, notice);
     }
 

@@ -4,6 +4,7 @@ mod backup;
 pub(crate) mod catalog_check;
 mod direct;
 mod discovery;
+pub(crate) mod indexes;
 mod inspect;
 mod invariants;
 pub(crate) mod layouts;

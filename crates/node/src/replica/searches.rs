@@ -66,6 +66,8 @@ pub struct SearchFigures {
     pub unscanned_keys: u64,
     /// The parts of queries that wait for a build, or for a long backlog.
     pub waiting_queries: u64,
+    /// The documents that the local indexes leave out because of an error.
+    pub failures: u64,
     /// The memory that queries hold.
     pub query_bytes: u64,
     /// Their share of the budget.

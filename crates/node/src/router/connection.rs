@@ -147,6 +147,8 @@ pub(super) struct Connection {
     merger: merging::Merger,
     /// The barrier's command, if it goes on to the search module once it has deleted its keys.
     index_drop: Option<Box<Command>>,
+    /// The barrier keeps its temporary index from expiring.
+    index_use: Option<crate::catalog::IndexUse>,
 }
 
 impl Connection {
@@ -162,6 +164,7 @@ impl Connection {
             has_stalled: false,
             merger: merging::Merger::default(),
             index_drop: None,
+            index_use: None,
         }
     }
 
@@ -457,7 +460,8 @@ impl Connection {
         let must_wait = match plan {
             Plan::Group(group) => next.is_overtaken && next.rejected_by == Some(group),
             Plan::Barrier | Plan::Transaction => {
-                self.queue.routed > 0
+                super::temporary::must_wait(&next.request, scope.env)
+                    || self.queue.routed > 0
                     || self.lacks_lease(scope.env)
                     || self.queue.is_publishing_before(header.order)
                     || self.fence_stray_writes(plan, scope)
@@ -484,7 +488,7 @@ impl Connection {
         true
     }
 
-    fn start(&mut self, request: Request, plan: Plan, scope: &mut Scope<'_, '_>) {
+    fn start(&mut self, mut request: Request, plan: Plan, scope: &mut Scope<'_, '_>) {
         let header = request.header;
         match plan {
             Plan::Group(group) => self.streams.of(group).push(request, &mut self.queue, scope),
@@ -492,10 +496,16 @@ impl Connection {
             Plan::Transaction => {
                 self.barrier = Some(Box::new((header, self.hand_to(Module::Transactions, request, scope))));
             }
-            Plan::Barrier => match self.begin_barrier(request, scope) {
-                Ok(barrier) => self.barrier = Some(Box::new((header, barrier))),
-                Err(reply) => self.queue.reply(&header, reply, scope.env),
-            },
+            Plan::Barrier => {
+                let index_use = super::temporary::begin_use(&mut request, scope.env);
+                match self.begin_barrier(request, scope) {
+                    Ok(barrier) => {
+                        self.barrier = Some(Box::new((header, barrier)));
+                        self.index_use = index_use;
+                    }
+                    Err(reply) => self.queue.reply(&header, reply, scope.env),
+                }
+            }
             Plan::NoDatabase | Plan::Unconfirmed | Plan::Hold | Plan::ManyKeys => {
                 let reply = Partition::new([0; 16]).read(scope.env.context.wall_ms, &request.command);
                 self.queue.reply(&header, reply, scope.env);
@@ -652,6 +662,7 @@ impl Connection {
             });
             return self.barrier = Some(Box::new((header, Barrier::Admin)));
         }
+        self.index_use = None;
         // Time spent behind a blocking command, or behind transactions that make progress, does not count against a deadline.
         let restarts_deadlines = match barrier {
             Barrier::FanOut(_) | Barrier::FanOutInJob => false,

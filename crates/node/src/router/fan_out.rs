@@ -16,6 +16,7 @@ use crate::catalog::{DATABASES, KeyspaceState, Partitioning, Span};
 use crate::cursors::Page;
 use crate::env::Shared;
 use crate::units::MS;
+use crate::wire::resp_value::elements;
 use crate::wire::value;
 use crate::{Catalog, DEFAULT, ReadPolicy, errors};
 
@@ -488,16 +489,6 @@ fn number(text: &[u8]) -> Option<u64> {
 
 fn integer(reply: &Value) -> i64 {
     if let Value::Integer(number) = reply { *number } else { 0 }
-}
-
-fn elements(reply: Value) -> Vec<Value> {
-    match reply {
-        Value::Array(elements) => elements,
-        Value::Bulks(bulks) => {
-            crate::wire::resp_value::parse(bulks.into_reply()).map(elements).unwrap_or_default()
-        }
-        _ => Vec::new(),
-    }
 }
 
 /// Joins lists of keys without decoding the long ones.

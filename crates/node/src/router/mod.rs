@@ -25,6 +25,7 @@ mod slot_keys;
 mod stream;
 mod supervision;
 mod sync_wait;
+mod temporary;
 
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};

@@ -5,16 +5,22 @@
 //! based on an outdated copy.
 
 mod definitions;
+mod deletion;
+mod expiry;
+mod vacancy;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_data::containment::contain;
+use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::{Definition, Gather, Row, unknown_index};
 
-use crate::catalog::{Catalog, Indexes, RecordChange, Table, Update, index_key};
+use self::expiry::Expiry;
+use self::vacancy::VacancyCheck;
+use crate::catalog::{Catalog, ExpiryMark, Indexes, RecordChange, Replication, Table, Update, index_key};
 use crate::errors::has_code;
 use crate::inquiry::Outstanding;
 use crate::services::{Notice, Services};
@@ -30,43 +36,69 @@ struct Request {
     database: u8,
     command: Command,
     retries: u32,
+    /// Whether it has passed its [`VacancyCheck`].
+    is_vacant: bool,
+}
+
+impl Request {
+    /// The index of a valid command with `SKIPINITIALSCAN`.
+    fn skipping_index(&self, cx: &mut Services<'_>) -> Option<Arc<Definition>> {
+        let command = &self.command;
+        let is_option = |word: &[u8]| word.eq_ignore_ascii_case(b"SKIPINITIALSCAN");
+        match command.spec().name {
+            "ft.create" if command.arguments().iter().any(is_option) => {
+                Definition::parse(command).ok().filter(Definition::skips_initial_scan).map(Arc::new)
+            }
+            "ft.alter" if command.argument(2).is_some_and(is_option) => {
+                cx.indexes().1.find(self.database, command.argument(1)?).cloned()
+            }
+            _ => None,
+        }
+    }
 }
 
 #[derive(Default)]
 pub(crate) struct Search {
     /// Each with its reply if it commits.
     saving: Outstanding<(Request, Value)>,
+    scanning: Outstanding<(Request, VacancyCheck)>,
+    expiry: Expiry,
 }
 
 impl Search {
     /// Takes an `FT.*` command that is no query, or a flush whose keys are already deleted.
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, caller: Caller, database: u8, command: Command) {
-        self.start(cx, Request { caller, database, command, retries: 0 });
+        self.start(cx, Request { caller, database, command, retries: 0, is_vacant: false });
     }
 
     fn start(&mut self, cx: &mut Services<'_>, request: Request) {
-        let limit_bytes = cx.memory_budget().empty_indexes_bytes();
-        let (catalog, indexes) = cx.indexes();
-        let changes = vec![RecordChange::Expect {
-            table: Table::Indexes,
-            revision: catalog.table_revision(Table::Indexes),
-        }];
-        let mut plan = Plan {
-            catalog,
-            indexes,
-            database: request.database,
-            command: &request.command,
-            limit_bytes,
-            changes,
-        };
-        let reply = plan.make().unwrap_or_else(Value::Error);
-        let entry = Update::Records(plan.changes).encode();
+        let (reply, changes) = plan(cx, request.database, &request.command);
+        let skipping = (reply.is_ok() && !request.is_vacant).then(|| request.skipping_index(cx));
+        if let Some(definition) = skipping.flatten() {
+            return self.scan(cx, request, VacancyCheck::new(definition));
+        }
         let tag = self.saving.begin((request, reply));
-        cx.change_catalog(tag, entry);
+        cx.change_catalog(tag, Update::Records(changes).encode());
+    }
+
+    fn scan(&mut self, cx: &mut Services<'_>, request: Request, mut check: VacancyCheck) {
+        let Some((group, page)) = check.next_page(cx.catalog(), request.database) else {
+            return self.start(cx, Request { is_vacant: true, ..request });
+        };
+        let tag = self.saving.reserve();
+        self.scanning.insert(tag, (request, check));
+        cx.submit(group, tag, page);
     }
 
     pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+        self.expiry.notice(cx, &notice);
         let Notice::Reply { tag, value: outcome } = notice else { return };
+        if let Some((request, mut check)) = self.scanning.end(tag) {
+            return match check.take_page(outcome) {
+                Ok(()) => self.scan(cx, request, check),
+                Err(reply) => cx.reply(request.caller.session, request.caller.seq, reply),
+            };
+        }
         let Some((request, reply)) = self.saving.end(tag) else { return };
         let has_deleted_keys = request.command.spec().is_keyspace_wide() || Gather::answers(&request.command);
         let reply = match &outcome {
@@ -82,6 +114,25 @@ impl Search {
         };
         cx.reply(request.caller.session, request.caller.seq, reply);
     }
+}
+
+/// The first partition from this id on that can have documents. Keys move only to higher ids, so a walk in this order misses none.
+fn next_group(catalog: &Catalog, database: u8, definition: &Definition, first: GroupId) -> Option<GroupId> {
+    let groups =
+        definition.prefixes().iter().flat_map(|prefix| catalog.routes().groups_under(database, prefix));
+    let is_indexed =
+        |id| catalog.group(id).is_some_and(|group| group.policy.replication != Replication::Gossip);
+    groups.filter(|id| *id >= first && is_indexed(*id)).min()
+}
+
+/// Returns the reply to a command, and the changes that must commit first.
+fn plan(cx: &mut Services<'_>, database: u8, command: &Command) -> (Value, Vec<RecordChange>) {
+    let limit_bytes = cx.memory_budget().empty_indexes_bytes();
+    let (catalog, indexes) = cx.indexes();
+    let revision = catalog.table_revision(Table::Indexes);
+    let changes = vec![RecordChange::Expect { table: Table::Indexes, revision }];
+    let mut plan = Plan { catalog, indexes, database, command, limit_bytes, changes };
+    (plan.make().unwrap_or_else(Value::Error), plan.changes)
 }
 
 /// The changes for one command. A step fails before it adds any.
@@ -144,7 +195,9 @@ impl<'a> Plan<'a> {
     }
 
     fn define(&mut self, definition: Definition) -> Result<(), ErrorReply> {
-        definition.check_access(self.command, false)?;
+        // A temporary index deletes its documents.
+        definition.check_access(self.command, definition.idle_limit_ns().is_some())?;
+        self.catalog.check_future_gossip(self.database, &definition)?;
         self.catalog.check_index(&definition)?;
         self.catalog.groups_of_index(self.database, &definition)?;
         if !self.indexes.fit_with((self.database, &definition), self.catalog, self.limit_bytes) {
@@ -174,7 +227,8 @@ impl<'a> Plan<'a> {
     }
 
     fn delete(&mut self, name: &[u8]) {
-        self.changes
-            .push(RecordChange::Delete { table: Table::Indexes, key: index_key(self.database, name) });
+        let key = index_key(self.database, name);
+        self.changes.extend(self.catalog.expiry_mark(&key).map(|_| ExpiryMark::change(&key, None)));
+        self.changes.push(RecordChange::Delete { table: Table::Indexes, key });
     }
 }

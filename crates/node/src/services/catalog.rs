@@ -18,6 +18,15 @@ impl Services<'_> {
         (&shared.catalog, shared.indexes.follow(&shared.catalog))
     }
 
+    /// The indexes as of the last [`Notice::CatalogChanged`], or later.
+    pub(crate) fn known_indexes(&self) -> &crate::catalog::Indexes {
+        &self.env.shared.indexes
+    }
+
+    pub(crate) fn last_index_uses(&mut self) -> &mut crate::catalog::LastUses {
+        &mut self.env.shared.indexes.last_uses
+    }
+
     pub(crate) fn catalog_mut(&mut self) -> &mut Catalog {
         &mut self.env.shared.catalog
     }

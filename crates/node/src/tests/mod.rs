@@ -67,6 +67,7 @@ mod scripts;
 mod slow_disks;
 mod slow_nodes;
 mod swaps;
+mod temporary_indexes;
 mod time;
 mod topics;
 mod transactions;

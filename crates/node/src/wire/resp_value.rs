@@ -61,3 +61,12 @@ pub(crate) fn decode(bytes: Bytes) -> Result<Value, DecodeError> {
 pub(crate) fn parse(mut text: BytesMut) -> Option<Value> {
     ValueParser::new(LIMITS).next(&mut text).ok()?.filter(|_| text.is_empty())
 }
+
+/// The elements of a list, which may still be encoded.
+pub(crate) fn elements(reply: Value) -> Vec<Value> {
+    match reply {
+        Value::Array(elements) => elements,
+        Value::Bulks(bulks) => parse(bulks.into_reply()).map(elements).unwrap_or_default(),
+        _ => Vec::new(),
+    }
+}

@@ -44,7 +44,8 @@ use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::themes::{CueWatch, Theme};
 use self::workloads::{
     Announcements, Bank, COMMAND_TIMEOUT_MS, Cursors, Deadlines, Definitions, Documents, Evictions, Filters,
-    Histories, Mirrors, Panics, Queues, Quotas, Resends, Revisions, Revocations, StopWatch, Users,
+    Histories, Mirrors, Panics, Queues, Quotas, Resends, Revisions, Revocations, StopWatch, Temporaries,
+    Users,
 };
 use super::caching::{CachedKeyspace, CachingWorkload};
 use super::keyspace::Replication;
@@ -76,6 +77,7 @@ const CHECKED: &[&str] = &[
     "reset-checked",
     "catalog-compared",
     "revision-queried",
+    "temporary-index-expired",
     "poisoned-query-answered",
     "query-timed-out",
     "cursor-read-to-end",
@@ -372,6 +374,13 @@ fn assemble_clients(stage: Stage, theme: Option<&dyn Theme>, random: &mut Random
         (any(&[Feature::Definitions]) && !any(&[Feature::Upgrade])).then(|| Definitions::new(stage())),
     );
     add(clients, (any(&[Feature::Documents]) && !any(&[Feature::Upgrade])).then(|| Cursors::new(stage())));
+    // An edge takes no lease on the catalog, so it may not know a new index yet.
+    let has_temporaries =
+        shared.borrow().variations.has_temporaries && !any(&[Feature::Upgrade, Feature::Edges]);
+    add(
+        clients,
+        (has_temporaries && theme.is_none() && any(&[Feature::Documents])).then(|| Temporaries::new(stage())),
+    );
     if let Some(theme) = theme {
         theme.add_clients(clients, &shared, random);
     }

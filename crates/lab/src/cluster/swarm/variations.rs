@@ -18,6 +18,8 @@ pub(super) struct Variations {
     pub(super) released_version: u32,
     /// Documents and queries also panic, time out, exceed limits and need a second round.
     pub(super) strains_search: bool,
+    /// The workload of documents is joined by that of temporary indexes.
+    pub(super) has_temporaries: bool,
 }
 
 impl Variations {
@@ -32,6 +34,7 @@ impl Variations {
             spills_buffers: chance(901, 200_000),
             released_version: if chance(930, 500_000) { 4 } else { 3 },
             strains_search: chance(1021, 500_000),
+            has_temporaries: chance(139, 700_000),
         }
     }
 }

@@ -80,7 +80,13 @@ pub(super) fn decide(
                 }
                 (true, is_dry_run) => commands::adopt(cx, shared, (&name, policy), is_dry_run),
                 (false, true) => Err("DRYRUN needs ADOPT".to_owned()),
-                (false, false) => create(catalog, shared, name, home, policy),
+                (false, false) => {
+                    cx.known_indexes().check_policy(catalog, &policy, |database, index| {
+                        catalog.home_of(database) == home
+                            && (home != 0 || index.overlaps(format!("{name}:").as_bytes()))
+                    })?;
+                    create(catalog, shared, name, home, policy)
+                }
             }
         }
         (b"alter", [name, word]) if word.eq_ignore_ascii_case(b"CANCEL") => {

@@ -8,7 +8,7 @@ mod dry_run;
 use std::collections::BTreeMap;
 
 use keypact_data::table::TABLE;
-use keypact_data::{Spec, Support, convergent};
+use keypact_data::{Family, Spec, Support, convergent};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -32,6 +32,12 @@ pub struct NodeTraffic {
     /// Those of the clients that are connected to it.
     pub requests: u64,
     observed_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct CoveringIndex {
+    key_type: String,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -60,6 +66,8 @@ pub struct Traffic {
     /// What may have been used without being counted.
     pub possible_commands: Vec<String>,
     possible_features: Vec<String>,
+    /// The search indexes that cover these keys.
+    indexes: Vec<CoveringIndex>,
     options: Words,
     /// The boundaries that each command crossed. `None` if a node has only the counters, which cover all commands together.
     spans: Option<Words>,
@@ -143,6 +151,13 @@ impl Traffic {
                     REFUSED_BY_GOSSIP.iter().filter(|option| lists(&self.options, spec.name, option));
                 refused.extend(options.map(|option| (format!("{} {option}", upper(spec.name)), true)));
             }
+        }
+        // An index rules gossip out even if nobody has queried it lately.
+        if self.indexes.iter().any(|index| index.key_type == "HASH") {
+            let specs = self.specs().into_iter();
+            let queries = specs.filter(|spec| spec.family() == Family::Search && !spec.has_keys());
+            refused.extend(queries.map(|spec| (upper(spec.name), self.has_counted(spec.name))));
+            refused.extend((!self.uses("ft.search")).then(|| (upper("ft.search"), false)));
         }
         // A newer node may know commands that this program does not.
         let names = self.commands.keys().chain(self.script_commands.keys());

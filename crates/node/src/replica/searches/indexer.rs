@@ -71,6 +71,7 @@ pub(super) struct Indexer {
     /// Whether changed keys have waited for an update for longer than they are gathered.
     has_backlog: bool,
     unscanned_keys: u64,
+    failures: u64,
     /// The size of the partition when no key last waited for an update.
     indexed_data_bytes: u64,
     /// The index after its last update, and the removals that its backlog had counted at the last flush.
@@ -94,6 +95,7 @@ impl Indexer {
             is_rebuild,
             has_backlog: false,
             unscanned_keys: 0,
+            failures: 0,
             indexed_data_bytes: 0,
             footprint: Footprint::default(),
             removals: 0,
@@ -128,6 +130,7 @@ impl Indexer {
         figures.bytes += self.bytes;
         figures.building += u64::from(self.is_building);
         figures.unscanned_keys += self.unscanned_keys;
+        figures.failures += self.failures;
         figures.waiting_queries += self.waiting.len() as u64;
     }
 
@@ -331,6 +334,7 @@ impl Indexer {
                 env,
             );
         }
+        self.failures = index.failure_count();
         let bytes = Indexes::EMPTY_BYTES + index.memory_bytes();
         self.footprint = index.footprint();
         let has_grown = bytes > self.bytes;

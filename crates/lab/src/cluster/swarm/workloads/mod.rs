@@ -16,6 +16,7 @@ mod quotas;
 mod resends;
 mod revisions;
 mod revocations;
+mod temporaries;
 mod users;
 
 pub(super) use self::announcements::Announcements;
@@ -34,4 +35,5 @@ pub(super) use self::quotas::Quotas;
 pub(super) use self::resends::{COMMAND_TIMEOUT_MS, Resends};
 pub(super) use self::revisions::Revisions;
 pub(super) use self::revocations::Revocations;
+pub(super) use self::temporaries::Temporaries;
 pub(super) use self::users::Users;

@@ -55,6 +55,14 @@ pub(in crate::controller::leader) fn require_support(catalog: &Catalog, what: &s
     catalog.supports(Feature::Relocations).then_some(()).ok_or_else(refusal)
 }
 
+/// Refuses to give the keys of `subject` a policy that breaks an index.
+pub(super) fn check_indexes(cx: &Services<'_>, subject: &str, policy: &Policy) -> Result<(), String> {
+    let catalog = cx.catalog();
+    cx.known_indexes().check_policy(catalog, policy, |database, index| {
+        catalog.index_covers(database, index, subject.as_bytes())
+    })
+}
+
 /// Begins a relocation, or describes it.
 pub(in crate::controller::leader) fn begin(
     cx: &Services<'_>,
@@ -85,6 +93,9 @@ pub(in crate::controller::leader) fn begin(
         }
         _ => blueprint.keyspace.clone(),
     };
+    if !is_dry_run {
+        check_indexes(cx, &subject, &blueprint.layout.policy)?;
+    }
     let assessment = must_fit(&blueprint.purpose)
         .then(|| Box::new(Assessment::new(cx, (blueprint.clone(), sources), subject.clone(), is_dry_run)));
     assert!(assessment.is_some() || !is_dry_run, "a dry run ends with its assessment");

@@ -30,8 +30,25 @@ pub(super) fn of_relocation(
             .push("All keys of 'default' are copied too, and are included in the figures.".to_owned()),
         Purpose::Alter | Purpose::Split { .. } | Purpose::Merge { .. } => {}
     }
+    estimate.refusal = estimate.refusal.or(super::commands::check_indexes(cx, subject, &layout.policy).err());
+    if layout.policy.replication != Replication::Gossip {
+        estimate.notes.extend(index_note(cx, subject));
+    }
     let replicas = layout.nodes.iter().map(Vec::len).min().unwrap_or(0);
     reply(cx, (subject, purpose.name()), current, (&layout.policy, replicas), (estimate, spans.len()))
+}
+
+fn index_note(cx: &Services<'_>, keyspace: &str) -> Option<String> {
+    const NAMED_MAX: usize = 8;
+    let indexes = cx.known_indexes().all();
+    let mut names = indexes
+        .filter(|(database, index)| cx.catalog().index_covers(*database, index, keyspace.as_bytes()))
+        .map(|(_, index)| crate::catalog::quoted(index.name()));
+    let named = names.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+    let others = if names.next().is_some() { " and others" } else { "" };
+    (!named.is_empty()).then(|| {
+        format!("Each new replica also builds its search indexes in memory; see FT.INFO of {named}{others}.")
+    })
 }
 
 /// A change that takes effect in the existing partitions. `nodes` can hold replicas.
@@ -51,6 +68,7 @@ pub(in crate::controller::leader) fn in_place(
         estimate
             .notes
             .push("Each new replica receives its partition by a move; see KEYSPACE MOVES.".to_owned());
+        estimate.notes.extend(index_note(cx, &keyspace.name));
     }
     if policy.is_on_disk() && !keyspace.policy.is_on_disk() {
         estimate.notes.push("Values leave memory only as a node nears its limit. Their files take up to 1.5 times their size, beside the checkpoints.".to_owned());
