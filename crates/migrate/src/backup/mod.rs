@@ -10,6 +10,7 @@ pub mod copies;
 pub mod entries;
 pub mod follow;
 pub mod full;
+mod indexes;
 pub mod keyspaces;
 pub mod layout;
 pub mod load;

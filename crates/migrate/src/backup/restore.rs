@@ -6,7 +6,9 @@ use keypact_node::backup::FORMAT;
 use serde_json::json;
 
 use super::contents::{Contents, Tally};
+use super::indexes::SavedIndexes;
 use super::keyspaces::Regions;
+use super::layout::Layout;
 use super::load::Load;
 use super::progress::Progress;
 use super::session::{Error, Session};
@@ -55,7 +57,8 @@ impl Restore<'_> {
         (self.connect)(Login::Operator)?.info()?;
         let survey = Survey::plan(&candidate, self.at_ms, self.keyspace, keys)?;
         let was_protected = self.requires_password();
-        let open = self.verify(&candidate.backup, survey.as_ref(), was_protected)?;
+        let mut indexes = SavedIndexes::default();
+        let open = self.verify(&candidate.backup, survey.as_ref(), was_protected, &mut indexes)?;
         let mut summary = Summary::new(candidate.backup.manifest());
         survey.iter().flat_map(|survey| &survey.warnings).for_each(|warning| summary.warn(warning.clone()));
         let load = Load {
@@ -69,8 +72,15 @@ impl Restore<'_> {
             regions: self.regions,
             advice: RERUN,
         };
-        let (warnings, tally) = load.run(&mut (self.connect)(Login::Operator)?)?;
+        let mut session = (self.connect)(Login::Operator)?;
+        let (warnings, tally) = load.run(&mut session)?;
         summary.warnings.extend(warnings);
+        if let Some(keyspace) = self.keyspace {
+            for warning in indexes.restore(keyspace, &Layout::new(load.contents.keyspaces()), &mut session) {
+                summary.warn(warning);
+            }
+        }
+        drop(session);
         // A node without a configured password is also opened by a default user that relies on one.
         let is_opened = || was_protected && !self.requires_password();
         if let Some(open) = if open.is_empty() { is_opened().then_some("default") } else { Some(&*open) } {
@@ -94,11 +104,15 @@ impl Restore<'_> {
         backup: &Reader,
         survey: Option<&Survey>,
         is_protected: bool,
+        indexes: &mut SavedIndexes,
     ) -> Result<String, Failure> {
         let checks_users = is_protected && !self.skip_users && self.keyspace.is_none();
         let rows = survey.and_then(|survey| survey.rows.as_ref());
         let mut users = UserFilter::default();
-        let mut inspect = |bytes: &[u8]| {
+        let mut inspect = |bytes: &[u8]| -> Result<(), Failure> {
+            if self.keyspace.is_some() {
+                indexes.read(bytes)?;
+            }
             checks_users
                 .then(|| users.pass(bytes))
                 .transpose()
