@@ -106,6 +106,25 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Reader {{ $labels.reader }} of {{ $labels.keyspaces }} is over a minute behind. See `keypact feed --readers`."
+      # docs/operate/troubleshooting.md has an entry for each alert about search.
+      - alert: KeypactIndexBuildSlow
+        expr: keypact_search_indexes_building > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has been building search indexes for 15 minutes. Check its memory."
+      - alert: KeypactIndexLeavesOutDocuments
+        expr: max by (job) (keypact_search_indexing_failures) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queries miss documents that could not be indexed. FT.INFO names a key and the reason."
+      - alert: KeypactQueryMemoryHigh
+        expr: avg_over_time(keypact_search_query_bytes[5m]) > 0.7 * keypact_search_query_limit_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queries at {{ $labels.instance }} use most of their memory, so further ones may get OOM."
       - alert: KeypactClockSkew
         expr: abs(keypact_clock_ahead_seconds) > 1
         for: 5m

@@ -7,6 +7,7 @@ import { commandsPage } from "./commands.js";
 import { conditionBanner, outageBanner } from "./conditions.js";
 import { badge, html, linkWith, loaded, parameter, patch } from "./dom.js";
 import { clock, heading } from "./format.js";
+import { indexesPage } from "./indexes.js";
 import { keysPage } from "./keys.js";
 import { keyspaceList, keyspacePage, topicCard } from "./keyspace.js";
 import { memoryPage } from "./memory.js";
@@ -36,7 +37,7 @@ function nodesPage(cluster) {
 /** The pages by their heading in the navigation. @type {Record<string, Record<string, (cluster: Cluster) => Child>>} */
 const SECTIONS = {
   Cluster: { overview: overviewPage, nodes: nodesPage, activity: activityPage, backups: backupsPage },
-  Data: { keyspaces: keyspacesPage, keys: keysPage, memory: memoryPage },
+  Data: { keyspaces: keyspacesPage, keys: keysPage, indexes: indexesPage, memory: memoryPage },
   Load: { commands: commandsPage, traffic: trafficPage, clients: clientsPage, metrics: metricsPage },
 };
 const PAGES = new Map(Object.values(SECTIONS).flatMap((pages) => Object.entries(pages)));
@@ -99,6 +100,7 @@ addEventListener("submit", (event) => {
   const match = event.target instanceof HTMLFormElement && new FormData(event.target).get("match");
   if (typeof match === "string") location.hash = linkWith({ match, cursor: null, page: null });
   refresh("keys");
+  refresh("search");
 });
 addEventListener("click", ({ target }) => target instanceof HTMLElement && target.dataset.refresh && refresh(target.dataset.refresh));
 addEventListener("pointermove", (event) => followPointer(event) && schedule());

@@ -8,7 +8,9 @@ const ENTRIES_MAX = 600;
 const CONCURRENT_MAX = 3;
 const REQUEST_GAP_MS = 100;
 /** How often each kind of resource is fetched again, if not every second. */
-const INTERVALS_MS = new Map([["keys", Infinity], ["key", Infinity], ["past", 10000], ["topic", 10000], ["slow", 2000], ["clients", 2000]]);
+const INTERVALS_MS = new Map([
+  ["keys", Infinity], ["key", Infinity], ["search", Infinity], ["past", 10000], ["topic", 10000], ["slow", 2000], ["clients", 2000], ["index", 2000],
+]);
 
 /** @type {Map<string, Resource<unknown> & {kind: string, dueMs: number, wanted: boolean}>} */
 const resources = new Map();

@@ -142,6 +142,16 @@ interface Replies {
   keyspaces: Keyspace[]; nodes: Placement[]; moves: Move[]; transactions: Record<string, unknown>[];
   info: KeyspaceInfo; contract: Record<string, string>; losses: Loss[]; health: ClusterHealth;
   feeds: { bytes: Record<string, number>; disk_bytes: number; readers: FeedReader[] };
+  indexes: IndexName[]; index: IndexInfo; search: { total: number; hits: { key: string; score: string; fields: string[][] }[] };
+}
+
+/** An index, or an alias of `index`. */
+interface IndexName { database: number; name: string; index: string }
+/** The reply of FT.INFO in RESP2, where fractions are strings. */
+interface IndexInfo {
+  index_definition: { key_type: string; prefixes: string[]; filter?: string }; attributes: (string | number)[][]; temporary_seconds?: number;
+  num_docs: number; indexing: number; percent_indexed: string; total_index_memory_sz_mb: string; hash_indexing_failures: number;
+  "Index Errors": { "last indexing error": string; "last indexing error key": string };
 }
 
 /** The latest reply, and the error of the latest attempt if that failed. */

@@ -14,6 +14,7 @@ use keypact_front::monitoring::reports::Question;
 use keypact_front::profile::{self, Asker};
 use keypact_front::users::Account;
 use keypact_node::SessionId;
+use keypact_node::internal::IndexName;
 use keypact_node::internal::health::Health;
 use keypact_resp::Value;
 use tokio::sync::oneshot;
@@ -31,6 +32,8 @@ pub enum Request {
     Gather(Question, oneshot::Sender<Gathered>),
     /// `KEYSPACE PROFILE`, with the user whose key patterns apply.
     Profile(Command, Arc<Account>, oneshot::Sender<Value>),
+    /// The indexes and aliases of the databases in which this user may run `FT._LIST`.
+    Indexes(Arc<Account>, oneshot::Sender<Value>),
 }
 
 /// The console's sessions at the node. Clones share them, because the node's replies arrive through the driver.
@@ -70,6 +73,7 @@ impl Backend {
                 let verdict = front.access.admit_console(&host.node, &account, 0, &command);
                 _ = answer.send(verdict.map_or_else(Value::Error, |()| Value::ok()));
             }
+            Request::Indexes(account, answer) => _ = answer.send(list_indexes(front, &account)),
             Request::Gather(question, answer) => {
                 let answer = Box::new(|reports| _ = answer.send(reports));
                 gather::start(host, &mut front.monitoring, &question, answer);
@@ -83,5 +87,25 @@ impl Backend {
                 Err(error) => _ = answer.send(error.into()),
             },
         }
+    }
+}
+
+fn list_indexes(front: &Front, account: &Account) -> Value {
+    let node = &front.host.node;
+    let command = Command::from_parts(&[b"FT._LIST"]).expect("it is in the table");
+    let admit = |database| front.access.admit_console(node, account, database, &command);
+    let row = |index: IndexName| {
+        let fields = [
+            ("database", Value::Integer(index.database.into())),
+            ("index", Value::bulk(index.definition.name().to_vec())),
+            ("name", Value::bulk(index.name)),
+        ];
+        Value::Map(fields.map(|(name, value)| (Value::bulk(name), value)).into())
+    };
+    let rows: Vec<Value> =
+        IndexName::all(node).into_iter().filter(|it| admit(it.database).is_ok()).map(row).collect();
+    match admit(0) {
+        Err(refusal) if rows.is_empty() => refusal.into(),
+        _ => Value::Array(rows),
     }
 }

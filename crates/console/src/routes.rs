@@ -2,6 +2,7 @@
 //!
 //! A name in a path is in the text of [`json::name`].
 
+mod indexes;
 mod keys;
 mod nodes;
 
@@ -59,6 +60,7 @@ const FILES: &[(&str, &str)] = files!(
     "memory.js",
     "clients.js",
     "keys.js",
+    "indexes.js",
     "backups.js"
 );
 
@@ -85,6 +87,9 @@ pub fn routes() -> (Router, mpsc::Receiver<Request>) {
         .route("/console/api/keys/{database}/{cursor}/{name}", get(keys::list))
         .route("/console/api/key/{database}/{cursor}/", get(keys::inspect))
         .route("/console/api/key/{database}/{cursor}/{name}", get(keys::inspect))
+        .route("/console/api/indexes", get(indexes::list))
+        .route("/console/api/index/{database}/{name}", get(indexes::info))
+        .route("/console/api/search/{database}/{name}/{offset}/{query}", get(indexes::search))
         .route("/console/api/topic/{name}", get(topic))
         .route("/console/api/{list}", get(list))
         .route("/console/api/{view}/{keyspace}", get(keyspace))

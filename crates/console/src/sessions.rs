@@ -83,7 +83,10 @@ impl Sessions {
             if command.spec().name == "select" {
                 database = command.selected_database().unwrap_or(database);
             }
-            // Looking at a key must not save it from eviction.
+            if let Some(account) = &account {
+                Access::restrict_query(node, session, account, database, &mut command);
+            }
+            // Looking at a key must not save it from eviction, nor a temporary index from expiry.
             if account.is_some() && node.supports(Feature::ClientControls) {
                 command.set_no_touch();
             }

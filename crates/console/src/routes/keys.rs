@@ -78,7 +78,7 @@ struct Page {
     next: Option<String>,
 }
 
-struct Reader {
+pub(super) struct Reader {
     requests: Requests,
     account: Arc<Account>,
     database: u8,
@@ -119,7 +119,7 @@ impl Listed {
 }
 
 impl Reader {
-    fn new(requests: Requests, viewer: Viewer, database: u8) -> Result<Reader, Failure> {
+    pub(super) fn new(requests: Requests, viewer: Viewer, database: u8) -> Result<Reader, Failure> {
         Ok(Reader { requests, account: account_of(viewer)?, database })
     }
 
@@ -139,7 +139,7 @@ impl Reader {
         Ok(replies)
     }
 
-    async fn read(&self, words: &[&[u8]]) -> Result<Value, Failure> {
+    pub(super) async fn read(&self, words: &[&[u8]]) -> Result<Value, Failure> {
         checked(self.run(&[words.to_vec()]).await?.remove(0))
     }
 

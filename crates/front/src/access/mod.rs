@@ -152,6 +152,20 @@ impl Access {
         check(node, account, database, command).map_err(|denial| denial.error())
     }
 
+    /// Limits a query of the console to the keys that its user may read.
+    pub fn restrict_query(
+        node: &Node,
+        id: SessionId,
+        account: &Account,
+        database: u8,
+        command: &mut Command,
+    ) {
+        if command.spec().family() == Family::Search {
+            let permissions = account.user.permissions().within(used_by(node, command, database));
+            command.set_caller(Caller::new((node.id().0, id.0), &permissions, false));
+        }
+    }
+
     fn log_denial(&mut self, host: &mut Host, id: SessionId, denial: Denial, context: &'static str) {
         let counters = &mut host.world.clients.statistics.counters;
         counters.denied_commands += 1;

@@ -127,6 +127,15 @@ pub(super) const METRICS: &[Metric] = &[
         &|r| r.search.bytes).info("search_used_memory_indexes"),
     gauge("search_indexes_building", "Those of them that are being built",
         &|r| r.search.building).info("search_indexes_building"),
+    gauge("search_unscanned_keys", "Keys that those builds have yet to visit", &|r| r.search.unscanned_keys),
+    gauge("search_waiting_queries", "Parts of queries that wait for an index", &|r| r.search.waiting_queries),
+    gauge("search_indexing_failures", "Documents that the local indexes leave out because of an error",
+        &|r| r.search.failures).info("search_indexing_failures"),
+    gauge("search_indexes", "Search indexes in the cluster", &|r| r.search.defined).info("search_number_of_indexes"),
+    gauge("search_query_bytes", "Memory that queries hold",
+        &|r| r.search.query_bytes).info("search_used_memory_queries"),
+    gauge("search_query_limit_bytes", "The queries' share of the memory budget",
+        &|r| r.search.query_limit_bytes).info("search_query_memory_limit"),
 
     // Transactions
     counter("transactions_committed", "Cross-partition transactions committed", &|r| r.transactions.committed),
@@ -411,11 +420,12 @@ pub(super) const FEEDS: &[Row] = &[
 ];
 
 pub(super) const SEARCH: &[Row] = &[
-    field("search_number_of_indexes", &|r| r.search.defined),
+    shared("search_number_of_indexes"),
     shared("search_used_memory_indexes"),
     shared("search_indexes_building"),
-    field("search_used_memory_queries", &|r| r.search.query_bytes),
-    field("search_query_memory_limit", &|r| r.search.query_limit_bytes),
+    shared("search_used_memory_queries"),
+    shared("search_query_memory_limit"),
+    shared("search_indexing_failures"),
 ];
 
 /// The metric that has this `INFO` field. A constant that names an unknown field does not compile.

@@ -18,8 +18,8 @@ use crate::host::Host;
 use crate::host::messages::MessageKind;
 use crate::regions::peer_round_trips;
 use crate::traffic::reply::{self, Answer, Member, Viewer};
-use crate::traffic::summary;
 use crate::traffic::table::{REST, Subject};
+use crate::traffic::{indexes, summary};
 use crate::users::Account;
 
 /// A node that has not answered after this long is reported as missing.
@@ -204,7 +204,16 @@ fn finish(host: &Host, Pending { query, answers, .. }: &Pending) -> Value {
     let members: Vec<Member<'_>> = ids.into_iter().map(member).collect();
     match query.question {
         Question::List => reply::list(&members, &query.viewer),
-        Question::Show(_) => reply::profile(&query.name, query.is_keyspace, &members, &query.viewer),
+        Question::Show(_) => {
+            let mut profile = reply::profile(&query.name, query.is_keyspace, &members, &query.viewer);
+            if let Value::Map(fields) = &mut profile {
+                fields.push((
+                    Value::bulk("indexes"),
+                    indexes::covering(&host.node, &query.name, &query.viewer),
+                ));
+            }
+            profile
+        }
         Question::Reset(_) => reply::reset(&members),
     }
 }

@@ -11,6 +11,7 @@
 //! Invariant: a command or feature that was used with a prefix since the last reset is in that prefix's counts or in its possible uses.
 
 pub(crate) mod hotkeys;
+pub(crate) mod indexes;
 pub(crate) mod recorder;
 pub(crate) mod reply;
 mod samples;
@@ -41,6 +42,7 @@ impl Profiler {
         if std::mem::replace(&mut self.claims_revision, revision) != revision {
             let claims = node.catalog().claims();
             self.table.set_claims(claims.homes, &claims.keyspaces);
+            self.indexes = indexes::IndexPrefixes::new(node, &claims);
         }
     }
 

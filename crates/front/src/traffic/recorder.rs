@@ -5,6 +5,7 @@ use keypact_data::script::Called;
 use keypact_data::table::{MAX_IDS, TABLE};
 use keypact_data::{Command, Family, Flags, Place, Spec, once};
 
+use super::indexes::IndexPrefixes;
 use super::scope::Scope;
 use super::table::Table;
 use super::usage::{self, Features, Source, Use, spanning, spans};
@@ -26,6 +27,8 @@ enum Role {
     Keys,
     /// It concerns keys that it does not list: `SORT`, `MOVE`, `COPY` and `KEYRANGE`.
     Indirect,
+    /// It may read the keys of an index.
+    Search,
     Once,
     Exec,
     Discard,
@@ -66,6 +69,7 @@ impl Traits {
             "wait" | "waitaof" => Role::Wait,
             "sort" | "sort_ro" | "move" | "copy" | "keyrange" => Role::Indirect,
             name if name == "watch" || is_script => Role::Keys,
+            _ if spec.family() == Family::Search && !spec.has_keys() => Role::Search,
             _ if spec.place() != Place::Partition => Role::Ignored,
             _ if has_one_key(spec) => Role::OneKey,
             _ => Role::Keys,
@@ -241,6 +245,7 @@ pub(crate) struct Profiler {
     pub(crate) is_on: bool,
     pub(crate) table: Table,
     pub(super) claims_revision: Option<(u64, u64)>,
+    pub(super) indexes: IndexPrefixes,
     /// By command id.
     traits: Box<[Traits; MAX_IDS]>,
     /// The current command's keys; kept for its capacity.
@@ -255,6 +260,7 @@ impl Profiler {
             is_on: true,
             table: Table::new(seed, now_ns),
             claims_revision: None,
+            indexes: IndexPrefixes::default(),
             traits,
             span: Span::default(),
         }
@@ -304,6 +310,14 @@ impl Profiler {
         match (traits.role, is_queued) {
             (Role::OneKey | Role::Keys | Role::Indirect, _) => {
                 return self.record_keys(command, traits, database, is_queued, trail);
+            }
+            (Role::Search, _) => {
+                self.span.clear();
+                for prefix in self.indexes.read_by(command, database).take(SCOPES_MAX) {
+                    self.span.add_scope(self.table.resolve_key(database, prefix).0);
+                }
+                let used = Use { options: spans(false, false, false), ..traits.use_of(command) };
+                self.span.count(&mut self.table, used);
             }
             (Role::Once, _) => {
                 let inner = once::inner(command)?;

@@ -98,6 +98,10 @@ fn profile(reply: &Json) -> Vec<Option<String>> {
     head.extend(
         names("types").next().map(|_| format!("types: {}", names("types").collect::<Vec<_>>().join(", "))),
     );
+    let indexes: Vec<&str> = items(&reply["indexes"]).iter().filter_map(|it| it["name"].as_str()).collect();
+    if !indexes.is_empty() {
+        head.push(format!("indexes: {}", indexes.join(", ").escape_debug()));
+    }
     if number(&reply["value_bytes"]["samples"]) > 0 {
         let sizes = ["p50", "p90", "p99", "max"]
             .map(|at| format!("{at} {}", size(number(&reply["value_bytes"][at]))));
