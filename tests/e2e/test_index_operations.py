@@ -4,7 +4,7 @@ import json
 import subprocess
 
 import pytest
-from changing import keyspace, run
+from changing import change, keyspace, run
 from harness import BINARY, wait_for
 from playwright.sync_api import expect
 from test_console import MARKUP, card, screenshot, visit  # noqa: F401
@@ -54,8 +54,11 @@ def test_the_profile_and_dry_runs_know_an_index(node):
     assert dry.returncode != 0 and "FT.SEARCH (UNSUPPORTED)" in dry.stdout and "index 'shelf'" in dry.stderr
     assert "'shelf'" in tool(node, *"keyspace alter item --partitions 2 --dry-run".split()).stdout
     run(node, "KEYSPACE CREATE items REPLICATION gossip", "FT.CREATE carts PREFIX 1 ca SCHEMA n TAG")
-    for change in "ALTER item", "ALTER default", "CREATE cart", "CREATE cart ADOPT":
-        assert "cannot search gossip" in keyspace(node, f"{change} REPLICATION gossip")
+    for words in "ALTER item", "ALTER default", "CREATE cart", "CREATE cart ADOPT":
+        assert "cannot search gossip" in keyspace(node, f"{words} REPLICATION gossip")
+    run(node, "FT.DROPINDEX carts")
+    change(node, "ALTER default REPLICATION gossip")
+    assert "index 'shelf'" in keyspace(node, "DROP item") and "index 'shelf'" in keyspace(node, "DROP item KEEP")
 
 
 @pytest.mark.long

@@ -58,8 +58,8 @@ impl Indexes {
         });
         broken.map_or(Ok(()), |(_, definition)| {
             Err(format!(
-                "index {} covers these keys, and FT.SEARCH cannot search gossip; first drop the index, or create it \
-                 with a PREFIX outside the keyspace",
+                "index {} covers keys that would use gossip, and FT.SEARCH cannot search gossip; first drop the \
+                 index, or create it with a PREFIX outside the keyspace",
                 quoted(definition.name())
             ))
         })

@@ -110,7 +110,7 @@ pub(super) fn decide(
             coordinators::check_drop(catalog, shared, keyspace)?;
             Ok(Decision::change(Change::Drop(keyspace.id), Goal::Dropped(keyspace.id)))
         }
-        (b"drop", [name] | [name @ b"default", ..]) => drop_keyspace(catalog, find_keyspace(catalog, name)?),
+        (b"drop", [name] | [name @ b"default", ..]) => drop_keyspace(cx, find_keyspace(catalog, name)?),
         (b"losses", [name]) => Ok(Decision::reply(losses(shared, active(catalog, name)?))),
         (b"failover", [name, options @ ..]) => {
             let keyspace = active(catalog, name)?.clone();
@@ -140,7 +140,12 @@ fn new_policy(catalog: &Catalog, options: &Options<'_>) -> Result<Policy, String
     Ok(policy)
 }
 
-fn drop_keyspace(catalog: &Catalog, keyspace: &KeyspaceDescriptor) -> Result<Decision, String> {
+fn drop_keyspace(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Result<Decision, String> {
+    let catalog = cx.catalog();
+    // Its prefix returns to `default`.
+    if let Some(default) = catalog.keyspace(DEFAULT_KEYSPACE).filter(|_| keyspace.prefix().is_some()) {
+        commands::check_indexes(cx, &keyspace.name, &default.policy)?;
+    }
     let (id, goal) = (keyspace.id, Goal::Dropped(keyspace.id));
     match id {
         DEFAULT_KEYSPACE => Err("keyspace 'default' cannot be dropped".to_owned()),

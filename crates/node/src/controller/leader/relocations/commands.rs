@@ -56,7 +56,11 @@ pub(in crate::controller::leader) fn require_support(catalog: &Catalog, what: &s
 }
 
 /// Refuses to give the keys of `subject` a policy that breaks an index.
-pub(super) fn check_indexes(cx: &Services<'_>, subject: &str, policy: &Policy) -> Result<(), String> {
+pub(in crate::controller::leader) fn check_indexes(
+    cx: &Services<'_>,
+    subject: &str,
+    policy: &Policy,
+) -> Result<(), String> {
     let catalog = cx.catalog();
     cx.known_indexes().check_policy(catalog, policy, |database, index| {
         catalog.index_covers(database, index, subject.as_bytes())
