@@ -96,8 +96,11 @@ impl Bound {
     }
 
     fn take<'a>(lexer: &mut Lexer<'a>, options: &Options<'a>) -> Fallible<Bound> {
-        lexer.input.take(",");
-        let is_excluded = lexer.input.take("(");
+        let mut ahead = *lexer;
+        let is_excluded = ahead.take(b'(');
+        if is_excluded {
+            *lexer = ahead;
+        }
         Ok(Bound { number: number(lexer, options)?, is_excluded })
     }
 

@@ -120,6 +120,7 @@ impl<'a> Lexer<'a> {
             }
             _ if let Some((text, length)) = self.text(rest) => Some(match rest.get(length) {
                 Some(b'*') => (Token::Affix(text, Affix::Prefix), length + 1),
+                _ if text == Text::Word(b"_") => return None,
                 _ => (Token::Text(text), length),
             }),
             [byte, ..] => b"\"|(){}[]:;-~*%".contains(byte).then_some((Token::Symbol(*byte), 1)),

@@ -86,7 +86,7 @@ enum Kind {
     Not(Box<Node>),
     /// It matches every document, and only adds to scores.
     Optional(Box<Node>),
-    Terms(Terms),
+    Terms(Box<Terms>),
     Within {
         probe: usize,
         radius: f64,
@@ -97,7 +97,7 @@ enum Kind {
 
 impl Node {
     /// What a node is charged with. It includes the spare capacity of its parent's list.
-    const BYTES: usize = 2 * size_of::<Node>();
+    const BYTES: usize = 2 * size_of::<Node>() + size_of::<Terms>();
 
     fn new(kind: Kind) -> Node {
         Node { kind, fields: None, weight: 1.0, nearness: Nearness::default() }
@@ -105,7 +105,10 @@ impl Node {
 
     fn negated(self) -> Node {
         match self.kind {
-            Kind::Not(node) => *node,
+            Kind::Not(mut node) => {
+                node.fields = expand::common_fields(node.fields.take(), self.fields.as_ref());
+                *node
+            }
             _ => Node::new(Kind::Not(Box::new(self))),
         }
     }

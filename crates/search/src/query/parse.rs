@@ -24,6 +24,8 @@ use crate::text::{is_word_byte, term};
 use crate::words::{Fallible, lookup, real, unsupported};
 
 const BYTES_MAX: usize = 4 << 20;
+/// Beyond this, a union without parentheses stays flat, so that its length does not count against the stack.
+const NESTED_UNIONS_MAX: usize = 16;
 const BOOLEANS: &[(&str, bool)] = &[("true", true), ("1", true), ("false", false), ("0", false)];
 
 /// `None` stands for stop words, which are left out of the query.
@@ -32,7 +34,14 @@ type Parsed = Fallible<Option<Node>>;
 pub(crate) fn parse(text: &[u8], definition: &Definition, options: &Options<'_>) -> Fallible<Query> {
     require(text.len() <= BYTES_MAX, "a query can have 4 MiB")?;
     let lexer = Lexer::new(text, options.dialect);
-    let mut parser = Parser { lexer, definition, options, probes: Probes::new(definition, options) };
+    let mut parser = Parser {
+        lexer,
+        definition,
+        options,
+        probes: Probes::new(definition, options),
+        last_field_end: 0,
+        nested_unions: 0,
+    };
     let root = if parser.lexer.peek() == Token::End { None } else { parser.expression(After::Start)? };
     let nearest = parser.lexer.input.take("=>").then(|| parser.nearest()).transpose()?;
     parser.lexer.peek();
@@ -77,6 +86,10 @@ enum After {
     Field,
     Space,
     Bar,
+    /// A further `|` of a union that began at this offset, and has had no field.
+    TextUnion {
+        start: usize,
+    },
 }
 
 #[derive(Clone, Copy)]
@@ -111,6 +124,9 @@ struct Parser<'a> {
     definition: &'a Definition,
     options: &'a Options<'a>,
     probes: Probes<'a>,
+    /// The offset after the last `@field` so far.
+    last_field_end: usize,
+    nested_unions: usize,
 }
 
 impl<'a> Parser<'a> {
@@ -132,28 +148,60 @@ impl<'a> Parser<'a> {
                 After::Tilde => token != Token::Symbol(b'~'),
                 After::Minus => !matches!(token, Token::Symbol(b'~' | b'-' | b'"')),
                 After::Field | After::Space => is_bar,
-                After::Bar => false,
+                After::Bar | After::TextUnion { .. } => false,
             };
         }
         match after {
             After::Start => true,
-            After::Bar => !is_bar,
+            After::TextUnion { start } if self.last_field_end <= start => {
+                !is_bar && !matches!(token, Token::Field(_)) && self.missing_field().is_none()
+            }
+            After::Bar | After::TextUnion { .. } => !is_bar,
             After::Tilde | After::Minus | After::Field => binds_tightly(token),
             After::Space => false,
         }
     }
 
     fn expression(&mut self, after: After) -> Parsed {
-        let mut left = self.operand()?;
-        self.attributes(left.as_mut().unwrap_or(&mut Node::new(Kind::Empty)))?;
+        let start = self.lexer.input.offset();
+        let mut first = self.operand()?;
+        self.attributes(first.as_mut().unwrap_or(&mut Node::new(Kind::Empty)))?;
+        self.extend(first, start, after)
+    }
+
+    /// Takes the rest of an expression that began at the offset `start`.
+    fn extend(&mut self, mut left: Option<Node>, start: usize, after: After) -> Parsed {
+        let mut is_union = false;
         while self.continues(after) {
-            let (operator, right) = match self.lexer.take(b'|') {
-                true => (Operator::Or, self.expression(After::Bar)?),
-                false => (Operator::And, self.tight_run()?),
+            let is_bar = self.lexer.take(b'|');
+            let right = if !is_bar {
+                self.tight_run()?
+            } else if is_union && !self.lexer.is_dialect_1 {
+                self.further_alternative(start)?
+            } else {
+                self.expression(After::Bar)?
             };
-            left = self.join(operator, left, right);
+            left = self.join(if is_bar { Operator::Or } else { Operator::And }, left, right);
+            is_union = is_bar;
         }
         Ok(left)
+    }
+
+    /// The third or a later operand of a union. From dialect 2 on, Redis keeps alternatives without fields together, so that
+    /// `a | b | c @f:{x}` means `(a | b | c) @f:{x}`, although `a | b @f:{x}` means `a | (b @f:{x})`.
+    fn further_alternative(&mut self, union_start: usize) -> Parsed {
+        if self.last_field_end <= union_start {
+            return self.expression(After::TextUnion { start: union_start });
+        }
+        let start = self.lexer.input.offset();
+        let alternative = self.expression(After::Bar)?;
+        if self.last_field_end > start || self.nested_unions == NESTED_UNIONS_MAX {
+            return Ok(alternative);
+        }
+        self.nested_unions += 1;
+        let rest = self.extend(alternative, start, After::Start);
+        self.nested_unions -= 1;
+        rest
     }
 
     /// An operand, with those that bind tightly to it. They group from the right, and a loop keeps their number off the stack.
@@ -200,9 +248,11 @@ impl<'a> Parser<'a> {
             node
         } else if let Token::Field(name) = self.lexer.peek() {
             self.lexer.advance();
+            self.last_field_end = self.lexer.input.offset();
             self.on_field(&unescape(name))?
         } else if let Some((name, after)) = self.missing_field() {
             self.lexer = after;
+            self.last_field_end = self.lexer.input.offset();
             Some(filters::missing(self.definition, &unescape(name))?)
         } else {
             self.text()?
@@ -288,7 +338,8 @@ impl<'a> Parser<'a> {
             Token::Wildcard(text) => {
                 let written = without_backslashes(self.options.resolve(text)?);
                 let label = [b"WILDCARD{", &written[..], b"}"].concat();
-                Terms::new(Role::Verbatim, Pattern::Wildcard(term(written, false).into()), label)
+                let pattern = term(written, false);
+                Terms::new(Role::Verbatim, Pattern::Wildcard(pattern.into()), label)
             }
             _ => return Err(before.fail("expected a condition")),
         };
@@ -404,7 +455,11 @@ impl<'a> Parser<'a> {
                 node.weight = real(value)?;
                 require((0.0..1e9).contains(&node.weight), "invalid $weight")?;
             }
-            (b"slop", _) => node.nearness.slop = integer_or_error(value)?.try_into().ok(),
+            (b"slop", _) => {
+                let slop = integer_or_error(value)?;
+                require(slop >= -1, "$slop must be at least -1")?;
+                node.nearness.slop = slop.try_into().ok();
+            }
             (b"inorder", _) => node.nearness.is_ordered = lookup("value of $inorder", value, BOOLEANS)?.1,
             (_, Kind::Within { probe, .. }) => self.probes.set_attribute(*probe, name, value)?,
             _ => return Err(unsupported("attribute", name)),

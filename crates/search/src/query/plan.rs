@@ -49,8 +49,11 @@ impl<'a> Planner<'a> {
             Kind::All => simple(Form::Everything { is_star: true }, node.weight),
             Kind::And(children) | Kind::Phrase(children) => self.intersection(node, children)?,
             Kind::Or(children) | Kind::Forms(children) => {
-                let plans = children.iter().filter_map(|child| self.plan(child).transpose());
-                union(Form::Union, node, node.weight, plans.collect::<Fallible<_>>()?)
+                let mut plans = Vec::new();
+                for child in children {
+                    plans.extend(self.plan(child)?);
+                }
+                union(Form::Union, node, node.weight, plans)
             }
             // The weight applies to each tag, and again to their union.
             Kind::Tags(_, tags) => {

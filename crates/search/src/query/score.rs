@@ -2,6 +2,8 @@
 //!
 //! The sums are made one term at a time, from the postings. The constants have single precision, so that the digits are Redis's.
 
+use core::f64::consts::{LN_2, SQRT_2};
+
 use keypact_data::internal::containers::join;
 use keypact_data::internal::handlers::*;
 
@@ -61,12 +63,29 @@ impl Scorer {
     pub(super) fn rarity(self, documents: u64, having: u64) -> f64 {
         match self {
             _ if self.is_standard_bm25() => {
-                libm::log(1.0 + (documents.saturating_sub(having) as f64 + 0.5) / (having as f64 + 0.5))
+                logarithm(1.0 + (documents.saturating_sub(having) as f64 + 0.5) / (having as f64 + 0.5))
             }
             Scorer::DisMax => 1.0,
             _ => (1 + (documents + 1) / having.max(1)).ilog2().into(),
         }
     }
+}
+
+/// The natural logarithm of a number of at least 1. Like that of Redis's C library, it is almost always rounded correctly, whereas the last
+/// digit of `libm::log` is often off. Unlike `f64::ln`, it is the same on every platform.
+fn logarithm(number: f64) -> f64 {
+    const LN_2_HIGH: f64 = LN_2 as f32 as f64;
+    const LN_2_LOW: f64 = (LN_2 - LN_2_HIGH) + 2.319_046_813_846_3e-17;
+    // number = 2^exponent (1 + fraction), and ln(1 + fraction) = 2 (ratio + ratio^3 / 3 + ratio^5 / 5 + ...).
+    let exponent = libm::ilogb(number * SQRT_2);
+    let fraction = libm::scalbn(number, -exponent) - 1.0;
+    let ratio = fraction / (2.0 + fraction);
+    let ratio_error = libm::fma(-ratio, fraction, fraction - 2.0 * ratio) / (2.0 + fraction);
+    let tail = (1..14).rfold(0.0, |sum, power| (sum + 1.0 / f64::from(2 * power + 1)) * ratio * ratio);
+    let whole = f64::from(exponent) * LN_2_HIGH;
+    let sum = whole + 2.0 * ratio;
+    let sum_error = whole - sum + 2.0 * ratio;
+    sum + (sum_error + f64::from(exponent) * LN_2_LOW + 2.0 * (ratio_error + ratio * tail))
 }
 
 /// How a query's matches are scored.
@@ -98,7 +117,7 @@ impl Scoring {
         match &node.kind {
             Kind::All => true,
             Kind::Not(_) => false,
-            Kind::Terms(Terms { role: Role::Number, .. }) => !self.scorer.is_standard_bm25(),
+            Kind::Terms(terms) if terms.role == Role::Number => !self.scorer.is_standard_bm25(),
             Kind::Terms(terms) => terms.role != Role::Missing,
             _ => node.children().iter().any(|child| self.can_score(child)),
         }

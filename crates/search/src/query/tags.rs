@@ -106,7 +106,9 @@ impl<'a> TagReader<'a, '_> {
             }
             next = lexer.take_text();
         }
-        let label = [b"INTERSECT {\n  ", &words.join(&b"\n  "[..])[..], b"\n}"].concat();
+        let shown: Vec<&[u8]> =
+            words.iter().map(|word| if word.is_empty() { b"\"\"" } else { &word[..] }).collect();
+        let label = [b"INTERSECT {\n  ", &shown.join(&b"\n  "[..])[..], b"\n}"].concat();
         Ok(Some(Terms::new(Role::Tag, Pattern::Exact(words.join(&b' ').into()), label)))
     }
 

@@ -61,7 +61,7 @@ pub(super) struct Terms {
 
 impl From<Terms> for Node {
     fn from(terms: Terms) -> Node {
-        Node::new(Kind::Terms(terms))
+        Node::new(Kind::Terms(Box::new(terms)))
     }
 }
 

@@ -5,3 +5,5 @@ mod definitions;
 mod harness;
 mod memory;
 mod queries;
+mod ranking;
+mod syntax;

@@ -51,7 +51,7 @@ fn single_quotes_make_no_phrase_in_dialect_1() {
 fn each_form_of_query_finds_its_documents() {
     let cases = r#"* > a b c d; fox > a b c d; run > a b; running > a b c; "running" > a c; @t:'foxes' > a; üBER > b; the > ; the home > b c d
         ; "home fox" > d; "fox home" > ; (fox home)=>{$slop:1} > b d; @u:run* > c; *oxes > a; *nni* > a c; %hone% > b c d; w'f?x' > b c d
-        ; @t|u:(über|foxes) -home > a; home run | @n:[1] > a b; @g:{red} > a; @g:{b\-c | d\ e} > a b; @g:{"b-c"} > a; @g:{r*} > a
+        ; @t|u:(über|foxes) -home > a; home run | @n:[1] > a b; @g:{red} > a; @g:{b\-c | d\ e} > a b; @g:{"b-c"} > a; @g:{re*} > a
         ; @g:{""} > c; ismissing(@g) > d; -@g:{red} > b c d; @n:[(1 +inf] > b d; @n:[-inf (1] > c; @n!=2.5 > a c; @n:[3 1] > ; ~nothing > a b c d
         ; @p:[13.41 52.5 1 km] > a; @p:[13.41 52.5 600 m] > ; @v:[VECTOR_RANGE 2 $v] > a b; home=>[KNN 1 @v $v] > b; *=>[KNN 9 @v $v] > a b c"#;
     for mut all in [1, 3].map(catalogue) {
@@ -69,7 +69,8 @@ fn replies_do_not_depend_on_the_number_of_partitions() {
         assert_eq!(all.search("*=>[KNN 2 @v $v AS far]", "SORTBY n DESC RETURN 1 far"), "2 b far=2 a far=0");
         assert_eq!(all.search("@n:[-3 -3]", "RETURN 1 t DIALECT 3"), r#"1 c t=[["home","fox"]]"#);
         // One of four documents has the word, with weight 3. Its length is 6, and the mean length 3.75.
-        let score = (1.0f64 + 3.5 / 1.5).ln() * 3.0 * 2.2 / (3.0 + 1.2 * (0.25 + 0.75 * 6.0 / 3.75));
+        let k1 = f64::from(1.2f32);
+        let score = (1.0f64 + 3.5 / 1.5).ln() * 3.0 * (k1 + 1.0) / (3.0 + k1 * (0.25 + 0.75 * 6.0 / 3.75));
         assert_eq!(all.search("über", "WITHSCORES NOCONTENT")[..14], format!("1 b {score}")[..14]);
         for (query, steps, expected) in [
             ("*", "GROUPBY 1 @n REDUCE COUNT 0 AS c SORTBY 2 @c DESC LIMIT 0 2", "3 n=2.5 c=2 n=-3 c=1"),
@@ -105,7 +106,7 @@ fn what_is_not_served_is_named() {
     let (mut all, deep) = (catalogue(1), "(".repeat(100_000));
     for (query, options, named) in [
         ("fox", "HIGHLIGHT", "`HIGHLIGHT`"),
-        ("fox", "SCORER DISMAX", "`DISMAX`"),
+        ("fox", "SCORER HAMMING", "`HAMMING`"),
         ("fox=>{$phonetic:true}", "", "`phonetic`"),
         ("@other:fox", "", "`other`"),
         ("@n:{1}", "", "`n` is NUMERIC"),
@@ -275,11 +276,7 @@ fn random_queries_agree_with_a_scan() {
                     .take(5)
                     .fold(found.len().to_string(), |text, (key, _)| format!("{text} {key}"))
             };
-            assert_eq!(
-                all.search(&format!("({query})=>{{$weight:0}}"), "NOCONTENT LIMIT 2 5"),
-                page(&found),
-                "{query}"
-            );
+            assert_eq!(all.search(&query, "SCORER DOCSCORE NOCONTENT LIMIT 2 5"), page(&found), "{query}");
             found.sort_by_key(|(_, document)| document[1]);
             assert_eq!(all.search(&query, "NOCONTENT SORTBY n LIMIT 2 5"), page(&found), "{query}");
             found.sort_by_key(|(key, document)| (document[1].abs_diff(50), *key));
