@@ -165,7 +165,7 @@ impl Gather {
             }
             Some(Awaited::Rows(Request::Search(search))) => {
                 let (total, rows) = search.merge(answers)?;
-                if !search.has_content || rows.iter().all(|row| !row[FIELDS].is_null()) {
+                if !search.has_content() || rows.iter().all(|row| !row[FIELDS].is_null()) {
                     return search.reply(total, rows, resp3, &self.account).map(Next::Done);
                 }
                 self.account.add(rows.iter().map(|row| rows::memory_bytes(row)).sum())?;

@@ -2,13 +2,13 @@
 //!
 //! The order is that of `SORTBY`, or else the distance of `KNN`, or else the score. Keys break ties, so pages agree between replicas.
 
-use std::collections::BTreeSet;
-
-use bytes::Bytes;
 use keypact_data::Command;
+use keypact_data::internal::float;
 use keypact_data::internal::handlers::*;
 
+use crate::content::Content;
 use crate::definition::Definition;
+use crate::highlight::Styles;
 use crate::part::Format;
 use crate::query::options::Options;
 use crate::query::{Query, parse};
@@ -18,7 +18,8 @@ use crate::rows::{self, Best, CELL_BYTES, Row};
 use crate::words::{Fallible, count, counted};
 use crate::{Account, text};
 
-/// A row has the key, the value that orders it, the distance of `KNN`, the score and the fields.
+/// A row has the key, the value that orders it, the distance of `KNN`, the score and the fields. With `WITHPAYLOADS`, the last
+/// cell is a pair of the payload and the fields.
 pub(crate) const KEY: usize = 0;
 pub(crate) const RANK: usize = 1;
 pub(crate) const DISTANCE: usize = 2;
@@ -47,11 +48,11 @@ pub(crate) struct Search {
     pub(crate) offset: usize,
     limit: usize,
     has_scores: bool,
-    pub(crate) has_content: bool,
-    /// The named fields of each hit, and whether the whole value follows them.
-    returned: Vec<(Property, Bytes)>,
-    returns_whole: bool,
+    has_payloads: bool,
+    has_sort_keys: bool,
+    content: Option<Content>,
     as_lists: bool,
+    format: Format,
 }
 
 impl Search {
@@ -66,6 +67,9 @@ impl Search {
         let mut offset = 0;
         let mut limit = 10;
         let mut has_scores = false;
+        let mut has_payloads = false;
+        let mut has_sort_keys = false;
+        let mut styles = Styles::default();
         let mut has_content = true;
         let mut sort = None;
         let mut names = None;
@@ -73,11 +77,19 @@ impl Search {
             match &word.to_ascii_lowercase()[..] {
                 b"limit" => (offset, limit) = (count(words.value()?)?, count(words.value()?)?),
                 b"withscores" => has_scores = true,
+                b"withpayloads" => has_payloads = true,
+                b"withsortkeys" => has_sort_keys = true,
+                b"highlight" => styles.parse_highlight(words)?,
+                b"summarize" => styles.parse_summarize(words)?,
                 b"nocontent" => has_content = false,
                 b"sortby" => sort = Some((without_at(words.value()?), words.flags(["asc", "desc"])[1])),
-                b"return" => names.get_or_insert_with(Vec::new).extend(aliased(&counted(words)?)?),
+                b"return" => names = Some(aliased(&counted(words)?)?),
                 _ => options.parse(word, words)?,
             }
+        }
+        styles.check(definition, format)?;
+        if has_payloads || has_sort_keys {
+            format.require_version_5("WITHPAYLOADS or WITHSORTKEYS")?;
         }
         let query = parse::parse(argument(command.arguments(), 2), definition, &options)?;
         let (order, is_descending) = match sort {
@@ -89,17 +101,8 @@ impl Search {
             None if query.is_ranked() || definition.score_field.is_some() => (Order::Score, true),
             None => (Order::Key, false),
         };
-        let returns_whole = names.is_none();
-        let mut seen = BTreeSet::new();
-        let implied =
-            query.probes.iter().filter_map(|probe| probe.alias.as_deref()).chain(sort.map(|(name, _)| name));
-        let names =
-            names.unwrap_or_else(|| implied.map(|name| (name, Bytes::copy_from_slice(name))).collect());
-        let distinct = names.into_iter().filter(|(_, alias)| seen.insert(alias.clone()));
-        let returned: Vec<_> = distinct
-            .map(|(name, alias)| Ok((Property::named(name, definition, &query, account)?, alias)))
-            .collect::<Fallible<_>>()?;
-        has_content &= returns_whole || !returned.is_empty();
+        has_content &= names.as_ref().is_none_or(|names| !names.is_empty());
+        let content = Content::new(names, sort.map(|(name, _)| name), styles, &query, definition, &options)?;
         let as_lists = options.dialect >= 3;
         Ok(Search {
             query,
@@ -108,11 +111,17 @@ impl Search {
             offset,
             limit,
             has_scores,
-            has_content,
-            returned,
-            returns_whole,
+            has_payloads,
+            has_sort_keys,
+            content: has_content.then_some(content),
             as_lists,
+            format,
         })
+    }
+
+    /// Whether the reply has anything that must be read from the documents.
+    pub(crate) fn has_content(&self) -> bool {
+        self.content.is_some() || self.has_payloads
     }
 
     pub(crate) fn needs_scores(&self) -> bool {
@@ -138,7 +147,8 @@ impl Search {
                 Shown::Page => rows.len() >= self.offset,
                 Shown::Within(bytes) => {
                     let whole_bytes = reader.document(ids[at]).slot.value_bytes() as usize;
-                    reader.account.bytes() - before + if self.returns_whole { whole_bytes } else { 0 } < bytes
+                    let has_whole = self.content.as_ref().is_some_and(Content::has_whole);
+                    reader.account.bytes() - before + if has_whole { whole_bytes } else { 0 } < bytes
                 }
             };
             rows.push(self.row(reader, ids[at], rank, scores.get(at).copied(), is_shown)?);
@@ -184,7 +194,7 @@ impl Search {
             rank,
             nearest.map_or(Ok(Value::Null), |distance| hit.cell(&distance))?,
             score.map_or(Value::Null, Value::Double),
-            if is_shown && self.has_content { self.content(&mut hit)? } else { Value::Null },
+            if is_shown { self.content(reader, id)? } else { Value::Null },
         ];
         reader.account.set(before + rows::memory_bytes(&row)).map(|()| row)
     }
@@ -198,6 +208,10 @@ impl Search {
         Ok(match &self.order {
             Order::Key => Value::Null,
             Order::Score => score.map_or(Value::Null, Value::Double),
+            Order::By(property) if self.format == Format::Version5 => {
+                Hit::new(reader, &self.query, id).sort_value(property, self.as_lists)?
+            }
+            // These are merged with the values of nodes that fold the case in this way.
             Order::By(property) => match (Hit::new(reader, &self.query, id).cell(property)?, property) {
                 (Value::Bulk(text), Property::Field(at)) if is_normalized(*at) => {
                     Value::bulk(text::term(text.into(), false))
@@ -248,22 +262,25 @@ impl Search {
         Ok(best.finish())
     }
 
-    fn content(&self, hit: &mut Hit<'_>) -> Reply {
-        let mut fields = Vec::new();
-        for (property, name) in &self.returned {
-            fields.extend(
-                hit.stored(property, self.as_lists)?
-                    .map(|value| (Value::Bulk(name.clone()), rows::show(value, true))),
-            );
+    fn content(&self, reader: &Reader<'_>, id: u32) -> Reply {
+        let fields =
+            self.content.as_ref().map_or(Ok(Value::Null), |content| content.of(reader, &self.query, id))?;
+        if !self.has_payloads {
+            return Ok(fields);
         }
-        if self.returns_whole {
-            let is_new = |(name, _): &(Value, Value)| {
-                self.returned.iter().all(|(_, other)| name.as_bytes() != Some(other))
-            };
-            fields.extend(hit.whole(self.as_lists)?.into_iter().filter(is_new));
+        let payload = match &reader.definition.payload_field {
+            Some(locator) => reader.value(&*reader.load(id)?, locator, false)?,
+            None => None,
+        };
+        Ok(array([payload.unwrap_or(Value::Null), fields]))
+    }
+
+    fn sort_key(&self, rank: &Value) -> Value {
+        match (&self.order, rank) {
+            (Order::By(_), Value::Double(number)) => Value::bulk(format!("#{}", float::format(*number))),
+            (Order::By(_), Value::Bulk(text)) => Value::bulk([b"$", &text[..]].concat()),
+            _ => Value::Null,
         }
-        fields.shrink_to_fit();
-        Ok(Value::Map(fields))
     }
 
     pub(crate) fn is_ordered_by_score(&self) -> bool {
@@ -290,13 +307,20 @@ impl Search {
     pub(crate) fn reply(&self, total: usize, rows: Vec<Row>, resp3: bool, account: &Account) -> Reply {
         account.add(rows.len() * if resp3 { 4 * CELL_BYTES } else { CELL_BYTES })?;
         let results = rows.into_iter().map(|row: Row| {
-            let [key, _, _, score, fields]: [Value; WIDTH] = row.try_into().expect("the width was checked");
+            let [key, rank, _, score, content]: [Value; WIDTH] =
+                row.try_into().expect("the width was checked");
+            let [payload, fields] = match content {
+                Value::Array(pair) => pair.try_into().unwrap_or([Value::Null, Value::Null]),
+                fields => [Value::Null, fields],
+            };
             let score =
                 self.has_scores.then(|| ("score", if resp3 { score } else { rows::show(score, false) }));
             [("id", key)]
                 .into_iter()
                 .chain(score)
-                .chain(self.has_content.then_some(("extra_attributes", fields)))
+                .chain(self.has_payloads.then_some(("payload", payload)))
+                .chain(self.has_sort_keys.then(|| ("sortkey", self.sort_key(&rank))))
+                .chain(self.content.is_some().then_some(("extra_attributes", fields)))
         });
         Ok(match resp3 {
             true => rows::resp3_reply(total, results.map(Iterator::collect)),

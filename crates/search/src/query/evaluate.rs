@@ -88,7 +88,7 @@ impl Evaluator<'_> {
                 nodes.iter().try_fold(0, |sum, node| Ok(self.size(node)?.saturating_add(sum)))
             }
             Kind::Terms(terms) => self.posting_count(terms),
-            Kind::Not(_) | Kind::Keys(_) => Ok(usize::MAX - 1),
+            Kind::Not(_) | Kind::Keys(_) | Kind::Shape(_) => Ok(usize::MAX - 1),
             Kind::All | Kind::Optional(_) | Kind::Within { .. } => Ok(usize::MAX),
         }
     }
@@ -146,6 +146,7 @@ impl Evaluator<'_> {
                 })?;
                 Ok(into_set(ids))
             }
+            Kind::Shape(condition) => condition.find(self.reader, among),
             Kind::Keys(keys) => self.inspect(&self.all(among)?, 0, |document| {
                 Ok(keys.binary_search_by(|key| key[..].cmp(document.slot.key())).is_ok())
             }),

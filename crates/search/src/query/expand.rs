@@ -30,6 +30,13 @@ pub(super) fn common_fields(own: Option<Fields>, outer: Option<&Fields>) -> Opti
 }
 
 pub(super) fn expand(root: &mut Node, definition: &Definition, options: &Options<'_>) -> Fallible<()> {
+    if options.analyzer.needs_version_5() {
+        options.format.require_version_5("this language")?;
+    }
+    require(
+        !options.analyzer.is_chinese() || definition.needs_dictionary(),
+        "a query in Chinese needs an index with LANGUAGE chinese or a LANGUAGE_FIELD",
+    )?;
     let is_text = |at: &usize| definition.fields[*at].kind.name() == "TEXT";
     let text_fields: Vec<usize> = (0..definition.fields.len()).filter(is_text).collect();
     let mut searched = match &options.fields {
@@ -71,8 +78,7 @@ impl Expander<'_> {
         node.fields = common_fields(node.fields.take(), outer);
         let fields = node.fields.clone();
         if let Some(terms) = node.terms().filter(|terms| terms.role.is_text()) {
-            self.lookups += 1 + fields.as_ref().map_or(self.searched.len(), |fields| fields.len());
-            require(self.lookups <= LOOKUPS_MAX, "the query has too many words")?;
+            self.count_lookups(fields.as_ref())?;
             let mut forms = match (&terms.pattern, terms.role) {
                 (Pattern::Exact(word), Role::Word) => self.word(word, fields.as_ref())?,
                 _ => Vec::new(),
@@ -89,7 +95,10 @@ impl Expander<'_> {
     }
 
     /// The other forms of a word: the words that have its stem, and that stem as a word.
-    fn word(&self, word: &Bytes, fields: Option<&Fields>) -> Fallible<Vec<Node>> {
+    fn word(&mut self, word: &Bytes, fields: Option<&Fields>) -> Fallible<Vec<Node>> {
+        if self.options.analyzer.is_chinese() && !self.options.is_verbatim {
+            return self.chinese_words(word, fields);
+        }
         let is_stemmed = |field: &usize| !self.definition.fields[*field].has("NOSTEM");
         let fields: Option<Fields> = fields.map(|fields| fields.iter().copied().filter(is_stemmed).collect());
         if self.options.is_verbatim || fields.as_ref().is_some_and(|fields| fields.is_empty()) {
@@ -106,6 +115,29 @@ impl Expander<'_> {
         let mut forms = vec![form(Role::Stem, b"+", stem.clone().unwrap_or_else(|| word.clone()))];
         forms.extend(stem.map(|stem| form(Role::Verbatim, b"", stem)));
         Ok(forms)
+    }
+
+    /// What the grammar takes for one word can be a whole sentence. Its other form is the intersection of its words.
+    fn chinese_words(&mut self, text: &[u8], fields: Option<&Fields>) -> Fallible<Vec<Node>> {
+        let options = self.options;
+        let mut words = Vec::new();
+        options.analyzer.scan(text, &mut Vec::new(), |token| {
+            if !token.is_part {
+                self.count_lookups(fields)?;
+                options.account.add(2 * Node::BYTES + token.word.len())?;
+                words.push(Node {
+                    fields: fields.cloned(),
+                    ..Terms::exact(Role::Verbatim, token.word.to_vec()).into()
+                });
+            }
+            Ok(())
+        })?;
+        Ok(Vec::from_iter((!words.is_empty()).then(|| Node::new(Kind::And(words)))))
+    }
+
+    fn count_lookups(&mut self, fields: Option<&Fields>) -> Fallible<()> {
+        self.lookups += 1 + fields.map_or(self.searched.len(), |fields| fields.len());
+        require(self.lookups <= LOOKUPS_MAX, "the query has too many words")
     }
 
     /// Numbers the leaves, and gives those with text their lists.

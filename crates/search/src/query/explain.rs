@@ -118,6 +118,7 @@ impl<'a> Printer<'a> {
                 ))?;
                 self.probe(&self.query.probes[*probe])?;
             }
+            Kind::Shape(condition) => self.write(condition.label())?,
             Kind::Keys(_) => return Err(error("INKEYS cannot be explained")),
         }
         self.attributes(node)?;

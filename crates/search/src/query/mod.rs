@@ -91,6 +91,7 @@ enum Kind {
         probe: usize,
         radius: f64,
     },
+    Shape(Box<shapes::Condition>),
     /// The keys of `INKEYS`, in ascending order.
     Keys(Vec<Vec<u8>>),
 }

@@ -16,7 +16,7 @@ use super::lexer::{Lexer, Text, Token, without_escapes};
 use super::probes::Probes;
 use super::score::Scoring;
 use super::terms::{Pattern, Role, Terms, without_backslashes};
-use super::{Kind, Nearness, Node, Query, expand, filters, tags};
+use super::{Kind, Nearness, Node, Query, expand, filters, shapes, tags};
 use crate::definition::Definition;
 use crate::part::Format;
 use crate::query::options::Options;
@@ -307,6 +307,11 @@ impl<'a> Parser<'a> {
     fn bracket(&mut self, name: &[u8]) -> Fallible<Node> {
         if self.lexer.input.take("vector_range") {
             return self.probes.range(&mut self.lexer.input, name).map(Node::new);
+        }
+        if let Some(condition) =
+            shapes::Condition::parse(&mut self.lexer.input, self.definition, name, self.options)?
+        {
+            return Ok(Node::new(Kind::Shape(Box::new(condition))));
         }
         filters::range(&mut self.lexer, self.definition, name, self.options)
     }

@@ -5,6 +5,9 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use keypact_data::internal::handlers::*;
 
+use super::filters;
+use super::options::Options;
+use crate::definition::{Definition, FieldKind};
 use crate::index::Posting;
 use crate::index::document::{List, number_in, number_term};
 use crate::reader::{DOCUMENT_NS, Reader};
@@ -13,23 +16,50 @@ use crate::words::Fallible;
 
 const POSTING_NS: usize = 25;
 
-#[derive(Clone)]
-pub(crate) struct Condition {
+pub(super) struct Condition {
     field: usize,
     coordinates: Coordinates,
-    pub(crate) relation: Relation,
-    pub(crate) text: Bytes,
+    relation: Relation,
+    text: Bytes,
     /// Checking a shape can take long, so that waits until there is a reader to charge.
     shape: OnceLock<Shape>,
 }
 
 impl Condition {
-    pub(crate) fn new(field: usize, coordinates: Coordinates, relation: Relation, text: &[u8]) -> Condition {
-        Condition { field, coordinates, relation, text: Bytes::copy_from_slice(text), shape: OnceLock::new() }
+    /// Takes the rest of a `[RELATION $shape]`, if a relation is next.
+    pub(super) fn parse<'a>(
+        input: &mut Scanner<'a>,
+        definition: &Definition,
+        name: &[u8],
+        options: &Options<'a>,
+    ) -> Fallible<Option<Condition>> {
+        let Some(relation) = input.take_any(Relation::NAMES) else { return Ok(None) };
+        let field = filters::field(definition, name, "GEOSHAPE")?;
+        let FieldKind::Shape(coordinates) = definition.fields[field].kind else {
+            unreachable!("its type was checked")
+        };
+        if input.peek() != Some(b'$') {
+            return Err(input.fail("expected a parameter with a shape"));
+        }
+        let text = filters::operand(input, options)?;
+        // A point has at least four bytes of text, and 16 once it is parsed.
+        options.account.add(size_of::<Condition>() + 4 * text.len())?;
+        input.require("]")?;
+        Ok(Some(Condition {
+            field,
+            coordinates,
+            relation,
+            text: Bytes::copy_from_slice(text),
+            shape: OnceLock::new(),
+        }))
+    }
+
+    pub(super) fn label(&self) -> String {
+        format!("GEOSHAPE{{{} {}}}", self.relation as u8, String::from_utf8_lossy(&self.text))
     }
 
     /// The ascending ids of the matches, among these or among all.
-    pub(crate) fn find(&self, reader: &Reader<'_>, among: Option<&[u32]>) -> Fallible<Vec<u32>> {
+    pub(super) fn find(&self, reader: &Reader<'_>, among: Option<&[u32]>) -> Fallible<Vec<u32>> {
         let charge = &mut |ns, bytes| reader.charge(ns).and_then(|()| reader.account.add(bytes));
         let wanted = self.shape(charge)?;
         let candidates = match among {

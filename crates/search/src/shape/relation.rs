@@ -5,13 +5,13 @@ use geo::{Intersects, MapCoords, Rect};
 use super::{Charge, Coordinates, Placement, Shape, earth};
 use crate::words::Fallible;
 
-/// How a document's shape must lie with respect to the query's.
+/// How a document's shape must lie with respect to the query's. The numbers are those of `FT.EXPLAIN`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Relation {
+    Contains = 1,
     Within,
-    Contains,
-    Intersects,
     Disjoint,
+    Intersects,
 }
 
 impl Relation {

@@ -86,7 +86,11 @@ impl Partitions {
     /// The parameter `$v` is the vector.
     pub(crate) fn ask(&mut self, name: &str, query: &str, options: &str, vector: &[f32]) -> String {
         let blob: Vec<u8> = vector.iter().flat_map(|x| x.to_le_bytes()).collect();
-        let head = [name.as_bytes(), b"i", query.as_bytes(), b"DIALECT", b"2", b"PARAMS", b"2", b"v", &blob];
+        self.ask_with(name, query, options, &blob)
+    }
+
+    pub(crate) fn ask_with(&mut self, name: &str, query: &str, options: &str, blob: &[u8]) -> String {
+        let head = [name.as_bytes(), b"i", query.as_bytes(), b"DIALECT", b"2", b"PARAMS", b"2", b"v", blob];
         let command = Command::from_parts(
             &head.into_iter().chain(options.split_whitespace().map(str::as_bytes)).collect::<Vec<_>>(),
         )

@@ -2,8 +2,10 @@
 
 mod aggregates;
 mod definitions;
+mod fields;
 mod harness;
 mod memory;
 mod queries;
 mod ranking;
+mod shapes;
 mod syntax;

@@ -105,8 +105,8 @@ fn replies_do_not_depend_on_the_number_of_partitions() {
 fn what_is_not_served_is_named() {
     let (mut all, deep) = (catalogue(1), "(".repeat(100_000));
     for (query, options, named) in [
-        ("fox", "HIGHLIGHT", "`HIGHLIGHT`"),
         ("fox", "SCORER HAMMING", "`HAMMING`"),
+        ("fox", "HIGHLIGHT", "HIGHLIGHT/SUMMARIZE is not supported with JSON"),
         ("fox=>{$phonetic:true}", "", "`phonetic`"),
         ("@other:fox", "", "`other`"),
         ("@n:{1}", "", "`n` is NUMERIC"),
