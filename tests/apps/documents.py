@@ -64,6 +64,7 @@ def redisvl_index(url):
     from redisvl.index import SearchIndex
     from redisvl.query import AggregateHybridQuery, CountQuery, FilterQuery, TextQuery, VectorQuery, VectorRangeQuery
     from redisvl.query.filter import Num, Tag, Text
+    from redisvl.query.hybrid import HybridQuery
     from redisvl.redis.utils import array_to_buffer
 
     fields = [{"name": name, "type": kind} for name, kind in [("user", "tag"), ("note", "text"), ("age", "numeric")]]
@@ -83,6 +84,7 @@ def redisvl_index(url):
             (VectorRangeQuery(tea, "vector", distance_threshold=0.1, **shown), ["a-1"]),
             (FilterQuery((Tag("user") == ["b 2", "c"]) & (Text("note") % "drink*"), **shown), ["b 2"]),
             (TextQuery("rain tea", "note", stopwords=None, **shown), ["c", "a-1"]),
+            (HybridQuery("rain", "note", tea, "vector", stopwords=None, num_results=1, **shown), ["c"]),
             (AggregateHybridQuery("rain", "note", tea, "vector", stopwords=None, **shown), ["c", "a-1", "b 2"]),
         ]:
             assert [row["user"] for row in index.query(query)] == users, str(query)

@@ -8,7 +8,7 @@ from test_upgrade import release, restart, wait_for_newest
 # What RediSearch, RedisJSON and RedisBloom register at their tags v8.8.0. The reference server has no modules.
 MODULES = {
     "search": "ft.create ft.alter ft.aliasadd ft.aliasupdate ft.aliasdel ft.info ft.explain ft.explaincli",
-    "search read": "ft.search ft.aggregate",
+    "search read": "ft.search ft.aggregate ft.hybrid",
     "search read slow": "ft.cursor|read ft.cursor|del ft.cursor|gc",
     "search slow admin": "ft._list",
     "search write slow dangerous": "ft.dropindex",

@@ -199,6 +199,13 @@ impl Definition {
                 return Err(ErrorReply::err(format!("Duplicate field in schema - {}", quoted(&field.name))));
             }
             definition.needs_version_5 |= matches!(field.kind, FieldKind::Shape(_));
+            if let FieldKind::Vector(space) = &field.kind {
+                definition.needs_version_5 |= space.needs_version_5();
+                // Only a stored definition has no limit.
+                if paths_bytes_max < usize::MAX {
+                    space.check_new()?;
+                }
+            }
             definition.fields.push(field);
         }
         let locate = |name: &[u8]| definition.locate_for_filter(name, paths_bytes_max);
@@ -440,8 +447,13 @@ impl Field {
 
     /// The estimated time to find and check its values in a document of so many bytes.
     pub(crate) fn cost_ns(&self, bytes: u64) -> u64 {
-        let shape_ns = if matches!(self.kind, FieldKind::Shape(_)) { shape::parse_ns(bytes) } else { 0 };
-        self.locator.cost_ns(bytes) + shape_ns
+        const ENCODED_BYTE_NS: u64 = 10;
+        let own_ns = match &self.kind {
+            FieldKind::Shape(_) => shape::parse_ns(bytes),
+            FieldKind::Vector(space) if space.quantizer().is_some() => ENCODED_BYTE_NS * bytes,
+            _ => 0,
+        };
+        self.locator.cost_ns(bytes) + own_ns
     }
 
     pub(crate) fn has(&self, flag: &str) -> bool {

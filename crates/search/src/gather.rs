@@ -68,7 +68,7 @@ impl Gather {
             _ if explain::is_asked_by(command) => true,
             "ft.dropindex" => command.arguments().len() == 3 && is(argument(command.arguments(), 2), "dd"),
             "ft.cursor|read" => true,
-            name => matches!(name, "ft.search" | "ft.aggregate" | "ft.info" | "ft.tagvals"),
+            name => matches!(name, "ft.search" | "ft.aggregate" | "ft.hybrid" | "ft.info" | "ft.tagvals"),
         }
     }
 
@@ -125,6 +125,7 @@ impl Gather {
             Some(Awaited::Rows(Request::Aggregation(aggregation))) if aggregation.may_merge_for_long() => {
                 LONG_NS
             }
+            Some(Awaited::Rows(Request::Hybrid(hybrid))) if !hybrid.pipeline.only_arranges() => LONG_NS,
             Some(Awaited::Resumption(reading) | Awaited::CursorRows(reading)) => reading.cost_ns() as u64,
             _ => 0,
         }
@@ -189,6 +190,9 @@ impl Gather {
             Some(Awaited::CursorRows(mut reading)) => {
                 reading.add(answers, &self.account)?;
                 return self.fill_page(reading, resp3);
+            }
+            Some(Awaited::Rows(Request::Hybrid(hybrid))) => {
+                return hybrid.merge(&self.definition, answers, resp3, &self.account).map(Next::Done);
             }
             Some(Awaited::Info) => return info::merge(&self.definition, answers, resp3).map(Next::Done),
             Some(Awaited::TagValues) => return tag_values::merge(answers, &self.account).map(Next::Done),

@@ -1,6 +1,6 @@
 //! `FT.SEARCH`: each partition returns its best `offset + limit` matches, and the client's node merges them into a [page](crate::page).
 //!
-//! The order is that of `SORTBY`, or else the distance of `KNN`, or else the score. Keys break ties, so pages agree between replicas.
+//! The order is that of `SORTBY`, or else the score and then the distance of `KNN`. Keys break ties, so pages agree between replicas.
 
 use keypact_data::Command;
 use keypact_data::internal::float;
@@ -97,7 +97,9 @@ impl Search {
                 Property::Unindexed(_) => return Err(unknown_property(name)),
                 property => (Order::By(property), is_descending),
             },
-            None if query.nearest.is_some() => (Order::By(Property::Distance(query.probes.len() - 1)), false),
+            None if query.nearest.is_some() && (format == Format::Version4 || !query.is_ranked()) => {
+                (Order::By(Property::Distance(query.probes.len() - 1)), false)
+            }
             None if query.is_ranked() || definition.score_field.is_some() => (Order::Score, true),
             None => (Order::Key, false),
         };
@@ -248,8 +250,11 @@ impl Search {
             }
         }
         reader.charge((ids.len() + 8 * wanted) * DOCUMENT_NS)?;
+        let probe = self.query.nearest.and(self.query.probes.last()).filter(|_| self.is_ordered_by_score());
+        let distances = probe.map_or(Ok(Vec::new()), |probe| probe.sort_keys(reader, ids))?;
         let mut best = Best::new(wanted, |a: &(Value, usize), b: &(Value, usize)| {
             rows::order(&a.0, &b.0, self.is_descending)
+                .then_with(|| distances.get(a.1).cmp(&distances.get(b.1)))
                 .then_with(|| reader.key(ids[a.1]).cmp(reader.key(ids[b.1])))
         });
         let before = reader.account.bytes();
@@ -288,7 +293,11 @@ impl Search {
     }
 
     pub(crate) fn sort(&self, rows: &mut [Row]) {
-        rows.sort_by(|a, b| rows::order_by(&[(RANK, self.is_descending)], a, b));
+        let columns: &[_] = match self.order {
+            Order::Score => &[(RANK, true), (DISTANCE, false)],
+            _ => &[(RANK, self.is_descending)],
+        };
+        rows.sort_by(|a, b| rows::order_by(columns, a, b));
     }
 
     /// Returns the number of matches, and the rows of the page.

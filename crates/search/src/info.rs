@@ -96,7 +96,8 @@ pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -
         ("cleaning", unsigned(0)),
         ("gc_stats", named([])),
         ("cursor_stats", named([])),
-        ("vector_search", Value::bulk("exact")),
+        ("vector_search", vector_method(vector_fields(definition).any(|(_, is_quantized)| is_quantized))),
+        ("vector_fields", describe_vector_fields(definition)),
         (
             "Index Errors",
             named([
@@ -116,6 +117,26 @@ pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -
     let stop_words = definition.analyzer.stop_words.as_ref();
     ordered.extend(stop_words.map(|words| ("stopwords_list", array(words.iter().map(|word| copied(word))))));
     Ok(named(ordered.into_iter().chain(fields)))
+}
+
+/// The name of each vector field, and whether it is searched by its codes.
+fn vector_fields(definition: &Definition) -> impl Iterator<Item = (&[u8], bool)> {
+    definition.fields.iter().filter_map(|field| match &field.kind {
+        FieldKind::Vector(space) => Some((&field.name[..], space.quantizer().is_some())),
+        _ => None,
+    })
+}
+
+fn vector_method(is_quantized: bool) -> Value {
+    Value::bulk(if is_quantized { "quantized" } else { "exact" })
+}
+
+fn describe_vector_fields(definition: &Definition) -> Value {
+    Value::Map(
+        vector_fields(definition)
+            .map(|(name, is_quantized)| (copied(name), vector_method(is_quantized)))
+            .collect(),
+    )
 }
 
 fn double(number: f64, resp3: bool) -> Value {

@@ -25,6 +25,7 @@ mod expression;
 mod gather;
 mod highlight;
 mod hits;
+mod hybrid;
 mod index;
 mod index_filter;
 mod info;

@@ -32,7 +32,7 @@ impl Page {
         let (_, mut fetched) = rows::decode(answers, WIDTH)?;
         fetched.sort_by(|a, b| a[KEY].as_bytes().cmp(&b[KEY].as_bytes()));
         // A score depends on all other documents too, so it is not computed again.
-        let ordering: &[usize] = if search.is_ordered_by_score() { &[] } else { &[RANK, DISTANCE] };
+        let ordering: &[usize] = if search.is_ordered_by_score() { &[DISTANCE] } else { &[RANK, DISTANCE] };
         let mut is_unchanged = true;
         for row in self.rows.iter_mut().filter(|row| row[FIELDS].is_null()) {
             let Ok(at) = fetched.binary_search_by(|other| other[KEY].as_bytes().cmp(&row[KEY].as_bytes()))

@@ -16,6 +16,7 @@ use crate::aggregate::Aggregation;
 use crate::aggregate::ranking::Ranking;
 use crate::definition::Definition;
 use crate::hits::{Search, Shown};
+use crate::hybrid::Hybrid;
 use crate::index::Index;
 use crate::query::Query;
 use crate::reader::{DOCUMENT_NS, OUT_OF_TIME, Reader};
@@ -69,10 +70,11 @@ impl Format {
     }
 }
 
-/// A parsed `FT.SEARCH` or `FT.AGGREGATE`.
+/// A parsed `FT.SEARCH`, `FT.AGGREGATE` or `FT.HYBRID`.
 pub(crate) enum Request {
     Search(Search),
     Aggregation(Aggregation),
+    Hybrid(Hybrid),
 }
 
 impl Request {
@@ -92,19 +94,26 @@ impl Request {
             "ft.aggregate" => {
                 Aggregation::parse(command, definition, format, account).map(Request::Aggregation)
             }
+            "ft.hybrid" => Hybrid::parse(command, definition, format, account).map(Request::Hybrid),
             _ => Err(MALFORMED),
         }
     }
 
     /// The estimated time of [`Request::parse`]. Each word is looked up in each text field.
     pub(crate) fn parse_ns(command: &Command, definition: &Definition) -> usize {
+        let query_bytes = match command.spec().name {
+            "ft.hybrid" => command.encoded_len(),
+            _ => command.argument(2).map_or(0, <[u8]>::len),
+        };
         10 * command.encoded_len()
             + definition.dictionary_ns() as usize
-            + 10 * (4 + definition.fields.len()) * command.argument(2).map_or(0, <[u8]>::len)
+            + 10 * (4 + definition.fields.len()) * query_bytes
     }
 
     pub(crate) fn query(&self) -> &Query {
-        let (Request::Search(Search { query, .. }) | Request::Aggregation(Aggregation { query, .. })) = self;
+        let (Request::Search(Search { query, .. })
+        | Request::Aggregation(Aggregation { query, .. })
+        | Request::Hybrid(Hybrid { query, .. })) = self;
         query
     }
 
@@ -113,6 +122,7 @@ impl Request {
             && match self {
                 Request::Search(search) => search.needs_scores(),
                 Request::Aggregation(aggregation) => aggregation.needs_scores(),
+                Request::Hybrid(_) => true,
             }
     }
 }
@@ -285,6 +295,7 @@ impl Question {
                 Ranking::of(&aggregation).ok_or(MALFORMED)?.fetch(reader, input)
             }
             (Request::Aggregation(aggregation), _) => aggregation.answer(reader, input),
+            (Request::Hybrid(hybrid), _) => hybrid.answer(reader, input),
         }
     }
 }

@@ -54,6 +54,8 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(3359 "ft.cursor|gc" -3, QUERY, NONE &[], Search "8.0.0" "O(N) in the cursors", "Frees the node's expired cursors.",
         "index [cursor]", &[], Node),
     row!(3360 "ft.cursor|help" 2, QUERY, NONE &[], Search "8.0.0" "O(1)", "Lists the subcommands.", "", &[], Node),
+    row!(3361 "ft.hybrid" -7, QUERY, NONE &[], Search "8.4.0" "O(N) in the matches and vectors", "Fuses the results of a text query and a vector query.",
+        "index SEARCH query VSIM field vector [option [option ...]]", &[], Node).differs("See [vector search](../build/search-vectors.md)."),
     // A replica passes it to its indexes.
     internal(PART, "search-part", 5, Flags::READONLY.and(WHOLE), NONE, Read(|_, _| Err(error("a query needs an index"))), CONSTANT),
 ];

@@ -356,8 +356,9 @@ impl Connection {
     /// Whether closing it would lose only the results of queries, which the node then cancels.
     pub(super) fn awaits_only_queries(&self) -> bool {
         let is_query = |id| {
-            table::by_id(id)
-                .is_some_and(|spec| matches!(spec.name, "ft.search" | "ft.aggregate" | "ft.cursor|read"))
+            table::by_id(id).is_some_and(|spec| {
+                matches!(spec.name, "ft.search" | "ft.aggregate" | "ft.hybrid" | "ft.cursor|read")
+            })
         };
         let is_awaited =
             |slot: &Slot| matches!(&slot.state, SlotState::Running(request) if !is_query(request.id));

@@ -138,6 +138,11 @@ impl Pipeline {
         planner.finish(steps)
     }
 
+    /// Whether its stages only sort and limit, so that their time follows from the size of the rows.
+    pub(crate) fn only_arranges(&self) -> bool {
+        self.stages.iter().all(|stage| matches!(stage, Stage::Sort(_) | Stage::Limit { .. }))
+    }
+
     /// The number of cells in a new row.
     pub(crate) fn width(&self) -> usize {
         self.inputs.len()

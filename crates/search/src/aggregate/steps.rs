@@ -117,6 +117,11 @@ impl<'a> Steps<'a> {
         self.arrange().default_count = Some(count);
     }
 
+    /// Moves each `LOAD` before all other steps. No step may be added afterwards.
+    pub(crate) fn load_first(&mut self) {
+        self.list.sort_by_key(|step| !matches!(step, Step::Load(_) | Step::LoadAll));
+    }
+
     pub(crate) fn has_load(&self) -> bool {
         self.list.iter().any(|step| matches!(step, Step::Load(_) | Step::LoadAll))
     }

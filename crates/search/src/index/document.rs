@@ -14,7 +14,7 @@ use crate::definition::{Definition, Field, FieldKind};
 use crate::shape::{Coordinates, Shape};
 use crate::source::Source;
 use crate::text::{self, Analyzer};
-use crate::vector::Space;
+use crate::vector::{Quantizer, Space};
 use crate::words::{Fallible, real};
 
 /// The positions that are skipped between the strings of one field, which keeps a phrase from spanning two.
@@ -92,7 +92,7 @@ pub(crate) struct Document {
 }
 
 /// The fields that have vectors, each with all of its vectors in a row.
-pub(super) type Vectors = Vec<(usize, Arc<[f32]>)>;
+pub(super) type Vectors = Vec<(usize, Option<Quantizer>, Arc<[f32]>)>;
 
 impl Document {
     /// Fails if a value does not suit its field, or the terms take more than `bytes_max`. As in Redis, the key is then left out of the index.
@@ -247,12 +247,12 @@ impl Found<'_> {
         let mut all = Vec::new();
         for node in nodes.iter().filter(|node| node.value() != Json::Null) {
             require(node.is_array(), "a vector must be an array")?;
-            self.charge(2 * size_of::<f32>() * space.dimensions)?;
-            all.extend(space.prepare(
-                node.children().map(|element| element.value().number().unwrap_or(f64::NAN) as f32).collect(),
-            )?);
+            self.charge(2 * space.stored_bytes())?;
+            all.extend(
+                space.convert(node.children().map(|element| element.value().number().unwrap_or(f64::NAN)))?,
+            );
         }
-        self.vectors.extend((!all.is_empty()).then(|| (at, all.into())));
+        self.vectors.extend((!all.is_empty()).then(|| (at, space.quantizer(), all.into())));
         Ok(())
     }
 
@@ -320,8 +320,8 @@ impl Found<'_> {
                 self.add(list, [latitude, longitude].map(number_term).as_flattened())?;
             }
             FieldKind::Vector(space) => {
-                self.charge(size_of::<f32>() * space.dimensions)?;
-                self.vectors.push((at, space.decode(value)?.into()));
+                self.charge(space.stored_bytes())?;
+                self.vectors.push((at, space.quantizer(), space.decode(value)?.into()));
             }
         }
         Ok(())

@@ -28,6 +28,7 @@ use self::scratch::Scratch;
 use crate::definition::Definition;
 use crate::index_filter::FILTERED_OUT;
 use crate::source::Source;
+use crate::vector::codes::Codes;
 use crate::words::Fallible;
 use crate::{Account, QueryMemory};
 
@@ -268,6 +269,8 @@ pub(crate) struct Contents {
     postings: Postings,
     /// By field, up to the last one that has had a vector.
     pub(crate) vectors: Vec<Column<Arc<[f32]>>>,
+    /// The codes of the fields that are searched approximately.
+    pub(crate) codes: BTreeMap<usize, Codes>,
     /// The keys that could not be indexed, with the reasons.
     pub(crate) failures: Tree,
     /// The sum of the documents' lengths.
@@ -307,6 +310,7 @@ impl Contents {
             documents: Column::new(),
             postings: Postings::default(),
             vectors: Vec::new(),
+            codes: BTreeMap::new(),
             failures: Tree::default(),
             length: 0,
             document_bytes: 0,
@@ -340,6 +344,7 @@ impl Contents {
         [
             self.postings.memory_bytes(),
             self.vector_bytes
+                + self.codes.values().map(Codes::memory_bytes).sum::<usize>()
                 + size_of_val(&self.vectors[..])
                 + self.vectors.iter().map(Column::memory_bytes).sum::<usize>(),
             self.document_bytes + self.documents.memory_bytes(),
@@ -425,12 +430,7 @@ impl Contents {
         Some(old)
     }
 
-    fn replace(
-        &mut self,
-        id: u32,
-        new: Option<Arc<Document>>,
-        mut vectors: Vectors,
-    ) -> Option<Arc<Document>> {
+    fn replace(&mut self, id: u32, new: Option<Arc<Document>>, vectors: Vectors) -> Option<Arc<Document>> {
         let old = self.documents.replace(id, None);
         self.postings.replace(id, old.as_deref(), new.as_deref());
         if let Some(old) = &old {
@@ -443,14 +443,26 @@ impl Contents {
             self.terms_bytes_max = self.terms_bytes_max.max(new.packed_terms.len());
             self.documents.replace(id, Some(new));
         }
-        let fields = vectors.last().map_or(0, |(field, _)| field + 1);
+        self.replace_vectors(id, vectors);
+        old
+    }
+
+    fn replace_vectors(&mut self, id: u32, mut vectors: Vectors) {
+        let fields = vectors.last().map_or(0, |(field, ..)| field + 1);
         self.vectors.resize_with(self.vectors.len().max(fields), Column::new);
         let bytes = |vector: &Option<Arc<[f32]>>| vector.as_ref().map_or(0, |vector| 16 + 4 * vector.len());
         for (field, column) in self.vectors.iter_mut().enumerate().rev() {
-            let vector = vectors.pop_if(|(own, _)| *own == field).map(|(_, vector)| vector);
-            self.vector_bytes += bytes(&vector);
-            self.vector_bytes -= bytes(&column.replace(id, vector));
+            let found = vectors.pop_if(|(own, ..)| *own == field);
+            if let Some((_, Some(quantizer), _)) = found {
+                self.codes.entry(field).or_insert_with(|| Codes::new(quantizer));
+            }
+            let new = found.map(|(.., vector)| vector);
+            let is_changed = new.as_ref() != column.get(id);
+            self.vector_bytes += bytes(&new);
+            self.vector_bytes -= bytes(&column.replace(id, new));
+            if is_changed && let Some(codes) = self.codes.get_mut(&field) {
+                codes.update(id, |id| column.get(id).map_or(&[], |vectors| vectors));
+            }
         }
-        old
     }
 }

@@ -5,12 +5,9 @@
 
 use super::positions::Tracer;
 use super::terms::{POSTING_NS, SEARCH_NS, Terms};
-use super::{Kind, Nearness, Node, Probe, Query};
-use crate::definition::FieldKind;
+use super::{Kind, Nearness, Node, Query};
 use crate::index::document::Document;
 use crate::reader::{DOCUMENT_NS, Reader};
-use crate::rows::Best;
-use crate::vector::GROUP;
 use crate::words::Fallible;
 
 /// The documents that are still in question. `None` stands for all.
@@ -29,45 +26,12 @@ impl Query {
 
     /// The visible matches.
     pub(crate) fn matches(&self, reader: &Reader<'_>) -> Fallible<Vec<u32>> {
-        let ids = reader.visible(Evaluator { reader, query: self }.find(&self.root, None)?)?;
-        let Some((k, probe)) = self.nearest.zip(self.probes.last()) else { return Ok(ids) };
-        reader.charge(k.min(ids.len()) * DOCUMENT_NS)?;
-        reader.account.add(2 * k.min(ids.len()) * size_of::<(f32, u32, usize)>())?;
-        let mut nearest = Best::new(k, |a: &(f32, u32), b: &(f32, u32)| {
-            a.0.total_cmp(&b.0).then_with(|| reader.key(a.1).cmp(reader.key(b.1)))
-        });
-        probe.measure(reader, &ids, |id, distance| nearest.push((distance, id), 0))?;
-        Ok(into_set(nearest.finish().into_iter().map(|(_, id)| id).collect()))
-    }
-}
-
-impl Probe {
-    /// Visits those of the documents that have a vector, in no particular order.
-    fn measure(&self, reader: &Reader<'_>, ids: &[u32], mut visit: impl FnMut(u32, f32)) -> Fallible<()> {
-        let FieldKind::Vector(space) = &reader.definition.fields[self.field].kind else {
-            unreachable!("the parser has checked that")
-        };
-        let Some(column) = reader.contents.vectors.get(self.field) else { return Ok(()) };
-        reader.charge(ids.len() * (20 + space.dimensions / 4))?;
-        // Neighbouring ids tend to be neighbours in memory. The processor prefetches a few long runs of them
-        // twice as fast as it reads adjacent vectors side by side.
-        let run = ids.len().div_ceil(GROUP);
-        for step in 0..run {
-            let vectors: [Option<&[f32]>; GROUP] =
-                core::array::from_fn(|at| Some(&**column.get(*ids.get(at * run + step)?)?));
-            reader.account.check()?;
-            let padded = vectors.map(|vector| vector.unwrap_or(&self.vector));
-            reader.charge(padded.iter().map(|vectors| vectors.len() - space.dimensions).sum())?;
-            for (at, distance) in space.distances(&self.vector, padded).into_iter().enumerate() {
-                vectors[at].inspect(|_| visit(ids[at * run + step], distance));
-            }
+        let find = || Evaluator { reader, query: self }.find(&self.root, None);
+        match self.nearest.zip(self.probes.last()) {
+            None => reader.visible(find()?),
+            Some((k, probe)) if matches!(self.root.kind, Kind::All) => probe.nearest(reader, None, k),
+            Some((k, probe)) => probe.nearest(reader, Some(&find()?), k),
         }
-        Ok(())
-    }
-
-    pub(crate) fn distance(&self, reader: &Reader<'_>, id: u32) -> Fallible<Option<f64>> {
-        let mut found = None;
-        self.measure(reader, &[id], |_, distance| found = Some(distance.into())).map(|()| found)
     }
 }
 
@@ -139,14 +103,8 @@ impl Evaluator<'_> {
             Kind::Not(node) => Ok(retain_by_presence(self.all(among)?, &self.find(node, among)?, false)),
             Kind::All | Kind::Optional(_) => self.all(among),
             Kind::Terms(terms) => self.find_terms(&[terms], among),
-            Kind::Within { probe, radius } => {
-                let mut ids = Vec::new();
-                self.query.probes[*probe].measure(self.reader, &self.all(among)?, |id, distance| {
-                    ids.extend((distance <= *radius as f32).then_some(id))
-                })?;
-                Ok(into_set(ids))
-            }
             Kind::Shape(condition) => condition.find(self.reader, among),
+            Kind::Within { probe } => self.query.probes[*probe].within(self.reader, among),
             Kind::Keys(keys) => self.inspect(&self.all(among)?, 0, |document| {
                 Ok(keys.binary_search_by(|key| key[..].cmp(document.slot.key())).is_ok())
             }),

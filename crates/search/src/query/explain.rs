@@ -111,7 +111,8 @@ impl<'a> Printer<'a> {
                     self.write(line)?;
                 }
             }
-            Kind::Within { probe, radius } => {
+            Kind::Within { probe } => {
+                let radius = &self.query.probes[*probe].radius;
                 self.write(format!(
                     "VECTOR {{Vectors that are within {} distance radius from",
                     short(*radius)

@@ -17,7 +17,8 @@ pub(crate) mod options;
 pub(crate) mod parse;
 mod plan;
 mod positions;
-mod probes;
+mod probe;
+pub(crate) mod probes;
 pub(crate) mod score;
 mod shapes;
 pub(crate) mod statistics;
@@ -27,8 +28,7 @@ mod version_4;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
+use self::probe::Probe;
 use self::terms::Terms;
 use crate::part::Format;
 
@@ -44,17 +44,6 @@ pub(crate) struct Query {
     pub(crate) nearest: Option<usize>,
     /// It is 0 without a limit.
     pub(crate) timeout_ms: u64,
-}
-
-pub(crate) struct Probe {
-    field: usize,
-    vector: Vec<f32>,
-    /// The name of the distance in replies.
-    pub(crate) alias: Option<Bytes>,
-    /// The name of the parameter with the vector.
-    parameter: Bytes,
-    /// The names and values of its options.
-    tuning: Vec<(Bytes, Bytes)>,
 }
 
 /// Where the words of an intersection must stand. The default requires nothing.
@@ -89,7 +78,6 @@ enum Kind {
     Terms(Box<Terms>),
     Within {
         probe: usize,
-        radius: f64,
     },
     Shape(Box<shapes::Condition>),
     /// The keys of `INKEYS`, in ascending order.

@@ -55,7 +55,7 @@ pub(crate) fn parse(text: &[u8], definition: &Definition, options: &Options<'_>)
         format: options.format,
         scoring: Scoring::new(definition, options)?,
         nearness: Nearness { slop: options.slop.try_into().ok(), is_ordered: options.is_ordered },
-        probes: parser.probes.finish(),
+        probes: parser.probes.finish()?,
         nearest,
         timeout_ms: options.timeout_ms,
     })
@@ -466,7 +466,7 @@ impl<'a> Parser<'a> {
                 node.nearness.slop = slop.try_into().ok();
             }
             (b"inorder", _) => node.nearness.is_ordered = lookup("value of $inorder", value, BOOLEANS)?.1,
-            (_, Kind::Within { probe, .. }) => self.probes.set_attribute(*probe, name, value)?,
+            (_, Kind::Within { probe }) => self.probes.set_attribute(*probe, name, value)?,
             _ => return Err(unsupported("attribute", name)),
         }
         Ok(())
@@ -474,6 +474,6 @@ impl<'a> Parser<'a> {
 
     fn nearest(&mut self) -> Fallible<usize> {
         let (k, probe) = self.probes.nearest(&mut self.lexer.input)?;
-        self.attributes(&mut Node::new(Kind::Within { probe, radius: f64::INFINITY })).map(|()| k)
+        self.attributes(&mut Node::new(Kind::Within { probe })).map(|()| k)
     }
 }

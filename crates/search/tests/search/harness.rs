@@ -95,12 +95,16 @@ impl Partitions {
             &head.into_iter().chain(options.split_whitespace().map(str::as_bytes)).collect::<Vec<_>>(),
         )
         .expect("the command is valid");
+        self.send(&command)
+    }
+
+    pub(crate) fn send(&mut self, command: &Command) -> String {
         let mut gather = Gather::new(Arc::clone(&self.definition))
             .charged_to(self.memory.account())
             .fetching_beyond(Some(600));
         let mut answers = Vec::new();
         loop {
-            let part = match gather.advance(&command, std::mem::take(&mut answers), self.all.len()) {
+            let part = match gather.advance(command, std::mem::take(&mut answers), self.all.len()) {
                 Ok(Next::Ask(part)) => part,
                 Ok(Next::Done(reply)) => return flat(&reply),
                 Ok(Next::Delete(_)) => unreachable!(),

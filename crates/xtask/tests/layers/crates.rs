@@ -27,7 +27,7 @@ const SEARCH: Crate = Crate {
     layers: &[
         Layer::new("base", "account expression chinese rows shape source text vector words"),
         Layer::new("index", "alteration definition index index_filter reader"),
-        Layer::new("queries", "aggregate content highlight hits info query request tag_values"),
+        Layer::new("queries", "aggregate content highlight hits hybrid info query request tag_values"),
         Layer::new("partitions", "gather page part"),
     ],
     includes_tests: true,
