@@ -427,6 +427,14 @@ impl Contents {
         new.slot = slot;
         self.document_bytes = self.document_bytes + new.memory_bytes() - old.memory_bytes();
         self.documents.replace(id, Some(Arc::new(new)));
+        for column in &mut self.vectors {
+            // While a query shares a vector, a copy would free nothing.
+            let moved = match column.replace(id, None) {
+                Some(vector) if Arc::strong_count(&vector) == 1 => Some(Arc::from(&*vector)),
+                kept => kept,
+            };
+            column.replace(id, moved);
+        }
         Some(old)
     }
 
