@@ -90,7 +90,9 @@ impl<'a> Hit<'a> {
     }
 
     pub(crate) fn whole(&mut self, as_list: bool) -> Fallible<Vec<(Value, Value)>> {
-        self.reader.whole(self.slot()?, as_list)
+        let mut fields = self.reader.whole(self.slot()?, as_list)?;
+        fields.retain(|(name, _)| !self.reader.definition.hides(name.as_bytes().unwrap_or_default()));
+        Ok(fields)
     }
 
     /// The value as it is stored. Only a distance is a double.
@@ -163,11 +165,9 @@ impl<'a> Hit<'a> {
         self.loaded(property, as_list).map(rows::into_first)
     }
 
-    /// The words by which it matches, as a list. As in Redis, a stem begins with `+`.
+    /// The words and tags by which it matches, as a list.
     pub(crate) fn matched_terms(&self) -> Reply {
-        let words = self.query.matched_words(self.reader, self.id)?;
-        let mark = |is_stem| if is_stem { &b"+"[..] } else { b"" };
-        Ok(array(words.iter().map(|word| Value::bulk([mark(word.is_stem), &word.text[..]].concat()))))
+        Ok(array(self.query.matched_terms(self.reader, self.id)?.into_iter().map(Value::bulk)))
     }
 
     fn sortable(&self, field: usize, as_list: bool) -> Fallible<Option<Value>> {

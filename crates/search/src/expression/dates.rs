@@ -70,6 +70,7 @@ fn pieces(pattern: &[u8]) -> Vec<Piece<'_>> {
         let flags = input.take_while(|byte| byte.is_ascii_digit() || b"_-^#".contains(&byte));
         input.take_while(|byte| b"EO".contains(&byte));
         match input.rest.split_off_first().unwrap_or(&b'%') {
+            letter if !flags.is_empty() => found.push(Piece::Directive(flags, *letter)),
             b'c' => found.extend(pieces(b"%a %b %e %H:%M:%S %Y")),
             b'D' | b'x' => found.extend(pieces(b"%m/%d/%y")),
             b'F' => found.extend(pieces(b"%Y-%m-%d")),
@@ -104,17 +105,21 @@ pub(super) fn format(values: &[Value], meter: Meter<'_>) -> Reply {
     for piece in charged_pieces(pattern, meter)? {
         match piece {
             Piece::Literal(byte) => out.push(byte),
-            Piece::Directive(_, b'Z') => out.extend(b"GMT"),
+            Piece::Directive([], b'Z') => out.extend(b"GMT"),
             Piece::Directive([], b'Y') => out.extend(date.year().to_string().bytes()),
             Piece::Directive([], b'y') => out.extend(two_digits(date.year())),
             Piece::Directive([], b'g') => out.extend(two_digits(date.iso_week_date().year())),
             Piece::Directive(flags, letter) => {
                 let directive = [b"%", flags, &[letter]].concat();
-                if b"AaBbCdeGgHhIjklMmPpSsUuVWwYyz".contains(&letter) {
+                if matches!(flags, [] | [b'-' | b'_' | b'0' | b'^'])
+                    && b"AaBbCdeGgHhIjklMmPpSsUuVWwYyz".contains(&letter)
+                {
                     let text = strtime::format(&directive, time);
                     out.extend(text.map_err(|_| unsupported("time format", &directive))?.bytes());
-                } else {
+                } else if flags.is_empty() {
                     out.extend(directive);
+                } else {
+                    return Err(unsupported("time format", &directive));
                 }
             }
         }
@@ -151,7 +156,7 @@ struct Fields {
     day: Option<i16>,
     hour: i8,
     minute: i8,
-    second: i8,
+    second: i64,
     has_twelve_hours: bool,
     is_afternoon: bool,
     timestamp: Option<Timestamp>,
@@ -174,7 +179,7 @@ impl Fields {
         };
         let (parsed, length) =
             spellings.iter().find_map(|spelling| BrokenDownTime::parse_prefix(spelling, input.rest).ok())?;
-        input.rest = &input.rest[length..];
+        let text = input.rest.split_off(..length)?;
         match letter {
             b'Y' | b'y' => self.year = parsed.year(),
             b'm' | b'B' | b'b' | b'h' => self.month = parsed.month(),
@@ -185,7 +190,8 @@ impl Fields {
                 self.has_twelve_hours = matches!(letter, b'I' | b'l');
             }
             b'M' => self.minute = parsed.minute()?,
-            b'S' => self.second = parsed.second()?,
+            // `jiff` would make 59 of a leap second.
+            b'S' => self.second = str::from_utf8(text).ok()?.parse().ok()?,
             b'p' => self.is_afternoon = parsed.meridiem() == Some(Meridiem::PM),
             b's' => self.timestamp = parsed.timestamp(),
             _ => {}
@@ -201,7 +207,7 @@ impl Fields {
         let hour =
             if self.has_twelve_hours { self.hour % 12 + 12 * i8::from(self.is_afternoon) } else { self.hour };
         let first_day = Date::new(self.year.unwrap_or(1900), self.month.unwrap_or(1), 1).ok()?;
-        let time = Offset::UTC.to_timestamp(first_day.at(hour, self.minute, self.second, 0)).ok()?;
-        Some(time.as_second() + i64::from(self.day.unwrap_or(0) - 1) * DAY_SECONDS)
+        let time = Offset::UTC.to_timestamp(first_day.at(hour, self.minute, 0, 0)).ok()?;
+        Some(time.as_second() + self.second + i64::from(self.day.unwrap_or(0) - 1) * DAY_SECONDS)
     }
 }

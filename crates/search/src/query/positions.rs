@@ -2,7 +2,7 @@
 
 use keypact_data::internal::containers::join;
 
-use super::terms::{SEARCH_NS, Terms, has_stems};
+use super::terms::{Role, SEARCH_NS, Terms, has_stems};
 use super::{Kind, Nearness, Node, Query};
 use crate::index::document::Term;
 use crate::reader::{DOCUMENT_NS, Reader};
@@ -14,7 +14,6 @@ pub(super) type Words<'a> = Vec<Term<'a>>;
 /// A word or a stem by which a document matches a query.
 pub(crate) struct MatchedWord {
     pub(crate) text: Vec<u8>,
-    pub(crate) is_stem: bool,
     /// About how many documents of the partition have it. It is 1 if some of them are hidden.
     pub(crate) documents: u64,
     /// In ascending order.
@@ -27,7 +26,7 @@ impl Query {
         let terms = Tracer::for_scoring(reader, self, id)?.words(&self.root)?.unwrap_or_default();
         let mut words = Vec::new();
         for word in terms.chunk_by(|a, b| word_of(a) == word_of(b) && a.list < b.list) {
-            let Term { list, text, .. } = word[0];
+            let text = word[0].text;
             let mut positions: Vec<u32> =
                 word.iter().flat_map(|term| term.positions()).map(|at| at as u32).collect();
             reader.charge(word.len() * SEARCH_NS + 4 * positions.len())?;
@@ -37,9 +36,22 @@ impl Query {
                 |term: &Term<'_>| reader.contents.postings(term.list).with_prefix(&join(&[text, &[0]])).len();
             let documents =
                 if reader.hides_keys() { 1 } else { word.iter().map(count).fold(1, usize::max) as u64 };
-            words.push(MatchedWord { text: text.to_vec(), is_stem: has_stems(list), documents, positions });
+            words.push(MatchedWord { text: text.to_vec(), documents, positions });
         }
         Ok(words)
+    }
+
+    /// The texts of those words, and of the tags among them. As in Redis, a stem begins with `+`.
+    pub(crate) fn matched_terms(&self, reader: &Reader<'_>, id: u32) -> Fallible<Vec<Vec<u8>>> {
+        let tracer = Tracer { notes_tags: true, ..Tracer::for_scoring(reader, self, id)? };
+        let terms = tracer.words(&self.root)?.unwrap_or_default();
+        let mut texts = Vec::new();
+        for word in terms.chunk_by(|a, b| word_of(a) == word_of(b) && a.list < b.list) {
+            let Term { list, text, .. } = word[0];
+            reader.account.add(2 * size_of::<Vec<u8>>() + text.len())?;
+            texts.push([if has_stems(list) { &b"+"[..] } else { b"" }, text].concat());
+        }
+        Ok(texts)
     }
 }
 
@@ -51,6 +63,7 @@ pub(super) struct Tracer<'a> {
     terms: Vec<Term<'a>>,
     /// Redis notes only one of the terms that a pattern finds in a document. A match must not depend on which, but a score does.
     takes_first_term: bool,
+    notes_tags: bool,
 }
 
 impl<'a> Tracer<'a> {
@@ -59,7 +72,7 @@ impl<'a> Tracer<'a> {
         reader.charge(DOCUMENT_NS + document.packed_terms.len())?;
         let terms: Vec<_> = document.terms().collect();
         reader.account.add(terms.capacity() * size_of::<Term<'_>>())?;
-        Ok(Tracer { reader, query, id, terms, takes_first_term: false })
+        Ok(Tracer { reader, query, id, terms, takes_first_term: false, notes_tags: false })
     }
 
     pub(super) fn for_scoring(reader: &'a Reader<'a>, query: &'a Query, id: u32) -> Fallible<Tracer<'a>> {
@@ -70,6 +83,7 @@ impl<'a> Tracer<'a> {
     pub(super) fn words(&self, node: &Node) -> Fallible<Option<Words<'a>>> {
         match &node.kind {
             Kind::Terms(terms) if terms.role.is_text() => self.of_leaf(terms),
+            Kind::Terms(terms) if self.notes_tags && matches!(terms.role, Role::Tag) => self.of_leaf(terms),
             Kind::Optional(child) => Ok(Some(self.words(child)?.unwrap_or_default())),
             Kind::Or(children) | Kind::Forms(children) => {
                 let mut found: Option<Words<'a>> = None;

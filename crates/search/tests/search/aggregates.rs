@@ -53,7 +53,7 @@ fn expressions_have_the_values_of_redis() {
         ("1/3", "0.333333333333"),
         ("1e-5", "1e-05"),
         ("2^70", "1.18059162072e+21"),
-        ("sqrt('x')", "nan"),
+        ("to_str(sqrt('x'))", "nan"),
         ("case(0,to_number('x'),'no')", "no"),
         ("upper('aé')", "Aé"),
         ("upper(1)", "nil"),
@@ -80,6 +80,14 @@ fn expressions_have_the_values_of_redis() {
     {
         assert!(aggregate(&mut all, &format!("APPLY {wrong} AS x")).starts_with("ERR"), "{wrong:.20}");
     }
+}
+
+#[test]
+fn a_row_has_its_matched_terms_but_not_its_score_field() {
+    let mut all = Partitions::new(1, "SCORE_FIELD weight SCHEMA text TEXT tag TAG");
+    all.write(&["HSET", "a", "text", "running", "tag", "Red", "weight", "0.5"]);
+    let reply = all.ask("FT.AGGREGATE", "run @tag:{red|blue}", "LOAD * APPLY matched_terms() AS terms", &[]);
+    assert_eq!(reply, "1 terms=+run red text=running tag=Red");
 }
 
 #[test]
