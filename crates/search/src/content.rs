@@ -50,6 +50,12 @@ impl Content {
             if is_styled && !matches!(property, Property::Field(_)) {
                 return Err(ErrorReply::err(format!("Property `{}` is not in schema", quoted(name))));
             }
+            // The whole value has a field under its own name, so only a sort adds its alias.
+            let is_alias =
+                matches!(property, Property::Field(at) if definition.fields[at].locator.text != name);
+            if has_whole && is_alias && sorted != Some(source) {
+                continue;
+            }
             named.push((property, name.clone()));
         }
         Ok(Content { named, has_whole, as_lists: options.dialect >= 3, styles })

@@ -365,6 +365,13 @@ impl Definition {
         if self.needs_dictionary() { chinese::load_ns() } else { 0 }
     }
 
+    /// What each update adds to its estimate. Even a short polygon can take long to check, so shapes are always left to a worker.
+    pub(crate) fn update_ns(&self) -> u64 {
+        const SHAPES_NS: u64 = 10_000_000;
+        let has_shapes = self.fields.iter().any(|field| matches!(field.kind, FieldKind::Shape(_)));
+        self.dictionary_ns() + if has_shapes { SHAPES_NS } else { 0 }
+    }
+
     pub(crate) fn load_dictionary(&self) {
         if self.needs_dictionary() {
             chinese::load();

@@ -32,7 +32,9 @@ impl Tags {
     pub(super) fn enclose(&self, text: &[u8], part: Range<usize>, matches: &[Match]) -> Vec<u8> {
         let mut out = Vec::with_capacity(part.len() + matches.len() * (self.open.len() + self.close.len()));
         let mut done = part.start;
-        for Match { span, .. } in matches {
+        // Adjacent Chinese words get one mark, so that it does not show how the dictionary divides them.
+        for run in matches.chunk_by(|a, b| a.span.end == b.span.start) {
+            let span = run[0].span.start..run[run.len() - 1].span.end;
             for piece in [&text[done..span.start], &self.open, &text[span.clone()], &self.close] {
                 out.extend_from_slice(piece);
             }
@@ -61,8 +63,8 @@ impl Summary {
         let mut out = Vec::new();
         let mut earliest = 0;
         for (at, fragment) in fragments.iter().enumerate() {
-            let latest = fragments.get(at + 1).map_or(text.len() - 1, |next| next[0].span.start);
-            let part = self.with_context(text, fragment, earliest..latest + 1);
+            let latest = fragments.get(at + 1).map_or(text.len(), |next| next[0].span.start + 1);
+            let part = self.with_context(text, fragment, earliest..latest);
             out.extend(with_single_spaces(tags.enclose(text, part, fragment)));
             out.extend_from_slice(&self.separator);
             earliest = fragment[fragment.len() - 1].span.end;

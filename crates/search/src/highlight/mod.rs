@@ -184,6 +184,15 @@ impl<'a> Highlighter<'a> {
         let Some(first) = terms.filter_map(|term| term.positions().next()).min() else {
             return Ok(Vec::new());
         };
+        if text.is_empty() {
+            let place = self.places.iter().find(|place| u64::from(place.0) == first);
+            return Ok(Vec::from_iter(place.map(|&(position, word)| Match {
+                span: 0..0,
+                position,
+                word,
+                rarity: 0,
+            })));
+        }
         let mut position = first as u32 - 1;
         let mut matches: Vec<Match> = Vec::new();
         let is_chinese = self.analyzer.is_chinese();

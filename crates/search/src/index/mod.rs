@@ -133,7 +133,7 @@ impl Index {
         };
         let copied =
             if Arc::strong_count(&self.contents) > 1 { self.contents.documents.capacity() } else { 0 };
-        update.cost_ns.saturating_add(50 * removed_bytes + copied as u64 + self.definition.dictionary_ns())
+        update.cost_ns.saturating_add(50 * removed_bytes + copied as u64 + self.definition.update_ns())
     }
 
     /// It blocks if the update has values on disk.

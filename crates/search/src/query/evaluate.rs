@@ -86,6 +86,8 @@ impl Evaluator<'_> {
 
     fn evaluate(&self, node: &Node, among: Candidates<'_>) -> Fallible<Vec<u32>> {
         match &node.kind {
+            // A bad shape is an error even if no candidate is left.
+            Kind::Shape(condition) => condition.find(self.reader, among),
             _ if among.is_some_and(<[u32]>::is_empty) => Ok(Vec::new()),
             Kind::Empty => Ok(Vec::new()),
             Kind::And(nodes) | Kind::Phrase(nodes) => self.keep_near(node, self.intersect(nodes, among)?),
@@ -103,7 +105,6 @@ impl Evaluator<'_> {
             Kind::Not(node) => Ok(retain_by_presence(self.all(among)?, &self.find(node, among)?, false)),
             Kind::All | Kind::Optional(_) => self.all(among),
             Kind::Terms(terms) => self.find_terms(&[terms], among),
-            Kind::Shape(condition) => condition.find(self.reader, among),
             Kind::Within { probe } => self.query.probes[*probe].within(self.reader, among),
             Kind::Keys(keys) => self.inspect(&self.all(among)?, 0, |document| {
                 Ok(keys.binary_search_by(|key| key[..].cmp(document.slot.key())).is_ok())

@@ -70,7 +70,7 @@ fn matching_words_are_marked_and_summarized() {
     let mut all = with_hash("SCHEMA t TEXT b TEXT", &["t", "The Dog, barking.", "b", body]);
     for (query, options, expected) in [
         ("dogs bark", "RETURN 1 t HIGHLIGHT", "t=The <b>Dog</b>, <b>barking</b>."),
-        ("bar* | (dog cat)", "RETURN 1 t HIGHLIGHT TAGS [ ]", "t=The Dog, [barking]."),
+        ("barki* | (dog cat)", "RETURN 1 t HIGHLIGHT TAGS [ ]", "t=The Dog, [barking]."),
         ("dog bark", "RETURN 1 b SUMMARIZE LEN 4 SEPARATOR /", "b=two dogs three four/twelve bark at/"),
         ("dog", "RETURN 1 b SUMMARIZE LEN 0 HIGHLIGHT", "b=<b>dogs</b>... "),
         ("*", "RETURN 1 b SUMMARIZE LEN 1 FRAGS 1", "b=one two"),
@@ -79,7 +79,16 @@ fn matching_words_are_marked_and_summarized() {
     }
     let mut all = with_hash("LANGUAGE chinese SCHEMA t TEXT", &["t", "他在北京大学读书"]);
     assert_eq!(all.search("大学", "HIGHLIGHT"), "1 k t=他在北京<b>大学</b>读书");
+    assert_eq!(all.search("他在", "HIGHLIGHT"), "1 k t=<b>他在</b>北京大学读书");
     assert_eq!(all.search("大学", "SUMMARIZE"), "1 k t=大学读... ");
+}
+
+#[test]
+fn an_empty_text_is_marked_and_an_alias_needs_return() {
+    let mut all = with_hash("SCHEMA e TEXT INDEXEMPTY t AS u TEXT", &["e", "", "t", "x"]);
+    assert_eq!(all.search(r#"@e:("")"#, "RETURN 1 e HIGHLIGHT SUMMARIZE"), "1 k e=<b></b>... ");
+    assert_eq!(all.search("x", "HIGHLIGHT FIELDS 1 u"), "1 k e= t=x");
+    assert_eq!(all.search("x", "HIGHLIGHT RETURN 1 u"), "1 k u=<b>x</b>");
 }
 
 #[test]
