@@ -33,7 +33,9 @@ impl Content {
         options: &Options<'_>,
     ) -> Fallible<Content> {
         // As in Redis, the fields are in the order in which the steps of a search first use them.
-        let distances = query.probes.iter().filter_map(|probe| probe.alias.as_deref());
+        let (ranges, nearest) =
+            query.probes.split_at(query.probes.len() - usize::from(query.nearest.is_some()));
+        let distances = nearest.iter().chain(ranges).filter_map(|probe| probe.alias.as_deref());
         let implied = distances.chain(sorted).chain(styles.names.iter().map(|name| &name[..]));
         let implied: Vec<_> = implied.map(|name| (name, Bytes::copy_from_slice(name))).collect();
         let has_whole = returned.is_none();

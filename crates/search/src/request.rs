@@ -104,9 +104,7 @@ impl<'a> Hit<'a> {
                 reader.charge(2 * DOCUMENT_NS)?;
                 reader.account.add(key.len()).map(|()| Some(copied(key)))
             }
-            Property::Distance(probe) => {
-                Ok(self.query.probes[*probe].distance(reader, self.id)?.map(Value::Double))
-            }
+            Property::Distance(probe) => Ok(self.query.distance(reader, *probe, self.id)?.map(Value::Double)),
             Property::Field(at) => {
                 reader.value(self.slot()?, &reader.definition.fields[*at].locator, as_list)
             }

@@ -1,8 +1,10 @@
 //! The steps of an aggregate as they were given. Their names are resolved later, because the query's parameters can come last.
 
+use bytes::Bytes;
 use keypact_data::internal::handlers::*;
 
 use crate::part::Format;
+use crate::request::aliased;
 use crate::words::{Fallible, count, counted};
 
 /// As in Redis, a `SORTBY` keeps so many rows unless it has a `MAX` or a `LIMIT`.
@@ -120,6 +122,46 @@ impl<'a> Steps<'a> {
     /// Moves each `LOAD` before all other steps. No step may be added afterwards.
     pub(crate) fn load_first(&mut self) {
         self.list.sort_by_key(|step| !matches!(step, Step::Load(_) | Step::LoadAll));
+    }
+
+    /// The names that `LOAD` gives to the fields of the results, in its order.
+    pub(crate) fn loaded_names(&self) -> Fallible<Vec<Bytes>> {
+        let mut names = Vec::new();
+        for step in &self.list {
+            match step {
+                Step::Load(words) => names.extend(aliased(words)?.into_iter().map(|(_, name)| name)),
+                Step::Group(..) => names.clear(),
+                _ => {}
+            }
+        }
+        Ok(names)
+    }
+
+    /// Refuses a property that has neither an `@` nor a `$` before it.
+    pub(crate) fn require_prefixes(&self) -> Fallible<()> {
+        let mut properties: Vec<&[u8]> = Vec::new();
+        for step in &self.list {
+            match step {
+                Step::Load(words) => {
+                    let entries = words.chunk_by(|a, b| is(a, "as") || is(b, "as"));
+                    properties.extend(entries.map(|entry| entry[0]));
+                }
+                Step::Group(keys, reducers) => {
+                    properties
+                        .extend(keys.iter().chain(reducers.iter().filter_map(|step| step.arguments.first())));
+                }
+                Step::Arrange(Arrange { order: Some(words), .. }) => {
+                    properties.extend(words.iter().filter(|word| !is(word, "asc") && !is(word, "desc")));
+                }
+                _ => {}
+            }
+        }
+        match properties.into_iter().find(|name| !matches!(name, [b'@' | b'$', ..])) {
+            Some(name) => {
+                Err(ErrorReply::err(format!("Missing prefix: `{}` needs an @ before it", quoted(name))))
+            }
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn has_load(&self) -> bool {

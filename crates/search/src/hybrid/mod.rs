@@ -7,6 +7,7 @@ mod parse;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use keypact_data::internal::handlers::*;
 
 use crate::Account;
@@ -40,6 +41,8 @@ pub(crate) struct Hybrid {
     /// So many of the text query's matches take part.
     window: usize,
     pub(crate) pipeline: Pipeline,
+    /// The fields that come first in a result, with their positions.
+    positions: BTreeMap<Bytes, usize>,
 }
 
 impl Hybrid {
@@ -100,11 +103,19 @@ impl Hybrid {
         let (total, results) = self.pipeline.run(rows, account)?;
         Ok(named([
             ("total_results", number(total)),
-            ("results", array(results)),
+            ("results", array(results.into_iter().map(|result| self.ordered(result)))),
             ("warnings", array([])),
             // Clients require it, but queries have no clock.
             ("execution_time", if resp3 { Value::Double(0.0) } else { Value::bulk("0") }),
         ]))
+    }
+
+    fn ordered(&self, mut result: Value) -> Value {
+        if let Value::Map(fields) = &mut result {
+            let position = |name: &Value| self.positions.get(name.as_bytes()?).copied();
+            fields.sort_by_key(|(name, _)| position(name).unwrap_or(usize::MAX));
+        }
+        result
     }
 
     /// Adds one query's share to the scores of the first `window` rows, which are in its order. The others lose their cell.

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use keypact_data::Command;
 use keypact_data::internal::handlers::*;
 
@@ -66,8 +67,10 @@ impl Hybrid {
             (similarity.alias.unwrap_or_default(), similarity.alias.is_some()),
         ];
         probes::check_distinct(given.iter().map(|(name, _)| *name).filter(|name| !name.is_empty()))?;
+        let leading = text_alias.map(Bytes::copy_from_slice).into_iter().chain(steps.loaded_names()?);
+        let positions = leading.zip(0..).collect();
         let pipeline = Pipeline::plan(steps, &given, definition, &query, &options)?;
-        Ok(Hybrid { query, vector_query, fusion, window, pipeline })
+        Ok(Hybrid { query, vector_query, fusion, window, pipeline, positions })
     }
 }
 
@@ -87,6 +90,7 @@ fn parse_steps<'a>(words: &mut Words<'a>, options: &mut Options<'a>) -> Fallible
     if is_sorted {
         steps.limit_by_default(DEFAULT_LIMIT);
     }
+    steps.require_prefixes()?;
     steps.load_first();
     Ok(steps)
 }

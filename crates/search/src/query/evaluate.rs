@@ -24,6 +24,30 @@ impl Query {
         Evaluator { reader, query: self }.find(node, Some(ids))
     }
 
+    /// A match's distance from a probe. A range yields none to a document that matches only by another branch of the query.
+    pub(crate) fn distance(&self, reader: &Reader<'_>, probe: usize, id: u32) -> Fallible<Option<f64>> {
+        let is_of_knn = self.nearest.is_some() && probe + 1 == self.probes.len();
+        let before = reader.account.bytes();
+        let is_yielded = is_of_knn || self.matches_through(reader, &self.root, probe, id)?;
+        reader.account.set(before)?;
+        if is_yielded { self.probes[probe].distance(reader, id) } else { Ok(None) }
+    }
+
+    /// Whether the node has the range of this probe, and the document meets each alternative on the way to it.
+    fn matches_through(&self, reader: &Reader<'_>, node: &Node, probe: usize, id: u32) -> Fallible<bool> {
+        reader.charge(4 * node.children().len())?;
+        for child in node.children() {
+            if self.matches_through(reader, child, probe, id)? {
+                return match node.kind {
+                    Kind::Not(_) => Ok(false),
+                    Kind::And(_) => Ok(true),
+                    _ => Ok(!self.find_among(reader, child, &[id])?.is_empty()),
+                };
+            }
+        }
+        Ok(matches!(node.kind, Kind::Within { probe: own } if own == probe))
+    }
+
     /// The visible matches.
     pub(crate) fn matches(&self, reader: &Reader<'_>) -> Fallible<Vec<u32>> {
         let find = || Evaluator { reader, query: self }.find(&self.root, None);

@@ -69,7 +69,11 @@ impl Element {
             Element::Float64 => number,
             Element::Float16 => to_bits(11, -24),
             Element::BFloat16 => to_bits(8, -133),
-            Element::Float32 | Element::Int8 | Element::UInt8 => (number as f32).into(),
+            Element::Float32 => (number as f32).into(),
+            Element::Int8 | Element::UInt8 if number.fract() != 0.0 => f64::NAN,
+            // As in Redis, a larger integer wraps around.
+            Element::Int8 => (number as i64 as i8).into(),
+            Element::UInt8 => (number as i64 as u8).into(),
         }
     }
 }
@@ -158,7 +162,7 @@ impl Space {
     fn prepare(&self, mut vector: Vec<f64>) -> Fallible<Vec<f32>> {
         require(vector.len() == self.dimensions, "the vector has the wrong number of elements")?;
         let length = vector.iter().map(|x| x * x).sum::<f64>().sqrt();
-        require(length.is_finite(), "an element of the vector is not a finite number")?;
+        require(length.is_finite(), "an element of the vector is not a finite number of its type")?;
         if self.metric.1 == Metric::Cosine && length > 0.0 {
             vector.iter_mut().for_each(|x| *x /= length);
         }

@@ -26,6 +26,7 @@ fn ask(partitions: usize, clauses: &str) -> String {
 fn scores_are_fused_by_rank_or_by_weight() {
     for (clauses, expected) in [
         ("LIMIT 0 1", "4 a 0.032018442623"),
+        ("LIMIT 0 1 LOAD 4 @g AS h @__key", "4 h=odd a"),
         ("COMBINE RRF 4 CONSTANT 0 WINDOW 2", "4 a 1 d 1 b 0.5 c 0.5"),
         ("KNN 2 K 1 FILTER @g:{odd} COMBINE RRF 2 CONSTANT 1", "3 c 0.75 a 0.5 b 0.333333333333"),
         ("RANGE 2 RADIUS 1 COMBINE LINEAR 4 ALPHA 0 BETA 2", "4 d 2 c 1 a 0 b 0"),
@@ -52,6 +53,7 @@ fn malformed_clauses_are_refused() {
         "COMBINE LINEAR 2 ALPHA 1",
         "COMBINE RRF 2 WINDOW 0",
         "NOSORT SORTBY 1 @g",
+        "LOAD 1 g",
         "DIALECT 2",
     ] {
         assert!(ask(1, clauses).starts_with("ERR"), "{clauses}");

@@ -282,7 +282,12 @@ fn random_queries_agree_with_a_scan() {
             found.sort_by_key(|(key, document)| (document[1].abs_diff(50), *key));
             found.truncate(6);
             assert_eq!(
-                all.ask("FT.SEARCH", &format!("{query}=>[KNN 6 @v $v]"), "NOCONTENT LIMIT 2 5", &[50.0; 37]),
+                all.ask(
+                    "FT.SEARCH",
+                    &format!("{query}=>[KNN 6 @v $v AS d]"),
+                    "SORTBY d NOCONTENT LIMIT 2 5",
+                    &[50.0; 37]
+                ),
                 page(&found),
                 "{query}"
             );

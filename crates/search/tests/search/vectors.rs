@@ -69,7 +69,21 @@ fn cosine_neighbours_in_double_precision_survive_drift_and_changes() {
 }
 
 #[test]
-fn a_range_yields_only_the_distances_within_it() {
+fn unsorted_neighbours_are_ordered_by_score_and_then_by_distance() {
+    for partitions in [1, 3] {
+        let mut all =
+            Partitions::new(partitions, "SCHEMA t TEXT v VECTOR FLAT 6 TYPE UINT8 DIM 4 DISTANCE_METRIC L2");
+        for (key, text, vector) in
+            [("a", "x y", "2222"), ("b", "x y", "1111"), ("c", "x x", "3333"), ("d", "x x", "4444")]
+        {
+            all.write(&["HSET", key, "t", text, "v", vector]);
+        }
+        assert_eq!(all.ask("FT.SEARCH", "x=>[KNN 3 @v $v]", "NOCONTENT LIMIT 0 2", &[0.0]), "3 c b");
+    }
+}
+
+#[test]
+fn a_range_yields_distances_only_to_the_documents_that_match_by_it() {
     let mut all = Partitions::new(
         2,
         "ON JSON SCHEMA $.n AS n NUMERIC $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
@@ -77,7 +91,9 @@ fn a_range_yields_only_the_distances_within_it() {
     all.write(&["JSON.SET", "a", "$", r#"{"n":1,"v":[2,0]}"#]);
     all.write(&["JSON.SET", "b", "$", r#"{"n":2,"v":[9,0]}"#]);
     let query = "@v:[VECTOR_RANGE 1 $v]=>{$yield_distance_as: d} | @n:[2 2]";
-    assert_eq!(all.search(query, "SORTBY n RETURN 2 n d"), "2 a n=1 d=1 b n=2");
+    assert_eq!(all.search(query, "SORTBY n RETURN 2 n d"), "2 a d=1 n=1 b n=2");
+    let query = "(@v:[VECTOR_RANGE 99 $v]=>{$yield_distance_as: d} @n:[1 1]) | @n:[2 2]";
+    assert_eq!(all.search(query, "SORTBY n RETURN 2 n d"), "2 a d=1 n=1 b n=2");
     for options in ["AS n", "EF_RUNTIME 0", "EF_RUNTIME 1 EF_RUNTIME 1", "HYBRID_POLICY other", "OTHER 1"] {
         assert!(all.search(&format!("*=>[KNN 1 @v $v {options}]"), "").starts_with("ERR"), "{options}");
     }
