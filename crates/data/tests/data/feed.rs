@@ -126,7 +126,7 @@ fn assert_copy(source: &Replica, copy: &Replica, seed: u64) {
 #[test]
 fn a_copy_from_the_feed_or_from_a_scan_equals_the_partition_and_replicas_agree() {
     let mut operations = BTreeSet::new();
-    for seed in seeds(72) {
+    for seed in seeds(96) {
         let mut workload = Workload::new(seed, seed % 3 > 0);
         let (mut source, mut restarted, mut copy) =
             (with_feed(AMPLE_BYTES), with_feed(AMPLE_BYTES), new_copy());
@@ -164,7 +164,7 @@ fn a_copy_from_the_feed_or_from_a_scan_equals_the_partition_and_replicas_agree()
         assert_copy(&source, &copy, seed);
         assert_copy(&source, &scanned, seed);
     }
-    assert_eq!(operations.len(), 44, "every operation occurs: {operations:?}");
+    assert_eq!(operations.len(), 46, "every operation occurs: {operations:?}");
 }
 
 #[test]
