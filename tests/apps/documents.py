@@ -78,13 +78,14 @@ def redisvl_index(url):
     yield
     for storage in "json", "hash":
         index, tea, shown = SearchIndex.from_existing(storage, redis_url=url), embed("tea"), {"return_fields": ["user"]}
+        hybrid = HybridQuery("rain", "note", tea, "vector", stopwords=None, combination_method="LINEAR", **shown)
         for query, users in [
             (VectorQuery(tea, "vector", num_results=2, **shown), ["a-1", "c"]),
             (VectorQuery(tea, "vector", filter_expression=Num("age") > 20, **shown), ["c", "b 2"]),
             (VectorRangeQuery(tea, "vector", distance_threshold=0.1, **shown), ["a-1"]),
             (FilterQuery((Tag("user") == ["b 2", "c"]) & (Text("note") % "drink*"), **shown), ["b 2"]),
             (TextQuery("rain tea", "note", stopwords=None, **shown), ["c", "a-1"]),
-            (HybridQuery("rain", "note", tea, "vector", stopwords=None, num_results=1, **shown), ["c"]),
+            (hybrid, ["c", "a-1", "b 2"]),
             (AggregateHybridQuery("rain", "note", tea, "vector", stopwords=None, **shown), ["c", "a-1", "b 2"]),
         ]:
             assert [row["user"] for row in index.query(query)] == users, str(query)
