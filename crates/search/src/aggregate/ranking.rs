@@ -66,6 +66,7 @@ impl<'a> Ranking<'a> {
                 let sorted = self.order.iter().map(|(column, _)| rows::first(&row[*column]).clone());
                 let values: Row = sorted.chain(score.map(Value::Double)).collect();
                 let bytes = rows::memory_bytes(&values);
+                reader.charge(bytes)?;
                 best.push(Ranked { key: reader.key(id), values }, bytes);
                 Ok(best.memory_bytes())
             })?;
