@@ -47,7 +47,8 @@ def test_skipinitialscan_needs_nothing_to_skip(node):
 
 
 def test_the_profile_and_dry_runs_know_an_index(node):
-    run(node, "KEYSPACE CREATE item", SHELF, "FT.ALIASADD other shelf", "FT.SEARCH shelf *", "FT.SEARCH other *")
+    run(node, "KEYSPACE CREATE item", SHELF, "FT.ALIASADD other shelf")
+    run(node, "FT.SEARCH shelf *", "FT.SEARCH other *")
     profile = json.loads(tool(node, "keyspace", "profile", "item", "--json").stdout)
     assert profile["commands"] == {"ft.search": 2} and profile["indexes"] == [{"name": "shelf", "key_type": "HASH"}]
     dry = tool(node, *"keyspace alter item --replication gossip --dry-run".split())

@@ -24,6 +24,7 @@ mod usage;
 mod tests;
 
 use keypact_node::Node;
+use keypact_node::internal::IndexName;
 
 use self::recorder::Profiler;
 
@@ -35,10 +36,10 @@ pub(crate) struct Observed {
 }
 
 impl Profiler {
-    /// Follows the keyspaces. Runs once a batch, before the clients' commands.
+    /// Follows the keyspaces and indexes. Runs once a batch, before the clients' commands.
     #[inline]
     pub(crate) fn follow_claims(&mut self, node: &Node) {
-        let revision = Some(node.catalog().claims_revision());
+        let revision = Some((node.catalog().claims_revision(), IndexName::revision(node)));
         if std::mem::replace(&mut self.claims_revision, revision) != revision {
             let claims = node.catalog().claims();
             self.table.set_claims(claims.homes, &claims.keyspaces);

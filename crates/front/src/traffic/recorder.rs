@@ -244,7 +244,7 @@ pub(crate) struct Sample {
 pub(crate) struct Profiler {
     pub(crate) is_on: bool,
     pub(crate) table: Table,
-    pub(super) claims_revision: Option<(u64, u64)>,
+    pub(super) claims_revision: Option<((u64, u64), u64)>,
     pub(super) indexes: IndexPrefixes,
     /// By command id.
     traits: Box<[Traits; MAX_IDS]>,

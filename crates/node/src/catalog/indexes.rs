@@ -56,6 +56,11 @@ impl Indexes {
         self.accounted_bytes = self.definitions_bytes;
     }
 
+    /// The revision of the table that it has followed last.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.accounted_bytes
     }

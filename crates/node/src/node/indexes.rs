@@ -34,6 +34,13 @@ impl IndexName {
         (0..DATABASES as u8).flat_map(of_database).collect()
     }
 
+    /// Changes with the result of [`IndexName::all`], which can follow the catalog later in a batch.
+    #[must_use]
+    #[inline]
+    pub fn revision(node: &Node) -> u64 {
+        node.shared.indexes.revision()
+    }
+
     /// The name of the index whose documents a command reads.
     #[must_use]
     pub fn queried_by(command: &Command) -> Option<&[u8]> {
