@@ -236,7 +236,7 @@ fn condition(random: &mut Random, depth: usize) -> (String, Test) {
         choice => {
             let [(a, first), (b, second)] = [(); 2].map(|()| condition(random, depth - 1));
             match choice {
-                3 => (format!("-({a})"), Box::new(move |it| !first(it))),
+                3 => (format!("(-({a}))"), Box::new(move |it| !first(it))),
                 4 => (format!("({a} | {b})"), Box::new(move |it| first(it) || second(it))),
                 _ => (format!("({a} {b})"), Box::new(move |it| first(it) && second(it))),
             }
