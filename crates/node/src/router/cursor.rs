@@ -67,7 +67,7 @@ pub(super) fn skipped_groups(database: u8, shared: &Shared) -> Vec<GroupId> {
     if !NodeBug::CursorSkipsFailover.is_planted() {
         return Vec::new();
     }
-    let is_lost = |node| node != shared.options.config.id && !shared.peers.is_reachable(node);
+    let is_lost = |node| node != shared.options.config.id && !shared.peers.is_alive(node);
     let has_lost_replica = |group: &GroupId| {
         shared.catalog.group(*group).is_some_and(|group| group.replicas.iter().any(|it| is_lost(it.node)))
     };

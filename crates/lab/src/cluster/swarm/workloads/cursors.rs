@@ -19,6 +19,7 @@ use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, think_ns};
 
 type Client<'a> = clients::Client<'a, Step>;
 
+const CLIENTS: usize = 3;
 const DOCUMENTS: u64 = 8;
 const IDLE_NS: u64 = 300 * SECOND_NS;
 
@@ -50,7 +51,7 @@ struct Export {
 
 pub(in crate::cluster::swarm) struct Cursors {
     stage: Shared,
-    batch: Option<Batch>,
+    batches: [Option<Batch>; CLIENTS],
     last_number: u64,
 }
 
@@ -106,7 +107,7 @@ impl Export {
 
 impl Cursors {
     pub(in crate::cluster::swarm) fn new(stage: Shared) -> Cursors {
-        Cursors { stage, batch: None, last_number: 0 }
+        Cursors { stage, batches: Default::default(), last_number: 0 }
     }
 }
 
@@ -114,13 +115,13 @@ impl Workload for Cursors {
     type Purpose = Step;
 
     fn clients(&self) -> usize {
-        1
+        CLIENTS
     }
 
     fn act(&mut self, client: &mut Client<'_>) {
         let stage = self.stage.borrow();
-        let is_new = self.batch.is_none();
-        let batch = self.batch.get_or_insert_with(|| {
+        let is_new = self.batches[client.index].is_none();
+        let batch = self.batches[client.index].get_or_insert_with(|| {
             self.last_number += 1;
             let site = stage.pick_site(&[Class::Linearizable], client.random);
             Batch { site, number: self.last_number, ranks: (0..DOCUMENTS).collect(), export: None }
@@ -142,9 +143,9 @@ impl Workload for Cursors {
         stage.call(client, stage.keyspace(batch.site).database, step, &commands, 0);
     }
 
-    fn answered(&mut self, _: &mut Client<'_>, step: Step, mut answer: Answer) -> Result<(), Violation> {
+    fn answered(&mut self, client: &mut Client<'_>, step: Step, mut answer: Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
-        let mut batch = self.batch.take().expect("each call has a batch");
+        let mut batch = self.batches[client.index].take().expect("each call has a batch");
         let may_have_expired =
             batch.export.as_ref().is_some_and(|it| it.last_read_ns + IDLE_NS <= answer.now_ns);
         if let Value::Error(error) = &answer.replies[0] {
@@ -170,12 +171,12 @@ impl Workload for Cursors {
             }
             _ => {}
         }
-        self.batch = Some(batch);
+        self.batches[client.index] = Some(batch);
         Ok(())
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        think_ns(client, 150).filter(|_| !client.is_healed())
+        think_ns(client, 80).filter(|_| !client.is_healed())
     }
 
     fn unfinished(&self) -> Option<String> {
