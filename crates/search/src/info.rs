@@ -82,7 +82,8 @@ pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -
     fields.extend(sizes.map(|(name, size)| (name, double(size, resp3))));
     fields.extend(MERGED_SIZES.map(|name| (name, double(0.0, resp3))));
     fields.extend(definition.temporary_seconds.map(|seconds| ("temporary_seconds", unsigned(seconds))));
-    let average = |total: f64, count: f64| double(if count > 0.0 { total / count } else { f64::NAN }, resp3);
+    // Redis has NaN for an empty index, which older clients cannot parse in RESP3.
+    let average = |total: f64, count: f64| double(if count > 0.0 { total / count } else { 0.0 }, resp3);
     let failures = unsigned(sum(FAILURES) as u64);
     fields.extend([
         ("hash_indexing_failures", failures.clone()),
