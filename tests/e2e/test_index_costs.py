@@ -27,12 +27,14 @@ def test_a_full_cache_with_an_index_keeps_its_size(make_cluster):
     run(node, "FT.CREATE i SCHEMA body TEXT")
     generator = random.Random(1)
     sizes = []
-    for at in range(0, 7000, 100):
-        bodies = (" ".join(f"w{generator.randrange(9999)}" for _ in range(40)) for _ in range(100))
+    for at in range(0, 8000, 500):
+        bodies = (" ".join(f"w{generator.randrange(9999)}" for _ in range(40)) for _ in range(500))
         load(node, (["HSET", key, "body", body] for key, body in enumerate(bodies, at)))
-        if (size := node("DBSIZE")) < at + 100:
-            sizes.append(size)
-    assert min(sizes) > 0.75 * max(sizes)
+        # The query waits for the index, whose growth starts the eviction.
+        run(node, "FT.SEARCH i none")
+        wait_for(lambda: node.client().info("memory")["used_memory"] <= 0.95 * (8 << 20), "the eviction")
+        sizes.append(node("DBSIZE"))
+    assert 0.9 * max(sizes) < min(sizes[-4:]) <= max(sizes) < 6000
 
 
 def test_sortable_values_are_not_read_from_disk(make_cluster):
