@@ -23,6 +23,8 @@ enum Mode {
     IfAbsent,
     IfPresent,
     Merge,
+    /// Like `Always`, but for a later version of the document, in which the parent of a new member may have become an object.
+    Again,
 }
 
 /// A path and the value that it gets.
@@ -77,7 +79,7 @@ impl Assignment {
         allowance: Allowance<'_>,
     ) -> Result<Vec<Placed<'_>>, ErrorReply> {
         let Assignment { path, value, mode } = self;
-        if *mode == Mode::IfPresent || (*mode == Mode::Always && !targets.is_empty()) {
+        if *mode == Mode::IfPresent || (matches!(mode, Mode::Always | Mode::Again) && !targets.is_empty()) {
             return Ok(targets.iter().map(|node| (node.offset, Change::Replace(value.into()))).collect());
         } else if !path.is_static() {
             return Err(NOT_STATIC);
@@ -86,7 +88,7 @@ impl Assignment {
         }
         let Some(Step::Names(names)) = path.steps.last() else { return Err(OUT_OF_RANGE) };
         let parents = path.select_by_first(path.steps.len() - 1, root, allowance)?;
-        let objects = parents.iter().filter(|parent| parent.is_object());
+        let objects = parents.iter().filter(|parent| parent.is_object() || *mode == Mode::Again);
         Ok(objects.map(|parent| (parent.offset, Change::Add(&names[0], value.into()))).collect())
     }
 
@@ -115,11 +117,12 @@ impl Assignment {
         original: Node<'_>,
         current: Node<'_>,
     ) -> Result<Option<Version>, ErrorReply> {
-        let targets = self.targets(original, write.allowance)?;
-        let mut planned: BTreeMap<_, _> = match self.changes(original, &targets, write.allowance) {
+        let again = Assignment { mode: Mode::Again, ..self };
+        let targets = again.targets(original, write.allowance)?;
+        let mut planned: BTreeMap<_, _> = match again.changes(original, &targets, write.allowance) {
             // Redis refuses a path that needs the earlier values.
             Err(error) if error == NOT_STATIC || error == OUT_OF_RANGE => {
-                return self.apply(write, Some(current));
+                return Assignment { mode: Mode::Always, ..again }.apply(write, Some(current));
             }
             changes => changes?.into_iter().collect(),
         };

@@ -63,6 +63,13 @@ pub(super) enum Operand {
 impl Path {
     /// Parses a path of an index or a query. A stored definition must stay valid, so what the current rules refuse gets the earlier ones.
     pub fn parse(text: &[u8]) -> Result<Path, ErrorReply> {
+        // Only in a command is `$name` a legacy path.
+        if let [b'$', rest @ ..] = text
+            && rest.first().is_some_and(u8::is_ascii_alphabetic)
+            && text.len() < BYTES_MAX
+        {
+            return Path::parse(&[b"$.", rest].concat());
+        }
         let regexes = text.windows(2).filter(|pair| pair == b"=~").count();
         let balance = Balance::new(INDEX_BYTES, regexes * INDEX_REGEX_NS);
         Path::parse_within(text, balance.allowance())
