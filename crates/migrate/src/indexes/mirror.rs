@@ -16,6 +16,8 @@ use crate::import::layout::DATABASES;
 use crate::link::{Link, error_in, is_permanent, number};
 use crate::output::note;
 
+const AFTER_FIELD_NAME: [&str; 7] = ["AS", "TEXT", "TAG", "NUMERIC", "GEO", "GEOSHAPE", "VECTOR"];
+
 /// Identifies the arguments that an index was given, which a target's `FT.INFO` does not return exactly.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 struct Fingerprint {
@@ -34,8 +36,12 @@ impl Fingerprint {
         Fingerprint { words: words.len(), hash }
     }
 
+    /// Whether these are its words, apart from further fields.
     fn is_start_of(self, words: &[Vec<u8>]) -> bool {
-        words.get(..self.words).is_some_and(|start| Fingerprint::of(start) == self)
+        let Some((start, added)) = words.split_at_checked(self.words) else { return false };
+        let follows_name =
+            |word: &Vec<u8>| AFTER_FIELD_NAME.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()));
+        Fingerprint::of(start) == self && (added.is_empty() || added.get(1).is_some_and(follows_name))
     }
 }
 
@@ -239,6 +245,9 @@ impl Mirror {
                 true => send(target, "FT.ALIASUPDATE", name, std::slice::from_ref(index))?,
                 false => Some("the target lacks its index".to_owned()),
             };
+            if refusal.is_some() && !present.contains_key(name) {
+                copied.0.remove(name);
+            }
             match refusal {
                 Some(refusal) => self.omit(name, &alias, &refusal),
                 None => note(format!("copied {}", alias.label(name))),
@@ -259,7 +268,16 @@ impl Mirror {
         let mut is_altered = false;
         if let Some(count) = *present_words {
             let arguments = [&["SCHEMA".into(), "ADD".into()], &words[count..]].concat();
-            is_altered = send(target, "FT.ALTER", name, &arguments)?.is_none();
+            match send(target, "FT.ALTER", name, &arguments)? {
+                None => is_altered = true,
+                // An earlier attempt has added the fields, or the target is Valkey.
+                Some(refusal) if refusal.contains("Duplicate") || is_unknown_command(&refusal) => {}
+                Some(refusal) => {
+                    self.warn(format!("{} lacks its new fields: {refusal}", definition.label(name)));
+                    copied.0.insert(name.clone(), Some(Fingerprint::of(&words[..count])));
+                    return Ok(());
+                }
+            }
         }
         if !is_altered {
             if !self.remove(target, name, existing)? {
@@ -296,7 +314,7 @@ impl Mirror {
 /// Takes over what the target has, if that is exactly what the source has or had before an `FT.ALTER`.
 fn adopt(name: &Name, existing: &Definition, wanted: &Definition, copied: &mut Copied) {
     let fingerprint = match (existing, wanted) {
-        (Definition::Index(old), Definition::Index(new)) if new.starts_with(old) => {
+        (Definition::Index(old), Definition::Index(new)) if Fingerprint::of(old).is_start_of(new) => {
             Some(Fingerprint::of(old))
         }
         (Definition::Alias(old), Definition::Alias(new)) if old == new => None,

@@ -34,6 +34,7 @@ impl Search {
             ("FT.INFO", Some(own)) => return describe(&index, own),
             ("FT.CREATE", None) if database == 0 => _ = self.indexes.insert(name, fields),
             ("FT.ALTER", Some(own)) if !fields.iter().any(|field| own.contains(field)) => own.extend(fields),
+            ("FT.ALTER", Some(_)) => return Value::error("ERR", "Duplicate field in schema"),
             ("FT.DROPINDEX", Some(_)) => {
                 self.indexes.remove(&index);
                 self.aliases.retain(|_, target| *target != index);
