@@ -8,6 +8,7 @@ use super::cluster::Cluster;
 use super::slow_nodes::{cluster_with, has_opened, is_in_chain, leadership, sync_slowly};
 use crate::plant::NodeBug;
 use crate::units::MS;
+use crate::wire::Frame;
 
 const LED: [&str; 4] =
     ["raft", "chain", "leader-follower ACKS 1", "leader-follower ACKS 0 DURABILITY always"];
@@ -72,6 +73,27 @@ fn no_write_fails_and_no_role_moves_when_all_disks_turn_slow() {
         assert_eq!(slow.leadership(), before, "{replication}");
         assert!(!has_opened(&slow.cluster), "{replication}");
     }
+}
+
+#[test]
+fn an_unanswered_read_is_retried_although_slow_disks_have_extended_its_first_wait() {
+    let mut slow = SlowCluster::new("raft", 1_000);
+    let leader = slow.leadership().1;
+    let other = leader % 3 + 1;
+    assert_eq!(slow.call(other, "SET k:a 1"), "+OK");
+    let mut is_first = true;
+    slow.cluster.loses = Box::new(move |from, _, frame| {
+        from == other && matches!(frame.0, Frame::Forward { .. }) && core::mem::take(&mut is_first)
+    });
+    let config = &slow.cluster.configs[&other];
+    let usual_end_ns = slow.cluster.now_ns + (config.hold_ms + config.forward_timeout_ms) * MS;
+    let asked = slow.cluster.ask(other, 2, "STRLEN k:a");
+    while slow.cluster.answer(asked).is_none() {
+        // Idle disks would soon count as fast again.
+        assert_eq!(slow.call(leader, "SET k:b 1"), "+OK");
+    }
+    assert_eq!(slow.cluster.told(asked), ":1");
+    assert!(slow.cluster.now_ns > usual_end_ns, "the first wait was not extended");
 }
 
 fn fails_over(replication: &str, sync_ms: u64, victim: u64) -> bool {

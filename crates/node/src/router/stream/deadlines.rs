@@ -3,7 +3,7 @@
 //! For commands that are here, that is in [`crate::progress`]. For forwarded ones the stream asks, because a busy group says nothing
 //! about whether a command or its reply was lost.
 
-use keypact_protocol::NodeId;
+use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 
 use super::{Route, Sent, Stream};
@@ -22,6 +22,20 @@ const ROUNDS_PER_INQUIRY: u64 = 2;
 const TIMEOUT_MS_PER_MIB: u64 = 300;
 /// A write may be stored by two nodes in turn, and wait for two syncs at each.
 const SYNCS_PER_WRITE: u64 = 4;
+
+/// What slow disks add to `forward_timeout_ms`.
+fn write_syncs_ms(group: GroupId, shared: &Shared) -> u64 {
+    let delays = &shared.peers.delays;
+    let group = shared.catalog.group(group);
+    SYNCS_PER_WRITE * group.map_or(delays.longest_sync_ms(), |group| delays.group_sync_ms(group))
+}
+
+/// How long an unanswered read is retried: one wait for a leader and one for a reply. Both grow on slow disks.
+pub(super) fn read_retry_ms(group: GroupId, shared: &Shared) -> u64 {
+    let config = &shared.options.config;
+    let hold_ms = config.hold_ms + shared.peers.delays.patience_ms();
+    hold_ms + config.forward_timeout_ms + write_syncs_ms(group, shared)
+}
 
 impl Stream {
     /// Enforces the timeouts.
@@ -87,10 +101,8 @@ impl Stream {
         let is_given_up = route.give_up_at_ns.take_if(|at_ns| scope.env.now_ns() >= *at_ns).is_some();
         // Replies may be queued behind a large one that is still arriving.
         let progress_ns = scope.env.shared.peers.part_received_ns(route.target.node).max(self.progress_ns);
-        let Shared { peers, catalog, .. } = &*scope.env.shared;
-        let group = catalog.group(self.group);
-        let sync_ms = group.map_or(peers.delays.longest_sync_ms(), |group| peers.delays.group_sync_ms(group));
-        let patience_ms = peers.distance_patience_ms() + SYNCS_PER_WRITE * sync_ms;
+        let shared = &*scope.env.shared;
+        let patience_ms = shared.peers.distance_patience_ms() + write_syncs_ms(self.group, shared);
         let is_late = |sent: &&Sent| {
             let progress_ns = if sent.is_overtaken { progress_ns } else { progress_ns.max(self.answered_ns) };
             let mebibytes = sent.request.command.arguments().buffer.len() as u64 >> 20;

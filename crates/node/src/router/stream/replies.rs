@@ -3,6 +3,7 @@
 use keypact_data::entry;
 use keypact_protocol::NodeId;
 
+use super::deadlines::read_retry_ms;
 use super::{Sent, Stream, envelope, unanswered};
 use crate::replica::Replica;
 use crate::replica::requests::Ending;
@@ -246,7 +247,7 @@ impl Stream {
 
     /// Stops waiting for the first `count` forwarded commands, and resends those that would keep their place in the order.
     pub(super) fn give_up(&mut self, count: usize, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
-        let patience_ms = scope.env.config().hold_ms + scope.env.config().forward_timeout_ms;
+        let patience_ms = read_retry_ms(self.group, scope.env.shared);
         let last_write = self.sent.iter().rposition(|sent| sent.request.header.is_write);
         let last_plain_write = self.sent.iter().rposition(Sent::is_plain_write);
         for at in 0..count {
