@@ -218,6 +218,9 @@ impl Drill<'_> {
             "FINISH",
             if replaces { "LOAD" } else { "DATABASE" },
         ]);
+        // An empty keyspace that exists needs no `LOAD`.
+        let loads_nothing = !self.is_dropped && self.only.as_ref().is_some_and(|only| only.keys == 0);
+        let word = if loads_nothing { "FINISH" } else { word };
         let mut tool = self.cluster.start(self.program(replaces));
         let exit = self.cluster.advance(&mut tool, Some(word))?;
         require(exit.is_none(), "tool-succeeds", || format!("the restore has ended before {word}"))?;
