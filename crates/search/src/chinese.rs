@@ -13,7 +13,7 @@ use crate::words::Fallible;
 static DICTIONARY: OnceLock<Jieba> = OnceLock::new();
 
 /// The library's tables, and the text that it builds them from.
-const DICTIONARY_BYTES: u64 = 17 << 20;
+const DICTIONARY_BYTES: u64 = 24 << 20;
 const LOAD_NS: u64 = 200_000_000;
 /// A longer run of characters is divided in pieces, which bounds the library's memory.
 const RUN_BYTES_MAX: usize = 16 << 10;
