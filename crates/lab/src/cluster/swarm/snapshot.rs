@@ -70,6 +70,7 @@ impl Snapshot {
             for (number, operation) in (0..).zip([Operation::Clear, Operation::Load(&records)]) {
                 let mut entry = entry(1, number, operation);
                 entry.extend();
+                entry.mark_version_5(Some(usize::MAX));
                 if let Value::Error(error) = partition.apply(number + 1, FROZEN_MS, 0, &entry) {
                     return Err(malformed(&error));
                 }

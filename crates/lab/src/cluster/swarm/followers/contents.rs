@@ -21,7 +21,7 @@ pub(super) struct Entry {
 impl Entry {
     /// Whether Redis needs a module for it.
     pub(super) fn needs_module(&self) -> bool {
-        matches!(&*self.value[0], "ReJSON-RL" | "MBbloom--")
+        matches!(&*self.value[0], "ReJSON-RL" | "MBbloom--" | "trietype0")
     }
 
     pub(super) fn earliest_deadline_ms(&self) -> Option<i64> {
@@ -76,7 +76,7 @@ fn describe(partition: &Partition, key: &[u8]) -> Entry {
         b"zset" => elements(&ask("ZRANGE", &[b"0", b"-1", b"WITHSCORES"])),
         b"stream" => [elements(&ask("XRANGE", &[b"-", b"+"])), describe_groups(partition, key)].concat(),
         b"ReJSON-RL" => elements(&ask("JSON.GET", &[])),
-        b"MBbloom--" => elements(&ask("DUMP", &[])),
+        b"MBbloom--" | b"trietype0" => elements(&ask("DUMP", &[])),
         _ => {
             for name in items(&ask("HKEYS", &[])).unwrap_or_default() {
                 let reply = ask("HPEXPIRETIME", &[b"FIELDS", b"1", name.as_bytes().unwrap_or_default()]);
