@@ -2,7 +2,7 @@
 
 pub(crate) mod space;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 
 use keypact_node::Node;
@@ -39,6 +39,8 @@ pub(crate) struct HealthMonitor {
     observer: RefCell<Observer>,
     /// Whether this process has been ready with all of its replicas current.
     has_caught_up: Cell<bool>,
+    /// When only its indexes could first keep it from that.
+    awaits_builds_since_ns: OnceCell<u64>,
     /// The last observation sent, and when.
     sent: Option<(u64, Observation)>,
     /// Each peer's latest observation, and when it arrived.
@@ -71,7 +73,10 @@ impl HealthMonitor {
                 matches!(condition.kind, Kind::ReplicaRebuilding | Kind::ReplicaLagging)
                     && condition.node == Some(node.id().0)
             });
-        let behind = behind.map(|condition| condition.message).or_else(|| awaited_build(node));
+        let behind = behind.map(|condition| condition.message).or_else(|| {
+            let now_ns = vitals.context.now_ns;
+            awaited_build(node, now_ns.saturating_sub(*self.awaits_builds_since_ns.get_or_init(|| now_ns)))
+        });
         self.has_caught_up.set(behind.is_none());
         behind.map_or(Ok(()), |reason| Err(format!("the node is catching up: {reason}")))
     }

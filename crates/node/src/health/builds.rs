@@ -6,16 +6,22 @@ use super::{BuildState, PartitionLayout, Snapshot};
 use crate::Node;
 use crate::peers::builds::BuildReport;
 use crate::plant::NodeBug;
+use crate::units::MS;
 
-fn first_rebuilding(report: &BuildReport) -> Option<GroupId> {
-    report.iter().find(|(_, build)| build.state == BuildState::Rebuilding).map(|(group, _)| GroupId(*group))
-}
+/// A replica that has not heard its leader yet looks like one of an unavailable partition. It gets this long to do so.
+const CONTACT_NS: u64 = 5_000 * MS;
 
 /// Why a node that has just started should wait for its indexes before it is ready. It does not wait unless another node can take its
-/// clients, whose writes need no index.
-pub fn awaited_build(node: &Node) -> Option<String> {
+/// clients, whose writes need no index. `waited_ns` counts from the first call.
+pub fn awaited_build(node: &Node, waited_ns: u64) -> Option<String> {
     let shared = &node.shared;
     let builds = &shared.peers.builds;
+    let least = if waited_ns < CONTACT_NS { BuildState::Loading } else { BuildState::Rebuilding };
+    let first_rebuilding = |report: &BuildReport| {
+        let (group, _) =
+            report.iter().find(|(_, build)| (least..=BuildState::Rebuilding).contains(&build.state))?;
+        Some(GroupId(*group))
+    };
     let reported = |id: NodeId| builds.report_of(id).and_then(first_rebuilding);
     // Until the node has reported the end of its builds, the others would refuse to hand it a leadership.
     let group = first_rebuilding(builds.local()).or_else(|| reported(node.id()))?;

@@ -11,6 +11,7 @@ use super::wan::Wan;
 use crate::health::awaited_build;
 use crate::internal::{NodeBug, SearchFigures};
 use crate::units::MS;
+use crate::wire::Frame;
 
 const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1 DURABILITY always"];
 /// A step of a build takes 40 of them.
@@ -117,7 +118,10 @@ impl Scene {
     }
 
     fn unready(&self) -> Vec<u64> {
-        self.nodes().into_iter().filter(|node| awaited_build(&self.cluster.nodes[node]).is_some()).collect()
+        self.nodes()
+            .into_iter()
+            .filter(|node| awaited_build(&self.cluster.nodes[node], 0).is_some())
+            .collect()
     }
 
     fn stop_builds(&mut self, nodes: &[u64]) {
@@ -159,6 +163,19 @@ fn a_restarted_replica_is_not_used_until_it_has_built_its_index() {
         assert!(scene.within(1_000, |scene| scene.unready().is_empty()));
         assert_eq!(scene.call(1, &failover), Value::ok(), "{replication}");
     }
+}
+
+#[test]
+fn a_replica_that_has_not_heard_its_leader_delays_readiness_for_a_while() {
+    let mut scene = Scene::new(3, REPLICATIONS[2]);
+    let node = scene.followers()[0];
+    scene.cluster.loses =
+        Box::new(move |_, to, frame| to == node && matches!(frame.0, Frame::Replica { .. }));
+    scene.cluster.crash(node, true);
+    scene.cluster.start(node);
+    scene.advance(500);
+    assert_eq!(scene.unready(), [node]);
+    assert_eq!(awaited_build(&scene.cluster.nodes[&node], 5_000 * MS), None);
 }
 
 #[test]

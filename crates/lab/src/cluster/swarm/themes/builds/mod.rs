@@ -119,9 +119,10 @@ impl Rollout {
                 self.stopped = Some(node);
                 self.call(client, Some(node), &["SHUTDOWN"]);
             }
-            Step::AwaitReady(node) | Step::AwaitIndex(node) | Step::ExpectIndex(node) => {
-                self.call(client, Some(node), &["INFO everything"])
-            }
+            Step::AwaitStart(node)
+            | Step::AwaitReady(node)
+            | Step::AwaitIndex(node)
+            | Step::ExpectIndex(node) => self.call(client, Some(node), &["INFO keypact search"]),
             Step::AwaitMoves => self.call(client, None, &["KEYSPACE MOVES"]),
             Step::Query(field) => self.call(client, None, &[query(field)]),
             Step::BeginProbes => {
@@ -170,6 +171,7 @@ impl Rollout {
                     .map(|()| true)
             }
             Step::AwaitIndex(_) => Ok(is_built),
+            Step::AwaitStart(_) => Ok(answer.error().is_none()),
             Step::AwaitMoves => Ok(items(reply).is_some_and(<[Value]>::is_empty)),
             Step::Query(_) => check_total(reply).map(|()| true),
             Step::Try(_) | Step::Stop(_) | Step::BeginProbes | Step::Transact => Ok(true),

@@ -14,6 +14,7 @@ pub(super) enum Step {
     Try(Vec<String>),
     /// The node starts again by itself.
     Stop(u64),
+    AwaitStart(u64),
     AwaitReady(u64),
     AwaitIndex(u64),
     /// The node must have no build.
@@ -58,8 +59,8 @@ fn restart_nodes(random: &mut Random) -> Vec<Step> {
     let first = random.between(1, NODES);
     let mut steps = Vec::new();
     for node in [first, first % NODES + 1] {
-        steps.push(Step::Stop(node));
-        steps.extend(vec![Step::Try(vec![format!("KEYSPACE FAILOVER built TO {node}")]); 12]);
+        steps.extend([Step::Stop(node), Step::AwaitStart(node)]);
+        steps.extend(vec![Step::Try(vec![format!("KEYSPACE FAILOVER built TO {node}")]); 6]);
         steps.push(Step::AwaitReady(node));
     }
     steps
