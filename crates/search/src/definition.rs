@@ -201,10 +201,6 @@ impl Definition {
             definition.needs_version_5 |= matches!(field.kind, FieldKind::Shape(_));
             if let FieldKind::Vector(space) = &field.kind {
                 definition.needs_version_5 |= space.needs_version_5();
-                // Only a stored definition has no limit.
-                if paths_bytes_max < usize::MAX {
-                    space.check_new()?;
-                }
             }
             definition.fields.push(field);
         }

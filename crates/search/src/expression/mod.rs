@@ -155,6 +155,7 @@ impl Evaluator<'_> {
                 (order @ Some(_), _) | (order, Comparison::Equal | Comparison::Unequal) => {
                     Ok(truth(comparison.holds(order)))
                 }
+                (None, _) if !self.is_strict => Ok(truth(false)),
                 (None, _) => Err(error("Error converting string: it is compared with a number")),
             },
             (Operator::Arithmetic(_), a, b) if a.is_null() || b.is_null() => self.missing(),

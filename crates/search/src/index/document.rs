@@ -21,8 +21,6 @@ use crate::words::{Fallible, real};
 const VALUE_GAP: u32 = 99;
 /// As in Redis, a document's shorter words get no stem, although a query's do.
 const STEMMED_BYTES_MIN: usize = 4;
-/// Redis's places end where the Mercator projection does.
-const LATITUDE_MAX: f64 = 85.051_128_78;
 
 /// A sorted list of terms. Each field has three: for its values, for the stems of its words, and for an empty term if it is missing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -119,13 +117,11 @@ impl Document {
             position: 0,
             length: 0,
         };
-        for (at, field) in definition.fields.iter().enumerate() {
+        for (at, field) in definition.fields.iter().enumerate().filter(|(_, field)| !field.has("NOINDEX")) {
             let named = |error: ErrorReply| {
                 ErrorReply::err(format!("field `{}`: {}", quoted(&field.name), error.message))
             };
-            if field.has("NOINDEX") {
-                found.check(at, field, source).map_err(named)?;
-            } else if !found.field(at, field, source).map_err(named)? && field.has("INDEXMISSING") {
+            if !found.field(at, field, source).map_err(named)? && field.has("INDEXMISSING") {
                 found.add(List::missing(at), &[])?;
             }
         }
@@ -210,16 +206,6 @@ impl Found<'_> {
         Ok(())
     }
 
-    /// As in Redis, a number or a place must be valid even if it is not indexed.
-    fn check(&mut self, at: usize, field: &Field, source: &Source<'_>) -> Fallible<()> {
-        if matches!(field.kind, FieldKind::Numeric | FieldKind::Geo) {
-            let term_count = self.terms.len();
-            self.field(at, field, source)?;
-            self.terms.truncate(term_count);
-        }
-        Ok(())
-    }
-
     /// Returns whether the field exists.
     fn field(&mut self, at: usize, field: &Field, source: &Source<'_>) -> Fallible<bool> {
         let nodes = match source {
@@ -235,9 +221,8 @@ impl Found<'_> {
         } else {
             match &nodes[..] {
                 [] => {}
-                [only] if only.is_array() => self.several(at, field, only.children())?,
-                [only] => self.scalar(at, field, only.value())?,
-                _ => self.several(at, field, nodes.iter().copied())?,
+                [only] if !only.is_array() => self.scalar(at, field, only.value())?,
+                _ => self.several(at, field, &nodes)?,
             }
         }
         Ok(!nodes.is_empty())
@@ -256,20 +241,15 @@ impl Found<'_> {
         Ok(())
     }
 
-    /// As in Redis, neither an array nor a boolean can be one of several values.
-    fn several<'a>(
-        &mut self,
-        at: usize,
-        field: &Field,
-        nodes: impl Iterator<Item = Node<'a>>,
-    ) -> Fallible<()> {
+    /// Redis leaves a document out if an array or a boolean is one of several values, but release cb0a1e9 indexed it.
+    fn several(&mut self, at: usize, field: &Field, nodes: &[Node<'_>]) -> Fallible<()> {
         require(!matches!(field.kind, FieldKind::Shape(_)), "a GEOSHAPE field can have only one value")?;
-        let values = nodes.map(|node| node.value()).filter(|value| *value != Json::Null);
+        let elements = nodes.iter().flat_map(|node| {
+            let children = node.is_array().then(|| node.children());
+            children.into_iter().flatten().chain((!node.is_array()).then_some(*node))
+        });
+        let values = elements.map(|node| node.value()).filter(|value| *value != Json::Null);
         for (number, value) in values.enumerate() {
-            require(
-                !matches!(value, Json::Boolean(_) | Json::Array),
-                "an array or a boolean cannot be one of several values",
-            )?;
             if number > 0 && matches!(field.kind, FieldKind::Text { .. }) {
                 self.position = self.position.saturating_add(VALUE_GAP);
             }
@@ -311,12 +291,11 @@ impl Found<'_> {
             FieldKind::Numeric => self.add(list, &number_term(real(value)?))?,
             FieldKind::Geo => {
                 let parts = value.split(|byte| b", ".contains(byte)).filter(|part| !part.is_empty());
-                let [longitude @ -180.0..=180.0, latitude] =
+                let [longitude @ -180.0..=180.0, latitude @ -90.0..=90.0] =
                     parts.take(3).map(real).collect::<Fallible<Vec<_>>>()?[..]
                 else {
                     return Err(error("a place must be a longitude and a latitude"));
                 };
-                require(latitude.abs() <= LATITUDE_MAX, "a latitude can be 85.05112878 degrees")?;
                 self.add(list, [latitude, longitude].map(number_term).as_flattened())?;
             }
             FieldKind::Vector(space) => {

@@ -50,7 +50,10 @@ impl Sortables {
             match source {
                 Source::Hash(hash) => match hash.field(&field.locator.text) {
                     None => {}
-                    Some(text) if matches!(field.kind, FieldKind::Numeric) => builder.number(real(text)?)?,
+                    // Only a field with `NOINDEX` can have something other than a number.
+                    Some(text) if matches!(field.kind, FieldKind::Numeric) => {
+                        real(text).map_or(Ok(()), |number| builder.number(number))?
+                    }
                     Some(text) if is_normalized(definition, field) => builder.add(TEXT, &fold(text))?,
                     Some(text) => builder.add(TEXT, text)?,
                 },

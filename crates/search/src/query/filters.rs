@@ -8,6 +8,7 @@ use super::terms::{Pattern, Role, Terms};
 use super::{Kind, Node};
 use crate::definition::{Definition, FieldKind};
 use crate::index::document::List;
+use crate::part::Format;
 use crate::query::options::Options;
 use crate::text::is_word_byte;
 use crate::words::{Fallible, lookup, real};
@@ -61,7 +62,7 @@ pub(super) fn operand<'a>(input: &mut Scanner<'a>, options: &Options<'a>) -> Fal
 
 /// Takes a number or a parameter, with its signs. They are read as in dialect 2, which has more forms of numbers.
 pub(super) fn number<'a>(lexer: &mut Lexer<'a>, options: &Options<'a>) -> Fallible<f64> {
-    let mut ahead = Lexer::new(lexer.input.rest, 2);
+    let mut ahead = Lexer::new(lexer.input.rest, 2, Format::Version5);
     let mut sign = 1.0;
     while ahead.take(b'-') {
         sign = -sign;

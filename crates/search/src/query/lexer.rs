@@ -2,6 +2,7 @@
 
 use keypact_data::internal::handlers::{Scanner, is};
 
+use crate::part::Format;
 use crate::text::is_word_byte;
 
 /// How a piece of text was written. It still has its backslashes.
@@ -47,13 +48,20 @@ pub(super) struct Lexer<'a> {
     /// Conditions with a syntax of their own read from it directly.
     pub(super) input: Scanner<'a>,
     pub(super) is_dialect_1: bool,
+    /// Cluster version 4 reads digits and `_` as words, and has `w'...'` in every dialect.
+    is_version_4: bool,
     /// The offset, the token and the length of the last result of [`Lexer::peek`], which each level of a nested query asks for.
     peeked: Option<(usize, Token<'a>, usize)>,
 }
 
 impl<'a> Lexer<'a> {
-    pub(super) fn new(text: &'a [u8], dialect: usize) -> Lexer<'a> {
-        Lexer { input: Scanner::new(text), is_dialect_1: dialect == 1, peeked: None }
+    pub(super) fn new(text: &'a [u8], dialect: usize, format: Format) -> Lexer<'a> {
+        Lexer {
+            input: Scanner::new(text),
+            is_dialect_1: dialect == 1,
+            is_version_4: format == Format::Version4,
+            peeked: None,
+        }
     }
 
     /// Skips separators, and returns the token after them.
@@ -120,7 +128,7 @@ impl<'a> Lexer<'a> {
             }
             _ if let Some((text, length)) = self.text(rest) => Some(match rest.get(length) {
                 Some(b'*') => (Token::Affix(text, Affix::Prefix), length + 1),
-                _ if text == Text::Word(b"_") => return None,
+                _ if text == Text::Word(b"_") && !self.is_version_4 => return None,
                 _ => (Token::Text(text), length),
             }),
             [byte, ..] => b"\"|(){}[]:;-~*%".contains(byte).then_some((Token::Symbol(*byte), 1)),
@@ -128,7 +136,7 @@ impl<'a> Lexer<'a> {
     }
 
     fn wildcard(&self, rest: &'a [u8]) -> Option<&'a [u8]> {
-        if self.is_dialect_1 || !matches!(rest, [b'\'' | b'"', ..]) {
+        if (self.is_dialect_1 && !self.is_version_4) || !matches!(rest, [b'\'' | b'"', ..]) {
             return None;
         }
         Scanner::new(rest).take_quoted().filter(|pattern| !pattern.is_empty())
@@ -140,6 +148,7 @@ impl<'a> Lexer<'a> {
             [b'"' | b'\'', ..] if !self.is_dialect_1 => {
                 Scanner::new(rest).take_quoted().map(|text| (Text::Quoted(text), text.len() + 2))
             }
+            _ if self.is_version_4 => word(rest).map(|word| (Text::Word(word), word.len())),
             _ => match (self.number_length(rest), word(rest)) {
                 (length, Some(word)) if word.len() > length => Some((Text::Word(word), word.len())),
                 (0, _) => None,

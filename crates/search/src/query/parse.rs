@@ -16,7 +16,7 @@ use super::lexer::{Lexer, Text, Token, without_escapes};
 use super::probes::Probes;
 use super::score::Scoring;
 use super::terms::{Pattern, Role, Terms, without_backslashes};
-use super::{Kind, Nearness, Node, Query, expand, filters, shapes, tags};
+use super::{Kind, Nearness, Node, Probe, Query, expand, filters, shapes, tags};
 use crate::definition::Definition;
 use crate::part::Format;
 use crate::query::options::Options;
@@ -33,7 +33,7 @@ type Parsed = Fallible<Option<Node>>;
 
 pub(crate) fn parse(text: &[u8], definition: &Definition, options: &Options<'_>) -> Fallible<Query> {
     require(text.len() <= BYTES_MAX, "a query can have 4 MiB")?;
-    let lexer = Lexer::new(text, options.dialect);
+    let lexer = Lexer::new(text, options.dialect, options.format);
     let mut parser = Parser {
         lexer,
         definition,
@@ -55,7 +55,7 @@ pub(crate) fn parse(text: &[u8], definition: &Definition, options: &Options<'_>)
         format: options.format,
         scoring: Scoring::new(definition, options)?,
         nearness: Nearness { slop: options.slop.try_into().ok(), is_ordered: options.is_ordered },
-        probes: parser.probes.finish()?,
+        probes: parser.probes.finish(),
         nearest,
         timeout_ms: options.timeout_ms,
     })
@@ -142,6 +142,15 @@ impl<'a> Parser<'a> {
             return false;
         }
         let is_bar = token == Token::Symbol(b'|');
+        if self.options.format == Format::Version4 {
+            // The nodes of that version must find the same documents. There, `-` and `~` take one operand.
+            return match after {
+                After::Start => true,
+                After::Tilde | After::Minus => false,
+                After::Field | After::Space => is_bar && self.lexer.is_dialect_1,
+                After::Bar | After::TextUnion { .. } => !is_bar && !self.lexer.is_dialect_1,
+            };
+        }
         if self.lexer.is_dialect_1 {
             return match after {
                 After::Start => true,
@@ -162,6 +171,11 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Whether operands are grouped as by Redis's later dialects, and not simply from the left.
+    fn regroups(&self) -> bool {
+        !self.lexer.is_dialect_1 && self.options.format == Format::Version5
+    }
+
     fn expression(&mut self, after: After) -> Parsed {
         let start = self.lexer.input.offset();
         let mut first = self.operand()?;
@@ -176,7 +190,7 @@ impl<'a> Parser<'a> {
             let is_bar = self.lexer.take(b'|');
             let right = if !is_bar {
                 self.tight_run()?
-            } else if is_union && !self.lexer.is_dialect_1 {
+            } else if is_union && self.regroups() {
                 self.further_alternative(start)?
             } else {
                 self.expression(After::Bar)?
@@ -207,7 +221,7 @@ impl<'a> Parser<'a> {
     /// An operand, with those that bind tightly to it. They group from the right, and a loop keeps their number off the stack.
     fn tight_run(&mut self) -> Parsed {
         let mut run = vec![self.expression(After::Space)?];
-        while !self.lexer.is_dialect_1 && binds_tightly(self.lexer.peek()) {
+        while self.regroups() && binds_tightly(self.lexer.peek()) {
             run.push(self.expression(After::Space)?);
         }
         Ok(run.into_iter().rfold(None, |right, left| self.join(Operator::And, left, right)))
@@ -223,7 +237,7 @@ impl<'a> Parser<'a> {
             nodes.push(right);
             return Some(left);
         }
-        if !self.lexer.is_dialect_1
+        if self.regroups()
             && let Some(nodes) = operator.operands(&mut right)
         {
             nodes.push(left);
@@ -443,15 +457,29 @@ impl<'a> Parser<'a> {
                 if self.lexer.take(b';') {
                     continue;
                 }
-                let [Token::Text(Text::Parameter(name)), Token::Symbol(b':'), Token::Text(value)] =
+                let [Token::Text(Text::Parameter(name)), Token::Symbol(b':')] =
                     core::array::from_fn(|_| self.lexer.advance())
                 else {
                     return Err(self.lexer.input.fail("an attribute has the form `$name: value`"));
                 };
-                self.set_attribute(node, name, self.options.resolve(value)?)?;
+                let value = self.attribute_value()?;
+                self.set_attribute(node, name, value)?;
             }
         }
         Ok(())
+    }
+
+    /// A value that is not one token, such as `my-distance`, is taken as it was written.
+    fn attribute_value(&mut self) -> Fallible<&'a [u8]> {
+        let mut ahead = self.lexer;
+        if self.options.format == Format::Version5
+            && let Some(text) = ahead.take_text()
+            && matches!(ahead.peek(), Token::Symbol(b';' | b'}'))
+        {
+            self.lexer = ahead;
+            return self.options.resolve(text);
+        }
+        filters::operand(&mut self.lexer.input, self.options)
     }
 
     fn set_attribute(&mut self, node: &mut Node, name: &[u8], value: &[u8]) -> Fallible<()> {
@@ -460,13 +488,10 @@ impl<'a> Parser<'a> {
                 node.weight = real(value)?;
                 require((0.0..1e9).contains(&node.weight), "invalid $weight")?;
             }
-            (b"slop", _) => {
-                let slop = integer_or_error(value)?;
-                require(slop >= -1, "$slop must be at least -1")?;
-                node.nearness.slop = slop.try_into().ok();
-            }
+            (b"slop", _) => node.nearness.slop = integer_or_error(value)?.try_into().ok(),
             (b"inorder", _) => node.nearness.is_ordered = lookup("value of $inorder", value, BOOLEANS)?.1,
             (_, Kind::Within { probe }) => self.probes.set_attribute(*probe, name, value)?,
+            _ if Probe::is_lenient_option(name) => {}
             _ => return Err(unsupported("attribute", name)),
         }
         Ok(())

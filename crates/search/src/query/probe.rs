@@ -21,9 +21,13 @@ const EXACT_DOCUMENTS_MAX: usize = 1_000;
 const EXACT_SHARE: usize = 32;
 
 const EXACT_POLICY: &str = "ADHOC_BF";
-/// Only the exact policy has an effect. The others tune Redis's graphs.
+/// It uses the codes however few documents there are.
+const CODED_POLICY: &str = "BATCHES";
+/// Release cb0a1e9 ignored the first so many options, so a query may give them anywhere and with any value.
+const LENIENT_OPTIONS: usize = 5;
+/// Only the policy has an effect. The others tune Redis's graphs.
 const OPTIONS: &[(&str, Domain)] = &[
-    ("HYBRID_POLICY", Domain::Words(&[EXACT_POLICY, "BATCHES"])),
+    ("HYBRID_POLICY", Domain::Words(&[EXACT_POLICY, CODED_POLICY])),
     ("BATCH_SIZE", Domain::IntegerFrom(1)),
     ("EF_RUNTIME", Domain::IntegerFrom(1)),
     ("EPSILON", Domain::Real(f64::MIN_POSITIVE, f64::INFINITY)),
@@ -75,15 +79,28 @@ impl Probe {
         space_of(definition, self.field)
     }
 
+    pub(super) fn is_lenient_option(name: &[u8]) -> bool {
+        OPTIONS[..LENIENT_OPTIONS].iter().any(|(known, _)| is(name, known))
+    }
+
     pub(crate) fn set_option(&mut self, name: &[u8], value: &[u8]) -> Fallible<()> {
         let (known, domain) = lookup("vector option", name, OPTIONS)?;
-        if self.tuning.iter().any(|(other, _)| is(other, known)) {
+        if self.option(known).is_some() {
             return Err(ErrorReply::err(format!("the vector option {known} was specified twice")));
         } else if !domain.contains(value) {
             return Err(ErrorReply::err(format!("Invalid {known} value `{}`", quoted(value))));
         }
-        self.tuning.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
+        self.replace_option(name, value);
         Ok(())
+    }
+
+    pub(super) fn replace_option(&mut self, name: &[u8], value: &[u8]) {
+        self.tuning.retain(|(other, _)| !other.eq_ignore_ascii_case(name));
+        self.tuning.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
+    }
+
+    fn option(&self, name: &str) -> Option<&[u8]> {
+        self.tuning.iter().find(|(other, _)| is(other, name)).map(|(_, value)| &value[..])
     }
 
     /// A document's distance, if it has a vector within the radius.
@@ -152,8 +169,9 @@ impl Probe {
     fn codes<'a>(&self, reader: &Reader<'a>, among: Option<&[u32]>) -> Option<&'a Codes> {
         let all = reader.contents.len();
         let are_few = among.map_or(all, <[u32]>::len) <= EXACT_DOCUMENTS_MAX.max(all / EXACT_SHARE);
-        let is_exact = self.tuning.iter().any(|(_, value)| is(value, EXACT_POLICY));
-        reader.contents.codes.get(&self.field).filter(|_| !are_few && !is_exact)
+        let policy = self.option("HYBRID_POLICY").unwrap_or_default();
+        let is_exact = is(policy, EXACT_POLICY) || (are_few && !is(policy, CODED_POLICY));
+        reader.contents.codes.get(&self.field).filter(|_| !is_exact)
     }
 
     /// Visits the documents whose lower bound is within a limit. That is the radius at first, and then what `visit` returns.

@@ -13,7 +13,6 @@ use crate::text::is_word_byte;
 use crate::words::{Fallible, count, real};
 
 const PROBES_MAX: usize = 64;
-const K_MAX: usize = 1 << 58;
 
 /// The probes of the query that is being parsed.
 pub(super) struct Probes<'a> {
@@ -64,11 +63,8 @@ impl<'a> Probes<'a> {
         Probes { definition, options, all: Vec::new() }
     }
 
-    pub(super) fn finish(self) -> Fallible<Vec<Probe>> {
-        let aliases = || self.all.iter().filter_map(|probe| probe.alias.as_deref());
-        aliases().try_for_each(|alias| check_alias(self.definition, alias))?;
-        check_distinct(aliases())?;
-        Ok(self.all)
+    pub(super) fn finish(self) -> Vec<Probe> {
+        self.all
     }
 
     /// Takes the parameter with a vector, and returns the position of its probe.
@@ -90,7 +86,6 @@ impl<'a> Probes<'a> {
     pub(super) fn nearest(&mut self, input: &mut Scanner<'a>) -> Fallible<(usize, usize)> {
         ["[", "KNN"].into_iter().try_for_each(|token| input.require(token))?;
         let k = count(operand(input, self.options)?)?;
-        require(k <= K_MAX, "KNN K parameter is too large")?;
         let field = name_after(input, "@")?;
         let probe = self.add(input, &field)?;
         self.all[probe].alias = Some(default_alias(&field));
@@ -105,13 +100,13 @@ impl<'a> Probes<'a> {
 
     pub(super) fn set_attribute(&mut self, probe: usize, name: &[u8], value: &[u8]) -> Fallible<()> {
         let probe = &mut self.all[probe];
-        if !is(name, "yield_distance_as") {
-            return probe.set_option(name, value);
+        if is(name, "yield_distance_as") {
+            probe.alias = Some(Bytes::copy_from_slice(value));
+        } else if Probe::is_lenient_option(name) {
+            probe.replace_option(name, value);
+        } else {
+            probe.set_option(name, value)?;
         }
-        let earlier = probe.alias.replace(Bytes::copy_from_slice(value));
-        require(
-            earlier.is_none_or(|alias| alias == default_alias(&self.definition.fields[probe.field].name)),
-            "Distance field was specified twice for vector query",
-        )
+        Ok(())
     }
 }

@@ -70,7 +70,8 @@ impl Element {
             Element::Float16 => to_bits(11, -24),
             Element::BFloat16 => to_bits(8, -133),
             Element::Float32 => (number as f32).into(),
-            Element::Int8 | Element::UInt8 if number.fract() != 0.0 => f64::NAN,
+            // Redis leaves such a document out, but release cb0a1e9 indexed it.
+            Element::Int8 | Element::UInt8 if number.fract() != 0.0 => (number as f32).into(),
             // As in Redis, a larger integer wraps around.
             Element::Int8 => (number as i64 as i8).into(),
             Element::UInt8 => (number as i64 as u8).into(),
@@ -104,11 +105,6 @@ pub(crate) struct Space {
 impl Space {
     pub(crate) fn parse(words: &mut Words<'_>) -> Fallible<Space> {
         options::parse(words)
-    }
-
-    /// Refuses options that only a stored definition may have.
-    pub(crate) fn check_new(&self) -> Fallible<()> {
-        self.tuning.check(self.algorithm)
     }
 
     pub(crate) fn needs_version_5(&self) -> bool {

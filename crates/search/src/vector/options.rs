@@ -110,7 +110,12 @@ pub(super) fn parse(words: &mut Words<'_>) -> Fallible<Space> {
         algorithm != Algorithm::Vamana || matches!(element.1, Element::Float32 | Element::Float16),
         "SVS-VAMANA needs the type FLOAT32 or FLOAT16",
     )?;
-    Ok(Space { algorithm, element, dimensions, metric, tuning: Tuning(tuning) })
+    let space = Space { algorithm, element, dimensions, metric, tuning: Tuning(tuning) };
+    // Release cb0a1e9 took any number, and programs repeat their definitions at each start.
+    if space.needs_version_5() {
+        space.tuning.check(algorithm)?;
+    }
+    Ok(space)
 }
 
 pub(super) struct Tuning(BTreeMap<&'static str, Vec<u8>>);
@@ -129,7 +134,7 @@ impl Tuning {
         self.compression().is_some_and(|name| name.starts_with("LeanVec"))
     }
 
-    pub(super) fn check(&self, algorithm: Algorithm) -> Fallible<()> {
+    fn check(&self, algorithm: Algorithm) -> Fallible<()> {
         for (name, domain) in algorithm.options() {
             if self.0.get(name).is_some_and(|value| !domain.contains(value)) {
                 let algorithm = algorithm.name();
@@ -148,7 +153,7 @@ impl Tuning {
         )
     }
 
-    /// Those that Redis has in `FT.INFO`, with its defaults.
+    /// Those that Redis has in `FT.INFO`, with its defaults, and the given ones that release cb0a1e9 had there.
     pub(super) fn describe(&self, algorithm: Algorithm, dimensions: usize) -> Vec<(&'static str, Value)> {
         let value = |name: &str, default: usize| {
             number(self.0.get(name).and_then(|text| real(text).ok()).map_or(default, |given| given as usize))
@@ -164,6 +169,17 @@ impl Tuning {
                 ("compression", Value::bulk(self.compression().unwrap_or("NO_COMPRESSION"))),
             ],
         };
+        for name in ["M", "ef_construction", "ef_runtime", "epsilon", "initial_cap", "block_size"] {
+            if algorithm != Algorithm::Vamana
+                && let Some(text) = self.0.get(&*name.to_ascii_uppercase())
+            {
+                let given = integer(text).map_or_else(|| copied(text), Value::Integer);
+                match properties.iter_mut().find(|(other, _)| *other == name) {
+                    Some((_, shown)) => *shown = given,
+                    None => properties.push((name, given)),
+                }
+            }
+        }
         if self.has("COMPRESSION") {
             properties.push(("training_threshold", value("TRAINING_THRESHOLD", 10_240)));
         }

@@ -74,9 +74,9 @@ fn expressions_have_the_values_of_redis() {
         let reply = aggregate(&mut all, &format!("APPLY {expression} AS x LIMIT 0 1"));
         assert_eq!(reply, format!("3 x={expected}"), "{expression}");
     }
+    assert_eq!(aggregate(&mut all, "FILTER 'x'<1"), "0");
     let deep = ["(", "!", "-", "2^", "abs("].map(|level| level.repeat(10_000));
-    for wrong in
-        ["1<2<3", "'x'<1", "'x'+1", "year()", "substr(1,2,3)"].into_iter().chain(deep.iter().map(|it| &**it))
+    for wrong in ["1<2<3", "'x'+1", "year()", "substr(1,2,3)"].into_iter().chain(deep.iter().map(|it| &**it))
     {
         assert!(aggregate(&mut all, &format!("APPLY {wrong} AS x")).starts_with("ERR"), "{wrong:.20}");
     }

@@ -39,11 +39,13 @@ fn json_values_must_suit_their_field() {
         ("$.a AS f TAG", r#"{"a":"x "}"#, r"@f:{x\ }", "1 k"),
         ("$.a AS f TAG SEPARATOR ;", r#"{"a":"x ; y"}"#, "@f:{x}", "1 k"),
         ("$.a AS f TAG", r#"{"a":true}"#, "@f:{true}", "1 k"),
-        ("$.a AS f TAG", r#"{"a":[true]}"#, "*", "0"),
-        ("$.* AS f TAG", r#"{"a":["x"],"b":["y"]}"#, "*", "0"),
+        ("$.a AS f TAG", r#"{"a":[true]}"#, "@f:{true}", "1 k"),
+        ("$.* AS f TAG", r#"{"a":["x"],"b":["y"]}"#, "@f:{y}", "1 k"),
         ("$.*[*] AS f TAG", r#"{"a":["x"],"b":[null,"y"]}"#, "@f:{y}", "1 k"),
-        ("$.a AS f NUMERIC NOINDEX", r#"{"a":"1"}"#, "*", "0"),
-        ("$.a AS f GEO", r#"{"a":"0,86"}"#, "*", "0"),
+        ("$.a AS f NUMERIC NOINDEX", r#"{"a":"1"}"#, "*", "1 k"),
+        ("$.a AS f NUMERIC", r#"{"a":"1"}"#, "*", "0"),
+        ("$.a AS f GEO", r#"{"a":"0,86"}"#, "@f:[0 86 1 km]", "1 k"),
+        ("$.a AS f GEO", r#"{"a":"0,91"}"#, "*", "0"),
     ] {
         let mut all = Partitions::new(1, &format!("ON JSON SCHEMA {field}"));
         all.write(&["JSON.SET", "k", "$", document]);

@@ -48,6 +48,7 @@ fn compare_with_flat(element: &str, metric: &str) {
         let nearest = compare("*=>[KNN 10 @# $v AS d]");
         assert!(nearest.starts_with("10 k"), "{nearest}");
         compare("(-@n:[250 350])=>[KNN 7 @# $v AS d]");
+        compare("@n:[250 350]=>[KNN 7 @# $v HYBRID_POLICY BATCHES AS d]");
         let radius = nearest.rsplit('=').next().filter(|last| !last.starts_with('-')).unwrap_or("0");
         compare(&format!("@#:[VECTOR_RANGE {radius} $v]=>{{$yield_distance_as: d}}"));
     }
@@ -94,7 +95,13 @@ fn a_range_yields_distances_only_to_the_documents_that_match_by_it() {
     assert_eq!(all.search(query, "SORTBY n RETURN 2 n d"), "2 a d=1 n=1 b n=2");
     let query = "(@v:[VECTOR_RANGE 99 $v]=>{$yield_distance_as: d} @n:[1 1]) | @n:[2 2]";
     assert_eq!(all.search(query, "SORTBY n RETURN 2 n d"), "2 a d=1 n=1 b n=2");
-    for options in ["AS n", "EF_RUNTIME 0", "EF_RUNTIME 1 EF_RUNTIME 1", "HYBRID_POLICY other", "OTHER 1"] {
+    for options in ["AS n", "EF_RUNTIME 0", "EF_RUNTIME 1 EF_RUNTIME 1", "HYBRID_POLICY other"] {
+        assert_eq!(all.search(&format!("*=>[KNN 1 @v $v {options}]"), "NOCONTENT"), "1 a", "{options}");
+    }
+    let query = format!("*=>[KNN {} @v $v AS d]=>{{$yield_distance_as: my-d}}", i64::MAX);
+    assert_eq!(all.search(&query, "RETURN 1 my-d"), "2 a my-d=1 b my-d=64");
+    assert_eq!(all.ask("FT.AGGREGATE", &query, "", &[1.0, 0.0]), "2 my-d=1 my-d=64");
+    for options in ["SEARCH_WINDOW_SIZE 0", "OTHER 1"] {
         assert!(all.search(&format!("*=>[KNN 1 @v $v {options}]"), "").starts_with("ERR"), "{options}");
     }
 }
