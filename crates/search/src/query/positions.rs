@@ -85,7 +85,8 @@ impl<'a> Tracer<'a> {
             Kind::Terms(terms) if terms.role.is_text() => self.of_leaf(terms),
             Kind::Terms(terms) if self.notes_tags && matches!(terms.role, Role::Tag) => self.of_leaf(terms),
             Kind::Optional(child) => Ok(Some(self.words(child)?.unwrap_or_default())),
-            Kind::Or(children) | Kind::Forms(children) => {
+            Kind::Tags(..) if !self.notes_tags => Ok(self.meets(node)?.then(Vec::new)),
+            Kind::Or(children) | Kind::Forms(children) | Kind::Tags(_, children) => {
                 let mut found: Option<Words<'a>> = None;
                 for child in children {
                     if let Some(words) = self.words(child)? {
