@@ -179,6 +179,20 @@ fn a_replica_that_has_not_heard_its_leader_delays_readiness_for_a_while() {
 }
 
 #[test]
+fn a_build_lasts_until_its_last_step_is_applied() {
+    let mut scene = Scene::new(3, "raft");
+    let node = scene.followers()[0];
+    scene.restart(&[node]);
+    while scene.figures(node).unscanned_keys > 0 {
+        scene.cluster.run_job(node, 0);
+    }
+    scene.cluster.advance(200);
+    assert_eq!(scene.unready(), [node]);
+    scene.steps.clear();
+    assert!(scene.within(200, |scene| scene.unready().is_empty()));
+}
+
+#[test]
 fn a_leadership_returns_to_its_node_after_the_build() {
     let mut scene = Scene::new(3, "raft");
     let node = scene.leader();

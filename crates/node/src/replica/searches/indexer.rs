@@ -42,6 +42,8 @@ enum Task {
     /// An update that continues the scan.
     Step(Update),
     Redefine(Arc<Definition>),
+    /// It follows the last update of a scan.
+    EndBuild,
     Question(Ticket, Box<Question>),
 }
 
@@ -66,6 +68,8 @@ pub(super) struct Indexer {
     /// When the changed keys are taken, however few they are.
     due_ns: Option<u64>,
     is_building: bool,
+    /// The scan has ended, but its last updates are not applied yet.
+    is_finishing: bool,
     /// Whether the other replicas can be expected to have what a build here lacks.
     is_rebuild: bool,
     /// Whether changed keys have waited for an update for longer than they are gathered.
@@ -92,6 +96,7 @@ impl Indexer {
             is_backlog_awaited: false,
             due_ns: None,
             is_building: true,
+            is_finishing: false,
             is_rebuild,
             has_backlog: false,
             unscanned_keys: 0,
@@ -128,15 +133,15 @@ impl Indexer {
 
     pub(super) fn add_figures(&self, figures: &mut SearchFigures) {
         figures.bytes += self.bytes;
-        figures.building += u64::from(self.is_building);
+        figures.building += u64::from(self.is_building || self.is_finishing);
         figures.unscanned_keys += self.unscanned_keys;
         figures.failures += self.failures;
         figures.waiting_queries += self.waiting.len() as u64;
     }
 
     pub(super) fn state(&self, is_filling: bool, shared: &Shared) -> BuildState {
-        match self.is_building {
-            true if lacks_memory(shared) => BuildState::Stalled,
+        match self.is_building || self.is_finishing {
+            true if self.is_building && lacks_memory(shared) => BuildState::Stalled,
             true if self.is_rebuild => BuildState::Rebuilding,
             true => BuildState::Building,
             // The keys of a relocation arrive as writes.
@@ -183,7 +188,7 @@ impl Indexer {
 
     /// Whether a query needs the rest of the scan, as of the last flush.
     pub(super) fn awaits_build(&self, part: &Command) -> bool {
-        self.is_building && self.needs_scan(part)
+        (self.is_building || self.is_finishing) && self.needs_scan(part)
     }
 
     fn needs_scan(&self, part: &Command) -> bool {
@@ -267,12 +272,13 @@ impl Indexer {
         }
         let backlog = partition.trackers().backlog(self.definition.id());
         self.removals = backlog.removals;
-        self.is_building = backlog.scanned.is_some();
+        let was_building = core::mem::replace(&mut self.is_building, backlog.scanned.is_some());
         self.has_backlog = self.due_ns.is_some_and(|at_ns| env.now_ns() >= at_ns);
         self.unscanned_keys = (partition.len() as f64 * (1.0 - backlog.scanned.unwrap_or(1.0))) as u64;
-        if !self.is_building {
+        if was_building && !self.is_building {
             self.complete = None;
-            self.is_rebuild = true;
+            self.is_finishing = true;
+            self.queue.push_back(Task::EndBuild);
         }
         self.run_queue(running, core, requests, env);
         let unindexed_keys = backlog.noted + self.queued_keys();
@@ -387,6 +393,7 @@ impl Indexer {
         let limit_ns =
             if self.complete.is_some() && scanned_keys > 0 { ALTERATION_STEP_NS } else { UPDATE_NS };
         let update = Update::take(partition, definition, scanned_keys, limit_ns);
+        self.is_building |= scanned_keys > 0;
         if update.is_reset && self.complete.take().is_some() {
             self.is_rebuild = true;
         }
@@ -443,6 +450,10 @@ impl Indexer {
             let jobs = &mut env.shared.jobs;
             let is_step = self.is_building && matches!(task, Task::Step(_));
             match task {
+                Task::EndBuild => {
+                    self.is_finishing = false;
+                    self.is_rebuild |= !self.is_building;
+                }
                 Task::Redefine(definition) => index.redefine(definition),
                 // The steps of a build are always jobs, because the end of a job is what tells waiting queries of progress.
                 Task::Update(update) | Task::Step(update)
