@@ -41,7 +41,7 @@ fn a_read_that_fails_in_a_failover_can_be_repeated() {
 
 #[test]
 fn of_two_overlapping_reads_only_one_gets_the_page() {
-    let (mut cluster, _, follower, read) = opened("");
+    let (mut cluster, _, follower, read) = opened("MAXIDLE 60000");
     let asked = [1, 2].map(|session| cluster.ask(follower, session, &read));
     cluster.until(|cluster| asked.iter().all(|asked| cluster.answer(*asked).is_some()));
     assert_eq!(asked.map(|asked| numbers(cluster.answer(asked).unwrap())), ["1", "Cursor"]);
@@ -59,7 +59,7 @@ fn a_cursor_expires_only_while_it_is_idle() {
 
 #[test]
 fn a_cursor_survives_an_added_field_but_not_another_index() {
-    let (mut cluster, _, follower, read) = opened("");
+    let (mut cluster, _, follower, read) = opened("MAXIDLE 60000");
     assert!(cluster.call(follower, 1, "FT.ALTER i SCHEMA ADD t TAG").is_ok());
     assert_eq!(numbers(&cluster.call(follower, 1, &read)), "1");
     assert!(cluster.call(follower, 1, "FT.DROPINDEX i").is_ok());
