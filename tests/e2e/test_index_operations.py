@@ -3,7 +3,6 @@
 import json
 import subprocess
 
-import pytest
 from changing import change, keyspace, run
 from harness import BINARY, wait_for
 from playwright.sync_api import expect
@@ -62,11 +61,10 @@ def test_the_profile_and_dry_runs_know_an_index(node):
     assert "index 'shelf'" in keyspace(node, "DROP item") and "index 'shelf'" in keyspace(node, "DROP item KEEP")
 
 
-@pytest.mark.long
 def test_the_advisor_keeps_indexed_hashes_out_of_gossip(node):
     run(node, SHELF, "HSET item:1 name kettle")
-    advice = tool(node, *"advise --prefix item --reads eventual --loss some".split())
-    assert "refuses FT.SEARCH" in advice.stdout, advice
+    advice = tool(node, *"advise --prefix item --writable-when-partitioned".split())
+    assert "refuses FT.SEARCH" in advice.stdout + advice.stderr, advice
 
 
 def test_the_restore_of_a_keyspace_brings_back_its_indexes(node, tmp_path):
