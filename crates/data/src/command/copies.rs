@@ -60,8 +60,8 @@ pub(super) fn repeats_long_key(view: &View<'_>, command: &Command) -> bool {
     const BYTES_PER_CHANGE: usize = 4 << 10;
     const WORDS_PER_BIT_FIELD: usize = 4;
     let changes_of = |slot: &Slot| match slot.kind() {
-        // Each entry, and each field with a deadline, can be a change of its own.
-        Kind::Stream | Kind::Hash => slot.item_count(),
+        // Each entry or suggestion, and each field with a deadline, can be a change of its own.
+        Kind::Stream | Kind::Hash | Kind::Suggestions => slot.item_count(),
         Kind::String => 1,
         _ => slot.item_count() / CHUNK_ITEMS + slot.value_bytes() as usize / BYTES_PER_CHANGE,
     };
