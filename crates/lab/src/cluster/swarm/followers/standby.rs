@@ -73,7 +73,7 @@ impl Follower for Standby {
             replace: true,
             is_service: self.is_service,
             allowed_missing: if excuses_modules {
-                vec![Unsupported::Json, Unsupported::Bloom]
+                vec![Unsupported::Json, Unsupported::Bloom, Unsupported::Suggestions]
             } else {
                 Vec::new()
             },

@@ -262,13 +262,15 @@ impl Server {
     }
 
     fn lacks(&self, command: &[u8]) -> bool {
-        let needs_module = command.starts_with(b"json.") || command.starts_with(b"bf.");
+        let needs_module =
+            ["json.", "bf.", "ft.sug"].iter().any(|prefix| command.starts_with(prefix.as_bytes()));
         (self.lacks_modules && needs_module) || (self.lacks_keyspaces && command == b"keyspace")
     }
 
     /// Runs a command on keys or indexes.
     fn access(&mut self, database: u8, arguments: Arguments) -> Value {
-        if let Some(search) = self.search.as_mut().filter(|_| name_of(&arguments).starts_with("ft.")) {
+        let is_on_index = |name: &str| name.starts_with("ft.") && !name.starts_with("ft.sug");
+        if let Some(search) = self.search.as_mut().filter(|_| is_on_index(&name_of(&arguments))) {
             let reply = search.execute(database, &arguments);
             self.writes.extend((reply == Value::ok()).then_some((database, arguments)));
             return reply;
