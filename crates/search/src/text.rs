@@ -1,7 +1,7 @@
 //! Turns text into terms, in the same way for documents and for queries.
 //!
-//! As in Redis, words end at spaces, tabs and ASCII punctuation other than `_`, unless a backslash comes before that. Other control
-//! characters, even line breaks, are dropped and end no word.
+//! Words end at white space and ASCII punctuation other than `_`, unless a backslash comes before that. Other control
+//! characters are dropped. Redis drops line breaks too, but decision 0133 says why they end a word here.
 
 use core::ops::Range;
 use std::collections::BTreeSet;
@@ -162,7 +162,7 @@ pub(crate) fn is_word_byte(byte: u8) -> bool {
 
 #[inline]
 pub(crate) fn is_separator(byte: u8) -> bool {
-    matches!(byte, b'\t' | b' '..=b'/' | b':'..=b'@' | b'[' | b']' | b'^' | b'`' | b'{'..=b'~')
+    matches!(byte, b'\t'..=b'\r' | b' '..=b'/' | b':'..=b'@' | b'[' | b']' | b'^' | b'`' | b'{'..=b'~')
 }
 
 /// White space as C defines it, which includes the vertical tab.

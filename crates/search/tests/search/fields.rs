@@ -12,7 +12,7 @@ fn with_hash(create: &str, fields: &[&str]) -> Partitions {
 fn a_text_is_found_by_its_words() {
     for (language, text, found, missed) in [
         ("english", "it flies", "fly", "flier"),
-        ("english", "red\nwine\tlist", "redwine list", "wine"),
+        ("english", "red\nwine\tlist", "red wine list", "redwine"),
         ("english", r"wi\-fi a_b", r"wi\-fi a_b", "wi"),
         ("english", "ÉCOLE\0rest", "école", "rest"),
         ("indonesian", "bukunya", "buku", "nya"),
