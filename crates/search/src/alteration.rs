@@ -15,7 +15,9 @@ const QUERY: usize = 2;
 pub fn needs_added_field(part: &Command, complete: &Definition, altered: &Definition) -> bool {
     let added = &altered.fields[complete.fields.len()..];
     let encoded = part.arguments().slice(4);
-    if encoded.len() * added.len() > COMPARED_BYTES_MAX {
+    // With these bytes in a name, its comparisons at different places can overlap.
+    let passes = |field: &Field| 1 + field.name.iter().filter(|byte| b"@|".contains(byte)).count();
+    if encoded.len() * added.iter().map(passes).sum::<usize>() > COMPARED_BYTES_MAX {
         return true;
     }
     Command::decode(encoded).ok().is_none_or(|command| added.iter().any(|field| needs_field(&command, field)))
@@ -25,6 +27,7 @@ fn needs_field(command: &Command, field: &Field) -> bool {
     let arguments = command.arguments();
     // The lists of RETURN and LOAD are read from the documents, unless the index has the values.
     let is_stored = field.has("SORTABLE");
+    let name: Vec<u8> = field.name.trim_ascii_start().iter().filter(is_kept).copied().collect();
     let mut listed_until = 0;
     (QUERY..arguments.len()).any(|at| {
         let word = argument(arguments, at);
@@ -33,7 +36,7 @@ fn needs_field(command: &Command, field: &Field) -> bool {
         }
         let is_name = (at > QUERY || command.spec().name == "ft.tagvals")
             && (field.name == word || field.locator.text == word);
-        at > listed_until && (is_name || mentions(word, &field.name))
+        at > listed_until && (is_name || mentions(word, &name))
     })
 }
 
@@ -43,13 +46,17 @@ fn end_of_list(command: &Command, at: usize) -> usize {
     count.map_or(0, |count| at + 1 + usize::from(count))
 }
 
+/// Names are compared without their backslashes.
+fn is_kept(byte: &&u8) -> bool {
+    **byte != b'\\'
+}
+
 /// Whether a query or an expression has `@name`, or the name in a list such as `@title|name`.
 fn mentions(text: &[u8], name: &[u8]) -> bool {
     let Some(start) = text.iter().position(|byte| *byte == b'@') else { return false };
-    let is_kept = |byte: &&u8| **byte != b'\\';
     (start..text.len()).filter(|at| b"@|".contains(&text[*at])).any(|at| {
         let mut rest = text[at + 1..].trim_ascii_start().iter().filter(is_kept);
-        name.trim_ascii_start().iter().filter(is_kept).all(|byte| rest.next() == Some(byte))
+        name.iter().all(|byte| rest.next() == Some(byte))
             && rest.next().is_none_or(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_')
     })
 }

@@ -20,12 +20,15 @@ use crate::hybrid::Hybrid;
 use crate::index::Index;
 use crate::query::Query;
 use crate::reader::{DOCUMENT_NS, OUT_OF_TIME, Reader};
+use crate::source::Locator;
 use crate::words::Fallible;
 use crate::{Account, QueryMemory, info, rows, tag_values};
 
 /// `FT.DROPINDEX DD` deletes so many keys of each partition in one round.
 pub(crate) const KEYS_PER_ROUND: usize = 2_048;
 const JOB_NS_MAX: usize = 60_000_000_000;
+/// The size of a longer command alone sends it to a worker.
+const INSPECTED_BYTES_MAX: usize = 256 << 10;
 const ALLOWANCE_OFFSET: usize = 9;
 
 /// What a part asks for. It is sent by its number.
@@ -105,7 +108,13 @@ impl Request {
             "ft.hybrid" => command.encoded_len(),
             _ => command.argument(2).map_or(0, <[u8]>::len),
         };
+        let paths_ns = if definition.is_on_hashes() || command.encoded_len() > INSPECTED_BYTES_MAX {
+            0
+        } else {
+            command.arguments().iter().map(Locator::compile_ns).sum()
+        };
         10 * command.encoded_len()
+            + paths_ns
             + definition.dictionary_ns() as usize
             + 10 * (4 + definition.fields.len()) * query_bytes
     }

@@ -39,6 +39,15 @@ impl Locator {
         PARSED_BYTES * text.len() + REGEX_BYTES * text.windows(2).filter(|pair| pair == b"=~").count()
     }
 
+    /// An upper estimate of the time to compile the regular expressions in one argument of a query.
+    pub(crate) fn compile_ns(argument: &[u8]) -> usize {
+        const REGEX_NS: usize = 2_000_000;
+        // Inside an expression, the punctuation of a path is escaped.
+        let is_path = matches!(argument, [b'$', ..] | [b'@', b'$', ..]);
+        let operator: &[u8] = if is_path { b"=~" } else { br"\=\~" };
+        REGEX_NS * argument.windows(operator.len()).filter(|bytes| *bytes == operator).count()
+    }
+
     /// The estimated time to find its values in so many bytes.
     pub(crate) fn cost_ns(&self, bytes: u64) -> u64 {
         100 + self.path.as_ref().map_or(0, |path| path.cost_ns(bytes as usize) as u64)

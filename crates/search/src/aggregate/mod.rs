@@ -98,7 +98,9 @@ impl Aggregation {
     /// Whether merging can take far longer than the size of the answers suggests.
     pub(crate) fn may_merge_for_long(&self) -> bool {
         let only_arranges = |stage: &Stage| matches!(stage, Stage::Sort(_) | Stage::Limit { .. });
-        self.paging.is_some() || !self.split().1.iter().skip(1).all(only_arranges)
+        self.paging.is_some()
+            || !self.pipeline.has_few_passes()
+            || !self.split().1.iter().skip(1).all(only_arranges)
     }
 
     /// One partition's answer.

@@ -141,6 +141,17 @@ impl Pipeline {
     /// Whether its stages only sort and limit, so that their time follows from the size of the rows.
     pub(crate) fn only_arranges(&self) -> bool {
         self.stages.iter().all(|stage| matches!(stage, Stage::Sort(_) | Stage::Limit { .. }))
+            && self.has_few_passes()
+    }
+
+    /// Each limit passes over the rows, and so does each column of each sort.
+    pub(super) fn has_few_passes(&self) -> bool {
+        const PASSES_MAX: usize = 16;
+        let passes = |stage: &Stage| match stage {
+            Stage::Sort(order) => order.len().max(1),
+            other => usize::from(!other.takes_single_rows()),
+        };
+        self.stages.iter().map(passes).sum::<usize>() <= PASSES_MAX
     }
 
     /// The number of cells in a new row.

@@ -125,6 +125,8 @@ impl Document {
                 found.add(List::missing(at), &[])?;
             }
         }
+        let quantizers = found.vectors.iter().filter_map(|(_, quantizer, _)| *quantizer);
+        found.charge(quantizers.map(Quantizer::first_code_bytes).sum())?;
         let own_score = definition.score_field.as_ref().and_then(|locator| source.number(locator));
         let score = own_score.filter(|score| score.is_finite()).unwrap_or(definition.score) as f32;
         Ok((

@@ -116,6 +116,7 @@ impl<'a> Tracer<'a> {
     }
 
     fn meets(&self, node: &Node) -> Fallible<bool> {
+        self.reader.charge(DOCUMENT_NS)?;
         Ok(!self.query.find_among(self.reader, node, &[self.id])?.is_empty())
     }
 

@@ -91,6 +91,11 @@ impl Quantizer {
         size_of::<Block>() + (self.bits() + 1) * size_of::<Slice>()
     }
 
+    /// About what a field's first code takes: a whole block, and three centres.
+    pub(crate) fn first_code_bytes(self) -> usize {
+        self.block_bytes() + 3 * 2 * self.bits() * size_of::<f32>()
+    }
+
     pub(super) fn encode(self, vector: &[f32], centre: &Point, block: &mut Block, slot: usize) {
         let residual: Vec<f32> = vector.iter().zip(&centre.elements).map(|(x, c)| x - c).collect();
         let squared_length = product(&residual, &residual);

@@ -1,6 +1,7 @@
 //! Tests of indexes and queries, without a node.
 
 mod aggregates;
+mod costs;
 mod definitions;
 mod fields;
 mod harness;
