@@ -52,10 +52,13 @@ impl Query {
             // A drop keeps to the index whose documents it has begun to delete.
             let begun = self.gather.as_ref().filter(|_| command.spec().is_write());
             let name = begun.map(|gather| gather.definition().name()).or(command.argument(1));
+            // The drop of a temporary index gets its `DD` unasked, so it must not reach a permanent successor.
+            let was_temporary = begun.is_some_and(|gather| gather.definition().idle_limit_ns().is_some());
             shared
                 .indexes
                 .follow(&shared.catalog)
                 .find(database, name.unwrap_or_default())
+                .filter(|definition| !was_temporary || definition.idle_limit_ns().is_some())
                 .cloned()
                 .map(Gather::new)
         };
