@@ -21,6 +21,8 @@ const OCCUPIED: ErrorReply = ErrorReply::fixed(
 /// A scan of the partitions, which ends at the first document.
 pub(super) struct VacancyCheck {
     definition: Arc<Definition>,
+    /// They ascend, and none begins with another.
+    prefixes: Vec<Vec<u8>>,
     /// It matches what all prefixes have in common.
     pattern: Vec<u8>,
     group: GroupId,
@@ -29,12 +31,14 @@ pub(super) struct VacancyCheck {
 
 impl VacancyCheck {
     pub(super) fn new(definition: Arc<Definition>) -> VacancyCheck {
-        let prefixes = definition.prefixes();
+        let mut prefixes = definition.prefixes().to_vec();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
         let first = prefixes[0].iter().enumerate();
         let common =
             first.take_while(|(at, byte)| prefixes.iter().all(|prefix| prefix.get(*at) == Some(*byte)));
         let pattern = common.flat_map(|(_, byte)| [b'\\', *byte]).chain([b'*']).collect();
-        VacancyCheck { definition, pattern, group: GroupId(0), cursor: FIRST_CURSOR }
+        VacancyCheck { definition, prefixes, pattern, group: GroupId(0), cursor: FIRST_CURSOR }
     }
 
     /// Returns `None` once the check has passed.
@@ -56,8 +60,10 @@ impl VacancyCheck {
         };
         let mut fields = fields.into_iter();
         let cursor = fields.next();
-        let is_document =
-            |key: &[u8]| self.definition.prefixes().iter().any(|prefix| key.starts_with(prefix));
+        let is_document = |key: &[u8]| {
+            let after = self.prefixes.partition_point(|prefix| prefix[..] <= *key);
+            self.prefixes[..after].last().is_some_and(|prefix| key.starts_with(prefix))
+        };
         if fields
             .flat_map(crate::wire::resp_value::elements)
             .any(|key| key.as_bytes().is_some_and(is_document))
