@@ -216,10 +216,12 @@ impl Replica {
         let command = candidate.command;
         let needs_entry = || command.spec().is_write() || self.core.needs_tick(command, freshness, env);
         if Reason::NotLeader.applies(self, candidate, env.shared) {
+            let is_left_to_leader =
+                || is_part(command) && self.leaves_query_to_leader(command, freshness, env);
             let serves = (!Reason::ReadsElsewhere.applies(self, candidate, env.shared)
                 || self.staleness.is_relaxed(freshness, &self.core))
                 && !self.staleness.may_miss_outcome(command, &self.core)
-                && !(is_part(command) && self.leaves_query_to_leader(command, freshness, env));
+                && !is_left_to_leader();
             return if serves && !needs_entry() { Admission::Now } else { Admission::Elsewhere };
         }
         // Clients' writes are admitted because the other members have space, so they must wait for one of those to lead.

@@ -99,7 +99,7 @@ fn coordinator(catalog: &Catalog) -> Option<NodeId> {
 /// The idle time after which the index expires, with a margin for a fast clock.
 fn limit_ns(cx: &Services<'_>, definition: &Definition) -> u64 {
     let limit_ns = definition.idle_limit_ns().unwrap_or(u64::MAX);
-    limit_ns.saturating_add((limit_ns / 1_000_000).saturating_mul(cx.options().config.drift_bound_ppm.into()))
+    limit_ns.saturating_add((limit_ns / 1_000_000).saturating_mul(cx.options().config.drift_bound_ppm))
 }
 
 impl Expiry {
