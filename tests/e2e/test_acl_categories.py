@@ -46,7 +46,13 @@ def test_every_command_has_the_categories_of_redis(node, tmp_path):
 def test_every_command_of_a_module_has_its_categories_and_those_of_its_flags(node):
     theirs = {name: set(listed.split()) for listed, names in MODULES.items() for name in names.split()}
     ours = {name: found for name, found in categories(node).items() if "." in name}
-    assert ours.keys() - theirs.keys() == {"json.debug", "json.debug|help", "ft.cursor", "ft.cursor|help", "ft._definitions"}
+    assert ours.keys() - theirs.keys() == {
+        "json.debug",
+        "json.debug|help",
+        "ft.cursor",
+        "ft.cursor|help",
+        "ft._definitions",
+    }
     for name in ours.keys() & theirs.keys():
         flags = node("COMMAND", "INFO", name)[0][2]
         implied = {"write" if "write" in flags else "read", "fast" if "fast" in flags else "slow"}

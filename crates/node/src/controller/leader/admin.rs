@@ -70,25 +70,7 @@ pub(super) fn decide(
     let (subcommand, arguments) = words.split_first().ok_or("syntax error")?;
     let catalog = cx.catalog();
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
-        (b"create", [name, options @ ..]) => {
-            let (name, options) = (valid_name(catalog, name)?, Options::parse(options)?);
-            let (home, policy) = (free_home(catalog, options.database()?)?, new_policy(catalog, &options)?);
-            match (options.has("ADOPT"), options.has("DRYRUN")) {
-                (true, _) if options.has("DATABASE") => {
-                    Err("ADOPT takes over a prefix; a database that has keys is a keyspace already"
-                        .to_owned())
-                }
-                (true, is_dry_run) => commands::adopt(cx, shared, (&name, policy), is_dry_run),
-                (false, true) => Err("DRYRUN needs ADOPT".to_owned()),
-                (false, false) => {
-                    cx.known_indexes().check_policy(catalog, &policy, |database, index| {
-                        catalog.home_of(database) == home
-                            && (home != 0 || index.overlaps(format!("{name}:").as_bytes()))
-                    })?;
-                    create(catalog, shared, name, home, policy)
-                }
-            }
-        }
+        (b"create", [name, options @ ..]) => create_or_adopt(cx, shared, name, options),
         (b"alter", [name, word]) if word.eq_ignore_ascii_case(b"CANCEL") => {
             commands::cancel(catalog, find_keyspace(catalog, name)?)
         }
@@ -138,6 +120,33 @@ fn new_policy(catalog: &Catalog, options: &Options<'_>) -> Result<Policy, String
         consumers::add_feed(catalog, &mut policy);
     }
     Ok(policy)
+}
+
+fn create_or_adopt(
+    cx: &Services<'_>,
+    shared: &mut Shared,
+    name: &[u8],
+    options: &[&[u8]],
+) -> Result<Decision, String> {
+    let catalog = cx.catalog();
+    let name = valid_name(catalog, name)?;
+    let options = Options::parse(options)?;
+    let home = free_home(catalog, options.database()?)?;
+    let policy = new_policy(catalog, &options)?;
+    match (options.has("ADOPT"), options.has("DRYRUN")) {
+        (true, _) if options.has("DATABASE") => {
+            Err("ADOPT takes over a prefix; a database that has keys is a keyspace already".to_owned())
+        }
+        (true, is_dry_run) => commands::adopt(cx, shared, (&name, policy), is_dry_run),
+        (false, true) => Err("DRYRUN needs ADOPT".to_owned()),
+        (false, false) => {
+            cx.known_indexes().check_policy(catalog, &policy, |database, index| {
+                catalog.home_of(database) == home
+                    && (home != 0 || index.overlaps(format!("{name}:").as_bytes()))
+            })?;
+            create(catalog, shared, name, home, policy)
+        }
+    }
 }
 
 fn drop_keyspace(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Result<Decision, String> {
