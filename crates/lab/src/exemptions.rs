@@ -141,8 +141,8 @@ exemptions! {
     // Commands and connections.
     OldDumpFormat, "old-dump-format", "reference/formats.md",
         "| Any other value | Redis 7.0 and later, and Valkey |";
-    RepeatedByScan, "repeated-by-scan", "build/clients.md",
-        "It can repeat keys during a keyspace change";
+    RepeatedByScan, "repeated-by-scan", "reference/commands.md",
+        "a scan may repeat some if their [keyspace changes](../operate/changing-keyspaces.md) meanwhile";
     WatchedKeyMoved, "watched-key-moved", "build/transactions.md",
         "`EXEC` also aborts if `WATCH` returned an error, a [keyspace change](../operate/changing-keyspaces.md) paused or moved a watched key";
 

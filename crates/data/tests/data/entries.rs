@@ -258,6 +258,14 @@ fn the_writes_of_a_transaction_share_the_reply_limit() {
 }
 
 #[test]
+fn a_cursor_of_a_gossip_keyspace_starts_a_scan_over() {
+    let mut replica = Replica::new();
+    replica.run(&format!("SADD s {}", numbered(5000, |n| format!("{n:0100}"))));
+    let first_page = replica.apply(&command("SSCAN s 0"));
+    assert_eq!(replica.apply(&command("SSCAN s 2443977276441")), first_page);
+}
+
+#[test]
 fn a_large_set_is_scanned_hashed_and_freed_in_steps() {
     let mut replica = Replica::new();
     replica.run(&format!("SADD s {}", numbered(5000, |n| format!("{n:0100}"))));

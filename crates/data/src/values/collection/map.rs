@@ -78,7 +78,8 @@ pub(crate) fn distinct_order<'f>(positions: Range<usize>, field: impl Fn(usize) 
 
 /// About `count` fields from `cursor` on, and the next cursor. Fields with equal hashes stay together.
 pub(crate) fn scan(tree: &Tree, cursor: u64, count: usize) -> (Vec<Item<'_>>, u64) {
-    let start = u32::try_from(cursor).map_or(tree.len(), |hash| tree.search(&hash.to_be_bytes()).0);
+    // A wider cursor is from the time when the key was in a gossip keyspace, which has another order. The scan then starts over.
+    let start = u32::try_from(cursor).map_or(0, |hash| tree.search(&hash.to_be_bytes()).0);
     let mut found = Vec::with_capacity(count.min(tree.len() - start));
     let mut previous = 0;
     for (key, value) in tree.range(start..tree.len()) {

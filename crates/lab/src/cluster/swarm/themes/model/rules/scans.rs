@@ -45,9 +45,7 @@ impl Scan {
 
     fn mismatch(self, may_relocate: bool) -> Option<String> {
         let Scan { command, options, expected, mut found, .. } = self;
-        if Exemption::RepeatedByScan
-            .applies(command == "SCAN" && may_relocate && found.len() > expected.len())
-        {
+        if Exemption::RepeatedByScan.applies(may_relocate && found.len() > expected.len()) {
             found.sort_by_key(Reply::string);
             found.dedup();
         }
