@@ -105,8 +105,6 @@ pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -
                 ("indexing failures", failures),
                 ("last indexing error", failure(1)),
                 ("last indexing error key", failure(0)),
-                // Redis gives a build up when it lacks memory. Here it only waits.
-                ("background indexing status", Value::bulk("OK")),
             ]),
         ),
     ]);

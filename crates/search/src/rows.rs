@@ -79,7 +79,6 @@ pub(crate) fn order_by(columns: &[(usize, bool)], a: &Row, b: &Row) -> Ordering 
 pub(crate) fn show(cell: Value, is_rounded: bool) -> Value {
     let is_integer = |number: f64| number == number as i64 as f64 && number < i64::MAX as f64;
     Value::bulk(match cell {
-        Value::Double(number) if number.is_nan() && number.is_sign_negative() => "-nan".to_owned(),
         Value::Double(number) if number.is_nan() => "nan".to_owned(),
         Value::Double(number) if is_integer(number) => (number as i64).to_string(),
         Value::Double(number) if is_rounded => twelve_digits(number),

@@ -99,7 +99,10 @@ impl<'a> Steps<'a> {
             step.order = Some(order);
             step.default_count = Some(SORTED_ROWS);
         }
-        if let Some(most) = most {
+        // `LIMIT 0 0` asks only for the number of rows.
+        if let Some(most) = most
+            && self.arrange().count != Some(0)
+        {
             self.arrange().count = (most > 0).then_some(most);
         }
     }

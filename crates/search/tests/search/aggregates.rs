@@ -19,6 +19,7 @@ fn steps_are_planned_as_in_redis() {
     for mut all in [orders(1), orders(3)] {
         for (steps, expected) in [
             ("LIMIT 0 1 SORTBY 2 @total DESC", "3 total=30"),
+            ("LIMIT 0 0 SORTBY 1 @total MAX 1", "3"),
             ("SORTBY 1 @total MAX 1 LIMIT 1 2", "3 total=10.5 total=30"),
             ("SORTBY 1 @total FILTER @total>9 LIMIT 0 2", "2 total=10.5"),
             ("LIMIT 0 2 GROUPBY 0 REDUCE COUNT 0 AS n LIMIT 0 5", "1 n=2"),
