@@ -227,6 +227,23 @@ def test_a_new_node_serves_no_data_before_it_knows_the_users(make_cluster):
     assert new("GET", "k").startswith("NOAUTH")
 
 
+def test_a_transaction_that_spans_the_join_applies_nothing(make_cluster):
+    cluster = make_cluster(1)
+    first = cluster.nodes[0]
+    first.cli("node", "add", "--dir", cluster.directory, "--timeout", 0)
+    wait_for(lambda: len(first.group("catalog")["members"]) == 2, "the admission to commit")
+    first.kill()
+    cluster.nodes.append(new := Node(cluster.directory / "node-2").start())
+    with wait_for(new.connect) as early:
+        assert early("MULTI") == "OK"
+        assert "has not joined" in early("SET", "a", "v")
+        first.start()
+        wait_for(lambda: new("EXISTS", "a") == 0, "the node to join")
+        assert early("SET", "b", "v") == "QUEUED"
+        assert early("EXEC").startswith("EXECABORT")
+    assert new("EXISTS", "a", "b") == 0
+
+
 def test_a_restore_may_replace_the_user_that_runs_it(node, tmp_path):
     create(node, "admin", "+@all")
     node.cli("backup", tmp_path / "backup")

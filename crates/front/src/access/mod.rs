@@ -298,11 +298,12 @@ fn is_joining(node: &Node) -> bool {
     !config.founder && !is_listed && !roster.is_gone(config.id, config.incarnation)
 }
 
-/// Not `KEYPACT NODE`, which reveals the join token.
+/// Not `KEYPACT NODE`, which reveals the join token. If `MULTI` were refused, the rest of its pipeline could run outside a transaction once
+/// the node has joined.
 fn is_served_while_joining(command: &Command) -> bool {
     let spec = command.spec();
     (spec.family() == Family::Connection && !spec.flags.contains(Flags::ADMIN))
-        || matches!(spec.name, "info" | "metrics")
+        || matches!(spec.name, "info" | "metrics" | "multi" | "discard")
         || is_keypact(command, "status")
         || is_keypact(command, "join")
 }
