@@ -58,6 +58,7 @@ OPERATIONS = {
 FILTER_OPERATIONS = {"bf.reserve": " w n (EXPANSION n|NONSCALING)", "bf.madd": "( w)+", "bf.loadchunk": " n w"}
 JSON_OPERATIONS = {"json.set": " w w", "json.del": " w", "json.strappend": " w w", "json.arrappend": " w( w)+"}
 JSON_OPERATIONS |= {"json.arrinsert": " w n( w)+", "json.arrtrim": " w n n"}
+SUGGESTION_OPERATIONS = {"ft.sugadd": " w w( PAYLOAD w| INCR)?", "ft.sugdel": " w"}
 SYMBOLS = str.maketrans({"w": r"\S+", "n": r"-?\d+", "t": r"\d{13,}", "i": r"\d+-\d+"})
 WORD = re.compile(rb"[\w-]{1,41}")
 
@@ -77,7 +78,7 @@ def parse(row):
     key, operation, values, at, transaction, name, database, cause = row[:8]
     change = Change(key, text(operation), values, at, transaction, text(name), database, text(cause))
     shape = b"".join(b" " + (value if WORD.fullmatch(value) else b"?") for value in values).decode()
-    pattern = (OPERATIONS | FILTER_OPERATIONS | JSON_OPERATIONS)[change.operation]
+    pattern = (OPERATIONS | FILTER_OPERATIONS | JSON_OPERATIONS | SUGGESTION_OPERATIONS)[change.operation]
     assert re.fullmatch(pattern.translate(SYMBOLS), shape), change
     assert (key is None) == (change.operation == "flush"), change
     assert change.cause in ("write", "expired", "evicted", "scan"), change
@@ -205,6 +206,7 @@ READS = {
     "stream": ("XINFO_STREAM FULL COUNT 0", stream_state),
     "ReJSON-RL": ("JSON.GET", bytes),
     "MBbloom--": ("DUMP", bytes),
+    "trietype0": ("DUMP", bytes),
 }
 
 

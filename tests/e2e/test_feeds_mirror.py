@@ -61,7 +61,7 @@ def test_the_example_of_every_command_is_mirrored(node, request, of_filters):
     load_scripts(node)
     reader = Reader([node], "default,five")
     for name, example in EXAMPLES.items():
-        if name.startswith(("BF.", "JSON.")) != of_filters:
+        if name.startswith(("BF.", "JSON.", "FT.")) != of_filters:
             continue
         [row] = node("COMMAND", "INFO", name.replace(" ", "|"))
         *before, last = [[BINARY_WORDS.get(w, w) for w in line.split()] for line in example.split(";")]
