@@ -8,8 +8,8 @@ use keypact_data::internal::handlers::*;
 
 use crate::content::Content;
 use crate::definition::Definition;
+use crate::format::Format;
 use crate::highlight::Styles;
-use crate::part::Format;
 use crate::query::options::Options;
 use crate::query::{Query, parse};
 use crate::reader::{DOCUMENT_NS, Reader};

@@ -22,6 +22,7 @@ mod chinese;
 mod content;
 mod definition;
 mod expression;
+mod format;
 mod gather;
 mod highlight;
 mod hits;

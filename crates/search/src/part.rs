@@ -15,6 +15,7 @@ use keypact_data::{Command, Partition};
 use crate::aggregate::Aggregation;
 use crate::aggregate::ranking::Ranking;
 use crate::definition::Definition;
+use crate::format::Format;
 use crate::hits::{Search, Shown};
 use crate::hybrid::Hybrid;
 use crate::index::Index;
@@ -48,29 +49,6 @@ pub(crate) enum Purpose {
     Ranking = 7,
     /// The rows for some of those keys.
     CursorRows = 8,
-}
-
-/// What the nodes of a cluster can exchange. The client's node and the partitions each parse a query, and must agree on its statistics and rows.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Format {
-    /// Any other node may be of the release that has only cluster version 4.
-    Version4,
-    Version5,
-}
-
-impl Format {
-    /// Only the parts of version 5 have an allowance.
-    pub(crate) fn of_allowance(allowance_bytes: Option<usize>) -> Format {
-        if allowance_bytes.is_some() { Format::Version5 } else { Format::Version4 }
-    }
-
-    /// Refuses a feature that the nodes of version 4 do not know.
-    pub(crate) fn require_version_5(self, feature: &str) -> Fallible<()> {
-        match self {
-            Format::Version4 => Err(ErrorReply::err(format!("{feature} needs cluster version 5"))),
-            Format::Version5 => Ok(()),
-        }
-    }
 }
 
 /// A parsed `FT.SEARCH`, `FT.AGGREGATE` or `FT.HYBRID`.

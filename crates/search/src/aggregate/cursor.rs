@@ -17,7 +17,7 @@ use super::Aggregation;
 use super::ranking::Ranking;
 use crate::account::{Account, Reservation};
 use crate::definition::Definition;
-use crate::part::Format;
+use crate::format::Format;
 use crate::rows;
 use crate::words::{Fallible, count, unsupported};
 

@@ -25,7 +25,7 @@ pub(crate) use self::steps::Steps;
 use crate::Account;
 use crate::definition::Definition;
 use crate::expression::Meter;
-use crate::part::Format;
+use crate::format::Format;
 use crate::query::options::Options;
 use crate::query::{Query, parse};
 use crate::reader::{DOCUMENT_NS, Reader};

@@ -13,7 +13,7 @@ use super::steps::Steps;
 use crate::Account;
 use crate::definition::Definition;
 use crate::expression::{self, Expression, Meter};
-use crate::part::Format;
+use crate::format::Format;
 use crate::query::Query;
 use crate::query::options::Options;
 use crate::request::{Hit, Property};

@@ -3,7 +3,7 @@
 use keypact_data::internal::handlers::*;
 
 use super::distinct;
-use crate::part::Format;
+use crate::format::Format;
 use crate::rows::{self, NULL, Row, as_number, memory_bytes};
 use crate::words::{Fallible, count, lookup, real};
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keypact_data::internal::handlers::*;
 
-use crate::part::Format;
+use crate::format::Format;
 use crate::request::aliased;
 use crate::words::{Fallible, count, counted};
 

@@ -9,8 +9,8 @@ use keypact_data::internal::handlers::*;
 
 use self::fragments::{Match, Summary, Tags};
 use crate::definition::Definition;
+use crate::format::Format;
 use crate::index::document::List;
-use crate::part::Format;
 use crate::query::Query;
 use crate::reader::Reader;
 use crate::source::Source;

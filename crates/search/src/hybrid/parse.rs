@@ -16,7 +16,7 @@ use super::{Fusion, Hybrid};
 use crate::Account;
 use crate::aggregate::{Pipeline, Steps};
 use crate::definition::Definition;
-use crate::part::Format;
+use crate::format::Format;
 use crate::query::options::Options;
 use crate::query::{Query, parse, probes};
 use crate::words::{Fallible, counted, lookup, real, unsupported};

@@ -9,8 +9,8 @@ use super::options::Options;
 use super::terms::{Pattern, Role, Terms};
 use super::{Kind, Node, filters};
 use crate::definition::Definition;
+use crate::format::Format;
 use crate::index::document::List;
-use crate::part::Format;
 use crate::words::Fallible;
 
 /// Each word counts once for each field that it is looked up in.

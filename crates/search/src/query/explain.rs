@@ -7,7 +7,8 @@ use super::terms::Role;
 use super::{Kind, Nearness, Node, Probe, Query};
 use crate::Account;
 use crate::definition::Definition;
-use crate::part::{Format, Request};
+use crate::format::Format;
+use crate::part::Request;
 use crate::words::Fallible;
 
 pub(crate) fn is_asked_by(command: &Command) -> bool {

@@ -2,7 +2,7 @@
 
 use keypact_data::internal::handlers::{Scanner, is};
 
-use crate::part::Format;
+use crate::format::Format;
 use crate::text::is_word_byte;
 
 /// How a piece of text was written. It still has its backslashes.

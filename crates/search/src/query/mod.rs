@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use self::probe::Probe;
 use self::terms::Terms;
-use crate::part::Format;
+use crate::format::Format;
 
 pub(crate) struct Query {
     root: Node,

@@ -7,7 +7,7 @@ use keypact_data::internal::handlers::*;
 
 use crate::account::Account;
 use crate::definition::Definition;
-use crate::part::Format;
+use crate::format::Format;
 use crate::query::lexer::{Text, without_escapes};
 use crate::query::score::{SCORERS, Scorer};
 use crate::text::{Analyzer, term};

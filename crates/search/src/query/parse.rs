@@ -18,7 +18,7 @@ use super::score::Scoring;
 use super::terms::{Pattern, Role, Terms, without_backslashes};
 use super::{Kind, Nearness, Node, Probe, Query, expand, filters, shapes, tags};
 use crate::definition::Definition;
-use crate::part::Format;
+use crate::format::Format;
 use crate::query::options::Options;
 use crate::text::{is_word_byte, term};
 use crate::words::{Fallible, lookup, real, unsupported};

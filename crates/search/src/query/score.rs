@@ -14,9 +14,9 @@ use super::statistics::{self, Counted, Statistics};
 use super::terms::{POSTING_NS, Role, SEARCH_NS, Terms, has_stems};
 use super::{Kind, Node, Query, version_4};
 use crate::definition::{Definition, FieldKind};
+use crate::format::Format;
 use crate::index::Posting;
 use crate::index::document::{List, Term};
-use crate::part::Format;
 use crate::reader::{DOCUMENT_NS, Reader};
 use crate::words::Fallible;
 

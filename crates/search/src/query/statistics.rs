@@ -15,7 +15,7 @@ use keypact_data::internal::handlers::*;
 use super::evaluate::into_set;
 use super::terms::{Pattern, Role, SEARCH_NS, Terms, has_stems};
 use super::{Query, version_4};
-use crate::part::Format;
+use crate::format::Format;
 use crate::reader::{DOCUMENT_NS, Reader};
 use crate::rows;
 use crate::words::Fallible;

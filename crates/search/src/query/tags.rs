@@ -10,8 +10,8 @@ use super::options::Options;
 use super::terms::{Pattern, Role, Terms, escaped, without_backslashes};
 use super::{Kind, Node, filters};
 use crate::definition::Definition;
+use crate::format::Format;
 use crate::index::document::List;
-use crate::part::Format;
 use crate::text::term;
 use crate::words::Fallible;
 

@@ -10,9 +10,9 @@ use keypact_data::internal::values::Point;
 
 use super::lexer::Affix;
 use super::{Kind, Node};
+use crate::format::Format;
 use crate::index::Posting;
 use crate::index::document::{List, Term, number_in, number_term};
-use crate::part::Format;
 use crate::reader::Reader;
 use crate::text;
 use crate::words::Fallible;
