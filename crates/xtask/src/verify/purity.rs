@@ -40,8 +40,8 @@ const BANS: [Ban; 6] = [
     Ban { package: "tokio", feature: "", reason: "an executor decides an order" },
 ];
 
-/// Leaves out a package whose only hash table serves compression. The Chinese dictionary needs it only to decompress.
-const UNUSED_COMPRESSOR: [&str; 2] = ["--prune", "libflate_lz77"];
+/// This package is left out, since its only hash table serves compression. The Chinese dictionary needs it only to decompress.
+const UNUSED_COMPRESSOR: &str = "libflate_lz77";
 
 /// Checks the features which each deterministic crate gets, each resolved by itself.
 pub(super) fn features(context: &Context) -> Result<String, Failure> {
@@ -49,10 +49,19 @@ pub(super) fn features(context: &Context) -> Result<String, Failure> {
     let mut seen = 0;
     for package in deterministic(context) {
         let arguments = ["tree", "--quiet", "--edges", "normal,no-proc-macro", "--prefix", "none"];
-        let tree = Task::cargo(context.repository, arguments)
-            .arguments(UNUSED_COMPRESSOR)
-            .arguments(["--format", "{p} [{f}]", "-p", &package.name])
-            .output()?;
+        let task = || {
+            Task::cargo(context.repository, arguments).arguments([
+                "--format",
+                "{p} [{f}]",
+                "-p",
+                &package.name,
+            ])
+        };
+        let mut tree = task().output()?;
+        // Cargo refuses to prune a package that the tree lacks.
+        if tree.contains(UNUSED_COMPRESSOR) {
+            tree = task().arguments(["--prune", UNUSED_COMPRESSOR]).output()?;
+        }
         let banned = banned_in(&tree);
         found.extend(banned.into_iter().map(|what| format!("{}: {what}", package.bare_name())));
         seen += 1;
