@@ -155,7 +155,10 @@ impl Gather {
         let awaited = match self.awaited.take() {
             None if explain::is_asked_by(command) => {
                 let format = Format::of_allowance(self.allowance_bytes);
-                return explain::reply(command, &self.definition, format, &self.account).map(Next::Done);
+                format.require_version_5("FT.EXPLAIN")?;
+                let request = Request::parse(command, &self.definition, format, &self.account)?;
+                return explain::reply(command, request.query(), &self.definition, &self.account)
+                    .map(Next::Done);
             }
             None => self.begin(command, partitions)?,
             Some(Awaited::Statistics(request)) => {

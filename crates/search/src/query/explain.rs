@@ -7,18 +7,14 @@ use super::terms::Role;
 use super::{Kind, Nearness, Node, Probe, Query};
 use crate::Account;
 use crate::definition::Definition;
-use crate::format::Format;
-use crate::part::Request;
 use crate::words::Fallible;
 
 pub(crate) fn is_asked_by(command: &Command) -> bool {
     matches!(command.spec().name, "ft.explain" | "ft.explaincli")
 }
 
-pub(crate) fn reply(command: &Command, definition: &Definition, format: Format, account: &Account) -> Reply {
-    format.require_version_5("FT.EXPLAIN")?;
-    let request = Request::parse(command, definition, format, account)?;
-    let mut printer = Printer { query: request.query(), definition, account, text: Vec::new() };
+pub(crate) fn reply(command: &Command, query: &Query, definition: &Definition, account: &Account) -> Reply {
+    let mut printer = Printer { query, definition, account, text: Vec::new() };
     printer.root()?;
     if command.spec().name == "ft.explain" {
         return Ok(Value::bulk(printer.text));
