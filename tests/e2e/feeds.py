@@ -324,7 +324,7 @@ class Writes:
 
     def __init__(self, node, prefixes, seed, skip="^$", with_filters=False):
         """`prefixes` begin the keys. Templates that match `skip` are left out, and so are those of module types."""
-        skip = skip if with_filters else rf"{skip}|\$[BJ]"
+        skip = skip if with_filters else rf"{skip}|\$[BDJ]"
         rows = Path(__file__).with_name("feed_writes.txt").read_text().splitlines()
         templates = " | ".join(row for row in rows if not row.startswith("#")).split(" | ")
         self.templates = [template for template in templates if not re.search(skip, template)]

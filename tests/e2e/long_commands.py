@@ -87,6 +87,7 @@ VALUES = {
     "counter": lambda key, n: chunked(["PFADD", key], n, lambda i: [f"m{i}"]),
     "filter": bloom_filter,
     "document": lambda key, n: [["JSON.SET", key, "$", f"[{'1,' * n}2]"]],
+    "dictionary": lambda key, n: (["FT.SUGADD", key, f"m{i}", shuffled(i, n) + 1] for i in range(n)),
     "keys": lambda _, n: chunked(["MSET"], n, lambda i: [f"key:{i}", i]),
 }
 
@@ -362,6 +363,14 @@ def filter_cases(n, many):
     ]
 
 
+def suggestion_cases(n, _):
+    return [
+        Case("FT.SUGGET dictionary m", 5),
+        Case(f"FT.SUGGET dictionary mx FUZZY MAX {n}", n),
+        Case("DUMP dictionary", AtLeast(n), not_in_gossip=True),
+    ]
+
+
 def string_cases(n, many):
     def operations(name, count, *value):
         return lambda _: flatten((name, "u8", 64 * i, *value) for i in range(count))
@@ -432,6 +441,7 @@ FAMILIES = {
     "strings": string_cases,
     "filters": filter_cases,
     "json": json_cases,
+    "suggestions": suggestion_cases,
     "keys": key_cases,
 }
 

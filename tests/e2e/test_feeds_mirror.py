@@ -10,6 +10,7 @@ from feeds import (
     FILTER_OPERATIONS,
     JSON_OPERATIONS,
     OPERATIONS,
+    SUGGESTION_OPERATIONS,
     Bank,
     Ledger,
     Mirror,
@@ -104,8 +105,10 @@ def test_a_mirror_equals_the_store_after_random_writes(nodes, tmp_path, program,
         mirror.catch_up(scan(nodes, reader.keyspaces, mirror.apply), "from a scan")
 
 
-@pytest.mark.parametrize("kind, operations", [("B", FILTER_OPERATIONS), ("J", JSON_OPERATIONS)])
-def test_a_mirror_in_keypact_gets_bloom_filters_and_documents(nodes, filter_mirror, kind, operations):
+@pytest.mark.parametrize(
+    "kind, operations", [("B", FILTER_OPERATIONS), ("J", JSON_OPERATIONS), ("D", SUGGESTION_OPERATIONS)]
+)
+def test_a_mirror_in_keypact_gets_the_types_of_modules(nodes, filter_mirror, kind, operations):
     create(nodes[0], a="PARTITIONS 3 FEED 8mb")
     writes, reader = Writes(nodes[0], ["a:"], seed=1, skip=rf"^(?!.*\${kind})", with_filters=True), Reader(nodes, "a")
     with nodes[1].connect() as connection:

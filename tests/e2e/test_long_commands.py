@@ -32,7 +32,7 @@ GOSSIP_REWRITES = re.compile(r"\w*STORE |COPY |LMOVEM |ZMOVE ")
 # Values cannot be restored from a copy of this size, so each case loads them again.
 GOSSIP_ELEMENTS_MAX = 250_000
 # Gossip serves no long command of these families.
-NOT_IN_GOSSIP = {"streams", "geo", "filters", "json"}
+NOT_IN_GOSSIP = {"streams", "geo", "filters", "json", "suggestions"}
 SHORT = ("O(1)", "O(log N)", "O(log^2 N)")
 UNION = ("ZUNIONSTORE", "week", 2, "monday", "tuesday")
 
