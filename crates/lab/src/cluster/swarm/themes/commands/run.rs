@@ -38,8 +38,10 @@ impl fmt::Display for Run {
 /// Removes the moment of the run from the times that count from it.
 fn timeless(mut state: State) -> State {
     let round = |time_ms: &mut u64| {
-        if (WALL_START_MS..ABSOLUTE_FROM_MS).contains(time_ms) {
-            *time_ms -= (*time_ms - WALL_START_MS) % TIME_UNIT_MS;
+        // A clock that is behind can put a time just before a whole unit, so this rounds to the nearest one.
+        let shifted_ms = time_ms.saturating_add(TIME_UNIT_MS / 2);
+        if shifted_ms >= WALL_START_MS && *time_ms < ABSOLUTE_FROM_MS {
+            *time_ms = shifted_ms - (shifted_ms - WALL_START_MS) % TIME_UNIT_MS;
         }
     };
     let (content, deadline_ms) = state.as_mut()?;
