@@ -389,3 +389,24 @@ proptest! {
         prop_assert!(index.get(0).is_none() && snapshot.iter_from(0).eq(&model));
     }
 }
+
+#[test]
+fn a_scan_starts_over_from_the_cursor_of_another_kind_of_keyspace() {
+    let mut replicas = Replicas::new();
+    let members: Vec<String> = (0..10_000).map(|member| member.to_string()).collect();
+    replicas.run(0, &format!("sadd k {}", members.join(" ")));
+    let mut cursor = u64::from(u32::MAX);
+    let mut found = 0;
+    while cursor != 0 {
+        let mut command = parse(&format!("sscan k {cursor} count 3"));
+        command.mark_version_5(Some(usize::MAX));
+        let origin = replicas.origin(0);
+        let (reply, _) = replicas.stores[0].execute(&command, origin);
+        let Value::Array(page) = reply else { panic!("not a page: {reply:?}") };
+        let [Value::Bulk(next), Value::Array(members)] = &page[..] else { panic!("not a page: {page:?}") };
+        cursor = str::from_utf8(next).unwrap().parse().unwrap();
+        found += members.len();
+        assert!(cursor == 0 || u32::try_from(cursor).is_err(), "another keyspace would continue at {cursor}");
+    }
+    assert_eq!(found, members.len());
+}

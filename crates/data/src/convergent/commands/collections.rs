@@ -7,11 +7,14 @@ use keypact_resp::{ErrorReply, Value};
 use super::super::edit::ITEM_BYTES;
 use super::super::item::{Cell, Item, Section};
 use super::{Call, Reply, count, keys, scratch};
-use crate::commands::scan::{ScanOptions, cursor};
+use crate::commands::scan::{CURSOR_BITS, ScanOptions, cursor};
 use crate::entry::relocation::suitability::MAX_ELEMENTS;
 
 /// Nodes of cluster version 2 merge and delete a value on their main thread.
 const VERSION_2_MAX_ELEMENTS: usize = 250_000;
+
+/// Marks the cursors of a collection in a gossip keyspace. Other keyspaces list the elements in another order, and their cursors have 32 bits.
+const GOSSIP_CURSOR: u64 = 1 << CURSOR_BITS;
 
 /// Deleting a collection is one delta, so its size is limited.
 pub(crate) fn check_len(call: &Call<'_, '_>, len: usize) -> Result<(), ErrorReply> {
@@ -105,15 +108,17 @@ pub(crate) fn scan(call: &mut Call<'_, '_>, section: Section) -> Reply {
         return keys::scan_reply(0, found);
     }
     let options = ScanOptions::parse(call.command.arguments(), section.kind(), call.command.is_revised())?;
-    let cells =
-        call.edit.items().fields(key, section, cursor).map(|entry| (entry.order.1, entry.item.cell()));
+    let mark = if call.command.is_version_5() { GOSSIP_CURSOR } else { 0 };
+    // An unmarked cursor is from the time before the key moved into this keyspace, so the scan starts over.
+    let start = if cursor < mark { 0 } else { cursor & !GOSSIP_CURSOR };
+    let cells = call.edit.items().fields(key, section, start).map(|entry| (entry.order.1, entry.item.cell()));
     let next = keys::page(cells, options.count, |cell| {
         if keys::matches(options.pattern, cell.field) {
             found.push(call.bulk(cell.field));
             found.extend((section != Section::Set && !options.omits_values).then(|| call.value(cell)));
         }
     });
-    keys::scan_reply(next, found)
+    keys::scan_reply(if next == 0 { 0 } else { next | mark }, found)
 }
 
 pub(crate) fn pick(call: &mut Call<'_, '_>, key: &[u8], section: Section) -> Option<Arc<Item>> {
