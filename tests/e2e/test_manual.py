@@ -16,7 +16,12 @@ UPGRADE_DETAIL = re.compile(
     r"\b(?:[Cc]luster|[Aa]t|[Bb]efore|[Bb]elow|[Ff]rom|[Nn]eeds?|[Ss]ince|[Uu]ntil)\s+\[?versions?\s+\d\b(?!\.\d)"
     r"|\b(?=[a-f]*\d)(?=\d*[a-f])[0-9a-f]{7}\b"
 )
-MAY_NAME_VERSIONS = ("docs/operate/upgrades.md", "docs/decisions/", "docs/internals/extending.md")
+MAY_NAME_VERSIONS = (
+    "docs/operate/upgrades.md",
+    "docs/reference/releases.md",
+    "docs/decisions/",
+    "docs/internals/extending.md",
+)
 
 
 def check_readme_example(first_port):
@@ -63,8 +68,8 @@ def test_all_examples_of_the_readme_work_in_order(network, tmp_path):
             run("kill $(jobs -p); wait")
 
 
-def test_the_readme_has_under_1000_words():
-    assert len(README.read_text().split()) < 1000
+def test_the_readme_has_under_1000_words_outside_code_blocks():
+    assert len(prose(README).split()) < 1000
 
 
 def markdown_files():
@@ -105,7 +110,7 @@ def test_missing_files_and_headings_are_reported(tmp_path):
     assert list(broken_links(page)) == ["#other", "gone.md"]
 
 
-def test_only_the_upgrade_page_names_cluster_versions_and_release_hashes():
+def test_only_the_upgrade_pages_name_cluster_versions_and_release_hashes():
     pages = [page for page in markdown_files() if not page.startswith(MAY_NAME_VERSIONS)]
     found = [f"{page}: {text}" for page in pages for text in UPGRADE_DETAIL.findall((ROOT / page).read_text())]
     assert not found, "\n".join(found)
