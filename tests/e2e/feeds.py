@@ -16,7 +16,8 @@ from harness import Error, encode, wait_for
 from reference_servers import reference_server
 
 TEMPORARY = ("CLUSTERDOWN", "TRYAGAIN", "LOADING")
-# The operations of docs/build/messages.md. In their values, `w` is any word, `n` an integer, `t` a Unix time, `i` an id.
+# The operations of docs/reference/change-feeds.md.
+# In their values, `w` is any word, `n` an integer, `t` a Unix time, `i` an id.
 OPERATIONS = {
     "del": "",
     "pexpireat": " t",

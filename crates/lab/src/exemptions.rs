@@ -71,19 +71,19 @@ exemptions! {
     // Upgrades.
     OldCommands, "old-commands", "operate/upgrades.md",
         "A command that needs a later version returns `UNSUPPORTED`.";
-    OldResends, "old-resends", "operate/upgrades.md",
+    OldResends, "old-resends", "reference/releases.md",
         "Other writes in flight get `UNCERTAIN`.";
-    OldWriteOrder, "old-write-order", "operate/upgrades.md",
+    OldWriteOrder, "old-write-order", "reference/releases.md",
         "A delayed write keeps its connection's order across changes of leader.";
-    OldSwap, "old-swap", "operate/upgrades.md",
+    OldSwap, "old-swap", "reference/releases.md",
         "Except in gossip, a partition refuses a node that missed a `SWAPDB` or the start of a restore.";
-    OldFeedTimes, "old-feed-times", "operate/upgrades.md",
+    OldFeedTimes, "old-feed-times", "reference/releases.md",
         "A feed does not repeat expiry times after clocks were set back, so a copy's are too late.";
-    OldClock, "old-clock", "operate/upgrades.md",
+    OldClock, "old-clock", "reference/releases.md",
         "One wrong clock can shift expiry at a restarted node that has heard no majority";
-    OldMoment, "old-moment", "operate/upgrades.md",
+    OldMoment, "old-moment", "reference/releases.md",
         "a restored moment can lack an earlier write.";
-    OldMessageOrder, "old-message-order", "operate/upgrades.md",
+    OldMessageOrder, "old-message-order", "reference/releases.md",
         "a script's messages can overtake earlier ones of its connection.";
 
     // Clocks.

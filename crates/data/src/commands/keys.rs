@@ -151,7 +151,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         &[], Mutate(dump::restore), Data(WORD, dump::restore_cost))
         .extended_by(|arguments| crate::values::rdb::module::is_own_payload(argument(arguments, 3)))
-        .differs("Reads payloads up to Redis 8.8 and Valkey 9, except arrays and module values.")
+        .differs("Reads payloads up to Redis 8.8 and Valkey 9, except arrays, and module values other than JSON documents and suggestions.")
         .gossip_since_3(scratch::restore, Work::Payload).gossip_differs(reasons::REWRITES)
         .growing_strings().changed_in_version_5(),
     // The node runs it as a transaction, so only a script reaches the handler.

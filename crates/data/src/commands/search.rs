@@ -25,7 +25,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(2340 "ft.create" -5, DEFINE, NONE &[], Search "8.0.0" "O(N) in the background", "Creates an index over hashes or JSON documents.",
         "index [ON type] [PREFIX count prefix [prefix ...]] SCHEMA field [field ...]", &[], Node).differs(SUBSET),
     row!(2341 "ft.alter" -6, DEFINE, NONE &[], Search "8.0.0" "O(N) in the background", "Adds fields to an index.",
-        "index SCHEMA ADD field [field ...]", &[], Node).differs("Queries wait until the index is rebuilt."),
+        "index SCHEMA ADD field [field ...]", &[], Node).differs("A query that names an added field waits until that field is indexed."),
     row!(2342 "ft.dropindex" -2, DEFINE, NONE &[], Search "8.0.0" "O(1), or O(N) with DD", "Drops an index, and with DD its documents.",
         "index [DD]", &[], Node),
     row!(2343 "ft.aliasadd" 3, DEFINE, NONE &[], Search "8.0.0" "O(1)", "Gives an index another name.", "alias index", &[], Node),

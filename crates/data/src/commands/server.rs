@@ -70,7 +70,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Turns replies on or off.", "ON | OFF | SKIP", &[], Node),
     row!(316 "client|no-evict" 3, OPERATOR, NONE &[], Connection "7.0.0" "O(1)",
         "Exempts the connection from client eviction.", "ON | OFF", &[], Node)
-        .differs("Clients are evicted by the node's [memory budget](../operate/capacity.md), not by `maxmemory-clients`."),
+        .differs("Clients are evicted by the node's [memory budget](../operate/capacity.md#clients), not by `maxmemory-clients`."),
     row!(276 "client|help" 2, ALWAYS, NONE &[], Connection "5.0.0" "O(1)",
         "Lists the subcommands of CLIENT.", "", &[], Node),
     row!(280 "command" -1, ALWAYS.and(Flags::CONTAINER), NONE &[], Server "2.8.13" "O(N) in commands",

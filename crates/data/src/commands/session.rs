@@ -27,13 +27,13 @@ pub(crate) const ROWS: &[Spec] = &[
         "Starts a transaction.", "", &[], Node),
     row!(513 "exec" 1, CONNECTION.and(Flags::SKIP_SLOWLOG), NONE &[], Transactions "1.2.0" "That of the queued commands",
         "Runs the queued commands atomically.", "", &[], Node)
-        .differs("Across partitions, the keyspaces must support [transactions](../build/transactions.md).")
+        .differs("Across partitions, the keyspaces must support [transactions](../build/transactions.md#keyspaces-that-take-part).")
         .gossip_differs("Atomic, but not isolated from writes at other replicas."),
     row!(514 "discard" 1, TRANSACTION, NONE &[], Transactions "2.0.0" "O(N)",
         "Drops the queued commands.", "", &[], Node),
     row!(515 "watch" -2, TRANSACTION, REST META, Transactions "2.2.0" "O(N)",
         "Makes the next transaction abort if a key changes.", "key [key ...]", &[], Node)
-        .differs("Across partitions, the keyspaces must support [transactions](../build/transactions.md).")
+        .differs("Across partitions, the keyspaces must support [transactions](../build/transactions.md#keyspaces-that-take-part).")
         .not_in_gossip(reasons::CONDITIONAL),
     row!(516 "unwatch" 1, TRANSACTION, NONE &[], Transactions "2.2.0" "O(1)",
         "Forgets the watched keys.", "", &[], Node),
@@ -140,7 +140,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(562 "once" -2, Flags::NOSCRIPT.and(Flags::MAY_REPLICATE), NONE &[], Transactions "0.2.0" "That of the command",
         "Runs a command or transaction at most once; a repeat returns the first reply.",
         "token [EX seconds | PX milliseconds] [command [arg ...]]", &[], Node)
-        .differs("Not in Redis; see [Transactions](../build/transactions.md).").not_in_gossip(reasons::CONDITIONAL)
+        .differs("Not in Redis; see [Transactions](../build/transactions.md#idempotent-calls).").not_in_gossip(reasons::CONDITIONAL)
         .growing_strings().changed_in_version_5(),
     row!(1625 "waitaof" 4, Flags::NONE, NONE &[], Generic "7.2.0" "O(1)",
         "Waits until this connection's writes are synced to disks.", "numlocal numreplicas timeout",

@@ -37,7 +37,7 @@ pub(crate) struct Restore {
     /// A directory on this host, or s3://bucket/prefix
     #[arg(required_unless_present = "abort")]
     source: Option<OsString>,
-    /// Restore this moment of a followed backup: a date and time, which is local unless it names a zone; Unix seconds or milliseconds; or '10m ago' [default: the latest]
+    /// Restore this moment of a continuous backup: a date and time, which is local unless it names a zone; Unix seconds or milliseconds; or '10m ago' [default: the latest]
     #[arg(long, value_name = "TIME", value_parser = moment::Moment::new, conflicts_with_all = ["check", "abort"])]
     at: Option<moment::Moment>,
     /// Restore only this keyspace's keys, while the others keep serving

@@ -1,4 +1,4 @@
-//! `keypact changes`: lists the changes in a followed backup.
+//! `keypact changes`: lists the changes in a continuous backup.
 
 mod listing;
 mod row;
@@ -40,7 +40,7 @@ With --json, each line is one whole change. A key or value that is not UTF-8 is 
 No cluster is needed. Warnings name the periods and keyspaces whose changes the backup lacks.
 Exit codes: 0 done; 1 the backup is damaged; 2 any other failure, or the backup has none of the period."#;
 
-/// List the changes in a followed backup, to find the moment to restore
+/// List the changes in a continuous backup, to find the moment to restore
 #[derive(clap::Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Changes {
