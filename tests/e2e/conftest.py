@@ -2,12 +2,17 @@
 
 import os
 import shutil
+import uuid
 from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 from harness import BINARY, Cluster
 from memory_limit import MemoryLimit
 from network import Network
+
+# The developer's current context may be a real cluster. This also covers the fixtures that outlive a test.
+os.environ["KEYPACT_CONTEXTS_FILE"] = os.devnull
+os.environ.pop("KEYPACT_CONTEXT", None)
 
 
 @contextmanager
@@ -22,6 +27,14 @@ def cluster_factory(tmp_path_factory):
             return cluster.start() if start else cluster
 
         yield make
+
+
+@pytest.fixture(autouse=True)
+def contexts_file(tmp_path_factory, monkeypatch):
+    """Each test has its own saved contexts."""
+    path = tmp_path_factory.getbasetemp() / f"contexts-{uuid.uuid4()}/contexts.toml"
+    monkeypatch.setenv("KEYPACT_CONTEXTS_FILE", str(path))
+    return path
 
 
 @pytest.fixture

@@ -1,5 +1,6 @@
 //! A node's settings, from its TOML file, the environment and flags. An error names the line, variable or flag.
 
+mod access;
 mod keys;
 mod numbers;
 mod overrides;
@@ -14,6 +15,7 @@ use keypact_node::{Eviction, Location, Policy, Reads};
 use keypact_server::{Bind, Options, Settings, TlsFiles};
 use serde::{Deserialize, Deserializer, de};
 
+pub(crate) use self::access::Access;
 use self::numbers::{LimitTable, Milliseconds, Size, TimeoutTable};
 pub(crate) use self::overrides::Flags;
 use self::overrides::Override;
@@ -25,6 +27,10 @@ use crate::output::note;
 pub(crate) const FILE_NAME: &str = "keypact.toml";
 /// The variable that goes before `password` and `password_file`.
 pub(crate) const PASSWORD_VARIABLE: &str = "KEYPACT_PASSWORD";
+/// The user that commands log in as. It is no setting of a node.
+pub(crate) const USER_VARIABLE: &str = "KEYPACT_USER";
+/// The nodes that commands connect to. It is no setting of a node.
+pub(crate) const ENDPOINTS_VARIABLE: &str = "KEYPACT_ENDPOINTS";
 
 /// Longest password, bytes.
 const PASSWORD_BYTES_MAX: usize = 512;
@@ -160,8 +166,13 @@ pub(crate) fn load(path: &Path) -> Result<Config, Failure> {
 /// Reads the settings, and the secrets in the files that they name.
 pub(crate) fn load_with(path: Option<&Path>, overrides: &[Override]) -> Result<Config, Failure> {
     let Some(path) = path else { return parse(Path::new(""), "", overrides) };
-    let path = if path.is_dir() { &path.join(FILE_NAME) } else { path };
-    parse(path, &text::read(path).map_err(Failure::cannot)?, overrides)
+    let path = file_at(path);
+    parse(&path, &text::read(&path).map_err(Failure::cannot)?, overrides)
+}
+
+/// A node's directory stands for the file in it.
+fn file_at(path: &Path) -> PathBuf {
+    if path.is_dir() { path.join(FILE_NAME) } else { path.to_owned() }
 }
 
 /// The settings of a node without a file. The caller sets the data directory.
@@ -354,7 +365,7 @@ fn resolve(base: &Path, path: &Path) -> PathBuf {
 }
 
 /// The value of setting `key`, or the content of the file that `key_file` names.
-fn read_secret(
+pub(crate) fn read_secret(
     base: &Path,
     key: &str,
     value: &Option<String>,
@@ -391,7 +402,7 @@ fn read_secret(
 }
 
 /// Line and column (in characters) of a byte offset, both from 1.
-fn place(text: &str, offset: usize) -> (usize, usize) {
+pub(crate) fn place(text: &str, offset: usize) -> (usize, usize) {
     let before = text.get(..offset).unwrap_or(text);
     let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
     (before.matches('\n').count() + 1, before[line_start..].chars().count() + 1)

@@ -51,6 +51,7 @@ struct Arguments {
 enum Command {
     Up(cmd::up::Up),
     Status(cmd::status::Status),
+    Context(cmd::context::Context),
     Node(cmd::node::Node),
     Keyspace(cmd::keyspace::Keyspace),
     Rebalance(cmd::rebalance::Rebalance),
@@ -85,6 +86,7 @@ fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Command::Up(up) => up.run(),
         Command::Status(status) => status.run(),
+        Command::Context(context) => context.run(),
         Command::Node(node) => node.run(),
         Command::Keyspace(keyspace) => keyspace.run(),
         Command::Rebalance(rebalance) => rebalance.run(),

@@ -75,6 +75,8 @@ enum Use {
 #[command(after_help = AFTER, allow_negative_numbers = true)]
 #[command(group(ArgGroup::new("existing").args(["keyspace", "prefix"]).conflicts_with_all(["name", "nodes", "read_share"])))]
 #[command(mut_arg("port", |port| port.requires("existing")), mut_arg("host", |host| host.requires("existing")))]
+#[command(mut_arg("context", |context| context.requires("existing")))]
+#[command(mut_arg("node_config", |config| config.requires("existing")))]
 pub(crate) struct Advise {
     /// Advise on this keyspace of a running cluster, by its traffic
     #[arg(long, value_name = "NAME")]

@@ -244,6 +244,7 @@ fn failure(error: FeedError, advice: &str) -> Failure {
 
 async fn async_client(connect: &Connect) -> Result<Client, Failure> {
     let Credentials { user, password, tls } = connect.credentials()?;
+    let addresses = connect.addresses()?;
     let (user, given) = (user.filter(|user| !user.is_empty()), password.unwrap_or_default());
     let options = tls.into_iter().fold(Options::new(), Options::tls);
     let open = |password: &str| {
@@ -252,7 +253,7 @@ async fn async_client(connect: &Connect) -> Result<Client, Failure> {
             None if password.is_empty() => options.clone(),
             None => options.clone().password(password),
         };
-        options.connect(connect.addresses())
+        options.connect(addresses.clone())
     };
     let opened = match open(trim_secret(&given)).await {
         // The line ending may be part of the password.
@@ -263,7 +264,11 @@ async fn async_client(connect: &Connect) -> Result<Client, Failure> {
         let detail = error.detail().map_or_else(|| error.to_string(), str::to_owned);
         let reply = format!("{} {detail}", error.code().unwrap_or_default());
         let is_denied = wants_password(&reply);
-        Failure::cannot(if is_denied { denial(&connect.addresses().join(", "), &reply) } else { detail })
+        Failure::cannot(connect.with_origin(if is_denied {
+            denial(&addresses.join(", "), &reply)
+        } else {
+            detail
+        }))
     })
 }
 

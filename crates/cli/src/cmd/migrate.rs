@@ -52,6 +52,8 @@ With --promote: 0 done; 1 done, but the copy was incomplete; 2 failed.";
 /// Copy all keys and functions from a running Redis or Valkey, or from its files
 #[derive(Args)]
 #[command(after_help = IMPORT_HELP)]
+// Here, `--config` is the configuration of Redis.
+#[command(mut_arg("node_config", |config| config.long("node-config")))]
 pub(crate) struct Import {
     /// HOST:PORT, a redis:// or rediss:// URL, an RDB or append-only file, a directory with those, or - for standard input
     #[arg(required_unless_present = "files", conflicts_with = "files")]

@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod check;
 pub(crate) mod command_table;
 pub(crate) mod completions;
+pub(crate) mod context;
 pub(crate) mod debug;
 pub(crate) mod demo;
 pub(crate) mod feed;

@@ -81,7 +81,7 @@ pub(crate) fn rows(columns: &[&str], rows: &[Json]) -> String {
 }
 
 /// As [`rows`], with those `optional` columns that are set in some row.
-fn rows_with(columns: &[&str], optional: &[&str], list: &[Json]) -> String {
+pub(crate) fn rows_with(columns: &[&str], optional: &[&str], list: &[Json]) -> String {
     let is_set =
         |column: &&&str| list.iter().any(|row| row[column] != false && cell(column, &row[column]) != "-");
     rows(&columns.iter().chain(optional.iter().filter(is_set)).copied().collect::<Vec<_>>(), list)

@@ -100,7 +100,7 @@ impl Target {
 
     /// The id of the one node that the flags name. No other node is asked in its place.
     pub(super) fn named_node(&self) -> Result<u64, Failure> {
-        let [address] = &self.connect.addresses()[..] else {
+        let [address] = &self.connect.addresses()?[..] else {
             return Err(Failure::cannot("several endpoints are given; name the node by its id"));
         };
         let answer = self.connect.asking(STATUS_TIMEOUT)?.ask(address);

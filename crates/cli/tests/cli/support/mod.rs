@@ -22,6 +22,8 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 pub(crate) fn keypact() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_keypact"));
     command.env_remove("KEYPACT_PASSWORD").env_remove("KEYPACT_LOG").stdin(Stdio::null());
+    // The developer's current context may be a real cluster.
+    command.env("KEYPACT_CONTEXT", "");
     command
 }
 
