@@ -127,6 +127,8 @@ pub(crate) struct Config {
     pub(crate) first_start: FirstStart,
     /// The files that hold this node's passwords, token and keys.
     pub(crate) secret_files: Vec<PathBuf>,
+    /// The variables that were not applied, because they were exported for the commands.
+    pub(crate) ignored_variables: Vec<String>,
 }
 
 /// How a node with an empty data directory gets into a cluster.
@@ -149,6 +151,7 @@ impl Config {
             options: Options::default(),
             first_start,
             secret_files: Vec::new(),
+            ignored_variables: Vec::new(),
         }
     }
 }
@@ -236,13 +239,16 @@ fn merge(path: &Path, text: &str, overrides: &[Override]) -> Result<(File, toml:
 }
 
 fn parse(path: &Path, text: &str, overrides: &[Override]) -> Result<Config, Failure> {
-    let (file, _) = merge(path, text, overrides)?;
-    let mut config = file.into_config(path.parent().unwrap_or(path)).map_err(|reason| match overrides {
+    let (_, written) = merge(path, text, &[])?;
+    let (ignored, applied): (Vec<_>, Vec<_>) =
+        overrides.iter().cloned().partition(|setting| setting.is_only_for_commands(&written, overrides));
+    let (file, _) = merge(path, text, &applied)?;
+    let mut config = file.into_config(path.parent().unwrap_or(path)).map_err(|reason| match applied[..] {
         [] if !text.is_empty() => Failure::cannot(format!("{}: {reason}", path.display())),
         _ => Failure::cannot(reason),
     })?;
+    config.ignored_variables = ignored.into_iter().map(|setting| setting.source).collect();
     // Also a secret that a flag or variable overrides.
-    let (_, written) = merge(path, text, &[])?;
     if keys::all().any(|key| key.kind == keys::Kind::Secret && written.contains_key(key.name)) {
         config.secret_files.push(path.to_owned());
     }
@@ -257,7 +263,7 @@ impl File {
             .as_ref()
             .ok_or("no data directory is set: pass --dir, or --config with a file that has `dir`")?;
         let mut config = Config::new(resolve(base, directory));
-        let Config { id, settings, options, first_start, secret_files } = &mut config;
+        let Config { id, settings, options, first_start, secret_files, .. } = &mut config;
         let named = [
             &self.password_file,
             &self.join_token_file,

@@ -76,6 +76,9 @@ impl Serve {
             Logger::install().map_err(|error| Failure::cannot(format!("cannot start the log: {error}")))?;
         handle_panics(logger.clone());
         config.secret_files.iter().for_each(|path| crate::private::restrict(path));
+        for variable in &config.ignored_variables {
+            tracing::warn!(%variable, "ignoring a variable that is set for commands such as `keypact status`");
+        }
         let shutdown = Shutdown::new();
         let is_signalled = Arc::default();
         stop_on_signals(&shutdown, Arc::clone(&is_signalled), logger.clone())?;

@@ -4,7 +4,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use toml::{Table, Value};
 
 use super::keys::{self, Key, Kind};
-use super::{File, trim_secret};
+use super::{ENDPOINTS_VARIABLE, File, USER_VARIABLE, trim_secret};
 use crate::failure::Failure;
 
 /// One setting that replaces the file's.
@@ -12,7 +12,7 @@ use crate::failure::Failure;
 pub(crate) struct Override {
     key: Key,
     /// The flag or variable, for error messages.
-    source: String,
+    pub(super) source: String,
     text: String,
 }
 
@@ -92,7 +92,35 @@ pub(super) fn environment(keys: impl Iterator<Item = Key>) -> Result<Vec<Overrid
     Ok(found)
 }
 
+/// Whether the environment shows that a variable, which nodes and commands both read, was exported for the commands.
+fn is_exported_for_commands(key: Key) -> bool {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    match key.name {
+        // The password of `default` is the node's.
+        "password" => variable(USER_VARIABLE).is_some_and(|user| user != "default"),
+        "tls_cert" | "tls_key" | "tls_ca" => {
+            variable(USER_VARIABLE).is_some() || variable(ENDPOINTS_VARIABLE).is_some()
+        }
+        _ => false,
+    }
+}
+
 impl Override {
+    /// Whether this is a variable of the commands that the node must ignore. `written` holds the keys of its file.
+    ///
+    /// A node's only password or certificate is never ignored, since that would turn authentication or TLS off.
+    pub(super) fn is_only_for_commands(&self, written: &Table, all: &[Override]) -> bool {
+        if self.source != self.key.variable() {
+            return false;
+        }
+        let is_set =
+            |name: &str| written.contains_key(name) || all.iter().any(|other| other.key.name == name);
+        let name = self.key.name;
+        let is_lone_authority = name == "tls_ca" && !is_set("tls_cert") && !is_set("tls_key");
+        let has_own_value = written.contains_key(name) || is_set(&format!("{name}_file"));
+        is_lone_authority || (has_own_value && is_exported_for_commands(self.key))
+    }
+
     pub(super) fn new(key: Key, source: String, text: String) -> Override {
         Override { key, source, text }
     }
