@@ -202,16 +202,30 @@ pub(crate) fn catalog_from(
 }
 
 /// Names the cause of an error where the parser's message does not.
-fn hint(line: &str, message: &str) -> &'static str {
-    let unknown =
-        message.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next()).unwrap_or_default();
-    if let Some(key) = keys::all().find(|key| key.name == unknown) {
-        match key.table {
-            None => "; this key belongs above the first [table]",
-            Some("timeouts") => "; this key belongs in [timeouts]",
-            Some(_) => "; this key belongs in [limits]",
-        }
-    } else if line.contains(['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}']) {
+fn hint(line: &str, message: &str) -> String {
+    let unknown = message.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
+    // A line of redis.conf has no equals sign after the name.
+    let directive = line
+        .trim()
+        .split_once([' ', '\t'])
+        .filter(|(name, value)| !name.contains('=') && !value.trim_start().starts_with('='));
+    let name = unknown.or(directive.map(|(name, _)| name)).unwrap_or_default();
+    let respelled = name.to_ascii_lowercase().replace('-', "_");
+    match keys::all().find(|key| key.name == respelled) {
+        Some(key) if unknown == Some(key.name) => match key.table {
+            None => "; this key belongs above the first [table]".to_owned(),
+            Some(table) => format!("; this key belongs in [{table}]"),
+        },
+        Some(key) => format!("; write `{} = ...`", key.name),
+        None => match crate::redis_config::counterpart(name) {
+            Some(advice) => format!("; if this is a setting of Redis: {advice}"),
+            None => character_hint(line).to_owned(),
+        },
+    }
+}
+
+fn character_hint(line: &str) -> &'static str {
+    if line.contains(['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}']) {
         "; the line has typographic quotes: use straight ones"
     } else if line.contains(['\u{a0}', '\u{200b}', '\u{feff}']) {
         "; the line has a non-breaking or zero-width space"

@@ -125,6 +125,25 @@ fn mistakes_are_told_with_their_place() {
 }
 
 #[test]
+fn a_setting_of_redis_gets_its_counterpart() {
+    let rows = [
+        ("requirepass = 'hunter2'", "set `password` or `password_file`"),
+        ("requirepass hunter2==", "set `password` or `password_file`"),
+        ("[limits]\nmaxclients = 5", "set `connections` in [limits]"),
+        ("maxmemory-policy = 'allkeys-lru'", "write `maxmemory_policy = ...`"),
+        ("maxmemory 1gb", "write `maxmemory = ...`"),
+        ("tls_key_file = 'k'", "set `tls_key` on each node"),
+        ("slowlog_max_len = 5", "write `parameters = \"slowlog-max-len=VALUE\"`"),
+        ("appendonly yes", "remove it (each node keeps its own log and checkpoints)"),
+        ("tls_crt = 'c'", "unknown field `tls_crt`"),
+    ];
+    for (text, ending) in rows {
+        let error = read(text).unwrap_err().text;
+        assert!(error.ends_with(ending) && !error.contains("hunter2"), "{text}: {error}");
+    }
+}
+
+#[test]
 fn columns_count_characters() {
     let error = read("id = 1\ndir = \"ö\" bad\n").unwrap_err();
     assert!(error.text.starts_with("there/keypact.toml:2:11: "), "{}", error.text);

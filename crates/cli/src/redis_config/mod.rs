@@ -18,6 +18,7 @@ use keypact_client::{Connection, Value};
 use crate::connect::Connect;
 use crate::failure::Failure;
 use report::Report;
+pub(crate) use settings::counterpart;
 
 const HEADING: &str = "Settings and users, instead of keys";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -69,6 +69,27 @@ fn treatment(name: &str) -> Option<Treatment> {
     TREATMENTS.iter().find(|(patterns, _)| matches(patterns)).map(|(_, treatment)| *treatment)
 }
 
+/// What to do instead of writing this directive of Redis into a node's file.
+pub(crate) fn counterpart(written: &str) -> Option<String> {
+    let name = written.to_ascii_lowercase().replace('_', "-");
+    let advice = match (name.as_str(), treatment(&name)?) {
+        ("requirepass", _) => "set `password` or `password_file`",
+        ("maxclients", _) => "set `connections` in [limits]",
+        ("replicaof" | "slaveof", _) => "set `join`",
+        ("masterauth" | "primaryauth", _) => "set `join_token`",
+        (_, Treatment::Users) => "create users with ACL SETUSER or `keypact import --acl`",
+        (_, Treatment::Cluster) => "run CONFIG SET once, and the cluster stores it",
+        (_, Treatment::EachNode) => {
+            return Some(format!("write `parameters = \"{}=VALUE\"`", name.escape_debug()));
+        }
+        // These patterns are wide enough to match a misspelled key of Keypact, such as `tls_crt`.
+        (_, Treatment::Ignored(_)) if written.contains('_') => return None,
+        (_, Treatment::Ignored(reason)) => return Some(format!("remove it ({reason})")),
+        (_, Treatment::Manual(advice)) => advice,
+    };
+    Some(advice.to_owned())
+}
+
 /// Directives with the same title replace each other, as aliases do. Each renamed command needs its own ACL rule, so it gets its own line.
 fn title(directive: &Directive) -> String {
     match directive.arguments.first().filter(|_| directive.name == "rename-command") {
