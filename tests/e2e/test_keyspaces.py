@@ -1,9 +1,12 @@
 """KEYSPACE, CLUSTER, databases, moves and splits with real processes."""
 
 import json
+import os
+import pty
+import subprocess
 import threading
 from collections import Counter
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 import redis
@@ -153,6 +156,37 @@ def test_command_line(shared_cluster):
     assert node.cli("keyspace", "create", "order", check=False).returncode == 1
     node.cli("keyspace", "drop", "order")
     assert "order" not in node.cli("keyspace", "list").stdout
+
+
+def test_drop_asks_at_a_terminal(shared_cluster):
+    node = shared_cluster.nodes[0]
+
+    def drop(typed, *flags):
+        """The exit code, and what the terminal shows."""
+        keyboard, terminal = pty.openpty()
+        with open(keyboard, "r+b", buffering=0) as screen:
+            screen.write(typed)
+            command = [node.binary, "keyspace", "drop", "asked", "--port", str(node.port), *flags]
+            code = subprocess.call(command, stdin=terminal, stdout=terminal, stderr=terminal, timeout=120)
+            os.close(terminal)
+            shown = b""
+            # Linux reports the end of a terminal as an error.
+            with suppress(OSError):
+                while part := screen.read(4096):
+                    shown += part
+        return code, shown.decode()
+
+    node.cli("keyspace", "create", "asked")
+    assert node("SET", "asked:1", "kept") == "OK"
+    for refusal in b"\n", b"no\n", b"\x04":
+        code, shown = drop(refusal)
+        assert code == 1 and 'Delete keyspace "asked"' in shown and f":{node.port}?" in shown
+    assert node("GET", "asked:1") == b"kept"
+    assert drop(b"y\n")[0] == 0 and node("GET", "asked:1") is None
+    assert drop(b"", "--if-exists") == (0, "keyspace asked absent\r\n")
+    for flag in "--yes", "--json":
+        node.cli("keyspace", "create", "asked")
+        assert "dropped" in drop(b"", flag)[1]
 
 
 def test_replicas_can_be_added_and_removed(shared_cluster):

@@ -1,5 +1,7 @@
 //! `keypact keyspace`: the `KEYSPACE` commands, with tables and JSON.
 
+use std::io::{self, IsTerminal};
+
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 
@@ -9,7 +11,7 @@ use self::options::{AlterArgs, option};
 use self::table_flags::RegionArgs;
 use super::node::Target;
 use crate::failure::Failure;
-use crate::output::{say, say_json};
+use crate::output::{counted, note, say, say_json};
 
 pub(crate) mod change;
 mod dry_run;
@@ -56,6 +58,7 @@ Examples:
   keypact keyspace drop cache
   keypact keyspace drop cart --keep --dry-run
 
+At a terminal, it asks before it deletes keys, unless --yes or --json is given.
 --keep copies the keys, and all keys of `default`, into new partitions of `default`. Clients are served meanwhile.";
 
 /// Create, change and inspect keyspaces
@@ -194,6 +197,9 @@ struct Remove {
     /// Succeed if there is no such keyspace
     #[arg(long)]
     if_exists: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
     /// Return the keys to `default` instead of deleting them
     #[arg(long)]
     keep: bool,
@@ -287,15 +293,42 @@ impl Remove {
             let change = keyspace.copying("DROP", vec!["KEEP".to_owned()], "keep", "dropped");
             if self.dry_run { change.dry_run() } else { change.run(&self.wait) }
         } else {
-            keyspace.change("DROP", &[], "dropped")
+            self.confirm().and_then(|()| keyspace.change("DROP", &[], "dropped"))
         };
         match result {
-            Err(failure) if self.if_exists && failure.text.starts_with("refused: no such keyspace") => {
-                keyspace.report("absent")
-            }
+            Err(failure) if self.if_exists && is_absent(&failure) => keyspace.report("absent"),
             result => result,
         }
     }
+
+    /// Asks only where a person can see the question and answer it.
+    fn confirm(&self) -> Result<(), Failure> {
+        let Named { name, target } = &self.keyspace;
+        if self.yes || target.json || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+            return Ok(());
+        }
+        let count = match self.keyspace.send("INFO", &[]) {
+            Ok(info) => info["keys"].as_u64(),
+            Err(failure) if is_absent(&failure) => return Err(failure),
+            // A keyspace that cannot be inspected can still be dropped.
+            Err(failure) => {
+                note(format!("warning: cannot count the keys: {}", failure.text));
+                None
+            }
+        };
+        let keys = count.map_or_else(|| "keys".to_owned(), |count| counted(count, "key"));
+        note(format!("Delete keyspace {name:?} and its {keys} at {}? [y/N]", target.describe()?));
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer).map_err(Failure::cannot)?;
+        if ["yes", "y"].iter().any(|word| answer.trim().eq_ignore_ascii_case(word)) {
+            return Ok(());
+        }
+        Err(Failure::wrong("not confirmed, so nothing was changed; in a script, pass --yes"))
+    }
+}
+
+fn is_absent(failure: &Failure) -> bool {
+    failure.text.starts_with("refused: no such keyspace")
 }
 
 impl Named {

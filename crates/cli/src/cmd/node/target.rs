@@ -107,6 +107,16 @@ impl Target {
         answer.map(|answer| answer.node).map_err(|error| Failure::cannot(explain(address, &error)))
     }
 
+    /// Tells a person which cluster this is: by the node that answered last, and by the context.
+    pub(crate) fn describe(&self) -> Result<String, Failure> {
+        let named = self.connect.addresses()?.join(", ");
+        let address = self.known.borrow().first().cloned().unwrap_or(named);
+        Ok(match self.connect.context() {
+            Some(name) => format!("{address} (context {name:?})"),
+            None => address,
+        })
+    }
+
     /// Warns of the keyspaces that would have fewer replicas without the node.
     pub(super) fn warn_of_lost_replicas(&self, node: u64) {
         // If no node answers, the change itself fails and says so.
