@@ -20,7 +20,8 @@ const POLICY_COLUMNS: [&str; 11] = [
     "state",
 ];
 /// Shown only where some keyspace sets them.
-const OPTIONAL_COLUMNS: [&str; 7] = ["feed", "rate", "home", "regions", "survive", "readers", "maxstaleness"];
+const OPTIONAL_COLUMNS: [&str; 8] =
+    ["storage", "feed", "rate", "home", "regions", "survive", "readers", "maxstaleness"];
 /// Prose is wrapped at this column.
 const WIDTH: u16 = 100;
 
@@ -82,9 +83,12 @@ pub(crate) fn rows(columns: &[&str], rows: &[Json]) -> String {
 
 /// As [`rows`], with those `optional` columns that are set in some row.
 pub(crate) fn rows_with(columns: &[&str], optional: &[&str], list: &[Json]) -> String {
-    let is_set =
-        |column: &&&str| list.iter().any(|row| row[column] != false && cell(column, &row[column]) != "-");
+    let is_set = |column: &&&str| list.iter().any(|row| !is_default(column, &row[column]));
     rows(&columns.iter().chain(optional.iter().filter(is_set)).copied().collect::<Vec<_>>(), list)
+}
+
+fn is_default(column: &str, value: &Json) -> bool {
+    *value == false || cell(column, value) == "-" || (column == "storage" && value == "memory")
 }
 
 pub(super) fn keyspaces(list: &Json) -> String {
@@ -175,6 +179,15 @@ pub(super) fn losses(list: &Json) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_storage_is_shown_once_a_keyspace_is_on_disk() {
+        let [memory, disk] =
+            ["memory", "disk"].map(|storage| serde_json::json!({ "name": "k", "storage": storage }));
+        assert!(info(&disk).contains("disk") && !info(&memory).contains("storage"));
+        let list = keyspaces(&Json::from(vec![memory, disk]));
+        assert!(list.contains("memory") && list.contains("disk"), "{list}");
+    }
 
     #[test]
     fn keys_are_shown_as_text_whatever_their_bytes() {
