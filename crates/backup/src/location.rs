@@ -357,6 +357,8 @@ pub(crate) fn configure(
         builder = builder.with_allow_http(url.scheme() == "http");
         builder = builder.with_config(Key::S3Endpoint, url.as_str().trim_end_matches('/'));
     }
+    // Some S3-compatible stores lack the bulk request, which the client would use even for one file.
+    builder = builder.with_disable_bulk_delete(true);
     // Retrying ends at whichever limit comes first, so the count must exceed what fits into the time.
     let backoff = BackoffConfig { max_backoff: RETRY_PAUSE_MAX, ..BackoffConfig::default() };
     let max_retries = RETRY_FOR.div_duration_f64(backoff.init_backoff) as usize;

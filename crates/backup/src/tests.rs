@@ -1,7 +1,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 
 use crate::internal::{Encoding, FeedStart, Keys, Protection, Series};
 use crate::location::configure;
@@ -145,6 +145,14 @@ fn an_encrypted_backup_is_continued_without_a_secret() -> Result<(), Box<dyn std
     }
     assert_eq!(changes(&reader)?, b"onetwothreefour");
     Ok(())
+}
+
+/// Guards `--keep` on stores that lack `POST /?delete`.
+#[test]
+fn s3_objects_are_deleted_singly() {
+    let keys = AmazonS3Builder::new().with_access_key_id("id").with_secret_access_key("secret");
+    let builder = configure(keys, "bucket", &S3Options::default()).unwrap();
+    assert_eq!(builder.get_config_value(&AmazonS3ConfigKey::DisableBulkDelete).as_deref(), Some("true"));
 }
 
 /// No client is built, so nothing can be sent.
