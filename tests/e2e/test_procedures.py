@@ -8,6 +8,7 @@ import subprocess
 import textwrap
 from contextlib import ExitStack, contextmanager
 
+import pytest
 from harness import BINARY, ROOT, Connection, wait_for
 
 HOSTS = ["db1", "db2", "db3"]
@@ -52,17 +53,40 @@ def shell(root, host, prefix):
             print(f"--- {host}\n{(directory / 'node.log').read_text()[-2500:]}")
 
 
-def test_the_procedures_work_as_written(network, tmp_path):
-    addresses = {host: network.add(n) for n, host in enumerate(HOSTS, 1)}
+@pytest.fixture
+def addresses(network):
+    return {host: network.add(n) for n, host in enumerate(HOSTS, 1)}
+
+
+@pytest.fixture
+def shells(network, addresses, tmp_path):
     (tmp_path / "hosts").write_text("".join(f"{address} {host}\n" for host, address in addresses.items()))
     (tmp_path / "keypact").symlink_to(os.path.abspath(BINARY))
     with ExitStack() as stack:
-        shells = {host: stack.enter_context(shell(tmp_path, host, network.enter(n))) for n, host in enumerate(HOSTS, 1)}
-        for hosts, commands in steps():
-            for host in hosts:
-                shells[host](commands)
-        for address in addresses.values():
-            with Connection(address, 7001) as node:
-                assert node("AUTH", SECRETS["KEYPACT_PASSWORD"]) == "OK"
-                wait_for(lambda: node("GET", "greeting") == b"hello")
-                wait_for(lambda: [row[1] for row in node("KEYSPACE", "NODES")] == [2, 3, 4])
+        yield {host: stack.enter_context(shell(tmp_path, host, network.enter(n))) for n, host in enumerate(HOSTS, 1)}
+
+
+def test_the_procedures_work_as_written(shells, addresses):
+    for hosts, commands in steps():
+        for host in hosts:
+            shells[host](commands)
+    for address in addresses.values():
+        with Connection(address, 7001) as node:
+            assert node("AUTH", SECRETS["KEYPACT_PASSWORD"]) == "OK"
+            wait_for(lambda: node("GET", "greeting") == b"hello")
+            wait_for(lambda: [row[1] for row in node("KEYSPACE", "NODES")] == [2, 3, 4])
+
+
+def test_nodes_from_init_and_node_add_are_replaced_under_their_names(shells):
+    serve = "keypact serve --config ../cluster/node-{} 2>> node.log"
+    settle = "until keypact status --check; do kill -0 $!; sleep 0.2; done; keypact rebalance"
+    shells["db1"]("keypact init --nodes db1:7001,db2:7001 --out ../cluster")
+    for n in (1, 2):
+        shells[f"db{n}"](f"{serve.format(n)} &")
+    shells["db1"](f"{settle}; keypact node add --dir ../cluster --at db3:7001")
+    shells["db3"](f"{serve.format(3)} & {settle}")
+    for n in (2, 3):
+        run = shells[f"db{n}"]
+        run(f"kill $!; wait $!; rm -r ../cluster/node-{n}/data")
+        run(f"{serve.format(n)} --join db1:7001 & {settle}")
+        run(f"grep 'joined the cluster.* node={n} incarnation=2' node.log")

@@ -213,7 +213,9 @@ fn write_node(
         password: plan.password,
     };
     let index = plan.members.iter().position(|member| member.id == *id).expect("a founder is a member");
-    write_private(&directory.join(CONFIG), &plan.regions.configure(index, &template.text_with(keys)))
+    let mut keys = keys.to_vec();
+    keys.extend(advertise_setting(identity.me()).map(|address| ("advertise", address)));
+    write_private(&directory.join(CONFIG), &plan.regions.configure(index, &template.text_with(&keys)))
 }
 
 /// Creates a directory that only its owner can read: a node's identity holds the cluster's secret.
@@ -562,6 +564,11 @@ pub(crate) fn listen_at(address: &str) -> String {
     }
 }
 
+/// The member's address, unless `resp` states it. The configuration must have it, so that it outlives a lost data directory.
+fn advertise_setting(member: &Member) -> Option<&str> {
+    (listen_at(&member.resp) != member.resp).then_some(member.resp.as_str())
+}
+
 /// Another node's configuration, adapted to this member.
 fn config_for(text: &str, member: &Member) -> String {
     let [resp, peer, http] =
@@ -573,6 +580,9 @@ fn config_for(text: &str, member: &Member) -> String {
         ("peer", peer.to_string()),
         ("http", http.to_string()),
     ];
+    unplaced.extend(
+        advertise_setting(member).map(|address| ("advertise", toml::Value::from(address).to_string())),
+    );
     let lines = text.lines().map(|line| {
         let key = line.split_once('=').map_or("", |(key, _)| key.trim());
         if let Some(index) = unplaced.iter().position(|(name, _)| key == *name) {

@@ -24,10 +24,11 @@ impl Template<'_> {
             None => format!("# {key} = {example}"),
         };
         let password = line("password", self.password, "\"...\"");
+        let given = |key: &str| values.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
+        let advertise = line("advertise", given("advertise"), "\"HOST:PORT\"");
         let optional = keys::all().filter(|key| !key.example.is_empty()).map(
             |keys::Key { name: key, example, about, .. }| {
-                let value = values.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
-                format!("# {about}\n{}\n", line(key, value, example))
+                format!("# {about}\n{}\n", line(key, given(key), example))
             },
         );
         let defaults = Config::new("data".into());
@@ -43,7 +44,11 @@ id = {id}
 # Holds the log, the checkpoints and the node's identity (cluster, id, members, peer secret).
 dir = \"data\"
 
-# Where to listen. Peers and clients know the node by the addresses given when it was added.
+# The address by which the cluster knows this node, if that is not `resp`. It cannot change.
+# An empty node that joins with this address replaces this one.
+{advertise}
+
+# Where to listen.
 resp = {resp}
 peer = {peer}
 http = {http}
