@@ -44,7 +44,7 @@ def test_a_refused_join_changes_nothing(node, tmp_path):
         (["--join-token", TOKEN], "the join token is wrong"),
         (["--join-token", token, "--election-timeout-ms", 900], "election_timeout_ms must be 300"),
         (["--join-token", token, "--connections", 0], "connections must be at least 1"),
-        (["--join-token", token, "--id", 1], "would join as node 2"),
+        (["--join-token", token, "--id", 1], "would join as node 2. To replace node 1, set --advertise"),
         (["--join-token", token, "--resp", address(node)], "cannot listen"),
     ]:
         assert reason in FlagNode(tmp_path / "new", port, "--join", address(node), *flags).refusal()
@@ -78,6 +78,12 @@ def test_nodes_create_and_join_a_cluster_over_tls(tmp_path):
         wait_for(lambda: "joined the cluster" in second.log() and status(env) == 0, "a healthy cluster", timeout=60)
         assert status({}) != 0
         assert "the cluster uses TLS" in FlagNode(tmp_path / "plain", free_port(), *flags[:-1]).refusal()
+        # The certificate does not name this address.
+        for role in ([], ["--gateway"]):
+            stranger = FlagNode(tmp_path / "stranger", free_port(), *flags[1:], *role, **env)
+            stranger.command[stranger.command.index(stranger.address)] = f"127.0.0.2:{stranger.port}"
+            log = stranger.refusal()
+            assert "list 127.0.0.2 as a subject alternative name" in log and "joined the cluster" not in log
 
 
 def test_a_waiting_node_stops_on_sigterm(tmp_path):

@@ -53,4 +53,5 @@ pub use shutdown::Shutdown;
 pub mod internal {
     pub use crate::platform::listen::listen;
     pub use crate::runtime::counting::{CountError, Workload};
+    pub use crate::tls::check_certificate;
 }

@@ -51,9 +51,12 @@ pub(super) struct Loader {
 
 impl Loader {
     pub(super) fn new(files: &TlsFiles, identity: &Identity) -> Result<(Loader, Configs), String> {
-        let name =
-            server_name(&identity.me().peer).map_err(|error| format!("{}: {error}", identity.me().peer))?;
-        let (is_strict, seen) = (identity.members.len() > 1, (read_all(files), true));
+        Loader::at_address(files, &identity.me().peer, identity.members.len() > 1)
+    }
+
+    fn at_address(files: &TlsFiles, peer: &str, is_strict: bool) -> Result<(Loader, Configs), String> {
+        let name = server_name(peer).map_err(|error| format!("{peer}: {error}"))?;
+        let seen = (read_all(files), true);
         let mut loader = Loader { files: files.clone(), name, is_strict, seen, next_warning: 0, expiry: 0 };
         loader.load().map(|configs| (loader, configs))
     }
@@ -164,6 +167,14 @@ impl Loader {
         tracing::warn!("{problem}");
         Ok(())
     }
+}
+
+/// Checks that a member of a cluster could start with these files, if others dial it at the `host:port` in `peer`.
+///
+/// # Errors
+/// A sentence that names the file and its problem.
+pub fn check_certificate(files: &TlsFiles, peer: &str) -> Result<(), String> {
+    Loader::at_address(files, peer, true).map(drop)
 }
 
 /// The name that the certificate at `host:port` must have.

@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
+pub use certificates::check_certificate;
 pub(crate) use certificates::{Configs, server_name};
 pub(crate) use session::Session;
 

@@ -23,7 +23,8 @@ pub(super) fn run(
     let directory = config.settings.folder.clone();
     if !config.first_start.bootstrap && config.first_start.join.is_empty() {
         return Err(Failure::cannot(format!(
-            "{} holds no node: run `keypact init`, or pass --join to join a cluster, or --bootstrap to create one",
+            "{} holds no node: run `keypact init`, or pass --join to join a cluster, or --bootstrap to create one. \
+             To replace a node that has lost its data, pass --join with the other nodes' addresses",
             directory.display()
         )));
     }
@@ -95,14 +96,21 @@ fn advertised(config: &Config, port: Option<u16>) -> Result<Member, Failure> {
         address.map(|text| address::parse(text)).transpose().map_err(Failure::cannot)
     };
     let (host, given_port) = split(start.advertise.as_ref().or(bind.resp.as_ref()))?.unzip();
-    let host = match host {
-        Some(host) if !ports::ip(&host).is_some_and(|ip| ip.is_unspecified()) => Some(host),
-        None if start.join.is_empty() => Some("127.0.0.1".to_owned()),
-        _ => start
+    let routed_host = || {
+        start
             .join
             .iter()
             .filter(|_| start.advertise.is_none())
-            .find_map(|address| local_host_towards(address)),
+            .find_map(|address| local_host_towards(address))
+    };
+    let host = match host {
+        // A gateway may take only local clients, but its peers must still reach it.
+        Some(host) if config.options.gateway && ports::is_loopback(&host) => {
+            routed_host().filter(|routed| !ports::is_loopback(routed)).or(Some(host))
+        }
+        Some(host) if !ports::ip(&host).is_some_and(|ip| ip.is_unspecified()) => Some(host),
+        None if start.join.is_empty() => Some("127.0.0.1".to_owned()),
+        _ => routed_host(),
     };
     let host = host.ok_or_else(|| {
         Failure::cannot("pass --advertise HOST:PORT, with a host at which others can reach this node")

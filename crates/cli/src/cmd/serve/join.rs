@@ -50,6 +50,7 @@ pub(super) fn run(
     let token = config.options.join_token.as_ref().ok_or_else(|| {
         Failure::cannot("--join needs --join-token, --join-token-file or KEYPACT_JOIN_TOKEN; `keypact node token` prints the token")
     })?;
+    check_certificate(config, &member)?;
     let (own, is_done) = (member.resp.clone(), AtomicBool::new(false));
     let request = Request::new(member, &config.settings, &config.options);
     let mut joiner = Joiner { config, token, credentials: credentials(config)?, request };
@@ -68,6 +69,29 @@ pub(super) fn run(
         is_done.store(true, Ordering::Relaxed);
         outcome
     })
+}
+
+/// A node with a certificate that its peers reject would become a member that can never start.
+fn check_certificate(config: &Config, member: &Member) -> Result<(), Failure> {
+    let Some(files) = &config.options.tls else { return Ok(()) };
+    keypact_server::internal::check_certificate(files, &member.peer).map_err(|problem| {
+        Failure::cannot(format!(
+            "{problem}\nThe node has not joined. It would advertise {}; see --advertise and `keypact cert`.",
+            member.resp
+        ))
+    })
+}
+
+/// The cluster recognizes a replacement by its address, so another id than the configured one usually means a wrong address.
+fn check_offer(configured_id: Option<u64>, offer: &Member) -> Result<(), Failure> {
+    match configured_id {
+        Some(id) if id != offer.id => Err(Failure::cannot(format!(
+            "the configuration is for node {id}, but at {} this node would join as node {}. To replace node {id}, set \
+             --advertise to its address in `keypact node list`. Change the `id` setting only if this is meant to be another node",
+            offer.resp, offer.id
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// With these, this node reaches the client ports of the others.
@@ -97,13 +121,8 @@ impl Joiner<'_> {
                     Response::Refused(reason) => {
                         return Err(Failure::cannot(format!("cannot join through {address}: {reason}")));
                     }
-                    Response::Offered(member) if self.config.id.is_some_and(|id| id != member.id) => {
-                        return Err(Failure::cannot(format!(
-                            "this node would join as node {}: remove the `id` setting",
-                            member.id
-                        )));
-                    }
                     Response::Offered(member) => {
+                        check_offer(self.config.id, &member)?;
                         self.request.member = member;
                         continue;
                     }
