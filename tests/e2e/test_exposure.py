@@ -65,6 +65,20 @@ def test_a_restore_opens_a_cluster_only_if_asked_to(node, make_cluster, tmp_path
     assert is_open() and report["warnings"][-1].endswith(f"without a password as: {name}")
 
 
+def test_a_restore_says_that_it_has_locked_its_user_out(node, tmp_path):
+    with node.connect() as admin:
+        assert admin("ACL", "SETUSER", "admin", "on", ">secret", "+@all") == admin("AUTH", "admin", "secret") == "OK"
+        for number, rules in enumerate([["off"], ["resetpass", ">old"], ["-backup"]]):
+            backup = tmp_path / str(number)
+            assert admin("ACL", "SETUSER", "default", *rules) == "OK"
+            node.cli("backup", backup, "--user", "admin", "--password", "secret")
+            usable = ("ACL", "SETUSER", "default", "on", "resetpass", ">new", "+@all")
+            assert admin(*usable) == "OK"
+            report = json.loads(node.cli("restore", backup, "--password", "new", "--json").stdout)
+            assert report["users"] == ["admin", "default"] and "lost its access" in report["warnings"][-1], rules
+            assert admin(*usable) == "OK"
+
+
 def test_a_node_beyond_loopback_warns_while_a_user_needs_no_password(network, make_cluster):
     node = make_cluster(1, network=network).nodes[0]
 

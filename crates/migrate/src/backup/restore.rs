@@ -14,7 +14,7 @@ use super::progress::Progress;
 use super::session::{Error, Session};
 use super::summary::Summary;
 use super::survey::Survey;
-use super::users::UserFilter;
+use super::users::{UserFilter, Users};
 use super::{ranges, time};
 use crate::failure::Failure;
 use crate::output::{agreeing, counted, note};
@@ -58,7 +58,8 @@ impl Restore<'_> {
         let survey = Survey::plan(&candidate, self.at_ms, self.keyspace, keys)?;
         let was_protected = self.requires_password();
         let mut indexes = SavedIndexes::default();
-        let open = self.verify(&candidate.backup, survey.as_ref(), was_protected, &mut indexes)?;
+        let users = self.verify(&candidate.backup, survey.as_ref(), &mut indexes)?;
+        let open = if was_protected { self.check_open_users(&users)? } else { String::new() };
         let mut summary = Summary::new(candidate.backup.manifest());
         survey.iter().flat_map(|survey| &survey.warnings).for_each(|warning| summary.warn(warning.clone()));
         let load = Load {
@@ -91,6 +92,7 @@ impl Restore<'_> {
         let at_ms = self.at_ms.unwrap_or(candidate.range.to_ms);
         summary.extra =
             json!({ "at_ms": at_ms, "changes": survey.as_ref().map_or(0, |survey| survey.changes) });
+        summary.extra["users"] = json!(users.all);
         if let Some((survey, tally)) = survey.zip(tally) {
             note(format!("applied {}, up to {}", counted(survey.changes, "change"), time::show(at_ms)));
             count_keys(&mut summary, &survey, &tally);
@@ -98,22 +100,21 @@ impl Restore<'_> {
         Ok(summary)
     }
 
-    /// Checks the full backup. Returns the names of the users that would open a protected cluster, if the flags allow that.
+    /// Checks the full backup. Returns the users that will be restored.
     fn verify(
         &self,
         backup: &Reader,
         survey: Option<&Survey>,
-        is_protected: bool,
         indexes: &mut SavedIndexes,
-    ) -> Result<String, Failure> {
-        let checks_users = is_protected && !self.skip_users && self.keyspace.is_none();
+    ) -> Result<Users, Failure> {
+        let restores_users = !self.skip_users && self.keyspace.is_none();
         let rows = survey.and_then(|survey| survey.rows.as_ref());
         let mut users = UserFilter::default();
         let mut inspect = |bytes: &[u8]| -> Result<(), Failure> {
             if self.keyspace.is_some() {
                 indexes.read(bytes)?;
             }
-            checks_users
+            restores_users
                 .then(|| users.pass(bytes))
                 .transpose()
                 .map(drop)
@@ -121,7 +122,12 @@ impl Restore<'_> {
         };
         verify(backup, &mut |file| if rows.is_none() { inspect(file) } else { Ok(()) })?;
         rows.map_or(Ok(()), |rows| inspect(rows))?;
-        let open = users.open_users().join(", ");
+        Ok(users.into_users())
+    }
+
+    /// Returns the names of the users that would open a protected cluster, if the flags allow that.
+    fn check_open_users(&self, users: &Users) -> Result<String, Failure> {
+        let open = users.open.join(", ");
         if !open.is_empty() && !self.allow_no_password {
             return Err(Failure::cannot(format!(
                 "this cluster requires a password, and the backup has users that need none: {open}. Nothing was restored. \

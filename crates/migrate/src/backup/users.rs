@@ -1,4 +1,4 @@
-//! The users in a backup's stream: which of them need no password, and the stream without them.
+//! The users in a backup's stream: their names, which of them need no password, and the stream without them.
 
 use bytes::{Bytes, BytesMut};
 use keypact_data::Command;
@@ -9,6 +9,14 @@ use keypact_resp::ErrorReply;
 /// The number of the catalog's table of users in the backup format.
 const USERS_TABLE: u64 = 4;
 
+/// Names of users, escaped for printing.
+#[derive(Default)]
+pub(super) struct Users {
+    pub(super) all: Vec<String>,
+    /// Those that anyone can log in as, even at a node with a configured password.
+    pub(super) open: Vec<String>,
+}
+
 /// Takes a backup's files in order.
 #[derive(Default)]
 pub struct UserFilter {
@@ -18,7 +26,7 @@ pub struct UserFilter {
 
 #[derive(Default)]
 struct Sorted {
-    open_users: Vec<String>,
+    users: Users,
     other_records: BytesMut,
 }
 
@@ -29,9 +37,9 @@ impl UserFilter {
         Ok(self.sink.other_records.split().freeze())
     }
 
-    /// The users so far that anyone can log in as, even at a node with a configured password.
-    pub fn open_users(self) -> Vec<String> {
-        self.sink.open_users
+    /// The users so far.
+    pub(super) fn into_users(self) -> Users {
+        self.sink.users
     }
 }
 
@@ -47,9 +55,13 @@ impl Sink for Sorted {
         let any_password = Some([b'0'; 64]);
         if table != USERS_TABLE {
             put_row(table, key, value, &mut self.other_records);
-        } else if User::decode(value).is_some_and(|user| user.at_node(any_password).is_open()) {
-            self.open_users.push(key.escape_ascii().to_string());
+            return Ok(());
         }
+        let name = key.escape_ascii().to_string();
+        if User::decode(value).is_some_and(|user| user.at_node(any_password).is_open()) {
+            self.users.open.push(name.clone());
+        }
+        self.users.all.push(name);
         Ok(())
     }
 

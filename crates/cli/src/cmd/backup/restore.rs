@@ -8,14 +8,15 @@ use keypact_migrate::backup::full::cluster_time_ms;
 use keypact_migrate::backup::keyspaces::Regions;
 use keypact_migrate::backup::ranges;
 use keypact_migrate::backup::restore::{self, Login};
+use keypact_migrate::backup::summary::Summary;
 use serde_json::json;
 
 use super::secrets::DecryptFlags;
 use super::{S3Flags, check, open_session};
-use crate::connect::Connect;
+use crate::connect::{Connect, is_denial};
 use crate::failure::Failure;
 use crate::input::{moment, size};
-use crate::output::{say, say_json};
+use crate::output::{note, say, say_json};
 
 const AFTER: &str = "\
 Examples:
@@ -27,8 +28,12 @@ Examples:
 
 The cluster may have any number of nodes, and must hold no keys. Every checksum is verified before anything changes. Until the restore finishes, clients get -LOADING. If it is interrupted, run it again.
 With --keyspace, all this holds for that keyspace alone, and the others keep serving.
+Without --keyspace or --skip-users, the backup's users replace those of the same name, including `default`.
 To find the time of a mistake for --at, use `keypact changes`.
 Exit codes: 0 done; 1 the backup is damaged or incomplete; 2 any other failure.";
+
+const LOCKED_OUT: &str = "the backup has replaced the user that ran this restore, and that login has lost its access: \
+log in as one of the backup's users, or see `keypact operator-password --help`";
 
 /// Load a backup into a running cluster that holds no keys, or one keyspace into any cluster
 #[derive(clap::Args)]
@@ -104,8 +109,28 @@ impl Restore {
                 Login::Anonymous => open_session(&self.connect.anonymous()),
             },
         };
-        let summary = command.run(backups, &keys)?;
+        let mut summary = command.run(backups, &keys)?;
+        self.report_users(&mut summary);
         summary.print("restored", began.elapsed(), self.json)
+    }
+
+    /// Names the restored users, and warns if they have locked out whoever runs this command.
+    fn report_users(&self, summary: &mut Summary) {
+        let users = summary.extra["users"].as_array().into_iter().flatten();
+        let names: Vec<&str> = users.filter_map(serde_json::Value::as_str).collect();
+        if names.is_empty() {
+            return;
+        }
+        note(format!("these users now have the backup's passwords and rules: {}", names.join(", ")));
+        // Only a login can tell, because a password may also come from a node's settings.
+        let is_locked_out = match open_session(&self.connect) {
+            Ok(mut session) => session.info().is_err_and(|error| error.has_code("NOPERM")),
+            // `ERR AUTH` means that `default` now needs no password, which has a warning of its own.
+            Err(failure) => is_denial(&failure) && !failure.text.contains("ERR AUTH "),
+        };
+        if is_locked_out {
+            summary.warn(LOCKED_OUT.to_owned());
+        }
     }
 
     /// A relative moment counts from the cluster's time, since the clock of this host may be wrong.
