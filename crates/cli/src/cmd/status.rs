@@ -125,7 +125,7 @@ impl Status {
         let view = View::new(&first, &answers, &snapshot);
         match self.json {
             true => say_json(&view)?,
-            false => view.say(),
+            false => view.say(if asking.tls.is_some() { "https" } else { "http" }),
         }
         let serving = view.groups.iter().filter(|row| row.copy.is_none());
         let mut default = serving.filter(|row| row.keyspace == DEFAULT_GROUP).map(|row| &row.group);
@@ -268,7 +268,8 @@ impl View {
         }
     }
 
-    fn say(&self) {
+    /// `scheme` is that of the HTTP ports, which use TLS exactly if the client ports do.
+    fn say(&self, scheme: &str) {
         let dash = || "-".to_owned();
         let rows: Vec<Vec<String>> = self
             .nodes
@@ -279,7 +280,7 @@ impl View {
                 let role = node.role.clone().unwrap_or_else(dash);
                 let (resp, peer) = (node.resp.clone(), node.peer.clone());
                 let seat = node.seat.clone().unwrap_or_else(dash);
-                let http = format!("http://{}", node.http);
+                let http = format!("{scheme}://{}", node.http);
                 vec![
                     node.id.to_string(),
                     resp,
