@@ -152,6 +152,10 @@ def test_the_command_line_manages_a_cluster_over_tls(tmp_path):
         users = b"ACL SETUSER admin on >pw +@admin +keyspace +@connection\nACL SETUSER default off\n"
         assert subprocess.check_output(redis_cli, input=users, timeout=30) == b"OK\nOK\n"
         flags = ["--endpoints", f"rediss://localhost:{port}", "--cacert", ca, "--user", "admin", "--password", "pw"]
-        for line in ("backup b", "restore b", "node add", "keyspace create k", "rebalance", "verify", "status"):
-            keypact(*line.split(), *flags, cwd=tmp_path)
+        for line in ("backup b", "restore b", "node add", "keyspace create k", "rebalance", "verify"):
+            assert "lost its access" not in keypact(*line.split(), *flags, cwd=tmp_path).stderr
+        assert " https://127.0.0.1:" in keypact("status", *flags).stdout
+        authority = ca.read_text()
+        refused = keypact("cert", "--new-authority", "--host", "db1", "--out", "db1", cwd=tmp_path, check=False)
+        assert "leave out --new-authority" in refused.stderr and ca.read_text() == authority
         assert "certificate" in keypact("status", "--tls", "--port", port, check=False).stderr

@@ -28,18 +28,22 @@ const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 const AFTER: &str = "\
 Examples:
+  keypact cert --dir cluster --new-authority --host db1 --out db1-tls
   keypact cert --dir cluster --host db4,10.0.0.4 --out db4-tls     for a node that will join
   keypact cert --dir cluster --host db1 --out cluster/node-1/tls   renew a running node's
 
 Writes node.crt, node.key and ca.crt, replacing earlier ones. A running node reloads them within two seconds.";
 
-/// Issue a certificate from the authority that `init --tls` or `up --tls` created
+/// Issue a node's certificate from the cluster's own authority
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(crate) struct Cert {
     /// The cluster's directory, which contains tls/ca.key
     #[arg(long, default_value = "./keypact-data")]
     dir: PathBuf,
+    /// First create the authority in --dir, as `init --tls` and `up --tls` do; an existing one is never replaced
+    #[arg(long)]
+    new_authority: bool,
     /// Names and IP addresses of the node; loopback is always included
     #[arg(long, required = true, value_delimiter = ',', value_parser = address::host)]
     host: Vec<String>,
@@ -56,6 +60,9 @@ pub(crate) struct Cert {
 
 impl Cert {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        if self.new_authority {
+            self.create_first_authority()?;
+        }
         let hosts: Vec<&str> = self.host.iter().map(String::as_str).collect();
         issue(&self.dir.join(DIRECTORY), &self.out, &hosts, self.days)?;
         let [cert, key, ca] =
@@ -67,6 +74,18 @@ impl Cert {
         }
         say(format!("Wrote {cert}, {key} and {ca}, valid for {}.", counted(self.days, "day")));
         Ok(())
+    }
+
+    /// Nodes that trust an earlier authority would reject every certificate of its replacement.
+    fn create_first_authority(&self) -> Result<(), Failure> {
+        let files = ["ca.key", "ca.crt"].map(|name| self.dir.join(DIRECTORY).join(name));
+        match files.iter().find(|path| path.exists()) {
+            Some(path) => Err(Failure::cannot(format!(
+                "{} exists: leave out --new-authority to use that authority, or choose another --dir",
+                path.display()
+            ))),
+            None => create_authority(&self.dir).map(drop),
+        }
     }
 }
 
@@ -90,8 +109,12 @@ pub(crate) fn issue_for_node(cluster: &Path, node: &Path, hosts: &[&str]) -> Res
 
 fn issue(authority: &Path, out: &Path, hosts: &[&str], days: u32) -> Result<(), Failure> {
     let read = |name: &str| {
-        let with_advice =
-            |failure: Failure| Failure::cannot(format!("{}; `keypact init --tls` creates it", failure.text));
+        let with_advice = |failure: Failure| {
+            Failure::cannot(format!(
+                "{}; `keypact init --tls` or `keypact cert --new-authority` creates it",
+                failure.text
+            ))
+        };
         KeyFile::read(&authority.join(name)).map(|file| file.ascii_text()).map_err(with_advice)
     };
     let issuer = Issuer::new(authority_parameters(), KeyPair::from_pem(&read("ca.key")?).map_err(failed)?);
