@@ -25,6 +25,7 @@ from pathlib import Path
 import pytest
 import yaml
 from harness import BINARY, ROOT, Connection, up, wait_for
+from hosts import named_hosts
 from private_root import container, copy_of_this_system
 from test_manual import check_readme_example
 
@@ -193,6 +194,32 @@ def test_the_debian_package_serves_and_keeps_settings_and_data(packages, system,
     assert not enabled.is_symlink() and not system.path(SETTINGS).exists()
     assert not system.path("/usr/bin/keypact").exists()
     assert list(system.path("/var/lib/keypact/node").iterdir())
+
+
+def check_gateway_example(ops):
+    """Continues the production page, with `ops` as the application's host."""
+    page = (ROOT / "docs/operate/gateways.md").read_text().partition("\n## ")[0].replace("app1", "ops")
+    ops.type(page)
+    assert "Connection refused" in ops.attempt("ssh db1 redis-cli -h ops -p 7001 PING")[1]
+    # Without `advertise`, it takes the address by which it reaches the nodes, which its certificate lacks.
+    ops.run("systemctl stop keypact")
+    _, log = ops.attempt(f"env $(grep -v ADVERTISE {SETTINGS}) keypact serve --dir unnamed")
+    assert "has not joined. It would advertise 192.0.2." in log
+
+
+@pytest.mark.timeout(900)
+def test_the_production_page_works_as_written(packages, scratch, network):
+    with named_hosts(["db1", "db2", "db3", "ops"], network, scratch) as hosts:
+        ops = hosts.pop("ops")
+        ops.run("mkdir cluster; cd cluster")
+        shutil.copy(package(packages, ".deb"), ops.path("/root/cluster/keypact.deb"))
+        ops.type((ROOT / "docs/operate/production.md").read_text())
+        for host in hosts.values():
+            for secret in (SETTINGS, "/etc/keypact/tls/node.key"):
+                assert host.path(secret).stat().st_mode & 0o777 == 0o600
+            # Once for the upgrade, and once before the restore.
+            assert host.path("/run/keypact.log").read_text().count("stopped as asked") == 2
+        check_gateway_example(ops)
 
 
 def test_the_wheel_installs_a_command_and_a_module(packages, scratch):
