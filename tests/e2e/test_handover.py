@@ -105,6 +105,39 @@ def test_a_stopping_node_serves_until_its_clients_have_left(make_cluster):
     assert node.process.wait(60) == 0
 
 
+def test_a_client_inside_a_transaction_is_awaited_and_notified_at_its_end(make_cluster):
+    node = make_cluster(2, **PATIENT).nodes[0]
+    cases = [
+        (["WATCH a"], "UNWATCH", "OK"),
+        (["MULTI"], "DISCARD", "OK"),
+        (["WATCH a", "MULTI", "SET a 1"], "EXEC", ["OK", "PONG"]),
+    ]
+    clients = [subscriber(node) for _ in cases]
+    for client, (commands, _, _) in zip(clients, cases, strict=True):
+        assert {client(*command.split()) for command in commands} <= {"OK", "QUEUED"}
+    with subscriber(node) as outside:
+        node.process.terminate()
+        assert outside.read_any()[0] == b"MOVING"
+    for client, (_, end, reply) in zip(clients, cases, strict=True):
+        with client:
+            assert client("PING") in ("PONG", "QUEUED")
+            assert (client(end), client.pushes) == (reply, [])
+            assert client.read_any()[0] == b"MOVING"
+    assert node.process.wait(60) == 0
+
+
+def test_a_client_that_is_always_inside_a_transaction_is_notified_after_an_exec(make_cluster):
+    node = make_cluster(2, **PATIENT).nodes[0]
+    with subscriber(node) as client:
+        assert client("MULTI") == "OK"
+        node.process.terminate()
+        while not client.pushes:
+            client.socket.sendall(b"SET a 1\r\nEXEC\r\nMULTI\r\n")
+            assert (client.read(), client.read(), client.pushes) == ("QUEUED", ["OK"], [])
+            assert client.read() == "OK"
+    assert node.process.wait(60) == 0
+
+
 @pytest.mark.parametrize("settings", [{}, {"handover_node_redis": True}, {"handover_ms": 0}, {"local_scans": True}])
 def test_a_node_neither_notifies_nor_awaits_clients_that_cannot_move(make_cluster, settings):
     node = make_cluster(2, **PATIENT | settings).nodes[0]

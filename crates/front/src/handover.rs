@@ -1,6 +1,7 @@
 //! Hands the clients that have sent `CLIENT MAINT_NOTIFICATIONS` to other nodes, before this one stops.
 //!
 //! Each gets the push `MOVING id seconds host:port`. The node keeps serving until they have left, or seem to be idle.
+//! A client that moved inside `WATCH` or `MULTI` would lose its transaction, so the push follows the end of that.
 //! See `docs/decisions/0100-handover-of-clients.md`.
 
 use std::collections::BTreeMap;
@@ -25,8 +26,10 @@ const MOVED_SECONDS: i64 = 30;
 /// A client that is given no address reconnects after half of this.
 const RECONNECT_SECONDS: i64 = 1;
 
-/// A connection that has been notified.
-struct Notified {
+/// A connection that should move.
+struct Leaving {
+    /// False while its transaction holds the push back.
+    is_notified: bool,
     /// How many of its commands were answered at the last look.
     answered: u64,
     /// Until when the node waits for it to leave.
@@ -37,7 +40,7 @@ pub struct ClientHandover {
     includes_node_redis: bool,
     /// A client that has sent nothing for this long is taken to be idle.
     idle_ns: u64,
-    notified: BTreeMap<SessionId, Notified>,
+    leaving: BTreeMap<SessionId, Leaving>,
 }
 
 impl ClientHandover {
@@ -46,24 +49,25 @@ impl ClientHandover {
         (options.handover_ms > 0 && !options.local_scans).then(|| ClientHandover {
             includes_node_redis: options.handover_node_redis,
             idle_ns: options.handover_ms * MS / 2,
-            notified: BTreeMap::new(),
+            leaving: BTreeMap::new(),
         })
     }
 
-    /// Notifies the connections that are new, and returns whether none is worth waiting for. O(connections).
+    /// Notifies the connections that have become ready to move, and returns whether none is worth waiting for. O(connections).
     pub(crate) fn advance(&mut self, host: &mut Host, sentinel: &Sentinel) -> bool {
         self.notify(host, sentinel);
         let now_ns = host.context.now_ns;
-        self.notified.retain(|id, notified| {
+        self.leaving.retain(|id, leaving| {
             let Some(connection) = host.world.clients.get(*id) else { return false };
             let is_working = connection.awaits_turn()
                 || (connection.in_flight() > 0 && !host.node.client_state(*id).blocked);
-            if is_working || connection.answered() != notified.answered {
-                *notified = Notified { answered: connection.answered(), until_ns: now_ns + self.idle_ns };
+            if is_working || connection.answered() != leaving.answered {
+                leaving.answered = connection.answered();
+                leaving.until_ns = now_ns + self.idle_ns;
             }
             true
         });
-        self.notified.values().all(|notified| notified.until_ns <= now_ns)
+        self.leaving.values().all(|leaving| leaving.until_ns <= now_ns)
     }
 
     fn notify(&mut self, host: &mut Host, sentinel: &Sentinel) {
@@ -72,7 +76,8 @@ impl ClientHandover {
         let mut pushes = Vec::new();
         for connection in host.world.clients.iter() {
             let Some(request) = connection.profile.handover else { continue };
-            if self.notified.contains_key(&connection.id) || !self.can_move(host, connection, request) {
+            let is_notified = self.leaving.get(&connection.id).is_some_and(|leaving| leaving.is_notified);
+            if is_notified || !self.can_move(host, connection, request) {
                 continue;
             }
             if NodeBug::HandoverLost.is_planted() && connection.in_flight() == 0 {
@@ -87,15 +92,31 @@ impl ClientHandover {
             // An idle client leaves at once, or else only with its next command, which may never come.
             let grace_ns = if target.is_null() { self.idle_ns } else { self.idle_ns / 4 };
             let until_ns = (host.context.now_ns + grace_ns).max(connection.active_ns + self.idle_ns);
-            self.notified.insert(connection.id, Notified { answered: connection.answered(), until_ns });
+            let leaving = Leaving { is_notified: false, answered: connection.answered(), until_ns };
+            // A busy client may never be seen between two transactions, but it is there after each `EXEC`.
+            let exec = connection.running_exec();
+            if exec.is_none() && is_in_transaction(host, connection) {
+                self.leaving.entry(connection.id).or_insert(leaving);
+                continue;
+            }
+            self.leaving.insert(connection.id, Leaving { is_notified: true, ..leaving });
             // Pools ignore an id that they have seen, so it must differ for another node's stop, and for a connection that comes later.
             let id = Value::Integer(host.context.wall_ms.cast_signed());
-            pushes.push((connection.id, vec![Value::bulk("MOVING"), id, Value::Integer(seconds), target]));
+            pushes.push((
+                connection.id,
+                exec,
+                vec![Value::bulk("MOVING"), id, Value::Integer(seconds), target],
+            ));
         }
         if !pushes.is_empty() {
             tracing::info!(clients = pushes.len(), "stopping: sending clients to other nodes");
         }
-        pushes.into_iter().for_each(|(id, parts)| host.world.push_to_client(id, Value::Push(parts)));
+        for (id, exec, parts) in pushes {
+            if let Some(seq) = exec {
+                host.world.clients.current(id).postpone_pushes(seq);
+            }
+            host.world.push_to_client(id, Value::Push(parts));
+        }
     }
 
     /// node-redis sets its new connection up from its options alone, and would silently lose any other state.
@@ -108,6 +129,12 @@ impl ClientHandover {
         profile.version == Version::Resp3
             && (Library::of(connection) != Library::NodeRedis || (self.includes_node_redis && !has_state))
     }
+}
+
+/// The session may be ahead of the front end or behind it, so both are asked.
+fn is_in_transaction(host: &Host, connection: &Connection) -> bool {
+    let session = host.node.client_state(connection.id);
+    connection.transaction.is_some() || session.queued.is_some() || session.watched > 0
 }
 
 /// Where clients reach the nodes, each as `host:port`.

@@ -508,6 +508,21 @@ impl Connection {
         }
     }
 
+    /// The number of the last running `EXEC`, if a message can be placed directly after its reply. O(commands in flight).
+    pub(crate) fn running_exec(&self) -> Option<u64> {
+        let is_exec = |slot: &Slot| match &slot.state {
+            SlotState::Running(request) => table::by_id(request.id).is_some_and(|spec| spec.name == "exec"),
+            SlotState::Answered(..) => false,
+        };
+        let seq = self.first + self.slots.iter().rposition(is_exec)? as u64;
+        (!self.postponed.waits_beyond(seq)).then_some(seq)
+    }
+
+    /// Holds new messages back until this command is answered.
+    pub(crate) fn postpone_pushes(&mut self, seq: u64) {
+        self.postponed.follow(seq);
+    }
+
     /// Drops the reply to the last command.
     pub(super) fn mute_last(&mut self) {
         if let Some(slot) = self.slots.back_mut() {

@@ -1,7 +1,8 @@
 //! Keeps a subscriber's own message behind the reply to the command that has published it, as Redis does.
 //!
 //! The node does not say who has published a message, and all messages must keep their order. So each waits for the commands that were in
-//! flight when it arrived, up to the last one that may publish. No such command blocks.
+//! flight when it arrived, up to the last one that may publish. No such command blocks. A stopping node's `MOVING` waits here too,
+//! for the reply that ends a transaction.
 
 use std::collections::VecDeque;
 
@@ -26,6 +27,11 @@ impl Postponed {
     /// From now on, messages follow the reply to this command.
     pub(super) fn follow(&mut self, seq: u64) {
         self.until = seq + 1;
+    }
+
+    /// Whether a new message would wait for a command after this one.
+    pub(super) fn waits_beyond(&self, seq: u64) -> bool {
+        self.until > seq + 1
     }
 
     #[inline]

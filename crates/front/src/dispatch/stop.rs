@@ -73,7 +73,7 @@ impl PlannedStop {
             front.host.context = front.host.platform.context();
             let is_late = front.host.context.now_ns >= self.deadline_ns;
             let is_done = match &mut self.stage {
-                Stage::HandingOver(handover) => is_late || handover.advance(&mut front.host, &front.sentinel),
+                Stage::HandingOver(handover) => handover.advance(&mut front.host, &front.sentinel),
                 Stage::Draining => {
                     let left_ns = self.drain_until_ns.saturating_sub(front.host.context.now_ns);
                     let finish_pipelines = left_ns > drain_ns(front) / 2;

@@ -100,10 +100,10 @@ impl Connections {
         }
     }
 
-    /// From now on, each connection that has asked for it must get `MOVING` before it is closed.
+    /// From now on, each connection that has asked for it and is outside a transaction must get `MOVING` before it is closed.
     pub(super) fn expect_handover(&mut self) {
         for Connection { library, .. } in self.open.values_mut() {
-            if library.handover == Handover::Requested {
+            if library.handover == Handover::Requested && library.is_outside_transaction() {
                 library.handover = Handover::Due;
             }
         }

@@ -47,10 +47,36 @@ pub(super) enum Handover {
     NotRequested,
     /// The node has acknowledged `CLIENT MAINT_NOTIFICATIONS ON`.
     Requested,
-    /// The node has begun to stop while it knew of another that takes clients.
+    /// It was outside a transaction while its stopping node knew of another that takes clients.
     Due,
     /// `MOVING` has arrived.
     Notified,
+}
+
+/// The commands that can open a [`Transaction`], and those that can end one.
+const OPENING: [&str; 2] = ["watch", "multi"];
+const ENDING: [&str; 4] = ["exec", "discard", "unwatch", "reset"];
+
+/// Whether the replies so far leave a `WATCH` or `MULTI` in effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Transaction {
+    Closed,
+    Open,
+    /// An error does not tell whether its command has opened or ended one.
+    Unknown,
+}
+
+impl Transaction {
+    fn after(self, name: &str, reply: &Value) -> Transaction {
+        match reply {
+            _ if !OPENING.contains(&name) && !ENDING.contains(&name) => self,
+            Value::Error(_) => Transaction::Unknown,
+            _ if OPENING.contains(&name) => Transaction::Open,
+            // Inside `MULTI`, it is only queued.
+            _ if name == "unwatch" && !reply.is_ok() => self,
+            _ => Transaction::Closed,
+        }
+    }
 }
 
 /// How much of a client library's work the workload leaves to this one.
@@ -82,7 +108,8 @@ pub(super) struct Library {
     pub(super) mode: Mode,
     /// Whether some node's disk is full during this run.
     expects_full_disk: bool,
-    is_in_transaction: bool,
+    transaction: Transaction,
+    is_queueing: bool,
     /// The first error since `MULTI`.
     queueing_error: Option<ErrorReply>,
 }
@@ -98,7 +125,8 @@ impl Library {
             handover: Handover::NotRequested,
             mode: Mode::Verbatim,
             expects_full_disk,
-            is_in_transaction: false,
+            transaction: Transaction::Closed,
+            is_queueing: false,
             queueing_error: None,
         }
     }
@@ -126,6 +154,15 @@ impl Library {
         self.sent += 1;
     }
 
+    /// Whether the node certainly has no `WATCH` or `MULTI` of this connection, and none is on its way.
+    pub(super) fn is_outside_transaction(&self) -> bool {
+        self.transaction == Transaction::Closed && !self.awaits_any(&OPENING)
+    }
+
+    fn awaits_any(&self, names: &[&str]) -> bool {
+        self.awaited.iter().any(|awaited| matches!(awaited, Awaited::Command(name) if names.contains(name)))
+    }
+
     /// Takes the place of the next push.
     pub(super) fn next_push(&mut self) -> u64 {
         self.pushes += 1;
@@ -142,6 +179,10 @@ impl Library {
             let is_push = match &mut value {
                 Value::Push(parts) => match parts[0].as_bytes().expect("a push begins with its kind") {
                     b"MOVING" => {
+                        assert!(
+                            self.transaction != Transaction::Open || self.awaits_any(&ENDING),
+                            "a client gets no MOVING inside WATCH or MULTI"
+                        );
                         self.handover = Handover::Notified;
                         continue;
                     }
@@ -164,6 +205,7 @@ impl Library {
                 Some(Awaited::Notifications) if value.is_ok() => self.handover = Handover::Requested,
                 Some(Awaited::Command(name)) => {
                     if self.mode == Mode::Full {
+                        self.transaction = self.transaction.after(name, &value);
                         self.explain(name, &mut value);
                     }
                     self.answered += 1;
@@ -176,7 +218,7 @@ impl Library {
 
     /// Reports a transaction that could not be queued by its first error, and a full disk as one more reason to try again.
     fn explain(&mut self, name: &str, reply: &mut Value) {
-        self.is_in_transaction |= name == "multi";
+        self.is_queueing |= name == "multi";
         if let Value::Error(error) = reply {
             if Exemption::FullDisk.applies(self.expects_full_disk && error.code == "DISKFULL") {
                 error.code = "TRYAGAIN".into();
@@ -187,12 +229,12 @@ impl Library {
             let is_consequence = error.code == "EXECABORT" || error.message.starts_with("MULTI failed");
             match &self.queueing_error {
                 Some(cause) if is_consequence => *error = cause.clone(),
-                None if self.is_in_transaction => self.queueing_error = Some(error.clone()),
+                None if self.is_queueing => self.queueing_error = Some(error.clone()),
                 _ => {}
             }
         }
         if matches!(name, "exec" | "discard") {
-            self.is_in_transaction = false;
+            self.is_queueing = false;
             self.queueing_error = None;
         }
     }

@@ -88,14 +88,14 @@ impl FrontEngine {
         if matches!(self.phase, Phase::Serving) && front.stopping.is_requested {
             self.phase = Phase::Stopping { stop: PlannedStop::begin(front), poll_at_ns: now_ns };
             self.connections.coverage.add("stopped-as-planned", 1);
-            if !front.sentinel.successors(&front.host.node).is_empty() {
-                self.connections.expect_handover();
-            }
         }
         if let Phase::Stopping { stop, poll_at_ns } = &mut self.phase
             && *poll_at_ns <= now_ns
         {
             *poll_at_ns = now_ns + STOP_POLL_NS;
+            if stop.accepts_clients() && !front.sentinel.successors(&front.host.node).is_empty() {
+                self.connections.expect_handover();
+            }
             let has_stopped = stop.advance(front);
             self.connections.is_listening = stop.accepts_clients();
             if has_stopped {
