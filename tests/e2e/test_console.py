@@ -1,5 +1,6 @@
 """The web console in headless Chromium. KEYPACT_SCREENSHOTS names a directory to save pictures in."""
 
+import json
 import os
 import re
 import shutil
@@ -9,6 +10,7 @@ import pytest
 from harness import wait_for
 from playwright.sync_api import expect, sync_playwright
 from ports import HTTP_OFFSET
+from test_gateways import gateway_of
 from test_replication import Keyspace
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -49,6 +51,11 @@ def screenshot(page, name):
         page.screenshot(path=f"{directory}/{name}.png", full_page=True)
 
 
+def last_sample(node):
+    members = json.loads(node.http("/console/api/cluster")[1])["nodes"]
+    return next(member for member in members if member["id"] == node.id)["samples"][-1]["data"]
+
+
 def test_plots_cover_every_node_and_a_killed_node_shows_within_two_seconds(cluster, visit):
     leader, (server, other) = cluster.leader(), cluster.followers()
     page = visit(server)
@@ -61,16 +68,23 @@ def test_plots_cover_every_node_and_a_killed_node_shows_within_two_seconds(clust
     expect(card(page, "Transactions in doubt")).to_contain_text("No transaction")
     leader.kill()
     expect(page.get_by_role("alert")).to_contain_text(f"Node {leader.id} does not answer", timeout=2000)
+    expect(card(page, "Events")).to_contain_text(f"node {leader.id} does not answer")
     page.get_by_role("link", name="Elections").click()
     expect(card(page, "Events")).to_contain_text(f"default: node {cluster.leader().id} is the leader")
     page.get_by_role("link", name="Overview").click()
     expect(card(page, "Keyspaces")).to_contain_text("1 under-replicated")
+    # The sample that counts the new key was taken while the dead node lacked it.
+    wait_for(lambda: server("SET", "missed", 1) == "OK", "a write")
+    for node in (server, other):
+        wait_for(lambda node=node: last_sample(node).items() >= {("keys", 2), ("lag", 0)}, f"no lag at {node}")
     screenshot(page, "node-down")
 
     server.kill()
     expect(page.get_by_role("alert")).to_contain_text("which serves this page, is unreachable", timeout=2000)
     cluster.start()
     expect(page.get_by_role("alert")).to_have_text("")
+    page.get_by_role("link", name="Activity").click()
+    expect(card(page, "Events")).to_contain_text(f"node {leader.id} answers again")
 
 
 def test_a_full_disk_shows_on_every_page_and_on_the_page_of_its_node(make_cluster, visit):
@@ -123,9 +137,9 @@ def test_each_policy_is_drawn_and_keys_stay_text(cluster, visit):
     expect(page.get_by_role("heading", level=1)).to_have_text(MARKUP)
 
 
-def test_regions_show_round_trips_and_readers_and_an_absent_edge_is_no_alarm(make_cluster, visit):
+def test_regions_show_round_trips_and_readers_and_an_absent_edge_is_no_alarm(make_cluster, visit, tmp_path):
     cluster = make_cluster(4, init=("--regions", "us,eu,us,shop"), start=False, simulated_rtt_ms=20)
-    server, _, _, edge = cluster.nodes
+    server, european, _, edge = cluster.nodes
     edge.configure(edge=True)
     cluster.start()
     wait_for(lambda: server("KEYSPACE", "CREATE", "prices", "HOME", "us", "READERS", "shop") == "OK", "all regions")
@@ -138,6 +152,17 @@ def test_regions_show_round_trips_and_readers_and_an_absent_edge_is_no_alarm(mak
     expect(card(page, "Regions")).to_contain_text("shopabsent")
     expect(page.get_by_role("alert")).to_have_text("")
     expect(page.locator(".bad")).to_have_count(0)
+
+    # A gateway makes up for no node, in the cluster or in its region. Only the gateway knows that region.
+    with gateway_of(cluster, tmp_path / "gateway", "--region", "eu") as gateway:
+        gateway.wait_ready()
+        page.close()
+        page = visit(gateway)
+        expect(card(page, "Regions")).to_contain_text("euliven2n5")
+        european.kill()
+        expect(page.locator(".tiles")).to_contain_text("Live nodes2 of 4")
+        expect(card(page, "Regions")).to_contain_text("eulost")
+        screenshot(page, "gateway")
 
 
 def test_a_thousand_partitions_are_mapped_and_paged(node, visit):
@@ -198,13 +223,23 @@ def test_the_traffic_page_leads_from_a_prefix_to_its_commands_and_hot_keys(node,
 
 
 def test_feeds_and_the_lag_of_their_readers_are_shown(forgetful_node, visit):
+    def feeds_with_lag():
+        feeds = json.loads(node.http("/console/api/feeds")[1])
+        return (feeds["readers"][0]["lag"] or {}).get("bytes") and feeds
+
     node = forgetful_node
     assert node("KEYSPACE", "CREATE", "orders", "FEED", "16kb") == "OK"
     assert node("FEED", "SAVE", "orders", "search", node("FEED", "READ", "orders", "$")[0]) == "OK"
     page = visit(node)
     expect(card(page, "Feed readers")).to_contain_text("searchorderscaught up")
     assert node("SET", "orders:1", "v" * 2048) == "OK"
-    expect(card(page, "Feed readers")).to_contain_text(re.compile(r"behind2[\d.]* KiB"))
+    # The page gets a chosen age, since the real one depends on the speed of this test.
+    feeds = wait_for(feeds_with_lag, "the reader's lag")
+    page.route("**/api/feeds", lambda route: route.fulfill(json=feeds))
+    for age_ms, status in [(1000, "keeping up"), (20_000, "behind")]:
+        feeds["readers"][0]["lag"]["ms"] = age_ms
+        expect(card(page, "Feed readers")).to_contain_text(re.compile(rf"{status}2[\d.]* KiB"))
+    page.unroute("**/api/feeds")
     expect(card(page, "Change feeds").locator("tbody tr")).to_have_text(re.compile(r"orders16 KiB2[\d.]* KiB"))
     screenshot(page, "feeds")
     card(page, "Change feeds").get_by_role("link", name="orders").click()

@@ -198,7 +198,7 @@ def test_backups_and_standbys_show_their_lag_and_what_they_cover(node, make_clus
     for title in "Continuous backups", "Standbys":
         expect(rows(page, title)).to_contain_text(re.compile(r"(behind|stalled)2[\d.]* KiB"))
     expect(row(page, "Coverage", "orders")).to_contain_text(["backup-nightly", "export-127.0.0.1"])
-    expect(row(page, "Coverage", "default")).to_have_text(["default", "off", "full backups only", "not followed"])
+    expect(row(page, "Coverage", "default")).to_have_text(["default", "off", "full backups only", "not exported"])
     screenshot(page, "backups")
 
 

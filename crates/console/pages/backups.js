@@ -19,11 +19,11 @@ function coverage(keyspace, readers, otherwise) {
 
 /** @param {Keyspace[]} keyspaces @param {FeedReader[]} readers */
 function coverageCard(keyspaces, readers) {
-  return card("Coverage", "only a keyspace with a change feed can be followed",
+  return card("Coverage", "continuous backups and exports need a change feed",
     table("coverage", ["Keyspace", "Change feed", "Continuous backup", "Standby"], keyspaces, (keyspace) => [
       keyspaceLink(keyspace.name),
       keyspace.feed ? `${bytes(keyspace.feed)} per partition` : keyspace.replication === "gossip" ? "not with gossip" : "off",
-      coverage(keyspace, readers.filter(isBackup), "full backups only"), coverage(keyspace, readers.filter(isStandby), "not followed"),
+      coverage(keyspace, readers.filter(isBackup), "full backups only"), coverage(keyspace, readers.filter(isStandby), "not exported"),
     ], "No keyspaces."));
 }
 

@@ -6,6 +6,8 @@ import { read } from "./store.js";
 
 /** Readers save about once a second while they have changes to read. */
 const STALLED_MS = 30000;
+/** Under steady writes, even a prompt reader has unread changes from after its last save. */
+const BEHIND_MS = 10000;
 
 /** @param {Cluster} cluster @param {Keyspace[]} keyspaces */
 export function feedCard(cluster, keyspaces) {
@@ -26,6 +28,7 @@ function readerHealth({ has_gap, lag }, savedAgoMs) {
   if (has_gap) return { tone: "bad", label: "gap" };
   if (!lag) return { tone: "warn", label: "unknown" };
   if (lag.bytes === 0) return { tone: "good", label: "caught up" };
+  if (lag.ms <= BEHIND_MS) return { tone: "good", label: "keeping up" };
   return Math.min(lag.ms, savedAgoMs) > STALLED_MS ? { tone: "warn", label: "stalled" } : { tone: "plain", label: "behind" };
 }
 

@@ -88,7 +88,7 @@ export function nodePage(cluster, name) {
     html("div", { class: "grid" }, resourcePlots(alone),
       plot(alone, "Throughput", "commands a second", (each) => each.commands_per_second, compact),
       plot(alone, "Latency", "99th percentile", (each) => each.p99_us, microseconds),
-      plot(alone, "Replication lag", "log entries", (each) => each.lag, compact)),
+      plot(alone, "Replication lag", "log entries, of live replicas", (each) => each.lag, compact)),
     replicaCard(node.id), eventCard(alone),
   ];
 }

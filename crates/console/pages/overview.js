@@ -16,7 +16,9 @@ import { read } from "./store.js";
 
 /** @param {Cluster} cluster */
 function summary(cluster) {
-  const live = cluster.nodes.filter((node) => node.alive).length;
+  // A gateway has no data and no vote.
+  const nodes = cluster.nodes.filter((node) => !node.gateway);
+  const live = nodes.filter((node) => node.alive).length;
   const samples = cluster.nodes.flatMap((node) => current(cluster, node) ?? []);
   const [moves, inDoubt] = [read("moves"), read("transactions")].map(({ value, error }) => (error ? undefined : value?.length));
   const health = read("health").error ? undefined : read("health").value;
@@ -27,7 +29,7 @@ function summary(cluster) {
   if (moves) passing.push(["Moves", count(moves)]);
   if (inDoubt) passing.push(["Transactions in doubt", count(inDoubt), "warn"]);
   return tiles([
-    ["Live nodes", `${live} of ${cluster.nodes.length}`, cluster.nodes.every(({ alive, edge, gateway }) => alive || edge || gateway) ? "good" : "bad"],
+    ["Live nodes", `${live} of ${nodes.length}`, nodes.every(({ alive, edge }) => alive || edge) ? "good" : "bad"],
     commandTile(cluster), latencyTile(cluster), hitTile(cluster), ["Clients", count(sum(samples.map((sample) => sample.connections)))],
     ["Unavailable", share(health?.unavailable_partitions), health?.unavailable_partitions ? "bad" : undefined],
     ["Under-replicated", share(health?.under_replicated_partitions), health?.under_replicated_partitions ? "warn" : undefined],
@@ -40,7 +42,7 @@ function mainPlots(cluster) {
   return [
     plot(cluster, "Throughput", "commands a second", (sample) => sample.commands_per_second, compact),
     plot(cluster, "Latency", "99th percentile", (sample) => sample.p99_us, microseconds),
-    plot(cluster, "Replication lag", "log entries", (sample) => sample.lag, compact),
+    plot(cluster, "Replication lag", "log entries, of live replicas", (sample) => sample.lag, compact),
   ];
 }
 

@@ -16,7 +16,8 @@ const regionsOf = (nodes) => [...new Set(nodes.toSorted(byRegion).map(({ region 
 /** @param {Member[]} nodes @returns {Health} */
 function regionHealth(nodes) {
   const down = nodes.filter((node) => !node.alive && !node.edge && !node.gateway).length;
-  if (!nodes.some(({ alive }) => alive)) return down > 0 ? { tone: "bad", label: "lost" } : { tone: "plain", label: "absent" };
+  if (down > 0 && !nodes.some(({ alive, gateway }) => alive && !gateway)) return { tone: "bad", label: "lost" };
+  if (!nodes.some(({ alive }) => alive)) return { tone: "plain", label: "absent" };
   return down > 0 ? { tone: "warn", label: `${down} down` } : { tone: "good", label: "live" };
 }
 

@@ -299,6 +299,7 @@ impl Front {
         let reading = Reading::of(&sources, requests);
         let vitals = sources.vitals;
         let host = &mut self.host;
+        self.monitoring.record_liveness(host);
         self.monitoring.add_reading(reading, &*host.platform);
         self.monitoring.gathering.finish(host);
         self.health.share_observation(host, &vitals);

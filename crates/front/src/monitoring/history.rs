@@ -64,6 +64,15 @@ impl History {
             group: event.group.map(|group| group.0),
             message: message.as_ref().unwrap_or(&event.message).chars().take(MESSAGE_CHARS_MAX).collect(),
         };
+        self.push_event(time_ms, data);
+    }
+
+    /// Records that a peer has gone or returned.
+    pub(super) fn add_node_event(&mut self, time_ms: u64, message: String, warning: bool) {
+        self.push_event(time_ms, Event { kind: "node".to_owned(), warning, group: None, message });
+    }
+
+    fn push_event(&mut self, time_ms: u64, data: Event) {
         self.sequence += 1;
         push(&mut self.events, Entry { sequence: self.sequence, time_ms, data }, EVENTS_MAX);
     }

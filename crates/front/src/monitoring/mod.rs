@@ -54,6 +54,8 @@ pub struct Monitoring {
     /// Copies of the peers' histories, kept current while a browser watches.
     peers: BTreeMap<NodeId, History>,
     polled_ns: u64,
+    /// Whether each node answered at the last tick. One that has never answered is left out, since it may still be starting.
+    liveness: BTreeMap<NodeId, bool>,
     pub(crate) sampler: Sampler,
     day: Day,
     pub(crate) gathering: Gathering,
@@ -67,6 +69,7 @@ impl Monitoring {
             own,
             peers: BTreeMap::new(),
             polled_ns: 0,
+            liveness: BTreeMap::new(),
             sampler: Sampler::new(platform),
             day: Day::new(),
             gathering: Gathering::default(),
@@ -78,6 +81,24 @@ impl Monitoring {
     pub(crate) fn record_events(&mut self, host: &mut Host) {
         for event in host.world.events.drain(..) {
             self.own.add_event(host.context.wall_ms, &event);
+        }
+    }
+
+    /// Adds an event for each node that has gone or returned. Gateways do that with every deployment, so they get none.
+    pub(crate) fn record_liveness(&mut self, host: &Host) {
+        let members = host.node.members();
+        let before = std::mem::take(&mut self.liveness);
+        for member in members.data_nodes() {
+            let id = member.node_id();
+            let is_alive = members.is_alive(id);
+            if is_alive || before.contains_key(&id) {
+                self.liveness.insert(id, is_alive);
+            }
+            if before.get(&id).is_some_and(|was_alive| *was_alive != is_alive) {
+                let change = if is_alive { "answers again" } else { "does not answer" };
+                let is_fault = !is_alive && !members.may_be_absent(id);
+                self.own.add_node_event(host.platform.wall_ms(), format!("node {} {change}", id.0), is_fault);
+            }
         }
     }
 

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use keypact_node::ReplicaReport;
+use keypact_node::{Node, ReplicaReport};
+use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::counts::{Calls, Count, Details, KeyCounts, Totals, per_second};
@@ -26,7 +27,7 @@ pub(super) struct Sample {
     /// Of the data commands answered since the previous sample.
     p50_us: Option<u64>,
     p99_us: Option<u64>,
-    /// The largest lag among the local replicas, in log entries.
+    /// The largest [`live_lag`] among the local replicas, in log entries.
     pub(super) lag: u64,
     replicas: usize,
     leaders: usize,
@@ -78,7 +79,7 @@ impl Sample {
     fn of(readings: &Readings<'_>, replicas: &[ReplicaReport]) -> Sample {
         let Readings { sources, usage, .. } = readings;
         Sample {
-            lag: replicas.iter().map(|replica| replica.lag).max().unwrap_or(0),
+            lag: replicas.iter().map(|replica| live_lag(replica, readings.node)).max().unwrap_or(0),
             replicas: replicas.len(),
             leaders: replicas.iter().filter(|replica| leads(replica)).count(),
             keys: replicas.iter().map(|replica| replica.keys).sum(),
@@ -125,6 +126,16 @@ impl Sample {
         });
         self
     }
+}
+
+/// A leader reports the lag of its slowest member. That of a dead one grows with every write, and says nothing about this node.
+fn live_lag(replica: &ReplicaReport, node: &Node) -> u64 {
+    let members = node.members();
+    let peers = || replica.peers.iter().filter(|peer| !members.is_edge(NodeId(peer.node)));
+    if peers().all(|peer| members.is_alive(NodeId(peer.node))) {
+        return replica.lag;
+    }
+    peers().filter(|peer| members.is_alive(NodeId(peer.node))).map(|peer| peer.lag).max().unwrap_or(0)
 }
 
 fn leads(replica: &ReplicaReport) -> bool {
