@@ -1,10 +1,13 @@
-# Prometheus alert rules, for a scrape job named keypact.
+# Prometheus alert rules, for the scrape jobs keypact (nodes) and keypact-gateway (gateways).
 groups:
   - name: keypact
     rules:
       # These three cover every kind of condition in docs/operate/monitoring.md. Their value is the number of partitions affected.
+      # A gateway that is cut off reports all nodes as down, so its view is left out.
       - alert: KeypactCommandsRefused
-        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{severity="critical"}) > 0)
+        expr: >-
+          count without (partition) (max by (job, kind, node_id, keyspace, partition) (
+          keypact_health_conditions{severity="critical"} unless on (job, instance) keypact_gateway == 1) > 0)
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -12,7 +15,9 @@ groups:
             Commands are refused: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }}
             in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do.
       - alert: KeypactRedundancyReduced
-        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{severity="degraded"}) > 0)
+        expr: >-
+          count without (partition) (max by (job, kind, node_id, keyspace, partition) (
+          keypact_health_conditions{severity="degraded"} unless on (job, instance) keypact_gateway == 1) > 0)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -20,7 +25,9 @@ groups:
             Redundancy is reduced: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }}
             in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do.
       - alert: KeypactHealthWarning
-        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{severity="warning"}) > 0)
+        expr: >-
+          count without (partition) (max by (job, kind, node_id, keyspace, partition) (
+          keypact_health_conditions{severity="warning"} unless on (job, instance) keypact_gateway == 1) > 0)
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -34,13 +41,25 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer scrapes."
       - alert: KeypactNodeNotReady
-        expr: keypact_ready == 0
+        expr: keypact_ready == 0 unless on (job, instance) keypact_gateway == 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is not ready. Its /ready route gives the reason."
+      - alert: KeypactGatewayDown
+        expr: up{job="keypact-gateway"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Gateway {{ $labels.instance }} has stopped or cannot join the cluster, so its application is not served."
+      - alert: KeypactGatewayNotReady
+        expr: keypact_ready == 0 and on (job, instance) keypact_gateway == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Gateway {{ $labels.instance }} is not ready. Its /ready route gives the reason."
       - alert: KeypactNoLeader
-        expr: count without (group) (keypact_group_leader == 0) > 0
+        expr: count without (group) (keypact_group_leader == 0) > 0 unless on (job, instance) keypact_gateway == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -75,6 +94,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} takes over 100 ms to sync its log."
+      # An archive that is seldom read misses most of the time, and that does no harm.
+      - alert: KeypactDiskKeyspaceMisses
+        expr: rate(keypact_storage_misses_total[5m]) > rate(keypact_storage_hits_total[5m]) and rate(keypact_storage_misses_total[5m]) > 100
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Most commands for keyspace {{ $labels.keyspace }} at {{ $labels.instance }} wait for the disk. Raise maxmemory."
+      - alert: KeypactDiskKeyspaceSlow
+        expr: histogram_quantile(0.99, rate(keypact_storage_miss_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} takes over 100 ms to load the values of disk keyspaces."
       - alert: KeypactOutOfMemory
         expr: rate(keypact_errors_total{code="OOM"}[5m]) > 0
         for: 1m

@@ -17,6 +17,11 @@ def run(*command):
     return done.stdout + done.stderr
 
 
+def check_alerts(directory, case):
+    (directory / "test.yaml").write_text(json.dumps({"rule_files": [str(DEPLOY / "alerts.yaml")], "tests": [case]}))
+    run("promtool", "test", "rules", directory / "test.yaml")
+
+
 def test_systemd_accepts_the_units(tmp_path):
     units = [tmp_path / name for name in ("keypact.service", "keypact-backup.service", "keypact-standby.service")]
     for unit in units:
@@ -33,7 +38,9 @@ def test_actionlint_accepts_the_workflows():
 
 def test_every_query_parses_and_names_metrics_that_exist(tmp_path):
     rules = yaml.safe_load((DEPLOY / "alerts.yaml").read_text())
-    for panel in json.loads((DEPLOY / "grafana.json").read_text())["panels"]:
+    panels = json.loads((DEPLOY / "grafana.json").read_text())["panels"]
+    assert len({panel["id"] for panel in panels}) == len(panels)
+    for panel in panels:
         query = panel["targets"][0]["expr"].replace("$__rate_interval", "1m").replace("$instance", ".*")
         rules["groups"][0]["rules"].append({"record": f"panel{panel['id']}", "expr": query})
     (tmp_path / "rules.yaml").write_text(json.dumps(rules))
@@ -41,8 +48,10 @@ def test_every_query_parses_and_names_metrics_that_exist(tmp_path):
     with up(tmp_path, "--nodes", 1, "--tls", "--feed", "1mb") as port:
         authority, url = next(tmp_path.rglob("ca.crt")), f"https://127.0.0.1:{port + HTTP_OFFSET}/metrics"
         run(BINARY, *f"feed default --reader audit --until-caught-up --port {port} --cacert".split(), authority)
+        run(BINARY, *f"keyspace create archive --storage disk --port {port} --cacert".split(), authority)
         scrape = ("curl", "--silent", "--fail", "--noproxy", "*", "--cacert", authority, url)
         wait_for(lambda: "\nkeypact_feed_reader_lag_bytes" in run(*scrape), "the reader's lag")
+        wait_for(lambda: "\nkeypact_storage_hits_total" in run(*scrape), "the disk keyspace")
         metrics = run(*scrape)
     named = set(re.findall(r"keypact_\w+", json.dumps(rules)))
     assert len(named) > 10
@@ -63,5 +72,34 @@ def test_a_condition_raises_one_alert_however_many_nodes_and_partitions_report_i
         ],
         "alert_rule_test": [{"eval_time": "2m", "alertname": "KeypactCommandsRefused", "exp_alerts": [alert]}],
     }
-    (tmp_path / "test.yaml").write_text(json.dumps({"rule_files": [str(DEPLOY / "alerts.yaml")], "tests": [case]}))
-    run("promtool", "test", "rules", tmp_path / "test.yaml")
+    check_alerts(tmp_path, case)
+
+
+def test_gateways_and_disk_keyspaces_raise_only_their_own_alerts(tmp_path):
+    gateway = 'job="keypact-gateway",instance="cut-off"'
+    series = {
+        f"keypact_gateway{{{gateway}}}": "1x30",
+        f"keypact_ready{{{gateway}}}": "0x30",
+        f'keypact_group_leader{{{gateway},group="catalog"}}': "0x30",
+        f'keypact_health_conditions{{{gateway},kind="no_quorum",severity="critical"}}': "1x30",
+        'up{job="keypact-gateway",instance="gone"}': "0x30",
+        'keypact_storage_miss_seconds_bucket{instance="slow",le="0.5"}': "0+60x30",
+        'keypact_storage_miss_seconds_bucket{instance="slow",le="+Inf"}': "0+60x30",
+    }
+    for instance, hits, misses in [("cold", 0, 9000), ("warm", 90_000, 9000), ("quiet", 0, 60)]:
+        series[f'keypact_storage_hits_total{{instance="{instance}"}}'] = f"0+{hits}x30"
+        series[f'keypact_storage_misses_total{{instance="{instance}"}}'] = f"0+{misses}x30"
+    alerts = {
+        "GatewayNotReady": "cut-off",
+        "GatewayDown": "gone",
+        "DiskKeyspaceMisses": "cold",
+        "DiskKeyspaceSlow": "slow",
+    }
+    samples = [{"labels": f'{{alertname="Keypact{name}",instance="{at}"}}', "value": 1} for name, at in alerts.items()]
+    firing = 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [{"eval_time": "25m", "expr": firing, "exp_samples": samples}],
+    }
+    check_alerts(tmp_path, case)

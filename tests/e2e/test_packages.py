@@ -149,6 +149,8 @@ def check_installed_files(system, prefix, zsh_functions):
     assert "keypact-command-table.1.gz" not in pages
     assert (share / "doc/keypact/docs/start/tutorial.md").is_file()
     assert (share / "doc/keypact/LICENSE-APACHE").is_file()
+    for name in ("deploy/alerts.yaml", "deploy/grafana.json"):
+        assert filecmp.cmp(share / "doc/keypact" / name, ROOT / name, shallow=False)
 
 
 def test_the_checksums_cover_four_packages(packages):

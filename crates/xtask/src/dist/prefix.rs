@@ -64,7 +64,8 @@ fn add_documents(job: &Job, tree: &Tree, directory: &str) -> Result<(), Failure>
         |file: &PathBuf| file.extension().is_some_and(|end| end == "md" || end == "png" || end == "svg");
     let manual =
         files(&job.source("docs"))?.into_iter().filter(is_document).map(|file| Path::new("docs").join(file));
-    let others = LICENSE_FILES.into_iter().chain(["README.md", "deploy/keypact.env"]).map(PathBuf::from);
+    let examples = ["deploy/keypact.env", "deploy/alerts.yaml", "deploy/grafana.json"];
+    let others = LICENSE_FILES.into_iter().chain(["README.md"]).chain(examples).map(PathBuf::from);
     manual
         .chain(others)
         .try_for_each(|file| tree.copy(Path::new(directory).join(&file), DATA, &job.source(&file)))
