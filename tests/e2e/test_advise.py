@@ -60,6 +60,23 @@ def test_a_prefix_is_adopted_as_advised_and_then_left_alone(shared_cluster):
     assert conflict.returncode == 1 and "refuses APPEND" in conflict.stderr
 
 
+def test_neither_one_request_nor_a_small_gain_moves_sessions_off_raft(shared_cluster):
+    node = shared_cluster.node(1)
+    run(node, "SET session:ada online")
+    lines = node.cli("advise", "--prefix", "session", timeout=280).stdout.splitlines()
+    assert lines[0].startswith("Keep the present policy") and "too little traffic" in lines[1]
+    assert sum(len(line) // 80 + 1 for line in lines) <= 24, "it fits a terminal"
+
+    with node.client() as client:
+        pipeline = client.pipeline(transaction=False)
+        for index in range(1000):
+            pipeline.set(f"session:{index}", "online")
+        pipeline.execute()
+    advice = advise(node, "--prefix", "session", "--rtt-ms", 0.3)
+    assert (advice["command"], advice["too_little_traffic"]) == (None, False), advice["ranking"]
+    assert "simulation's error" in advice["reason"]
+
+
 def test_an_altered_keyspace_serves_the_traffic_that_was_refused(shared_cluster):
     node = shared_cluster.node(1)
     run(node, "KEYSPACE CREATE shop REPLICATION leader-follower ACKS 0 READS stale PARTITIONS 4", "SET shop:a 1")
@@ -77,9 +94,10 @@ def test_an_altered_keyspace_serves_the_traffic_that_was_refused(shared_cluster)
 def test_on_nodes_that_evict_a_queue_is_protected_and_stays_in_one_partition(make_cluster):
     node = make_cluster(1, maxmemory="200mb", maxmemory_policy="allkeys-lru").nodes[0]
     run(node, *["ZADD jobs:due 1 a", "ZPOPMIN jobs:due"] * 20)
-    text = node.cli("advise", "--prefix", "jobs", timeout=280).stdout
+    text = node.cli("advise", "--prefix", "jobs", "--verbose", timeout=280).stdout
     command, reason = text.splitlines()[:2]
     assert "eviction drops waiting jobs" in reason and "Warning" not in text and "One key gets" in text
+    assert "too little traffic" in text and "Ruled out:" in text
     scores = [int(score) for score in re.findall(r"^ \d+ .*? partitions? +(\d+) ", text, re.M)]
     assert len(scores) > 1 and scores == sorted(scores, reverse=True), text
     apply(node, command, "jobs", eviction="noeviction", partitions=1)

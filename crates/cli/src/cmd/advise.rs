@@ -123,6 +123,9 @@ pub(crate) struct Advise {
     /// Share of requests that are reads, 0 to 1
     #[arg(long, value_name = "P", default_value_t = Requirements::default().read_share)]
     read_share: f64,
+    /// Also print the ranking with its figures, and why the other policies are ruled out
+    #[arg(long)]
+    verbose: bool,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -188,7 +191,7 @@ impl Advise {
         }
         let verdict = advice.command.as_deref().unwrap_or("Keep the present policy and placement.");
         say_verdict(verdict, &advice.reason, &advice.notes);
-        say_ranking(&advice.table(), &advice.excluded);
+        self.say_ranking(&advice.table(), &advice.excluded);
         Ok(())
     }
 
@@ -205,7 +208,7 @@ impl Advise {
         if self.target.json {
             return say_json(&advice);
         }
-        say_advice(&advice, &advice.command);
+        self.say_advice(&advice, &advice.command);
         Ok(())
     }
 
@@ -242,12 +245,26 @@ impl Advise {
         if self.target.json {
             return say_json(&proposal.to_json());
         }
-        let verdict = match proposal.is_present_best() {
-            true => format!("The present policy is best: {}.", proposal.present),
-            false => proposal.advice.command.clone(),
-        };
-        say_advice(&proposal.advice, &verdict);
+        self.say_advice(&proposal.advice, &proposal.verdict());
         Ok(())
+    }
+
+    fn say_advice(&self, advice: &Advice, verdict: &str) {
+        say_verdict(verdict, &advice.reason, &advice.notes);
+        self.say_ranking(&advice.table(), &advice.excluded);
+    }
+
+    fn say_ranking(&self, ranking: &Table, ruled_out: &[Excluded]) {
+        say("");
+        if !self.verbose {
+            say("Add --verbose for the ranking, and for the policies that are ruled out.");
+            return;
+        }
+        say_table(ranking);
+        say("\nRuled out:");
+        for excluded in ruled_out {
+            say(format!("  {}: {}", excluded.policy, excluded.reason));
+        }
     }
 
     fn refuse(&self, refusal: Refusal) -> Failure {
@@ -267,22 +284,8 @@ fn with_progress<T>(work: impl FnOnce(&(dyn Fn(&str) + Sync)) -> T) -> T {
     result
 }
 
-fn say_advice(advice: &Advice, verdict: &str) {
-    say_verdict(verdict, &advice.reason, &advice.notes);
-    say_ranking(&advice.table(), &advice.excluded);
-}
-
 /// A command stands alone on the first line, so that it can be copied or piped to a client.
 fn say_verdict(verdict: &str, reason: &str, notes: &[String]) {
     say(format!("{verdict}\n{reason}\n"));
     notes.iter().for_each(|text| say(format!("- {text}")));
-}
-
-fn say_ranking(ranking: &Table, ruled_out: &[Excluded]) {
-    say("");
-    say_table(ranking);
-    say("\nRuled out:");
-    for excluded in ruled_out {
-        say(format!("  {}: {}", excluded.policy, excluded.reason));
-    }
 }

@@ -17,6 +17,8 @@ use crate::report::rounded;
 
 /// At most this many refused commands are named.
 const NAMED_MAX: usize = 12;
+/// This many requests give a share, such as that of reads, to about three percentage points.
+const REQUESTS_MIN: u64 = 1_000;
 
 /// A subject with its traffic, and what the user asks for.
 pub(super) struct Case {
@@ -327,6 +329,17 @@ impl Case {
         own.chain(notes(&self.wanted, &candidate, hot_share.is_some())).collect()
     }
 
+    /// Says so if the profile is too small to stand for the application.
+    fn lack_of_traffic(&self) -> Option<String> {
+        let requests = self.profile.traffic.requests;
+        (requests < REQUESTS_MIN).then(|| {
+            format!(
+                "There is too little traffic to compare policies: the profile has {requests} of the {REQUESTS_MIN} \
+                 requests that are needed. Run the application and ask again."
+            )
+        })
+    }
+
     /// How far the profile can be trusted.
     pub(super) fn basis(&self) -> Vec<String> {
         let Profile { window_ms, round_trip_us, traffic, .. } = &self.profile;
@@ -337,6 +350,7 @@ impl Case {
             observed_ms.div_ceil(1_000),
             rounded(*requests as f64 * 1e3 / (*window_ms).max(1) as f64)
         )];
+        basis.extend(self.lack_of_traffic());
         if !missing_nodes.is_empty() {
             basis.push(format!(
                 "Warning: node {} sent no profile. The advice may refuse commands that only its clients use.",
@@ -388,6 +402,21 @@ impl Case {
         })
     }
 
+    /// The [`Case::shortlist`] with the smallest change first. With too little traffic, only a requirement justifies a change.
+    fn contenders(&self) -> Result<(Vec<Entry>, Vec<Excluded>), Refusal> {
+        let (mut entries, mut excluded) = self.shortlist()?;
+        entries.sort_by_key(|Entry { candidate, .. }| {
+            (self.losses(candidate).len(), candidate.policy.replication != self.present.policy.replication)
+        });
+        if self.lack_of_traffic().is_some() && self.fault_of_present().is_none() {
+            excluded.extend(entries.drain(1..).map(|entry| Excluded {
+                policy: entry.candidate.name,
+                reason: "there is too little traffic to show a gain".to_owned(),
+            }));
+        }
+        Ok((entries, excluded))
+    }
+
     /// What to do if no policy is eligible.
     fn remedies(&self) -> Vec<String> {
         let first = if self.wanted.writable_when_partitioned {
@@ -418,6 +447,7 @@ pub struct Proposal {
     pub advice: Advice,
     /// The name of the present policy.
     pub present: String,
+    has_too_little_traffic: bool,
 }
 
 impl Proposal {
@@ -433,12 +463,31 @@ impl Proposal {
         progress: &(dyn Fn(&str) + Sync),
     ) -> Result<Proposal, Refusal> {
         let case = Case::new(subject, profile, wanted, keeps_rtt)?;
-        let (entries, excluded) = case.shortlist()?;
+        let (entries, excluded) = case.contenders()?;
         let mix = case.profile.mix(trial(&case.wanted, None).nodes);
         let mut advice = evaluate(case.wanted.clone(), Some(mix), entries, excluded, progress)?;
         advice.notes.extend(case.basis());
-        advice.reason = case.fault_of_present().unwrap_or(advice.reason);
-        Ok(Proposal { advice, present: case.candidates().swap_remove(0).name.replace(" (present)", "") })
+        if let Some(fault) = case.fault_of_present() {
+            advice.reason = fault;
+        } else if let Some(lack) = case.lack_of_traffic() {
+            advice.notes.retain(|note| *note != lack);
+            advice.reason = lack;
+        } else if advice.command.is_empty() && advice.ranking.len() > 1 {
+            "No other policy that meets the requirements gains more than the simulation's error of 40 %."
+                .clone_into(&mut advice.reason);
+        }
+        let present = case.candidates().swap_remove(0).name.replace(" (present)", "");
+        Ok(Proposal { advice, present, has_too_little_traffic: case.lack_of_traffic().is_some() })
+    }
+
+    /// The command to run, or a sentence that names the policy to keep.
+    #[must_use]
+    pub fn verdict(&self) -> String {
+        match (self.is_present_best(), self.has_too_little_traffic) {
+            (true, true) => format!("Keep the present policy for now: {}.", self.present),
+            (true, false) => format!("The present policy is best: {}.", self.present),
+            (false, _) => self.advice.command.clone(),
+        }
     }
 
     /// Whether nothing needs to change.
@@ -458,6 +507,7 @@ impl Proposal {
         }
         json["present"] = json!(self.present);
         json["present_is_best"] = json!(self.is_present_best());
+        json["too_little_traffic"] = json!(self.has_too_little_traffic);
         json
     }
 }

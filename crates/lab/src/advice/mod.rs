@@ -29,9 +29,11 @@ const SIMULATED_NODES_MAX: u64 = 7;
 /// The same above [`LONG_RTT_MS`], where runs cover more simulated time.
 const DISTANT_NODES_MAX: u64 = 5;
 const LONG_RTT_MS: f64 = 100.0;
-/// The factor in the score of the present policy, or else of the one with the strongest guarantees. A small gain is not worth a
-/// copy of all keys or a weaker contract.
+/// The factor in the score of the preferred policy for a new keyspace, or across regions. A small gain is not worth a weaker contract.
 const PREFERENCE: f64 = 1.1;
+/// How far the ratio of two simulated scores can be from the real one. `keypact lab calibrate` found throughputs 4.05 to 5.66 times
+/// the measured ones, depending on the policy. A smaller gain may not exist, so it is no reason to change existing keys.
+const SIMULATION_ERROR: f64 = 1.4;
 /// With too few nodes for a failover, no policy is available during a fault, and throughput must decide.
 const AVAILABILITY_MIN: f64 = 0.1;
 
@@ -51,8 +53,8 @@ pub struct Ranked {
     pub replicas: u64,
     /// How many nodes can fail at once while it keeps taking writes.
     pub survives: u64,
-    /// What it is ranked by: its throughput, times its availability during the faults. The present policy, or else the one with
-    /// the strongest guarantees, gets 10 % more.
+    /// What it is ranked by: its throughput, times its availability during the faults. For a new keyspace, the strongest
+    /// guarantees get 10 % more. For existing keys, the smallest change that is within 40 % of the best gets 40 % more.
     pub score: f64,
     /// Its simulated results.
     #[serde(flatten)]
@@ -144,12 +146,25 @@ fn simulate(wanted: &Requirements, mix: Option<Mix>, entry: &Entry) -> Result<Ra
     })
 }
 
-/// Orders by score. Of equal ones, the earlier candidate wins.
+/// Orders the policies for a new keyspace, of which the first has the strongest guarantees.
 fn rank(mut ranking: Vec<Ranked>) -> Vec<Ranked> {
-    // The present policy has no command, and comes first if it is eligible.
-    for (index, entry) in ranking.iter_mut().enumerate() {
-        entry.score *= if index == 0 || entry.command.is_empty() { PREFERENCE } else { 1.0 };
+    if let Some(strongest) = ranking.first_mut() {
+        strongest.score *= PREFERENCE;
     }
+    by_score(ranking)
+}
+
+/// Orders the policies for existing keys, which come with the smallest change first. The first that may really be the best wins.
+fn rank_changes(mut ranking: Vec<Ranked>) -> Vec<Ranked> {
+    let best = ranking.iter().map(|entry| entry.score).fold(0.0, f64::max);
+    if let Some(smallest) = ranking.iter_mut().find(|entry| entry.score * SIMULATION_ERROR >= best) {
+        smallest.score *= SIMULATION_ERROR;
+    }
+    by_score(ranking)
+}
+
+/// Of equal scores, the earlier candidate wins.
+fn by_score(mut ranking: Vec<Ranked>) -> Vec<Ranked> {
     ranking.sort_by(|one, other| other.score.total_cmp(&one.score));
     ranking
 }
@@ -172,7 +187,7 @@ fn evaluate(
             Err(entry) => excluded.push(entry),
         }
     }
-    let ranking = rank(eligible);
+    let ranking = if mix.is_some() { rank_changes(eligible) } else { rank(eligible) };
     let Some(Ranked { command, notes, .. }) = ranking.first().cloned() else {
         let reasons: Vec<String> =
             excluded.iter().map(|entry| format!("{}: {}", entry.policy, entry.reason)).collect();
@@ -250,13 +265,14 @@ impl Advice {
                 .concat()
         };
         let clients = if self.mix.is_some() { "as profiled" } else { "next to each node" };
-        let preferred = match self.ranking.iter().any(|entry| entry.command.is_empty()) {
-            true => "the present policy",
-            false if self.mix.is_some() => "the smallest change or else the strongest guarantee",
-            false => "the strongest guarantee",
+        let preferred = match self.mix {
+            Some(_) => {
+                "the simulation's error of 40 % for the smallest change that is that close to the best"
+            }
+            None => "10 % for the strongest guarantee",
         };
         let mut notes = vec![format!(
-            "Score: ops/s times the mean availability in the crash and the partition, plus 10 % for {preferred}."
+            "Score: ops/s times the mean availability in the crash and the partition, plus {preferred}."
         )];
         notes.extend(trial(&self.requirements, self.mix).legend());
         Table {

@@ -209,6 +209,16 @@ fn the_ranking_follows_the_score_that_it_shows() {
         assert_eq!(ranking.iter().map(|entry| &entry.policy).collect::<Vec<_>>(), expected);
         assert!(ranking.is_sorted_by(|one, other| one.score >= other.score));
     }
+    // Existing keys change only for a gain beyond the error, and then no more than that gain needs.
+    for (rates, expected) in [
+        ([100.0, 120.0, 135.0], "present"),
+        ([100.0, 200.0, 202.0], "more partitions"),
+        ([100.0, 120.0, 202.0], "other replication"),
+    ] {
+        let policies = ["present", "more partitions", "other replication"].into_iter().zip(rates);
+        let ranking = rank_changes(policies.map(|(policy, rate)| entry(policy, rate, 99.0)).collect());
+        assert_eq!(ranking[0].policy, expected);
+    }
 }
 
 #[test]
