@@ -447,7 +447,6 @@ pub struct Proposal {
     pub advice: Advice,
     /// The name of the present policy.
     pub present: String,
-    has_too_little_traffic: bool,
 }
 
 impl Proposal {
@@ -467,6 +466,7 @@ impl Proposal {
         let mix = case.profile.mix(trial(&case.wanted, None).nodes);
         let mut advice = evaluate(case.wanted.clone(), Some(mix), entries, excluded, progress)?;
         advice.notes.extend(case.basis());
+        advice.has_too_little_traffic = case.lack_of_traffic().is_some();
         if let Some(fault) = case.fault_of_present() {
             advice.reason = fault;
         } else if let Some(lack) = case.lack_of_traffic() {
@@ -477,13 +477,13 @@ impl Proposal {
                 .clone_into(&mut advice.reason);
         }
         let present = case.candidates().swap_remove(0).name.replace(" (present)", "");
-        Ok(Proposal { advice, present, has_too_little_traffic: case.lack_of_traffic().is_some() })
+        Ok(Proposal { advice, present })
     }
 
     /// The command to run, or a sentence that names the policy to keep.
     #[must_use]
     pub fn verdict(&self) -> String {
-        match (self.is_present_best(), self.has_too_little_traffic) {
+        match (self.is_present_best(), self.advice.has_too_little_traffic) {
             (true, true) => format!("Keep the present policy for now: {}.", self.present),
             (true, false) => format!("The present policy is best: {}.", self.present),
             (false, _) => self.advice.command.clone(),
@@ -507,7 +507,7 @@ impl Proposal {
         }
         json["present"] = json!(self.present);
         json["present_is_best"] = json!(self.is_present_best());
-        json["too_little_traffic"] = json!(self.has_too_little_traffic);
+        json["too_little_traffic"] = json!(self.advice.has_too_little_traffic);
         json
     }
 }

@@ -95,6 +95,9 @@ pub struct Advice {
     pub excluded: Vec<Excluded>,
     #[serde(skip)]
     mix: Option<Mix>,
+    /// Whether the profile behind `mix` is too small to stand for the application.
+    #[serde(skip)]
+    has_too_little_traffic: bool,
 }
 
 /// A policy that meets the requirements, before it is simulated.
@@ -209,6 +212,7 @@ fn evaluate(
         ranking,
         excluded,
         mix,
+        has_too_little_traffic: false,
     })
 }
 
