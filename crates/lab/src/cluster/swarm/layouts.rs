@@ -31,7 +31,8 @@ pub(super) fn questions(stage: &Stage) -> Vec<String> {
     ["KEYSPACE MOVES".to_owned()].into_iter().chain(infos).collect()
 }
 
-/// Returns the layouts if nothing moves and every partition has at least three serving replicas, or else the reply that says otherwise.
+/// Returns the layouts if nothing moves or is being dropped, and every partition has at least three serving replicas. The error is the
+/// reply that says otherwise.
 pub(super) fn read_redundant(replies: &[Value]) -> Result<Vec<Layout>, &Value> {
     let (moves, infos) = replies.split_first().expect("a call has a command");
     if items(moves).is_none_or(|rows| !rows.is_empty()) {
@@ -49,6 +50,10 @@ fn serving_node(replica: &Value) -> Option<NodeId> {
 
 impl Layout {
     fn decode(info: &Value) -> Option<Layout> {
+        // A drop can outlast its client's timeout. While it waits for named readers, the replicas look healthy but serve no key.
+        if field(info, "state")?.as_bytes()? == b"dropping" {
+            return None;
+        }
         let acks = field(info, "acks").and_then(parse).unwrap_or(0);
         let replication = match field(info, "replication")?.as_bytes()? {
             b"raft" => Replication::Raft,
@@ -82,5 +87,35 @@ impl Layout {
             };
             nodes.iter().filter(|node| !absent.contains(node)).count() >= needed
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn map<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
+        Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
+    }
+
+    fn replies(state: &'static str) -> [Value; 2] {
+        let replicas = [(1, "leader"), (2, "follower"), (3, "follower")]
+            .map(|(node, role)| map([("node", Value::Integer(node)), ("role", Value::bulk(role))]));
+        let partition = map([("replicas", Value::Array(replicas.into()))]);
+        let info = map([
+            ("name", Value::bulk("orders")),
+            ("state", Value::bulk(state)),
+            ("database", Value::Integer(0)),
+            ("replication", Value::bulk("raft")),
+            ("maxmemory", Value::Integer(0)),
+            ("layout", Value::Array(vec![partition])),
+        ]);
+        [Value::Array(Vec::new()), info]
+    }
+
+    #[test]
+    fn a_keyspace_that_is_being_dropped_is_not_ready_for_a_fault() {
+        assert!(read_redundant(&replies("active")).is_ok());
+        assert!(read_redundant(&replies("dropping")).is_err());
     }
 }
