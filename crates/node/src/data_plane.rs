@@ -450,6 +450,7 @@ impl DataPlane {
         if self.next_ping_ns > 0 && Feature::SlowNodes.is_in(version) {
             self.judge_slowness(now_ns.saturating_sub(self.next_ping_ns), env);
         }
+        env.shared.peers.backlog.record_round(env.context, timeout_ns / 3);
         self.next_ping_ns = now_ns + timeout_ns / 3;
         env.shared.timers.set(TimerKey::Ping, self.next_ping_ns);
         let silence_limit_ns = timeout_ns + timeout_ns / 3 + self.allowance_ns(now_ns);

@@ -1,5 +1,6 @@
 //! What this node knows about the other nodes: membership, liveness, clocks and versions.
 
+mod backlog;
 pub(crate) mod builds;
 pub(crate) mod clock;
 pub(crate) mod delays;
@@ -22,6 +23,7 @@ use crate::wire::message::HEARTBEATS_LIMIT;
 use crate::wire::parts::{Assembly, Part};
 use crate::wire::{Frame, Signal, Versions};
 use crate::{Catalog, Member, NodeIo, NodeOptions, PeerFrame, PeerMessage, Roster, Traffic};
+use backlog::Backlog;
 use builds::Builds;
 use clock::ClusterClock;
 use delays::Delays;
@@ -82,6 +84,7 @@ pub(crate) struct Peers {
     pub(crate) delays: Delays,
     pub(crate) builds: Builds,
     pub(crate) stalls: StallMeter,
+    pub(crate) backlog: Backlog,
     /// Raft heartbeats and votes of the current batch, sent as one message per peer.
     heartbeats: BTreeMap<NodeId, Vec<(GroupId, raft::Message)>>,
 }
@@ -109,6 +112,7 @@ impl Peers {
             delays: Delays::new(options),
             builds: Builds::default(),
             stalls: StallMeter::new(options),
+            backlog: Backlog::default(),
             heartbeats: BTreeMap::new(),
         }
     }

@@ -251,6 +251,29 @@ fn a_deadline_that_an_offline_edge_extends_outlasts_its_absence() {
 }
 
 #[test]
+fn digests_that_waited_through_a_pause_do_not_expire_an_extended_key() {
+    let mut cluster = Cluster::current(3, |_| {});
+    create(&mut cluster, "g");
+    run(&mut cluster, 1, &["SET g:session v EX 60", &format!("SET g:old {} EX 60", "v".repeat(100_000))]);
+    cluster.settle();
+    cluster.paused.insert(3);
+    cluster.advance(3_000);
+    // Node 3 will read the digests of those seconds, and nothing later.
+    cluster.loses = Box::new(|_, to, _| to == 3);
+    run(&mut cluster, 1, &["EXPIRE g:session 86400"]);
+    cluster.now_ns += 3_600_000_000_000;
+    cluster.wall_ms += 3_600_000;
+    cluster.paused.clear();
+    cluster.advance(12_000);
+    cluster.loses = Box::new(|_, _, _| false);
+    cluster.until(|cluster| cluster.nodes.values().all(|node| node.used_memory() < 100_000));
+    cluster.advance(3_000);
+    for node in 1..=3 {
+        assert_eq!(cluster.call(node, 1, "GET g:session"), Value::bulk("v"), "at {node}");
+    }
+}
+
+#[test]
 fn keys_that_are_kept_for_an_edge_give_way_to_a_memory_limit() {
     let limits: [fn(&mut Cluster); 2] = [
         |cluster| cluster.nodes.values_mut().for_each(|node| node.set_maxmemory(120_000)),

@@ -13,7 +13,7 @@
 //! A core replica is awaited for ten minutes. An edge may be offline for weeks, so only a lack of memory ends the wait for it.
 
 use keypact_crdt::clock::{Dot, DotContext, ReplicaId};
-use keypact_protocol::NodeId;
+use keypact_protocol::{Context, NodeId};
 
 use super::GossipAdapter;
 use super::peers::EXPIRY_GRACE_MS;
@@ -63,6 +63,17 @@ impl Silence {
 }
 
 impl GossipAdapter {
+    /// The clocks by which a peer's digest is recorded. One that may have waited through a pause proves no later time than its predecessor,
+    /// because the peer may have extended a deadline after sending it.
+    pub(super) fn digest_arrival(&self, from: NodeId, fx: &Effects<'_>) -> Context {
+        let own = Context { wall_ms: fx.own_wall_ms, ..fx.context };
+        if fx.shared.peers.backlog.may_have_old_frames(own) {
+            Context { wall_ms: self.peers.synced_ms(from), ..fx.context }
+        } else {
+            fx.context
+        }
+    }
+
     /// Whether this partition has three quarters of its share of the keyspace's `MAXMEMORY`.
     fn fills_keyspace(&self, fx: &Effects<'_>) -> bool {
         fx.shared.keyspace_of_group(fx.group).is_some_and(|keyspace| {

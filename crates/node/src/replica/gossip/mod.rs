@@ -166,7 +166,8 @@ impl GossipAdapter {
                     from.0
                 ));
             }
-            self.peers.record(from, message.view, *serving, version, protocol.version(), fx.context());
+            let arrival = self.digest_arrival(from, fx);
+            self.peers.record(from, message.view, *serving, version, protocol.version(), arrival);
         }
         // A repair keeps the values that it replaces until it ends. One that must wait for memory is offered again each round.
         let begins_repair =
