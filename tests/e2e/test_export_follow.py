@@ -212,10 +212,10 @@ def test_the_bank_is_right_at_every_moment_through_kills(cluster, start_target, 
 
 
 @contextmanager
-def proxy_to(target, is_cut, before_request=None):
+def proxy_to(target, is_cut, before_request=None, edit_reply=None):
     """Yields a URL. `is_cut` sees each request before its reply is passed on, and may end the connection.
 
-    `before_request` sees it before the target does.
+    `before_request` sees it before the target does, and `edit_reply` returns what the client gets for a reply.
     """
     listener = socket.create_server(("127.0.0.1", free_port()))
 
@@ -224,6 +224,8 @@ def proxy_to(target, is_cut, before_request=None):
             while data := (sender := select.select([client, server], [], [])[0][0]).recv(1 << 20):
                 if sender is client and before_request:
                     before_request(data)
+                if sender is server and edit_reply:
+                    data = edit_reply(data)
                 (server if sender is client else client).sendall(data)
                 if sender is client and is_cut(data):
                     return

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 from contextlib import ExitStack
@@ -141,6 +142,25 @@ def test_a_backup_that_is_stopped_at_once_can_restore_the_moment_that_it_reports
         [stopped] = backup.events("stopped")
     from_ms, to_ms = ranges(tmp_path)[-1]
     assert from_ms <= stopped["complete_ms"] - 1 <= to_ms
+
+
+def test_a_stopped_backup_waits_for_the_time_of_its_full_backup(source, tmp_path):
+    starts_ms = []
+
+    def postpone_start(reply):
+        """Makes BACKUP CURSOR answer as after a write under a leader whose clock was ahead."""
+        if not (cut := re.fullmatch(rb"(\*3\r\n\$\d+\r\n\S+\r\n:)(\d{13})(\r\n:\d+\r\n)", reply)):
+            return reply
+        starts_ms.append(int(cut[2]) + 900)
+        return b"%b%d%b" % (cut[1], starts_ms[-1], cut[3])
+
+    with proxy_to(source, lambda _: False, edit_reply=postpone_start) as proxy:
+        entry = SimpleNamespace(port=proxy.rsplit(":", 1)[1])
+        with following(entry, tmp_path) as backup:
+            backup.stop()
+            [stopped] = backup.events("stopped")
+    [(from_ms, to_ms)] = ranges(tmp_path)
+    assert starts_ms[-1] == from_ms <= stopped["complete_ms"] - 1 <= to_ms
 
 
 def test_the_time_of_a_gossip_copy_does_not_come_from_the_clock_of_the_backup(node, tmp_path):

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keypact_backup::Keyspace;
-use keypact_backup::internal::Appender;
+use keypact_backup::internal::{Appender, FeedStart};
 use keypact_client::Value;
 use keypact_client::feed::Batch;
 use keypact_client::internal::CatchUp;
@@ -116,12 +116,12 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// `keyspaces` and `swaps` are those of the full backup.
+    /// `keyspaces` and `start` are those of the full backup.
     pub(super) fn start(
         source: Source,
         appender: Appender,
         keyspaces: Vec<Keyspace>,
-        swaps: u64,
+        start: &FeedStart,
         stored: StoredCursor,
     ) -> Tail {
         stored.set(&appender.position().cursor);
@@ -135,10 +135,16 @@ impl Tail {
             buffer: Vec::new(),
             due: Instant::now(),
             transactions: 0,
-            latest_ms: 0,
+            latest_ms: start.time_ms,
             measured: None,
             catch_up: CatchUp::default(),
-            catalog: Catalog { revision: 0, swaps, keyspaces, names: BTreeSet::new(), rows: None },
+            catalog: Catalog {
+                revision: 0,
+                swaps: start.swaps,
+                keyspaces,
+                names: BTreeSet::new(),
+                rows: None,
+            },
         };
         Tail { shared, thread: thread::spawn(move || reader.run()) }
     }
@@ -208,7 +214,7 @@ struct FeedReader {
     cursor: String,
     due: Instant,
     transactions: u64,
-    /// The latest time of any change, or of the node that was asked.
+    /// The latest time of the full backup, of any change, or of the node that was asked.
     latest_ms: u64,
     /// See [`Status::measured`].
     measured: Option<(u64, Instant)>,

@@ -110,13 +110,8 @@ impl Target {
             (Some(feed), Some(encoding), Ok(Some(position))) => {
                 note(format!("resuming {name} from {}", time::show(position.complete_ms.max(feed.time_ms))));
                 let appender = backup.into_appender(encoding, position);
-                let tail = Tail::start(
-                    source,
-                    appender,
-                    manifest.keyspaces.clone(),
-                    feed.swaps,
-                    StoredCursor::default(),
-                );
+                let tail =
+                    Tail::start(source, appender, manifest.keyspaces.clone(), feed, StoredCursor::default());
                 let copies = Copies::new(
                     number,
                     &manifest,
@@ -189,7 +184,7 @@ impl Target {
         }
         // A gossip partition's snapshot can be as old as the request for it.
         let complete_ms = start.time_ms.saturating_sub(began.elapsed().as_millis() as u64);
-        let tail = Tail::start(source, appender, keyspaces.clone(), start.swaps, stored);
+        let tail = Tail::start(source, appender, keyspaces.clone(), &start, stored);
         let finished = full::copy(&mut session, &mut writer, &keyspaces, self.rate).and_then(|keys| {
             match claim.make() {
                 true => Ok(writer.finish(keyspaces, keys)?),
