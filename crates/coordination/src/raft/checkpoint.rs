@@ -54,6 +54,8 @@ struct Next {
     lsn: Lsn,
     /// The part of `evicted_bytes` that this checkpoint covers.
     covered_bytes: usize,
+    /// See [`Raft::send_before_compaction`].
+    sends_delayed: bool,
 }
 
 impl Checkpoint {
@@ -173,7 +175,8 @@ impl Raft {
         }
         let slot = self.tail.slot(self.delivered).expect("the last delivered entry is in memory");
         let covered_bytes = self.checkpoint.evicted_bytes;
-        self.checkpoint.next = Some(Next { index: self.delivered, lsn: slot.lsn, covered_bytes });
+        self.checkpoint.next =
+            Some(Next { index: self.delivered, lsn: slot.lsn, covered_bytes, sends_delayed: false });
         self.checkpoint.wanted = false;
         self.counters.checkpoints += 1;
         out.checkpoint(self.delivered_meta());
@@ -206,12 +209,24 @@ impl Raft {
         leader.peers.iter().any(|peer| receives(peer) && peer.heard_ns() + window_ns > now_ns)
     }
 
+    /// Has a leader send the entries that it delays for batching before the pending checkpoint drops them.
+    /// Otherwise a checkpoint that is faster than that delay costs the peer a snapshot.
+    #[doc(hidden)]
+    pub fn send_before_compaction(&mut self) {
+        if let Some(next) = &mut self.checkpoint.next {
+            next.sends_delayed = true;
+        }
+    }
+
     /// Compacts the log up to a checkpoint that has become durable.
     pub(super) fn on_checkpointed(&mut self, meta: &Bytes, now_ns: u64, out: &mut impl Sink<Raft>) {
         let meta = CheckpointMeta::decode(meta).expect("the host returns valid metadata");
-        let Next { index, lsn, covered_bytes } =
+        let Next { index, lsn, covered_bytes, sends_delayed } =
             self.checkpoint.next.take().expect("a checkpoint was requested");
         assert!(meta.position.index == index, "the checkpoint ends at the requested index");
+        if sends_delayed {
+            self.send_delayed_through(index, now_ns, out);
+        }
         self.checkpoint.index = index;
         self.checkpoint.lsn = lsn;
         self.checkpoint.evicted_bytes -= covered_bytes;

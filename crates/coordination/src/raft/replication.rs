@@ -511,6 +511,20 @@ impl Raft {
         }
     }
 
+    /// Ends the batching delay of each peer that has yet to be sent the entry at `index`.
+    pub(super) fn send_delayed_through(&mut self, index: u64, now_ns: u64, out: &mut impl Sink<Raft>) {
+        let State::Leader(leader) = &mut self.state else { return };
+        let mut was_delayed = false;
+        for peer in &mut leader.peers {
+            if peer.state == ProgressState::Replicate && peer.next <= index {
+                was_delayed |= peer.sent_all_at.take().is_some();
+            }
+        }
+        if was_delayed {
+            self.flush_appends(now_ns, out);
+        }
+    }
+
     /// Records that [`Timer::Gather`] is no longer set.
     pub(super) fn forget_gather_timer(&mut self) {
         if let State::Leader(leader) = &mut self.state {

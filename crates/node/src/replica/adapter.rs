@@ -216,6 +216,9 @@ pub(crate) trait Adapter: Send {
         None
     }
 
+    /// See [`Raft::send_before_compaction`].
+    fn send_before_compaction(&mut self) {}
+
     fn receive_raft(&mut self, _from: NodeId, _message: raft::Message, _fx: &mut Effects<'_>) {}
 
     /// Requests a membership change or a leadership transfer. Returns `None` if the group does not use Raft.

@@ -198,6 +198,10 @@ impl Adapter for RaftAdapter {
         Some(self.host.protocol())
     }
 
+    fn send_before_compaction(&mut self) {
+        self.host.protocol_mut().send_before_compaction();
+    }
+
     fn receive_raft(&mut self, from: NodeId, message: Message, fx: &mut Effects<'_>) {
         self.host.input(Input::Message { from, message }, fx);
     }

@@ -89,6 +89,10 @@ impl Replica {
             return;
         }
         if let Some(meta) = self.checkpoints.finish(&mut self.core, env) {
+            // A checkpoint that overtakes a batch is small, so its snapshot is cheap, unless the peer must then rebuild indexes.
+            if self.searches.has_indexes() {
+                self.core.adapter.send_before_compaction();
+            }
             self.step(Step::Snapshot(SnapshotInput::Checkpointed { meta }), env);
         } else if self.core.group == CATALOG {
             self.checkpoints.capture_if_due(&mut self.core, &mut self.snapshots, env);

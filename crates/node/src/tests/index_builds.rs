@@ -179,6 +179,29 @@ fn a_replica_that_has_not_heard_its_leader_delays_readiness_for_a_while() {
 }
 
 #[test]
+fn a_checkpoint_that_overtakes_a_batch_costs_no_follower_its_index() {
+    let mut cluster = Cluster::current(3, |_| {});
+    assert!(cluster.call(1, 1, "FT.CREATE i SCHEMA a TAG").is_ok());
+    cluster.advance(500);
+    let group = cluster.group_of("d");
+    let leader = leadership(&cluster, group).1;
+    let view = |cluster: &Cluster, node| cluster.nodes[&node].plane.groups.get(group).unwrap().view();
+    let is_delayed =
+        |cluster: &Cluster| (1..=3).any(|node| view(cluster, node).last < view(cluster, leader).commit);
+    assert!((0..20).any(|_| {
+        cluster.ask(leader, 1, "HINCRBY d a 1");
+        cluster.advance(1);
+        is_delayed(&cluster)
+    }));
+    cluster.input(leader, crate::Event::LogLong(group));
+    cluster.settle();
+    assert_eq!(view(&cluster, leader).log_bytes, 0);
+    assert!(!is_delayed(&cluster));
+    cluster.advance(100);
+    assert!(cluster.worlds[&leader].logged.iter().all(|event| event.kind != "snapshot"));
+}
+
+#[test]
 fn a_build_lasts_until_its_last_step_is_applied() {
     let mut scene = Scene::new(3, "raft");
     let node = scene.followers()[0];
