@@ -65,8 +65,8 @@ impl FollowedBackup {
         }
     }
 
-    /// The stream that a restore of this moment would load.
-    fn read(&self, at_ms: Option<u64>) -> Result<Vec<u8>, Failure> {
+    /// The stream that a restore of this moment would load, and its warnings.
+    fn read(&self, at_ms: Option<u64>) -> Result<(Vec<u8>, Vec<String>), Failure> {
         let candidate = ranges::choose(ranges::open(self.files.location(0, false)?)?, at_ms)?;
         let survey = Survey::plan(&candidate, at_ms, None, &Keys::default())?;
         let restore = Restore { backup: &candidate.backup, survey: survey.as_ref(), memory_bytes: u64::MAX };
@@ -75,25 +75,34 @@ impl FollowedBackup {
             stream.extend_from_slice(bytes);
             Ok(())
         })?;
-        Ok(stream)
+        Ok((stream, survey.map(|survey| survey.warnings).unwrap_or_default()))
     }
 
     /// `None` if the backup cannot restore this moment.
     pub(super) fn restore(&self, at_ms: Option<u64>) -> Result<Option<Contents>, Violation> {
-        let stream = match run_silently(|| self.read(at_ms)) {
+        Ok(self.restore_with_warnings(at_ms)?.map(|(contents, _)| contents))
+    }
+
+    fn restore_with_warnings(
+        &self,
+        at_ms: Option<u64>,
+    ) -> Result<Option<(Contents, Vec<String>)>, Violation> {
+        let (stream, warnings) = match run_silently(|| self.read(at_ms)) {
             Err(failure) if failure.text.starts_with("the backup cannot restore") => return Ok(None),
-            stream => stream.map_err(|failure| Violation::new("copy-is-usable", failure.text))?,
+            result => result.map_err(|failure| Violation::new("copy-is-usable", failure.text))?,
         };
         let mut snapshot = Snapshot::default();
         snapshot.add(&stream)?;
         snapshot.finish()?;
-        Ok(Some(Contents::of(snapshot.databases().filter(|(database, _)| *database != IMPORTED_DATABASE))))
+        let contents =
+            Contents::of(snapshot.databases().filter(|(database, _)| *database != IMPORTED_DATABASE));
+        Ok(Some((contents, warnings)))
     }
 
     /// Restores the last moment that was called complete, and two earlier ones. Only those may lie between two full backups.
     fn check_moments(&self, last_ms: u64, stage: &mut Stage, random: &mut Random) -> Result<(), Violation> {
         for at_ms in [last_ms, last_ms - random.below(2_000), last_ms - random.below(4_000)] {
-            let Some(restored) = self.restore(Some(at_ms))? else {
+            let Some((restored, warnings)) = self.restore_with_warnings(Some(at_ms))? else {
                 if !Exemption::MomentInGap.applies(at_ms < last_ms) {
                     return Err(Violation::new(
                         "moment-is-exact",
@@ -109,9 +118,10 @@ impl FollowedBackup {
             let until_ns = at_ns + error_ns + MILLISECOND_NS;
             // An earlier moment has the keyspaces without a feed as of their last copy before it, and the restore says so.
             let covers_gossip = at_ms == last_ms;
-            let claim = Claim { property: "moment-is-exact", from_ns, until_ns, covers_gossip };
+            let claim =
+                Claim { property: "moment-is-exact", from_ns, until_ns, covers_gossip, warnings: &warnings };
             let checked = self.witnesses.check(&restored, claim, stage)?;
-            self.witnesses.check_order(&restored, stage)?;
+            self.witnesses.check_order(&restored, claim, stage)?;
             stage.counters.add("moment-checked", checked);
         }
         Ok(())

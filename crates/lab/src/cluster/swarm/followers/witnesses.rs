@@ -41,19 +41,27 @@ struct Witness {
 
 /// What a follower has said of its copy.
 #[derive(Clone, Copy)]
-pub(super) struct Claim {
+pub(super) struct Claim<'a> {
     pub(super) property: &'static str,
     /// The copy has the writes that were acknowledged before this time.
     pub(super) from_ns: u64,
     /// It has none that were sent after this time.
     pub(super) until_ns: u64,
-    /// Whether it includes the keyspaces that may use gossip, and so lack a feed.
+    /// Whether it includes the keyspaces that may lack a feed, as those with gossip do.
     pub(super) covers_gossip: bool,
+    /// What the restore has warned of.
+    pub(super) warnings: &'a [String],
 }
 
-impl Claim {
-    pub(super) fn at_least(property: &'static str, from_ns: u64) -> Claim {
-        Claim { property, from_ns, until_ns: u64::MAX, covers_gossip: true }
+impl Claim<'_> {
+    pub(super) fn at_least(property: &'static str, from_ns: u64) -> Claim<'static> {
+        Claim { property, from_ns, until_ns: u64::MAX, covers_gossip: true, warnings: &[] }
+    }
+
+    /// Whether the restore has said that it takes this keyspace from a periodic copy.
+    fn is_periodic(&self, keyspace: &str) -> bool {
+        let start = format!("keyspace '{keyspace}' has no feed");
+        self.warnings.iter().any(|warning| warning.starts_with(&start))
     }
 }
 
@@ -115,8 +123,8 @@ impl Witnesses {
     }
 
     /// Returns the number of witnesses that it could check.
-    pub(super) fn check(&self, copy: &Contents, claim: Claim, stage: &Stage) -> Result<u64, Violation> {
-        let Claim { property, from_ns, until_ns, covers_gossip } = claim;
+    pub(super) fn check(&self, copy: &Contents, claim: Claim<'_>, stage: &Stage) -> Result<u64, Violation> {
+        let Claim { property, from_ns, until_ns, covers_gossip, .. } = claim;
         let may_miss_replica = stage.last_unreachable_ns >= from_ns || stage.geography.is_some();
         let mut checked = 0;
         for witness in self.all.iter().filter(|witness| stage.is_intact(witness.site)) {
@@ -129,11 +137,12 @@ impl Witnesses {
                 (creation, deletion) if is_excluded(creation) || deletion.is_some_and(is_included) => false,
                 _ => continue,
             };
+            let has_feed = || is_linearizable && !claim.is_periodic(&keyspace.name);
             // A periodic copy may also have the writes that were made while it began.
             let is_right = copy.has(keyspace.database, &witness.key) == must_exist
                 || Exemption::MissingModule
                     .applies(must_exist && witness.needs_module && self.excuses_modules)
-                || Exemption::PeriodicCopy.applies(!(is_linearizable || covers_gossip && must_exist))
+                || Exemption::PeriodicCopy.applies(!(has_feed() || covers_gossip && must_exist))
                 || Exemption::UnreachableGossip.applies(!is_linearizable && may_miss_replica);
             require(is_right, property, || {
                 let verb = if must_exist { "lacks" } else { "has" };
@@ -145,7 +154,12 @@ impl Witnesses {
     }
 
     /// Checks that a restored moment has a prefix of each connection's writes. That needs cluster version 5.
-    pub(super) fn check_order(&self, copy: &Contents, stage: &Stage) -> Result<(), Violation> {
+    pub(super) fn check_order(
+        &self,
+        copy: &Contents,
+        claim: Claim<'_>,
+        stage: &Stage,
+    ) -> Result<(), Violation> {
         let is_checked =
             |it: &&Witness| stage.is_intact(it.site) && stage.keyspace(it.site).class == Class::Linearizable;
         let (present, absent): (Vec<&Witness>, Vec<&Witness>) = self
@@ -160,8 +174,9 @@ impl Witnesses {
                 it.creation.connection == missing.connection
                     && missing.acknowledged_ns.is_some_and(|at_ns| at_ns <= it.creation.sent_ns)
             });
-            let is_causal =
-                later.is_none() || Exemption::OldMoment.applies(stage.was_below(5, missing.sent_ns));
+            let is_causal = later.is_none()
+                || Exemption::OldMoment.applies(stage.was_below(5, missing.sent_ns))
+                || Exemption::PeriodicCopy.applies(claim.is_periodic(&stage.keyspace(witness.site).name));
             require(is_causal, "moment-is-causal", || {
                 format!("it has {later:?}, but not the last write of {witness:?}")
             })?;
@@ -209,5 +224,39 @@ impl Witnesses {
         *rounds += 1;
         let is_early = now_ns < *since_ns + SETTLE_NS || *rounds < SETTLE_ROUNDS;
         require(is_early, "copy-equals-store", || difference.clone()).map(|()| false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keypact_migrate::backup::survey::describe_copy;
+
+    use super::*;
+    use crate::cluster::swarm::stage::Keyspace;
+
+    #[test]
+    fn only_an_earlier_moment_that_warns_of_a_periodic_copy_may_lack_a_write() {
+        let mut stage = Stage::default();
+        stage.keyspaces.push(Keyspace::new("orders", 0, Class::Linearizable));
+        let creation = Write { connection: 1, sent_ns: 1, acknowledged_ns: Some(2) };
+        let witness = Witness {
+            site: stage.site(0),
+            key: "orders:1".to_owned(),
+            needs_module: false,
+            creation,
+            deletion: None,
+        };
+        let witnesses = Witnesses { all: vec![witness], ..Witnesses::default() };
+        for (warned_of, is_last, is_excused) in
+            [("orders", false, true), ("orders", true, false), ("other", false, false)]
+        {
+            let warnings = [describe_copy(warned_of, WALL_START_MS)];
+            let claim = Claim {
+                covers_gossip: is_last,
+                warnings: &warnings,
+                ..Claim::at_least("moment-is-exact", 3)
+            };
+            assert_eq!(witnesses.check(&Contents::default(), claim, &stage).is_ok(), is_excused);
+        }
     }
 }
