@@ -32,7 +32,7 @@ pub(crate) use round_trip::distance_ms;
 use slowness::{OwnSpeed, PeerSpeed};
 use stalls::StallMeter;
 
-/// Peers that share no group with this node get one ping in this many rounds.
+/// Peers that are not neighbors get one ping in this many rounds.
 const RARE_PING_ROUNDS: u64 = 10;
 /// A peer may be silent for this many round trips more: a lost packet holds up its connection until it is retransmitted.
 const SILENCE_ROUND_TRIPS: u64 = 2;
@@ -67,7 +67,7 @@ pub(crate) struct Peers {
     requested_format: u32,
     roster: Roster,
     peers: BTreeMap<NodeId, Peer>,
-    /// The peers that share a data group with this node.
+    /// The peers whose silence must be noticed quickly, such as those that share a data group with this node.
     neighbors: BTreeSet<NodeId>,
     /// The edge nodes, the gateways and the longest distance in the durable catalog, and its revision.
     edges: BTreeSet<NodeId>,

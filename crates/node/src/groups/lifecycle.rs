@@ -14,7 +14,7 @@ use keypact_protocol::{GroupId, Incarnation, Lsn};
 use super::Groups;
 use super::manifest::{Entry, Manifest};
 use super::purge::Purge;
-use crate::catalog::{CatalogWriter, EntryId};
+use crate::catalog::{CatalogWriter, EntryId, Replication};
 use crate::env::Env;
 use crate::notices::Notice;
 use crate::replica::adapter::{Setup, Step};
@@ -184,8 +184,23 @@ impl Lifecycle {
         let members = catalog.placed_on(node, incarnation).flat_map(|(descriptor, _)| &descriptor.replicas);
         // A gateway must notice a leader's silence as soon as the leader's followers do.
         let leaders = catalog.data_nodes().filter(|_| env.shared.options.gateway).map(Member::node_id);
-        let neighbors =
-            members.map(|placement| placement.node).chain(leaders).filter(|id| *id != node).collect();
+        // Any voter may come to lead the catalog, where only pings reveal a failure in a group that has stopped renewing its leases.
+        let watches_quiet_groups = catalog.is_voter(node)
+            && env.shared.options.quiesce_after_ms > 0
+            && catalog.groups().nth(env.shared.options.quiesce_all_above_groups).is_some();
+        let watched = catalog
+            .groups()
+            .filter(|group| {
+                watches_quiet_groups
+                    && matches!(group.policy.replication, Replication::Chain | Replication::LeaderFollower)
+            })
+            .flat_map(|group| &group.replicas);
+        let neighbors = members
+            .chain(watched)
+            .map(|placement| placement.node)
+            .chain(leaders)
+            .filter(|id| *id != node)
+            .collect();
         env.shared.peers.set_neighbors(neighbors, env.context.now_ns);
         env.shared.routes_changed = true;
         self.is_dirty |= self.purge.follow_catalog(&mut self.manifest, env);

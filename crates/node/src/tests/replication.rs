@@ -78,6 +78,26 @@ fn a_quiesced_group_fails_over_whichever_node_dies() {
     }
 }
 
+/// The two nodes pinged each other rarely, so the failover began up to two seconds after the failure.
+#[test]
+fn a_controller_soon_misses_a_quiesced_leader_with_which_it_shares_no_group() {
+    for replication in LEASED {
+        let mut cluster = Cluster::current(9, |options| options.quiesce_all_above_groups = 0);
+        cluster.advance(3_000);
+        let create = format!("KEYSPACE CREATE a REPLICATION {replication} REPLICAS 3");
+        assert_eq!(cluster.call(1, 1, &create), Value::ok());
+        assert_eq!(cluster.call(1, 1, "INCR a:n"), Value::Integer(1));
+        let leader = info(&mut cluster, "leader")[0];
+        assert!(leader > 5, "node {leader} has a replica of `default`");
+        cluster.advance(6_000);
+        let controller = cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader).expect("it is elected").0;
+        cluster.crash(leader, false);
+        cluster.advance(2 * cluster.configs[&controller].election_timeout_ms);
+        assert!(!cluster.nodes[&controller].members().is_alive(NodeId(leader)), "{replication}");
+        assert_eq!(cluster.call(controller, 2, "INCR a:n"), Value::Integer(2), "{replication}");
+    }
+}
+
 /// The member was idle in its old epoch, and quiesced. Nothing then told it that it had become the head.
 #[test]
 fn a_chain_does_not_quiesce_while_a_member_has_missed_an_epoch() {
