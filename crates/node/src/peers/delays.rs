@@ -79,6 +79,11 @@ impl Delays {
         at_least_ms(&self.of(self.own))
     }
 
+    /// Whether this node's running sync has taken `limit_ms` longer than slow disks can explain.
+    pub(crate) fn hangs_alone(&self, limit_ms: u64) -> bool {
+        self.of(self.own).syncing_ms > limit_ms + HUNG_FACTOR * self.longest_ms
+    }
+
     /// How long a sync takes on the `needed` fastest of these nodes, or on all live ones if they are fewer. 0 if their disks are fast.
     ///
     /// A running sync counts only as far as a second node is as slow, so a disk that hangs alone extends no timeout.

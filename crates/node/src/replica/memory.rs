@@ -17,6 +17,7 @@ use super::readers::shipping::Shipping;
 use super::searches::Searches;
 use super::snapshots::Snapshots;
 use crate::CATALOG;
+use crate::catalog::Durability;
 use crate::env::Env;
 use crate::memory::{Memory, Pacer, Usage};
 use crate::timers::{ReplicaTimer, TimerKey};
@@ -63,13 +64,14 @@ impl Account {
         let (leads, memory) = (core.leads(), &shared.memory);
         // A follower that falls behind may need a snapshot, so it waits longer, unless it must slow its chain for a peer.
         let may_wait = leads || self.catch_up_work > 0 || memory.is_nearly_full();
-        let is_paced = (memory.holds_back(&self.usage, leads) && may_wait)
+        let must_wait = (memory.holds_back(&self.usage, leads) && may_wait)
             || memory.awaits_blocks(&self.usage)
             || self.old_values.holds_back_writes()
             || searches.is_behind()
             || core.is_left_behind
             || (shared.spills.is_behind && shared.spills.groups.contains(&core.group))
             || self.pacer.holds_back(self.pacer_limit, core.view.log_bytes as u64, leads);
+        let is_paced = must_wait && !needs_entry_to_notice_hang(core, shared);
         if (core::mem::replace(&mut self.is_paced, is_paced) || is_paced)
             && let Some(tail) = core.adapter.tail_mut()
         {
@@ -230,4 +232,16 @@ impl Account {
         self.forced_index = core.applied_index();
         memory.forced_checkpoints += 1;
     }
+}
+
+/// Whether the replica must take one more batch despite the budget, because its group depends on a disk that seems to hang.
+///
+/// Such a disk releases no memory, and a protocol gives up its role only when a write of its own is overdue.
+#[cold]
+fn needs_entry_to_notice_hang(core: &Core, shared: &crate::env::Shared) -> bool {
+    shared.peers.delays.hangs_alone(shared.options.config.disk_hang_ms / 2)
+        && (core.leads() || core.adapter.chain_position().is_some())
+        && !core.is_left_behind
+        && core.descriptor.as_ref().is_some_and(|group| group.policy.durability != Durability::None)
+        && core.adapter.tail().is_some_and(|tail| tail.durable_index() == tail.last().index)
 }

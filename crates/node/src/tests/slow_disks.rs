@@ -141,6 +141,32 @@ fn a_leader_whose_disk_alone_hangs_or_crawls_is_replaced() {
 }
 
 #[test]
+fn a_leader_whose_disk_hangs_is_replaced_although_its_writes_wait_for_memory() {
+    for replication in LED {
+        let (mut cluster, group) =
+            cluster_with(3, replication, |options| options.memory_budget_bytes = Some(400_000));
+        let leader = leadership(&cluster, group).1;
+        let other = leader % 3 + 1;
+        cluster.worlds.get_mut(&leader).unwrap().checkpoints_hang = true;
+        let is_paced = (0..100).any(|_| {
+            assert!(cluster.call(leader, 1, &format!("SET k:a {}", "v".repeat(8_000))).is_ok());
+            cluster.advance(STEP_MS);
+            let node = &cluster.nodes[&leader];
+            node.plane.groups.get(group).unwrap().is_log_full(&node.shared)
+        });
+        assert!(is_paced, "{replication}");
+        cluster.worlds.get_mut(&leader).unwrap().disk_hangs = true;
+        // Only another group has a write on that disk.
+        cluster.ask(other, 2, "SET b 1");
+        let mut slow = SlowCluster { cluster, group, slow: Vec::new(), sync_ms: 0, running: BTreeMap::new() };
+        assert!(slow.serves_within(12_000, other, "SET k:a 1"), "{replication}");
+        // Raft commits that write at the followers, before the leader steps down.
+        slow.cluster.until(|cluster| leadership(cluster, group).1 != leader);
+        assert!(slow.serves_within(3_000, other, "SET k:a 2"), "{replication}");
+    }
+}
+
+#[test]
 fn a_cluster_restarts_on_slow_disks() {
     for replication in LED {
         let mut slow = SlowCluster::new(replication, 2_500);
