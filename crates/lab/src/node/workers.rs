@@ -107,6 +107,11 @@ impl WorkerModel {
         WorkerModel { entry_part_bytes: None, ..self }
     }
 
+    /// The same, but the parts of a staged write hold at least this many bytes.
+    pub(crate) fn with_parts_of_at_least(self, bytes: usize) -> WorkerModel {
+        WorkerModel { entry_part_bytes: self.entry_part_bytes.map(|drawn| drawn.max(bytes)), ..self }
+    }
+
     pub(crate) fn install(self, disks: &mut [NodeDisk]) {
         disks.iter_mut().for_each(|disk| disk.workers = self);
     }
@@ -189,5 +194,18 @@ impl Workers {
             self.coverage.add("job-out-of-order", 1);
         }
         Some(job)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_minimum_changes_only_smaller_parts() {
+        for (drawn, expected) in [(None, None), (Some(16), Some(48)), (Some(256), Some(256))] {
+            let model = WorkerModel { entry_part_bytes: drawn, ..WorkerModel::default() };
+            assert_eq!(model.with_parts_of_at_least(48).entry_part_bytes, expected);
+        }
     }
 }

@@ -44,6 +44,9 @@ use crate::cluster::swarm::{SwarmClients, SwarmSetup, add};
 
 const TESTERS: usize = 12;
 const COMMANDS_PER_SEED: usize = 104;
+/// A leader logs about one part per step. In parts of 16 bytes, a long element holds up its partition for half a second, and a
+/// transaction that waits behind a few of them outlasts its client's timeout.
+const PART_BYTES_MIN: usize = 48;
 /// Applications use these most, and the nodes have special paths for them, so they are in every seed.
 const COMMON: [&str; 6] = ["get", "set", "del", "mset", "rename", "expire"];
 const CHANGES: [Feature; 3] = [Feature::Alter, Feature::Split, Feature::Merge];
@@ -156,7 +159,7 @@ impl Theme for EveryCommand {
         }
         // A stalled job or a full disk would replace a leader.
         for disk in &mut setup.disks {
-            disk.workers = disk.workers.punctual();
+            disk.workers = disk.workers.punctual().with_parts_of_at_least(PART_BYTES_MIN);
             disk.full_during_ns = 0..0;
         }
     }
