@@ -16,6 +16,7 @@ from private_root import copy_of_this_system
 from test_tutorial import DURATION, check, steps
 
 COMMANDS = Path(__file__).with_name("host_commands")
+HOME = "/root"
 
 
 class Host:
@@ -63,12 +64,12 @@ def booted(name, system, enter_network):
     system.run("sh", "-ec", "mount -t tmpfs tmpfs /var/lib/dpkg; cd /var/lib/dpkg; mkdir info updates; touch status")
     # Container images tell dpkg to omit documentation.
     system.path("/etc/dpkg/dpkg.cfg.d/zz-test").write_text("force-depends\npath-include=/*\n")
-    command = [*enter_network, "unshare", "--uts", *system.command("bash", "-e", env={"HOME": "/root"})]
+    command = [*enter_network, "unshare", "--uts", *system.command("bash", "-e", env={"HOME": HOME})]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
     with subprocess.Popen(command, start_new_session=True, **pipes) as shell:
         try:
             host = Host(system, shell)
-            host.run(f"hostname {name}; mount -t tmpfs tmpfs /root; cd")
+            host.run(f"hostname {name}; mount -t tmpfs tmpfs {HOME}; cd")
             # The format that redis-cli uses on a terminal.
             host.run('redis-cli() { command redis-cli --no-raw "$@"; }')
             yield host

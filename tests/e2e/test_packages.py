@@ -25,7 +25,7 @@ from pathlib import Path
 import pytest
 import yaml
 from harness import BINARY, ROOT, Connection, up, wait_for
-from hosts import named_hosts
+from hosts import HOME, named_hosts
 from private_root import container, copy_of_this_system
 from test_manual import check_readme_example
 
@@ -214,7 +214,7 @@ def test_the_production_page_works_as_written(packages, scratch, network):
     with named_hosts(["db1", "db2", "db3", "ops"], network, scratch) as hosts:
         ops = hosts.pop("ops")
         ops.run("mkdir cluster; cd cluster")
-        shutil.copy(package(packages, ".deb"), ops.path("/root/cluster/keypact.deb"))
+        shutil.copy(package(packages, ".deb"), ops.path(f"{HOME}/cluster/keypact.deb"))
         ops.type((ROOT / "docs/operate/production.md").read_text())
         for host in hosts.values():
             for secret in (SETTINGS, "/etc/keypact/tls/node.key"):
