@@ -35,6 +35,7 @@ Examples:
 
 Each setting is also a key of the configuration file and a variable: --hold-ms is hold_ms and KEYPACT_HOLD_MS. A flag overrides a variable, \
 which overrides the file. Pass secrets as variables or files: other local users can see flags.
+If a variable was exported for commands such as `keypact status`, the file takes precedence.
 A node that other machines can reach needs the cluster's password, such as in KEYPACT_PASSWORD.
 --join and --bootstrap are ignored once the data directory holds a node, so the same command restarts it.
 SIGTERM and Ctrl-C stop it cleanly. Exit codes: 0 stopped; 2 invalid settings, a port or directory in use, or it could not join; 3 a disk \
