@@ -219,6 +219,9 @@ pub(crate) trait Adapter: Send {
     /// See [`Raft::send_before_compaction`].
     fn send_before_compaction(&mut self) {}
 
+    /// Writes are waiting for a disk that seems to hang, even if the protocol itself would not wait for a sync.
+    fn await_deferred_sync(&mut self) {}
+
     fn receive_raft(&mut self, _from: NodeId, _message: raft::Message, _fx: &mut Effects<'_>) {}
 
     /// Requests a membership change or a leadership transfer. Returns `None` if the group does not use Raft.

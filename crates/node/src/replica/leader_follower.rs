@@ -93,6 +93,9 @@ impl Leased for Managed {
     const HOLDS_MESSAGES: bool = false;
 
     fn idle_at(&self) -> Option<(u64, u64)> {
+        if self.awaits_deferred_sync() {
+            return None;
+        }
         self.only_renews().then(|| (self.member().epoch(), self.member().last().index))
     }
 
@@ -202,6 +205,10 @@ impl Adapter for LeaderFollowerAdapter {
 
     fn staleness_ns(&self, now_ns: u64) -> Option<u64> {
         self.member().staleness_ns(now_ns)
+    }
+
+    fn await_deferred_sync(&mut self) {
+        self.host.protocol_mut().await_deferred_sync();
     }
 
     fn sync_need(&self) -> SyncNeed {

@@ -72,6 +72,9 @@ impl Account {
             || (shared.spills.is_behind && shared.spills.groups.contains(&core.group))
             || self.pacer.holds_back(self.pacer_limit, core.view.log_bytes as u64, leads);
         let is_paced = must_wait && !needs_entry_to_notice_hang(core, shared);
+        if is_paced && leads && seems_to_hang(shared) {
+            core.adapter.await_deferred_sync();
+        }
         if (core::mem::replace(&mut self.is_paced, is_paced) || is_paced)
             && let Some(tail) = core.adapter.tail_mut()
         {
@@ -234,12 +237,17 @@ impl Account {
     }
 }
 
+#[cold]
+fn seems_to_hang(shared: &crate::env::Shared) -> bool {
+    shared.peers.delays.hangs_alone(shared.options.config.disk_hang_ms / 2)
+}
+
 /// Whether the replica must take one more batch despite the budget, because its group depends on a disk that seems to hang.
 ///
 /// Such a disk releases no memory, and a protocol gives up its role only when a write of its own is overdue.
 #[cold]
 fn needs_entry_to_notice_hang(core: &Core, shared: &crate::env::Shared) -> bool {
-    shared.peers.delays.hangs_alone(shared.options.config.disk_hang_ms / 2)
+    seems_to_hang(shared)
         && (core.leads() || core.adapter.chain_position().is_some())
         && !core.is_left_behind
         && core.descriptor.as_ref().is_some_and(|group| group.policy.durability != Durability::None)

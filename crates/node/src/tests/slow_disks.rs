@@ -142,7 +142,7 @@ fn a_leader_whose_disk_alone_hangs_or_crawls_is_replaced() {
 
 #[test]
 fn a_leader_whose_disk_hangs_is_replaced_although_its_writes_wait_for_memory() {
-    for replication in LED {
+    for replication in LED.into_iter().chain(["leader-follower ACKS 0 DURABILITY everysec"]) {
         let (mut cluster, group) =
             cluster_with(3, replication, |options| options.memory_budget_bytes = Some(400_000));
         let leader = leadership(&cluster, group).1;

@@ -96,6 +96,8 @@ pub struct Managed {
     extra_renewals: u32,
     stalled_renewals: u32,
     isolated_renewals: u32,
+    /// See [`Managed::await_deferred_sync`].
+    awaits_deferred_sync: bool,
 }
 
 impl Protocol for Managed {
@@ -154,6 +156,7 @@ impl Protocol for Managed {
             Input::Durable(lsn) => {
                 if lsn > self.member.disk.durable {
                     self.stalled_renewals = 0;
+                    self.awaits_deferred_sync = false;
                 }
                 Input::Durable(lsn)
             }
@@ -216,6 +219,7 @@ impl Managed {
             extra_renewals: 0,
             stalled_renewals: 0,
             isolated_renewals: 0,
+            awaits_deferred_sync: false,
         }
     }
 
@@ -410,6 +414,21 @@ impl Managed {
         });
     }
 
+    /// Tells a leader that its host takes no writes until the disk responds. A deferred sync then counts towards a hung disk too.
+    #[doc(hidden)]
+    pub fn await_deferred_sync(&mut self) {
+        let disk = &self.member.disk;
+        self.awaits_deferred_sync =
+            self.member.durability == Durability::Deferred && disk.last_append > disk.durable;
+    }
+
+    /// Whether that sync is still outstanding, so that the timers must keep running.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_deferred_sync(&self) -> bool {
+        self.awaits_deferred_sync
+    }
+
     fn on_renew_timer(&mut self, context: Context, out: &mut impl Sink<Self>) {
         if !self.member.leads() {
             return;
@@ -417,7 +436,8 @@ impl Managed {
         if self.member.lacks_followers(context.now_ns, 2 * self.slow_ns()) {
             self.isolated_renewals = self.isolated_renewals.saturating_add(1);
         }
-        self.stalled_renewals = if self.member.needs_sync() { self.stalled_renewals + 1 } else { 0 };
+        let is_stalled = self.member.needs_sync() || self.awaits_deferred_sync;
+        self.stalled_renewals = if is_stalled { self.stalled_renewals + 1 } else { 0 };
         if self.stalled_renewals < DISK_HANG_RENEWALS.saturating_add(self.extra_renewals)
             || self.member.config.members.len() == 1
         {
