@@ -114,7 +114,7 @@ impl Restore {
         summary.print("restored", began.elapsed(), self.json)
     }
 
-    /// Names the restored users, and warns if they have locked out whoever runs this command.
+    /// Names the restored users, and warns if they have locked out the user of this command.
     fn report_users(&self, summary: &mut Summary) {
         let users = summary.extra["users"].as_array().into_iter().flatten();
         let names: Vec<&str> = users.filter_map(serde_json::Value::as_str).collect();
