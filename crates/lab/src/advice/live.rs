@@ -11,6 +11,7 @@ use super::candidate::{Candidate, Extras, Layout, REPLICAS_MAX, REPLICAS_USUAL, 
 use super::notes::notes;
 use super::profile::Profile;
 use super::requirements::{Need, RTT_MS_MAX};
+use super::storage::backlog_note;
 use super::subject::Subject;
 use super::{Advice, Entry, Excluded, Reads, Refusal, Requirements, evaluate, trial};
 use crate::report::rounded;
@@ -326,7 +327,9 @@ impl Case {
         let mut candidate = candidate.clone();
         candidate.policy.max_memory = if is_change && self.subject.is_prefix { 0 } else { limit };
         let own = own.into_iter().filter(|note| note.0).map(|note| note.1);
-        own.chain(notes(&self.wanted, &candidate, hot_share.is_some())).collect()
+        let is_in_memory = self.subject.home.option("STORAGE") != "disk";
+        let backlog = backlog_note(&self.wanted, &candidate).filter(|_| is_in_memory);
+        own.chain(notes(&self.wanted, &candidate, hot_share.is_some())).chain(backlog).collect()
     }
 
     /// Says so if the profile is too small to stand for the application.

@@ -223,7 +223,9 @@ fn shortlist(wanted: &Requirements) -> (Vec<Entry>, Vec<Excluded>) {
         let objections = wanted.objections(&candidate);
         if objections.is_empty() {
             let command = format!("KEYSPACE CREATE {} {}", wanted.name, candidate.options);
-            entries.push(Entry { command, notes: notes::notes(wanted, &candidate, false), candidate });
+            let mut notes = notes::notes(wanted, &candidate, false);
+            notes.extend(storage::backlog_note(wanted, &candidate));
+            entries.push(Entry { command, notes, candidate });
         } else {
             excluded.push(Excluded {
                 policy: candidate.name,

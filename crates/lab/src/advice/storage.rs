@@ -1,8 +1,10 @@
-//! Proposes `STORAGE disk` for a keyspace that is large, and of which little is used.
+//! Proposes `STORAGE disk` for a queue, and for a keyspace that is large, and of which little is used.
 
 use serde_json::Value as Json;
 
+use super::candidate::Candidate;
 use super::live::Proposal;
+use super::{Requirements, Use};
 
 const LARGE_BYTES: u64 = 256 << 20;
 /// With smaller entries, the keys that stay in memory are much of the data.
@@ -10,6 +12,20 @@ const ENTRY_BYTES_MIN: u64 = 400;
 const COLD_KEY_BYTES: u64 = 80;
 /// A keyspace is cold if the requests of one minute can name at most this share of its keys.
 const USED_SHARE_MAX: f64 = 0.25;
+/// Values of this mean size are taken to be collections, of which a request uses only a part.
+const COLLECTION_BYTES_MIN: u64 = 1 << 20;
+
+/// The note for a queue that is kept in memory.
+pub(super) fn backlog_note(wanted: &Requirements, candidate: &Candidate) -> Option<String> {
+    let is_possible = !candidate.is_gossip() && !candidate.evicts();
+    (is_possible && wanted.enforced_use() == Some(Use::Queue)).then(|| {
+        format!(
+            "If the workers stop, the backlog grows until writes get OOM. With `KEYSPACE ALTER {} STORAGE disk`, it can be \
+             many times larger than memory.",
+            wanted.name
+        )
+    })
+}
 
 fn note(info: &Json, profile: &Json) -> Option<String> {
     let (name, keys, bytes) = (info["name"].as_str()?, info["keys"].as_u64()?, info["bytes"].as_u64()?);
@@ -18,7 +34,17 @@ fn note(info: &Json, profile: &Json) -> Option<String> {
     let is_possible =
         info["storage"] == "memory" && info["replication"] != "gossip" && info["eviction"] == "noeviction";
     let is_large = bytes >= LARGE_BYTES.max(keys * ENTRY_BYTES_MIN);
-    (is_possible && is_large && used_share <= USED_SHARE_MAX).then(|| {
+    if !is_possible || !is_large {
+        return None;
+    }
+    if bytes >= keys * COLLECTION_BYTES_MIN {
+        return Some(format!(
+            "The keyspace holds {} MiB in large values. With KEYSPACE ALTER {name} STORAGE disk, a replica needs memory only \
+             for the parts of lists, streams, hashes, sets and sorted sets that are in use. Any other part then takes a disk read.",
+            bytes >> 20
+        ));
+    }
+    (used_share <= USED_SHARE_MAX).then(|| {
         format!(
             "The keyspace holds {} MiB, and at most {} % of its keys are used in a minute. With KEYSPACE ALTER {name} STORAGE disk, a \
              replica needs memory only for its keys, about {} MiB, and for the values in use. Any other value then takes a disk read.",
@@ -63,5 +89,15 @@ mod tests {
             other[field] = value;
             assert_eq!(note(&other, &profile(100_000)), None, "{field}");
         }
+    }
+
+    #[test]
+    fn a_few_large_collections_get_the_note_however_often_they_are_named() {
+        let info = json!({"name": "logs", "keys": 3, "bytes": 2_u64 << 30, "storage": "memory", "replication": "raft", "eviction": "noeviction"});
+        let text = note(&info, &json!({"requests": 600_000, "window_ms": 120_000})).unwrap();
+        assert!(
+            text.contains("2048 MiB in large values") && text.contains("ALTER logs STORAGE disk"),
+            "{text}"
+        );
     }
 }

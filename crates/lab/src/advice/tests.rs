@@ -169,6 +169,15 @@ fn a_name_that_contradicts_the_flags_is_a_conflict() {
 }
 
 #[test]
+fn only_a_queue_is_told_where_its_backlog_can_go() {
+    let notes = |change: fn(&mut Requirements)| shortlist(&wanted(change)).0.remove(0).notes.join(" ");
+    let queue = notes(|wanted| (wanted.name, wanted.usage) = ("mail".into(), Some(Use::Queue)));
+    assert!(queue.contains("KEYSPACE ALTER mail STORAGE disk"), "{queue}");
+    let counter = notes(|wanted| wanted.usage = Some(Use::Counter));
+    assert!(!counter.contains("STORAGE"), "{counter}");
+}
+
+#[test]
 fn notes_state_the_price_of_a_flag_and_the_number_of_replicas() {
     let notes = |change: fn(&mut Requirements)| shortlist(&wanted(change)).0.remove(0).notes.join(" ");
     let counter =
