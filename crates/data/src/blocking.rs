@@ -51,7 +51,7 @@ impl Partition {
                     let Ok(stream) = view.collection(key, Kind::Stream) else {
                         return options.group.is_some();
                     };
-                    let has_after = |id| !stream.ranks_after(id).is_empty();
+                    let has_after = |id| stream.has_entry_after(id);
                     match options.group {
                         Some((name, _)) => {
                             id != b">" || stream.group(name).is_none_or(|group| has_after(group.last))

@@ -16,6 +16,7 @@ pub(crate) mod copies;
 pub(crate) mod cost;
 pub(crate) mod large;
 pub(crate) mod parts;
+pub(crate) mod reach;
 pub(crate) mod replies;
 pub(crate) mod revision;
 

@@ -99,7 +99,7 @@ impl Update {
 
     fn push(&mut self, schema: &dyn Schema, change: Change) {
         self.cost_ns += schema.cost_ns(&change);
-        self.reads_disk |= matches!(&change, Change::Written(slot) if slot.is_cold());
+        self.reads_disk |= matches!(&change, Change::Written(slot) if slot.may_need_disk());
         self.changes.push(change);
     }
 }

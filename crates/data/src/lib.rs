@@ -151,6 +151,7 @@ pub mod internal {
     }
 
     pub mod spill {
+        pub use crate::containers::tree::runs::access::{TOO_LARGE_FOR_MEMORY, unless_read_fails};
         pub use crate::disk::{
             Block, BlockStream, BlockUse, PinnedBlock, SpillArea, SpillCounts, SpillDisk, Spool,
         };

@@ -348,7 +348,7 @@ impl Store {
         existed
     }
 
-    /// Whether any value is on disk.
+    /// Whether any value is on disk, whole or in part.
     #[inline(always)]
     pub(crate) fn has_cold(&self) -> bool {
         self.contents.residency.cold_keys > 0
@@ -630,7 +630,9 @@ impl Store {
             if self.target.is_importing || slot.is_cold() {
                 return;
             }
-            (slot.kind().spec().assert_invariants)(slot);
+            // A check that needs the disk ends there.
+            let _ =
+                crate::containers::tree::runs::access::probe(|| (slot.kind().spec().assert_invariants)(slot));
         });
         let ordered = self.scope.order.map_or(0, |_| self.contents.len());
         assert!(self.contents.ordered.len() == ordered, "a range partition indexes every key");

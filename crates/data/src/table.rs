@@ -15,6 +15,7 @@ use keypact_resp::{Arguments, Value};
 use crate::arguments::Reply;
 use crate::command::context::{View, Write};
 use crate::command::cost::Cost;
+use crate::command::reach::Reach;
 use crate::convergent::commands::rule::Rule;
 use crate::values::Kind;
 use across::Across;
@@ -206,6 +207,8 @@ pub struct Spec {
     pub(crate) is_changed_in_version_5: bool,
     /// Whether a call looks at the values of its keys, and not only at their types and deadlines. If so, values on disk are loaded for it.
     pub(crate) uses_values: fn(&Arguments) -> bool,
+    /// What a write uses of a collection that is partly on disk, if that can be known in advance.
+    pub(crate) reach: Option<Reach>,
 }
 
 type KeyFlags = fn(&Arguments) -> &'static [&'static str];
@@ -267,6 +270,11 @@ impl Spec {
     /// Marks a command whose options decide that.
     pub(crate) const fn using_values_if(self, uses_values: fn(&Arguments) -> bool) -> Spec {
         Spec { uses_values, ..self }
+    }
+
+    /// States what a write uses of a collection that is partly on disk.
+    pub(crate) const fn reaching(self, reach: Reach) -> Spec {
+        Spec { reach: Some(reach), ..self }
     }
 
     /// Marks a command that takes `BY` and `GET` patterns.

@@ -11,6 +11,7 @@ use core::fmt;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, PoisonError};
 
+use keypact_data::internal::spill::unless_read_fails;
 use keypact_protocol::GroupId;
 
 pub(crate) use self::reply_memory::ReplyMemory;
@@ -232,7 +233,8 @@ impl Jobs {
         self.last_id += 1;
         let (id, output) = (JobId(self.last_id), Output::default());
         self.entries.insert(id, Entry { owner, lane, output: output.clone() });
-        let work = Box::new(move || output.put(work()));
+        // After a failed read of a spill file, the node takes no job's result.
+        let work = Box::new(move || _ = unless_read_fails(|| output.put(work())));
         self.lanes.entry(lane).or_default().waiting.push_back(Job { id, cost_ns, work });
         id
     }

@@ -123,6 +123,7 @@ pub mod internal {
     pub use crate::node::reports::NodeFigures;
     pub use crate::node::residency::{DefragmentationPass, ResidencyReport};
     pub use crate::plant::NodeBug;
+    pub use crate::recovery::loading::CheckpointLoad;
     pub use crate::replica::searches::SearchFigures;
     pub use crate::session::front_end::{AbortReason, FrontEnd, FrontStep, OpenTransaction, Remainder};
     pub use crate::session::library_source;

@@ -1,5 +1,6 @@
 //! Builds a node from its settings, checkpoints and log.
 
+pub(crate) mod loading;
 mod logs;
 pub(crate) mod reload;
 mod spilling;
@@ -76,6 +77,8 @@ struct GroupRecovery {
     meta: Option<Bytes>,
     loader: Option<StateLoader>,
     partition: Option<Box<Partition>>,
+    /// The size of the data in the checkpoint.
+    stored_bytes: u64,
     protocol: Option<Protocol>,
     /// Present if marks can follow the checkpoint.
     marks: Option<Marks>,
@@ -235,10 +238,10 @@ impl NodeRecovery {
     pub fn checkpoint_chunk(&mut self, group: GroupId, chunk: Bytes) -> Result<(), StartError> {
         let result =
             if let Some(loader) = self.groups.get_mut(&group).and_then(|recovery| recovery.loader.as_mut()) {
-                loader.chunk(chunk).and_then(|()| match loader {
-                    StateLoader::Data(loader) => spilling::after_chunk(loader),
-                    StateLoader::Catalog(_) => Ok(()),
-                })
+                match loader {
+                    StateLoader::Data(loader) => spilling::load_chunk(loader, chunk),
+                    StateLoader::Catalog(_) => loader.chunk(chunk),
+                }
             } else if self.manifest.was_dropped(group) {
                 Ok(())
             } else if self.keeps_own_state(group)
@@ -265,7 +268,11 @@ impl NodeRecovery {
         match loader.ok_or_else(|| bad(String::from("it ends before it begins")))?.finish().map_err(bad)? {
             Loaded::Catalog(catalog) if group == MANIFEST => self.described = *catalog,
             Loaded::Catalog(catalog) => self.checkpointed = *catalog,
-            Loaded::Data(partition) => self.groups.entry(group).or_default().partition = Some(partition),
+            Loaded::Data(partition) => {
+                let recovery = self.groups.entry(group).or_default();
+                recovery.stored_bytes = partition.memory_bytes();
+                recovery.partition = Some(partition);
+            }
         }
         Ok(())
     }
@@ -328,21 +335,23 @@ impl NodeRecovery {
                 });
             }
             self.protocol(group)?;
-            let GroupRecovery { protocol, partition, marks, .. } =
+            let GroupRecovery { protocol, partition, marks, stored_bytes, .. } =
                 self.groups.remove(&group).unwrap_or_default();
             let protocol = protocol.expect("it was just begun");
             let adapter = protocol.finish(durable).map_err(|what| StartError::Checkpoint { group, what })?;
             let config = &self.options.config;
             let partition =
                 partition.or_else(|| replica::empty_partition(group, self.described.group(group), config));
-            groups.insert(Replica::new(
+            let mut replica = Replica::new(
                 group,
                 Incarnation(entry.generation),
                 marks.unwrap_or_else(|| Marks::new(start_lsn)),
                 adapter,
                 partition,
                 config,
-            ));
+            );
+            replica.checkpoints.shrinking.on_stored(stored_bytes);
+            groups.insert(replica);
         }
         for (group, entry) in self.described.refusals() {
             groups.get_mut(group).into_iter().for_each(|replica| replica.core.refused.push(entry));

@@ -202,6 +202,9 @@ plants! {
     (NewTailReadsEarly, "new-tail-reads-early", "swarm", "a new tail reads from its own commit index, although the previous tail was ahead"),
     (ExpiryIgnoresLocks, "expiry-ignores-locks", "swarm", "an expired key is removed although a prepared transaction has locked it"),
     (RenameDropsDeadline, "rename-drops-deadline", "swarm", "a key loses its deadline when it is renamed within a partition"),
+    (RunEndsEarly, "run-ends-early", "swarm", "a search skips the last items of a run of pages, which records too small a last key"),
+    (RunReadBackwards, "run-read-backwards", "swarm", "the pages of a run return from disk in reverse order"),
+    (WalkSkipsRun, "walk-skips-run", "swarm", "a checkpoint or backup ends a collection at its first run of pages on disk"),
 }
 
 impl Bug {

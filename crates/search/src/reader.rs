@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
     /// A document's entry with its value.
     pub(crate) fn load(&self, id: u32) -> Fallible<Cow<'a, Slot>> {
         let slot = &self.document(id).slot;
-        self.charge(if slot.is_cold() && !self.may_block { usize::MAX } else { 4 * DOCUMENT_NS })?;
+        self.charge(if slot.may_need_disk() && !self.may_block { usize::MAX } else { 4 * DOCUMENT_NS })?;
         if slot.is_cold() {
             self.account.add(slot.value_bytes() as usize)?;
         }

@@ -79,7 +79,7 @@ pub(super) fn repeats_long_key(view: &View<'_>, command: &Command) -> bool {
 }
 
 /// The key that a command replaces with a value made from its other keys.
-pub(super) fn destination(command: &Command) -> Option<&[u8]> {
+pub(crate) fn destination(command: &Command) -> Option<&[u8]> {
     command.keys().nth(destination_position(command)?)
 }
 

@@ -16,6 +16,7 @@ use keypact_resp::{Arguments, ErrorReply};
 use crate::command::context::typed;
 use crate::commands::internal::{EFFECTS, STAGE, STAGED_EFFECTS};
 use crate::containers::text::PAGE_BYTES;
+use crate::containers::tree::runs::access;
 use crate::entry::apply::{EXPIRED_PER_APPLY, EXPIRED_PER_SKIP};
 use crate::store::Store;
 use crate::store::contents::LARGE_ELEMENT_BYTES;
@@ -199,8 +200,13 @@ impl<'a> Meter<'a> {
         match estimator {
             Some(estimator) if own_ns < LONG_NS => {
                 // A command whose estimate panics is left to a job.
-                let estimate = crate::containment::contain(|| estimator(self).unwrap_or(0.0));
-                let ns = own_ns + estimate.unwrap_or(LONG_NS) + self.unseen_ns.get();
+                let estimate =
+                    || crate::containment::contain(|| estimator(self).unwrap_or(0.0)).unwrap_or(LONG_NS);
+                let estimate_ns = match self.store.has_cold() {
+                    true => access::estimate(estimate).unwrap_or(LONG_NS),
+                    false => estimate(),
+                };
+                let ns = own_ns + estimate_ns + self.unseen_ns.get();
                 // A feed describes the values that a command only shares.
                 ns + if self.store.has_feed() { self.shared_ns.get() } else { 0.0 }
             }
@@ -316,6 +322,14 @@ pub(crate) fn whole_ns(collection: &Collection<'_>, each_ns: f64) -> f64 {
 pub(crate) fn sample_ns(collection: &Collection<'_>, count: usize, each_ns: f64) -> f64 {
     let average = collection.bytes_in(0..collection.len()) / collection.len().max(1);
     count as f64 * (each_ns + average as f64 * BYTE) + collection.largest_item_bytes() as f64 * BYTE
+}
+
+/// Reading the share of a collection's runs that `count` of its items have. Only commands that may scan all of it need to count that.
+pub(crate) fn disk_ns(collection: &Collection<'_>, count: usize) -> f64 {
+    match collection.has_runs() {
+        true => collection.sealed_bytes() as f64 * count as f64 / collection.len().max(1) as f64 * DISK_BYTE,
+        false => 0.0,
+    }
 }
 
 /// Matching `count` texts with `bytes` in all. After a `*`, the rest of the pattern may be tried at every byte.

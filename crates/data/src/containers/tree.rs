@@ -3,11 +3,14 @@
 //!
 //! Items are addressed by rank. A caller that keeps them sorted by key can also search. Cloning is O(1), and a write
 //! to a shared tree copies one path. Page boundaries depend on history, so nothing here reveals them.
+//!
+//! In a disk keyspace, most leaves of a large tree can be on disk, in [runs].
 
 mod bulk;
 mod difference;
 mod edits;
 mod leaf;
+pub(crate) mod runs;
 
 use core::cmp::Ordering;
 use core::ops::Range;
@@ -19,6 +22,7 @@ pub(crate) use bulk::{Cursor, MIN_BULK_ITEMS, Pages};
 pub(crate) use difference::{Difference, Splice};
 pub use edits::Edits;
 use leaf::Leaf;
+use runs::{Pins, Run};
 
 /// A leaf holds at most this many bytes, or exactly one larger item.
 const PAGE_BYTES: usize = 2048;
@@ -30,6 +34,7 @@ pub struct Tree {
     root: Option<Subtree>,
     /// The size of the largest item since the tree was last empty.
     largest_bytes: usize,
+    pins: Pins,
 }
 
 /// A non-empty node, with the totals that its parent searches by.
@@ -40,6 +45,8 @@ struct Subtree {
     prefix: [u8; 16],
     len: usize,
     bytes: usize,
+    /// The part of `bytes` that is in runs.
+    sealed_bytes: usize,
     node: Arc<Node>,
 }
 
@@ -47,6 +54,24 @@ struct Subtree {
 enum Node {
     Leaf(Leaf),
     Branch(Vec<Subtree>),
+    /// It stands for a branch of leaves.
+    Run(Arc<Run>),
+}
+
+impl Node {
+    /// The children of a branch. Other nodes have none.
+    fn children(&self) -> &[Subtree] {
+        if let Node::Branch(children) = self { children } else { &[] }
+    }
+
+    fn run(&self) -> Option<&Arc<Run>> {
+        if let Node::Run(run) = self { Some(run) } else { None }
+    }
+
+    fn leaf(&self) -> &Leaf {
+        let Node::Leaf(leaf) = self else { panic!("the node is a leaf") };
+        leaf
+    }
 }
 
 impl Tree {
@@ -81,7 +106,8 @@ impl Tree {
             let (len, end) = (subtree.len, rank - within + subtree.len);
             let is_leaf = matches!(*subtree.node, Node::Leaf(_));
             let is_shared = Arc::strong_count(&subtree.node) > 1;
-            if (is_shared && !copies_shared) || (is_leaf && subtree.bytes > 128 * PAGE_BYTES) {
+            let is_large = is_leaf && subtree.bytes > 128 * PAGE_BYTES;
+            if (is_shared && !copies_shared) || is_large || subtree.sealed_bytes == subtree.bytes {
                 return Some((end, 0));
             }
             if is_leaf || is_shared {
@@ -96,13 +122,14 @@ impl Tree {
         }
     }
 
-    /// The packed size of the items before `rank`.
+    /// The packed size of the items before `rank`. Within a run, it assumes items of equal size.
     pub(crate) fn bytes_before(&self, mut rank: usize) -> usize {
         let Some(mut subtree) = self.root.as_ref() else { return 0 };
         let mut bytes = 0;
         while 0 < rank && rank < subtree.len {
             match &*subtree.node {
                 Node::Leaf(leaf) => return bytes + usize::from(leaf.starts[rank]),
+                Node::Run(_) => return bytes + subtree.bytes * rank / subtree.len,
                 Node::Branch(children) => {
                     let (index, within) = child_at(children, subtree.len, rank);
                     bytes += children[..index].iter().map(|child| child.bytes).sum::<usize>();
@@ -115,8 +142,27 @@ impl Tree {
 
     /// The item with this rank.
     pub fn at(&self, rank: usize) -> Option<Item<'_>> {
-        let (leaf, first) = self.root.as_ref().filter(|root| rank < root.len)?.leaf_at(rank);
+        let (leaf, first) = self.leaf_at(rank)?;
         Some(leaf.item(rank - first))
+    }
+
+    /// The leaf that holds `rank`, and the rank of its first item.
+    #[inline]
+    fn leaf_at(&self, rank: usize) -> Option<(&Leaf, usize)> {
+        let mut subtree = self.root.as_ref().filter(|root| rank < root.len)?;
+        let mut within = rank;
+        loop {
+            match &*subtree.node {
+                Node::Leaf(leaf) => return Some((leaf, rank - within)),
+                Node::Branch(children) => {
+                    let (index, rest) = child_at(children, subtree.len, within);
+                    (subtree, within) = (&children[index], rest);
+                }
+                Node::Run(run) => {
+                    return self.pin_leaf(run, rank - within..rank - within + subtree.len, rank);
+                }
+            }
+        }
     }
 
     /// The items with these ranks, as far as they exist.
@@ -147,6 +193,7 @@ impl Tree {
                     let (index, value) = leaf.search(key, guess);
                     return (rank + index, value);
                 }
+                Node::Run(run) => return self.search_run(run, rank..rank + subtree.len, key),
             }
         }
     }
@@ -206,6 +253,9 @@ impl Tree {
     fn write(&mut self, ranks: Range<usize>, item: Item<'_>) {
         assert!(ranks.end <= self.len(), "the rank is inside the tree");
         self.largest_bytes = self.largest_bytes.max(item.0.len() + item.1.len());
+        if self.has_runs() {
+            self.unseal_for_write(ranks.start);
+        }
         let Some(root) = &mut self.root else {
             self.root = Some(Subtree::of_item(item));
             return;
@@ -220,6 +270,9 @@ impl Tree {
     /// Takes O(log n) time, plus the time to free the pages that are removed whole.
     pub fn remove(&mut self, ranks: Range<usize>) {
         assert!(ranks.end <= self.len(), "the ranks are inside the tree");
+        if self.has_runs() {
+            self.unseal_for_removal(ranks.clone());
+        }
         match &mut self.root {
             Some(_) if ranks.is_empty() => {}
             Some(root) if ranks.len() < root.len => {
@@ -233,14 +286,15 @@ impl Tree {
     /// Frees the root page only, and adds its subtrees to `rest`.
     pub(crate) fn free_root(self, rest: &mut Vec<Tree>) {
         if let Some(Node::Branch(children)) = self.root.and_then(|root| Arc::into_inner(root.node)) {
-            rest.extend(children.into_iter().map(|child| Tree { root: Some(child), ..self }));
+            rest.extend(children.into_iter().map(|child| Tree { root: Some(child), ..Tree::default() }));
         }
     }
 }
 
 impl Subtree {
     fn new(node: Node) -> Subtree {
-        let mut subtree = Subtree { prefix: [0; 16], len: 0, bytes: 0, node: Arc::new(node) };
+        let mut subtree =
+            Subtree { prefix: [0; 16], len: 0, bytes: 0, sealed_bytes: 0, node: Arc::new(node) };
         subtree.recount();
         subtree
     }
@@ -270,36 +324,40 @@ impl Subtree {
         u128::from_ne_bytes(self.prefix)
     }
 
-    #[inline]
-    fn recount(&mut self) {
-        (self.prefix, (self.len, self.bytes)) = match &*self.node {
-            Node::Leaf(leaf) => (prefix(leaf.item(0).0).to_ne_bytes(), (leaf.starts.len(), leaf.data.len())),
-            Node::Branch(children) => (
-                children[0].prefix,
-                children.iter().fold((0, 0), |(len, bytes), child| (len + child.len, bytes + child.bytes)),
-            ),
-        };
+    fn leaf(&self) -> &Leaf {
+        self.node.leaf()
+    }
+
+    fn is_branch_of_leaves(&self) -> bool {
+        self.node.children().first().is_some_and(|child| matches!(*child.node, Node::Leaf(_)))
     }
 
     #[inline]
-    fn first_key(&self) -> &[u8] {
+    fn recount(&mut self) {
         match &*self.node {
-            Node::Leaf(leaf) => packed::key_at(&leaf.data, 0),
-            Node::Branch(children) => children[0].first_key(),
+            Node::Leaf(leaf) => {
+                self.prefix = prefix(leaf.item(0).0).to_ne_bytes();
+                self.len = leaf.starts.len();
+                self.bytes = leaf.data.len();
+            }
+            Node::Branch(children) => {
+                self.prefix = children[0].prefix;
+                [self.len, self.bytes, self.sealed_bytes] =
+                    children.iter().fold([0; 3], |[len, bytes, sealed_bytes], child| {
+                        [len + child.len, bytes + child.bytes, sealed_bytes + child.sealed_bytes]
+                    });
+            }
+            Node::Run(_) => unreachable!("a run never changes"),
         }
     }
 
-    /// The leaf that holds `rank`, and the rank of its first item.
-    fn leaf_at(&self, rank: usize) -> (&Leaf, usize) {
-        let (mut subtree, mut within) = (self, rank);
-        loop {
-            match &*subtree.node {
-                Node::Leaf(leaf) => return (leaf, rank - within),
-                Node::Branch(children) => {
-                    let (index, rest) = child_at(children, subtree.len, within);
-                    (subtree, within) = (&children[index], rest);
-                }
-            }
+    /// Whether its first key is at most `key`.
+    #[inline]
+    fn starts_at_or_before(&self, key: &[u8]) -> bool {
+        match &*self.node {
+            Node::Leaf(leaf) => packed::key_at(&leaf.data, 0) <= key,
+            Node::Branch(children) => children[0].starts_at_or_before(key),
+            Node::Run(run) => run.starts_at_or_before(key),
         }
     }
 
@@ -332,6 +390,7 @@ impl Subtree {
                 self.recount();
                 sibling.map(|sibling| vec![sibling])
             }
+            Node::Run(_) => unreachable!("a run is unsealed before a write"),
         }
     }
 
@@ -342,7 +401,7 @@ impl Subtree {
         let mut pages = match ranks.is_empty() && (at_edge || self.len == 1) {
             true if ranks.start == 0 => vec![Subtree::of_item(item), self.clone()],
             true => return vec![Subtree::of_item(item)],
-            false => self.leaf_at(0).0.split(ranks, item),
+            false => self.leaf().split(ranks, item),
         };
         *self = pages.remove(0);
         pages
@@ -356,6 +415,7 @@ impl Subtree {
                 return self.recount();
             }
             Node::Branch(children) => children,
+            Node::Run(_) => unreachable!("a run is unsealed before some of its items are removed"),
         };
         let (first, mut within) = child_at(children, self.len, ranks.start);
         let (mut index, mut left) = (first, ranks.len());
@@ -363,11 +423,13 @@ impl Subtree {
             let child = &mut children[index];
             let count = left.min(child.len - within);
             self.bytes -= child.bytes;
+            self.sealed_bytes -= child.sealed_bytes;
             if count == child.len {
                 children.remove(index);
             } else {
                 child.remove(within..within + count);
                 self.bytes += child.bytes;
+                self.sealed_bytes += child.sealed_bytes;
                 index += 1;
             }
             (left, within) = (left - count, 0);
@@ -437,7 +499,7 @@ fn tied_up_to(children: &[Subtree], wanted: u128, key: &[u8]) -> usize {
     let (mut low, mut high) = (0, children.len());
     while low < high {
         let middle = (low + high) / 2;
-        match children[middle].prefix() == wanted && children[middle].first_key() <= key {
+        match children[middle].prefix() == wanted && children[middle].starts_at_or_before(key) {
             true => low = middle + 1,
             false => high = middle,
         }
@@ -523,7 +585,7 @@ impl<'a> Iter<'a> {
 
     #[inline(never)]
     fn descend(&mut self, rank: usize) -> Option<(&'a Leaf, usize)> {
-        self.leaf = Some(self.tree.root.as_ref()?.leaf_at(rank));
+        self.leaf = self.tree.leaf_at(rank);
         self.leaf
     }
 }

@@ -31,6 +31,9 @@ thread_local! {
     static IS_CONTAINING: Cell<bool> = const { Cell::new(false) };
 }
 
+/// The payload with which a lookup unwinds to the caller that has asked for that. It is no bug, so [`contain`] lets it pass.
+pub(crate) struct Interruption(pub(crate) Box<dyn Any + Send>);
+
 /// A panic that was contained. Its message may quote any user's data, so it is for the log and not for replies.
 #[derive(Clone, Debug)]
 pub struct Panic(Box<str>);
@@ -47,7 +50,7 @@ impl Panic {
     fn caught(payload: Box<dyn Any + Send>) -> Panic {
         let formatted = payload.downcast_ref::<String>().map(String::as_str);
         let message = formatted.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message");
-        if !is_enabled() && message != injected::MESSAGE {
+        if payload.is::<Interruption>() || (!is_enabled() && message != injected::MESSAGE) {
             resume_unwind(payload);
         }
         CONTAINED.fetch_add(1, Ordering::Relaxed);

@@ -10,6 +10,10 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::blocks::Pool;
+use super::cache::Cache;
+
+/// A file is closed at a sixteenth of the size of its partition's files, or at this size.
+const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Numbered files that need not survive the process. Errors are texts for the operator's log.
 pub trait SpillDisk: Send + Sync + RefUnwindSafe + Debug {
@@ -33,8 +37,10 @@ pub struct SpillCounts {
     pub written_bytes: u64,
     /// The bytes read, including checkpoints and other walks.
     pub read_bytes: u64,
-    /// The values that were read for commands.
+    /// The values, and the runs of large collections, that were read for commands.
     pub misses: u64,
+    /// The memory of the runs that are kept for later commands.
+    pub cache_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -44,12 +50,14 @@ struct Shared {
     failure: OnceLock<String>,
     counters: Counters,
     pool: Pool,
+    cache: Cache,
+    command_bytes_max: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Counters {
     files: AtomicU64,
-    loads: AtomicU64,
+    ids: AtomicU64,
     file_bytes: AtomicU64,
     written_bytes: AtomicU64,
     read_bytes: AtomicU64,
@@ -70,6 +78,8 @@ impl SpillArea {
             failure: OnceLock::new(),
             counters: Counters::default(),
             pool: Pool::default(),
+            cache: Cache::default(),
+            command_bytes_max: AtomicU64::new(u64::MAX),
         }))
     }
 
@@ -83,7 +93,7 @@ impl SpillArea {
         let Counters { file_bytes, written_bytes, read_bytes, misses, .. } = &self.0.counters;
         let [file_bytes, written_bytes, read_bytes, misses] =
             [file_bytes, written_bytes, read_bytes, misses].map(|counter| counter.load(Relaxed));
-        SpillCounts { file_bytes, written_bytes, read_bytes, misses }
+        SpillCounts { file_bytes, written_bytes, read_bytes, misses, cache_bytes: self.cache_bytes() }
     }
 
     #[inline]
@@ -91,16 +101,57 @@ impl SpillArea {
         &self.0.pool
     }
 
+    #[inline]
+    pub(crate) fn cache(&self) -> &Cache {
+        &self.0.cache
+    }
+
+    /// The memory of the unchanged parts of large collections that commands have read, and that are kept for later ones.
+    #[inline]
+    pub fn cache_bytes(&self) -> u64 {
+        self.0.cache.bytes()
+    }
+
+    /// Sets how large that cache may be, and evicts the excess. The limit is 0 at first.
+    pub fn limit_cache(&self, bytes: u64) {
+        self.0.cache.set_limit(bytes);
+    }
+
+    /// Sets how much of the collections on disk a command may hold at a time. There is no limit at first.
+    pub fn limit_commands(&self, bytes: u64) {
+        self.0.command_bytes_max.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn command_bytes_max(&self) -> u64 {
+        self.0.command_bytes_max.load(Relaxed)
+    }
+
     pub(crate) fn value_bytes_min(&self) -> u64 {
         self.0.value_bytes_min
+    }
+
+    pub(crate) fn takes_any_size(&self) -> bool {
+        self.0.value_bytes_min == 1
+    }
+
+    /// The least size of a closed file, and of the unused space that is worth a compaction. Tests spill values of a few bytes, and need
+    /// files that are small in proportion.
+    pub(crate) fn file_bytes_min(&self) -> u64 {
+        if self.takes_any_size() { 256 } else { 1 << 20 }
+    }
+
+    /// The size at which a file is closed, among files of `total_bytes`.
+    pub(crate) fn full_file_bytes(&self, total_bytes: u64) -> u64 {
+        (total_bytes / 16).clamp(self.file_bytes_min(), FILE_BYTES_MAX)
     }
 
     pub(crate) fn count_misses(&self, count: usize) {
         self.0.counters.misses.fetch_add(count as u64, Relaxed);
     }
 
-    pub(crate) fn next_load_id(&self) -> u64 {
-        self.0.counters.loads.fetch_add(1, Relaxed)
+    /// A number that nothing else in the area has.
+    pub(crate) fn next_id(&self) -> u64 {
+        self.0.counters.ids.fetch_add(1, Relaxed)
     }
 
     pub(crate) fn new_file(&self) -> Arc<File> {

@@ -8,22 +8,16 @@
 use core::sync::atomic::AtomicU64;
 use core::sync::atomic::Ordering::Relaxed;
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::area::{File, SpillArea};
+use super::lock::{Lock, lock};
 
 /// A stream begins another file at this size. A file is deleted with its last block.
 const FILE_BYTES: u64 = 4 << 20;
-
-#[expect(clippy::disallowed_types, reason = "workers move blocks that the main thread refers to")]
-type Lock<T> = std::sync::Mutex<T>;
-
-fn lock<T>(lock: &Lock<T>) -> MutexGuard<'_, T> {
-    lock.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// What the blocks of a stream hold.
 #[derive(Clone, Copy, Debug)]

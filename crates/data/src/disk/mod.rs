@@ -1,7 +1,9 @@
-//! The spill area, and the blocks and spools in it. They hold bytes of any kind, and the host provides the files.
+//! The spill area, its cache, and the blocks and spools in it. They hold bytes of any kind, and the host provides the files.
 
 pub(crate) mod area;
 pub(crate) mod blocks;
+pub(crate) mod cache;
+pub(crate) mod lock;
 mod spool;
 
 pub(crate) use self::area::ReadFailed;

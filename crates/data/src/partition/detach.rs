@@ -67,12 +67,12 @@ impl Detached {
         self.store.read(wall_ms, command)
     }
 
-    /// Answers the read with the values that were loaded for it.
+    /// Answers the read with the values that were loaded for it. It blocks if it meets runs on disk.
     pub fn read_with(&mut self, loaded: &Loaded, wall_ms: u64, command: &Command) -> Value {
         self.store.install(loaded.values.iter().cloned());
-        match self.store.storage().needs_disk(command) {
-            true => ErrorReply::from(ReadFailed).into(),
-            false => self.read(wall_ms, command),
+        match self.store.cold_values_of(command).next() {
+            Some(_) => ErrorReply::from(ReadFailed).into(),
+            None => self.store.read_within_memory(wall_ms, command),
         }
     }
 

@@ -9,6 +9,7 @@ use crate::command::Command;
 use crate::command::allowance::Tally;
 use crate::command::context::{View, Write};
 use crate::commands::internal::KEEP_REPLY;
+use crate::containers::tree::runs::access;
 use crate::containment::contain;
 use crate::entry;
 
@@ -155,7 +156,11 @@ impl Partition {
         };
         self.store.changed = false;
         let index = self.store.applied_index;
-        let reply = Write::new(&mut self.store, index, stamp_ms, seed).execute_part(command, tally);
+        let mut write = Write::new(&mut self.store, index, stamp_ms, seed);
+        let reply = match write.store.has_cold() {
+            true => execute_within_memory(&mut write, command, tally),
+            false => write.execute_part(command, tally),
+        };
         if let Some(refusals) = evaluation.refusals.as_mut().filter(|_| self.store.changed) {
             *refusals += entry::refusals::count(command, &reply);
         }
@@ -238,6 +243,20 @@ impl Partition {
         }
         let is_needed = met_deadline || !writes.is_empty();
         (Vec::new(), is_needed.then(|| entry::effects([base_index, stamp_ms, seed], refusals, &writes)))
+    }
+}
+
+/// Refuses a command that needs too much of the collections on disk. Only the leader evaluates, so that can depend on its memory.
+#[inline(never)]
+fn execute_within_memory(write: &mut Write<'_>, command: &Command, tally: &mut Tally) -> Value {
+    if !command.spec().is_write() {
+        let reply = access::meter(|| write.execute_part(command, tally));
+        return reply.unwrap_or_else(|too_large| write.store.refuse_read(too_large));
+    }
+    // A write cannot be ended halfway.
+    match write.store.storage().needs(command).check_memory() {
+        Ok(()) => write.execute_part(command, tally),
+        Err(too_large) => ErrorReply::from(too_large).into(),
     }
 }
 

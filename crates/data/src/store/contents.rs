@@ -74,7 +74,7 @@ struct Contribution {
 }
 
 impl Contribution {
-    /// Also adds a stub to `residency`, or removes it. Stubs are rare, so that is cheaper than returning their figures for every entry.
+    /// Also adds a stub or runs to `residency`, or removes them. Those are rare, so that is cheaper than returning their figures for every entry.
     #[inline(always)]
     fn of(slot: &Slot, is_added: bool, residency: &mut Residency) -> Contribution {
         match slot.small_bytes() {
@@ -89,18 +89,19 @@ impl Contribution {
     }
 
     fn of_large(slot: &Slot, is_added: bool, residency: &mut Residency) -> Contribution {
-        if slot.is_stub() {
+        if slot.is_stub() || slot.has_runs() {
             Contribution::of_stub(slot, is_added, residency)
         } else {
             Contribution::measure(slot)
         }
     }
 
-    /// As a function of its own, it lets the compiler remove all tests for a stub from the other case.
+    /// As a function of its own, it lets the compiler remove all tests for a stub or for runs from the other case.
     #[cold]
     #[inline(never)]
     fn of_stub(slot: &Slot, is_added: bool, residency: &mut Residency) -> Contribution {
         residency.count_stub(slot, is_added);
+        residency.count_runs(slot, is_added);
         Contribution::measure(slot)
     }
 

@@ -2,22 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use super::slot::Slot;
+use super::slot::{Paged, Slot};
 use super::stub::Position;
 
-/// A value is loaded whole, and its position has 32 bits.
+/// The position of a value that leaves memory whole has 32 bits.
 const SPILL_BYTES_MAX: u64 = 2 << 30;
 /// The replicated size counts 96 bytes for each entry. A stub takes about 40 besides its bytes.
 const UNUSED_ENTRY_BYTES: u64 = 56;
 
-/// The memory that an entry's value takes, if it may be written to disk; otherwise 0.
+/// The part of an entry's memory that may be written to disk.
 #[inline(always)]
 pub(crate) fn spillable_bytes(slot: &Slot) -> u64 {
-    match slot.stub() {
-        Some(stub) => stub.position().map_or(slot.stub_bytes() as u64, |_| 0),
-        None => Some(slot.value_bytes())
-            .filter(|bytes| *bytes <= SPILL_BYTES_MAX && slot.kind().spec().may_spill)
-            .unwrap_or(0),
+    if let Some(stub) = slot.stub() {
+        return stub.position().map_or(slot.stub_bytes() as u64, |_| 0);
+    }
+    let bytes = slot.value_bytes();
+    match slot.paged() {
+        _ if bytes <= SPILL_BYTES_MAX && slot.kind().spec().may_spill && !slot.has_runs() => bytes,
+        Some(Paged::Collection(collection)) => collection.sealable_bytes() as u64,
+        _ => 0,
     }
 }
 
@@ -26,9 +29,10 @@ pub(crate) struct Residency {
     /// Smaller values stay in memory.
     pub(crate) spill_bytes_min: u64,
     pub(crate) spillable_bytes: u64,
-    /// How much less memory the stubs take than the replicated size says, and the part of that which is due to values on disk.
+    /// How much less memory the stubs and runs take than the replicated size says, and the part of that which is due to values on disk.
     pub(crate) saved_bytes: i64,
     pub(crate) cold_bytes: i64,
+    /// The keys whose values are on disk, whole or in part.
     pub(crate) cold_keys: u64,
     /// The bytes of each spill file that the table refers to.
     pub(crate) live_bytes: BTreeMap<u32, u64>,
@@ -48,6 +52,7 @@ impl Residency {
         for slot in entries {
             totals.replace_spillable(0, spillable_bytes(slot));
             totals.count_stub(slot, true);
+            totals.count_runs(slot, true);
         }
         totals
     }
@@ -56,6 +61,18 @@ impl Residency {
     pub(super) fn replace_spillable(&mut self, before: u64, after: u64) {
         let counted = |bytes| if bytes < self.spill_bytes_min { 0 } else { bytes };
         self.spillable_bytes = self.spillable_bytes + counted(after) - counted(before);
+    }
+
+    /// Adds an entry to the totals, or removes it, if it has runs. Their own memory is counted by their files.
+    #[cold]
+    pub(super) fn count_runs(&mut self, slot: &Slot, is_added: bool) {
+        if slot.has_runs() {
+            let sign = if is_added { 1 } else { -1 };
+            let bytes = sign * slot.sealed_bytes().cast_signed();
+            self.saved_bytes += bytes;
+            self.cold_bytes += bytes;
+            self.cold_keys = self.cold_keys.strict_add_signed(sign);
+        }
     }
 
     /// Adds an entry to the totals, or removes it, if it is a stub.

@@ -387,6 +387,8 @@ impl Slot {
     pub(crate) fn expiring_hash(&self) -> Option<Cow<'_, Collection<'static>>> {
         match self.stub() {
             Some(stub) => stub.first_field_deadline.map(|_| Cow::Owned(self.decode_compact())),
+            // What a lookup borrows from a run stays pinned for as long as its clone of the collection exists.
+            None if self.has_runs() => self.paged_expiring_hash().cloned().map(Cow::Owned),
             None => self.paged_expiring_hash().map(Cow::Borrowed),
         }
     }

@@ -42,7 +42,7 @@ impl Saved {
             + match slot.small_bytes() {
                 Some((payload_bytes, _)) => payload_bytes,
                 None if slot.is_cold() => key.len() as u64,
-                None => slot.payload_bytes(),
+                None => slot.payload_bytes() - slot.sealed_bytes(),
             };
         self.table.insert_unique(spread(tag), (slot, existed), |(slot, _)| spread(slot.tag()));
     }

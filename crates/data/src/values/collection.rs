@@ -14,6 +14,7 @@
 
 pub(crate) mod map;
 mod members;
+mod runs;
 #[cfg(test)]
 mod tests;
 

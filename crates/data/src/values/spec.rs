@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use crate::Family;
 use crate::containers::Item;
-use crate::containers::tree::Tree;
+use crate::containers::tree::{Tree, runs};
 use crate::convergent::edit::Edit as GossipEdit;
 use crate::events::Class;
 use crate::store::feed::effects::{Edit, Progress};
@@ -25,8 +25,10 @@ pub(crate) struct TypeSpec {
     /// The class of its keyspace events.
     pub(crate) events: Class,
     pub(crate) waiters: Waiters,
-    /// Whether its values may be written to disk. Blocked clients and clock rebases must need no more than a stub says.
+    /// Whether its values may be written to disk whole. Blocked clients and clock rebases must need no more than a stub says.
     pub(crate) may_spill: bool,
+    /// How its items are used, if a large value may leave memory in [runs](crate::containers::tree::runs).
+    pub(crate) runs: Option<runs::Usage>,
     pub(crate) layout: Layout,
     pub(crate) commands: Commands,
     pub(crate) description: Description,

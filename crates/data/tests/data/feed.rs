@@ -26,7 +26,7 @@ pub(crate) fn log(replica: &Replica) -> &feed::Log {
 }
 
 /// The encoded changes of each record after a position.
-fn records_from(replica: &Replica, position: u64) -> Vec<Bytes> {
+pub(crate) fn records_from(replica: &Replica, position: u64) -> Vec<Bytes> {
     let pieces = log(replica).read(position, usize::MAX);
     pieces.iter().flat_map(|piece| feed::records(piece, 0)).map(|record| record.changes).collect()
 }

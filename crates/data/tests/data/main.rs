@@ -23,6 +23,7 @@ mod redis;
 mod relocation;
 mod replica;
 mod replicas;
+mod runs;
 mod spill;
 mod stored_users;
 mod story;

@@ -17,7 +17,7 @@ use crate::workload::{Workload, seeds};
 pub(crate) struct Disk(Arc<std::sync::Mutex<BTreeMap<u32, Vec<u8>>>>);
 
 impl Disk {
-    fn with<T>(&self, work: impl FnOnce(&mut BTreeMap<u32, Vec<u8>>) -> T) -> T {
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut BTreeMap<u32, Vec<u8>>) -> T) -> T {
         work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -53,11 +53,11 @@ pub(crate) fn attach(replica: &mut Replica) -> (SpillArea, Disk) {
     (area, disk)
 }
 
-fn spill_all(replica: &mut Replica) {
+pub(crate) fn spill_all(replica: &mut Replica) {
     replica.partition.spiller().spill_down_to(0).expect("the disk has no faults");
 }
 
-fn next_chunk(partition: &mut Partition) -> Option<Bytes> {
+pub(crate) fn next_chunk(partition: &mut Partition) -> Option<Bytes> {
     while !partition.walker().prepare_chunk(512, true) {
         partition.spiller().read_ahead();
     }
@@ -95,6 +95,7 @@ fn random_commands_have_the_same_results_without_any_memory_for_values() {
             needs.add(&command);
             needs.add_expiry(cold.now_ms);
             let is_predicted = !needs.is_empty();
+            drop(needs);
             assert!(cold.partition.estimates().cost_ns(&command) > 0);
             assert_eq!(cold.reply(&command), plain.reply(&command), "seed {seed}, step {step}: {words:?}");
             assert!(is_predicted || area.counts().read_bytes == before, "seed {seed}: {words:?}");

@@ -127,14 +127,26 @@ fn read_files(
 ) -> Result<keypact_storage::Recovered<MemoryDisk>, String> {
     let said = |error: &dyn std::fmt::Display| error.to_string();
     let groups: Vec<GroupId> = checkpoints.groups().collect();
+    let mut loads = Vec::new();
     for group in groups {
         let reader = checkpoints.newest(group).expect("the group has a checkpoint");
         recovery.checkpoint(group, reader.meta()).map_err(|e| said(&e))?;
+        if let Some(load) = recovery.detach_checkpoint(group) {
+            loads.push((load, reader));
+            continue;
+        }
         for chunk in reader.chunks() {
             let chunk = chunk.map_err(|e| said(&e))?;
             recovery.checkpoint_chunk(group, chunk).map_err(|e| said(&e))?;
         }
         recovery.checkpoint_end(group).map_err(|e| said(&e))?;
+    }
+    // A server loads these on several threads.
+    for (mut load, reader) in loads {
+        for chunk in reader.chunks() {
+            load.chunk(chunk.map_err(|e| said(&e))?).map_err(|e| said(&e))?;
+        }
+        recovery.end_detached_checkpoint(load).map_err(|e| said(&e))?;
     }
     let mut refused = None;
     let recovered = Wal::recover(disk.memory().clone(), wal, |record| {

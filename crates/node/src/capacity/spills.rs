@@ -1,6 +1,8 @@
 //! The memory for the values of disk keyspaces, which get what all other data leaves of the node's limit.
 //!
 //! Such values can leave at any time, so they count towards neither eviction nor `OOM`. Writes that outrun the disk wait instead.
+//!
+//! The cache of the runs that commands have read shares that memory. It takes what the values leave, and displaces them from up to a quarter.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +11,14 @@ use keypact_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
 use crate::NodeOptions;
+use crate::memory::Budget;
 
 /// The values may exceed their memory by a sixteenth of the limit, or by this much, before writes wait.
 const SLACK_BYTES_MIN: u64 = 8 << 20;
+/// The cache may always have this much. That makes values leave, and so lets it grow.
+const CACHE_BYTES_MIN: u64 = 4 << 20;
+/// Tests give the values a few bytes. Their cache has this multiple of those, so that it can hold a few runs.
+const TEST_CACHE_FACTOR: u64 = 16;
 /// How many tables are kept for later reads.
 const TABLES_MAX: usize = 64;
 /// A smaller surplus is not worth a write, unless the values have little memory.
@@ -45,6 +52,8 @@ pub(crate) struct Spills {
     /// The values in memory that could leave it, and those that have left.
     pub(crate) spillable_bytes: u64,
     pub(crate) cold_bytes: u64,
+    /// The cache of runs, which is a part of `spillable_bytes`.
+    cache_bytes: u64,
     /// How much should leave now.
     pub(crate) surplus_bytes: u64,
     /// Whether so much should leave that writes must wait.
@@ -68,11 +77,29 @@ impl Spills {
         }
     }
 
-    /// Follows the node's usage. It can hold `limit_bytes` of data, and holds `used_bytes`.
-    pub(crate) fn update(&mut self, options: &NodeOptions, limit_bytes: u64, used_bytes: u64) {
-        let left_bytes = (limit_bytes / 8 * 7).saturating_sub(used_bytes - self.spillable_bytes);
+    /// Whether [`Spills::update`] has anything to follow.
+    #[inline]
+    pub(crate) fn is_in_use(&self) -> bool {
+        !self.groups.is_empty() || self.cache_bytes > 0
+    }
+
+    /// Follows the node's usage, and limits the cache. The node holds `used_bytes` of data, to which this adds the cache.
+    pub(crate) fn update(&mut self, options: &NodeOptions, budget: &Budget, used_bytes: &mut u64) {
+        let Some(area) = &options.spill_area else { return };
+        let limit_bytes = budget.data;
+        let left_bytes = (limit_bytes / 8 * 7).saturating_sub(*used_bytes - self.spillable_bytes);
         let allowed_bytes = options.resident_value_bytes.unwrap_or(left_bytes.max(limit_bytes / 16));
-        let surplus_bytes = self.spillable_bytes.saturating_sub(allowed_bytes);
+        let value_bytes = self.spillable_bytes - self.cache_bytes;
+        area.limit_commands(budget.collection_bytes());
+        area.limit_cache(match options.resident_value_bytes {
+            Some(bytes) => bytes.saturating_mul(TEST_CACHE_FACTOR),
+            None => allowed_bytes.saturating_sub(value_bytes) + CACHE_BYTES_MIN,
+        });
+        let before = core::mem::replace(&mut self.cache_bytes, area.cache_bytes());
+        *used_bytes = *used_bytes - before + self.cache_bytes;
+        self.spillable_bytes = value_bytes + self.cache_bytes;
+        let surplus_bytes =
+            (value_bytes + self.cache_bytes.min(allowed_bytes / 4)).saturating_sub(allowed_bytes);
         self.surplus_bytes =
             if surplus_bytes < (allowed_bytes / 32).min(SURPLUS_BYTES_MIN) { 0 } else { surplus_bytes };
         self.is_behind = surplus_bytes > (limit_bytes / 16).max(SLACK_BYTES_MIN);
@@ -94,7 +121,7 @@ pub struct ResidencyFigures {
     pub resident_bytes: u64,
     /// The memory that they would take if no value were on disk.
     pub stored_bytes: u64,
-    /// The keys whose values are on disk.
+    /// The keys whose values are on disk, whole or in part.
     pub cold_keys: u64,
     /// The commands that found their values in memory, or needed none.
     pub hits: u64,

@@ -65,6 +65,11 @@ impl Budget {
         (self.total / 4).max(32 * MIB)
     }
 
+    /// What one command may hold of the collections on disk. Its reply takes as much again, and so does the encoding of that.
+    pub(crate) fn collection_bytes(&self) -> u64 {
+        (self.data / 4).max(32 * MIB)
+    }
+
     /// What all queries together may hold.
     pub(crate) fn query_bytes(&self) -> usize {
         usize::try_from((self.total / 3).max(16 * MIB)).unwrap_or(usize::MAX)

@@ -1,5 +1,6 @@
 //! Keeps disk keyspaces and feeds within memory while the node starts. Nothing is served yet, so this waits for the disk.
 
+use bytes::Bytes;
 use keypact_data::internal::spill::SpillArea;
 use keypact_data::{Loader, Partition};
 use keypact_protocol::GroupId;
@@ -69,7 +70,9 @@ impl Spilling {
     }
 }
 
-pub(super) fn after_chunk(loader: &mut Loader) -> Result<(), String> {
+/// Loads a chunk, and writes the values that should then leave memory.
+pub(super) fn load_chunk(loader: &mut Loader, chunk: Bytes) -> Result<(), String> {
+    loader.chunk(chunk).map_err(|error| error.to_string())?;
     let Some(spilled) = loader.plan_spill().map(|spill| spill.run()) else { return Ok(()) };
     let result = spilled.error().map_or(Ok(()), |error| Err(write_failure(error)));
     drop(loader.finish_spill(spilled));

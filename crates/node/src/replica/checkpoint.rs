@@ -19,6 +19,7 @@ use super::adapter::View;
 use super::loan::{Borrower, Holding, Terms};
 use super::marks::Marks;
 use super::replay::Replay;
+use super::shrinking::Shrinking;
 use super::snapshots::Snapshots;
 use crate::CATALOG;
 use crate::budgets::{CHUNK_BYTES, Work};
@@ -43,6 +44,7 @@ pub(super) type Encoded = (Option<Bytes>, (u64, u64));
 pub(crate) struct Checkpoints {
     pub(crate) marks: Marks,
     pub(crate) replay: Replay,
+    pub(crate) shrinking: Shrinking,
     /// A requested checkpoint and its index, until that index is applied.
     requested: Option<(Bytes, u64)>,
     writing: Option<Checkpoint>,
@@ -135,7 +137,14 @@ pub(super) fn encode_ahead(partition: &mut Partition, count: usize, chunk_bytes:
 
 impl Checkpoints {
     pub(super) fn new(marks: Marks) -> Checkpoints {
-        Checkpoints { marks, replay: Replay::default(), requested: None, writing: None, last_number: 0 }
+        Checkpoints {
+            marks,
+            replay: Replay::default(),
+            shrinking: Shrinking::default(),
+            requested: None,
+            writing: None,
+            last_number: 0,
+        }
     }
 
     /// Whether writes must wait. Once the log is twice its checkpoint threshold, it may fill its remaining capacity only as fast as the
@@ -395,7 +404,7 @@ impl Checkpoints {
     pub(super) fn finish(&mut self, core: &mut Core, env: &mut Env<'_>) -> Option<Bytes> {
         let checkpoint = self.writing.take()?;
         self.last_number = checkpoint.number;
-        let Checkpoint { meta, index, is_requested, captured_ns, written_bytes, .. } = checkpoint;
+        let Checkpoint { meta, index, is_requested, captured_ns, written_bytes, data_bytes, .. } = checkpoint;
         env.shared.budgets.end_checkpoint(core.group, env.io);
         let took_ms = env.now_ns().saturating_sub(captured_ns) / MS;
         env.log_group(
@@ -404,6 +413,7 @@ impl Checkpoints {
             format_args!("wrote a checkpoint at index {index}: {written_bytes} bytes in {took_ms} ms"),
         );
         self.replay.on_checkpointed();
+        self.shrinking.on_stored(data_bytes);
         self.marks.follow_checkpoint(index, core, env);
         is_requested.then_some(meta)
     }

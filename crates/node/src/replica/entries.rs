@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use keypact_data::containment::contain;
 use keypact_data::internal::quarantine::{note_repeated, refusal_of};
-use keypact_data::internal::spill::Needs;
+use keypact_data::internal::spill::{Needs, unless_read_fails};
 use keypact_data::{Command, Partition, Place, entry};
 use keypact_log::{Entry, Kind};
 use keypact_protocol::{Bug, Delivery, RequestId};
@@ -156,7 +156,8 @@ pub(crate) fn replay(partition: &mut Partition, entry: &Entry, refused: &[EntryI
     decode(delivery, refused, &mut command)?;
     let cost_ns = cost_ns(partition, delivery, command.as_ref());
     note_repeated(partition, delivery.index);
-    contain(|| execute(partition, delivery, command.as_ref()))
+    unless_read_fails(|| contain(|| execute(partition, delivery, command.as_ref())))
+        .ok_or_else(|| partition.storage().spill_failure().unwrap_or_default().to_owned())?
         .map_err(|_| format!("entry {} met a bug", delivery.index))?;
     if partition.has_discarded() {
         _ = partition.reclaim(usize::MAX);

@@ -7,6 +7,7 @@
 //! Invariant: a write is reported as applied only after its entry was delivered, and as not applied only if it had no effect.
 
 use keypact_data::internal::sequence;
+use keypact_data::internal::spill::TOO_LARGE_FOR_MEMORY;
 use keypact_data::{Command, Flags, Partition, once, script};
 use keypact_protocol::{Draft, DraftArena, Refusal, Reply, Request, RequestId};
 use keypact_resp::Value;
@@ -141,13 +142,18 @@ impl Replica {
         let command = write.command;
         let is_repeat =
             |partition: &Partition| partition.is_repeat(command, self.core.context(env.context).wall_ms);
-        if Reason::OutOfMemory.applies(self, write, env.shared)
-            && command.spec().flags.contains(Flags::DENYOOM)
+        let is_too_large = self.misses.refuses(origin);
+        let is_out_of_memory = || {
+            Reason::OutOfMemory.applies(self, write, env.shared)
+                && command.spec().flags.contains(Flags::DENYOOM)
+        };
+        if (is_too_large || is_out_of_memory())
             && !self.core.partition().is_some_and(is_repeat)
             // Its first copy may be in the log.
             && !is_resent_write(command)
         {
-            return Some(Ending::Reply(errors::out_of_memory(), None));
+            let error = if is_too_large { TOO_LARGE_FOR_MEMORY.into() } else { errors::out_of_memory() };
+            return Some(Ending::Reply(error, None));
         }
         if Reason::FeedSetting.applies(self, write, env.shared)
             && !self.log_feed_setting(env)

@@ -83,6 +83,13 @@ impl Replica {
         {
             self.step(Step::Compact, env);
         }
+        if self.residency.is_on_disk()
+            && !self.checkpoints.is_in_progress()
+            && !self.snapshots.is_installing()
+            && self.checkpoints.shrinking.take_due(&self.core, env)
+        {
+            self.compact(env);
+        }
         self.account.manage_log(&mut self.core, &self.checkpoints, env);
     }
 

@@ -9,6 +9,8 @@
 //!
 //! Each of them waits once. If a value is missing after that, or could not be predicted, the command runs in a job that borrows the
 //! partition and reads the disk itself. So a command makes progress however little memory there is.
+//!
+//! The load for a stream also finds out whether its write needs more of a collection on disk than fits in memory. Such a write is refused.
 
 use std::collections::BTreeMap;
 
@@ -44,6 +46,7 @@ enum Waiter {
 
 struct Wait {
     jobs: usize,
+    is_too_large: bool,
     began_ns: u64,
     overdue_ns: u64,
 }
@@ -67,8 +70,10 @@ impl MissTally {
 pub(crate) struct Misses {
     jobs: BTreeMap<JobId, Waiter>,
     waits: Table<Waiter, Wait>,
-    /// The streams whose loads have ended in this batch.
-    served: Vec<Origin>,
+    /// The streams whose loads have ended in this batch, each with whether its command is too large.
+    served: Vec<(Origin, bool)>,
+    /// The stream whose command was admitted last, if that is too large.
+    refused: Option<Origin>,
     /// The last entry that has waited for a load.
     served_index: u64,
     module_loads: u64,
@@ -78,7 +83,12 @@ pub(crate) struct Misses {
 impl Misses {
     /// Returns false if there is nothing to load.
     fn start(&mut self, waiter: Waiter, load: Load, core: &mut Core, env: &mut Env<'_>) -> bool {
-        let mut wait = Wait { jobs: 0, began_ns: env.now_ns(), overdue_ns: overdue_ns(load.cost_ns(), env) };
+        let mut wait = Wait {
+            jobs: 0,
+            is_too_large: false,
+            began_ns: env.now_ns(),
+            overdue_ns: overdue_ns(load.cost_ns(), env),
+        };
         // A restart reads the same values when it applies the entries.
         core.applied_cost_ns = core.applied_cost_ns.wrapping_add(load.cost_ns());
         for part in load.split(JOBS_PER_LOAD) {
@@ -105,14 +115,22 @@ impl Misses {
         if self.waits.contains_key(&Waiter::Stream(origin)) {
             return false;
         }
-        let has_waited = self.served.extract_if(.., |other| *other == origin).count() > 0;
+        let served = self.served.extract_if(.., |(other, _)| *other == origin).last();
+        let has_waited = served.is_some();
+        self.refused = served.and_then(|(origin, is_too_large)| is_too_large.then_some(origin));
         let is_detached = !command.spec().is_write() && command.arguments().len() <= DETACHED_ARGUMENTS_MAX;
         let needs = core
             .partition()
             .filter(|_| !has_waited && !is_detached)
             .map(|partition| partition.storage().needs(command));
-        let load = needs.filter(|needs| needs.bytes() > 0).map(Needs::into_load);
+        let load = needs.filter(|needs| !needs.is_empty()).map(Needs::into_checking_load);
         load.is_none_or(|load| !self.start(Waiter::Stream(origin), load, core, env))
+    }
+
+    /// Whether the stream's command, which has just been admitted, needs more memory than it may have.
+    #[inline]
+    pub(super) fn refuses(&self, origin: Origin) -> bool {
+        self.refused == Some(origin)
     }
 
     /// Starts a load for a module, and returns its number. [`Notice::Returned`] follows its end.
@@ -166,8 +184,9 @@ impl Misses {
     pub(super) fn on_job_done(&mut self, job: JobId, output: Output, core: &mut Core, env: &mut Env<'_>) {
         let (waiter, loaded) =
             (self.jobs.remove(&job).expect("the caller has checked"), output.take::<Loaded>());
-        core.partition.adjust(|partition| partition.spiller().install(loaded));
         let wait = self.waits.get_mut(&waiter).expect("a wait lasts as long as its jobs");
+        wait.is_too_large |= loaded.is_too_large();
+        core.partition.adjust(|partition| partition.spiller().install(loaded));
         wait.jobs -= 1;
         if wait.jobs == 0 {
             if waiter != Waiter::Entries {
@@ -178,10 +197,10 @@ impl Misses {
     }
 
     fn end(&mut self, waiter: Waiter, group: GroupId, env: &mut Env<'_>) {
+        let Some(wait) = self.waits.remove(&waiter) else { return };
         match waiter {
-            _ if self.waits.remove(&waiter).is_none() => {}
             Waiter::Stream(origin) => {
-                self.served.push(origin);
+                self.served.push((origin, wait.is_too_large));
                 env.shared.resumes.push_back(Resume::Stream(group, origin));
             }
             Waiter::Module(_) => env.notify_all(Notice::Returned { group }),
@@ -191,6 +210,7 @@ impl Misses {
 
     pub(super) fn end_batch(&mut self) {
         self.served.clear();
+        self.refused = None;
     }
 
     pub(super) fn stop(&mut self, group: GroupId, env: &mut Env<'_>) {

@@ -64,6 +64,7 @@ pub(crate) mod requests;
 mod residency;
 pub(crate) mod scripts;
 pub(crate) mod searches;
+mod shrinking;
 pub(crate) mod snapshots;
 mod storage;
 pub(crate) mod tracking;

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | short | `GET` | at once |
 //! | long, of a few values | `SMEMBERS` of a large set | in a job, on clones of the values |
-//! | of values on disk | `GET` of a cold key | in a job, which reads them and works on clones |
+//! | of values or runs on disk | `GET` of a cold key | in a job, which reads them and works on clones |
 //! | a listing of many keys | `KEYS` | in slices between other work |
 //! | a part of a query | `FT.SEARCH` | on an [index](super::searches) |
 //! | any other | | in a job that borrows the partition |
@@ -245,7 +245,7 @@ impl Reads {
             return requests.complete(ticket, ending_of(command, value), env);
         }
         // The load comes first, so that its values have the access times from before this read.
-        let load = needs_disk.then(|| partition.storage().needs(&command).into_load());
+        let load = needs_disk.then(|| partition.storage().needs(&command).into_load_of_values());
         let Some(clones) = Detached::prepare(partition, wall_ms, &command) else {
             return self.due.push_back((ticket, command));
         };

@@ -249,5 +249,6 @@ impl Snapshots {
         self.install = None;
         checkpoints.marks.on_installed();
         checkpoints.replay.on_installed(core.applied_cost_ns);
+        checkpoints.shrinking.on_stored(core.checkpoint_bytes());
     }
 }

@@ -66,8 +66,9 @@ impl Reservation {
     /// The values on disk that its next round uses.
     fn needs<'a>(&self, partition: &'a keypact_data::Partition) -> Needs<'a> {
         let mut needs = Needs::new(&partition.storage());
-        self.commands.iter().for_each(|command| needs.add(command));
+        // The round repeats the earlier writes first.
         self.trial.iter().for_each(|trial| needs.add_trial(trial));
+        self.commands.iter().for_each(|command| needs.add(command));
         if let Some(claim) = self.claim.as_ref().filter(|_| self.id.attempt >= TOLERANT_ATTEMPT) {
             claim.keys.iter().for_each(|lock| needs.add_if_expiring(&lock.key));
         }
@@ -264,6 +265,7 @@ impl Reservations {
                 continue;
             }
             let is_in_memory = needs.is_empty();
+            drop(needs);
             let own_ns = round::cost_ns(partition, reservation.claim.as_deref(), &reservation.commands);
             let cost_ns = own_ns.saturating_add(reservation.spent_ns);
             let is_inline = is_in_memory && cx.jobs().admit_inline(cost_ns);

@@ -68,7 +68,7 @@ impl Schema for Definition {
             + filter_ns
             + paths_ns
             + TEXT_BYTE_NS * slot.value_bytes()
-            + DISK_NS * u64::from(slot.is_cold())
+            + DISK_NS * u64::from(slot.may_need_disk())
     }
 }
 
@@ -192,8 +192,11 @@ impl Index {
             }
         };
         if let Some(old) = old.filter(|old| Arc::strong_count(old) > 1) {
-            let value_bytes =
-                if old.slot.is_cold() || old.slot.is_small() { 0 } else { old.slot.value_bytes() };
+            let value_bytes = if old.slot.is_cold() || old.slot.is_small() {
+                0
+            } else {
+                old.slot.value_bytes() - old.slot.sealed_bytes()
+            };
             let bytes = old.memory_bytes() + old.packed_terms.len() + value_bytes as usize;
             old.retained.get_or_init(|| Arc::new(self.memory.occupy(bytes)));
         }

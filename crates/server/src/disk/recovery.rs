@@ -1,5 +1,8 @@
 //! Rebuilds a node from its directory.
 
+use std::sync::{Mutex, PoisonError};
+
+use keypact_node::internal::CheckpointLoad;
 use keypact_node::{Node, NodeOptions, NodeRecovery, StartError};
 use keypact_protocol::Incarnation;
 use keypact_storage::{Checkpoints, FileDisk, Folder, Recovered, Wal, WalOptions, Witness};
@@ -17,22 +20,70 @@ pub(crate) struct Opened {
     pub(crate) disk: FileDisk,
 }
 
+/// The most checkpoints that are loaded at a time. Their threads mostly wait for the disk, so there may be more than cores.
+const LOADING_THREADS: usize = 8;
+
+/// Gives each load the chunks of its checkpoint, on several threads. Returns the loads in any order.
+fn load_in_parallel(
+    loads: Vec<CheckpointLoad>,
+    checkpoints: &Checkpoints<FileDisk>,
+    bad: &(dyn Fn(StartError) -> ServeError + Sync),
+) -> Result<Vec<CheckpointLoad>, ServeError> {
+    let threads = loads.len().min(LOADING_THREADS);
+    let waiting = Mutex::new(loads);
+    let waiting = || waiting.lock().unwrap_or_else(PoisonError::into_inner);
+    let next = || waiting().pop();
+    let complete = |mut load: CheckpointLoad| -> Result<CheckpointLoad, ServeError> {
+        let reader = checkpoints.newest(load.group()).expect("its checkpoint has begun");
+        for chunk in reader.chunks() {
+            load.chunk(chunk?).map_err(bad)?;
+        }
+        Ok(load)
+    };
+    // After a failure, the other threads begin no further checkpoint.
+    let work = || {
+        let loaded: Result<Vec<_>, ServeError> = std::iter::from_fn(next).map(complete).collect();
+        loaded.inspect_err(|_| waiting().clear())
+    };
+    std::thread::scope(|scope| {
+        // If a thread cannot be started, the others do its share.
+        let spawn =
+            |_| std::thread::Builder::new().name("recovery".to_owned()).spawn_scoped(scope, work).ok();
+        let helpers: Vec<_> = (1..threads).filter_map(spawn).collect();
+        let mut loaded = work()?;
+        for helper in helpers {
+            loaded.extend(helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+        }
+        Ok(loaded)
+    })
+}
+
 /// Gives `recovery` all checkpoints and records.
 fn read_files(
     recovery: &mut NodeRecovery,
     checkpoints: &Checkpoints<FileDisk>,
     disk: &FileDisk,
     options: WalOptions,
-    bad: &dyn Fn(StartError) -> ServeError,
+    bad: &(dyn Fn(StartError) -> ServeError + Sync),
 ) -> Result<Recovered<FileDisk>, ServeError> {
+    let mut loads = Vec::new();
     let groups: Vec<_> = checkpoints.groups().collect();
     for group in groups {
         let Some(reader) = checkpoints.newest(group) else { continue };
         recovery.checkpoint(group, reader.meta()).map_err(bad)?;
+        if let Some(load) = recovery.detach_checkpoint(group) {
+            loads.push((reader.len_bytes(), load));
+            continue;
+        }
         for chunk in reader.chunks() {
             recovery.checkpoint_chunk(group, chunk?).map_err(bad)?;
         }
         recovery.checkpoint_end(group).map_err(bad)?;
+    }
+    // The largest are taken first, so that the threads end at about the same time.
+    loads.sort_by_key(|(bytes, _)| *bytes);
+    for load in load_in_parallel(loads.into_iter().map(|(_, load)| load).collect(), checkpoints, bad)? {
+        recovery.end_detached_checkpoint(load).map_err(bad)?;
     }
     let mut replayed: Result<(), StartError> = Ok(());
     let recovered = Wal::recover(disk.clone(), options, |record| {

@@ -31,5 +31,9 @@ pub(crate) const SORTED_ITEM: f64 = 400.0;
 pub(crate) const GLOB_STEP: f64 = 0.7;
 /// Merging or counting the registers of one HyperLogLog.
 pub(crate) const SKETCH: f64 = 25_000.0;
+/// Reading a byte of a large collection from disk.
+pub(crate) const DISK_BYTE: f64 = 2.0;
+/// Reading a run of a large collection from disk.
+pub(crate) const RUN_ON_DISK: f64 = 100_000.0;
 /// Loading a byte of snapshot records that may hold many small keys or items.
 pub(crate) const LOADED_BYTE: f64 = 10.0;

@@ -109,8 +109,10 @@ impl Pages {
 impl Subtree {
     /// Adds a leaf at one end. Returns the new right sibling if the node had to split.
     fn attach(&mut self, leaf: Subtree, at_front: bool) -> Option<Subtree> {
-        if matches!(*self.node, Node::Leaf(_)) {
-            return Some(if at_front { core::mem::replace(self, leaf) } else { leaf });
+        if !matches!(*self.node, Node::Branch(_)) {
+            // A run stays sealed, and gets a new branch as its neighbour.
+            let added = if self.sealed_bytes > 0 { Subtree::new(Node::Branch(vec![leaf])) } else { leaf };
+            return Some(if at_front { core::mem::replace(self, added) } else { added });
         }
         let Node::Branch(children) = Arc::make_mut(&mut self.node) else { return None };
         let index = if at_front { 0 } else { children.len() - 1 };
@@ -131,6 +133,7 @@ impl Subtree {
         match &*self.node {
             Node::Leaf(leaf) => leaf.starts.iter().for_each(|start| visit(leaf.read(*start))),
             Node::Branch(children) => children.iter().for_each(|child| child.for_each(visit)),
+            Node::Run(_) => unreachable!("a tree with runs is not rebuilt"),
         }
     }
 }
@@ -148,6 +151,10 @@ impl<'a> Cursor<'a> {
     #[inline]
     pub(crate) fn get(&mut self, key: &[u8]) -> Option<&'a [u8]> {
         let tree = self.items.tree;
+        if tree.has_runs() {
+            // A step could read a run that the search does not need.
+            return tree.get(key);
+        }
         // A key is known to be missing only between a smaller and a greater one.
         let start = self.rank.saturating_sub(1);
         for rank in start..tree.len().min(start + Self::MAX_STEPS) {
@@ -179,14 +186,20 @@ impl Tree {
         pages.attach_to(self, at_front);
     }
 
-    /// Whether copying the whole tree is quicker than `count` single changes.
+    /// Whether copying the whole tree is quicker than `count` single changes. A tree with runs may not fit in memory.
     pub(crate) fn prefers_rebuild(&self, count: usize) -> bool {
         let (len, bytes) = self.root.as_ref().map_or((0, 0), |root| (root.len, root.bytes));
-        count >= MIN_BULK_ITEMS && len / COPIES_PER_CHANGE <= count && bytes / PAGE_BYTES <= count
+        count >= MIN_BULK_ITEMS
+            && len / COPIES_PER_CHANGE <= count
+            && bytes / PAGE_BYTES <= count
+            && !self.has_runs()
     }
 
-    /// Rebuilds the tree from the items for which `keep` holds. It sees them in order.
+    /// Leaves only the items for which `keep` holds. It sees them in order.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(Item<'_>) -> bool) {
+        if self.has_runs() {
+            return self.retain_by_windows(keep);
+        }
         let Some(root) = &self.root else { return };
         let mut pages = Pages::default();
         root.for_each(&mut |item| {

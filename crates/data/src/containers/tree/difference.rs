@@ -2,7 +2,7 @@
 //! version has the leaves `A B C` and the new one has `A X C`, only the items of `B` and `X` are compared.
 //!
 //! Both trees are expanded level by level, but only between shared nodes. The work is therefore proportional to the
-//! pages written since one was cloned from the other. The items need not be sorted.
+//! pages written since one was cloned from the other. The items need not be sorted. A run is never read: it is either shared or differs whole.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::*;
 
-/// A longer run of differing branches is halved before it is expanded, which bounds the work of a step.
+/// A longer row of differing branches is halved before it is expanded, which bounds the work of a step.
 const MAX_EXPANDED: usize = 256;
 
 /// Items of the old tree, and those of the new tree that take their place. Both are ranks.
@@ -27,48 +27,54 @@ impl Splice {
 }
 
 /// Adjacent nodes of one height.
-struct Run {
+struct Row {
     rank: usize,
     nodes: Vec<Subtree>,
+    /// Leaves have height 1. A run remains among them in place of its leaves.
+    height: usize,
 }
 
-impl Run {
+impl Row {
     fn ranks(&self) -> Range<usize> {
         self.rank..self.rank + self.nodes.iter().map(|node| node.len).sum::<usize>()
     }
 
     fn height(&self) -> usize {
-        let levels = core::iter::successors(self.nodes.first(), |node| node.children().first());
-        levels.count()
+        if self.nodes.is_empty() { 0 } else { self.height }
     }
 
     fn expand(&mut self) {
-        self.nodes = self.nodes.iter().flat_map(Subtree::children).cloned().collect();
+        self.nodes = self.nodes.iter().flat_map(Subtree::next_level).cloned().collect();
+        self.height -= 1;
+    }
+
+    fn has_runs(&self) -> bool {
+        self.nodes.iter().any(|node| node.sealed_bytes > 0)
     }
 
     /// Removes and returns the nodes from `index` on. `end` is the rank after the last node.
-    fn split_off(&mut self, index: usize, end: usize) -> Run {
+    fn split_off(&mut self, index: usize, end: usize) -> Row {
         let nodes = self.nodes.split_off(index);
-        Run { rank: end - nodes.iter().map(|node| node.len).sum::<usize>(), nodes }
+        Row { rank: end - nodes.iter().map(|node| node.len).sum::<usize>(), nodes, height: self.height }
     }
 
     /// Removes the shared node at `index`, and returns the nodes after it. Moves `end` to before that node.
-    fn cut(&mut self, index: usize, end: &mut usize) -> Run {
+    fn cut(&mut self, index: usize, end: &mut usize) -> Row {
         let after = self.split_off(index + 1, *end);
         *end = after.rank - self.nodes.pop().map_or(0, |shared| shared.len);
         after
     }
 
-    fn halve(&mut self) -> Run {
+    fn halve(&mut self) -> Row {
         self.split_off(self.nodes.len() / 2, self.ranks().end)
     }
 }
 
 /// Parts of both trees that lie between the same shared nodes.
 struct Gap {
-    old: Run,
-    new: Run,
-    /// The runs have been searched, and share no node.
+    old: Row,
+    new: Row,
+    /// The rows have been searched, and share no node.
     is_disjoint: bool,
 }
 
@@ -81,8 +87,12 @@ pub(crate) struct Difference {
 
 impl Difference {
     pub(crate) fn new(old: &Tree, new: &Tree) -> Difference {
-        let run = |tree: &Tree| Run { rank: 0, nodes: tree.root.iter().cloned().collect() };
-        let whole = Gap { old: run(old), new: run(new), is_disjoint: false };
+        let row = |tree: &Tree| Row {
+            rank: 0,
+            nodes: tree.root.iter().cloned().collect(),
+            height: tree.root.as_ref().map_or(0, Subtree::height),
+        };
+        let whole = Gap { old: row(old), new: row(new), is_disjoint: false };
         Difference { gaps: vec![whole], trees: [old.clone(), new.clone()] }
     }
 
@@ -103,8 +113,9 @@ impl Difference {
             self.split_at_shared(gap);
         } else if fewer == 0 || (fewer == 1 && is_final) {
             let whole = Splice { old: gap.old.ranks(), new: gap.new.ranks() };
-            let splice =
-                if old_height.max(new_height) == 1 { self.trim(whole.clone()) } else { whole.clone() };
+            let has_only_leaves =
+                old_height.max(new_height) == 1 && !gap.old.has_runs() && !gap.new.has_runs();
+            let splice = if has_only_leaves { self.trim(whole.clone()) } else { whole.clone() };
             let compared = whole.new.len() - splice.new.len();
             return Some((splice, nodes + compared));
         } else if is_final {
@@ -122,7 +133,7 @@ impl Difference {
         Some((Splice::default(), nodes))
     }
 
-    /// Pushes what lies between the nodes that both runs have. Addresses only identify nodes; their order has no effect.
+    /// Pushes what lies between the nodes that both rows have. Addresses only identify nodes; their order has no effect.
     fn split_at_shared(&mut self, Gap { mut old, mut new, .. }: Gap) {
         let address = |node: &Subtree| Arc::as_ptr(&node.node).addr();
         let indices: BTreeMap<usize, usize> = old.nodes.iter().map(address).zip(0..).collect();
@@ -136,7 +147,7 @@ impl Difference {
         self.push_disjoint(old, new);
     }
 
-    fn push_disjoint(&mut self, old: Run, new: Run) {
+    fn push_disjoint(&mut self, old: Row, new: Row) {
         if !old.nodes.is_empty() || !new.nodes.is_empty() {
             self.gaps.push(Gap { old, new, is_disjoint: true });
         }
@@ -155,11 +166,16 @@ impl Difference {
 }
 
 impl Subtree {
-    fn children(&self) -> &[Subtree] {
+    fn height(&self) -> usize {
         match &*self.node {
-            Node::Leaf(_) => &[],
-            Node::Branch(children) => children,
+            Node::Leaf(_) => 1,
+            Node::Run(_) => 2,
+            Node::Branch(children) => 1 + children[0].height(),
         }
+    }
+
+    fn next_level(&self) -> &[Subtree] {
+        if self.node.run().is_some() { core::slice::from_ref(self) } else { self.node.children() }
     }
 }
 
@@ -168,21 +184,19 @@ struct SharedLeaf(Arc<Node>);
 
 impl AsRef<[u8]> for SharedLeaf {
     fn as_ref(&self) -> &[u8] {
-        match &*self.0 {
-            Node::Leaf(leaf) => &leaf.data,
-            Node::Branch(_) => &[],
-        }
+        &self.0.leaf().data
     }
 }
 
 impl Tree {
     /// The packed item at `rank` without a copy, if it is alone in its page, as an oversize item is.
-    pub(crate) fn shared_item(&self, mut rank: usize) -> Option<Bytes> {
-        let mut subtree = self.root.as_ref().filter(|root| rank < root.len)?;
-        while let Node::Branch(children) = &*subtree.node {
-            let (index, within) = child_at(children, subtree.len, rank);
-            (subtree, rank) = (&children[index], within);
-        }
-        (subtree.len == 1).then(|| Bytes::from_owner(SharedLeaf(subtree.node.clone())))
+    pub(crate) fn shared_item(&self, rank: usize) -> Option<Bytes> {
+        let (branch, ranks) = self.lowest_branch(rank)?;
+        let leaf = match &*branch.node {
+            Node::Leaf(_) => branch.clone(),
+            Node::Branch(leaves) => leaves[child_at(leaves, branch.len, rank - ranks.start).0].clone(),
+            Node::Run(run) => self.leaf_of_run(run, ranks, rank)?.0,
+        };
+        (leaf.len == 1).then(|| Bytes::from_owner(SharedLeaf(leaf.node)))
     }
 }

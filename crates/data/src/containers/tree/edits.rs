@@ -77,6 +77,7 @@ impl<'a> Walk<'a> {
         match Arc::make_mut(&mut subtree.node) {
             Node::Leaf(leaf) => self.visit_leaf(leaf, edits),
             Node::Branch(children) => self.visit_children(children, edits),
+            Node::Run(_) => unreachable!("only the trees of collections are sealed"),
         }
         subtree.recount();
     }
@@ -95,7 +96,7 @@ impl<'a> Walk<'a> {
             let count = children.get(index + 1).map_or(edits.len(), |next| {
                 let is_before = |edit: &&Edit| {
                     edit.prefix < next.prefix()
-                        || (edit.prefix == next.prefix() && self.item(edit).0 < next.first_key())
+                        || (edit.prefix == next.prefix() && !next.starts_at_or_before(self.item(edit).0))
                 };
                 edits.iter().take_while(is_before).count()
             });

@@ -79,7 +79,7 @@ fn a_split_fills_each_page_until_the_next_item_would_exceed_five_eighths() {
             check(&page);
             assert!(page.bytes <= PAGE_BYTES * 5 / 8 || page.len == 1);
             let (bytes, len) = (page.bytes, page.len);
-            let tree = Tree { root: Some(page), largest_bytes: 0 };
+            let tree = Tree { root: Some(page), ..Tree::default() };
             assert_eq!(tree.iter().collect::<Vec<_>>(), items.by_ref().take(len).collect::<Vec<_>>());
             assert!(items.peek().is_none_or(|next| bytes + packed::size(*next) > PAGE_BYTES * 5 / 8));
         }

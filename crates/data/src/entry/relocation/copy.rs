@@ -88,6 +88,8 @@ impl Copy {
         while out.budget > 0 {
             if self.unsent.is_some() {
                 out.resume(&mut self.unsent);
+            } else if self.cold.awaits_runs() {
+                break;
             } else if self.transfer.is_some() {
                 self.continue_transfer(store, out)?;
             } else if let Some(key) = self.deferred.pop_front() {
@@ -204,11 +206,12 @@ impl Copy {
 
     fn continue_transfer(&mut self, store: &mut Store, out: &mut Output<'_>) -> Result<(), CopyError> {
         let (Some(transfer), before) = (&mut self.transfer, out.budget) else { return Ok(()) };
-        let has_more = transfer.step(out, &mut self.unsent)?;
+        let has_more = transfer.step(out, &mut self.unsent, &mut self.cold)?;
         self.transfer_weight = self.transfer_weight.saturating_sub((before - out.budget) as u64);
         if let Some(transfer) = self.transfer.take_if(|_| !has_more) {
             let value = transfer.finish(&mut store.garbage);
             self.transfer_weight = 0;
+            self.cold.release_runs();
             if store.has_cold() && store.find(value.key()).is_none_or(Slot::is_cold) {
                 store.garbage.add_clone(value);
                 return Ok(());
@@ -314,7 +317,8 @@ impl Walks {
     pub fn copy_awaits_disk(&self) -> bool {
         let is_idle =
             |copy: &Copy| copy.transfer.is_none() && copy.unsent.is_none() && copy.deferred.is_empty();
-        self.copy.as_ref().is_some_and(|copy| is_idle(copy) && copy.cold.is_full() && !copy.cold.has_ready())
+        let awaits_values = |copy: &Copy| is_idle(copy) && copy.cold.is_full() && !copy.cold.has_ready();
+        self.copy.as_ref().is_some_and(|copy| copy.cold.awaits_runs() || awaits_values(copy))
     }
 }
 

@@ -14,6 +14,7 @@ use crate::containers::{packed, tail};
 use crate::store::garbage::Garbage;
 use crate::store::slot::{Paged, Slot};
 use crate::store::snapshot::records::{PAGED, STRING};
+use crate::store::spill::read_ahead::ReadAhead;
 use crate::values::collection::map::HASH_BYTES;
 use crate::values::spec::{Index, Shape};
 
@@ -131,7 +132,12 @@ impl Transfer {
     }
 
     /// Does bounded work. Returns false once everything is emitted.
-    pub(super) fn step(&mut self, out: &mut Output<'_>, unsent: &mut Unsent) -> Result<bool, CopyError> {
+    pub(super) fn step(
+        &mut self,
+        out: &mut Output<'_>,
+        unsent: &mut Unsent,
+        cold: &mut ReadAhead,
+    ) -> Result<bool, CopyError> {
         match &mut self.phase {
             Phase::Done => {
                 if out.format == Format::Convergent {
@@ -154,21 +160,18 @@ impl Transfer {
                 }
                 None => self.phase = Phase::Done,
             },
-            Phase::Tree(tag, difference, splice) => match out.format {
-                Format::Logged => *unsent = send_items(&self.new, *tag, &difference.trees()[1], splice, out),
-                Format::Convergent if self.new.kind().commands().shape == Shape::Sequence => {
-                    let list = &difference.trees()[1];
-                    // A large element is always the first of its record.
-                    let first_bytes =
-                        list.range(splice.new.clone()).next().map_or(0, |(element, _)| element.len());
-                    suitability::require_element(self.new.key(), first_bytes)?;
-                    *unsent = send_items(&self.new, SPLICE_LIST, list, splice, out);
+            Phase::Tree(tag, difference, splice) => {
+                // The clones release the runs that they read.
+                let trees = difference.trees().clone();
+                let mut rest = splice.clone();
+                let has_runs = trees.iter().any(Tree::has_runs);
+                if let Some(sent) =
+                    cold.attempt(has_runs, || send_part(&self.new, *tag, &trees, &mut rest, out))
+                {
+                    *unsent = sent?;
+                    *splice = rest;
                 }
-                Format::Convergent if splice.old.is_empty() => {
-                    add_fields(&self.new, difference, splice, out)?
-                }
-                Format::Convergent => remove_fields(&self.new, difference, splice, out),
-            },
+            }
         }
         Ok(true)
     }
@@ -181,6 +184,29 @@ impl Transfer {
         old.into_iter().for_each(|old| garbage.add_clone(old));
         new
     }
+}
+
+/// Sends a part of a splice from the old to the new tree. Nothing is emitted before the last lookup, so a miss can end it.
+fn send_part(
+    slot: &Slot,
+    tag: u8,
+    trees: &[Tree; 2],
+    splice: &mut Splice,
+    out: &mut Output<'_>,
+) -> Result<Unsent, CopyError> {
+    let [_, new] = trees;
+    match out.format {
+        Format::Logged => return Ok(send_items(slot, tag, new, splice, out)),
+        Format::Convergent if slot.kind().commands().shape == Shape::Sequence => {
+            // A large element is always the first of its record.
+            let first_bytes = new.range(splice.new.clone()).next().map_or(0, |(element, _)| element.len());
+            suitability::require_element(slot.key(), first_bytes)?;
+            return Ok(send_items(slot, SPLICE_LIST, new, splice, out));
+        }
+        Format::Convergent if splice.old.is_empty() => add_fields(slot, trees, splice, out)?,
+        Format::Convergent => remove_fields(slot, trees, splice, out),
+    }
+    Ok(None)
 }
 
 /// The record that sets a string in a gossip keyspace.
@@ -252,8 +278,8 @@ fn send_items(slot: &Slot, tag: u8, tree: &Tree, splice: &mut Splice, out: &mut 
 }
 
 /// Removes some of the splice's old fields, unless the new version has them elsewhere.
-fn remove_fields(slot: &Slot, difference: &Difference, splice: &mut Splice, out: &mut Output<'_>) {
-    let ([old, new], mut bytes) = (difference.trees(), 0);
+fn remove_fields(slot: &Slot, [old, new]: &[Tree; 2], splice: &mut Splice, out: &mut Output<'_>) {
+    let mut bytes = 0;
     let named = slot.kind().commands().named().expect("a sequence is sent in splices");
     let mut parts = vec![named.remove.as_bytes(), slot.key()];
     for (key, _) in old.range(splice.old.clone()) {
@@ -273,11 +299,12 @@ fn remove_fields(slot: &Slot, difference: &Difference, splice: &mut Splice, out:
 /// Adds some of the splice's new fields, unless the old version has them with the same value.
 fn add_fields(
     slot: &Slot,
-    difference: &Difference,
+    [old, new]: &[Tree; 2],
     splice: &mut Splice,
     out: &mut Output<'_>,
 ) -> Result<(), CopyError> {
-    let ([old, new], mut bytes, mut fields) = (difference.trees(), 0, Vec::new());
+    let mut bytes = 0;
+    let mut fields = Vec::new();
     for (key, value) in new.range(splice.new.clone()) {
         suitability::require_element(slot.key(), key.len() + value.len())?;
         let size = slot.key().len() + key.len() + value.len() + KEY_WORK;

@@ -43,6 +43,7 @@ pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
 }
 
 pub(crate) fn export_value(view: &View<'_>, slot: &Slot) -> Reply {
+    slot.charge_for_copy();
     let mut out = BytesMut::new();
     let mut next = Some(0);
     out.put_u64(slot.deadline().map_or(0, |at| view.unix_ms(at).max(1)));

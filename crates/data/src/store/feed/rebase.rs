@@ -57,7 +57,8 @@ pub(crate) fn cost(meter: &Meter<'_>) -> Estimate {
 fn describe_times(slot: &Slot, clock_offset_ms: u64, out: &mut Changes) {
     let key = slot.key();
     // Strings and packed collections hold no times.
-    if let Some(Paged::Collection(after)) = slot.paged()
+    if let Some(Paged::Collection(_)) = slot.paged()
+        && let after = &slot.collection()
         && !(after.kind().spec().describe_times)(&mut Edit { out: &mut *out, key, after, clock_offset_ms })
     {
         return out.replacement(key, Some(slot), true, clock_offset_ms);

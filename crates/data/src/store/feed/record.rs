@@ -14,7 +14,7 @@ use keypact_protocol::GroupId;
 use crate::integer::{put_number, take_number};
 
 /// A reply can hold no more, so a larger record could not be read.
-pub(super) const RECORD_BYTES_MAX: usize = 512 << 20;
+pub(crate) const RECORD_BYTES_MAX: usize = 512 << 20;
 
 const TIME_BYTES: usize = 6;
 const HEADER_BYTES: usize = 4 + TIME_BYTES + 1;

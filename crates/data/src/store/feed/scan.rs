@@ -37,7 +37,8 @@ impl Scan {
     }
 
     fn can_step(&self) -> bool {
-        !self.queue.is_empty() || self.walk.cold.has_ready() || self.walk.can_step()
+        let has_work = !self.queue.is_empty() || self.walk.cold.has_ready() || self.walk.can_step();
+        has_work && !self.walk.cold.awaits_runs()
     }
 
     pub(crate) fn has_long_step(&self) -> bool {
@@ -55,7 +56,9 @@ impl Scan {
             if let Some(key) = self.queue.last().map(|slot| slot.key().to_vec()) {
                 let start = out.bytes.len();
                 self.describe_next(&mut out, garbage);
-                labels.push(&key, core::mem::take(&mut out.count), out.bytes.len() - start);
+                if out.bytes.len() > start {
+                    labels.push(&key, core::mem::take(&mut out.count), out.bytes.len() - start);
+                }
             } else {
                 self.refill_queue(live, garbage, &|_| true);
             }
@@ -114,7 +117,7 @@ impl Scan {
     }
 
     fn is_at_huge_value(&self) -> bool {
-        !self.is_ahead && self.prepared.is_none() && self.queue.last().is_some_and(is_huge)
+        !self.is_ahead && self.prepared.is_none() && self.queue.last().is_some_and(is_huge) && self.can_step()
     }
 
     fn copy_huge_value(&mut self, garbage: &mut Garbage) {
@@ -126,11 +129,25 @@ impl Scan {
     }
 
     fn describe_next(&mut self, out: &mut Changes, garbage: &mut Garbage) {
-        if let Some(slot) =
-            self.queue.pop_if(|slot| out.continue_value(slot, &mut self.progress, self.clock_offset_ms))
+        let Some(slot) = self.queue.last() else { return };
+        let before = (self.progress, out.bytes.len(), out.count);
+        match self
+            .walk
+            .cold
+            .attempt(slot.has_runs(), || out.continue_value(slot, &mut self.progress, self.clock_offset_ms))
         {
-            self.progress = Progress::default();
-            garbage.add_slot(slot);
+            Some(false) => {}
+            Some(true) => {
+                self.progress = Progress::default();
+                self.walk.cold.release_runs();
+                self.queue.pop().into_iter().for_each(|slot| garbage.add_slot(slot));
+            }
+            None => {
+                let (progress, length, count) = before;
+                self.progress = progress;
+                out.bytes.truncate(length);
+                out.count = count;
+            }
         }
     }
 }
@@ -196,9 +213,11 @@ impl Walker<'_> {
         let mut out = Changes { cause: Cause::Scan, ..Changes::default() };
         let mut visited = 0;
         while out.count < count && out.bytes.len() < PAGE_BYTES && !scan.is_at_huge_value() {
-            if !scan.queue.is_empty() {
+            if !scan.can_step() {
+                break;
+            } else if !scan.queue.is_empty() {
                 scan.describe_next(&mut out, &mut store.garbage);
-            } else if scan.can_step() && visited < VISITED_MAX {
+            } else if visited < VISITED_MAX {
                 visited += scan.refill_queue(&store.contents, &mut store.garbage, is_wanted);
             } else {
                 break;

@@ -85,14 +85,25 @@ impl Slot {
         self.with_deadline(other.deadline()).with_tag(other.tag)
     }
 
-    /// Makes the value compact if it is a small document, or a small paged hash, as a hash is once a field has had a deadline.
+    /// Ends an edit. It releases what that has borrowed from runs. It also makes the value compact if it is a small document, or a small
+    /// paged hash, as a hash is once a field has had a deadline.
     #[inline]
     pub(crate) fn compact(&mut self) {
-        if let Some(Paged::Collection(collection)) = self.paged()
-            && matches!(collection.kind(), Kind::Hash | Kind::Json)
+        let Some(Paged::Collection(collection)) = self.paged() else { return };
+        if collection.has_used_runs() {
+            self.release_runs();
+        } else if matches!(collection.kind(), Kind::Hash | Kind::Json)
             && (1..=COMPACT_BYTES_MAX).contains(&collection.memory_bytes())
+            && !collection.has_runs()
         {
             self.encode_compact();
+        }
+    }
+
+    #[cold]
+    fn release_runs(&mut self) {
+        if let Some(Paged::Collection(collection)) = self.paged_mut() {
+            collection.release_runs();
         }
     }
 

@@ -14,6 +14,7 @@
 //! Items are cut into records by size alone, so equal values give equal records on every replica.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use keypact_protocol::Bug;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::containers::{packed, tail};
@@ -197,6 +198,8 @@ pub(crate) fn emit_record(slot: &Slot, offset: usize, emit: &mut dyn FnMut(Recor
             None => (ITEMS, items, offset - 1),
             Some(rank) => (index_tag(kind), index, rank),
         };
+        // The clone releases the runs that it reads.
+        let tree = tree.clone();
         let mut value = Vec::new();
         for item in tree.range(rank..tree.len()) {
             packed::push(&mut value, item);
@@ -237,7 +240,8 @@ impl Records {
     }
 
     pub(crate) fn can_step(&self) -> bool {
-        !self.large.is_empty() || self.walk.cold.has_ready() || self.walk.can_step()
+        let has_work = !self.large.is_empty() || self.walk.cold.has_ready() || self.walk.can_step();
+        has_work && !self.walk.cold.awaits_runs()
     }
 
     /// The key of the next step's entry, if that step may take too long for the main thread.
@@ -273,10 +277,14 @@ impl Records {
                 slot = slot.expanded().into_owned();
             }
             let shared = || (slot.paged().is_none() && !slot.is_small()).then(|| slot.value());
-            match emit_record(&slot, offset, &mut |record| emit(record, shared())) {
+            let step = || emit_record(&slot, offset, &mut |record| emit(record, shared()));
+            // A step that waits for runs is repeated.
+            let repeated = Some(offset).filter(|_| !Bug::WalkSkipsRun.is_planted());
+            match self.walk.cold.attempt(slot.has_runs(), step).unwrap_or(repeated) {
                 Some(next) => self.large.push((slot, next)),
                 None => {
                     self.entries += 1;
+                    self.walk.cold.release_runs();
                     garbage.add_slot(slot);
                 }
             }

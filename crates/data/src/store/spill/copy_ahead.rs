@@ -107,7 +107,7 @@ impl Store {
             clone.payload_bytes() >= NOTABLE_BYTES
                 && !self.find(clone.key()).is_some_and(|live| live.is_unchanged_from(clone))
         };
-        clones.filter(is_outdated).map(Slot::payload_bytes).sum()
+        clones.filter(is_outdated).map(|clone| clone.payload_bytes() - clone.sealed_bytes()).sum()
     }
 }
 
@@ -130,7 +130,7 @@ impl Walker<'_> {
 }
 
 impl<'a> Storage<'a> {
-    /// The size of the old values that they keep. A collection counts whole, although it may share pages with its new value.
+    /// The size of the old values that they keep. All of a collection that is in memory counts, although it may share pages with its new value.
     pub fn old_value_bytes(&self) -> u64 {
         let store = self.store;
         let exports = store.walks.exports.iter().map(|export| export.records.old_value_bytes(store));

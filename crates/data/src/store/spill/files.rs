@@ -3,14 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::containers::tree::runs::RunFiles;
 use crate::disk::area::{File, SpillArea};
 use crate::store::residency::Residency;
 use crate::store::stub::Position;
-
-/// A file is closed at a sixteenth of all files' size, or at this size.
-const FILE_BYTES_MAX: u64 = 64 << 20;
-/// The least size of a closed file, and of the unused space that is worth a compaction, in units of the smallest value.
-const FILE_VALUES_MIN: u64 = 16 << 10;
 
 struct Entry {
     file: Arc<File>,
@@ -31,11 +27,17 @@ pub(crate) struct Files {
     pub(super) compaction: Option<(u32, u64)>,
     /// The values that commands have read by themselves since the node last asked, and their size.
     pub(super) blocking_reads: (u64, u64),
+    /// The runs of large collections, which have files of their own.
+    pub(super) runs: Arc<RunFiles>,
+    /// The key whose collection was last sealed, and may have much more to seal.
+    pub(super) last_sealed: Option<Vec<u8>>,
 }
 
 impl Files {
     pub(super) fn new(area: SpillArea) -> Files {
         Files {
+            runs: RunFiles::new(area.clone()),
+            last_sealed: None,
             area,
             entries: BTreeMap::new(),
             open: None,
@@ -64,14 +66,6 @@ impl Files {
         self.entries.values().map(|entry| entry.bytes).sum()
     }
 
-    /// Tests spill values of a few bytes, and need files that are small in proportion.
-    fn least_bytes(&self) -> u64 {
-        match self.area.value_bytes_min() {
-            1 => 256,
-            bytes => bytes * FILE_VALUES_MIN,
-        }
-    }
-
     /// Returns the file and the offset for values that begin at `rank`.
     pub(super) fn begin_write(&mut self, rank: u64) -> (Arc<File>, u64) {
         assert!(!core::mem::replace(&mut self.is_writing, true), "a partition has one write at a time");
@@ -88,9 +82,7 @@ impl Files {
     pub(super) fn end_write(&mut self, file: &File, bytes: Option<u64>) -> bool {
         let Some(entry) = self.entries.get_mut(&file.id) else { return false };
         (entry.bytes, self.is_writing) = (bytes.unwrap_or(entry.bytes), false);
-        if bytes
-            .is_none_or(|bytes| bytes >= (self.total_bytes() / 16).clamp(self.least_bytes(), FILE_BYTES_MAX))
-        {
+        if bytes.is_none_or(|bytes| bytes >= self.area.full_file_bytes(self.total_bytes())) {
             self.open = None;
         }
         true
@@ -111,7 +103,7 @@ impl Files {
     /// Whether over `1 / divisor` of the files' space is unused.
     pub(super) fn is_wasteful(&self, divisor: u64, residency: &Residency) -> bool {
         let total = self.total_bytes();
-        total - residency.live_bytes.values().sum::<u64>() > (total / divisor).max(self.least_bytes())
+        total - residency.live_bytes.values().sum::<u64>() > (total / divisor).max(self.area.file_bytes_min())
     }
 
     /// The file to compact, and where to look for its values. A compaction continues until its file is unused.

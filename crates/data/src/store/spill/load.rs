@@ -6,8 +6,10 @@ use std::sync::Arc;
 use keypact_protocol::Bug;
 use keypact_resp::{ErrorReply, Value};
 
+use super::rehearsal::Rehearsal;
 use super::write::{CHECKSUM_BYTES, checksum};
 use crate::Command;
+use crate::containers::tree::runs::{HeldRun, Run, access};
 use crate::disk::area::{File, ReadFailed};
 use crate::store::eviction::age_ms;
 use crate::store::slot::Slot;
@@ -23,6 +25,9 @@ const READ_NS: u64 = 100_000;
 /// Once the commands of one job have read this much, their further reads leave the values on disk.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
 
+/// What a command that has missed a run is assumed to read.
+pub(super) const MISSED_RUN_BYTES: u64 = 32 << 10;
+
 pub(crate) const UNREADABLE: ErrorReply = ErrorReply::fixed("ERR", "a value cannot be read from disk");
 
 impl From<ReadFailed> for ErrorReply {
@@ -31,10 +36,14 @@ impl From<ReadFailed> for ErrorReply {
     }
 }
 
-/// Values to be read by a job. It keeps their files.
+/// Values and runs to be read by a job. It keeps their files.
 #[derive(Default)]
 pub struct Load {
     stubs: Vec<(Position, Slot, Arc<File>)>,
+    /// The runs that a walk needs.
+    pub(super) runs: Vec<Arc<Run>>,
+    /// They read the runs that commands need into the cache.
+    pub(super) rehearsals: Vec<Rehearsal>,
     /// It is set if the values are for a walk, and not for the table.
     pub(super) id: Option<u64>,
 }
@@ -43,7 +52,16 @@ pub struct Load {
 #[derive(Default)]
 pub struct Loaded {
     pub(crate) values: Vec<(Position, Slot)>,
+    pub(super) runs: Vec<HeldRun>,
     id: Option<u64>,
+    is_too_large: bool,
+}
+
+impl Loaded {
+    /// Whether one of the commands needs more of its collections than a command may hold, and so must be refused.
+    pub fn is_too_large(&self) -> bool {
+        self.is_too_large
+    }
 }
 
 impl Load {
@@ -58,17 +76,19 @@ impl Load {
         let mut stubs: Vec<_> = stubs.into_iter().map(locate).collect();
         stubs.sort_unstable_by_key(|(at, ..)| *at);
         stubs.dedup_by_key(|(at, ..)| *at);
-        Load { stubs, id: None }
+        Load { stubs, ..Load::default() }
     }
 
     /// Whether it reads nothing.
     pub fn is_empty(&self) -> bool {
-        self.stubs.is_empty()
+        self.stubs.is_empty() && self.runs.is_empty() && self.rehearsals.is_empty()
     }
 
-    /// The size of the values.
+    /// About the size of what it reads.
     pub fn bytes(&self) -> u64 {
-        self.stubs.iter().map(|(at, ..)| u64::from(at.length)).sum()
+        self.stubs.iter().map(|(at, ..)| u64::from(at.length)).sum::<u64>()
+            + self.runs.iter().map(|run| run.memory_bytes()).sum::<u64>()
+            + self.rehearsals.len() as u64 * MISSED_RUN_BYTES
     }
 
     pub(super) fn value_bytes(&self) -> u64 {
@@ -77,22 +97,27 @@ impl Load {
 
     /// The estimated time.
     pub fn cost_ns(&self) -> u64 {
-        self.stubs.len() as u64 * READ_NS + 2 * self.bytes()
+        (self.stubs.len() + self.rehearsals.len()) as u64 * READ_NS + 2 * self.bytes()
     }
 
     /// Divides it into at most `count` loads, which can wait for the disk at the same time.
     pub fn split(mut self, count: usize) -> impl Iterator<Item = Load> {
         assert!(self.id.is_none(), "a walk has one load at a time");
         let each = self.stubs.len().div_ceil(count);
+        let rehearsals_each = self.rehearsals.len().div_ceil(count);
         core::iter::from_fn(move || {
             let stubs = self.stubs.split_off(self.stubs.len().saturating_sub(each));
-            Some(Load { stubs, id: None }).filter(|part| !part.is_empty())
+            let rehearsals = self.rehearsals.split_off(self.rehearsals.len().saturating_sub(rehearsals_each));
+            Some(Load { stubs, rehearsals, ..Load::default() }).filter(|part| !part.is_empty())
         })
     }
 
-    /// Reads the values. It blocks.
-    pub fn run(self) -> Loaded {
-        self.read().unwrap_or_default()
+    /// Reads the values and the runs. It blocks.
+    pub fn run(mut self) -> Loaded {
+        let runs = self.runs.iter().map(|run| run.hold()).collect();
+        let refused = self.rehearsals.drain(..).map(Rehearsal::run).filter(Result::is_err).count();
+        self.read()
+            .map_or_else(|_| Loaded::default(), |loaded| Loaded { runs, is_too_large: refused > 0, ..loaded })
     }
 
     pub(super) fn read(self) -> Result<Loaded, ReadFailed> {
@@ -118,7 +143,7 @@ impl Load {
                 values.push((*at, value));
             }
         }
-        Ok(Loaded { values, id: self.id })
+        Ok(Loaded { values, id: self.id, ..Loaded::default() })
     }
 }
 
@@ -206,6 +231,17 @@ impl Store {
         Ok(stubs)
     }
 
+    /// [`Store::read`] for a command that may read runs. It blocks.
+    pub(crate) fn read_within_memory(&self, wall_ms: u64, command: &Command) -> Value {
+        access::meter(|| self.read(wall_ms, command)).unwrap_or_else(|too_large| self.refuse_read(too_large))
+    }
+
+    /// Returns the reply to a read that its meter has ended.
+    pub(crate) fn refuse_read(&self, too_large: access::TooLarge) -> Value {
+        self.local.no_touch.set(0);
+        ErrorReply::from(too_large).into()
+    }
+
     pub(crate) fn unload(&mut self, stubs: Vec<Slot>) {
         for stub in stubs {
             self.change_form(stub, |_| true);
@@ -219,7 +255,7 @@ impl Spiller<'_> {
     pub fn install(&mut self, mut loaded: Loaded) {
         match loaded.id {
             None => self.store.install(loaded.values),
-            Some(id) => self.store.for_each_read_ahead(|queue| queue.receive(id, &mut loaded.values)),
+            Some(id) => self.store.for_each_read_ahead(|queue| queue.receive(id, &mut loaded)),
         }
     }
 
@@ -239,7 +275,7 @@ impl Spiller<'_> {
     pub fn load_and_read(&mut self, wall_ms: u64, command: &Command) -> Value {
         match self.store.load_for(command) {
             Ok(stubs) => {
-                let reply = self.store.read(wall_ms, command);
+                let reply = self.store.read_within_memory(wall_ms, command);
                 self.store.unload(stubs);
                 reply
             }
@@ -252,6 +288,7 @@ impl Spiller<'_> {
     pub fn take_blocked_ns(&mut self) -> u64 {
         let Some(files) = &mut self.store.spill else { return 0 };
         let (count, bytes) = core::mem::take(&mut files.blocking_reads);
-        count * READ_NS + 2 * bytes
+        let [runs, run_bytes] = files.runs.take_blocking_reads();
+        (count + runs) * READ_NS + 2 * (bytes + run_bytes)
     }
 }

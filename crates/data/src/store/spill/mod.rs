@@ -9,7 +9,9 @@
 //! Spill files extend memory, as swap space does. Recovery ignores them: the checkpoint and the log still have
 //! everything. Each job is planned from the partition, runs without it, and is installed only for the entries that have not changed.
 //!
-//! A command that meets a stub reads the disk by itself, so its result never depends on a [`Load`]. The node asks
+//! A large collection has no stub. It stays in the table, and its pages leave in [runs](crate::containers::tree::runs).
+//!
+//! A command that meets a stub or a run reads the disk by itself, so its result never depends on a [`Load`]. The node asks
 //! [`Storage::needs_disk`] to keep such commands off its main thread.
 //!
 //! Invariant: residency affects no reply and no replicated state.
@@ -20,7 +22,10 @@ pub(crate) mod copy_ahead;
 pub(crate) mod files;
 mod load;
 mod needs;
+mod probe;
 pub(crate) mod read_ahead;
+mod rehearsal;
+mod runs;
 mod sweep;
 mod write;
 
@@ -30,6 +35,7 @@ pub use self::load::{Load, Loaded, PinnedFiles};
 pub use self::needs::Needs;
 pub(crate) use self::sweep::Arrivals;
 pub use self::write::{Spill, Spilled};
+use crate::containers::tree::runs::RunFiles;
 use crate::disk::SpillArea;
 use crate::store::Store;
 use crate::store::residency::Residency;
@@ -43,8 +49,22 @@ pub struct Occupancy {
     pub spillable_bytes: u64,
     /// How much more memory the values on disk would take.
     pub cold_bytes: u64,
-    /// The keys whose values are on disk.
+    /// The keys whose values are on disk, whole or in part.
     pub cold_keys: u64,
+}
+
+impl Occupancy {
+    /// Adds the memory that runs take although they are sealed.
+    fn with_runs(self, runs: &RunFiles) -> Occupancy {
+        let unwritten_bytes = runs.unwritten_bytes();
+        let bytes = unwritten_bytes + runs.stub_bytes();
+        Occupancy {
+            resident_bytes: self.resident_bytes + bytes,
+            spillable_bytes: self.spillable_bytes + unwritten_bytes,
+            cold_bytes: self.cold_bytes.saturating_sub(bytes),
+            cold_keys: self.cold_keys,
+        }
+    }
 }
 
 /// Reports how much a partition stores, and what is on disk.
@@ -97,7 +117,9 @@ impl<'a> Storage<'a> {
         let Residency { spillable_bytes, saved_bytes, cold_bytes, cold_keys, .. } =
             self.store.contents.residency;
         let resident_bytes = self.store.contents.memory_bytes().saturating_sub_signed(saved_bytes);
-        Occupancy { resident_bytes, spillable_bytes, cold_bytes: cold_bytes.cast_unsigned(), cold_keys }
+        let occupancy =
+            Occupancy { resident_bytes, spillable_bytes, cold_bytes: cold_bytes.cast_unsigned(), cold_keys };
+        self.store.spill.as_ref().map_or(occupancy, |files| occupancy.with_runs(&files.runs))
     }
 
     /// The memory of the clients' tokens and their replies.

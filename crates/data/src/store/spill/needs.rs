@@ -1,12 +1,16 @@
-//! Predicts which values on disk a command or an entry will use.
+//! Predicts which values on disk a command or an entry will use, and whether it will [miss runs](super::probe).
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
-use super::load::Load;
+use super::load::{Load, MISSED_RUN_BYTES};
+use super::probe::{Outlook, probe};
+use super::rehearsal::Rehearsal;
 use crate::Command;
 use crate::command::cost::entries::{MAX_DEPTH, visit_work};
 use crate::commands::internal::{EXPORT, IMPORT, KEEP_READS, STAGED_EFFECTS, WATCH};
 use crate::commands::{backup, feed, relocation, txn};
+use crate::containers::tree::runs::access::TooLarge;
 use crate::entry::apply::EXPIRED_PER_SKIP;
 use crate::entry::sequence::{self, Sequence};
 use crate::entry::transaction;
@@ -16,15 +20,29 @@ use crate::store::spill::Storage;
 
 /// Looking at more arguments would hold up the main thread.
 const ARGUMENTS_MAX: usize = 8_192;
+/// So would probing more collections.
+const PROBED_MAX: usize = 64;
 
 /// Collects the values on disk that some commands will use.
 pub struct Needs<'a> {
     store: &'a Store,
     stubs: Vec<&'a Slot>,
     bytes: u64,
+    /// The keys with runs that the commands use, each with whether it is written.
+    probed: SmallVec<[(&'a Slot, bool); 2]>,
+    /// The commands that miss a run, each with the id of that run.
+    missing: Vec<(u64, Command)>,
+    /// The commands that may use any of their runs.
+    unbounded: Vec<Command>,
     /// The commands may use further values.
     is_incomplete: bool,
     arguments: usize,
+}
+
+/// Whether the value is on disk whole, and the command needs it.
+fn is_loaded_for(command: &Command, slot: &Slot) -> bool {
+    // A watch ends at the next deadline of a field.
+    slot.is_cold() && (command.id() != WATCH || slot.first_field_deadline().is_some())
 }
 
 impl Store {
@@ -36,23 +54,28 @@ impl Store {
         let uses_values = self.has_cold()
             && (command.spec().uses_values)(command.arguments())
             && command.carried().is_none();
-        // A watch ends at the next deadline of a field.
-        let is_needed = move |slot: &&Slot| {
-            slot.is_cold() && (command.id() != WATCH || slot.first_field_deadline().is_some())
-        };
         uses_values
             .then(|| command.keys())
             .into_iter()
             .flatten()
             .filter_map(|key| self.find(key))
-            .filter(is_needed)
+            .filter(|slot| is_loaded_for(command, slot))
     }
 }
 
 impl<'a> Needs<'a> {
     /// Begins with no command.
     pub fn new(storage: &Storage<'a>) -> Needs<'a> {
-        Needs { store: storage.store, stubs: Vec::new(), bytes: 0, is_incomplete: false, arguments: 0 }
+        Needs {
+            store: storage.store,
+            stubs: Vec::new(),
+            bytes: 0,
+            probed: SmallVec::new(),
+            missing: Vec::new(),
+            unbounded: Vec::new(),
+            is_incomplete: false,
+            arguments: 0,
+        }
     }
 
     /// Whether the commands can run without the disk.
@@ -60,14 +83,33 @@ impl<'a> Needs<'a> {
         self.stubs.is_empty() && !self.is_incomplete
     }
 
-    /// The size of the values that are known to be needed.
+    /// About the size of the values and runs that are known to be needed.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The load of those values.
+    /// The load of those values and runs.
     pub fn into_load(self) -> Load {
-        self.store.load_of_misses(self.stubs.into_iter().cloned())
+        let mut load = self.store.load_of_misses(self.stubs.into_iter().cloned());
+        load.rehearsals
+            .extend(self.missing.into_iter().map(|(_, command)| Rehearsal::new(self.store, command)));
+        load
+    }
+
+    /// The same for a read that a job answers, which reads its runs by itself.
+    pub fn into_load_of_values(self) -> Load {
+        Needs { missing: Vec::new(), ..self }.into_load()
+    }
+
+    /// The same for a write that is not in the log yet. Its result also says whether the write [fits in memory](super::Loaded::is_too_large).
+    pub fn into_checking_load(mut self) -> Load {
+        self.missing.extend(self.unbounded.drain(..).map(|command| (0, command)));
+        self.into_load()
+    }
+
+    /// Checks that at once. It blocks unless the commands can run without the disk.
+    pub(crate) fn check_memory(self) -> Result<(), TooLarge> {
+        self.unbounded.into_iter().try_for_each(|command| Rehearsal::new(self.store, command).run())
     }
 
     fn extend(&mut self, stubs: impl IntoIterator<Item = &'a Slot>) {
@@ -84,9 +126,10 @@ impl<'a> Needs<'a> {
     /// Adds a key that a transaction may have to preserve because it expires.
     pub fn add_if_expiring(&mut self, key: &[u8]) {
         if self.store.has_cold() && self.charge(1) {
-            let expires =
-                |slot: &&Slot| slot.is_cold() && slot.deadline().or(slot.first_field_deadline()).is_some();
-            self.extend(self.store.find(key).filter(expires));
+            let slot =
+                self.store.find(key).filter(|slot| slot.deadline().or(slot.first_field_deadline()).is_some());
+            self.is_incomplete |= slot.is_some_and(Slot::has_runs);
+            self.extend(slot.filter(|slot| slot.is_cold()));
         }
     }
 
@@ -101,7 +144,10 @@ impl<'a> Needs<'a> {
                 .by_ref()
                 .take(EXPIRED_PER_SKIP)
                 .map(|(deadline, at)| contents.with_first_field_deadline(deadline, at));
-            self.extend(hashes.filter(|slot| slot.is_cold() && slot.is_visible(stamp_ms)));
+            for slot in hashes.filter(|slot| slot.is_visible(stamp_ms)) {
+                self.is_incomplete |= slot.has_runs();
+                self.extend(Some(slot).filter(|slot| slot.is_cold()));
+            }
             self.is_incomplete |= due.next().is_some();
         }
     }
@@ -114,7 +160,6 @@ impl<'a> Needs<'a> {
     }
 
     fn add_at(&mut self, command: &Command, depth: usize) {
-        let store = self.store;
         let arguments = command.arguments();
         if let Some((sequence, reads)) = command.sequence.as_ref().zip(command.reads()) {
             self.add_reads(sequence, reads);
@@ -133,14 +178,49 @@ impl<'a> Needs<'a> {
             _ if command.sole_key().is_none() && !self.charge(arguments.len()) => {}
             _ => {
                 self.is_incomplete |= command.spec().has_patterns && command.reads_undeclared_keys();
-                self.extend(store.cold_values_of(command));
-                command
-                    .carried()
-                    .into_iter()
-                    .flatten()
-                    .for_each(|index| self.add_encoded(arguments.slice(index), depth + 1));
+                match command.carried() {
+                    Some(parts) => {
+                        parts.for_each(|index| self.add_encoded(arguments.slice(index), depth + 1))
+                    }
+                    None => self.add_values(command),
+                }
             }
         }
+    }
+
+    /// Adds a command that uses the values of its keys, and carries no others.
+    fn add_values(&mut self, command: &Command) {
+        let store = self.store;
+        let mut outlook = Outlook::InMemory;
+        for slot in command.keys().filter_map(|key| store.find(key)) {
+            if is_loaded_for(command, slot) {
+                self.extend([slot]);
+            } else if slot.has_runs() && outlook != Outlook::Unknown {
+                outlook = outlook.max(self.probe(command, slot));
+            }
+        }
+        self.is_incomplete |= outlook != Outlook::InMemory;
+        match outlook {
+            Outlook::InMemory => {}
+            Outlook::Missing(run) if self.missing.iter().any(|(other, _)| *other == run) => {}
+            Outlook::Missing(run) => {
+                self.bytes += MISSED_RUN_BYTES;
+                self.missing.push((run, command.clone()));
+            }
+            Outlook::Unknown => self.unbounded.push(command.clone()),
+        }
+    }
+
+    fn probe(&mut self, command: &Command, slot: &'a Slot) -> Outlook {
+        if self.probed.len() == PROBED_MAX {
+            return Outlook::Unknown;
+        }
+        // A probe sees the state before all of the commands, so it cannot tell what one of them makes another use.
+        let is_write = command.spec().is_write();
+        let conflicts = |&(other, is_written): &(&Slot, bool)| core::ptr::eq(other, slot) && is_written;
+        self.is_incomplete |= self.probed.iter().any(conflicts);
+        self.probed.push((slot, is_write));
+        probe(self.store, command, slot)
     }
 
     fn add_encoded(&mut self, encoded: Bytes, depth: usize) {
@@ -158,6 +238,10 @@ impl<'a> Needs<'a> {
             sequence::reads_of(sequence, reads).filter(|(_, read)| sequence::is_worth_loading(store, read))
         {
             self.extend(store.cold_values_of(&read));
+            // Such a read is skipped if it is long, so it is no reason to refuse the write that carries it.
+            for slot in read.keys().filter_map(|key| store.find(key)).filter(|slot| slot.has_runs()) {
+                self.is_incomplete |= self.probe(&read, slot) != Outlook::InMemory;
+            }
         }
     }
 

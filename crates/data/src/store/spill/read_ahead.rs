@@ -1,12 +1,16 @@
 //! Reads the values on disk for a checkpoint, a backup, a scan or a copy, without bringing them into the key table.
 //!
 //! A walk sets its stubs aside, and goes on with the values in memory. Once it has many, they are read in the order of their positions.
+//!
+//! A collection with runs is walked in its order. A step that meets a run on disk is repeated once that run and the next ones have been read.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::files::Files;
-use super::load::Load;
+use super::load::{Load, Loaded};
+use crate::containers::tree::runs::access::{self, Miss};
+use crate::containers::tree::runs::{HeldRun, Run};
 use crate::disk::area::File;
 use crate::store::Store;
 use crate::store::slot::Slot;
@@ -18,6 +22,8 @@ const STUBS_MAX: usize = 8_192;
 /// The size of one load. The next begins while less than this is ready.
 const LOAD_BYTES: u64 = 2 << 20;
 const LOAD_VALUES_MAX: usize = 2_048;
+/// A step can span the runs of so many loads. One that needs more jumps around, so further loads have only the missed run.
+const HELD_LOADS: usize = 2;
 
 #[derive(Default)]
 pub(crate) struct ReadAhead {
@@ -32,11 +38,43 @@ pub(crate) struct ReadAhead {
     bytes: u64,
     /// The files that the table has given up since the walk began.
     pinned: BTreeMap<u32, Arc<File>>,
+    /// The runs that the walk waits for.
+    missed: Vec<Arc<Run>>,
+    /// The runs of the latest loads, which are kept until the walk has passed them.
+    held: VecDeque<Vec<HeldRun>>,
 }
 
 impl ReadAhead {
     pub(crate) fn is_empty(&self) -> bool {
-        self.bytes == 0
+        self.bytes == 0 && !self.awaits_runs()
+    }
+
+    /// Whether the walk cannot continue until runs arrive.
+    pub(crate) fn awaits_runs(&self) -> bool {
+        !self.missed.is_empty()
+    }
+
+    /// Takes a step through a value, unless that needs runs from disk. The step must then have had no effect.
+    pub(crate) fn attempt<T>(&mut self, has_runs: bool, step: impl FnOnce() -> T) -> Option<T> {
+        if !has_runs {
+            return Some(step());
+        }
+        match access::step_walk(step) {
+            Ok(result) => {
+                self.held.drain(..self.held.len().saturating_sub(HELD_LOADS));
+                Some(result)
+            }
+            Err(Miss(mut runs)) => {
+                runs.truncate(if self.held.len() > HELD_LOADS { 1 } else { usize::MAX });
+                self.missed = runs;
+                None
+            }
+        }
+    }
+
+    /// Releases the runs of a value that the walk has passed.
+    pub(crate) fn release_runs(&mut self) {
+        self.held.clear();
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -80,6 +118,12 @@ impl ReadAhead {
     }
 
     fn plan(&mut self, files: &Files) -> Option<Load> {
+        if self.awaits_runs() && self.loading.is_none() {
+            let mut load = Load::default();
+            load.runs = self.missed.clone();
+            load.id = Some(*self.loading.insert(files.area.next_id()));
+            return Some(load);
+        }
         if self.stubs.is_empty() || self.loading.is_some() || self.ready_bytes >= LOAD_BYTES {
             return None;
         }
@@ -93,12 +137,16 @@ impl ReadAhead {
         let mut load = Load::new(next.take(LOAD_VALUES_MAX), |id| files.get(id).or(self.pinned.get(&id)));
         // A copy can push one stub twice, and gets its value once.
         self.bytes = self.bytes - bytes + load.value_bytes();
-        load.id = Some(*self.loading.insert(files.area.next_load_id()));
+        load.id = Some(*self.loading.insert(files.area.next_id()));
         Some(load)
     }
 
-    pub(super) fn receive(&mut self, id: u64, values: &mut Vec<(Position, Slot)>) {
+    pub(super) fn receive(&mut self, id: u64, Loaded { values, runs, .. }: &mut Loaded) {
         if self.loading.take_if(|awaited| *awaited == id).is_some() {
+            if !runs.is_empty() {
+                self.missed.clear();
+                self.held.push_back(core::mem::take(runs));
+            }
             self.ready_bytes += values.iter().map(|(_, value)| value.value_bytes()).sum::<u64>();
             self.ready.extend(values.drain(..));
         }

@@ -2,6 +2,8 @@
 //!
 //! A step looks at neighbouring keys, and spills the least recently used third of them. Keys are in hash order, so those are a random
 //! sample. Neighbours also end up next to each other on disk, where a checkpoint finds them with few reads.
+//!
+//! Of a large collection, a step takes only as many pages as are wanted, so it can do that while the collection is in use.
 
 use super::write::{Spill, Spilled};
 use crate::store::eviction::age_ms;
@@ -15,7 +17,8 @@ const BATCH_BYTES: u64 = 2 << 20;
 const BATCH_VALUES: usize = 1_024;
 const SAMPLES_PER_VALUE: usize = 3;
 const VISITED_MAX: usize = 16_384;
-/// A large collection is spilled only after it has been idle for this long, because any command on it reads it back whole.
+/// A large collection that leaves whole must have been idle for this long, because any command on it reads it back. One that leaves in
+/// runs counts as idle for at least this long, because a command uses few of its pages.
 const LARGE_IDLE_MS: u64 = 2_000;
 /// A hash stays in memory if a field expires within this time, because expiry would read it back.
 const EXPIRES_SOON_MS: u64 = 1_000;
@@ -40,25 +43,70 @@ impl Store {
                 return (found, at.rank());
             }
             if is_wanted(slot) {
-                found_bytes += slot.value_bytes();
+                found_bytes += slot.value_bytes().saturating_sub(slot.sealed_bytes()).min(BATCH_BYTES);
                 found.push(slot);
             }
         }
         (found, rank)
     }
 
+    fn leaves_in_runs(&self, slot: &Slot) -> bool {
+        self.spill.as_ref().is_some_and(|files| slot.leaves_in_runs(&files.area))
+    }
+
     fn may_spill(&self, slot: &Slot, now_ms: u64) -> bool {
+        let expires_soon =
+            || slot.first_field_deadline().is_some_and(|at_ms| at_ms <= now_ms + EXPIRES_SOON_MS);
         !slot.is_cold()
             && spillable_bytes(slot) >= self.contents.residency.spill_bytes_min
-            && slot.first_field_deadline().is_none_or(|at_ms| at_ms > now_ms + EXPIRES_SOON_MS)
+            && (!expires_soon() || self.leaves_in_runs(slot))
             && !slot.key().starts_with(RESERVED_PREFIX)
     }
 
     fn plan_spill(&mut self, wanted_bytes: u64, large_idle_ms: u64) -> Option<Spill> {
-        let hand = self.spill.as_ref().filter(|files| !files.is_writing)?.hand;
+        let files = self.spill.as_mut().filter(|files| !files.is_writing)?;
+        let batch_bytes = wanted_bytes.min(BATCH_BYTES);
+        let last_sealed = files.last_sealed.take();
+        // After a failed write, more runs would only wait too.
+        if files.runs.unwritten_bytes() >= batch_bytes.max(1) {
+            return self.begin_spill(Vec::new());
+        }
+        // Among many other keys, the sweep would come to a growing queue too seldom to keep up with it.
+        let has_more = |slot: &&Slot| self.leaves_in_runs(slot) && spillable_bytes(slot) > 2 * BATCH_BYTES;
+        let (chosen, idle_ms) = match last_sealed.and_then(|key| self.find(&key).filter(has_more)) {
+            Some(slot) => (vec![slot.clone()], LARGE_IDLE_MS),
+            None => self.choose(wanted_bytes, large_idle_ms)?,
+        };
+        let mut spill = self.seal_and_spill(chosen, Some(batch_bytes))?;
+        spill.idle_ms = idle_ms;
+        Some(spill)
+    }
+
+    /// Seals about `bytes` of the entries that leave in runs, or all of them, and plans the write of those and of the other entries.
+    fn seal_and_spill(&mut self, entries: Vec<Slot>, bytes: Option<u64>) -> Option<Spill> {
+        let (large, whole): (Vec<_>, _) = entries.into_iter().partition(|slot| self.leaves_in_runs(slot));
+        // The clones must be gone, or all pages would count as shared.
+        let keys: Vec<Vec<u8>> = large.into_iter().map(|slot| slot.key().to_vec()).collect();
+        for key in keys {
+            let sealed_bytes = self.spill.as_ref()?.runs.unwritten_bytes();
+            match bytes.map(|bytes| bytes.saturating_sub(sealed_bytes)) {
+                Some(0) => break,
+                left_bytes => self.seal(&key, left_bytes),
+            }
+            self.spill.as_mut()?.last_sealed = Some(key);
+        }
+        self.begin_spill(whole)
+    }
+
+    /// Takes a step of the sweep. Returns clones of the chosen entries, and how long the most recently used of them has been idle.
+    fn choose(&mut self, wanted_bytes: u64, large_idle_ms: u64) -> Option<(Vec<Slot>, u64)> {
+        let hand = self.spill.as_ref()?.hand;
         let policy = self.local.policy;
         let now_ms = self.local.access_ms.get();
-        let idle_ms = |slot: &Slot| age_ms(slot.access(), policy, now_ms);
+        let idle_ms = |slot: &Slot| {
+            let least_ms = if self.leaves_in_runs(slot) { LARGE_IDLE_MS } else { 0 };
+            age_ms(slot.access(), policy, now_ms).max(least_ms)
+        };
         let is_busy = |slot: &Slot| {
             matches!(slot.paged(), Some(Paged::Collection(_)))
                 && slot.value_bytes() > BATCH_BYTES
@@ -76,9 +124,7 @@ impl Store {
         chosen.sort_unstable();
         let values = chosen.into_iter().map(|index| found[index].clone()).collect();
         self.spill.as_mut()?.hand = hand;
-        let mut spill = self.begin_spill(values)?;
-        spill.idle_ms = least_idle_ms;
-        Some(spill)
+        Some((values, least_idle_ms))
     }
 }
 
@@ -105,16 +151,27 @@ impl Arrivals {
             .filter(|_| store.contents.residency.spillable_bytes > self.kept_bytes);
         if let Some(slot) = previous.and_then(|key| store.find(&key)).filter(|slot| store.may_spill(slot, 0))
         {
-            self.bytes += slot.value_bytes();
+            self.bytes += slot.value_bytes() - slot.sealed_bytes();
             self.complete.push(slot.clone());
         }
     }
 
     pub(crate) fn plan_spill(&mut self, store: &mut Store) -> Option<Spill> {
-        let is_due = self.bytes >= BATCH_BYTES.min(self.kept_bytes) || self.complete.len() >= BATCH_VALUES;
-        store.spill.as_ref().filter(|files| is_due && !files.is_writing)?;
+        store.spill.as_ref().filter(|files| !files.is_writing)?;
+        let batch_bytes = BATCH_BYTES.min(self.kept_bytes);
+        // The latest entry may be far larger than memory, so it cannot wait until it is complete.
+        let is_growing = |slot: &&Slot| {
+            store.contents.residency.spillable_bytes > self.kept_bytes
+                && store.leaves_in_runs(slot)
+                && spillable_bytes(slot) >= batch_bytes
+        };
+        let growing = self.latest.as_ref().and_then(|key| store.find(key)).filter(is_growing).cloned();
+        if growing.is_none() && self.bytes < batch_bytes && self.complete.len() < BATCH_VALUES {
+            return None;
+        }
         self.bytes = 0;
-        store.begin_spill(core::mem::take(&mut self.complete))
+        self.complete.extend(growing);
+        store.seal_and_spill(core::mem::take(&mut self.complete), None)
     }
 }
 
@@ -122,8 +179,10 @@ impl<'a> Storage<'a> {
     /// Whether over a third of the spill files is unused, or with `is_urgent` over half. It takes time in proportion to their number.
     pub fn needs_compaction(&self, is_urgent: bool) -> bool {
         let Some(files) = &self.store.spill else { return false };
+        let divisor = if is_urgent { 2 } else { 3 };
         (files.compaction.is_some() && !is_urgent)
-            || files.is_wasteful(if is_urgent { 2 } else { 3 }, &self.store.contents.residency)
+            || files.is_wasteful(divisor, &self.store.contents.residency)
+            || files.runs.is_wasteful(divisor)
     }
 }
 
@@ -138,11 +197,11 @@ impl Spiller<'_> {
     pub fn plan_compaction(&mut self) -> Option<Spill> {
         self.release_spill_files();
         let store = &mut *self.store;
-        let (file, rank) = store
-            .spill
-            .as_mut()
-            .filter(|files| !files.is_writing)?
-            .next_compaction(&store.contents.residency)?;
+        let files = store.spill.as_mut().filter(|files| !files.is_writing)?;
+        if files.runs.is_wasteful(3) {
+            return Some(Spill::compacting(&files.runs));
+        }
+        let (file, rank) = files.next_compaction(&store.contents.residency)?;
         let (found, rank) =
             store.sweep(rank, 1, BATCH_BYTES, |slot| slot.position().is_some_and(|at| at.file == file));
         let stubs = found.into_iter().cloned().collect();
@@ -164,7 +223,7 @@ impl Spiller<'_> {
         while empty_steps <= self.store.contents.len() / VISITED_MAX
             && self.store.spill.as_ref().is_some_and(|files| files.area.failure().is_none())
         {
-            let step = match self.store.contents.residency.spillable_bytes.saturating_sub(bytes) {
+            let step = match self.store.storage().occupancy().spillable_bytes.saturating_sub(bytes) {
                 0 if self.store.storage().needs_compaction(false) => self.plan_compaction(),
                 0 => break,
                 surplus_bytes => self.store.plan_spill(surplus_bytes, 0),

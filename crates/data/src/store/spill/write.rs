@@ -1,4 +1,4 @@
-//! Appends values to a spill file, and replaces them by stubs.
+//! Appends values to a spill file, and replaces them by stubs. The same job writes the runs of large collections, which need no such step.
 //!
 //! Each [image](crate::store::image) follows a checksum that depends on its position, so bytes from another place never pass for it.
 
@@ -8,6 +8,7 @@ use keypact_protocol::Bug;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::load::Load;
+use crate::containers::tree::runs::RunFiles;
 use crate::disk::area::File;
 use crate::store::slot::Slot;
 use crate::store::stub::{Body, Position};
@@ -25,19 +26,37 @@ enum Origin {
     Disk(Position),
 }
 
-/// Values to be written by a job. Its result must be installed before the partition plans another.
+/// Values and runs to be written by a job. Its result must be installed before the partition plans another.
+#[derive(Default)]
 pub struct Spill {
+    values: Option<Append>,
+    runs: Option<RunWork>,
+    /// How long the most recently used of the values has been idle.
+    pub idle_ms: u64,
+}
+
+enum RunWork {
+    /// Writing the sealed runs frees this much memory.
+    Write(Arc<RunFiles>, u64),
+    Compact(Arc<RunFiles>),
+}
+
+/// The result of a [`Spill`].
+pub struct Spilled {
+    values: Option<Appended>,
+    runs: Result<(), String>,
+}
+
+/// Whole values, and their place at the end of a file.
+struct Append {
     file: Arc<File>,
     offset: u64,
     values: Vec<Slot>,
     /// The values that a compaction moves.
     moved: Load,
-    /// How long the most recently used of the values has been idle.
-    pub idle_ms: u64,
 }
 
-/// The result of a [`Spill`].
-pub struct Spilled {
+struct Appended {
     file: Arc<File>,
     /// The new size of the file.
     bytes: Result<u64, String>,
@@ -45,16 +64,37 @@ pub struct Spilled {
 }
 
 impl Spill {
+    /// A step of the compaction of the runs' files.
+    pub(super) fn compacting(runs: &Arc<RunFiles>) -> Spill {
+        Spill { runs: Some(RunWork::Compact(Arc::clone(runs))), ..Spill::default() }
+    }
+
     /// The memory that it will free.
     pub fn freed_bytes(&self) -> u64 {
+        let run_bytes = if let Some(RunWork::Write(_, bytes)) = self.runs { bytes } else { 0 };
+        run_bytes + self.values.as_ref().map_or(0, Append::freed_bytes)
+    }
+
+    /// Writes the values and the runs. It blocks.
+    pub fn run(self) -> Spilled {
+        let runs = match self.runs {
+            Some(RunWork::Write(files, _)) => files.write(),
+            Some(RunWork::Compact(files)) => files.compact(),
+            None => Ok(()),
+        };
+        Spilled { values: self.values.map(Append::run), runs }
+    }
+}
+
+impl Append {
+    fn freed_bytes(&self) -> u64 {
         self.values.iter().map(Slot::value_bytes).sum()
     }
 
-    /// Writes the values. It blocks.
-    pub fn run(self) -> Spilled {
+    fn run(self) -> Appended {
         let mut buffer =
             Vec::with_capacity((self.freed_bytes() + self.moved.bytes()) as usize + 16 * self.values.len());
-        let Spill { file, offset, values, moved, .. } = self;
+        let Append { file, offset, values, moved } = self;
         let mut append = |value: &Slot| {
             let start = buffer.len();
             buffer.extend_from_slice(&[0; CHECKSUM_BYTES]);
@@ -77,27 +117,36 @@ impl Spill {
             stubs.push((Origin::Memory(value), stub));
         }
         let written = if buffer.is_empty() { Ok(()) } else { file.append(offset, &buffer) };
-        Spilled { bytes: written.map(|()| offset + buffer.len() as u64), file, stubs }
+        Appended { bytes: written.map(|()| offset + buffer.len() as u64), file, stubs }
     }
 }
 
 impl Spilled {
     /// Why the write has failed, if it has. The values then stay where they are.
     pub fn error(&self) -> Option<&str> {
-        self.bytes.as_ref().err().map(String::as_str)
+        let of_values = self.values.as_ref().and_then(|values| values.bytes.as_ref().err());
+        of_values.or(self.runs.as_ref().err()).map(String::as_str)
     }
 }
 
 impl Store {
-    /// `entries` are clones in the order of the table. Returns `None` if there are none.
+    /// `entries` are clones in the order of the table, whose values leave whole. Returns `None` if there are none, and no run waits either.
     pub(super) fn begin_spill(&mut self, entries: Vec<Slot>) -> Option<Spill> {
+        let values = self.begin_append(entries);
+        let files = Some(&self.spill.as_ref()?.runs).filter(|files| files.has_unwritten());
+        let runs = files.map(|files| RunWork::Write(Arc::clone(files), files.unwritten_bytes()));
+        (values.is_some() || runs.is_some()).then_some(Spill { values, runs, idle_ms: 0 })
+    }
+
+    fn begin_append(&mut self, entries: Vec<Slot>) -> Option<Append> {
         let rank = self.locate(entries.first()?.key()).rank();
         let (stubs, values): (Vec<_>, _) = entries.into_iter().partition(Slot::is_cold);
         let (file, offset) = self.spill.as_mut()?.begin_write(rank);
-        Some(Spill { file, offset, values, moved: self.load_of(stubs), idle_ms: 0 })
+        Some(Append { file, offset, values, moved: self.load_of(stubs) })
     }
 
-    pub(crate) fn finish_spill(&mut self, Spilled { file, bytes, stubs }: Spilled) {
+    pub(crate) fn finish_spill(&mut self, spilled: Spilled) {
+        let Some(Appended { file, bytes, stubs }) = spilled.values else { return };
         let bytes = bytes.ok();
         let is_valid =
             self.spill.as_mut().is_some_and(|files| files.end_write(&file, bytes)) && bytes.is_some();

@@ -19,6 +19,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     encoding: |_, _| "raw",
     events: Class::Generic,
     may_spill: false,
+    runs: None,
     waiters: Waiters::None,
     layout: Layout::unpacked(Index::State),
     commands: Commands {

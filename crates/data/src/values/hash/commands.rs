@@ -9,6 +9,7 @@ mod options;
 
 use super::gossip;
 use crate::Command;
+use crate::command::reach;
 use crate::convergent::commands::collections;
 use crate::extended::Extended;
 use crate::table::prelude::*;
@@ -18,15 +19,15 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(60 "hset" -4, GROW_FAST, ONE CHANGE, Hash "2.0.0" "O(log N) per field",
         "Sets fields and counts the new ones.", "key field value [field value ...]",
         &[], Mutate(|write, arguments| set(write, arguments, "hset")), Cost::Arguments(TREE_READ))
-        .gossip(gossip::hset, Work::Named).gossip_differs(reasons::LAST_WINS),
+        .gossip(gossip::hset, Work::Named).gossip_differs(reasons::LAST_WINS).reaching(reach::field_pairs),
     row!(61 "hmset" -4, GROW_FAST, ONE CHANGE, Hash "2.0.0" "O(log N) per field",
         "Sets fields.", "key field value [field value ...]",
         &[], Mutate(|write, arguments| set(write, arguments, "hmset").map(|_| Value::ok())),
         Cost::Arguments(TREE_READ)).gossip(|call| gossip::hset(call).map(|_| Value::ok()), Work::Named)
-        .gossip_differs(reasons::LAST_WINS),
+        .gossip_differs(reasons::LAST_WINS).reaching(reach::field_pairs),
     row!(62 "hsetnx" 4, GROW_FAST, ONE INSERT, Hash "2.0.0" "O(log N)",
         "Sets a field unless it exists.", "key field value", &[], Mutate(hsetnx), Cost::Arguments(TREE_READ))
-        .not_in_gossip(reasons::CONDITIONAL),
+        .not_in_gossip(reasons::CONDITIONAL).reaching(reach::field_pairs),
     row!(63 "hget" 3, READ_FAST, ONE LOOK, Hash "2.0.0" "O(log N)",
         "Returns a field's value.", "key field", &[], Read(hget), Elements(TREE_READ, values_cost))
         .gossip(gossip::hget, Work::Named),
@@ -35,7 +36,8 @@ pub(crate) const ROWS: &[Spec] = &[
         Elements(TREE_READ, values_cost)).gossip(gossip::hmget, Work::Named).changed_in_version_5(),
     row!(65 "hdel" -3, WRITE_FAST, ONE DELETE, Hash "2.0.0" "O(log N) per field",
         "Deletes fields.", "key field [field ...]", &[], Mutate(hdel), Cost::Arguments(TREE_WRITE))
-        .gossip(|call| collections::remove(call, Section::Hash), Work::Named).gossip_differs(reasons::WRITES_SURVIVE),
+        .gossip(|call| collections::remove(call, Section::Hash), Work::Named).gossip_differs(reasons::WRITES_SURVIVE)
+        .reaching(reach::each_field),
     row!(66 "hlen" 2, READ_FAST, ONE META, Hash "2.0.0" "O(1)",
         "Counts the fields.", "key", &[], Read(hlen), CONSTANT)
         .gossip(|call| collections::len(call, Section::Hash), Work::Named),
@@ -56,11 +58,11 @@ pub(crate) const ROWS: &[Spec] = &[
         Data(WORD, |meter| whole_cost(meter, 2.0 * ITEM))).gossip(gossip::hgetall, Work::Whole),
     row!(72 "hincrby" 4, GROW_FAST, ONE STEP, Hash "2.0.0" "O(log N)",
         "Adds to an integer field.", "key field increment", &[], Mutate(hincrby), Cost::Arguments(TREE_READ))
-        .gossip(gossip::hincrby, Work::Named).gossip_differs(reasons::INCREMENTS_ADD),
+        .gossip(gossip::hincrby, Work::Named).gossip_differs(reasons::INCREMENTS_ADD).reaching(reach::field_pairs),
     row!(73 "hincrbyfloat" 4, GROW_FAST, ONE STEP, Hash "2.6.0" "O(log N)",
         "Adds to a decimal field.", "key field increment", &[], Mutate(hincrbyfloat),
         Cost::Arguments(10.0 * TREE_READ)).gossip_since_3(gossip::hincrbyfloat, Work::Named)
-        .gossip_differs(reasons::INCREMENTS_ADD),
+        .gossip_differs(reasons::INCREMENTS_ADD).reaching(reach::field_pairs),
     row!(74 "hrandfield" -2, Flags::READONLY, ONE LOOK, Hash "6.2.0" "O(M log N)",
         "Picks fields at random.", "key [count [WITHVALUES]]", &[VARIES], Read(hrandfield),
         Data(WORD, |meter| Ok(random::cost(meter, Kind::Hash)? + expired_cost(meter))))

@@ -9,6 +9,7 @@ mod rdb;
 use super::spec::{
     Commands, Description, GossipForm, Index, Layout, Named, Newer, Shape, TypeSpec, ValuePosition, Waiters,
 };
+use crate::containers::tree::runs::Usage;
 use crate::events::Class;
 use crate::store::snapshot::records::FIELD_DEADLINES;
 use crate::values::collection::map;
@@ -18,6 +19,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     encoding: |slot, _| if slot.collection().is_packed() { "listpack" } else { "hashtable" },
     events: Class::Hash,
     may_spill: true,
+    runs: Some(Usage::Map),
     waiters: Waiters::None,
     layout: Layout { shift_times: Some(deadlines::shift_deadlines), ..map::layout(Index::Deadlines) },
     commands: Commands {

@@ -36,6 +36,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     encoding: |_, _| "raw",
     events: Class::Module,
     may_spill: true,
+    runs: None,
     waiters: Waiters::None,
     layout: Layout::unpacked(Index::Unused),
     commands: Commands { length: "JSON.OBJLEN", add: "JSON.SET", shape: Shape::Document },

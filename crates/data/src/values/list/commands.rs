@@ -4,8 +4,8 @@
 //! waiting is left to the caller. The change feed receives the effect of a command, so `LMOVE` appears as a push followed by
 //! a pop.
 
-use super::gossip;
 use super::moves::ListMove;
+use super::{gossip, reach};
 use crate::commands::blocking::parse_timeout;
 use crate::commands::pop::{self, MultiPop};
 use crate::containers::is_same;
@@ -21,33 +21,35 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(80 "lpush" -3, GROW_FAST, ONE INSERT, List "1.0.0" "O(log N) per element",
         "Adds elements at the head.", "key element [element ...]",
         &[], Mutate(|write, arguments| push(write, arguments, LEFT)), Cost::Arguments(ITEM))
-        .gossip_since_3(|call| gossip::push(call, false), Work::Named).gossip_differs(reasons::INSERTIONS_SURVIVE),
+        .gossip_since_3(|call| gossip::push(call, false), Work::Named).gossip_differs(reasons::INSERTIONS_SURVIVE)
+        .reaching(|target| reach::push(target, LEFT)),
     row!(81 "rpush" -3, GROW_FAST, ONE INSERT, List "1.0.0" "O(log N) per element",
         "Adds elements at the tail.", "key element [element ...]",
         &[], Mutate(|write, arguments| push(write, arguments, RIGHT)), Cost::Arguments(ITEM))
-        .gossip_since_3(|call| gossip::push(call, true), Work::Named).gossip_differs(reasons::INSERTIONS_SURVIVE),
+        .gossip_since_3(|call| gossip::push(call, true), Work::Named).gossip_differs(reasons::INSERTIONS_SURVIVE)
+        .reaching(|target| reach::push(target, RIGHT)),
     row!(82 "lpushx" -3, GROW_FAST, ONE INSERT, List "2.2.0" "O(log N) per element",
         "Adds elements at the head of an existing list.", "key element [element ...]",
         &[], Mutate(|write, arguments| push_existing(write, arguments, LEFT)), Cost::Arguments(ITEM))
         .gossip_since_3(|call| gossip::push_existing(call, false), Work::Named)
-        .gossip_differs(reasons::INSERTIONS_SURVIVE),
+        .gossip_differs(reasons::INSERTIONS_SURVIVE).reaching(|target| reach::push(target, LEFT)),
     row!(83 "rpushx" -3, GROW_FAST, ONE INSERT, List "2.2.0" "O(log N) per element",
         "Adds elements at the tail of an existing list.", "key element [element ...]",
         &[], Mutate(|write, arguments| push_existing(write, arguments, RIGHT)), Cost::Arguments(ITEM))
         .gossip_since_3(|call| gossip::push_existing(call, true), Work::Named)
-        .gossip_differs(reasons::INSERTIONS_SURVIVE),
+        .gossip_differs(reasons::INSERTIONS_SURVIVE).reaching(|target| reach::push(target, RIGHT)),
     row!(84 "lpop" -2, WRITE_FAST, ONE TAKE, List "1.0.0" "O(log N + M)",
         "Takes elements from the head.", "key [count]",
         &[], Mutate(|write, arguments| pop(write, arguments, LEFT)),
         Data(WORD, |meter| pop::cost(meter, Kind::List, LEFT)))
         .gossip_since_3(|call| pops::pop(call, Section::List, false), Work::Elements(pops::counted))
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::pop(target, LEFT)),
     row!(85 "rpop" -2, WRITE_FAST, ONE TAKE, List "1.0.0" "O(log N + M)",
         "Takes elements from the tail.", "key [count]",
         &[], Mutate(|write, arguments| pop(write, arguments, RIGHT)),
         Data(WORD, |meter| pop::cost(meter, Kind::List, RIGHT)))
         .gossip_since_3(|call| pops::pop(call, Section::List, true), Work::Elements(pops::counted))
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::pop(target, RIGHT)),
     row!(86 "llen" 2, READ_FAST, ONE META, List "1.0.0" "O(1)",
         "Counts the elements.", "key", &[], Read(llen), CONSTANT)
         .gossip_since_3(|call| collections::len(call, Section::List), Work::Named),
@@ -56,13 +58,14 @@ pub(crate) const ROWS: &[Spec] = &[
         .gossip_since_3(gossip::lindex, Work::Named),
     row!(88 "lset" 4, GROW, ONE CHANGE, List "1.0.0" "O(log N)",
         "Replaces the element at an index.", "key index element", &[], Mutate(lset), Cost::Arguments(TREE_READ))
-        .gossip_since_3(gossip::lset, Work::Named).gossip_differs(reasons::LAST_WINS),
+        .gossip_since_3(gossip::lset, Work::Named).gossip_differs(reasons::LAST_WINS).reaching(reach::lset),
     row!(89 "lrange" 4, Flags::READONLY, ONE LOOK, List "1.0.0" "O(log N + M)",
         "Returns the elements between two indexes.", "key start stop", &[], Read(lrange), Data(WORD, lrange_cost))
         .gossip_since_3(gossip::lrange, Work::Elements(gossip::lrange_elements)),
     row!(90 "ltrim" 4, Flags::WRITE, ONE DELETE, List "1.0.0" "O(log N + M)",
         "Keeps only the elements between two indexes.", "key start stop", &[], Mutate(ltrim), Data(WORD, ltrim_cost))
-        .gossip_since_3(gossip::ltrim, Work::Elements(gossip::ltrim_elements)).gossip_differs(reasons::WRITES_SURVIVE),
+        .gossip_since_3(gossip::ltrim, Work::Elements(gossip::ltrim_elements)).gossip_differs(reasons::WRITES_SURVIVE)
+        .reaching(reach::ltrim),
     row!(91 "linsert" 5, GROW, ONE INSERT, List "2.2.0" "O(N)",
         "Adds an element next to another.", "key <BEFORE | AFTER> pivot element", &[], Mutate(linsert),
         Data(WORD, linsert_cost)).gossip_since_3(gossip::linsert, Work::Elements(gossip::linsert_elements))
@@ -76,44 +79,44 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(94 "lmove" 5, GROW, TWO TAKE, List "6.2.0" "O(log N)",
         "Moves an element between the ends of two lists.", "source destination <LEFT | RIGHT> <LEFT | RIGHT>",
         &[], Mutate(lmove), Elements(KEY, pop::end_cost)).other_keys(INSERT).across(Across::MoveElement)
-        .gossip_since_3(gossip::lmove, Work::Named).gossip_differs(reasons::MAY_REPEAT),
+        .gossip_since_3(gossip::lmove, Work::Named).gossip_differs(reasons::MAY_REPEAT).reaching(reach::lmove),
     row!(95 "rpoplpush" 3, GROW, TWO TAKE, List "1.2.0" "O(log N)",
         "Moves one list's last element to the head of another.", "source destination",
         &[], Mutate(rpoplpush), Elements(KEY, pop::end_cost)).other_keys(INSERT).across(Across::MoveElement)
         .gossip_since_3(|call| gossip::move_element(call, true, false, 3), Work::Named)
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::move_element(target, RIGHT)),
     row!(96 "lmpop" -4, Flags::WRITE, COUNT_1 TAKE, List "7.0.0" "O(log N + M)",
         "Takes elements from the first list that exists.",
         "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
         &[], Mutate(|write, arguments| multi_pop(write, arguments, 1)),
         Data(KEY, |meter| pop::multi_cost(meter, 1, ENDS))).across(Across::PopFirstCounted)
         .gossip_since_3(|call| pops::multi_pop(call, Section::List), Work::Elements(|_, command| pops::multi_counted(command, Section::List)))
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::multi_pop(target, 1)),
     row!(97 "blpop" -3, Flags::WRITE.and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, List "2.0.0" "O(log N)",
         "Takes the head of the first list that exists, or waits.", "key [key ...] timeout",
         &[], Mutate(|write, arguments| blocking_pop(write, arguments, LEFT)), Elements(KEY, pop::end_cost))
         .across(Across::PopFirst).gossip_since_3(|call| pops::blocking_pop(call, Section::List, false), Work::Named)
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| target.touch_end(1, LEFT)),
     row!(98 "brpop" -3, Flags::WRITE.and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, List "2.0.0" "O(log N)",
         "Takes the tail of the first list that exists, or waits.", "key [key ...] timeout",
         &[], Mutate(|write, arguments| blocking_pop(write, arguments, RIGHT)), Elements(KEY, pop::end_cost))
         .across(Across::PopFirst).gossip_since_3(|call| pops::blocking_pop(call, Section::List, true), Work::Named)
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| target.touch_end(1, RIGHT)),
     row!(99 "blmove" 6, GROW.and(Flags::BLOCKING), TWO TAKE, List "6.2.0" "O(log N)",
         "LMOVE that waits for an element.", "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
         &[], Mutate(lmove), Elements(KEY, pop::end_cost)).other_keys(INSERT).across(Across::MoveElement)
-        .gossip_since_3(gossip::lmove, Work::Named).gossip_differs(reasons::MAY_REPEAT),
+        .gossip_since_3(gossip::lmove, Work::Named).gossip_differs(reasons::MAY_REPEAT).reaching(reach::lmove),
     row!(100 "brpoplpush" 4, GROW.and(Flags::BLOCKING), TWO TAKE, List "2.2.0" "O(log N)",
         "RPOPLPUSH that waits for an element.", "source destination timeout",
         &[], Mutate(rpoplpush), Elements(KEY, pop::end_cost)).other_keys(INSERT).across(Across::MoveElement)
         .gossip_since_3(|call| gossip::move_element(call, true, false, 3), Work::Named)
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::move_element(target, RIGHT)),
     row!(101 "blmpop" -5, Flags::WRITE.and(Flags::BLOCKING), COUNT_2 TAKE, List "7.0.0" "O(log N + M)",
         "LMPOP that waits for an element.", "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
         &[], Mutate(|write, arguments| multi_pop(write, arguments, 2)),
         Data(KEY, |meter| pop::multi_cost(meter, 2, ENDS))).across(Across::PopFirstCounted)
         .gossip_since_3(|call| pops::multi_pop(call, Section::List), Work::Elements(|_, command| pops::multi_counted(command, Section::List)))
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::multi_pop(target, 2)),
     row!(2111 "lmovem" -5, GROW, TWO TAKE, List "8.10.0" "O(log N + M)",
         "Moves several elements between the ends of two lists.",
         "source destination <LEFT | RIGHT> <LEFT | RIGHT> [<COUNT count | EXACTLY exactly> <OBO | BULK>]",
@@ -336,7 +339,7 @@ fn ltrim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 fn linsert(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let (after, pivot) = (either(argument(arguments, 2), ["before", "after"])?, argument(arguments, 3));
     let insert = |list: &mut Collection<'_>| {
-        let Some(rank) = list.iter().position(|(element, _)| is_same(element, pivot)) else {
+        let Some(rank) = occurrences(list, pivot, LEFT, usize::MAX).next() else {
             return Ok(Value::Integer(if list.is_empty() { 0 } else { -1 }));
         };
         list.insert(rank + usize::from(after), (argument(arguments, 4), &[]));
@@ -355,11 +358,7 @@ fn occurrences(
     right: bool,
     limit: usize,
 ) -> impl Iterator<Item = usize> {
-    let found = list
-        .range(list.end(limit, right), right)
-        .enumerate()
-        .filter(move |(_, item)| is_same(item.0, wanted));
-    found.map(move |(distance, _)| if right { list.len() - 1 - distance } else { distance })
+    list.positions(list.end(limit, right), right, move |(element, _)| is_same(element, wanted))
 }
 
 fn lrem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
@@ -460,7 +459,10 @@ fn search_ns(
         visited = cost::PROBED;
     }
     let compared = list.bytes_in(list.end(visited, right)).min(visited.saturating_mul(wanted.len()));
-    Ok(visited as f64 * SCANNED_ITEM + compared as f64 * FREED_BYTE + count.min(visited) as f64 * found_ns)
+    Ok(visited as f64 * SCANNED_ITEM
+        + compared as f64 * FREED_BYTE
+        + count.min(visited) as f64 * found_ns
+        + cost::disk_ns(&list, visited))
 }
 
 fn linsert_cost(meter: &Meter<'_>) -> Estimate {

@@ -3,11 +3,13 @@
 pub(crate) mod commands;
 pub(crate) mod gossip;
 pub(crate) mod moves;
+mod reach;
 
 use super::Kind;
 use super::spec::{Commands, Description, GossipForm, Index, Layout, Rdb, Shape, TypeSpec, Waiters};
 use crate::command::context::Write;
 use crate::containers::tree::Pages;
+use crate::containers::tree::runs::Usage;
 use crate::entry::relocation::stream::{ListSplice, MALFORMED};
 use crate::events::Class;
 use crate::store::feed::Operation;
@@ -21,6 +23,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     encoding: |slot, revised| if revised && slot.paged().is_none() { "listpack" } else { "quicklist" },
     events: Class::List,
     may_spill: true,
+    runs: Some(Usage::Sequence),
     waiters: Waiters::Elements,
     layout: Layout {
         packed_bytes_max: MAX_PACKED_SEQUENCE_BYTES,

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use self::Operation::{Difference, Intersection, Union};
 use super::gossip;
+use crate::command::reach;
 use crate::convergent::commands::{collections, scratch};
 use crate::store::feed;
 use crate::table::prelude::*;
@@ -17,10 +18,11 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(110 "sadd" -3, GROW_FAST, ONE INSERT, Set "1.0.0" "O(log N) per member",
         "Adds members and counts the new ones.", "key member [member ...]", &[], Mutate(sadd),
         Cost::Arguments(TREE_WRITE)).gossip(gossip::sadd, Work::Named)
-        .gossip_differs("Wins against a concurrent removal."),
+        .gossip_differs("Wins against a concurrent removal.").reaching(reach::each_field),
     row!(111 "srem" -3, WRITE_FAST, ONE DELETE, Set "1.0.0" "O(log N) per member",
         "Deletes members.", "key member [member ...]", &[], Mutate(srem), Cost::Arguments(TREE_WRITE))
-        .gossip(|call| collections::remove(call, Section::Set), Work::Named).gossip_differs(reasons::WRITES_SURVIVE),
+        .gossip(|call| collections::remove(call, Section::Set), Work::Named).gossip_differs(reasons::WRITES_SURVIVE)
+        .reaching(reach::each_field),
     row!(112 "scard" 2, READ_FAST, ONE META, Set "1.0.0" "O(1)",
         "Counts the members.", "key", &[], Read(scard), CONSTANT)
         .gossip(|call| collections::len(call, Section::Set), Work::Named),

@@ -7,6 +7,7 @@ use super::Kind;
 use super::spec::{
     Commands, Description, GossipForm, Index, Named, Rdb, Shape, TypeSpec, ValuePosition, Waiters,
 };
+use crate::containers::tree::runs::Usage;
 use crate::events::Class;
 use crate::integer::integer;
 use crate::store::feed::Operation;
@@ -20,6 +21,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     encoding,
     events: Class::Set,
     may_spill: true,
+    runs: Some(Usage::Map),
     waiters: Waiters::None,
     layout: map::layout(Index::Unused),
     commands: Commands {

@@ -9,6 +9,7 @@ pub(crate) mod moves;
 pub(crate) mod range;
 
 use super::gossip;
+use super::reach;
 use super::value::Scored;
 use crate::commands::pop::{self, MultiPop};
 use crate::convergent::commands::{collections, pops, scratch};
@@ -28,15 +29,17 @@ pub(crate) const ROWS: &[Spec] = &[
         "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
         &[], Mutate(|write, arguments| add(write, arguments, false)), Cost::Arguments(TREE_WRITE))
         .gossip_since_3(gossip::add, Work::Named)
-        .gossip_differs("The last of concurrent writes wins. NX, XX, GT and LT compare with one replica's copy."),
+        .gossip_differs("The last of concurrent writes wins. NX, XX, GT and LT compare with one replica's copy.")
+        .reaching(|target| reach::add(target, false)),
     row!(131 "zincrby" 4, GROW_FAST, ONE STEP, SortedSet "1.2.0" "O(log N)",
         "Adds to a member's score.", "key increment member",
         &[], Mutate(|write, arguments| add(write, arguments, true)), Cost::Arguments(TREE_WRITE))
-        .gossip_since_3(gossip::add, Work::Named).gossip_differs(reasons::INCREMENTS_ADD),
+        .gossip_since_3(gossip::add, Work::Named).gossip_differs(reasons::INCREMENTS_ADD)
+        .reaching(|target| reach::add(target, true)),
     row!(132 "zrem" -3, WRITE_FAST, ONE DELETE, SortedSet "1.2.0" "O(log N) per member",
         "Deletes members.", "key member [member ...]", &[], Mutate(zrem), Cost::Arguments(2.0 * TREE_WRITE))
         .gossip_since_3(|call| collections::remove(call, Section::SortedSet), Work::Named)
-        .gossip_differs(reasons::WRITES_SURVIVE),
+        .gossip_differs(reasons::WRITES_SURVIVE).reaching(reach::zrem),
     row!(133 "zcard" 2, READ_FAST, ONE META, SortedSet "1.2.0" "O(1)",
         "Counts the members.", "key", &[], Read(zcard), CONSTANT)
         .gossip_since_3(|call| collections::len(call, Section::SortedSet), Work::Named),
@@ -121,13 +124,13 @@ pub(crate) const ROWS: &[Spec] = &[
         &[], Mutate(|write, arguments| pop(write, arguments, ASCENDING)),
         Data(WORD, |meter| pop::cost(meter, Kind::SortedSet, ASCENDING)))
         .gossip_since_3(|call| pops::pop(call, Section::SortedSet, false), Work::Elements(pops::counted))
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::pop(target, Some(2), false)),
     row!(151 "zpopmax" -2, WRITE_FAST, ONE TAKE, SortedSet "5.0.0" "O(M log N)",
         "Takes the highest members.", "key [count]",
         &[], Mutate(|write, arguments| pop(write, arguments, DESCENDING)),
         Data(WORD, |meter| pop::cost(meter, Kind::SortedSet, DESCENDING)))
         .gossip_since_3(|call| pops::pop(call, Section::SortedSet, true), Work::Elements(pops::counted))
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::pop(target, Some(2), true)),
     row!(152 "zmpop" -4, Flags::WRITE, COUNT_1 TAKE, SortedSet "7.0.0" "O(M log N)",
         "Takes members from the first sorted set that exists.",
         "numkeys key [key ...] <MIN | MAX> [COUNT count]",
@@ -140,13 +143,13 @@ pub(crate) const ROWS: &[Spec] = &[
         &[], Mutate(|write, arguments| blocking_pop(write, arguments, ASCENDING)), Elements(KEY, pop::end_cost))
         .across(Across::PopFirst)
         .gossip_since_3(|call| pops::blocking_pop(call, Section::SortedSet, false), Work::Named)
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::pop(target, None, false)),
     row!(154 "bzpopmax" -3, WRITE_FAST.and(Flags::BLOCKING), BEFORE_TIMEOUT TAKE, SortedSet "5.0.0" "O(log N)",
         "Takes the highest member of the first sorted set that exists, or waits.", "key [key ...] timeout",
         &[], Mutate(|write, arguments| blocking_pop(write, arguments, DESCENDING)), Elements(KEY, pop::end_cost))
         .across(Across::PopFirst)
         .gossip_since_3(|call| pops::blocking_pop(call, Section::SortedSet, true), Work::Named)
-        .gossip_differs(reasons::MAY_REPEAT),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::pop(target, None, true)),
     row!(155 "bzmpop" -5, Flags::WRITE.and(Flags::BLOCKING), COUNT_2 TAKE, SortedSet "7.0.0" "O(M log N)",
         "ZMPOP that waits for a member.", "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
         &[], Mutate(|write, arguments| multi_pop(write, arguments, 2)),

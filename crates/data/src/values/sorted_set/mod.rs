@@ -5,6 +5,7 @@ pub(crate) mod geo;
 pub(crate) mod geohash;
 pub(crate) mod gossip;
 mod rdb;
+mod reach;
 pub(crate) mod value;
 
 use super::spec::{
@@ -12,6 +13,7 @@ use super::spec::{
 };
 use crate::containers::Item;
 use crate::containers::tree::Tree;
+use crate::containers::tree::runs::Usage;
 use crate::events::Class;
 use crate::float;
 use crate::store::feed::Operation;
@@ -27,6 +29,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     encoding: |slot, _| if slot.paged().is_none() { "listpack" } else { "skiplist" },
     events: Class::SortedSet,
     may_spill: true,
+    runs: Some(Usage::Map),
     waiters: Waiters::Elements,
     layout: Layout {
         packed_bytes_max: MAX_PACKED_SEQUENCE_BYTES,

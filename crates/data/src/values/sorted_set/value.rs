@@ -22,6 +22,10 @@ pub(crate) type Scored<'a> = (&'a [u8], f64);
 const SIGN: u64 = 1 << 63;
 /// Redis returns a sorted set of up to this many members in one `ZSCAN` call, in score order.
 const SCAN_WHOLE: usize = 128;
+/// From a set with runs, up to so many members are always removed one by one.
+pub(super) const SINGLE_REMOVALS: usize = 256;
+/// Beyond that, one pass through the index is quicker once a member is removed for each this many of its bytes.
+const INDEX_BYTES_PER_REMOVAL: usize = 16 << 10;
 
 pub(crate) fn encode(score: f64) -> u64 {
     // Adding zero turns -0 into 0, so that the two sort as equal.
@@ -35,7 +39,7 @@ pub(crate) fn decode(bytes: &[u8]) -> f64 {
 }
 
 #[inline]
-fn item_key(member: &[u8], score: f64) -> Joined {
+pub(super) fn item_key(member: &[u8], score: f64) -> Joined {
     join(&[&encode(score).to_be_bytes(), member])
 }
 
@@ -50,6 +54,28 @@ fn edit_items(items: &mut Tree, mut changes: Vec<(u64, &[u8], bool)>) {
     let edit =
         |(score, member, adds): (u64, _, bool)| (join(&[&score.to_be_bytes(), member]), adds.then_some([]));
     items.edit_sorted(changes.into_iter().map(edit), |_, _| {});
+}
+
+/// Removes the members at `ranks` from the index, in one pass through it.
+fn retain_others(index: &mut Tree, items: &Tree, ranks: Range<usize>) {
+    let [first, last] = [ranks.start, ranks.end - 1]
+        .map(|rank| items.at(rank).map_or((0, &[][..]), |(key, _)| (u64_at(key, 0), tail(key, 8))));
+    index.retain(|(key, score)| !(first..=last).contains(&(u64_at(score, 0), tail(key, HASH_BYTES))));
+}
+
+/// Removes the members at `ranks` from the index of a set that may not fit in memory.
+fn unindex_in_runs(index: &mut Tree, items: &Tree, ranks: Range<usize>) {
+    if ranks.len() == items.len() {
+        *index = Tree::default();
+    } else if ranks.len() > SINGLE_REMOVALS.max(index.memory_bytes() / INDEX_BYTES_PER_REMOVAL) {
+        retain_others(index, items, ranks);
+    } else {
+        for window in items.windows(ranks, false) {
+            for (key, _) in items.clone().range(window) {
+                index.delete(&hashed(tail(key, 8)));
+            }
+        }
+    }
 }
 
 impl Collection<'_> {
@@ -219,18 +245,15 @@ impl Collection<'_> {
     pub(crate) fn remove_members(&mut self, ranks: Range<usize>) {
         if let Some([items, index]) = self.trees_mut() {
             let kept = items.len() - ranks.len();
-            if kept < ranks.len() && !index.prefers_rebuild(kept) {
+            if items.has_runs() || index.has_runs() {
+                unindex_in_runs(index, items, ranks.clone());
+            } else if kept < ranks.len() && !index.prefers_rebuild(kept) {
                 *index = Tree::default();
                 for (key, _) in items.range(0..ranks.start).chain(items.range(ranks.end..items.len())) {
                     index.put(&hashed(tail(key, 8)), &u64_at(key, 0).to_be_bytes());
                 }
             } else if index.prefers_rebuild(ranks.len()) {
-                let [first, last] = [ranks.start, ranks.end - 1].map(|rank| {
-                    items.at(rank).map_or((0, &[][..]), |(key, _)| (u64_at(key, 0), tail(key, 8)))
-                });
-                index.retain(|(key, score)| {
-                    !(first..=last).contains(&(u64_at(score, 0), tail(key, HASH_BYTES)))
-                });
+                retain_others(index, items, ranks.clone());
             } else {
                 for (key, _) in items.range(ranks.clone()) {
                     index.delete(&hashed(tail(key, 8)));

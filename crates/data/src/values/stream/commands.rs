@@ -10,6 +10,7 @@ mod idempotence;
 mod info;
 mod nack;
 pub(crate) mod parse;
+mod reach;
 mod read;
 
 use core::ops::Range;
@@ -32,12 +33,12 @@ pub(crate) const ROWS: &[Spec] = &[
          threshold [LIMIT count]] <* | id> field value [field value ...]",
         &[VARIES], Mutate(add::xadd), Data(WORD, |meter| add::cost(meter, true)))
         .newer_options(add::has_newer_option)
-        .differs(APPROXIMATE),
+        .differs(APPROXIMATE).reaching(|target| add::reach(target, true)),
     row!(171 "xtrim" -4, Flags::WRITE, ONE DELETE, Stream "5.0.0" "O(log N + M)",
         "Deletes the oldest entries.", "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
         &[VARIES], Mutate(add::xtrim), Data(WORD, |meter| add::cost(meter, false)))
         .newer_options(add::has_newer_option)
-        .differs(APPROXIMATE),
+        .differs(APPROXIMATE).reaching(|target| add::reach(target, false)),
     row!(172 "xlen" 2, READ_FAST, ONE META, Stream "5.0.0" "O(1)",
         "Counts the entries.", "key", &[], Read(xlen), CONSTANT),
     row!(173 "xrange" -4, Flags::READONLY, ONE LOOK, Stream "5.0.0" "O(log N + M)",
@@ -47,7 +48,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Lists the entries between two ids, newest first.", "key end start [COUNT count]",
         &[], Read(|view, arguments| range(view, arguments, true)), Data(WORD, |meter| range_cost(meter, true))),
     row!(175 "xdel" -3, WRITE_FAST, ONE DELETE, Stream "5.0.0" "O(log N) per id",
-        "Deletes entries.", "key id [id ...]", &[], Mutate(xdel), Cost::Arguments(2.0 * TREE_WRITE)),
+        "Deletes entries.", "key id [id ...]", &[], Mutate(xdel), Cost::Arguments(2.0 * TREE_WRITE)).reaching(reach::xdel),
     row!(176 "xsetid" -3, GROW_FAST, ONE CHANGE, Stream "5.0.0" "O(log N)",
         "Sets the last id and the counters of a stream.",
         "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-entry-id]", &[], Mutate(xsetid),
@@ -63,10 +64,11 @@ pub(crate) const ROWS: &[Spec] = &[
         "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key \
          [key ...] id [id ...]",
         &[], Mutate(read::xreadgroup), Data(KEY, read::xreadgroup_cost))
-        .newer_options(read::has_claim).options_from(1).across(Across::ReadStreams).changed_in_version_5(),
+        .newer_options(read::has_claim).options_from(1).across(Across::ReadStreams).changed_in_version_5()
+        .reaching(reach::xreadgroup),
     row!(179 "xack" -4, WRITE_FAST, ONE CHANGE, Stream "5.0.0" "O(log N) per id",
         "Acknowledges delivered entries.", "key group id [id ...]", &[], Mutate(group::xack),
-        Cost::Arguments(2.0 * TREE_WRITE)),
+        Cost::Arguments(2.0 * TREE_WRITE)).reaching(reach::groups),
     row!(180 "xpending" -3, Flags::READONLY, ONE LOOK, Stream "5.0.0" "O(M log N)",
         "Lists or counts unacknowledged entries.",
         "key group [[IDLE min-idle-time] start end count [consumer]]", &[VARIES], Read(group::xpending),
@@ -84,18 +86,19 @@ pub(crate) const ROWS: &[Spec] = &[
         "Manages consumer groups.", "", &[], Node),
     row!(184 "xgroup|create" -5, GROW, SECOND INSERT, Stream "5.0.0" "O(log N)",
         "Creates a group.", "key groupname <id | $> [MKSTREAM] [ENTRIESREAD entries-read]",
-        &[], Mutate(group::create), Cost::Arguments(TREE_READ)),
+        &[], Mutate(group::create), Cost::Arguments(TREE_READ)).reaching(reach::groups),
     row!(185 "xgroup|setid" -5, Flags::WRITE, SECOND CHANGE, Stream "5.0.0" "O(log N)",
         "Sets the id after which a group reads.", "key groupname <id | $> [ENTRIESREAD entries-read]",
-        &[], Mutate(group::setid), Cost::Arguments(TREE_READ)),
+        &[], Mutate(group::setid), Cost::Arguments(TREE_READ)).reaching(reach::groups),
     row!(186 "xgroup|destroy" 4, Flags::WRITE, SECOND DELETE, Stream "5.0.0" "O(N)",
-        "Deletes a group.", "key groupname", &[], Mutate(group::destroy), Data(TREE_WRITE, group::destroy_cost)),
+        "Deletes a group.", "key groupname", &[], Mutate(group::destroy), Data(TREE_WRITE, group::destroy_cost))
+        .reaching(reach::groups),
     row!(187 "xgroup|createconsumer" 5, GROW, SECOND INSERT, Stream "6.2.0" "O(log N)",
         "Adds a consumer to a group.", "key groupname consumername", &[], Mutate(group::create_consumer),
-        Cost::Arguments(TREE_READ)),
+        Cost::Arguments(TREE_READ)).reaching(reach::groups),
     row!(188 "xgroup|delconsumer" 5, Flags::WRITE, SECOND DELETE, Stream "5.0.0" "O(M log N)",
         "Deletes a consumer and its unacknowledged deliveries.", "key groupname consumername",
-        &[], Mutate(group::delete_consumer), Data(TREE_WRITE, group::delete_consumer_cost)),
+        &[], Mutate(group::delete_consumer), Data(TREE_WRITE, group::delete_consumer_cost)).reaching(reach::groups),
     row!(189 "xgroup|help" 2, ALWAYS, NONE &[], Stream "5.0.0" "O(1)",
         "Lists the subcommands of XGROUP.", "", &[], Node),
     row!(190 "xinfo" -2, Flags::CONTAINER, NONE &[], Stream "5.0.0" "as its subcommands",

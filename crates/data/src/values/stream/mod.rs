@@ -9,6 +9,7 @@ pub(crate) mod value;
 use super::spec::{Commands, Description, Index, Layout, Newer, Rdb, Shape, TypeSpec, Waiters};
 use crate::command::cost::weights::{ITEM, TREE_READ};
 use crate::containers::packed;
+use crate::containers::tree::runs::Usage;
 use crate::events::Class;
 use crate::store::snapshot::records::{INDEX, Record};
 
@@ -18,6 +19,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     events: Class::Stream,
     // A client that is blocked in `XREADGROUP` gets an error once its stream is gone.
     may_spill: false,
+    runs: Some(Usage::Log),
     waiters: Waiters::ElementsOrReplacement,
     layout: Layout { shift_times: Some(value::shift_times), ..Layout::unpacked(Index::State) },
     commands: Commands { length: "XLEN", add: "XADD", shape: Shape::Entries },

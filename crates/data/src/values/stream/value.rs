@@ -215,7 +215,12 @@ impl Collection<'_> {
 
     /// The id of the first entry; 0 if there is none.
     pub(crate) fn first_id(&self) -> Id {
-        self.at(0).map_or(0, |(id, _)| u128_at(id, 0))
+        self.trees().and_then(|[entries, _]| entries.first_prefix()).unwrap_or(0)
+    }
+
+    /// Whether some entry has a greater id. It never needs the disk.
+    pub(crate) fn has_entry_after(&self, id: Id) -> bool {
+        self.trees().and_then(|[entries, _]| entries.last_prefix()).is_some_and(|last| last > id)
     }
 
     /// A number that no group or consumer of this stream has had.

@@ -23,6 +23,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     encoding,
     events: Class::String,
     may_spill: true,
+    runs: None,
     waiters: Waiters::None,
     layout: Layout::unpacked(Index::Unused),
     commands: Commands { length: "STRLEN", add: "SET", shape: Shape::String },

@@ -27,6 +27,7 @@ pub(super) static TYPE: TypeSpec = TypeSpec {
     encoding: |_, _| "raw",
     events: Class::Module,
     may_spill: true,
+    runs: None,
     waiters: Waiters::None,
     layout: Layout::unpacked(Index::Unused),
     commands: Commands { length: "FT.SUGLEN", add: "FT.SUGADD", shape: Shape::Suggestions },

@@ -66,7 +66,7 @@ pub(crate) fn flush(groups: &mut Groups, env: &mut Env<'_>) {
     limits::recount_if_due(groups, env);
     eviction::plan_if_due(groups, env);
     blocks::spill(env);
-    if !env.shared.spills.groups.is_empty() {
+    if env.shared.spills.is_in_use() {
         spills::request(groups, env);
     }
 }

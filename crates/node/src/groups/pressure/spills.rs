@@ -9,7 +9,7 @@ const WRITERS_MAX: usize = 4;
 /// Asks the replicas that have the most, and the longest unused, values in memory. It takes O(1) time unless there is a surplus.
 pub(super) fn request(groups: &mut Groups, env: &mut Env<'_>) {
     let (shared, now_ns) = (&mut *env.shared, env.context.now_ns);
-    shared.spills.update(&shared.options, shared.memory.budget().data, shared.used_memory);
+    shared.spills.update(&shared.options, shared.memory.budget(), &mut shared.used_memory);
     let (mut surplus_bytes, mut writers, mut candidates) = (shared.spills.surplus_bytes, 0, Vec::new());
     if surplus_bytes == 0 {
         return;

@@ -214,5 +214,7 @@ pub(super) fn remove_cost(meter: &Meter<'_>, by: By) -> Estimate {
     let ranks = bounds.ranks(&set);
     let changed = ranks.len().min(set.len() - ranks.len());
     let recorded_ns = if meter.store.has_feed() { cost::range_ns(&set, ranks.clone(), ITEM) } else { 0.0 };
-    Ok(changed as f64 * TREE_WRITE + recorded_ns + set.bytes_in(ranks) as f64 * 3.0 * FREED_BYTE)
+    // Each removal can rewrite a run of the index.
+    let disk_ns = (2.0 * cost::disk_ns(&set, set.len())).min(ranks.len() as f64 * RUN_ON_DISK);
+    Ok(changed as f64 * TREE_WRITE + recorded_ns + disk_ns + set.bytes_in(ranks) as f64 * 3.0 * FREED_BYTE)
 }

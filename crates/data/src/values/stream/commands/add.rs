@@ -3,6 +3,7 @@
 
 use super::delete::{Policy, References};
 use super::*;
+use crate::command::reach::Target;
 use crate::containers::packed;
 use crate::values::stream::value::producers::{EXPIRED_PER_RECORD, Message};
 
@@ -14,6 +15,16 @@ const DEFAULT_TRIM_LIMIT: usize = 100 * TRIM_UNIT;
 enum Threshold {
     MaxLen(usize),
     MinId(Id),
+}
+
+impl Threshold {
+    /// How many of the present entries are beyond it, once the stream has so many `further` ones.
+    fn beyond(self, stream: &Collection<'_>, further: usize) -> usize {
+        match self {
+            Threshold::MaxLen(len) => (stream.len() + further).saturating_sub(len),
+            Threshold::MinId(id) => stream.entry_ranks(id, Id::MAX).start,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -130,14 +141,14 @@ impl<'a> Options<'a> {
 
     /// The number of entries that trimming removes, unless `ACKED` spares some.
     fn excess(&self, stream: &Collection<'_>) -> usize {
-        let mut excess = match self.threshold {
-            None => return 0,
-            Some(Threshold::MaxLen(len)) => stream.len().saturating_sub(len),
-            Some(Threshold::MinId(id)) => stream.entry_ranks(id, Id::MAX).start,
-        };
+        self.threshold.map_or(0, |threshold| self.limited(threshold.beyond(stream, 0), stream, 0))
+    }
+
+    /// How many of `excess` entries `~` lets trimming remove, once the stream has so many `further` ones.
+    fn limited(&self, mut excess: usize, stream: &Collection<'_>, further: usize) -> usize {
         if self.approximate {
             excess = excess.min(self.limit.map_or(DEFAULT_TRIM_LIMIT, zero_is_all));
-            if excess < stream.len() && self.policy.unwrap_or_default() == Policy::KeepReferences {
+            if excess < stream.len() + further && self.policy.unwrap_or_default() == Policy::KeepReferences {
                 // Units are counted from the first entry ever added.
                 let gone = stream.header().added.saturating_sub(stream.len() as u64) % TRIM_UNIT as u64;
                 excess = excess.saturating_sub((gone as usize + excess) % TRIM_UNIT);
@@ -259,6 +270,27 @@ pub(super) fn xadd(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 pub(super) fn xtrim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let options = Options::parse(&mut Words::new(arguments, 2), false, write.revised)?;
     write.edit_stream(argument(arguments, 1), None, "xtrim", |stream| Ok(number(options.trim(stream))))
+}
+
+/// Only the runs at the end, and at the entry where trimming stops, are changed.
+pub(super) fn reach(target: &Target<'_>, is_add: bool) -> bool {
+    let mut words = Words::new(target.arguments(), 2);
+    let Ok(options) = Options::parse(&mut words, is_add, target.command.is_revised()) else { return true };
+    let stream = target.collection;
+    let further = usize::from(is_add);
+    let touch_border = |beyond: usize| {
+        let excess = options.limited(beyond, stream, further);
+        excess == 0 || target.items().touch(excess - 1..excess + 1)
+    };
+    let touch_borders = |threshold: Threshold| {
+        let beyond = threshold.beyond(stream, further);
+        // If all entries are below `MINID`, the new one may be too.
+        touch_border(beyond) && (beyond != stream.len() || touch_border(beyond + further))
+    };
+    options.policy.unwrap_or_default() == Policy::KeepReferences
+        && target.items().touch(stream.end(further, true))
+        && options.threshold.is_none_or(touch_borders)
+        && super::reach::groups(target)
 }
 
 pub(super) fn cost(meter: &Meter<'_>, is_add: bool) -> Estimate {

@@ -1,0 +1,239 @@
+//! A collection whose runs are on disk behaves as one in memory, and a command reads only the runs that it uses.
+
+use keypact_data::Loader;
+use keypact_data::internal::spill::{Needs, SpillArea, unless_read_fails};
+
+use crate::feed::{AMPLE_BYTES, records_from, with_feed};
+use crate::replica::{Replica, command, parse, restore};
+use crate::spill::{Disk, next_chunk, spill_all};
+use crate::story::render;
+use crate::workload::{Workload, seeds};
+
+/// The items of each collection in the tests with runs of the real size.
+const ITEMS: usize = 30_000;
+const KEYS: [&str; 5] = ["list0", "hash0", "set0", "zset0", "stream0"];
+
+/// Adds `count` items to a collection of each type. The values have `value_bytes`, and the members are those of the workload.
+fn fill(replica: &mut Replica, count: usize, value_bytes: usize) {
+    let numbers: Vec<usize> = (0..count).collect();
+    for batch in numbers.chunks(200) {
+        let words =
+            |word: &dyn Fn(usize) -> String| batch.iter().map(|n| word(*n)).collect::<Vec<_>>().join(" ");
+        let padding = if value_bytes > 20 { value_bytes } else { 0 };
+        replica.run(&format!("RPUSH list0 {}", words(&|n| format!("m{n:0padding$}"))));
+        replica.run(&format!("HSET hash0 {}", words(&|n| format!("m{n} {n:0value_bytes$}"))));
+        replica.run(&format!("SADD set0 {}", words(&|n| format!("m{n:0padding$}"))));
+        replica.run(&format!("ZADD zset0 {}", words(&|n| format!("{} m{n:0padding$}", n * 7 % count))));
+    }
+    for n in numbers {
+        replica.run(&format!("XADD stream0 0-{} f {n:0value_bytes$}", n + 1));
+    }
+}
+
+/// A partition with runs of the real size, all on disk.
+fn with_large_collections() -> (Replica, SpillArea, Disk) {
+    let (mut replica, disk) = (Replica::new(), Disk::default());
+    let area = SpillArea::new(Box::new(disk.clone()), false);
+    replica.partition.spiller().allow_spills(&area);
+    fill(&mut replica, ITEMS, 100);
+    spill_all(&mut replica);
+    (replica, area, disk)
+}
+
+/// Runs a command as a node does. Returns the reply and the bytes that were read for it.
+fn run_counting(replica: &mut Replica, area: &SpillArea, line: &str) -> (String, u64) {
+    let (command, before) = (command(line), area.counts().read_bytes);
+    let reply = match command.spec().is_write() {
+        true => replica.reply(&command),
+        false => render(&replica.partition.spiller().load_and_read(0, &command), false),
+    };
+    (reply, area.counts().read_bytes - before)
+}
+
+#[test]
+fn random_commands_have_the_same_results_and_read_only_when_that_was_predicted() {
+    let (mut predicted, mut unpredicted) = (0, 0);
+    for seed in seeds(24) {
+        let mut workload = Workload::new(seed, false);
+        let has_feed = seed % 3 == 0;
+        let [mut plain, mut cold] =
+            [(); 2].map(|()| if has_feed { with_feed(AMPLE_BYTES) } else { Replica::new() });
+        let (area, _) = crate::spill::attach(&mut cold);
+        area.limit_cache([0, 4 << 10, 64 << 10, 4 << 20][workload.below(4)]);
+        for step in 0..500 {
+            if step % 100 == 0 {
+                [&mut plain, &mut cold].into_iter().for_each(|replica| fill(replica, 400, 8));
+                spill_all(&mut cold);
+            }
+            let words = workload.command();
+            let Ok(mut command) = parse(&words) else { continue };
+            command.revise();
+            plain.now_ms += [1, 1, 1, 900][workload.below(4)];
+            cold.now_ms = plain.now_ms;
+            if workload.below(2) == 0 {
+                let loaded = cold.partition.storage().needs(&command).into_checking_load().run();
+                assert!(!loaded.is_too_large(), "seed {seed}: {words:?}");
+                cold.partition.spiller().install(loaded);
+            }
+            let before = area.counts().read_bytes;
+            let mut needs = Needs::new(&cold.partition.storage());
+            needs.add(&command);
+            needs.add_expiry(cold.now_ms);
+            let is_predicted = !needs.is_empty();
+            drop(needs);
+            assert!(cold.partition.estimates().cost_ns(&command) > 0);
+            assert_eq!(area.counts().read_bytes, before, "seed {seed}: a prediction has read for {words:?}");
+            assert_eq!(cold.reply(&command), plain.reply(&command), "seed {seed}, step {step}: {words:?}");
+            assert!(
+                is_predicted || area.counts().read_bytes == before,
+                "seed {seed}, step {step}: {words:?}"
+            );
+            *(if is_predicted { &mut predicted } else { &mut unpredicted }) += 1;
+            if workload.below(3) == 0 {
+                spill_all(&mut cold);
+            }
+            assert_eq!(cold.partition.memory_bytes(), plain.partition.memory_bytes());
+        }
+        cold.partition.assert_invariants();
+        assert_eq!((cold.partition.state_hash(), area.failure()), (plain.partition.state_hash(), None));
+        if has_feed {
+            assert!(records_from(&cold, 0) == records_from(&plain, 0), "seed {seed}");
+        }
+    }
+    assert!(predicted > 100 && unpredicted > 100, "{predicted} and {unpredicted}");
+}
+
+#[test]
+fn a_command_reads_only_the_part_that_it_uses() {
+    let (mut replica, area, _) = with_large_collections();
+    let mut plain = Replica::new();
+    fill(&mut plain, ITEMS, 100);
+    let resident_bytes = replica.partition.storage().occupancy().resident_bytes;
+    assert!(resident_bytes < plain.partition.memory_bytes() / 20, "{resident_bytes}");
+    let member = format!("m{:0100}", 12_345);
+    let expectations = [
+        (0, "LLEN list0".to_owned()),
+        (0, "HLEN hash0".to_owned()),
+        (0, "ZCARD zset0".to_owned()),
+        (0, "XLEN stream0".to_owned()),
+        (32, "HGET hash0 m777".to_owned()),
+        (64, "HSET hash0 m20000 new".to_owned()),
+        (32, format!("SISMEMBER set0 {member}")),
+        (128, format!("ZADD zset0 5 {member}")),
+        (64, "ZRANGE zset0 15000 15009".to_owned()),
+        (128, "LINDEX list0 15000".to_owned()),
+        (128, "RPUSH list0 last".to_owned()),
+        (128, "LPOP list0".to_owned()),
+        (256, "LTRIM list0 5000 -5000".to_owned()),
+        (128, "XRANGE stream0 0-20000 + COUNT 5".to_owned()),
+        (128, "XADD stream0 1-1 f v".to_owned()),
+        (256, "XTRIM stream0 MAXLEN 100".to_owned()),
+        (64, "HSCAN hash0 0".to_owned()),
+        (0, "RENAME set0 other".to_owned()),
+        (0, "COPY zset0 copy".to_owned()),
+        (0, "PEXPIRE list0 100000".to_owned()),
+        (0, "DEL hash0".to_owned()),
+    ];
+    for (kib_max, line) in expectations {
+        let (reply, read_bytes) = run_counting(&mut replica, &area, &line);
+        assert_eq!(reply, plain.run(&line), "{line}");
+        assert!(read_bytes <= kib_max << 10, "{line} has read {read_bytes} bytes");
+    }
+}
+
+#[test]
+fn a_command_that_needs_too_much_is_refused_early() {
+    let (mut replica, area, _) = with_large_collections();
+    area.limit_commands(512 << 10);
+    for line in
+        ["LRANGE list0 0 -1", "HGETALL hash0", "SMEMBERS set0", "ZRANGE zset0 0 -1", "XRANGE stream0 - +"]
+    {
+        let (reply, read_bytes) = run_counting(&mut replica, &area, line);
+        assert!(reply.contains("OOM the command needs more") && read_bytes < 1 << 20, "{line}: {read_bytes}");
+    }
+    let is_refused =
+        |line| replica.partition.storage().needs(&command(line)).into_checking_load().run().is_too_large();
+    for line in ["LPOP list0 30000", "SINTERSTORE other set0 set0", "ZRANGESTORE other zset0 0 -1"] {
+        assert!(is_refused(line), "{line}");
+    }
+    for line in ["LPOP list0 100", "LREM list0 0 absent", "LTRIM list0 0 0", "ZREMRANGEBYRANK zset0 5 -5"] {
+        assert!(!is_refused(line), "{line}");
+    }
+    assert_eq!(run_counting(&mut replica, &area, "LPOS list0 absent").0, replica.run("GET absent"));
+}
+
+#[test]
+fn a_write_to_all_runs_does_not_bring_them_all_into_memory() {
+    let (mut plain, mut cold) = (Replica::new(), Replica::new());
+    crate::spill::attach(&mut cold);
+    [&mut plain, &mut cold].into_iter().for_each(|replica| fill(replica, 3_000, 100));
+    spill_all(&mut cold);
+    let fields: Vec<String> = (0..3_000).map(|n| format!("m{n} {:0100}", n + 1)).collect();
+    for line in [format!("HSET hash0 {}", fields.join(" ")), "ZREMRANGEBYRANK zset0 5 2500".to_owned()] {
+        assert_eq!(cold.run(&line), plain.run(&line));
+        let spillable_bytes = cold.partition.storage().occupancy().spillable_bytes;
+        assert!(spillable_bytes < 64 << 10, "{spillable_bytes}");
+    }
+    cold.partition.assert_invariants();
+    assert_eq!(cold.partition.state_hash(), plain.partition.state_hash());
+}
+
+#[test]
+fn removed_items_give_their_space_back() {
+    let mut replica = Replica::new();
+    let (area, disk) = crate::spill::attach(&mut replica);
+    fill(&mut replica, 3_000, 100);
+    spill_all(&mut replica);
+    let full_bytes = area.counts().file_bytes;
+    for line in [
+        "LTRIM list0 0 99",
+        "XTRIM stream0 MAXLEN 100",
+        "ZREMRANGEBYRANK zset0 100 -1",
+        "SPOP set0 2900",
+        "DEL hash0",
+    ] {
+        replica.run(line);
+        replica.partition.reclaim(usize::MAX);
+        spill_all(&mut replica);
+    }
+    assert!(area.counts().file_bytes < full_bytes / 10, "{} of {full_bytes}", area.counts().file_bytes);
+    replica.run(&format!("DEL {}", KEYS.join(" ")));
+    replica.partition.reclaim(usize::MAX);
+    spill_all(&mut replica);
+    assert_eq!(disk.with(|files| files.len()), 0);
+}
+
+#[test]
+fn a_snapshot_keeps_its_runs_and_is_loaded_within_its_memory() {
+    let (mut replica, area, _) = with_large_collections();
+    let hash = replica.partition.state_hash();
+    replica.partition.begin_snapshot();
+    let mut chunks = Vec::new();
+    for key in KEYS {
+        chunks.extend(next_chunk(&mut replica.partition));
+        replica.run(&format!("DEL {key}"));
+        spill_all(&mut replica);
+    }
+    chunks.extend(core::iter::from_fn(|| next_chunk(&mut replica.partition)));
+    assert_eq!(restore(&chunks).state_hash(), hash);
+
+    let (mut loader, before) = (Loader::spilling(area.clone(), 256 << 10), area.counts().file_bytes);
+    for chunk in chunks {
+        loader.chunk(chunk).unwrap();
+        loader.plan_spill().into_iter().for_each(|spill| drop(loader.finish_spill(spill.run())));
+    }
+    let loaded = loader.finish().unwrap();
+    let spillable_bytes = loaded.storage().occupancy().spillable_bytes;
+    assert!(spillable_bytes < loaded.memory_bytes() / 4, "{spillable_bytes}");
+    assert!(loaded.state_hash() == hash && area.counts().file_bytes > before);
+}
+
+#[test]
+fn a_damaged_run_is_a_failure_and_not_a_missing_item() {
+    let (mut replica, area, disk) = with_large_collections();
+    disk.with(|files| {
+        files.values_mut().flat_map(|file| file.iter_mut().step_by(1_000)).for_each(|byte| *byte ^= 1)
+    });
+    assert_eq!(unless_read_fails(|| run_counting(&mut replica, &area, "HGET hash0 m777")), None);
+    assert!(area.failure().is_some_and(|failure| failure.contains("checksum")));
+}
