@@ -43,9 +43,9 @@ use self::peers::PeerWatch;
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::themes::{CueWatch, Theme};
 use self::workloads::{
-    Announcements, Bank, COMMAND_TIMEOUT_MS, Cursors, Deadlines, Definitions, Documents, Evictions, Filters,
-    Histories, Mirrors, Panics, Queues, Quotas, Resends, Revisions, Revocations, StopWatch, Temporaries,
-    Users,
+    Announcements, Backlogs, Bank, COMMAND_TIMEOUT_MS, Cursors, Deadlines, Definitions, Documents, Evictions,
+    Filters, Histories, Mirrors, Panics, Queues, Quotas, Resends, Revisions, Revocations, StopWatch,
+    Temporaries, Users,
 };
 use super::caching::{CachedKeyspace, CachingWorkload};
 use super::keyspace::Replication;
@@ -82,6 +82,7 @@ const CHECKED: &[&str] = &[
     "query-timed-out",
     "cursor-read-to-end",
     "queue-drained",
+    "backlog-checked",
     "mirror-compared",
     "cached-value-confirmed",
     "cache-size-checked",
@@ -381,6 +382,9 @@ fn assemble_clients(stage: Stage, theme: Option<&dyn Theme>, random: &mut Random
         clients,
         (has_temporaries && theme.is_none() && any(&[Feature::Documents])).then(|| Temporaries::new(stage())),
     );
+    let has_backlogs =
+        shared.borrow().variations.has_backlogs && theme.is_none() && !any(&[Feature::Upgrade]);
+    add(clients, (has_backlogs && any(&[Feature::Storage])).then(|| Backlogs::new(stage())));
     if let Some(theme) = theme {
         theme.add_clients(clients, &shared, random);
     }

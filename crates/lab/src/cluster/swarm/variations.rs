@@ -20,6 +20,8 @@ pub(super) struct Variations {
     pub(super) strains_search: bool,
     /// The workload of documents is joined by that of temporary indexes.
     pub(super) has_temporaries: bool,
+    /// Disk keyspaces get collections that leave memory in runs.
+    pub(super) has_backlogs: bool,
 }
 
 impl Variations {
@@ -35,6 +37,7 @@ impl Variations {
             released_version: if chance(930, 500_000) { 4 } else { 3 },
             strains_search: chance(1021, 500_000),
             has_temporaries: chance(139, 700_000),
+            has_backlogs: chance(79, 400_000),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The applications of scenario `swarm`. Those for tracking and topics are the workloads of scenarios `caching` and `topics`.
 
 mod announcements;
+mod backlogs;
 mod bank;
 mod cursors;
 mod deadlines;
@@ -20,6 +21,7 @@ mod temporaries;
 mod users;
 
 pub(super) use self::announcements::Announcements;
+pub(super) use self::backlogs::Backlogs;
 pub(super) use self::bank::Bank;
 pub(super) use self::cursors::Cursors;
 pub(super) use self::deadlines::Deadlines;
