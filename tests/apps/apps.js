@@ -58,6 +58,8 @@ async function clientSideCache(fault) {
   }
 }
 
+const payload = (number) => String(number).padStart(8, '0').repeat(Number(process.env.JOB_BYTES) / 8);
+
 const apps = {
   async 'sentinel-ioredis'() {
     const hangs = { failoverDetector: true, sentinelCommandTimeout: 500, disconnectTimeout: 100 };
@@ -197,6 +199,37 @@ const apps = {
     const jobs = await Promise.all([...acknowledged.keys()].map((id) => queue.getJob(id)));
     const results = new Map(jobs.map((job) => [job?.id, job?.returnvalue]));
     same([...acknowledged].filter(([id, n]) => results.get(id) !== n * 2), []);
+  },
+
+  async 'bullmq-enqueue'() {
+    const queue = new (require('bullmq').Queue)('backlog', { connection: { host, port } }).on('error', fail);
+    let next = 0;
+    const produce = async () => {
+      while (next < Number(process.env.JOBS)) {
+        const number = next++;
+        await queue.add('record', { number, text: payload(number) });
+      }
+    };
+    await Promise.all(Array.from({ length: 50 }, produce));
+  },
+
+  // Every job of bullmq-enqueue must complete, with its payload intact.
+  async 'bullmq-drain'() {
+    const { Queue, Worker } = require('bullmq');
+    const options = { connection: { host, port } };
+    const jobs = Number(process.env.JOBS);
+    const queue = new Queue('backlog', options).on('error', fail);
+    same(await queue.getWaitingCount(), jobs);
+    const intact = new Set();
+    const record = async ({ data }) => {
+      if (data.text === payload(data.number)) intact.add(data.number);
+    };
+    new Worker('backlog', record, { ...options, concurrency: 50 }).on('error', fail);
+    while (await queue.getJobCountByTypes('waiting', 'active', 'delayed')) {
+      await new Promise((resolve) => setTimeout(resolve, 100));
+    }
+    same(intact.size, jobs);
+    same(await queue.getJobCounts('completed', 'failed'), { completed: jobs, failed: 0 });
   },
 
   // Adds and completes JOBS jobs, 50 at a time each, and stores their rate for benches/bullmq.py.

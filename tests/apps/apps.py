@@ -184,6 +184,24 @@ def celery_failover():
     failover(500, touch.delay, [sys.executable, *f"-m celery -A celery_tasks worker -c 2 -n {RUN}@apps".split()])
 
 
+def celery_enqueue():
+    tasks = celery_tasks()
+    for number in range(int(os.environ["JOBS"])):
+        tasks.record.delay(number, tasks.payload(number))
+
+
+def celery_drain():
+    """Every job of celery-enqueue must run."""
+    celery_tasks()
+    jobs, r = int(os.environ["JOBS"]), redis.Redis(HOST, PORT)
+    same(r.llen("celery"), jobs)
+    with tempfile.TemporaryDirectory() as directory:
+        command = [sys.executable, *f"-m celery -A celery_tasks worker -c 2 -n {RUN}@apps".split()]
+        subprocess.Popen(command, env=os.environ | {"RECORDS": directory})
+        until("an empty queue", lambda: r.llen("celery") == 0, int(os.environ.get("APP_SECONDS", 60)))
+        until("all jobs", lambda: len(os.listdir(directory)) == jobs, 50)
+
+
 def rq_failover():
     from rq import Queue
 

@@ -18,6 +18,17 @@ def touch(path):
     open(path, "w").close()
 
 
+def payload(number):
+    return f"{number:08}" * (int(os.environ["JOB_BYTES"]) // 8)
+
+
+@app.task(ignore_result=True)
+def record(number, text):
+    """Creates a file for the job, if its payload is intact."""
+    assert text == payload(number)
+    open(f"{os.environ['RECORDS']}/{number}", "w").close()
+
+
 @app.task
 def total(numbers):
     return sum(numbers)
