@@ -131,7 +131,7 @@ impl Supplier for Partition {
             Wanted::Idle(name, min_idle_ms) => stream.and_then(|stream| {
                 Some(stream.idle_count(stream.group(name)?, view.now_ms.saturating_sub(*min_idle_ms)))
             }),
-            _ => after.map(|id| stream.map_or(0, |stream| stream.ranks_after(id).len())),
+            _ => after.map(|id| stream.map_or(0, |stream| stream.count_after(id))),
         };
         let grows_after = after.map(|id| id.max(last_id.unwrap_or(0)));
         Supply { elements: elements.map(|elements| elements as u64), last_id, grows_after }

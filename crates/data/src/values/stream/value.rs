@@ -21,6 +21,7 @@ mod tests;
 use core::ops::Range;
 
 use crate::containers::tree::MIN_BULK_ITEMS;
+use crate::containers::tree::runs::access;
 use crate::containers::{Joined, join, tail, u64_at, u128_at};
 use crate::values::collection::Collection;
 use index::{few_with_prefix, remove_with_prefix, take, update};
@@ -221,6 +222,15 @@ impl Collection<'_> {
     /// Whether some entry has a greater id. It never needs the disk.
     pub(crate) fn has_entry_after(&self, id: Id) -> bool {
         self.trees().and_then(|[entries, _]| entries.last_prefix()).is_some_and(|last| last > id)
+    }
+
+    /// The number of entries with a greater id. It never needs the disk, and so may count the other entries of one run too.
+    pub(crate) fn count_after(&self, id: Id) -> usize {
+        match self.has_runs() {
+            false => self.ranks_after(id).len(),
+            true if !self.has_entry_after(id) => 0,
+            true => access::estimate(|| self.ranks_after(id).len()).unwrap_or(0).max(1),
+        }
     }
 
     /// A number that no group or consumer of this stream has had.
