@@ -15,7 +15,7 @@ use crate::memory::Budget;
 
 /// The values may exceed their memory by a sixteenth of the limit, or by this much, before writes wait.
 const SLACK_BYTES_MIN: u64 = 8 << 20;
-/// The cache may always have this much. That makes values leave, and so lets it grow.
+/// The cache may always have this much, or a sixteenth of a small limit. That makes values leave, and so lets it grow.
 const CACHE_BYTES_MIN: u64 = 4 << 20;
 /// Tests give the values a few bytes. Their cache has this multiple of those, so that it can hold a few runs.
 const TEST_CACHE_FACTOR: u64 = 16;
@@ -93,7 +93,7 @@ impl Spills {
         area.limit_commands(budget.collection_bytes());
         area.limit_cache(match options.resident_value_bytes {
             Some(bytes) => bytes.saturating_mul(TEST_CACHE_FACTOR),
-            None => allowed_bytes.saturating_sub(value_bytes) + CACHE_BYTES_MIN,
+            None => allowed_bytes.saturating_sub(value_bytes) + CACHE_BYTES_MIN.min(limit_bytes / 16),
         });
         let before = core::mem::replace(&mut self.cache_bytes, area.cache_bytes());
         *used_bytes = *used_bytes - before + self.cache_bytes;
