@@ -20,7 +20,7 @@ pub(super) struct Leaf {
 
 impl Leaf {
     /// Searches exponentially from `guess`, which touches fewer cache lines, and bisects once the key is bracketed.
-    #[inline]
+    #[inline(always)]
     pub(super) fn search(&self, key: &[u8], guess: Option<usize>) -> (usize, Option<&[u8]>) {
         let (mut low, mut high) = (0, self.starts.len());
         self.prefetch_around(guess.unwrap_or(high / 2));
