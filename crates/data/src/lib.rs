@@ -156,7 +156,7 @@ pub mod internal {
             Block, BlockStream, BlockUse, PinnedBlock, SpillArea, SpillCounts, SpillDisk, Spool,
         };
         pub use crate::store::EmptyTable;
-        pub use crate::store::spill::{Load, Loaded, Needs, Occupancy, PinnedFiles, Spill, Spilled};
+        pub use crate::store::spill::{Load, Loaded, Needs, Occupancy, PinnedFiles, Spill, Spilled, Verdict};
     }
 
     pub mod values {

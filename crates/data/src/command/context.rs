@@ -206,6 +206,7 @@ impl<'a> View<'a> {
         collection: &Collection<'_>,
         ranks: Range<usize>,
     ) -> Result<(), ErrorReply> {
+        collection.require_room_for(ranks.clone());
         if !self.reply_fits(collection.memory_bytes() as u64 + ranks.len() as u64 * ELEMENT_BYTES) {
             self.check_reply_size(
                 collection.range(ranks, false).map(|(key, value)| key.len() + value.len()),

@@ -254,7 +254,7 @@ fn execute_within_memory(write: &mut Write<'_>, command: &Command, tally: &mut T
         return reply.unwrap_or_else(|too_large| write.store.refuse_read(too_large));
     }
     // A write cannot be ended halfway.
-    match write.store.storage().needs(command).check_memory() {
+    match write.store.storage().needs(command).check_memory(command) {
         Ok(()) => write.execute_part(command, tally),
         Err(too_large) => ErrorReply::from(too_large).into(),
     }

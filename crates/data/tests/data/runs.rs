@@ -1,7 +1,9 @@
 //! A collection whose runs are on disk behaves as one in memory, and a command reads only the runs that it uses.
 
-use keypact_data::Loader;
-use keypact_data::internal::spill::{Needs, SpillArea, unless_read_fails};
+use keypact_data::internal::feed::{self, Setting};
+use keypact_data::internal::spill::{Needs, SpillArea, Verdict, unless_read_fails};
+use keypact_data::internal::{Supplier, Wanted};
+use keypact_data::{Loader, entry};
 
 use crate::feed::{AMPLE_BYTES, records_from, with_feed};
 use crate::replica::{Replica, command, parse, restore};
@@ -50,6 +52,15 @@ fn run_counting(replica: &mut Replica, area: &SpillArea, line: &str) -> (String,
     (reply, area.counts().read_bytes - before)
 }
 
+/// The verdict on a write, or on a transaction of several commands.
+fn verdict(replica: &Replica, lines: &[&str]) -> Verdict {
+    let write = match &lines.iter().map(|line| command(line)).collect::<Vec<_>>()[..] {
+        [write] => write.clone(),
+        commands => entry::batch(None, commands),
+    };
+    replica.partition.storage().needs(&write).into_checking_load(&write).run().verdict()
+}
+
 #[test]
 fn random_commands_have_the_same_results_and_read_only_when_that_was_predicted() {
     let (mut predicted, mut unpredicted) = (0, 0);
@@ -71,8 +82,8 @@ fn random_commands_have_the_same_results_and_read_only_when_that_was_predicted()
             plain.now_ms += [1, 1, 1, 900][workload.below(4)];
             cold.now_ms = plain.now_ms;
             if workload.below(2) == 0 {
-                let loaded = cold.partition.storage().needs(&command).into_checking_load().run();
-                assert!(!loaded.is_too_large(), "seed {seed}: {words:?}");
+                let loaded = cold.partition.storage().needs(&command).into_checking_load(&command).run();
+                assert_ne!(loaded.verdict(), Verdict::TooLarge, "seed {seed}: {words:?}");
                 cold.partition.spiller().install(loaded);
             }
             let before = area.counts().read_bytes;
@@ -151,15 +162,57 @@ fn a_command_that_needs_too_much_is_refused_early() {
         let (reply, read_bytes) = run_counting(&mut replica, &area, line);
         assert!(reply.contains("OOM the command needs more") && read_bytes < 1 << 20, "{line}: {read_bytes}");
     }
-    let is_refused =
-        |line| replica.partition.storage().needs(&command(line)).into_checking_load().run().is_too_large();
     for line in ["LPOP list0 30000", "SINTERSTORE other set0 set0", "ZRANGESTORE other zset0 0 -1"] {
-        assert!(is_refused(line), "{line}");
+        assert_eq!(verdict(&replica, &[line]), Verdict::TooLarge, "{line}");
     }
     for line in ["LPOP list0 100", "LREM list0 0 absent", "LTRIM list0 0 0", "ZREMRANGEBYRANK zset0 5 -5"] {
-        assert!(!is_refused(line), "{line}");
+        assert_eq!(verdict(&replica, &[line]), Verdict::Fits, "{line}");
     }
     assert_eq!(run_counting(&mut replica, &area, "LPOS list0 absent").0, replica.run("GET absent"));
+}
+
+#[test]
+fn the_commands_of_a_transaction_are_checked_in_order_and_together() {
+    let (replica, area, _) = with_large_collections();
+    area.limit_commands(2 << 20);
+    assert_eq!(verdict(&replica, &["RENAME list0 new"]), Verdict::SharesRuns);
+    assert_eq!(verdict(&replica, &["RENAME list0 new", "LRANGE new 0 9"]), Verdict::SharesRuns);
+    assert_eq!(verdict(&replica, &["RENAME list0 new", "LRANGE new 0 -1", "DEL new"]), Verdict::TooLarge);
+    assert_eq!(verdict(&replica, &["LRANGE list0 0 4999", "LTRIM list0 5000 -1"]), Verdict::Fits);
+    assert_eq!(verdict(&replica, &["LPOP list0 12000"]), Verdict::Fits);
+    assert_eq!(verdict(&replica, &["LPOP list0 12000"; 2]), Verdict::TooLarge);
+    // The main thread does not look at so many commands.
+    let mut many = vec!["MSET a 1 b 2"; 5_000];
+    many.push("LRANGE list0 0 -1");
+    assert_eq!(verdict(&replica, &many), Verdict::TooLarge);
+}
+
+#[test]
+fn what_a_feed_would_record_counts_towards_the_limit() {
+    let (mut replica, area, _) = with_large_collections();
+    area.limit_commands(512 << 10);
+    assert!(replica.apply(&feed::configure(Setting { version: 1, limit_bytes: AMPLE_BYTES })).is_ok());
+    for lines in [
+        &["ZREMRANGEBYSCORE zset0 -inf +inf"][..],
+        &["SET a 1", "ZREMRANGEBYRANK zset0 0 -2"],
+        &["RENAME set0 new"],
+    ] {
+        assert_eq!(verdict(&replica, lines), Verdict::TooLarge, "{lines:?}");
+    }
+    assert_eq!(verdict(&replica, &["ZREMRANGEBYRANK zset0 0 999"]), Verdict::Fits);
+}
+
+/// The main thread asks this for blocked clients. Seeds 1221 and 1229 of `swarm` found that it read the disk.
+#[test]
+fn the_entries_for_a_blocked_consumer_are_counted_without_the_disk() {
+    let (mut replica, area, _) = with_large_collections();
+    replica.run("XGROUP CREATE stream0 workers 0-20000");
+    spill_all(&mut replica);
+    let before = area.counts().read_bytes;
+    let count = |wanted| replica.partition.supply(b"stream0", &wanted, 0).elements.unwrap();
+    assert!((10_000..11_000).contains(&count(Wanted::Undelivered("workers".into()))));
+    assert!(count(Wanted::After(ITEMS as u128 - 1)) > 0);
+    assert_eq!((count(Wanted::After(ITEMS as u128)), area.counts().read_bytes), (0, before));
 }
 
 #[test]

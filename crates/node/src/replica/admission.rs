@@ -136,6 +136,8 @@ reasons! {
     Staging { stage: Access, reads: Never, writes: Never },
     /// A job has the partition, the replica has stopped, or the group uses gossip.
     NoPartition { stage: Access, reads: PerCommand, writes: PerRun },
+    /// A large collection on disk is on its way to another key.
+    Rename { stage: Access, reads: Never, writes: PerRun },
     /// Values may have to be loaded first. The short path has the exact test, `ColdValue`.
     DiskKeyspace { stage: Access, reads: Never, writes: Never },
     /// Transactions have locks, or may have some that a new leader does not know yet.
@@ -176,6 +178,7 @@ impl Reason {
             Reason::Throttled => ownership.slows_writes(context.now_ns),
             Reason::Staging => replica.scripts.is_staging(),
             Reason::NoPartition => core.partition().is_none(),
+            Reason::Rename => replica.renames.is_in_flight(),
             Reason::DiskKeyspace => replica.residency.is_on_disk(),
             Reason::Locks => replica.locks.is_recovering() || replica.locks.has_locks(core),
             Reason::BlockedClients => replica.waiters.has_any(),
@@ -299,6 +302,7 @@ impl Replica {
                 !needs_tick
             }
             Reason::NoPartition => !core.partition.waits_for_return(origin),
+            Reason::Rename => self.renames.admits(origin, head.is_write),
             Reason::DiskKeyspace => self.misses.admits(origin, command, core, env),
             Reason::Locks => self.locks.admits(origin, command, freshness, core, &self.staleness, env),
             Reason::BlockedClients => {

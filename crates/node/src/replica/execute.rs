@@ -7,7 +7,7 @@
 //! Invariant: a write is reported as applied only after its entry was delivered, and as not applied only if it had no effect.
 
 use keypact_data::internal::sequence;
-use keypact_data::internal::spill::TOO_LARGE_FOR_MEMORY;
+use keypact_data::internal::spill::{TOO_LARGE_FOR_MEMORY, Verdict};
 use keypact_data::{Command, Flags, Partition, once, script};
 use keypact_protocol::{Draft, DraftArena, Refusal, Reply, Request, RequestId};
 use keypact_resp::Value;
@@ -142,18 +142,20 @@ impl Replica {
         let command = write.command;
         let is_repeat =
             |partition: &Partition| partition.is_repeat(command, self.core.context(env.context).wall_ms);
-        let is_too_large = self.misses.refuses(origin);
-        let is_out_of_memory = || {
-            Reason::OutOfMemory.applies(self, write, env.shared)
-                && command.spec().flags.contains(Flags::DENYOOM)
-        };
-        if (is_too_large || is_out_of_memory())
+        match self.misses.verdict(origin) {
+            Verdict::TooLarge if !self.core.partition().is_some_and(is_repeat) => {
+                return Some(Ending::Reply(refusal_as_too_large(command), None));
+            }
+            Verdict::SharesRuns => self.renames.begin(origin),
+            Verdict::TooLarge | Verdict::Fits => {}
+        }
+        if Reason::OutOfMemory.applies(self, write, env.shared)
+            && command.spec().flags.contains(Flags::DENYOOM)
             && !self.core.partition().is_some_and(is_repeat)
             // Its first copy may be in the log.
             && !is_resent_write(command)
         {
-            let error = if is_too_large { TOO_LARGE_FOR_MEMORY.into() } else { errors::out_of_memory() };
-            return Some(Ending::Reply(error, None));
+            return Some(Ending::Reply(errors::out_of_memory(), None));
         }
         if Reason::FeedSetting.applies(self, write, env.shared)
             && !self.log_feed_setting(env)
@@ -417,6 +419,19 @@ impl Replica {
 #[inline]
 pub(crate) fn is_resent_write(command: &Command) -> bool {
     command.sequence().is_some_and(|sequence| sequence.is_resend()) && command.spec().is_write()
+}
+
+/// The reply to a write that needs too much of a collection on disk. Only an entry could tell whether an earlier copy was applied.
+#[cold]
+fn refusal_as_too_large(command: &Command) -> Value {
+    if !is_resent_write(command) {
+        return TOO_LARGE_FOR_MEMORY.into();
+    }
+    Value::error(
+        "UNCERTAIN",
+        "the command had to be sent again, and now needs more of a collection on disk than fits in memory; \
+         it may or may not have been applied; read before you try again",
+    )
 }
 
 /// Encodes a command as the payload of an entry.

@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use keypact_data::Command;
-use keypact_data::internal::spill::{Load, Loaded, Needs};
+use keypact_data::internal::spill::{Load, Loaded, Needs, Verdict};
 use keypact_protocol::GroupId;
 
 use super::loan::overdue_ns;
@@ -27,6 +27,7 @@ use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
 use crate::notices::Notice;
 use crate::table::Table;
+use crate::units::MS;
 
 /// A read with more arguments is not answered on clones.
 const DETACHED_ARGUMENTS_MAX: usize = 512;
@@ -46,7 +47,7 @@ enum Waiter {
 
 struct Wait {
     jobs: usize,
-    is_too_large: bool,
+    verdict: Verdict,
     began_ns: u64,
     overdue_ns: u64,
 }
@@ -70,10 +71,10 @@ impl MissTally {
 pub(crate) struct Misses {
     jobs: BTreeMap<JobId, Waiter>,
     waits: Table<Waiter, Wait>,
-    /// The streams whose loads have ended in this batch, each with whether its command is too large.
-    served: Vec<(Origin, bool)>,
-    /// The stream whose command was admitted last, if that is too large.
-    refused: Option<Origin>,
+    /// The streams whose loads have ended in this batch, each with the verdict on its command.
+    served: Vec<(Origin, Verdict)>,
+    /// The same for the stream whose command was admitted last, if that has waited.
+    admitted: Option<(Origin, Verdict)>,
     /// The last entry that has waited for a load.
     served_index: u64,
     module_loads: u64,
@@ -85,19 +86,18 @@ impl Misses {
     fn start(&mut self, waiter: Waiter, load: Load, core: &mut Core, env: &mut Env<'_>) -> bool {
         let mut wait = Wait {
             jobs: 0,
-            is_too_large: false,
+            verdict: Verdict::Fits,
             began_ns: env.now_ns(),
             overdue_ns: overdue_ns(load.cost_ns(), env),
         };
         // A restart reads the same values when it applies the entries.
         core.applied_cost_ns = core.applied_cost_ns.wrapping_add(load.cost_ns());
         for part in load.split(JOBS_PER_LOAD) {
-            self.jobs.insert(
-                env.shared
-                    .jobs
-                    .submit(Owner::SpillFiles(core.group), Lane::Misses, part.cost_ns(), || part.run()),
-                waiter,
-            );
+            // Long work needs a core and much memory, and must not hold up the misses of other keyspaces.
+            let lane = if part.work_ns() < MS { Lane::Misses } else { Lane::Reads(core.keyspace()) };
+            let job =
+                env.shared.jobs.submit(Owner::SpillFiles(core.group), lane, part.cost_ns(), || part.run());
+            self.jobs.insert(job, waiter);
             wait.jobs += 1;
         }
         wait.jobs > 0 && self.waits.insert(waiter, wait).is_none()
@@ -115,22 +115,21 @@ impl Misses {
         if self.waits.contains_key(&Waiter::Stream(origin)) {
             return false;
         }
-        let served = self.served.extract_if(.., |(other, _)| *other == origin).last();
-        let has_waited = served.is_some();
-        self.refused = served.and_then(|(origin, is_too_large)| is_too_large.then_some(origin));
+        self.admitted = self.served.extract_if(.., |(other, _)| *other == origin).last();
+        let has_waited = self.admitted.is_some();
         let is_detached = !command.spec().is_write() && command.arguments().len() <= DETACHED_ARGUMENTS_MAX;
         let needs = core
             .partition()
             .filter(|_| !has_waited && !is_detached)
             .map(|partition| partition.storage().needs(command));
-        let load = needs.filter(|needs| !needs.is_empty()).map(Needs::into_checking_load);
+        let load = needs.filter(|needs| !needs.is_empty()).map(|needs| needs.into_checking_load(command));
         load.is_none_or(|load| !self.start(Waiter::Stream(origin), load, core, env))
     }
 
-    /// Whether the stream's command, which has just been admitted, needs more memory than it may have.
+    /// The verdict on the stream's command, which has just been admitted.
     #[inline]
-    pub(super) fn refuses(&self, origin: Origin) -> bool {
-        self.refused == Some(origin)
+    pub(super) fn verdict(&self, origin: Origin) -> Verdict {
+        self.admitted.filter(|(other, _)| *other == origin).map_or(Verdict::Fits, |(_, verdict)| verdict)
     }
 
     /// Starts a load for a module, and returns its number. [`Notice::Returned`] follows its end.
@@ -185,7 +184,7 @@ impl Misses {
         let (waiter, loaded) =
             (self.jobs.remove(&job).expect("the caller has checked"), output.take::<Loaded>());
         let wait = self.waits.get_mut(&waiter).expect("a wait lasts as long as its jobs");
-        wait.is_too_large |= loaded.is_too_large();
+        wait.verdict = wait.verdict.max(loaded.verdict());
         core.partition.adjust(|partition| partition.spiller().install(loaded));
         wait.jobs -= 1;
         if wait.jobs == 0 {
@@ -200,7 +199,7 @@ impl Misses {
         let Some(wait) = self.waits.remove(&waiter) else { return };
         match waiter {
             Waiter::Stream(origin) => {
-                self.served.push((origin, wait.is_too_large));
+                self.served.push((origin, wait.verdict));
                 env.shared.resumes.push_back(Resume::Stream(group, origin));
             }
             Waiter::Module(_) => env.notify_all(Notice::Returned { group }),
@@ -210,7 +209,7 @@ impl Misses {
 
     pub(super) fn end_batch(&mut self) {
         self.served.clear();
-        self.refused = None;
+        self.admitted = None;
     }
 
     pub(super) fn stop(&mut self, group: GroupId, env: &mut Env<'_>) {

@@ -58,6 +58,7 @@ mod reads;
 mod redundant;
 mod reload;
 mod relocation;
+mod renames;
 pub(crate) mod replay;
 mod reply_expiry;
 pub(crate) mod requests;
@@ -179,6 +180,7 @@ pub(crate) struct Replica {
     pub(crate) evictions: Evictions,
     pub(crate) residency: residency::Residency,
     pub(crate) misses: misses::Misses,
+    renames: renames::Renames,
     pub(crate) maintenance: Maintenance,
     shipping: Shipping,
     pub(crate) staleness: Staleness,
@@ -217,6 +219,7 @@ impl Replica {
             evictions: Evictions::new(group),
             residency: residency::Residency::default(),
             misses: misses::Misses::default(),
+            renames: renames::Renames::default(),
             maintenance: Maintenance::default(),
             shipping: Shipping::default(),
             staleness: Staleness::default(),
@@ -270,6 +273,7 @@ impl Replica {
         self.evictions.release(env.shared);
         self.residency.stop(group, env);
         self.misses.stop(group, env);
+        self.renames.resume_waiters(group, env);
         for timer in [Protocol, Adapter, Expiry, Background, Loan, Waiters, Hold, Readers] {
             env.shared.timers.cancel(TimerKey::Replica(group, timer));
         }

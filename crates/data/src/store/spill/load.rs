@@ -6,7 +6,7 @@ use std::sync::Arc;
 use keypact_protocol::Bug;
 use keypact_resp::{ErrorReply, Value};
 
-use super::rehearsal::Rehearsal;
+use super::rehearsal::{Rehearsal, Verdict};
 use super::write::{CHECKSUM_BYTES, checksum};
 use crate::Command;
 use crate::containers::tree::runs::{HeldRun, Run, access};
@@ -44,6 +44,8 @@ pub struct Load {
     pub(super) runs: Vec<Arc<Run>>,
     /// They read the runs that commands need into the cache.
     pub(super) rehearsals: Vec<Rehearsal>,
+    /// The estimated time of those that execute their commands.
+    pub(super) work_ns: u64,
     /// It is set if the values are for a walk, and not for the table.
     pub(super) id: Option<u64>,
 }
@@ -54,13 +56,13 @@ pub struct Loaded {
     pub(crate) values: Vec<(Position, Slot)>,
     pub(super) runs: Vec<HeldRun>,
     id: Option<u64>,
-    is_too_large: bool,
+    verdict: Verdict,
 }
 
 impl Loaded {
-    /// Whether one of the commands needs more of its collections than a command may hold, and so must be refused.
-    pub fn is_too_large(&self) -> bool {
-        self.is_too_large
+    /// Whether the write that it was for may enter the log.
+    pub fn verdict(&self) -> Verdict {
+        self.verdict
     }
 }
 
@@ -97,7 +99,12 @@ impl Load {
 
     /// The estimated time.
     pub fn cost_ns(&self) -> u64 {
-        (self.stubs.len() + self.rehearsals.len()) as u64 * READ_NS + 2 * self.bytes()
+        (self.stubs.len() + self.rehearsals.len()) as u64 * READ_NS + 2 * self.bytes() + self.work_ns
+    }
+
+    /// The part of that time which goes to executing commands.
+    pub fn work_ns(&self) -> u64 {
+        self.work_ns
     }
 
     /// Divides it into at most `count` loads, which can wait for the disk at the same time.
@@ -108,16 +115,16 @@ impl Load {
         core::iter::from_fn(move || {
             let stubs = self.stubs.split_off(self.stubs.len().saturating_sub(each));
             let rehearsals = self.rehearsals.split_off(self.rehearsals.len().saturating_sub(rehearsals_each));
-            Some(Load { stubs, rehearsals, ..Load::default() }).filter(|part| !part.is_empty())
+            let work_ns = core::mem::take(&mut self.work_ns);
+            Some(Load { stubs, rehearsals, work_ns, ..Load::default() }).filter(|part| !part.is_empty())
         })
     }
 
     /// Reads the values and the runs. It blocks.
     pub fn run(mut self) -> Loaded {
         let runs = self.runs.iter().map(|run| run.hold()).collect();
-        let refused = self.rehearsals.drain(..).map(Rehearsal::run).filter(Result::is_err).count();
-        self.read()
-            .map_or_else(|_| Loaded::default(), |loaded| Loaded { runs, is_too_large: refused > 0, ..loaded })
+        let verdict = self.rehearsals.drain(..).map(Rehearsal::run).max().unwrap_or_default();
+        self.read().map_or_else(|_| Loaded::default(), |loaded| Loaded { runs, verdict, ..loaded })
     }
 
     pub(super) fn read(self) -> Result<Loaded, ReadFailed> {

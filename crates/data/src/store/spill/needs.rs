@@ -5,8 +5,9 @@ use smallvec::SmallVec;
 
 use super::load::{Load, MISSED_RUN_BYTES};
 use super::probe::{Outlook, probe};
-use super::rehearsal::Rehearsal;
+use super::rehearsal::{Rehearsal, Verdict};
 use crate::Command;
+use crate::command::cost::Estimates;
 use crate::command::cost::entries::{MAX_DEPTH, visit_work};
 use crate::commands::internal::{EXPORT, IMPORT, KEEP_READS, STAGED_EFFECTS, WATCH};
 use crate::commands::{backup, feed, relocation, txn};
@@ -32,8 +33,8 @@ pub struct Needs<'a> {
     probed: SmallVec<[(&'a Slot, bool); 2]>,
     /// The commands that miss a run, each with the id of that run.
     missing: Vec<(u64, Command)>,
-    /// The commands that may use any of their runs.
-    unbounded: Vec<Command>,
+    /// Some command may use any of its runs.
+    is_unbounded: bool,
     /// The commands may use further values.
     is_incomplete: bool,
     arguments: usize,
@@ -72,7 +73,7 @@ impl<'a> Needs<'a> {
             bytes: 0,
             probed: SmallVec::new(),
             missing: Vec::new(),
-            unbounded: Vec::new(),
+            is_unbounded: false,
             is_incomplete: false,
             arguments: 0,
         }
@@ -92,7 +93,7 @@ impl<'a> Needs<'a> {
     pub fn into_load(self) -> Load {
         let mut load = self.store.load_of_misses(self.stubs.into_iter().cloned());
         load.rehearsals
-            .extend(self.missing.into_iter().map(|(_, command)| Rehearsal::new(self.store, command)));
+            .extend(self.missing.into_iter().filter_map(|(_, command)| Rehearsal::new(self.store, command)));
         load
     }
 
@@ -101,15 +102,29 @@ impl<'a> Needs<'a> {
         Needs { missing: Vec::new(), ..self }.into_load()
     }
 
-    /// The same for a write that is not in the log yet. Its result also says whether the write [fits in memory](super::Loaded::is_too_large).
-    pub fn into_checking_load(mut self) -> Load {
-        self.missing.extend(self.unbounded.drain(..).map(|command| (0, command)));
-        self.into_load()
+    /// The same for a write that is not in the log yet, and is the only command that was added. Its result also says whether the write
+    /// [fits in memory](super::Loaded::verdict).
+    pub fn into_checking_load(self, write: &Command) -> Load {
+        let Some(rehearsal) = self.checking_rehearsal(write) else { return self.into_load() };
+        let work_ns = Estimates { store: self.store }.cost_ns(write);
+        let mut load = self.into_load_of_values();
+        load.rehearsals.push(rehearsal);
+        load.work_ns = work_ns;
+        load
     }
 
-    /// Checks that at once. It blocks unless the commands can run without the disk.
-    pub(crate) fn check_memory(self) -> Result<(), TooLarge> {
-        self.unbounded.into_iter().try_for_each(|command| Rehearsal::new(self.store, command).run())
+    /// Checks that at once. It blocks unless the write can run without the disk.
+    pub(crate) fn check_memory(self, write: &Command) -> Result<(), TooLarge> {
+        match self.checking_rehearsal(write).map(Rehearsal::run) {
+            Some(Verdict::TooLarge) => Err(TooLarge),
+            _ => Ok(()),
+        }
+    }
+
+    /// The rehearsal of the whole write, unless that is known to need few runs.
+    fn checking_rehearsal(&self, write: &Command) -> Option<Rehearsal> {
+        let is_unknown = self.is_unbounded || self.arguments > ARGUMENTS_MAX;
+        is_unknown.then(|| Rehearsal::new(self.store, write.clone()))?
     }
 
     fn extend(&mut self, stubs: impl IntoIterator<Item = &'a Slot>) {
@@ -207,7 +222,7 @@ impl<'a> Needs<'a> {
                 self.bytes += MISSED_RUN_BYTES;
                 self.missing.push((run, command.clone()));
             }
-            Outlook::Unknown => self.unbounded.push(command.clone()),
+            Outlook::Unknown => self.is_unbounded = true,
         }
     }
 

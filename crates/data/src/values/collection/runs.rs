@@ -68,6 +68,16 @@ impl Collection<'_> {
         }
     }
 
+    /// Ends metered work at once if it could not hold the items at `ranks`.
+    #[inline(always)]
+    pub(crate) fn require_room_for(&self, ranks: Range<usize>) {
+        if let Items::Paged(items) = &self.items
+            && items.has_runs()
+        {
+            items.require_room_for(ranks);
+        }
+    }
+
     /// Whether a lookup or a write has used a run through this clone of it.
     #[inline(always)]
     pub(crate) fn has_used_runs(&self) -> bool {
@@ -86,8 +96,8 @@ impl Collection<'_> {
         reverse: bool,
         matches: impl Fn(Item<'_>) -> bool + Copy,
     ) -> impl Iterator<Item = usize> {
-        fn scan<'c>(
-            collection: &'c Collection<'_>,
+        fn scan(
+            collection: &Collection<'_>,
             ranks: Range<usize>,
             reverse: bool,
             matches: impl Fn(Item<'_>) -> bool,

@@ -105,18 +105,21 @@ pub(crate) const ROWS: &[Spec] = &[
         "Deletes the members between two ranks.", "key start stop",
         &[], Mutate(|write, arguments| range::remove(write, arguments, By::Rank, "zremrangebyrank")),
         Data(WORD, |meter| range::remove_cost(meter, By::Rank)))
+        .reaching(|target| reach::remove_range(target, By::Rank))
         .gossip_since_3(gossip::remove_range, Work::Elements(gossip::removed_elements))
         .gossip_differs(reasons::WRITES_SURVIVE),
     row!(148 "zremrangebyscore" 4, Flags::WRITE, ONE DELETE, SortedSet "1.2.0" "O(M log N)",
         "Deletes the members between two scores.", "key min max",
         &[], Mutate(|write, arguments| range::remove(write, arguments, By::Score, "zremrangebyscore")),
         Data(WORD, |meter| range::remove_cost(meter, By::Score)))
+        .reaching(|target| reach::remove_range(target, By::Score))
         .gossip_since_3(gossip::remove_range, Work::Elements(gossip::removed_elements))
         .gossip_differs(reasons::WRITES_SURVIVE),
     row!(149 "zremrangebylex" 4, Flags::WRITE, ONE DELETE, SortedSet "2.8.9" "O(M log N)",
         "Deletes the members between two strings.", "key min max",
         &[], Mutate(|write, arguments| range::remove(write, arguments, By::Member, "zremrangebylex")),
         Data(WORD, |meter| range::remove_cost(meter, By::Member)))
+        .reaching(|target| reach::remove_range(target, By::Member))
         .gossip_since_3(gossip::remove_range, Work::Elements(gossip::removed_elements))
         .gossip_differs(reasons::WRITES_SURVIVE),
     row!(150 "zpopmin" -2, WRITE_FAST, ONE TAKE, SortedSet "5.0.0" "O(M log N)",

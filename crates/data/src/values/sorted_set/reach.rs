@@ -1,7 +1,10 @@
 //! The [reach](crate::command::reach) of the sorted set commands. It has two steps: a member's score is in the index, and decides where its
 //! item is.
 
+use core::ops::Range;
+
 use super::commands::parse_add;
+use super::commands::range::{Bounds, By};
 use super::value::{SINGLE_REMOVALS, item_key};
 use crate::command::reach::Target;
 use crate::table::prelude::*;
@@ -45,5 +48,27 @@ pub(super) fn pop(target: &Target<'_>, count_at: Option<usize>, highest: bool) -
         count_at.and_then(|index| target.arguments().get(index)).map_or(Ok(1), non_negative).unwrap_or(0);
     count <= SINGLE_REMOVALS
         && target.touch_end(count, highest)
-        && set.scored(set.end(count, highest), false).all(|(member, _)| set.index.touch_key(&hashed(member)))
+        && touch_names(target, set.end(count, highest))
+}
+
+/// The commands that remove a range.
+pub(super) fn remove_range(target: &Target<'_>, by: By) -> bool {
+    let Ok(bounds) = Bounds::parse(by, argument(target.arguments(), 2), argument(target.arguments(), 3))
+    else {
+        return true;
+    };
+    let ranks = bounds.ranks(target.collection);
+    if target.has_feed {
+        // The feed records every member that is removed.
+        target.collection.require_room_for(ranks.clone());
+    }
+    ranks.len() <= SINGLE_REMOVALS
+        && target.items().touch(ranks.start.saturating_sub(1)..ranks.end + 1)
+        && touch_names(target, ranks)
+}
+
+/// Touches the index at the members with these ranks.
+fn touch_names(target: &Target<'_>, ranks: Range<usize>) -> bool {
+    let set = target.collection;
+    set.scored(ranks, false).all(|(member, _)| set.index.touch_key(&hashed(member)))
 }

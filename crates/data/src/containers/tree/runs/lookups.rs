@@ -195,6 +195,16 @@ impl Tree {
         }
     }
 
+    /// Ends metered work at once if it could not hold the items at `ranks`. It reads no run.
+    #[cold]
+    pub(crate) fn require_room_for(&self, ranks: Range<usize>) {
+        let Some((root, run)) = self.root.as_ref().zip(self.any_run()) else { return };
+        let bytes = self.bytes_before(ranks.end).saturating_sub(self.bytes_before(ranks.start));
+        let sealed_bytes_min = bytes.saturating_sub(root.bytes - root.sealed_bytes) as u64;
+        access::charge(sealed_bytes_min, run.files.area());
+        access::refund(sealed_bytes_min);
+    }
+
     /// The first run.
     pub(super) fn any_run(&self) -> Option<&Arc<Run>> {
         let mut subtree = self.root.as_ref()?;

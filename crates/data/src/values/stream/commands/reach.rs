@@ -21,6 +21,7 @@ pub(super) fn xreadgroup(target: &Target<'_>) -> bool {
     let Some(group) = options.group.and_then(|(name, _)| stream.group(name)) else { return true };
     let unread = stream.ranks_after(group.last);
     let end = unread.start + unread.len().min(options.count);
+    stream.require_room_for(unread.start..end);
     let is_known = target.items().touch(unread.start..end);
     target.items().read_ahead(end..unread.end, false);
     is_known && groups(target)
