@@ -250,6 +250,23 @@ def test_a_command_that_needs_too_much_is_refused_and_changes_nothing(disk_node,
     assert_within_figure([node], limit_mib)
 
 
+def test_a_write_behind_a_rename_is_checked_against_the_new_key(disk_node):
+    node = disk_node(8)
+    backlog = Backlog("list", "q:{a}first").fill(node, 64)
+    wait_until_on_disk(node, "q", 8)
+    with node.connect(timeout=120) as connection:
+        connection.send("RENAME", "q:{a}first", "q:{a}second")
+        connection.send("LPOP", "q:{a}second", 100_000_000)
+        assert connection.read() == "OK"
+        assert TOO_LARGE in connection.read()
+        queued = ["MULTI", "RENAME q:{a}second q:{a}third", "LRANGE q:{a}third 0 -1", "DEL q:{a}third"]
+        assert pipeline(connection, queued) == ["OK", "QUEUED", "QUEUED", "QUEUED"]
+        assert TOO_LARGE in connection("EXEC")
+    backlog.key = "q:{a}second"
+    backlog.assert_held_by(node)
+    assert_within_figure([node], 8)
+
+
 @pytest.mark.parametrize("limit_mib", [8, long(64)])
 def test_a_consumer_group_loses_no_entry_of_a_backlog_when_the_leader_is_killed(make_cluster, limit_mib):
     cluster = make_cluster(maxmemory=f"{limit_mib}mb", **PATIENT)
