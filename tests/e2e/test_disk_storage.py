@@ -26,26 +26,26 @@ TYPES = [
 ]
 
 
-def value(n):
-    return hashlib.shake_128(b"%d" % n).digest(4096)
+def value(n, size=4096):
+    return hashlib.shake_128(b"%d" % n).digest(size)
 
 
-def command(n, is_read):
+def command(n, is_read, size):
     name, *rest = TYPES[n % len(TYPES)][is_read]
-    return [name, f"d:{n}", *rest] + ([] if is_read else [value(n)])
+    return [name, f"d:{n}", *rest] + ([] if is_read else [value(n, size)])
 
 
-def write(connection, numbers):
+def write(connection, numbers, size=4096):
     for at in range(0, len(numbers), 200):
-        pipeline(connection, [command(n, False) for n in numbers[at : at + 200]])
+        pipeline(connection, [command(n, False, size) for n in numbers[at : at + 200]])
 
 
-def check(node, numbers):
+def check(node, numbers, size=4096):
     with node.connect(timeout=60) as connection:
         for at in range(0, len(numbers), 200):
             batch = numbers[at : at + 200]
-            replies = pipeline(connection, [command(n, True) for n in batch])
-            assert [n for n, reply in zip(batch, replies, strict=True) if reply != value(n)] == []
+            replies = pipeline(connection, [command(n, True, size) for n in batch])
+            assert [n for n, reply in zip(batch, replies, strict=True) if reply != value(n, size)] == []
 
 
 def wait_until_cold(nodes, count):
@@ -86,17 +86,19 @@ def test_the_costs_and_figures_are_shown(make_cluster):
     assert "No read waits for a value on disk" in str(keyspace(node, "ALTER d STORAGE disk DRYRUN"))
     assert keyspace(node, "ALTER d STORAGE disk") == "OK"
     assert b"move to disk" in fields(keyspace(node, "CONTRACT d"))["memory"]
+    # The figures are those of values that leave whole. With NO_MEMORY, larger collections leave in runs.
+    size = 256
     with node.connect() as connection:
-        write(connection, range(100))
+        write(connection, range(100), size)
     wait_until_cold([node], 100)
-    check(node, range(100))
+    check(node, range(100), size)
     wait_until_cold([node], 100)
     shown = json.loads(node.cli("keyspace", "info", "d", "--json").stdout)
     assert shown["storage"] == "disk" and shown["cold_keys"] == 100 and shown["miss_latency_us"] > 0
-    assert shown["resident_bytes"] < 100 * 80 and shown["bytes"] > 100 * 4096 and float(shown["hit_rate"]) == 0.5
+    assert shown["resident_bytes"] < 100 * 80 and shown["bytes"] > 100 * size and float(shown["hit_rate"]) == 0.5
     assert info(node)["storage_hit_rate"] == "0.5000"
     assert metric(node, "storage_misses_total") == metric(node, "storage_miss_seconds_count") == 100
-    assert metric(node, "spill_file_bytes") > 100 * 4096
+    assert metric(node, "spill_file_bytes") > 100 * size
 
 
 @pytest.mark.timeout(1200)
