@@ -72,8 +72,11 @@ fn assert_holds(tree: &Tree, model: &Model) {
 #[test]
 fn writes_match_a_vector_and_leave_clones_unchanged() {
     for has_tiny_runs in [false, true] {
-        let (random, files) = (Counter::default(), new_files(has_tiny_runs));
-        let (mut tree, mut model, mut clones) = (Tree::default(), Model::new(), Vec::new());
+        let random = Counter::default();
+        let files = new_files(has_tiny_runs);
+        let mut tree = Tree::default();
+        let mut model = Model::new();
+        let mut clones = Vec::new();
         for step in 0..8_000 {
             // Some keys are equal in the prefix that branches keep, and some in all that a run keeps.
             let key = format!("{:01$}", random.draw(2000), [0, 24, 150][random.draw(3)]).into_bytes();
@@ -131,7 +134,9 @@ fn a_difference_reads_only_the_runs_that_differ() {
 
 #[test]
 fn retaining_items_keeps_most_of_the_tree_on_disk() {
-    let (files, mut tree, mut plain) = (new_files(true), numbered(3_000), numbered(3_000));
+    let files = new_files(true);
+    let mut tree = numbered(3_000);
+    let mut plain = tree.clone();
     move_to_disk(&mut tree, Part::All, usize::MAX, &files);
     [&mut tree, &mut plain].into_iter().for_each(|tree| tree.retain(|(key, _)| key[7] % 3 > 0));
     assert!(tree.sealed_memory_bytes() > tree.memory_bytes() * 9 / 10);
