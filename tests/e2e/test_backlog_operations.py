@@ -1,5 +1,7 @@
 """Snapshots, changes, backups, imports and feeds carry collections of eight times a node's memory."""
 
+from pathlib import Path
+
 import feeds
 import pytest
 from backlogs import KINDS, Backlog, assert_within_figure, in_use, leader_of, long, wait_until_on_disk
@@ -67,6 +69,28 @@ def test_a_keyspace_is_altered_while_its_queue_is_in_use(make_cluster, kind, lim
     wait_until_caught_up(third, 8 * limit_mib)
     backlog.assert_held_by(third)
     assert_within_figure(cluster.nodes, limit_mib)
+
+
+@pytest.mark.long(separately=True)
+def test_nine_nodes_with_one_down_a_wrong_clock_a_change_and_a_followed_backup(make_cluster, tmp_path):
+    cluster = make_cluster(9, start=False, **settings(8))
+    first, skewed = cluster.nodes[:2]
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    skewed.env = {"LD_PRELOAD": str(library), "FAKETIME": "-10", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    cluster.start().nodes[8].kill()
+    create(first, q="STORAGE disk")
+    backlogs = [Backlog(kind, f"q:{kind}").fill(skewed, 32) for kind in ("stream", "zset")]
+    with following(first, tmp_path / "backup", "--enable-feed", "--rate", 0) as backup:
+        with in_use(skewed, backlogs[0]), in_use(first, backlogs[1]):
+            alter(first, "REPLICATION chain PARTITIONS 3")
+        backup.covered()
+        backup.stop()
+    restored = make_cluster(1, **settings(8)).nodes[0]
+    restored.cli("restore", tmp_path / "backup", timeout=600)
+    for backlog in backlogs:
+        backlog.assert_held_by(skewed)
+        backlog.assert_held_by(restored)
+    assert_within_figure([*cluster.nodes[:8], restored], 8)
 
 
 @cases("stream")

@@ -3,6 +3,7 @@
 use keypact_data::internal::feed::{self, Setting};
 use keypact_data::internal::spill::{Needs, SpillArea, Verdict, unless_read_fails};
 use keypact_data::internal::{Supplier, Wanted};
+use keypact_data::relocation::{Format, Selector};
 use keypact_data::{Loader, entry};
 
 use crate::feed::{AMPLE_BYTES, records_from, with_feed};
@@ -279,6 +280,26 @@ fn a_snapshot_keeps_its_runs_and_is_loaded_within_its_memory() {
     let spillable_bytes = loaded.storage().occupancy().spillable_bytes;
     assert!(spillable_bytes < loaded.memory_bytes() / 4, "{spillable_bytes}");
     assert!(loaded.state_hash() == hash && area.counts().file_bytes > before);
+}
+
+#[test]
+fn a_copy_keeps_no_page_of_a_collection_in_memory() {
+    let (mut replica, ..) = with_large_collections();
+    replica.partition.walker().begin_copy(1, Selector::All, Format::Logged);
+    for round in 0..2 {
+        for n in (0..ITEMS).step_by(20) {
+            replica.run(&format!("ZADD zset0 {n} added{round}-{n}"));
+        }
+        let spillable_bytes = replica.partition.storage().occupancy().spillable_bytes;
+        assert!(spillable_bytes > 4 << 20, "{spillable_bytes} bytes are too few for several steps");
+        while !replica.partition.walker().copy_step(1, 64 << 10, &mut |_, _| ()).unwrap().is_drained {
+            replica.partition.spiller().read_ahead();
+        }
+        // The copy has a clone of each collection, and all of their pages are in runs, which leave memory together.
+        let spill = replica.partition.spiller().plan_spill(1, 0).unwrap();
+        replica.partition.spiller().finish_spill(spill.run());
+        assert_eq!(replica.partition.storage().occupancy().spillable_bytes, 0);
+    }
 }
 
 #[test]

@@ -26,6 +26,8 @@ const END: u64 = (BUCKETS as u64) << 32;
 const MIN_CHANGES_BYTES: u64 = 64 << 20;
 /// What one edit of a large value is assumed to add to its patch.
 const EDIT_BYTES: u64 = 256;
+/// The time of one step in sealing a collection, as bytes.
+const SEALING_WORK: usize = 64 << 10;
 
 pub(crate) struct Copy {
     id: u64,
@@ -33,8 +35,8 @@ pub(crate) struct Copy {
     format: Format,
     /// The rank of the first location that the walk has not passed.
     cursor: u64,
-    /// Keys that the walk has passed, and whose values need a [`Transfer`].
-    deferred: VecDeque<Bytes>,
+    /// Keys whose [`Transfer`] is due but has not begun, each with the estimated size of its patch.
+    deferred: VecDeque<(Bytes, u64)>,
     /// Keys that are due, and whose values are on disk.
     pub(crate) cold: ReadAhead,
     /// The segments of the token table at the end of the walk.
@@ -92,8 +94,8 @@ impl Copy {
                 break;
             } else if self.transfer.is_some() {
                 self.continue_transfer(store, out)?;
-            } else if let Some(key) = self.deferred.pop_front() {
-                self.send(store, &key, 0, None, out)?;
+            } else if let Some((key, weight)) = self.deferred.pop_front() {
+                self.send(store, &key, weight, None, out)?;
             } else if let Some((from, value)) = self.cold.pop() {
                 self.send(store, &value.key_bytes(), 0, Some((from, value)), out)?;
             } else if self.cold.is_full() {
@@ -157,7 +159,7 @@ impl Copy {
                 self.cold.push(slot.clone());
                 out.spend(KEY_WORK / 4);
             } else if Transfer::is_needed(slot) || out.budget == 0 {
-                self.deferred.push_back(slot.key_bytes());
+                self.deferred.push_back((slot.key_bytes(), 0));
             } else {
                 out.small_value(slot)?;
             }
@@ -179,6 +181,11 @@ impl Copy {
     ) -> Result<(), CopyError> {
         assert!(self.transfer.is_none(), "one value is sent at a time");
         assert!(self.unsent.is_none(), "nothing is emitted inside another record");
+        if !store.seal_for_clone(key) {
+            self.deferred.push_front((Bytes::copy_from_slice(key), weight));
+            out.spend(SEALING_WORK);
+            return Ok(());
+        }
         let mut old = self.sent.remove(key);
         let current = store.find(key).filter(|slot| out.is_wanted(slot));
         let loaded = loaded.zip(current).filter(|((from, _), stub)| stub.position() == Some(*from));
@@ -212,7 +219,8 @@ impl Copy {
             let value = transfer.finish(&mut store.garbage);
             self.transfer_weight = 0;
             self.cold.release_runs();
-            if store.has_cold() && store.find(value.key()).is_none_or(Slot::is_cold) {
+            let has_left_memory = |now: &Slot| now.is_cold() || (now.has_runs() && !value.has_runs());
+            if store.has_cold() && store.find(value.key()).is_none_or(has_left_memory) {
                 store.garbage.add_clone(value);
                 return Ok(());
             }
@@ -241,9 +249,11 @@ impl Copy {
             backlog_bytes: self.changes.total_weight()
                 + self.new_token_bytes
                 + if self.is_first_pass { 0 } else { self.cold.bytes() }
+                + self.deferred.iter().map(|(_, weight)| weight).sum::<u64>()
                 + self.transfer_weight.max(unsent as u64),
             is_drained: !self.is_first_pass
                 && !is_sending
+                && self.deferred.is_empty()
                 && self.changes.is_empty()
                 && self.cold.is_empty()
                 && self.new_tokens.is_empty(),

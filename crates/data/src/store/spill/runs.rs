@@ -1,8 +1,12 @@
 //! Seals the pages of a key's collection into runs. This changes only the form of the entry.
 
 use crate::disk::SpillArea;
+use crate::store::residency::spillable_bytes;
 use crate::store::slot::{Paged, Slot};
 use crate::store::{Store, trackers};
+
+/// The most that one call of [`Store::seal_for_clone`] seals.
+const STEP_BYTES: u64 = 4 << 20;
 
 impl Slot {
     /// Whether some of its value is in runs.
@@ -40,9 +44,26 @@ impl Slot {
 }
 
 impl Store {
+    /// Takes a step in sealing the rest of a collection that has runs, and returns whether it is done. A clone then holds only runs,
+    /// which leave memory for all who share them. It would keep other pages there, uncounted, after the key itself has sealed them.
+    pub(crate) fn seal_for_clone(&mut self, key: &[u8]) -> bool {
+        let bytes = self.find(key).filter(|slot| slot.has_runs()).map_or(0, spillable_bytes);
+        let step_bytes = (bytes > STEP_BYTES && self.spill.is_some()).then_some(STEP_BYTES);
+        if bytes > 0 {
+            self.seal(key, step_bytes);
+        }
+        step_bytes.is_none()
+    }
+
     /// Seals pages of the key's collection that take about `bytes` of memory, or all of them. Their runs then wait to be written.
     pub(super) fn seal(&mut self, key: &[u8], bytes: Option<u64>) {
         let Some(files) = &self.spill else { return };
+        // The copy's clone of a collection without runs would keep these pages in memory.
+        if self.find(key).is_some_and(|slot| !slot.has_runs())
+            && let Some(copy) = &mut self.walks.copy
+        {
+            copy.forget_sent(key, &mut self.garbage);
+        }
         let at = self.hasher.locate(key);
         self.contents.modify(at, key, |slot| {
             if let Some(Paged::Collection(collection)) = slot.paged_mut() {
