@@ -16,8 +16,8 @@ from backlogs import (
     writing_elsewhere,
 )
 from changing import fields, pipeline
-from feeds import call, create
-from harness import Error, wait_for
+from feeds import FeedError, Reader, call, create
+from harness import Error, encode, wait_for
 from memory_limit import MIB
 from test_resends import PATIENT
 
@@ -259,12 +259,31 @@ def test_a_write_behind_a_rename_is_checked_against_the_new_key(disk_node):
         connection.send("LPOP", "q:{a}second", 100_000_000)
         assert connection.read() == "OK"
         assert TOO_LARGE in connection.read()
+        for source, target in ("q:{a}second", "q:{a}third"), ("q:{a}third", "q:{a}second"):
+            rename = encode("EVAL", "return redis.call('RENAME', KEYS[1], KEYS[2])", 2, source, target)
+            connection.socket.sendall(rename + encode("LPOP", target, 100_000_000))
+            assert connection.read() == "OK"
+            assert TOO_LARGE in connection.read()
         queued = ["MULTI", "RENAME q:{a}second q:{a}third", "LRANGE q:{a}third 0 -1", "DEL q:{a}third"]
         assert pipeline(connection, queued) == ["OK", "QUEUED", "QUEUED", "QUEUED"]
         assert TOO_LARGE in connection("EXEC")
     backlog.key = "q:{a}second"
     backlog.assert_held_by(node)
     assert_within_figure([node], 8)
+
+
+@pytest.mark.long(separately=True)
+def test_renaming_more_than_a_feed_can_record_leaves_a_gap(disk_node):
+    node = disk_node(64)
+    backlog = Backlog("list", "q:{a}first").fill(node, 600)
+    assert node("KEYSPACE", "ALTER", "q", "FEED", "16mb") == "OK"
+    reader = Reader.from_now([node], "q")
+    assert node("RENAME", backlog.key, "q:{a}second") == "OK"
+    with pytest.raises(FeedError, match="FEEDGAP"):
+        reader.drain()
+    backlog.key = "q:{a}second"
+    backlog.assert_held_by(node)
+    assert_within_figure([node], 64)
 
 
 @pytest.mark.parametrize("limit_mib", [8, long(64)])

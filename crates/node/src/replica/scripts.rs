@@ -86,7 +86,7 @@ pub(super) enum Due {
 
 /// How the queue of held requests begins.
 pub(super) enum Front {
-    /// This many requests, with a script among them, form the next batch.
+    /// This many requests form the next batch. A script is among them, or a write that must be evaluated like one.
     Batch(usize),
     /// This many writes share no batch with a script, and are proposed as they are.
     Writes(usize),
@@ -243,20 +243,28 @@ impl Scripts {
 
     /// Examines the held requests that belong to no batch. There must be some.
     pub(super) fn front(&self, core: &Core, requests: &Requests, env: &Env<'_>) -> Front {
-        let (mut length, mut places, mut has_script) = (0, 0, false);
+        let mut length = 0;
+        let mut places = 0;
+        let mut needs_evaluation = false;
         // A long write would be executed twice.
         let is_short = |command: &Command| {
             core.partition().is_some_and(|partition| partition.estimates().cost_ns(command) <= MS)
         };
         let can_join =
             |(_, read): &Read| entry::can_evaluate(read) && !read.covers_keyspace() && is_short(read);
+        // A script may have renamed a collection on disk since the write was admitted. An evaluation checks again that it fits in memory.
+        let is_unchecked = |command: &Command| {
+            core.partition().is_some_and(|partition| partition.storage().needs_rehearsal(command))
+                && entry::can_evaluate(command)
+        };
         for (id, command) in self.held.range(self.committing_count()..) {
-            let joins = is_evaluated(command, env) || (entry::can_evaluate(command) && is_short(command));
+            let must_be_evaluated = is_evaluated(command, env) || is_unchecked(command);
+            let joins = must_be_evaluated || (entry::can_evaluate(command) && is_short(command));
             if !joins {
                 break;
             }
             length += 1;
-            has_script |= is_evaluated(command, env);
+            needs_evaluation |= must_be_evaluated;
             let reads = reads_behind(*id, requests);
             places += 1 + reads.len();
             // A read that stays outside the batch must not see a later write of its own connection.
@@ -264,7 +272,7 @@ impl Scripts {
                 break;
             }
         }
-        if has_script { Front::Batch(length) } else { Front::Writes(length.max(1)) }
+        if needs_evaluation { Front::Batch(length) } else { Front::Writes(length.max(1)) }
     }
 
     /// Evaluates the first `length` held requests, briefly on the main thread and otherwise on a worker. Returns whether staging began.

@@ -278,6 +278,12 @@ impl<'a> Storage<'a> {
             || (command.id() == feed::EXPORT && self.store.feed.may_be_on_disk())
     }
 
+    /// Whether only a rehearsal could show that the write fits in memory.
+    #[inline(always)]
+    pub fn needs_rehearsal(&self, write: &Command) -> bool {
+        self.store.has_cold() && self.needs(write).checking_rehearsal(write).is_some()
+    }
+
     /// The values on disk that the command will use.
     #[inline(never)]
     pub fn needs(&self, command: &Command) -> Needs<'a> {
