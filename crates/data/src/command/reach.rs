@@ -15,6 +15,8 @@ use crate::values::collection::map::hashed;
 
 /// Touches every run that the write can use in the collection at one of its keys, whatever the time and the random seed of its entry. It
 /// returns false if it cannot tell which those are. Arguments that the write will refuse need no run.
+///
+/// On the main thread, a run on disk seems to have no items, and the result is then ignored.
 pub(crate) type Reach = fn(&Target<'_>) -> bool;
 
 /// A write, and the collection at one of its keys. That may be of another type than the write expects.

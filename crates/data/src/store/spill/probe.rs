@@ -35,17 +35,17 @@ pub(super) fn probe(store: &Store, command: &Command, slot: &Slot) -> Outlook {
         return Outlook::InMemory;
     }
     let is_known = match command.spec().handler {
-        Handler::Read(_) => try_read(store, command, slot),
+        Handler::Read(_) => try_read(store, command, slot).map_err(|miss| miss.first_id()),
         Handler::Mutate(_) | Handler::Node => {
             let collection = &slot.collection();
             let target = Target { command, key: slot.key(), collection, has_feed: store.has_feed() };
-            access::probe(|| contain(|| target.touch()).unwrap_or(false))
+            access::note_miss(|| contain(|| target.touch()).unwrap_or(false))
         }
     };
     match is_known {
         Ok(true) => Outlook::InMemory,
         Ok(false) => Outlook::Unknown,
-        Err(Miss(runs)) => Outlook::Missing(runs[0].id()),
+        Err(run) => Outlook::Missing(run),
     }
 }
 

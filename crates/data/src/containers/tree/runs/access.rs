@@ -6,6 +6,7 @@
 //! | caller | a run on disk |
 //! |---|---|
 //! | [`estimate`] | counts as having no items |
+//! | [`note_miss`] | counts as having no items, and is reported afterwards |
 //! | [`probe`], [`step_walk`] | ends the work with a [`Miss`] |
 //! | [`meter`] | is read, until the work holds more than a command may |
 //! | any other | is read |
@@ -32,7 +33,10 @@ pub(super) enum Mode {
     },
     Probing,
     Walking,
-    Estimating,
+    Estimating {
+        /// The id of the first run that was on disk.
+        missed: Option<u64>,
+    },
 }
 
 thread_local! {
@@ -41,6 +45,12 @@ thread_local! {
 
 /// Some work needed a run that is on disk. That one comes first, and is followed by those that a walk will need next.
 pub(crate) struct Miss(pub(crate) Vec<Arc<Run>>);
+
+impl Miss {
+    pub(crate) fn first_id(&self) -> u64 {
+        self.0[0].id()
+    }
+}
 
 /// Some work needed more of its collections at a time than a command may hold.
 #[derive(Debug)]
@@ -82,7 +92,17 @@ fn interrupt(reason: impl Any + Send) -> ! {
 
 /// Runs an estimator. It misses only if it changes a clone of a tree.
 pub(crate) fn estimate<T>(work: impl FnOnce() -> T) -> Result<T, Miss> {
-    run_in(Mode::Estimating, work)
+    run_in(Mode::Estimating { missed: None }, work)
+}
+
+/// [`probe`] for lookups that can go on without a run, as those of an estimator can. That is much faster than unwinding. The error is the id
+/// of the first run that they have missed.
+pub(crate) fn note_miss<T>(work: impl FnOnce() -> T) -> Result<T, u64> {
+    match estimate(|| (work(), mode())) {
+        Ok((_, Mode::Estimating { missed: Some(run) })) => Err(run),
+        Ok((result, _)) => Ok(result),
+        Err(miss) => Err(miss.first_id()),
+    }
 }
 
 /// Finds out whether `work` needs the disk.
@@ -109,6 +129,13 @@ pub fn unless_read_fails<T>(work: impl FnOnce() -> T) -> Option<T> {
 /// Whether the thread may wait for the disk.
 pub(crate) fn may_block() -> bool {
     matches!(mode(), Mode::Unlimited | Mode::Metered { .. })
+}
+
+/// An estimate goes on without the run.
+pub(super) fn skip(run: &Run) {
+    if mode() == (Mode::Estimating { missed: None }) {
+        MODE.set(Mode::Estimating { missed: Some(run.id()) });
+    }
 }
 
 pub(super) fn miss(run: &Arc<Run>, mut following: Vec<Arc<Run>>) -> ! {

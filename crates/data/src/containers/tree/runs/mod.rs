@@ -144,7 +144,10 @@ impl Run {
     /// Its pages, as the thread's mode allows. `following` lists the runs that a walk will need next. Only an estimate gets `None`.
     fn fetch(self: &Arc<Run>, following: impl FnOnce() -> Vec<Arc<Run>>) -> Option<Arc<Node>> {
         self.resident().or_else(|| match access::mode() {
-            Mode::Estimating => None,
+            Mode::Estimating { .. } => {
+                access::skip(self);
+                None
+            }
             Mode::Probing => access::miss(self, Vec::new()),
             Mode::Walking => access::miss(self, following()),
             mode @ (Mode::Unlimited | Mode::Metered { .. }) => Some(self.read(Some(mode))),
