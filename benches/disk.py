@@ -106,7 +106,8 @@ def restart(store: Store, keys: int) -> None:
 def cold_keys(store: Store, keys: int) -> None:
     """A restart from checkpoints alone, with no memory for values, leaves only the keys."""
     with store.running():
-        assert store.call("SAVE") == "OK"
+        reply = store.call("SAVE")
+        assert reply == "OK", reply
     store.kill()
     store.command[store.command.index("--maxmemory") + 1] = "1mb"
     store.process = store.start()

@@ -64,7 +64,8 @@ impl Spilling {
     pub(super) fn after_entry(&self, partition: &mut Partition) -> Result<(), String> {
         partition.spiller().allow_spills(&self.area);
         if partition.storage().occupancy().spillable_bytes > self.kept_bytes {
-            partition.spiller().spill_down_to(self.kept_bytes / 2).map_err(|error| write_failure(&error))?;
+            // Choosing the least recently used values would take several passes over all keys.
+            partition.spiller().spill_down_to(0).map_err(|error| write_failure(&error))?;
         }
         self.area.failure().map_or(Ok(()), |failure| Err(failure.to_owned()))
     }

@@ -1,11 +1,14 @@
 //! Rebuilds a node from its directory.
 
+use std::sync::mpsc::sync_channel;
 use std::sync::{Mutex, PoisonError};
 
 use keypact_node::internal::CheckpointLoad;
 use keypact_node::{Node, NodeOptions, NodeRecovery, StartError};
 use keypact_protocol::Incarnation;
-use keypact_storage::{Checkpoints, FileDisk, Folder, Recovered, Wal, WalOptions, Witness};
+use keypact_storage::{
+    Checkpoints, FileDisk, Folder, Record, Recovered, StorageError, Wal, WalOptions, Witness,
+};
 
 use crate::platform::{clock, random};
 use crate::{Identity, ServeError, Settings};
@@ -58,6 +61,41 @@ fn load_in_parallel(
     })
 }
 
+/// The reader of the log hands its records over in batches of about this size.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// [`Wal::recover`], with a thread that reads and verifies the next records while `replay` runs.
+fn read_log(
+    disk: &FileDisk,
+    options: WalOptions,
+    mut replay: impl FnMut(Record),
+) -> Result<Recovered<FileDisk>, StorageError> {
+    let (sender, batches) = sync_channel::<Vec<Record>>(0);
+    let read = move || {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        // A send fails only after a panic of the receiver.
+        let recovered = Wal::recover(disk.clone(), options, |record| {
+            bytes += size_of::<Record>() + record.body.len();
+            batch.push(record);
+            if bytes >= BATCH_BYTES {
+                bytes = 0;
+                let _ = sender.send(std::mem::take(&mut batch));
+            }
+        });
+        let _ = sender.send(batch);
+        recovered
+    };
+    std::thread::scope(|scope| {
+        let Ok(reader) = std::thread::Builder::new().name("recovery".to_owned()).spawn_scoped(scope, read)
+        else {
+            return Wal::recover(disk.clone(), options, replay);
+        };
+        batches.into_iter().flatten().for_each(&mut replay);
+        reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
 /// Gives `recovery` all checkpoints and records.
 fn read_files(
     recovery: &mut NodeRecovery,
@@ -86,7 +124,7 @@ fn read_files(
         recovery.end_detached_checkpoint(load).map_err(bad)?;
     }
     let mut replayed: Result<(), StartError> = Ok(());
-    let recovered = Wal::recover(disk.clone(), options, |record| {
+    let recovered = read_log(disk, options, |record| {
         if replayed.is_ok() {
             replayed = recovery.replay(record.lsn, record.group, record.body);
         }

@@ -5,12 +5,14 @@
 //!
 //! Of a large collection, a step takes only as many pages as are wanted, so it can do that while the collection is in use.
 
+use smallvec::SmallVec;
+
 use super::write::{Spill, Spilled};
 use crate::store::eviction::age_ms;
 use crate::store::residency::spillable_bytes;
-use crate::store::slot::{Paged, Slot};
+use crate::store::slot::{Paged, Slot, prefetch};
 use crate::store::spill::{Spiller, Storage};
-use crate::store::{Location, Store};
+use crate::store::{Location, PREFETCH, Store};
 
 /// One job writes about this much, and at most so many values.
 const BATCH_BYTES: u64 = 2 << 20;
@@ -25,6 +27,18 @@ const EXPIRES_SOON_MS: u64 = 1_000;
 /// An import keeps its state under this prefix, and health checks read that on the main thread.
 const RESERVED_PREFIX: &[u8] = b"keypact-import-follow-";
 
+/// Most entries that a sweep passes are stubs, and it would wait for the memory of each in turn.
+fn prefetched<'a>(
+    mut entries: impl Iterator<Item = (Location, &'a Slot)>,
+) -> impl Iterator<Item = (Location, &'a Slot)> {
+    let next_batch = move || {
+        let batch: SmallVec<[(Location, &Slot); PREFETCH]> = entries.by_ref().take(PREFETCH).collect();
+        prefetch(&batch.iter().map(|(_, slot)| *slot).collect::<SmallVec<[&Slot; PREFETCH]>>());
+        (!batch.is_empty()).then_some(batch)
+    };
+    core::iter::from_fn(next_batch).flatten()
+}
+
 impl Store {
     /// The entries from `rank` on that `is_wanted` accepts, for up to `batches` jobs. Also returns the rank at which to continue.
     fn sweep(
@@ -37,7 +51,7 @@ impl Store {
         let entries = [rank, 0].into_iter().flat_map(|rank| self.contents.iter_from(Location::of_rank(rank)));
         let mut found = Vec::new();
         let mut found_bytes = 0;
-        for (visited, (at, slot)) in entries.take(self.contents.len()).enumerate() {
+        for (visited, (at, slot)) in prefetched(entries.take(self.contents.len())).enumerate() {
             let has_enough = found_bytes >= batches as u64 * bytes && found.len() >= batches;
             if has_enough || found.len() >= batches * BATCH_VALUES || visited >= VISITED_MAX {
                 return (found, at.rank());
