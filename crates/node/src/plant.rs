@@ -124,6 +124,8 @@ bugs! {
     (CursorSkipsFailover, "cursor-skips-failover", "swarm", "a cursor does not wait for a partition that has lost a replica, and takes its documents for deleted"),
     (FollowerKeepsOldIndex, "follower-keeps-old-index", "swarm", "an import or export takes an index for current if the target has one of its name"),
     (ExpiryIgnoresPeers, "expiry-ignores-peers", "swarm", "a temporary index expires although clients use it at another node"),
+    (VotesIgnoreHosts, "votes-ignore-hosts", "swarm", "the catalog and `default` have a voter on every node, although one host then has half of them"),
+    (CrowdedHostKept, "crowded-host-kept", "swarm", "replicas that share a host stay there until a rebalance, although another host is free"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

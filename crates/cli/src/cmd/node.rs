@@ -12,11 +12,13 @@ use crate::input::duration;
 use crate::output::{say, say_json};
 use add::Add;
 use can_stop::CanStop;
+use subject::{Name, Subject};
 pub(super) use target::Target;
 use view::{GROUPS, View};
 
 mod add;
 mod can_stop;
+mod subject;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -57,6 +59,7 @@ Examples:
   keypact node drain 3 --dry-run
   keypact node drain 3 && keypact node remove 3
   keypact node drain 3 --cancel && keypact rebalance
+  keypact node drain db3                     all nodes of that host
 
 A drained node still answers clients and votes in the catalog unless another node can take its place. The moves continue if this command \
 is interrupted; run it again to see the progress. It gives up with exit code 2 when no node has answered for 30 s.";
@@ -96,10 +99,10 @@ enum Action {
     /// Create a directory for a new node and add it to the cluster
     #[command(after_help = ADD_AFTER)]
     Add(Add),
-    /// Check that every partition stays available if a node stops
+    /// Check that every partition stays available if a node or a host stops
     #[command(after_help = can_stop::AFTER)]
     CanStop(CanStop),
-    /// Move all replicas off a node and keep new ones away
+    /// Move all replicas off a node or a host, and keep new ones away
     #[command(after_help = DRAIN_AFTER)]
     Drain(Drain),
     /// Remove a node from the cluster
@@ -112,8 +115,11 @@ enum Action {
 
 #[derive(Args)]
 struct Drain {
-    /// The node's id
-    node: u64,
+    /// The node's id, or the name of a host for all of its nodes
+    node: Name,
+    /// Drain all nodes on the node's host
+    #[arg(long)]
+    whole_host: bool,
     #[command(flatten)]
     moves: MoveArgs,
     /// Let the node hold replicas again
@@ -172,20 +178,28 @@ fn print_token(target: &Target) -> Result<(), Failure> {
 
 impl Drain {
     fn run(self) -> Result<(), Failure> {
-        let node = self.node;
-        let command = ["DRAIN", &node.to_string()];
+        let target = &self.moves.target;
+        let subject = Subject::find(target, self.node, self.whole_host)?
+            .map_err(|reason| Failure::wrong(format!("refused: {reason}")))?;
+        let nodes = subject.nodes();
+        let ids: Vec<String> = nodes.iter().map(u64::to_string).collect();
+        let command: Vec<&str> = ["DRAIN"].into_iter().chain(ids.iter().map(String::as_str)).collect();
         if self.cancel {
             return self.moves.cancel(
                 &command,
-                &format!("node {node} may hold replicas again; `keypact rebalance` moves some to it"),
+                &format!("{subject} may hold replicas again; `keypact rebalance` moves some to it"),
             );
         }
-        let done = format!("node {node} holds no replicas");
-        if self.moves.target.view().is_ok_and(|view| view.was_removed(node)) {
+        let done = format!("{subject} holds no replicas");
+        if target.view().is_ok_and(|view| nodes.iter().all(|node| view.was_removed(*node))) {
             return self.moves.finish("done", &[], &done);
         }
-        self.moves.target.warn_of_lost_replicas(node);
-        self.moves.run(&command, |row| items(&row["remove"]).contains(&node.into()), &done)
+        target.warn_of_lost_replicas(nodes);
+        self.moves.run(
+            &command,
+            |row| nodes.iter().any(|node| items(&row["remove"]).contains(&(*node).into())),
+            &done,
+        )
     }
 }
 
@@ -199,7 +213,7 @@ impl Remove {
             )));
         }
         if !view.was_removed(node) {
-            target.warn_of_lost_replicas(node);
+            target.warn_of_lost_replicas(&[node]);
             self.dismiss(deadline(self.timeout.max(COMMIT_SECONDS)))
                 .map_err(|failure| self.explain(failure))?;
         }

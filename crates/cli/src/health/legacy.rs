@@ -121,6 +121,7 @@ fn reported_partition(id: u64, group: &Group, replication: &str) -> PartitionLay
         joining,
         leaving: nodes(&["leaving"]),
         edges: Vec::new(),
+        crowded: None,
     }
 }
 
@@ -141,6 +142,7 @@ fn described_keyspace(info: &Json) -> Option<KeyspaceLayout> {
             joining,
             leaving: nodes("leaving"),
             edges: Vec::new(),
+            crowded: None,
         })
     };
     Some(KeyspaceLayout {

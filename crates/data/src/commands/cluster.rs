@@ -48,7 +48,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(651 "keyspace|rebalance" -2, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N*M) in replicas and nodes",
         "Queues the moves that spread replicas and leaders evenly.", "[DRYRUN|CANCEL]", &[], Node),
     row!(652 "keyspace|drain" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N*M) in replicas and nodes",
-        "Moves all replicas off a node and keeps new ones away.", "node [DRYRUN|CANCEL]", &[], Node),
+        "Moves all replicas off the nodes and keeps new ones away.", "node [node ...] [DRYRUN|CANCEL]", &[], Node),
     row!(653 "keyspace|moves" 2, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in partitions",
         "Lists the moves that are running or queued.", "", &[VARIES], Node),
     row!(654 "keyspace|nodes" 2, INSPECT, NONE &[], Cluster "0.1.0" "O(N) in replicas",

@@ -103,7 +103,7 @@ impl HealthMonitor {
     /// Why the other nodes cannot do without this one now.
     pub(super) fn obstacle_to_stopping(&self, node: &Node, vitals: &Vitals) -> Option<String> {
         let obstacles =
-            snapshot(node, self.observe(node, vitals), &self.peers).obstacles_to_stopping(node.id().0);
+            snapshot(node, self.observe(node, vitals), &self.peers).obstacles_to_stopping(&[node.id().0]);
         obstacles
             .into_iter()
             .next()

@@ -14,6 +14,7 @@ mod gateways;
 mod geography;
 mod group_set;
 mod history;
+mod hosts;
 mod index_coverage;
 mod indexes;
 mod lease;
@@ -55,6 +56,7 @@ pub(crate) use fences::Fences;
 pub(crate) use followers::{Attachment, Destination, FollowerRun, NewEpoch};
 pub use geography::check_region_name;
 pub(crate) use group_set::GroupSet;
+pub(crate) use hosts::{Hosts, MAJORITY_HOSTS, host_name};
 pub(crate) use indexes::{Indexes, index_key};
 pub(crate) use lease::CatalogLease;
 pub use location::Location;
@@ -241,7 +243,7 @@ impl Catalog {
                     Change::Epoch(epoch) => self.begin_epoch(epoch)?,
                     _ => {}
                 }
-                Arc::make_mut(&mut self.topology).apply(change, &self.roster)?
+                Arc::make_mut(&mut self.topology).apply(change, &self.roster, self.version)?
             }
         }
         if self.revision() != revision {
@@ -294,7 +296,7 @@ impl Catalog {
     fn admit(&mut self, member: &Member, is_gateway: bool) {
         let has_room = self.roster.node(member.node_id()).is_some() || self.nodes().len() < self.nodes_max();
         if self.is_founded() && has_room && self.roster.admit(member) && self.supports(Feature::Keyspaces) {
-            Arc::make_mut(&mut self.topology).admit(member, is_gateway, &self.roster);
+            Arc::make_mut(&mut self.topology).admit(member, is_gateway, &self.roster, self.version);
         }
         assert!(self.nodes().len() <= self.nodes_max(), "a cluster's size is bounded");
     }
@@ -324,7 +326,7 @@ impl Catalog {
             && self.roster.dismiss(node, incarnation)
             && self.supports(Feature::Keyspaces)
         {
-            Arc::make_mut(&mut self.topology).dismiss(node, &self.roster);
+            Arc::make_mut(&mut self.topology).dismiss(node, &self.roster, self.version);
         }
     }
 

@@ -24,7 +24,8 @@ use super::location::Location;
 use super::policy::{PARTITIONS_MAX, Policy, ReadPolicy, Replication};
 use super::relocation::Relocations;
 use super::update::{Change, ControllerState, Layout};
-use super::{GROUPS_MAX, KEYSPACES_MAX, SYSTEM_DATABASE, founders, repr, voters_wanted};
+use super::version::{Feature, Version};
+use super::{GROUPS_MAX, Hosts, KEYSPACES_MAX, SYSTEM_DATABASE, founders, repr, voters_wanted};
 use crate::{DEFAULT, Member, Roster};
 
 /// Allocated generations begin here, above the directory incarnations that group 2 starts with.
@@ -236,7 +237,7 @@ impl Topology {
     }
 
     /// Applies a change, or returns why nothing changed.
-    pub(super) fn apply(&mut self, change: Change, roster: &Roster) -> Result<(), String> {
+    pub(super) fn apply(&mut self, change: Change, roster: &Roster, version: Version) -> Result<(), String> {
         let concerns_replicas = !matches!(
             change,
             Change::Locate(..) | Change::Drain(..) | Change::Ring(_) | Change::Plan(_) | Change::CancelPlan
@@ -254,7 +255,7 @@ impl Topology {
             Change::Locate(node, _) | Change::Drain(node, _) if roster.node(node).is_none() => {
                 return Err(format!("node {} is not a member", node.0));
             }
-            Change::Locate(node, location) => self.locate(node, location, roster),
+            Change::Locate(node, location) => self.locate(node, location, roster, version),
             Change::Readers(groups) => {
                 groups.iter().for_each(|(id, nodes)| self.place_readers(*id, nodes, roster))
             }
@@ -563,7 +564,7 @@ impl Topology {
     }
 
     /// A node joined, or returned with an empty directory: its replicas are rebuilt under new generations.
-    pub(super) fn admit(&mut self, member: &Member, is_gateway: bool, roster: &Roster) {
+    pub(super) fn admit(&mut self, member: &Member, is_gateway: bool, roster: &Roster, version: Version) {
         let node = member.node_id();
         match is_gateway {
             true => self.gateways.insert(node.0),
@@ -579,11 +580,11 @@ impl Topology {
             group.version += 1;
         }
         self.remove_readers_on(node);
-        self.fill_voters(roster);
+        self.fill_voters(roster, version);
         self.revision += 1;
     }
 
-    pub(super) fn dismiss(&mut self, node: NodeId, roster: &Roster) {
+    pub(super) fn dismiss(&mut self, node: NodeId, roster: &Roster, version: Version) {
         for group in self.groups.values_mut().filter(|group| group.placement(node).is_some()) {
             // A Raft group may need the node's vote to remove it.
             let needs_vote = group.policy.replication == Replication::Raft;
@@ -600,20 +601,35 @@ impl Topology {
         self.draining.remove(&node.0);
         self.voters.remove(&node.0);
         self.remove_readers_on(node);
-        self.fill_voters(roster);
+        self.fill_voters(roster, version);
         self.revision += 1;
     }
 
-    fn fill_voters(&mut self, roster: &Roster) {
-        let mut data_nodes = roster.nodes().iter().filter(|each| !self.gateways.contains(&each.id));
-        let members: Vec<&Member> = data_nodes.clone().filter(|each| !self.is_edge(each.node_id())).collect();
+    /// The members that are neither gateways nor edge nodes.
+    fn voting_members<'a>(&self, roster: &'a Roster) -> Vec<&'a Member> {
+        let may_vote = |each: &&Member| !self.gateways.contains(&each.id) && !self.is_edge(each.node_id());
+        roster.nodes().iter().filter(may_vote).collect()
+    }
+
+    pub(super) fn hosts<'a>(&'a self, roster: &'a Roster) -> Hosts<'a> {
+        let members = self.voting_members(roster).into_iter();
+        Hosts::new(members.map(|member| (member, self.location(member.node_id()))))
+    }
+
+    /// Gives free votes to the members with the lowest ids, unless the controller has to choose by their hosts.
+    fn fill_voters(&mut self, roster: &Roster, version: Version) {
+        let members = self.voting_members(roster);
+        let is_left_to_controller =
+            Feature::VotesByHosts.is_in(version.0) && self.hosts(roster).limit_votes();
+        let wanted = if is_left_to_controller { 0 } else { voters_wanted(members.len()) };
         for member in &members {
-            if self.voters.len() < voters_wanted(members.len()) {
+            if self.voters.len() < wanted {
                 self.voters.insert(member.id);
             }
         }
         if self.voters.is_empty() {
             // Some node must keep the catalog, even if all are edges.
+            let mut data_nodes = roster.nodes().iter().filter(|each| !self.gateways.contains(&each.id));
             self.voters.extend(data_nodes.next().map(|member| member.id));
         }
     }

@@ -205,6 +205,8 @@ features! {
     ClusterTime = 5,
     /// Nodes report how far their replicas have built their indexes.
     BuildReports = 5,
+    /// Where nodes may share hosts, a new one gets its vote in the catalog from the controller, and not with its admission.
+    VotesByHosts = 5,
 }
 
 impl Feature {

@@ -48,7 +48,7 @@ use horizon::Horizon;
 use leader::Leader;
 use members::Members;
 use message::{Message, Request};
-pub(crate) use placement::unmet_placements;
+pub(crate) use placement::{target_nodes, unmet_placements};
 use reconfigure::Reconfiguration;
 use relocation::Copier;
 use relocation::headroom::Headroom;

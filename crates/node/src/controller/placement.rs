@@ -1,9 +1,11 @@
 //! Chooses the nodes of each partition.
 //!
-//! A candidate is ranked by its [region](regions) and whether it is alive, then by how many of the partition's replicas share its host, then
-//! its zone, and last by load: replicas of the same keyspace first, then all replicas. In a ring-partitioned keyspace the ring's order replaces load.
+//! A candidate is ranked by what the policy demands of its [region](regions), whether it is alive, and whether its [host](hosts) has too many
+//! of the partition's replicas. Then come the preferred regions, and the replicas that share its host or zone. Last comes load: replicas of
+//! the same keyspace first, then all replicas. In a ring-partitioned keyspace the ring's order replaces load.
 
 mod control;
+mod hosts;
 mod regions;
 mod unmet;
 
@@ -13,7 +15,7 @@ use keypact_partitioning::ring::{Point, Ring, RingConfig};
 use keypact_protocol::{Bug, GroupId, NodeId, Wire};
 
 use crate::catalog::{
-    Catalog, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
+    Catalog, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
     PlacementState, Policy, REPLICAS_MAX, Replication, Survive, voters_wanted,
 };
 use crate::plant::NodeBug;
@@ -82,12 +84,9 @@ pub(super) struct Planner<'a> {
     candidates: Vec<Candidate>,
     tokens: Vec<(Point, usize)>,
     has_regions: bool,
-}
-
-/// The host that a node counts as being on.
-pub(super) fn host_of<'a>(member: &'a Member, location: Option<&'a Location>) -> &'a str {
-    let configured = location.map(Location::host).filter(|host| !host.is_empty());
-    configured.unwrap_or_else(|| member.peer.rsplit_once(':').map_or(member.peer.as_str(), |(host, _)| host))
+    /// The number of the candidates' hosts.
+    host_count: usize,
+    votes_by_hosts: bool,
 }
 
 /// Whether the controller spreads this group's leadership. That of group 2 belongs to `keypact node transfer`, unless it has a home.
@@ -96,7 +95,7 @@ pub(super) fn has_movable_leader(group: &GroupDescriptor) -> bool {
 }
 
 /// The nodes of a group once its running and queued moves have ended.
-pub(super) fn target_nodes(catalog: &Catalog, group: &GroupDescriptor) -> Vec<NodeId> {
+pub(crate) fn target_nodes(catalog: &Catalog, group: &GroupDescriptor) -> Vec<NodeId> {
     let queued = catalog.topology().plan().get(&group.id).cloned();
     queued.unwrap_or_else(|| group.staying().map(|placement| placement.node).collect())
 }
@@ -106,7 +105,7 @@ impl<'a> Planner<'a> {
     pub(super) fn new(
         catalog: &'a Catalog,
         is_alive: &dyn Fn(NodeId) -> bool,
-        excluded: Option<NodeId>,
+        excluded: &[NodeId],
     ) -> Planner<'a> {
         let topology = catalog.topology();
         let members = catalog
@@ -115,7 +114,9 @@ impl<'a> Planner<'a> {
             .filter(|member| {
                 !catalog.is_gateway(member.node_id()) || NodeBug::GatewayGetsReplicas.is_planted()
             })
-            .filter(|member| !topology.is_draining(member.node_id()) && Some(member.node_id()) != excluded);
+            .filter(|member| {
+                !topology.is_draining(member.node_id()) && !excluded.contains(&member.node_id())
+            });
         let members: Vec<_> = members.map(|member| (member, topology.location(member.node_id()))).collect();
         Planner::with_members(catalog, &members, is_alive)
     }
@@ -125,12 +126,13 @@ impl<'a> Planner<'a> {
         members: &[(&Member, Option<&Location>)],
         is_alive: &dyn Fn(NodeId) -> bool,
     ) -> Planner<'a> {
-        let (mut zones, mut hosts) = (BTreeMap::new(), BTreeMap::new());
+        let hosts = Hosts::new(members.iter().copied());
+        let mut zones = BTreeMap::new();
         let candidates = members.iter().enumerate().map(|(index, &(member, location))| {
             let zone =
                 *zones.entry(location.map_or(("", ""), |it| (it.region(), it.zone()))).or_insert(index);
-            let host = *hosts.entry((zone, host_of(member, location))).or_insert(index);
             let id = member.node_id();
+            let host = hosts.index_of(id).expect("the hosts are those of the members");
             Candidate {
                 id,
                 location: location.cloned().unwrap_or_default(),
@@ -143,8 +145,14 @@ impl<'a> Planner<'a> {
         });
         let has_regions =
             members.iter().any(|(_, location)| location.is_some_and(|it| !it.region().is_empty()));
-        let mut planner =
-            Planner { catalog, candidates: candidates.collect(), tokens: Vec::new(), has_regions };
+        let mut planner = Planner {
+            catalog,
+            candidates: candidates.collect(),
+            tokens: Vec::new(),
+            has_regions,
+            host_count: hosts.all().len(),
+            votes_by_hosts: catalog.votes_by_hosts(),
+        };
         planner.candidates.sort_unstable_by_key(|candidate| candidate.id);
         for group in catalog.groups() {
             let nodes = planner.indexes(target_nodes(catalog, group));
@@ -208,7 +216,7 @@ impl<'a> Planner<'a> {
     /// Places a new keyspace.
     pub(super) fn layout(mut self, name: &str, policy: Policy) -> Layout {
         self.begin_keyspace(&[]);
-        let (mut nodes, (placed_by, automatic)) = (Vec::new(), self.placed_by(name, &policy));
+        let (mut nodes, (placed_by, automatic)) = (Vec::new(), self.placed_by(name, &policy, &[]));
         for index in 0..policy.partitions as usize {
             let mut partition = Partition {
                 wanted: self.wanted_replicas(&placed_by, automatic),
@@ -228,7 +236,7 @@ impl<'a> Planner<'a> {
         Layout { policy, nodes }
     }
 
-    /// The moves that give every partition its number of replicas, on nodes that may hold them.
+    /// The moves that give every partition its number of replicas, on nodes that may hold them, and without too many on one host.
     pub(super) fn repair(&mut self) -> Moves {
         self.plan(false)
     }
@@ -254,10 +262,10 @@ impl<'a> Planner<'a> {
         for _ in 0..PASSES_MAX {
             let mut changed = false;
             for (keyspace, partitions) in &mut keyspaces {
-                if optimize
-                    || self.has_regions
-                    || partitions.iter().any(|partition| partition.nodes.len() != partition.wanted)
-                {
+                let needs_repair = |partition: &Partition| {
+                    partition.nodes.len() != partition.wanted || self.crowds_a_host(partition)
+                };
+                if optimize || self.has_regions || partitions.iter().any(needs_repair) {
                     changed |= self.plan_keyspace(keyspace, partitions, optimize);
                 }
             }
@@ -298,6 +306,9 @@ impl<'a> Planner<'a> {
                 self.resize(partition);
                 if self.follows_regions(&partition.policy) && !partition.is_impossible {
                     self.follow_regions(partition);
+                }
+                if self.crowds_a_host(partition) {
+                    self.separate_hosts(partition);
                 }
                 if optimize && !partition.is_impossible {
                     self.improve(partition, &|node| !fullest_only || Some(node) == fullest);
@@ -346,10 +357,11 @@ impl<'a> Planner<'a> {
 
     fn partition(&self, keyspace: &KeyspaceDescriptor, group: &GroupDescriptor) -> Partition {
         let nodes = target_nodes(self.catalog, group);
-        let (mut policy, mut automatic) = self.placed_by(&keyspace.name, &group.policy);
+        let (mut policy, mut automatic) = self.placed_by(&keyspace.name, &group.policy, &nodes);
         // Group 2 grows with the cluster, as the catalog's own group does, until it is told where to be.
         if group.id == DEFAULT && !policy.geography().places_replicas() {
-            automatic = nodes.len().max(voters_wanted(self.catalog.voting_nodes()));
+            let most = nodes.len().max(voters_wanted(self.catalog.voting_nodes()));
+            automatic = self.members_for_hosts(&policy, most, &nodes);
         }
         let leaving = group.replicas.iter().filter(|placement| placement.state == PlacementState::Leaving);
         if keyspace.is_system() && self.eligible(&policy).next().is_none() {
@@ -415,9 +427,10 @@ impl<'a> Planner<'a> {
             .as_ref()
             .map_or(candidate.replicas, |order| Load { keyspace: order[node], total: 0 });
         let in_zone = others().filter(|other| other.zone == candidate.zone).count();
-        let on_host = others().filter(|other| other.host == candidate.host).count();
-        let misfit = if self.has_regions { self.misfit(partition, node) } else { regions::Misfit::default() };
-        (misfit.demands, !candidate.is_alive, misfit.preferences, on_host, in_zone, load)
+        let on_host = self.beside_on_host(partition, node);
+        let crowding = self.host_crowding(partition, node);
+        let misfit = self.misfit(partition, node);
+        (misfit.demands, !candidate.is_alive, crowding, misfit.preferences, on_host, in_zone, load)
     }
 
     fn best_addition(&self, partition: &Partition) -> Option<usize> {
@@ -429,7 +442,11 @@ impl<'a> Planner<'a> {
 
     fn resize(&self, partition: &mut Partition) {
         while partition.nodes.len() > partition.wanted {
-            let worst = partition.nodes.iter().copied().max_by_key(|node| self.cost(partition, *node));
+            // A node that is down may only be restarting, so a crowded host gives up its replica first.
+            let worst = partition.nodes.iter().copied().max_by_key(|node| {
+                let demands = self.misfit(partition, *node).demands;
+                (demands, self.host_crowding(partition, *node), self.cost(partition, *node))
+            });
             partition.nodes.retain(|node| Some(*node) != worst);
         }
         while partition.nodes.len() < partition.wanted

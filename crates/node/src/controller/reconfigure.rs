@@ -129,18 +129,27 @@ fn steps_to_roster(cx: &Services<'_>, membership: &Membership) -> Vec<Change> {
         .members()
         .iter()
         .filter(|member| cx.roster().is_gone(member.id, member.incarnation) || is_replaced(member));
-    let replaced = membership
-        .members()
-        .iter()
-        .find(|member| !cx.catalog().is_voter(member.id) && member.seat == Seat::Voter);
-    let additions = additions.flat_map(|step| alone_or_swapped(step, replaced));
+    let replaced = voters_where(membership, |member| !cx.catalog().is_voter(member.id));
+    let additions = additions.flat_map(|step| alone_or_swapped(cx, step, &replaced));
     additions.chain(removed.map(|member| Change::default().remove(member.id))).collect()
 }
 
-/// A group with the most voters takes a promotion only together with a removal.
-fn alone_or_swapped(step: Change, replaced: Option<&Member>) -> impl Iterator<Item = Change> + use<> {
-    let swap = replaced.filter(|_| step.promoted().next().is_some()).map(|old| step.clone().remove(old.id));
-    [step].into_iter().chain(swap)
+fn voters_where(membership: &Membership, holds: impl Fn(&Member) -> bool) -> Vec<NodeId> {
+    let voters = membership.members().iter().filter(|member| member.seat == Seat::Voter && holds(member));
+    voters.map(|member| member.id).collect()
+}
+
+/// The ways to take a step, in the order in which they are tried. `replaced` are the voters that are to leave.
+///
+/// A group with the most voters takes a promotion only together with a removal. That also comes first if both nodes are on one host,
+/// which would otherwise have a vote too many until the removal.
+fn alone_or_swapped(cx: &Services<'_>, step: Change, replaced: &[NodeId]) -> Vec<Change> {
+    let (Some(promoted), Some(first)) = (step.promoted().next(), replaced.first()) else { return vec![step] };
+    let hosts = cx.catalog().hosts();
+    match replaced.iter().find(|old| hosts.are_together(**old, promoted) && cx.catalog().votes_by_hosts()) {
+        Some(neighbour) => vec![step.clone().remove(*neighbour), step],
+        None => vec![step.clone(), step.remove(*first)],
+    }
 }
 
 fn steps_to_descriptor(
@@ -164,15 +173,14 @@ fn steps_to_descriptor(
     };
     let mut steps = Vec::new();
     let awaits_build = cx.peers().move_awaits_build(descriptor);
-    let replaced =
-        membership.members().iter().find(|member| is_leaving(member) && member.seat == Seat::Voter);
+    let replaced = voters_where(membership, is_leaving);
     for placement in
         descriptor.staying().filter(|placement| !is_over(cx, placement.node, placement.incarnation))
     {
         let Some(step) = membership.step_towards(placement.node, placement.generation) else { continue };
         // The replica builds as a learner, so that the quorum is not larger meanwhile.
         if !awaits_build || step.promoted().next().is_none() {
-            steps.extend(alone_or_swapped(step, replaced));
+            steps.extend(alone_or_swapped(cx, step, &replaced));
         }
     }
     let is_replaced = all_staying_vote(membership, descriptor) && !awaits_build;

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Condition, Fault, Health, KeyspaceLayout, Kind, Layout, Observation, PartitionLayout, Quorum, Symptom,
+    Condition, CrowdedHost, Fault, Health, KeyspaceLayout, Kind, Layout, Observation, PartitionLayout,
+    Quorum, Symptom,
 };
 use crate::CATALOG;
 use crate::wording::counted;
@@ -114,6 +115,7 @@ impl Snapshot {
                     }
                     health.under_replicated_partitions += usize::from(!verdicts.is_empty());
                     verdicts.extend(self.memory_limits(partition));
+                    verdicts.extend(partition.crowded.iter().map(CrowdedHost::verdict));
                     verdicts
                 }
             };

@@ -39,15 +39,18 @@ pub(super) fn unbuilt(report: &BuildReport) -> Vec<(u64, BuildState)> {
         .collect()
 }
 
-/// Why the partition's queries could have to wait for a build without `node`.
-pub(super) fn obstacle(snapshot: &Snapshot, partition: &PartitionLayout, node: u64) -> Option<String> {
+/// Why the partition's queries could have to wait for a build without `nodes`.
+pub(super) fn obstacle(snapshot: &Snapshot, partition: &PartitionLayout, nodes: &[u64]) -> Option<String> {
     let state = |id| {
         let listed = snapshot.observation(id).map_or(&[][..], |observation| &observation.indexes);
         listed
             .binary_search_by_key(&partition.group, |(group, _)| *group)
             .map_or(BuildState::Built, |at| listed[at].1)
     };
-    let others = || partition.holders().filter(|id| *id != node && snapshot.defect(partition, *id).is_none());
+    let placed = partition.holders().chain(partition.joining.iter().copied());
+    let node = placed.filter(|id| nodes.contains(id)).max_by_key(|id| state(*id))?;
+    let others =
+        || partition.holders().filter(|id| !nodes.contains(id) && snapshot.defect(partition, *id).is_none());
     let trails = |id: &u64| state(*id) < state(node);
     if let Some(id) = others().filter(trails).find(|id| state(*id) != BuildState::Stalled) {
         return Some(format!("is still building its search indexes on node {id}"));

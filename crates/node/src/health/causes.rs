@@ -1,4 +1,4 @@
-//! Groups conditions by their cause, so that a lost node, zone or region is one line, however many partitions it affects.
+//! Groups conditions by their cause, so that a lost node, host, zone or region is one line, however many partitions it affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -138,7 +138,7 @@ impl Snapshot {
         parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
     }
 
-    /// The regions and zones that are down as a whole, then the other nodes; and how many things that names.
+    /// The regions, zones and hosts that are down as a whole, then the other nodes; and how many things that names.
     fn lost_places(&self, down: &[u64]) -> (Vec<String>, usize) {
         let mut places = BTreeMap::<(&str, Option<&str>), Vec<u64>>::new();
         for site in self.layout.sites.iter().filter(|site| !self.layout.edges.contains(&site.node)) {
@@ -160,6 +160,12 @@ impl Snapshot {
             rest.retain(|node| !nodes.contains(node));
             subjects.push(format!("{name} ({})", numbered(&nodes)));
         }
+        for host in self.layout.hosts.iter().filter(|host| host.nodes.len() > 1) {
+            if host.nodes.iter().all(|node| rest.contains(node)) {
+                rest.retain(|node| !host.nodes.contains(node));
+                subjects.push(host.describe());
+            }
+        }
         let (count, rest) = (subjects.len() + rest.len(), Vec::from_iter(rest));
         subjects.extend((!rest.is_empty()).then(|| numbered(&rest)));
         (subjects, count)
@@ -170,7 +176,7 @@ fn agreeing_pronouns(nodes: usize) -> (&'static str, &'static str) {
     (agreeing(nodes, "it", "them"), agreeing(nodes, "it is", "they are"))
 }
 
-fn numbered(nodes: &[u64]) -> String {
+pub(super) fn numbered(nodes: &[u64]) -> String {
     format!("{} {}", agreeing(nodes.len(), "node", "nodes"), runs(nodes))
 }
 

@@ -3,11 +3,13 @@
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::causes::numbered;
+use super::{CrowdedHost, HostLayout};
 use crate::catalog::{
-    Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Location, Placement, PlacementState,
-    Replication, partition_name,
+    Catalog, Feature, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState, Location, MAJORITY_HOSTS,
+    Placement, PlacementState, Replication, partition_name,
 };
-use crate::controller::unmet_placements;
+use crate::controller::{target_nodes, unmet_placements};
 use crate::wording::counted;
 use crate::{CATALOG, DEFAULT, Node};
 
@@ -66,6 +68,8 @@ pub struct PartitionLayout {
     /// Edge nodes that have a gossip replica or a reader besides those.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub edges: Vec<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crowded: Option<CrowdedHost>,
 }
 
 impl PartitionLayout {
@@ -122,6 +126,9 @@ pub struct Layout {
     /// Empty if the layout comes from an earlier release.
     #[serde(default)]
     pub sites: Vec<Site>,
+    /// The hosts of `nodes`. Empty if the layout comes from an earlier release.
+    #[serde(default)]
+    pub hosts: Vec<HostLayout>,
     /// Whether partitions continue without replicas whose disks are full.
     pub tolerates_full_disks: bool,
     /// The catalog, then the active keyspaces.
@@ -136,22 +143,37 @@ impl Layout {
         })
     }
 
-    /// A warning for each keyspace that could not keep its replicas if `node` were drained or removed.
-    pub fn warnings_without(&self, node: u64) -> Vec<String> {
-        let remaining = self
-            .nodes
-            .iter()
-            .filter(|id| **id != node && !self.drained.contains(id) && !self.edges.contains(id))
-            .count();
+    /// A warning for each keyspace that could not keep its replicas if `nodes` were drained or removed, or else one if too few hosts
+    /// would remain.
+    pub fn warnings_without(&self, nodes: &[u64]) -> Vec<String> {
+        if !nodes.iter().any(|node| self.nodes.contains(node)) {
+            return Vec::new();
+        }
+        let lost = numbered(nodes);
+        let takes_replicas = |id: &u64| !self.drained.contains(id) && !self.edges.contains(id);
+        let remains = |id: &u64| takes_replicas(id) && !nodes.contains(id);
+        let remaining = self.nodes.iter().filter(|id| remains(id)).count();
         let short = self.keyspaces.iter().filter(|keyspace| keyspace.replicas > remaining);
         let warning = |KeyspaceLayout { name, replicas, .. }: &KeyspaceLayout| {
             let replicas = counted(*replicas, "replica");
             format!(
-                "without node {node}, keyspace {name} keeps only {remaining} of its {replicas} and \
+                "without {lost}, keyspace {name} keeps only {remaining} of its {replicas} and \
                  tolerates fewer failures; add a node"
             )
         };
-        short.filter(|_| self.nodes.contains(&node)).map(warning).collect()
+        let mut warnings: Vec<String> = short.map(warning).collect();
+        let hosts_with = |counts: &dyn Fn(&u64) -> bool| {
+            self.hosts.iter().filter(|it| it.nodes.iter().any(counts)).count()
+        };
+        if warnings.is_empty()
+            && hosts_with(&takes_replicas) >= MAJORITY_HOSTS
+            && hosts_with(&remains) < MAJORITY_HOSTS
+        {
+            warnings.push(format!(
+                "without {lost}, too few hosts remain to survive the loss of one; add a node on another host"
+            ));
+        }
+        warnings
     }
 
     /// The layout by a node's catalog. O(partitions).
@@ -163,12 +185,16 @@ impl Layout {
         let drained: Vec<u64> =
             ids().filter(|id| catalog.topology().is_draining(*id)).map(|id| id.0).collect();
         let edges: Vec<u64> = ids().filter(|id| catalog.is_edge(*id)).map(|id| id.0).collect();
+        let hosts = catalog.hosts();
         let founding = |name: &str, group: u64, quorum: Quorum| {
             let is_member = |id: &_| quorum == Quorum::External || catalog.is_voter(*id);
-            let active: Vec<u64> = ids().filter(is_member).map(|id| id.0).collect();
+            let voters: Vec<NodeId> = ids().filter(is_member).collect();
+            let crowded = CrowdedHost::among_voters(&hosts, &voters).filter(|_| quorum != Quorum::External);
+            let active: Vec<u64> = voters.iter().map(|id| id.0).collect();
             let wanted = if quorum == Quorum::External { 0 } else { active.len() };
             let [joining, leaving, edges] = Default::default();
-            let partition = PartitionLayout { group, quorum, wanted, active, joining, leaving, edges };
+            let partition =
+                PartitionLayout { group, quorum, wanted, active, joining, leaving, edges, crowded };
             KeyspaceLayout {
                 name: name.to_owned(),
                 replicas: 0,
@@ -198,7 +224,9 @@ impl Layout {
             KeyspaceLayout {
                 name: keyspace.name.clone(),
                 replicas: replicas(&[]),
-                partitions: groups.map(|group| partition(group, wanted, &edges)).collect(),
+                partitions: groups
+                    .map(|group| partition(group, wanted, &edges, crowded_host(catalog, &hosts, group)))
+                    .collect(),
                 unmet: unmet.get(&keyspace.id).cloned(),
                 max_staleness_ms: keyspace.policy.max_staleness_ms(),
             }
@@ -217,6 +245,7 @@ impl Layout {
             drained,
             edges,
             sites: ids().map(site).collect(),
+            hosts: host_layouts(catalog),
             tolerates_full_disks: catalog.supports(Feature::CapacityReports),
             keyspaces,
         }
@@ -230,7 +259,25 @@ fn eligible_nodes(node: &Node, keyspace: &KeyspaceDescriptor, drained: &[u64]) -
     locations.filter(|location| keyspace.policy.admits_member(location.unwrap_or(&unknown))).count()
 }
 
-fn partition(group: &GroupDescriptor, replicas: usize, edges: &[u64]) -> PartitionLayout {
+fn host_layouts(catalog: &Catalog) -> Vec<HostLayout> {
+    let hosts = Hosts::new(catalog.data_nodes().map(|it| (it, catalog.topology().location(it.node_id()))));
+    hosts.all().iter().map(|host| HostLayout::new(host.name, &host.nodes)).collect()
+}
+
+fn crowded_host(catalog: &Catalog, hosts: &Hosts<'_>, group: &GroupDescriptor) -> Option<CrowdedHost> {
+    let is_member = |node: &NodeId| !catalog.is_edge(*node);
+    let holders = group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
+    let holders: Vec<NodeId> = holders.map(|placement| placement.node).filter(is_member).collect();
+    let planned: Vec<NodeId> = target_nodes(catalog, group).into_iter().filter(is_member).collect();
+    CrowdedHost::find(hosts, &group.policy, &holders, &planned)
+}
+
+fn partition(
+    group: &GroupDescriptor,
+    replicas: usize,
+    edges: &[u64],
+    crowded: Option<CrowdedHost>,
+) -> PartitionLayout {
     let has_only_edges = group.replicas.iter().all(|placement| edges.contains(&placement.node.0));
     let counts = |placement: &&Placement| has_only_edges || !edges.contains(&placement.node.0);
     let nodes = |state: PlacementState| {
@@ -247,5 +294,6 @@ fn partition(group: &GroupDescriptor, replicas: usize, edges: &[u64]) -> Partiti
         joining: nodes(PlacementState::Joining),
         leaving: nodes(PlacementState::Leaving),
         edges: others.map(|copy| copy.node.0).filter(|node| edges.contains(node)).collect(),
+        crowded,
     }
 }

@@ -1,36 +1,38 @@
-//! Whether a node can stop without making a partition unavailable.
+//! Whether nodes can stop without making a partition unavailable.
 
 use serde::Serialize;
 
 use super::{PartitionLayout, Snapshot, builds};
 use crate::wording::counted;
 
-/// A partition that cannot do without the node.
+/// A partition that cannot do without the nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Obstacle {
     pub keyspace: String,
     pub partition: Option<u32>,
-    /// The partition has too few replicas to do without any of them, so waiting does not help.
+    /// The partition has too few other replicas even when it is healthy, so waiting does not help.
     pub permanent: bool,
     pub message: String,
 }
 
 impl Snapshot {
-    /// The partitions that would lack a quorum of current, connected replicas without `node`, or their search indexes. O(replicas).
-    pub fn obstacles_to_stopping(&self, node: u64) -> Vec<Obstacle> {
-        let is_stopped = !self.is_up(node)
-            && self.observations().all(|(_, observation)| observation.unreachable.contains(&node));
-        let obstacles =
-            self.layout.partitions().filter(|_| !is_stopped).filter_map(|(keyspace, at, partition)| {
-                let (permanent, text) = self.obstacle(partition, node)?;
-                let message = format!("{} {text}", keyspace.partition_name(at));
-                Some(Obstacle {
-                    keyspace: keyspace.name.clone(),
-                    partition: keyspace.number(at),
-                    permanent,
-                    message,
-                })
-            });
+    /// The partitions that would lack a quorum of current, connected replicas without `nodes`, or their search indexes. O(replicas).
+    pub fn obstacles_to_stopping(&self, nodes: &[u64]) -> Vec<Obstacle> {
+        let is_stopped = |node: &u64| {
+            !self.is_up(*node)
+                && self.observations().all(|(_, observation)| observation.unreachable.contains(node))
+        };
+        let running: Vec<u64> = nodes.iter().copied().filter(|node| !is_stopped(node)).collect();
+        let obstacles = self.layout.partitions().filter_map(|(keyspace, at, partition)| {
+            let (permanent, text) = self.obstacle(partition, &running)?;
+            let message = format!("{} {text}", keyspace.partition_name(at));
+            Some(Obstacle {
+                keyspace: keyspace.name.clone(),
+                partition: keyspace.number(at),
+                permanent,
+                message,
+            })
+        });
         obstacles.collect()
     }
 
@@ -51,9 +53,9 @@ impl Snapshot {
         })
     }
 
-    fn obstacle(&self, partition: &PartitionLayout, node: u64) -> Option<(bool, String)> {
+    fn obstacle(&self, partition: &PartitionLayout, nodes: &[u64]) -> Option<(bool, String)> {
         let placed = || partition.active.iter().chain(&partition.joining).copied();
-        if !partition.holders().chain(placed()).any(|id| id == node) {
+        if !partition.holders().chain(placed()).any(|id| nodes.contains(&id)) {
             return None;
         }
         // Raft may count a lost replica as a voter until it is rebuilt, or may have promoted a joining one.
@@ -63,19 +65,25 @@ impl Snapshot {
             _ => self.defect(partition, id).map(|(_, state, _)| state),
         };
         let current: Vec<u64> =
-            partition.holders().filter(|id| *id != node && state(*id).is_none()).collect();
-        let connected_to = |a: &u64| current.iter().filter(|b| self.are_linked(*a, **b, node)).count();
+            partition.holders().filter(|id| !nodes.contains(id) && state(*id).is_none()).collect();
+        let connected_to = |a: &u64| current.iter().filter(|b| self.are_linked(*a, **b, nodes)).count();
         let remaining = current.iter().map(connected_to).max().unwrap_or(0);
         if remaining >= needed {
-            return builds::obstacle(self, partition, node).map(|text| (false, text));
+            return builds::obstacle(self, partition, nodes).map(|text| (false, text));
         }
-        let others = || placed().chain(partition.leaving.iter().copied()).filter(|id| *id != node);
+        let others = || placed().chain(partition.leaving.iter().copied()).filter(|id| !nodes.contains(id));
         let mut causes: Vec<String> =
             others().filter_map(|id| Some(format!("the replica on node {id} {}", state(id)?))).collect();
         causes.extend((remaining < current.len()).then(|| "the others do not reach each other".to_owned()));
-        let size = partition.wanted.max(others().count() + 1);
-        let permanent = size <= partition.quorum.size(size);
-        if permanent {
+        let lost = placed().filter(|id| nodes.contains(id)).count().max(1);
+        let size = partition.wanted.max(others().count() + lost);
+        let is_being_relieved = partition.crowded.as_ref().is_some_and(|crowded| crowded.is_being_relieved);
+        let permanent = size - lost < partition.quorum.size(size) && !is_being_relieved;
+        if is_being_relieved {
+            causes.push("its replicas are still moving to other hosts".to_owned());
+        } else if permanent && lost > 1 {
+            causes.push(format!("{lost} of its replicas are on these nodes; run nodes on more hosts"));
+        } else if permanent {
             causes.push("it has none to spare; add replicas, or drain the node".to_owned());
         } else if causes.is_empty() {
             causes.push("replicas are missing".to_owned());
@@ -84,11 +92,13 @@ impl Snapshot {
         Some((permanent, format!("needs {needed} and would have {remaining}: {}", causes.join(", "))))
     }
 
-    /// Whether two nodes reach each other without the help of `stopped`.
-    fn are_linked(&self, a: u64, b: u64, stopped: u64) -> bool {
+    /// Whether two nodes reach each other without the help of those that are `stopped`.
+    fn are_linked(&self, a: u64, b: u64, stopped: &[u64]) -> bool {
         [(a, b), (b, a)].into_iter().all(|(from, to)| {
-            self.observation(from)
-                .is_none_or(|seen| !seen.unreachable.contains(&to) && !seen.relayed.contains(&(to, stopped)))
+            self.observation(from).is_none_or(|seen| {
+                !seen.unreachable.contains(&to)
+                    && !stopped.iter().any(|via| seen.relayed.contains(&(to, *via)))
+            })
         })
     }
 }

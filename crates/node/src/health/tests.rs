@@ -23,6 +23,7 @@ fn cluster(quorum: Quorum) -> Cluster {
             joining: Vec::new(),
             leaving: Vec::new(),
             edges: Vec::new(),
+            crowded: None,
         }],
         unmet: None,
         max_staleness_ms: None,
@@ -37,6 +38,7 @@ fn cluster(quorum: Quorum) -> Cluster {
             drained: Vec::new(),
             edges: Vec::new(),
             sites: Vec::new(),
+            hosts: Vec::new(),
             tolerates_full_disks: true,
             keyspaces,
         },
@@ -152,7 +154,7 @@ fn each_state_of_a_partition_has_its_conditions_and_decides_whether_node_1_can_s
             .map(|c| c.kind.name().to_owned() + &c.node.map_or(String::new(), |node| format!(" {node}")))
             .collect();
         assert_eq!(found.join(", "), expected, "row {row}");
-        let obstacles = snapshot.obstacles_to_stopping(1);
+        let obstacles = snapshot.obstacles_to_stopping(&[1]);
         assert_eq!(obstacles.iter().all(|obstacle| obstacle.keyspace != "k"), can_stop, "row {row}");
         assert!(obstacles.iter().all(|obstacle| !obstacle.permanent), "row {row}");
     }
@@ -162,8 +164,8 @@ fn each_state_of_a_partition_has_its_conditions_and_decides_whether_node_1_can_s
 fn a_partition_without_a_spare_replica_is_a_permanent_obstacle() {
     for nodes in [&[1][..], &[1, 2]] {
         let snapshot = cluster(RAFT).placed(nodes.len(), nodes, &[], &[]).snapshot();
-        assert!(matches!(snapshot.obstacles_to_stopping(1)[..], [Obstacle { permanent: true, .. }]));
-        assert_eq!(snapshot.obstacles_to_stopping(3), []);
+        assert!(matches!(snapshot.obstacles_to_stopping(&[1])[..], [Obstacle { permanent: true, .. }]));
+        assert_eq!(snapshot.obstacles_to_stopping(&[3]), []);
     }
 }
 
@@ -204,7 +206,10 @@ fn a_follower_is_behind_only_if_most_nodes_say_so() {
 #[test]
 fn conditions_are_grouped_by_their_cause() {
     let regional = || cluster(RAFT).located(["us/a", "eu/a", "eu/b", "us/b", "us/b"]);
-    let rows: [(Cluster, &[&str]); 8] = [
+    let mut shared = cluster(RAFT);
+    shared.layout.hosts = vec![HostLayout { name: "db4".to_owned(), nodes: vec![4, 5] }];
+    let rows: [(Cluster, &[&str]); 9] = [
+        (shared.down(&[4, 5]), &["host db4 (nodes 4-5) does not answer"]),
         (regional(), &[]),
         (
             regional().down(&[3]),
@@ -269,7 +274,7 @@ fn a_node_cannot_stop_while_others_lack_its_indexes() {
                 cluster.observing(node, |seen| seen.indexes.push((GROUP, state)))
             };
             let snapshot = (1..).zip(states).fold(cluster(quorum), observe).snapshot();
-            assert_eq!(snapshot.obstacles_to_stopping(1).is_empty(), can_stop, "{states:?}");
+            assert_eq!(snapshot.obstacles_to_stopping(&[1]).is_empty(), can_stop, "{states:?}");
         }
     }
 }

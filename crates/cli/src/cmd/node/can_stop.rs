@@ -1,4 +1,4 @@
-//! `keypact node can-stop`: whether every partition stays available without a node.
+//! `keypact node can-stop`: whether every partition stays available without a node or a host.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -7,6 +7,7 @@ use clap::Args;
 use keypact_node::internal::health::Obstacle;
 use serde_json::json;
 
+use super::subject::{Name, Subject};
 use super::{Target, deadline};
 use crate::failure::Failure;
 use crate::input::duration;
@@ -17,10 +18,11 @@ Examples:
   keypact node can-stop 2
   keypact node can-stop 2 --wait 600 && ssh db2 systemctl restart keypact
   keypact node can-stop --host db2 --json     the node at that address
+  keypact node can-stop db2                   all nodes of that host together
 
 A node can stop if the catalog and each of its partitions keep a quorum of replicas that are running, current, connected and have disk space. \
-The answer reserves nothing, so stop one node at a time.
-Exit codes: 0 it can stop; 1 it cannot; 2 no node answers, or the node is not a member.";
+The answer reserves nothing, so stop one node or host at a time.
+Exit codes: 0 it can stop; 1 it cannot; 2 no node answers, or the cluster has no such node or host.";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,8 +33,11 @@ const REASONS_SHOWN: usize = 10;
 pub(super) struct CanStop {
     #[command(flatten)]
     target: Target,
-    /// The node's id [default: the node at --host and --port]
-    node: Option<u64>,
+    /// The node's id, or the name of a host for all of its nodes [default: the node at --host and --port]
+    node: Option<Name>,
+    /// Check for all nodes on the node's host together
+    #[arg(long)]
+    whole_host: bool,
     /// Wait up to this long for the answer to become yes
     #[arg(long, default_value_t = 0, value_name = "DURATION", value_parser = duration::seconds)]
     wait: u64,
@@ -43,12 +48,21 @@ pub(super) struct CanStop {
 
 impl CanStop {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let node = self.node.map_or_else(|| self.target.named_node(), Ok)?;
-        let obstacles = self.wait_for(node)?;
+        let name = self.node.clone().map_or_else(|| self.target.named_node().map(Name::Node), Ok)?;
+        let subject = Subject::find(&self.target, name, self.whole_host)
+            .map_err(|failure| Failure::cannot(failure.text))?
+            .map_err(Failure::cannot)?;
+        let obstacles = self.wait_for(subject.nodes())?;
         if self.target.json {
-            say_json(&json!({ "node": node, "can_stop": obstacles.is_empty(), "reasons": obstacles }))?;
+            let can_stop = obstacles.is_empty();
+            say_json(&match &subject {
+                Subject::Node(node) => json!({ "node": node, "can_stop": can_stop, "reasons": obstacles }),
+                Subject::Host(host) => {
+                    json!({ "host": host.name, "nodes": host.nodes, "can_stop": can_stop, "reasons": obstacles })
+                }
+            })?;
         } else if obstacles.is_empty() {
-            say(format!("node {node} can stop"));
+            say(format!("{subject} can stop"));
         } else {
             obstacles.iter().take(REASONS_SHOWN).for_each(|obstacle| say(&obstacle.message));
             if obstacles.len() > REASONS_SHOWN {
@@ -63,21 +77,22 @@ impl CanStop {
             true => "; --allow-unreplicated accepts that",
             false => "",
         };
-        Err(Failure::wrong(format!("node {node} cannot stop: {count} would be unavailable{hint}")))
+        Err(Failure::wrong(format!("{subject} cannot stop: {count} would be unavailable{hint}")))
     }
 
     /// The obstacles at the deadline, or as soon as waiting would remove none of them.
-    fn wait_for(&self, node: u64) -> Result<Vec<Obstacle>, Failure> {
+    fn wait_for(&self, nodes: &[u64]) -> Result<Vec<Obstacle>, Failure> {
         let (until, mut next_note) = (deadline(self.wait), Instant::now());
         loop {
             let snapshot = self.target.snapshot().map_err(|failure| Failure::cannot(failure.text))?;
-            if !snapshot.layout().nodes.contains(&node) {
-                if self.target.view()?.gateway(node).is_some() {
-                    return Ok(Vec::new());
+            for node in nodes.iter().filter(|node| !snapshot.layout().nodes.contains(node)) {
+                if self.target.view()?.gateway(*node).is_none() {
+                    return Err(Failure::cannot(format!(
+                        "node {node} is not a member; see `keypact node list`"
+                    )));
                 }
-                return Err(Failure::cannot(format!("node {node} is not a member; see `keypact node list`")));
             }
-            let mut obstacles = snapshot.obstacles_to_stopping(node);
+            let mut obstacles = snapshot.obstacles_to_stopping(nodes);
             obstacles.retain(|obstacle| !(obstacle.permanent && self.allow_unreplicated));
             let awaited = obstacles.iter().find(|obstacle| !obstacle.permanent);
             let Some(awaited) = awaited.filter(|_| Instant::now() < until) else { return Ok(obstacles) };

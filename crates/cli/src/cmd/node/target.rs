@@ -117,11 +117,11 @@ impl Target {
         })
     }
 
-    /// Warns of the keyspaces that would have fewer replicas without the node.
-    pub(super) fn warn_of_lost_replicas(&self, node: u64) {
+    /// Warns of the keyspaces that would have fewer replicas without these nodes.
+    pub(super) fn warn_of_lost_replicas(&self, nodes: &[u64]) {
         // If no node answers, the change itself fails and says so.
         let warnings =
-            self.snapshot().map(|snapshot| snapshot.layout().warnings_without(node)).unwrap_or_default();
+            self.snapshot().map(|snapshot| snapshot.layout().warnings_without(nodes)).unwrap_or_default();
         warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
         self.warnings.replace(warnings);
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use keypact_protocol::{GroupId, NodeId};
 
 use super::Topology;
+use crate::catalog::version::Version;
 use crate::catalog::{GroupDescriptor, KeyspaceId, Location, Placement, PlacementState, Replication};
 use crate::{DEFAULT, Roster};
 
@@ -32,7 +33,7 @@ impl Topology {
         self.locations.values().any(|location| !location.region().is_empty())
     }
 
-    pub(super) fn locate(&mut self, node: NodeId, location: Location, roster: &Roster) {
+    pub(super) fn locate(&mut self, node: NodeId, location: Location, roster: &Roster, version: Version) {
         let before = self.locations.insert(node.0, location.clone()).unwrap_or_default();
         if before.region() != location.region() {
             // Those that the change does not concern are pruned at once.
@@ -42,7 +43,7 @@ impl Topology {
         }
         if before.is_edge() != location.is_edge() {
             self.voters.remove(&node.0);
-            self.fill_voters(roster);
+            self.fill_voters(roster, version);
         }
         // A node that restarts while it is cut off must find the regions in its manifest.
         self.revision +=

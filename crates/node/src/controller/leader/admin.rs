@@ -1,6 +1,6 @@
 //! Turns the `KEYSPACE` subcommands that need the catalog's leader into catalog changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -13,12 +13,12 @@ use super::{Shared, consumers, coordinators, keyspaces, moves};
 use crate::catalog::{
     Catalog, Change, DEFAULT_KEYSPACE, Destination, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceId,
     KeyspaceState, NAME_BYTES_MAX, Options, PlacementState, Policy, RegionalCoordinator, Replication,
-    SYSTEM_DATABASE, Span, Swap, SwapStep, System, Table, number, quoted,
+    SYSTEM_DATABASE, Span, Swap, SwapStep, System, Table, host_name, number, quoted,
 };
 use crate::controller::info::{find_keyspace, stored_policy};
 use crate::controller::members::removal_obstacle;
 use crate::controller::message::Message;
-use crate::controller::placement::{Moves, has_movable_leader, host_of, target_nodes};
+use crate::controller::placement::{Moves, has_movable_leader, target_nodes};
 use crate::controller::reply::{integer, map, node_ids, optional, text};
 use crate::services::Services;
 use crate::wording::{agreeing, counted};
@@ -104,9 +104,16 @@ pub(super) fn decide(
             move_replica(catalog, group, member(catalog, from)?, member(catalog, to)?)
         }
         (b"rebalance", mode) => Ok(rebalance(cx, shared, Mode::parse(mode)?)),
-        (b"drain", [node, mode @ ..]) => drain(cx, shared, member(catalog, node)?, Mode::parse(mode)?),
+        (b"drain", [_, others @ ..]) => {
+            let count =
+                1 + others.iter().take_while(|word| word.first().is_some_and(u8::is_ascii_digit)).count();
+            let (nodes, mode) = arguments.split_at(count);
+            let nodes: BTreeSet<NodeId> =
+                nodes.iter().map(|node| member(catalog, node)).collect::<Result<_, _>>()?;
+            drain(cx, shared, Vec::from_iter(nodes), Mode::parse(mode)?)
+        }
         (b"moves", []) => {
-            let moves = describe_moves(cx, shared, shared.planner(catalog, None).repair(), false);
+            let moves = describe_moves(cx, shared, shared.planner(catalog).repair(), false);
             Ok(Decision::reply(Value::Array([moves, super::relocations::rows(cx, shared)].concat())))
         }
         (b"nodes", []) => Ok(Decision::reply(describe_nodes(cx, shared))),
@@ -235,7 +242,7 @@ fn create(
     catalog.topology().check_create(&name, database, policy.partitions)?;
     catalog.check_gossip_eviction(&policy)?;
     catalog.check_options(&policy)?;
-    let planner = shared.planner(catalog, None);
+    let planner = shared.planner(catalog);
     // The cluster's own keyspaces make do with the nodes that exist.
     let policy = if database == SYSTEM_DATABASE { policy } else { planner.fit(policy)? };
     let layout = planner.layout(&name, policy);
@@ -275,7 +282,7 @@ pub(super) fn create_database(cx: &Services<'_>, shared: &Shared, database: u8) 
         // No operator chose where this database is, so it must not leave the regions of `default`.
         (policy.replicas, *policy.geography_mut()) =
             (default.policy.replicas, default.policy.geography().clone());
-        if shared.planner(catalog, None).fit(policy.clone()).is_err() {
+        if shared.planner(catalog).fit(policy.clone()).is_err() {
             (policy.replicas, *policy.geography_mut()) = Default::default();
             policy.geography_mut().regions = default.policy.regions().to_vec();
         }
@@ -320,11 +327,11 @@ fn alter(
     catalog.check_gossip_eviction(&policy)?;
     catalog.check_options(&policy)?;
     if options.has("REPLICAS") || options.has("ACKS") || policy.geography() != keyspace.policy.geography() {
-        policy = shared.planner(catalog, None).fit(policy)?;
+        policy = shared.planner(catalog).fit(policy)?;
     }
     if options.has("DRYRUN") {
         policy.reads = changed.reads;
-        let nodes = shared.planner(catalog, None).capacity(&policy);
+        let nodes = shared.planner(catalog).capacity(&policy);
         return Ok(Decision::reply(dry_run::in_place(cx, keyspace, &policy, nodes)));
     }
     Ok(Decision::change(
@@ -503,10 +510,16 @@ fn move_replica(
                 .to_owned(),
         );
     }
+    let hosts = catalog.hosts();
+    let excess_before = hosts.excess(&group.policy, &nodes);
     *nodes
         .iter_mut()
         .find(|node| **node == from)
         .ok_or(format!("node {} has no replica of this partition", from.0))? = to;
+    // The cluster would move the replica away again.
+    if hosts.excess(&group.policy, &nodes) > excess_before {
+        return Err(format!("the partition would not survive the loss of the host of node {}", to.0));
+    }
     Ok(Decision::change(Change::Plan(vec![(group.id, nodes)]), Goal::Committed))
 }
 
@@ -533,7 +546,7 @@ fn rebalance(cx: &Services<'_>, shared: &mut Shared, mode: Mode) -> Decision {
         return Decision::change(Change::CancelPlan, Goal::Committed);
     }
     let catalog = cx.catalog();
-    let planned = shared.planner(catalog, None).rebalance();
+    let planned = shared.planner(catalog).rebalance();
     let mut decision = Decision::reply(Value::Array(describe_moves(cx, shared, planned.clone(), true)));
     if mode == Mode::Run {
         decision.changes = moves::queue(&planned);
@@ -545,21 +558,25 @@ fn rebalance(cx: &Services<'_>, shared: &mut Shared, mode: Mode) -> Decision {
     decision
 }
 
-fn drain(cx: &Services<'_>, shared: &Shared, node: NodeId, mode: Mode) -> Result<Decision, String> {
+/// The nodes are drained together, so that none of them gets the replicas of another.
+fn drain(cx: &Services<'_>, shared: &Shared, mut nodes: Vec<NodeId>, mode: Mode) -> Result<Decision, String> {
     let catalog = cx.catalog();
     if mode == Mode::Cancel {
-        return Ok(Decision::change(Change::Drain(node, false), Goal::Committed));
+        let changes = nodes.into_iter().map(|node| Change::Drain(node, false)).collect();
+        return Ok(Decision { changes, ..Decision::reply(Value::ok()) });
     }
-    if catalog.is_gateway(node) {
+    nodes.retain(|node| !catalog.is_gateway(*node));
+    if nodes.is_empty() {
         return Ok(Decision::reply(Value::Array(Vec::new())));
     }
-    let mut planner = shared.planner(catalog, Some(node));
-    let before = shared.planner(catalog, None);
+    let mut planner = shared.planner_without(catalog, &nodes);
+    let before = shared.planner(catalog);
     for keyspace in catalog.topology().user_keyspaces() {
         if let (Ok(()), Err(reason)) =
             (before.check_regions(&keyspace.policy), planner.check_regions(&keyspace.policy))
         {
-            return Err(format!("keyspace '{}' cannot do without the node: {reason}", keyspace.name));
+            let drained = agreeing(nodes.len(), "node", "nodes");
+            return Err(format!("keyspace '{}' cannot do without the {drained}: {reason}", keyspace.name));
         }
         let remaining = planner.capacity(&keyspace.policy);
         let needed = usize::from(keyspace.policy.replicas.unwrap_or(keyspace.policy.acks + 1));
@@ -573,7 +590,8 @@ fn drain(cx: &Services<'_>, shared: &Shared, node: NodeId, mode: Mode) -> Result
     let planned = planner.repair();
     let mut decision = Decision::reply(Value::Array(describe_moves(cx, shared, planned.clone(), false)));
     if mode == Mode::Run {
-        decision.changes = [vec![Change::Drain(node, true)], moves::queue(&planned)].concat();
+        let drains = nodes.into_iter().map(|node| Change::Drain(node, true));
+        decision.changes = drains.chain(moves::queue(&planned)).collect();
     }
     Ok(decision)
 }
@@ -645,7 +663,7 @@ fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {
             ("node", integer(member.id)),
             ("address", text(&member.resp)),
             ("zone", text(location.map_or("", |location| location.zone()))),
-            ("host", text(host_of(member, location))),
+            ("host", text(host_name(member, location))),
             ("alive", Value::Boolean(shared.nodes.is_alive(node))),
             (
                 "catalog",

@@ -61,7 +61,7 @@ fn reconcile(
         return None;
     }
     catalog.topology().check_create(&name, SYSTEM_DATABASE, policy.partitions).ok()?;
-    let layout = shared.planner(catalog, None).layout(&name, policy);
+    let layout = shared.planner(catalog).layout(&name, policy);
     shared.check_layout(&layout).ok()?;
     Some(Change::Create { name, database: SYSTEM_DATABASE, layout })
 }

@@ -70,7 +70,11 @@ struct Shared {
 }
 
 impl Shared {
-    fn planner<'a>(&self, catalog: &'a Catalog, excluded: Option<NodeId>) -> Planner<'a> {
+    fn planner<'a>(&self, catalog: &'a Catalog) -> Planner<'a> {
+        self.planner_without(catalog, &[])
+    }
+
+    fn planner_without<'a>(&self, catalog: &'a Catalog, excluded: &[NodeId]) -> Planner<'a> {
         let leader = self.nodes.sample(crate::DEFAULT).map(|sample| sample.leader);
         Planner::new(catalog, &|node| self.nodes.is_alive(node), excluded).with_fixed_leader(leader)
     }

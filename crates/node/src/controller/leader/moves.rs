@@ -210,7 +210,7 @@ fn new_locations(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
 }
 
 fn repairs(catalog: &Catalog, shared: &Shared, leader: NodeId) -> Vec<Change> {
-    let mut planner = shared.planner(catalog, None);
+    let mut planner = shared.planner(catalog);
     if catalog.topology().keyspaces().any(|keyspace| keyspace.policy.partitioning == Partitioning::Ring) {
         let mut ring = Vec::new();
         planner.ring().encode(&mut ring);
@@ -228,8 +228,9 @@ fn repairs(catalog: &Catalog, shared: &Shared, leader: NodeId) -> Vec<Change> {
     let unlocated = || {
         members().filter(|node| shared.nodes.location(*node).is_none() && catalog.region_of(*node).is_empty())
     };
-    // A node that never starts must not keep the voters in one region.
-    let may_skip = |node: NodeId| catalog.topology().has_regions() && !shared.nodes.is_alive(node);
+    // A node that is down or never starts must not keep the voters in one region, or on one host.
+    let spreads_voters = catalog.topology().has_regions() || catalog.votes_by_hosts();
+    let may_skip = |node: NodeId| spreads_voters && !shared.nodes.is_alive(node);
     if changes.is_empty() && unlocated().all(may_skip) {
         let mut voters: Vec<NodeId> = members().filter(|node| catalog.is_voter(*node)).collect();
         // Of equal voters the last are replaced, and replacing the leader would interrupt requests.

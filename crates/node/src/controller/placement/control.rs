@@ -68,6 +68,7 @@ impl Planner<'_> {
     pub(in crate::controller) fn place_voters(&self, current: &[NodeId]) -> Option<Vec<NodeId>> {
         let policy = self.control_policy();
         let most = voters_wanted(self.catalog.voting_nodes()).max(current.len());
+        let most = self.members_for_hosts(&policy, most, current);
         self.separate(current, self.control_voters(&policy, most), policy)
             .filter(|next| self.may_change(current, next))
     }
@@ -78,7 +79,7 @@ impl Planner<'_> {
         let is_down = |node: &&NodeId| self.index(**node).is_none_or(|at| !self.candidates[at].is_alive);
         let down = || next.iter().filter(is_down);
         let loses_member = self.members(&Policy::default(), current.to_vec()).len() < current.len();
-        !self.has_regions
+        !(self.has_regions || self.votes_by_hosts)
             || loses_member
             || (down().all(|node| current.contains(node)) && 2 * down().count() < next.len())
     }
@@ -89,8 +90,8 @@ impl Planner<'_> {
             || self.may_change(&target_nodes(self.catalog, group), next)
     }
 
-    /// The policy by which a keyspace is placed, and its replicas per partition if that names no number.
-    pub(super) fn placed_by(&self, keyspace: &str, policy: &Policy) -> (Policy, usize) {
+    /// The policy by which a keyspace is placed, and the replicas of a partition on the nodes `current` if that names no number.
+    pub(super) fn placed_by(&self, keyspace: &str, policy: &Policy, current: &[NodeId]) -> (Policy, usize) {
         let mut replicas = DEFAULT_REPLICAS;
         if !is_shared(keyspace) {
             return (policy.clone(), replicas);
@@ -102,7 +103,7 @@ impl Planner<'_> {
         }
         let mut policy = policy.clone();
         *policy.geography_mut() = self.control_policy().geography().clone();
-        let replicas = self.control_voters(&policy, replicas);
+        let replicas = self.control_voters(&policy, self.members_for_hosts(&policy, replicas, current));
         (policy, replicas)
     }
 }

@@ -58,6 +58,9 @@ impl Planner<'_> {
 
     /// With a home, replicas fill the nearest regions as far as any one of those can be lost. Without, they are spread evenly.
     pub(super) fn misfit(&self, partition: &Partition, node: usize) -> Misfit {
+        if !self.has_regions {
+            return Misfit::default();
+        }
         let (policy, region) = (&partition.policy, self.region(node));
         let others =
             || partition.nodes.iter().filter(|other| **other != node).map(|other| self.region(*other));

@@ -7,7 +7,7 @@ use crate::catalog::tests::member;
 use crate::catalog::{CatalogCommand, Change, SYSTEM_DATABASE, System, Update};
 
 fn planner(catalog: &Catalog) -> Planner<'_> {
-    Planner::new(catalog, &|_| true, None)
+    Planner::new(catalog, &|_| true, &[])
 }
 
 fn create(catalog: &mut Catalog, name: &str, options: &str) {
@@ -96,7 +96,7 @@ fn a_joining_node_takes_about_its_share_and_nothing_else_moves() {
 fn a_node_that_is_down_neither_gets_nor_loses_replicas() {
     let mut catalog = Catalog::of_nodes(4);
     create(&mut catalog, "k", "PARTITIONS 8 REPLICATION gossip");
-    let without_4 = || Planner::new(&catalog, &|node| node != NodeId(4), None);
+    let without_4 = || Planner::new(&catalog, &|node| node != NodeId(4), &[]);
     assert_eq!(without_4().rebalance(), []);
     assert!(
         !without_4()

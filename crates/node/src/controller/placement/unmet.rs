@@ -15,7 +15,7 @@ pub(crate) fn unmet_placements(catalog: &Catalog) -> BTreeMap<KeyspaceId, String
     let regional =
         catalog.topology().user_keyspaces().filter(|each| each.policy.geography().places_replicas());
     let unmet = regional.filter_map(|keyspace| {
-        let planner = planner.get_or_insert_with(|| Planner::new(catalog, &|_| true, None));
+        let planner = planner.get_or_insert_with(|| Planner::new(catalog, &|_| true, &[]));
         let reason =
             displacement(catalog, keyspace).or_else(|| planner.check_regions(&keyspace.policy).err());
         Some((keyspace.id, reason?))

@@ -13,11 +13,11 @@ fn catalog_leader(cluster: &Cluster) -> Option<u64> {
     cluster.nodes.iter().find(|(_, node)| leads(node)).map(|(id, _)| *id)
 }
 
-fn ok(cluster: &mut Cluster, node: u64, text: &str) {
+pub(super) fn ok(cluster: &mut Cluster, node: u64, text: &str) {
     assert_eq!(cluster.call(node, 1, text), Value::ok(), "{text}");
 }
 
-fn until_quiet(cluster: &mut Cluster) {
+pub(super) fn until_quiet(cluster: &mut Cluster) {
     cluster.until(|cluster| {
         let Some(catalog) = catalog_leader(cluster).map(|leader| cluster.nodes[&leader].catalog()) else {
             return false;

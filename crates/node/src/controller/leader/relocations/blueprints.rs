@@ -27,7 +27,7 @@ fn place(
     spans: Vec<Span>,
 ) -> Result<Blueprint, String> {
     policy.partitions = spans.len() as u32;
-    let planner = shared.planner(catalog, None);
+    let planner = shared.planner(catalog);
     // The first group of `default` grows with the cluster. Its successors must tolerate as many failures.
     if policy.replicas.is_none()
         && !policy.geography().places_replicas()
@@ -111,7 +111,7 @@ fn beside(
     let mut nodes: Vec<NodeId> = model.staying().map(|placement| placement.node).collect();
     if matches!(purpose, Purpose::Split { .. }) && !nodes.is_empty() {
         // The two halves get different leaders.
-        nodes = shared.planner(catalog, None).with_next_leader(&model.policy, nodes);
+        nodes = shared.planner(catalog).with_next_leader(&model.policy, nodes);
     }
     let layout = Layout { policy: model.policy.clone(), nodes: vec![nodes] };
     shared.check_layout(&layout)?;
@@ -151,8 +151,7 @@ pub(super) fn place_again(
     let mut layout = Layout { policy: relocation.policy.clone(), nodes: nodes.collect() };
     if shared.check_layout(&layout).is_err() || has_drained_target(catalog, relocation) {
         layout.policy.partitions = layout.nodes.len() as u32;
-        layout =
-            shared.planner(catalog, None).layout(&catalog.keyspace(relocation.keyspace)?.name, layout.policy);
+        layout = shared.planner(catalog).layout(&catalog.keyspace(relocation.keyspace)?.name, layout.policy);
     }
     shared.check_layout(&layout).ok().map(|()| layout.nodes)
 }
