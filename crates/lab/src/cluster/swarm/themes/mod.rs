@@ -6,6 +6,7 @@ mod aimed;
 mod availability;
 mod builds;
 mod commands;
+mod hosts;
 mod last_resort;
 mod lasting;
 mod model;
@@ -53,9 +54,9 @@ const THEMES: [(&dyn Theme, u64); 8] = [
 
 /// Any salt would do. This one spares the recorded seeds of the injected bugs that are rarely caught.
 const SALT: u64 = 375_902;
-/// One more theme has a share of the remaining seeds. It has its own salt, for the same reason.
-const BUILDS_PPM: u32 = 40_000;
-const BUILDS_SALT: u64 = 3_168;
+/// Each of these themes takes so many parts per million of the seeds that are left. It has its own salt, for the same reason.
+const LATER_THEMES: [(&dyn Theme, u32, u64); 2] =
+    [(&builds::SlowBuilds, 40_000, 3_168), (&hosts::SharedHosts, 25_000, 3)];
 
 /// Draws the seed's theme, if it has one. The generator is left as it is.
 pub(super) fn draw(random: &Random) -> Option<&'static dyn Theme> {
@@ -66,9 +67,13 @@ pub(super) fn draw(random: &Random) -> Option<&'static dyn Theme> {
         }
         point -= percentage;
     }
-    Random::new(random.clone().bits() ^ BUILDS_SALT).chance(BUILDS_PPM).then_some(&builds::SlowBuilds)
+    let mut later = LATER_THEMES.into_iter();
+    later
+        .find(|(_, ppm, salt)| Random::new(random.clone().bits() ^ salt).chance(*ppm))
+        .map(|(theme, ..)| theme)
 }
 
 pub(super) fn counter_names() -> impl Iterator<Item = &'static str> {
-    THEMES.iter().flat_map(|(theme, _)| theme.counters()).chain(builds::SlowBuilds.counters())
+    let later = LATER_THEMES.iter().flat_map(|(theme, ..)| theme.counters());
+    THEMES.iter().flat_map(|(theme, _)| theme.counters()).chain(later)
 }

@@ -67,7 +67,7 @@ fn everywhere(rows: &[Row]) -> Vec<Check> {
     [expand(rows, &LINEARIZABLE), expand(rows, &[GOSSIP])].concat()
 }
 
-pub(super) fn writes() -> Vec<Check> {
+pub(in crate::cluster::swarm::themes) fn writes() -> Vec<Check> {
     [everywhere(&WRITES), expand(&LINEARIZABLE_WRITES, &LINEARIZABLE)].concat()
 }
 
@@ -86,7 +86,7 @@ pub(super) fn transaction_in_flight() -> Vec<String> {
 }
 
 /// Needs the coordinator, and the locks that the abandoned transaction took.
-pub(super) fn transactions() -> Vec<Check> {
+pub(in crate::cluster::swarm::themes) fn transactions() -> Vec<Check> {
     let property = "transaction-is-resolved";
     let rows: [Row; 2] =
         [(property, "PERSIST @k3-abandoned", &[0]), ("applied-once", "LLEN @k3-abandoned", &[0, 1])];
@@ -96,11 +96,11 @@ pub(super) fn transactions() -> Vec<Check> {
     checks
 }
 
-pub(super) fn changes() -> Vec<Check> {
+pub(in crate::cluster::swarm::themes) fn changes() -> Vec<Check> {
     everywhere(&CHANGES)
 }
 
-pub(super) fn linearizable_reads() -> Vec<Check> {
+pub(in crate::cluster::swarm::themes) fn linearizable_reads() -> Vec<Check> {
     expand(&READS, &LINEARIZABLE)
 }
 

@@ -4,9 +4,9 @@
 //! course of events, the [`ledger`] has the keys that must come through it, and the [`script`] executes both. Ordinary workloads run beside it,
 //! except during the long waits.
 
-mod ledger;
+pub(super) mod ledger;
 mod plan;
-mod script;
+pub(super) mod script;
 
 use keypact_node::Location;
 use keypact_protocol::NodeId;
@@ -22,7 +22,7 @@ use crate::cluster::swarm::stage::{Shared, Stage};
 use crate::cluster::swarm::{SwarmClients, SwarmSetup, add};
 
 /// The workloads of deadlines and `ONCE` assume a short run, so the ledger has their part.
-const WORKLOADS: [Feature; 10] = [
+pub(super) const WORKLOADS: [Feature; 10] = [
     Feature::Pipelines,
     Feature::Scripts,
     Feature::Blocking,

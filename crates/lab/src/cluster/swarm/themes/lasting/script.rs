@@ -23,7 +23,7 @@ pub(super) const NULL: i64 = i64::MIN;
 
 /// A command, and what it may answer.
 #[derive(Clone, Debug)]
-pub(super) struct Check {
+pub(in crate::cluster::swarm::themes) struct Check {
     property: &'static str,
     command: String,
     /// If this is empty, any success is allowed. An array counts as its last item.
@@ -39,7 +39,7 @@ impl Check {
         Check { property, command: command.into(), allowed, is_eventual: false, is_optional: false }
     }
 
-    pub(super) fn succeeds(command: impl Into<String>) -> Check {
+    pub(in crate::cluster::swarm::themes) fn succeeds(command: impl Into<String>) -> Check {
         Check::new("served-despite-lasting-fault", command, &[])
     }
 
@@ -63,7 +63,7 @@ impl Check {
 
 /// The clients. All but the first keep their connection from one step to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Role {
+pub(in crate::cluster::swarm::themes) enum Role {
     Operator,
     PresentWatcher,
     AbsentWatcher,
@@ -73,7 +73,7 @@ pub(super) enum Role {
 }
 
 #[derive(Debug)]
-pub(super) enum Step {
+pub(in crate::cluster::swarm::themes) enum Step {
     /// Sends a pipeline to the node, and repeats the commands that were not served.
     Call(Role, NodeId, Vec<Check>),
     /// Sends a pipeline, and goes on at once. Later steps check its effects.
@@ -91,7 +91,7 @@ pub(super) enum Step {
     Count(&'static str),
 }
 
-pub(super) struct Script {
+pub(in crate::cluster::swarm::themes) struct Script {
     stage: Shared,
     steps: VecDeque<Step>,
     /// When the current step began, once the script runs.
@@ -101,7 +101,7 @@ pub(super) struct Script {
 }
 
 impl Script {
-    pub(super) fn new(stage: Shared, steps: Vec<Step>) -> Script {
+    pub(in crate::cluster::swarm::themes) fn new(stage: Shared, steps: Vec<Step>) -> Script {
         stage.borrow_mut().running_operations += 1;
         Script { stage, steps: steps.into(), began_ns: None, unawaited: Vec::new() }
     }
