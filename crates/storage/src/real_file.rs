@@ -13,10 +13,11 @@
 //!
 //! Invariant: both paths produce the same contents and length, and neither is durable before [`File::sync`].
 
+use std::cell::RefCell;
 use std::fs;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use memmap2::MmapMut;
 use rustix::io::{Errno, pread, retry_on_intr};
@@ -29,8 +30,10 @@ const PAGE: u64 = PAGE_BYTES as u64;
 /// The maximum size of one direct write in bytes: one huge page.
 const PIECE_BYTES: usize = 2 << 20;
 
-/// The staging buffers that no write uses now. Many threads write, but few at the same time.
-static FREE_BUFFERS: Mutex<Vec<Staging>> = Mutex::new(Vec::new());
+thread_local! {
+    /// One staging buffer per writing thread, shared by all files; `None` if the allocation failed.
+    static STAGING: RefCell<Option<Staging>> = RefCell::new(Staging::new());
+}
 
 /// An aligned buffer for direct writes, in a huge page if possible. The disk then gets one memory range
 /// instead of one per 4 KiB, which matters on virtual disks (`docs/decisions/0021-direct-io-for-the-log.md`).
@@ -42,16 +45,6 @@ impl Staging {
         let memory = MmapMut::map_anon(2 * PIECE_BYTES).ok()?;
         platform::advise_huge_pages(&memory);
         Some(Staging(memory))
-    }
-
-    /// Lends a buffer to `work`. Returns `None` if there is no memory for one.
-    fn lend<T>(work: impl FnOnce(&mut Staging) -> T) -> Option<T> {
-        let free = || FREE_BUFFERS.lock().unwrap_or_else(PoisonError::into_inner);
-        let reused = free().pop();
-        let mut staging = reused.or_else(Staging::new)?;
-        let result = work(&mut staging);
-        free().push(staging);
-        Some(result)
     }
 
     /// An aligned slice of `bytes` bytes, rounded up to whole pages.
@@ -117,17 +110,19 @@ impl File for RealFile {
 
     fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut open = self.open();
-        if !open.is_refused {
-            match Staging::lend(|staging| open.write_direct(offset, bytes, staging)) {
-                // Direct I/O is unsupported or needs larger blocks. Unlike a disk failure, this is safe to retry.
-                Some(Err(error)) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
-                    open.is_refused = true
+        STAGING.with_borrow_mut(|staging| {
+            if let Some(staging) = staging.as_mut().filter(|_| !open.is_refused) {
+                match open.write_direct(offset, bytes, staging) {
+                    // Direct I/O is unsupported or needs larger blocks. Unlike a disk failure, this is safe
+                    // to retry.
+                    Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
+                        open.is_refused = true
+                    }
+                    result => return result,
                 }
-                Some(result) => return result,
-                None => {}
             }
-        }
-        open.write_cached(offset, bytes)
+            open.write_cached(offset, bytes)
+        })
     }
 
     fn sync(&self) -> io::Result<()> {

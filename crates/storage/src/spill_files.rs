@@ -4,7 +4,6 @@ use std::io;
 
 use crate::StorageError;
 use crate::disk::{Disk, File, read_full};
-use crate::layout::PAGE_BYTES;
 
 const PREFIX: &str = "spill-";
 const SUFFIX: &str = ".tmp";
@@ -41,15 +40,11 @@ impl<D: Disk> SpillFiles<D> {
         format!("{PREFIX}{:016x}-{file:016x}{SUFFIX}", self.boot)
     }
 
-    /// Appends to a file, which is created if `offset` is 0. Whole pages bypass the page cache.
+    /// Appends to a file, which is created if `offset` is 0.
     pub fn write(&self, file: u32, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let name = self.name(file);
         let file = if offset == 0 { self.disk.create(&name) } else { self.disk.open(&name) }?;
-        // Its values are the least likely to be read, and caching them takes much longer than writing them.
-        match offset.is_multiple_of(PAGE_BYTES as u64) && bytes.len().is_multiple_of(PAGE_BYTES) {
-            true => file.write_uncached_at(offset, bytes)?,
-            false => file.write_at(offset, bytes)?,
-        }
+        file.write_at(offset, bytes)?;
         if (offset + bytes.len() as u64) / WRITE_BACK_BYTES > offset / WRITE_BACK_BYTES {
             file.sync()?;
         }

@@ -15,18 +15,6 @@ use super::cache::Cache;
 /// A file is closed at a sixteenth of the size of its partition's files, or at this size.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// A write of at least this size ends at a page boundary.
-const PADDED_BYTES_MIN: usize = 256 << 10;
-pub(crate) const PAGE_BYTES: usize = 4 << 10;
-
-/// Pads a large write at `offset` to the end of its last page. Later ones then have whole pages, which can bypass the page cache.
-pub(crate) fn pad_to_page(bytes: &mut Vec<u8>, offset: u64) {
-    if bytes.len() >= PADDED_BYTES_MIN {
-        let start = (offset % PAGE_BYTES as u64) as usize;
-        bytes.resize((start + bytes.len()).next_multiple_of(PAGE_BYTES) - start, 0);
-    }
-}
-
 /// Numbered files that need not survive the process. Errors are texts for the operator's log.
 pub trait SpillDisk: Send + Sync + RefUnwindSafe + Debug {
     /// Appends to a file, which is created if `offset` is 0. It may block.

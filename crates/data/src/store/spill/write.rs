@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::load::Load;
 use crate::containers::tree::runs::RunFiles;
-use crate::disk::area::{File, PAGE_BYTES, pad_to_page};
+use crate::disk::area::File;
 use crate::store::slot::Slot;
 use crate::store::stub::{Body, Position};
 use crate::store::{Store, image};
@@ -92,8 +92,8 @@ impl Append {
     }
 
     fn run(self) -> Appended {
-        let value_bytes = (self.freed_bytes() + self.moved.bytes()) as usize;
-        let mut buffer = Vec::with_capacity(value_bytes + 16 * self.values.len() + PAGE_BYTES);
+        let mut buffer =
+            Vec::with_capacity((self.freed_bytes() + self.moved.bytes()) as usize + 16 * self.values.len());
         let Append { file, offset, values, moved } = self;
         let mut append = |value: &Slot| {
             let start = buffer.len();
@@ -116,7 +116,6 @@ impl Append {
             let stub = append(&value);
             stubs.push((Origin::Memory(value), stub));
         }
-        pad_to_page(&mut buffer, offset);
         let written = if buffer.is_empty() { Ok(()) } else { file.append(offset, &buffer) };
         Appended { bytes: written.map(|()| offset + buffer.len() as u64), file, stubs }
     }

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Place, Run, encoding};
 use crate::disk::SpillArea;
-use crate::disk::area::{File, pad_to_page};
+use crate::disk::area::File;
 use crate::disk::lock::{Lock, lock};
 
 /// One write, or one step of a compaction, has about this size.
@@ -110,8 +110,6 @@ impl Batch {
     /// Takes runs from a queue until it is full. Returns `None` if a read has failed.
     fn take_from(queue: &Lock<VecDeque<Weak<Run>>>) -> Option<Batch> {
         let mut batch = Batch::default();
-        // The last run ends beyond the limit, and growing would copy all others.
-        batch.bytes.reserve(if lock(queue).len() > 1 { WRITE_BYTES + WRITE_BYTES / 8 } else { 0 });
         while batch.bytes.len() < WRITE_BYTES {
             let Some(next) = lock(queue).pop_front() else { break };
             let Some(run) = next.upgrade() else { continue };
@@ -238,13 +236,12 @@ impl RunFiles {
         queue: &Lock<VecDeque<Weak<Run>>>,
         open: &mut Weak<Segment>,
     ) -> Result<bool, String> {
-        let Some(mut batch) = Batch::take_from(queue).filter(|batch| !batch.runs.is_empty()) else {
+        let Some(batch) = Batch::take_from(queue).filter(|batch| !batch.runs.is_empty()) else {
             return Ok(false);
         };
         // After a failure, the next write begins another file.
         let segment = self.writable_segment(&core::mem::take(open));
         let offset = segment.bytes.load(Relaxed);
-        pad_to_page(&mut batch.bytes, offset);
         if let Err(error) = segment.file.append(offset, &batch.bytes) {
             batch.return_to(queue);
             return Err(error);
