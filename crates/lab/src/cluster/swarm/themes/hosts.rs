@@ -4,7 +4,7 @@
 //!
 //! | property | must hold |
 //! |---|---|
-//! | `served-despite-lasting-fault` | the other hosts serve every keyspace, transactions and changes of the catalog |
+//! | `served-despite-lasting-fault` | the other hosts serve a keyspace of each replication, transactions and changes of the catalog |
 //! | `redundancy-is-restored` | the moves between hosts end, and every partition has three replicas |
 
 use keypact_node::Location;
