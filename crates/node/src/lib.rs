@@ -108,6 +108,7 @@ pub mod internal {
     pub use crate::catalog::check_region_name;
     pub use crate::catalog::option_table;
     pub use crate::catalog::policy::Storage;
+    pub use crate::catalog::{CORE_PORT_STRIDE, CORES_MAX, Core, CoreRow, core_address};
     pub use crate::controller::ChangeStatus;
     pub use crate::feed::{FeedReader, RetentionReport};
     pub use crate::jobs::{JOBS_MAX, JobReport};

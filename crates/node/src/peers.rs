@@ -243,9 +243,7 @@ impl Peers {
             return self.clock.advance(own);
         }
         let members = self.roster.nodes().iter().map(Member::node_id);
-        self.clock
-            .witnesses
-            .set_members(members.filter(|id| !catalog.is_edge(*id) && !catalog.is_gateway(*id)));
+        self.clock.witnesses.set_members(members.filter(|id| catalog.counts_for_majority(*id)));
         self.clock.run_round(catalog, own);
     }
 

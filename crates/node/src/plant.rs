@@ -126,6 +126,7 @@ bugs! {
     (ExpiryIgnoresPeers, "expiry-ignores-peers", "swarm", "a temporary index expires although clients use it at another node"),
     (VotesIgnoreHosts, "votes-ignore-hosts", "swarm", "the catalog and `default` have a voter on every node, although one host then has half of them"),
     (CrowdedHostKept, "crowded-host-kept", "swarm", "replicas that share a host stay there until a rebalance, although another host is free"),
+    (LanesIgnored, "lanes-ignored", "swarm", "partitions that were placed before a service had all its cores stay on the first ones"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -251,7 +251,7 @@ impl Capture {
                 .collect();
             let fields = [
                 ("node", Value::Integer(member.id as i64)),
-                ("address", Value::bulk(member.resp.clone())),
+                ("address", Value::bulk(cx.catalog().own_address(member))),
                 ("edge", Value::Integer(catalog.is_edge(member.node_id()).into())),
                 ("keyspaces", Value::Array(names.iter().map(|name| Value::bulk((*name).clone())).collect())),
             ];

@@ -267,7 +267,7 @@ fn info(cx: &Services<'_>, backup: Option<&Capture>) -> Value {
         ("restoring", Value::Integer(marker::is_unfinished(catalog).into())),
         ("backing_up", Value::Integer((cx.holds().moves_until_ns > cx.now_ns()).into())),
         ("changing", Value::Integer(is_changing.into())),
-        ("nodes", Value::Integer(nodes.count() as i64)),
+        ("nodes", Value::Integer(catalog.count_services(nodes) as i64)),
         ("value_limit", Value::Integer(cx.options().config.value_limit_bytes as i64)),
         ("keyspaces", layout::to_value(keyspaces)),
         ("time_ms", Value::Integer(cx.wall_ms().cast_signed())),

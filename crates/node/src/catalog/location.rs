@@ -3,7 +3,7 @@
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::Catalog;
+use super::{Catalog, Core};
 
 const LABEL_CHARS_MAX: usize = 255;
 
@@ -16,6 +16,7 @@ pub struct Location {
     host: String,
     region: String,
     is_edge: bool,
+    core: Option<Core>,
 }
 
 fn label(text: &str) -> String {
@@ -39,6 +40,20 @@ impl Location {
     #[must_use]
     pub fn with_edge(self, is_edge: bool) -> Location {
         Location { is_edge, ..self }
+    }
+
+    /// The same location for one core of a service.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_core(self, core: Option<Core>) -> Location {
+        Location { core, ..self }
+    }
+
+    /// The node's place in its service, if that uses several cores.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn core(&self) -> Option<&Core> {
+        self.core.as_ref()
     }
 
     /// The zone; empty if none was given.
@@ -66,7 +81,7 @@ impl Location {
     }
 }
 
-/// The format of cluster version 2, which cannot grow. Later fields follow the host, after one of the two markers.
+/// The format of cluster version 2, which cannot grow. Later fields follow the host, each after a marker.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Location")]
 struct Stored {
@@ -76,11 +91,15 @@ struct Stored {
 
 const REGION_MARKER: &str = "\n\0region=";
 const EDGE_MARKER: &str = "\n\0edge=";
+const CORE_MARKER: &str = "\n\0core=";
 
 impl From<Location> for Stored {
-    fn from(Location { zone, mut host, region, is_edge }: Location) -> Stored {
+    fn from(Location { zone, mut host, region, is_edge, core }: Location) -> Stored {
         if is_edge || !region.is_empty() {
             host.extend([if is_edge { EDGE_MARKER } else { REGION_MARKER }, &region]);
+        }
+        if let Some(core) = core {
+            host.extend([CORE_MARKER, &core.encode()]);
         }
         Stored { zone, host }
     }
@@ -88,9 +107,11 @@ impl From<Location> for Stored {
 
 impl From<Stored> for Location {
     fn from(Stored { zone, host }: Stored) -> Location {
+        let (host, core) = host.rsplit_once(CORE_MARKER).unwrap_or((&host, ""));
+        let core = Core::decode(core);
         let edge = host.split_once(EDGE_MARKER);
-        let (host, region) = edge.or_else(|| host.split_once(REGION_MARKER)).unwrap_or((&host, ""));
-        Location { zone, host: host.to_owned(), region: region.to_owned(), is_edge: edge.is_some() }
+        let (host, region) = edge.or_else(|| host.split_once(REGION_MARKER)).unwrap_or((host, ""));
+        Location { zone, host: host.to_owned(), region: region.to_owned(), is_edge: edge.is_some(), core }
     }
 }
 
@@ -104,8 +125,8 @@ impl Catalog {
         self.topology.is_edge(node)
     }
 
-    /// The number of members that are neither edge nodes nor gateways.
+    /// The number of members that [count for a majority](Catalog::counts_for_majority).
     pub(crate) fn voting_nodes(&self) -> usize {
-        self.nodes().iter().filter(|member| !self.may_be_absent(member.node_id())).count()
+        self.nodes().iter().filter(|member| self.counts_for_majority(member.node_id())).count()
     }
 }

@@ -4,6 +4,7 @@
 //! the copy in its manifest, and, on a node without a vote, by the catalog's leader. So it may be ahead of the local replica.
 
 mod command;
+mod cores;
 mod databases;
 mod descriptor;
 mod distances;
@@ -46,6 +47,8 @@ use keypact_protocol::{DecodeError, GroupId, Incarnation, NodeId};
 use keypact_resp::Value;
 
 pub use command::{CatalogCommand, Keyspace};
+pub(crate) use cores::Service;
+pub use cores::{CORE_PORT_STRIDE, CORES_MAX, Core, CoreRow, core_address};
 pub(crate) use databases::{Swap, SwapStep};
 pub use descriptor::partition_name;
 pub(crate) use descriptor::{

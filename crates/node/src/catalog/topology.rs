@@ -1,5 +1,6 @@
 //! Keyspaces, groups and their placement: the state that cluster version 2 adds to the catalog.
 
+mod cores;
 mod feeds;
 mod invariants;
 mod regions;
@@ -25,7 +26,7 @@ use super::policy::{PARTITIONS_MAX, Policy, ReadPolicy, Replication};
 use super::relocation::Relocations;
 use super::update::{Change, ControllerState, Layout};
 use super::version::{Feature, Version};
-use super::{GROUPS_MAX, Hosts, KEYSPACES_MAX, SYSTEM_DATABASE, founders, repr, voters_wanted};
+use super::{Core, GROUPS_MAX, Hosts, KEYSPACES_MAX, SYSTEM_DATABASE, founders, repr, voters_wanted};
 use crate::{DEFAULT, Member, Roster};
 
 /// Allocated generations begin here, above the directory incarnations that group 2 starts with.
@@ -263,6 +264,7 @@ impl Topology {
                 self.draining.insert(node.0);
                 self.plan.retain(|_, nodes| !nodes.contains(&node));
             }
+            Change::Drain(node, false) if self.is_surplus_core(node, roster) => {}
             Change::Drain(node, false) => _ = self.draining.remove(&node.0),
             Change::Voters(nodes) => {
                 let voters = members(&nodes, roster).ok_or("the cluster's members changed")?;
@@ -570,6 +572,7 @@ impl Topology {
             true => self.gateways.insert(node.0),
             false => self.gateways.remove(&node.0),
         };
+        self.locate_new_core(member);
         for group in self.groups.values_mut().filter(|group| group.placement(node).is_some()) {
             group
                 .replicas
@@ -600,6 +603,7 @@ impl Topology {
         self.locations.remove(&node.0);
         self.draining.remove(&node.0);
         self.voters.remove(&node.0);
+        self.drain_surplus_cores(&[], roster);
         self.remove_readers_on(node);
         self.fill_voters(roster, version);
         self.revision += 1;
@@ -618,7 +622,8 @@ impl Topology {
 
     /// Gives free votes to the members with the lowest ids, unless the controller has to choose by their hosts.
     fn fill_voters(&mut self, roster: &Roster, version: Version) {
-        let members = self.voting_members(roster);
+        let mut members = self.voting_members(roster);
+        members.retain(|member| self.core(member.node_id()).is_none_or(Core::is_first));
         let is_left_to_controller =
             Feature::VotesByHosts.is_in(version.0) && self.hosts(roster).limit_votes();
         let wanted = if is_left_to_controller { 0 } else { voters_wanted(members.len()) };

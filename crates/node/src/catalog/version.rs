@@ -207,6 +207,8 @@ features! {
     BuildReports = 5,
     /// Where nodes may share hosts, a new one gets its vote in the catalog from the controller, and not with its admission.
     VotesByHosts = 5,
+    /// A node's location says which core of a service it is, and the cores of a service report to each other.
+    Cores = 5,
 }
 
 impl Feature {

@@ -16,7 +16,7 @@ use keypact_resp::Value;
 use super::MILLISECOND_NS;
 use super::reply::{integer, map, text};
 use super::survey::Statuses;
-use crate::catalog::{DEFAULT_KEYSPACE, Replication};
+use crate::catalog::{Catalog, DEFAULT_KEYSPACE, Replication};
 use crate::services::Services;
 use crate::{DEFAULT, Member};
 
@@ -92,6 +92,7 @@ struct SlotRange {
 
 pub(super) struct SlotMap<'a> {
     own: NodeId,
+    catalog: &'a Catalog,
     epoch: u64,
     ranges: Vec<SlotRange>,
     /// Each node, and whether it is reachable.
@@ -149,7 +150,7 @@ impl<'a> SlotMap<'a> {
         nodes.retain(|node, _| !is_gateway || *node == own);
         replicas
             .retain(|node, _| nodes.contains_key(node) && ranges.iter().all(|range| range.primary != *node));
-        SlotMap { own, epoch: cx.catalog().revision(), ranges, nodes, replicas }
+        SlotMap { own, catalog: cx.catalog(), epoch: cx.catalog().revision(), ranges, nodes, replicas }
     }
 
     /// A primary, then its replicas.
@@ -165,7 +166,8 @@ impl<'a> SlotMap<'a> {
     pub(super) fn slots(&self) -> Value {
         let rows = self.ranges.iter().map(|range| {
             let nodes = self.shard(range.primary).filter(|(_, is_up)| *is_up).map(|(member, _)| {
-                let (host, port) = endpoint(&member.resp);
+                let address = self.catalog.own_address(member);
+                let (host, port) = endpoint(&address);
                 Value::Array(vec![
                     text(host),
                     integer(port),
@@ -182,7 +184,8 @@ impl<'a> SlotMap<'a> {
         let shards = self.nodes.keys().filter(|node| !self.replicas.contains_key(node)).map(|&primary| {
             let slots = self.ranges_of(primary).flat_map(|range| [integer(range.first), integer(range.last)]);
             let nodes = self.shard(primary).map(|(member, is_up)| {
-                let (host, port) = endpoint(&member.resp);
+                let address = self.catalog.own_address(member);
+                let (host, port) = endpoint(&address);
                 let offsets =
                     self.ranges_of(primary).filter_map(|range| range.offsets.get(&member.node_id()));
                 map(vec![
@@ -202,8 +205,10 @@ impl<'a> SlotMap<'a> {
 
     fn line(&self, member: &Member, is_up: bool) -> String {
         let node = member.node_id();
-        let (name, (host, port), (_, bus)) =
-            (node_name(node), endpoint(&member.resp), endpoint(&member.peer));
+        let name = node_name(node);
+        let address = self.catalog.own_address(member);
+        let (host, port) = endpoint(&address);
+        let (_, bus) = endpoint(&member.peer);
         let myself = if node == self.own { "myself," } else { "" };
         let (role, primary) =
             self.replicas.get(&node).map_or(("master", "-".to_owned()), |of| ("slave", node_name(*of)));

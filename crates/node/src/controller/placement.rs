@@ -1,11 +1,13 @@
 //! Chooses the nodes of each partition.
 //!
-//! A candidate is ranked by what the policy demands of its [region](regions), whether it is alive, and whether its [host](hosts) has too many
-//! of the partition's replicas. Then come the preferred regions, and the replicas that share its host or zone. Last comes load: replicas of
-//! the same keyspace first, then all replicas. In a ring-partitioned keyspace the ring's order replaces load.
+//! A candidate is ranked by what the policy demands of its [region](regions), whether another core of its service has a replica, whether it
+//! is alive, and whether its [host](hosts) has too many of the partition's replicas. Then come the preferred regions, the replicas that share
+//! its host or zone, and its [lane](lanes). Last comes load: replicas of the same keyspace first, then all replicas. In a ring-partitioned
+//! keyspace the ring's order replaces load.
 
 mod control;
 mod hosts;
+mod lanes;
 mod regions;
 mod unmet;
 
@@ -14,9 +16,10 @@ use std::collections::BTreeMap;
 use keypact_partitioning::ring::{Point, Ring, RingConfig};
 use keypact_protocol::{Bug, GroupId, NodeId, Wire};
 
+use self::lanes::Lanes;
 use crate::catalog::{
     Catalog, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
-    PlacementState, Policy, REPLICAS_MAX, Replication, Survive, voters_wanted,
+    PlacementState, Policy, REPLICAS_MAX, Replication, Service, Survive, voters_wanted,
 };
 use crate::plant::NodeBug;
 use crate::{DEFAULT, Member};
@@ -54,6 +57,10 @@ struct Candidate {
     location: Location,
     zone: usize,
     host: usize,
+    /// The same for all cores of a service.
+    service: usize,
+    /// Whether it is the one candidate by which its service is counted.
+    is_counted: bool,
     is_alive: bool,
     replicas: Load,
     leaders: Load,
@@ -87,6 +94,7 @@ pub(super) struct Planner<'a> {
     /// The number of the candidates' hosts.
     host_count: usize,
     votes_by_hosts: bool,
+    lanes: Lanes,
 }
 
 /// Whether the controller spreads this group's leadership. That of group 2 belongs to `keypact node transfer`, unless it has a home.
@@ -128,16 +136,20 @@ impl<'a> Planner<'a> {
     ) -> Planner<'a> {
         let hosts = Hosts::new(members.iter().copied());
         let mut zones = BTreeMap::new();
+        let mut services = BTreeMap::new();
         let candidates = members.iter().enumerate().map(|(index, &(member, location))| {
             let zone =
                 *zones.entry(location.map_or(("", ""), |it| (it.region(), it.zone()))).or_insert(index);
             let id = member.node_id();
             let host = hosts.index_of(id).expect("the hosts are those of the members");
+            let service = *services.entry(Service::of(id, location)).or_insert(index);
             Candidate {
                 id,
                 location: location.cloned().unwrap_or_default(),
                 zone,
                 host,
+                service,
+                is_counted: service == index,
                 is_alive: is_alive(id),
                 replicas: Load::default(),
                 leaders: Load::default(),
@@ -152,8 +164,10 @@ impl<'a> Planner<'a> {
             has_regions,
             host_count: hosts.all().len(),
             votes_by_hosts: catalog.votes_by_hosts(),
+            lanes: Lanes::default(),
         };
         planner.candidates.sort_unstable_by_key(|candidate| candidate.id);
+        planner.lanes = Lanes::new(&planner.candidates);
         for group in catalog.groups() {
             let nodes = planner.indexes(target_nodes(catalog, group));
             planner.count(
@@ -227,6 +241,7 @@ impl<'a> Planner<'a> {
                 ..Partition::default()
             };
             self.resize(&mut partition);
+            self.choose_lane(&mut partition, true);
             self.choose_leader(&mut partition);
             self.order_chain(&mut partition);
             self.count_extra_copies(partition.extra.clone());
@@ -237,6 +252,7 @@ impl<'a> Planner<'a> {
     }
 
     /// The moves that give every partition its number of replicas, on nodes that may hold them, and without too many on one host.
+    /// They also spread each keyspace over the lanes.
     pub(super) fn repair(&mut self) -> Moves {
         self.plan(false)
     }
@@ -265,7 +281,8 @@ impl<'a> Planner<'a> {
                 let needs_repair = |partition: &Partition| {
                     partition.nodes.len() != partition.wanted || self.crowds_a_host(partition)
                 };
-                if optimize || self.has_regions || partitions.iter().any(needs_repair) {
+                let may_improve = optimize || self.has_regions || !self.lanes.is_empty();
+                if may_improve || partitions.iter().any(needs_repair) {
                     changed |= self.plan_keyspace(keyspace, partitions, optimize);
                 }
             }
@@ -313,6 +330,7 @@ impl<'a> Planner<'a> {
                 if optimize && !partition.is_impossible {
                     self.improve(partition, &|node| !fullest_only || Some(node) == fullest);
                 }
+                self.choose_lane(partition, optimize);
                 let is_away =
                     partition.nodes.first().is_some_and(|first| self.is_away(&partition.policy, *first));
                 if partition.has_movable_leader && (optimize || is_away || partition.nodes != before) {
@@ -430,7 +448,9 @@ impl<'a> Planner<'a> {
         let on_host = self.beside_on_host(partition, node);
         let crowding = self.host_crowding(partition, node);
         let misfit = self.misfit(partition, node);
-        (misfit.demands, !candidate.is_alive, crowding, misfit.preferences, on_host, in_zone, load)
+        let in_service = self.beside_in_service(&partition.nodes, node);
+        let spread = (on_host, in_zone, self.outside_lane(&partition.nodes, node));
+        (misfit.demands, in_service, !candidate.is_alive, crowding, misfit.preferences, spread, load)
     }
 
     fn best_addition(&self, partition: &Partition) -> Option<usize> {

@@ -178,13 +178,15 @@ impl Uplink {
     }
 }
 
-/// Without the region, until every member can store it.
+/// Without the region and the core, until every member can store them.
 fn reported_location(cx: &Services<'_>) -> Location {
     let location = &cx.options().location;
     let version =
         if cx.catalog().is_founded() { cx.catalog().version() } else { cx.peers().directory_version() };
-    if Feature::Regions.is_in(version) {
+    if Feature::Cores.is_in(version) {
         location.clone()
+    } else if Feature::Regions.is_in(version) {
+        location.clone().with_core(None)
     } else {
         Location::new(location.zone(), location.host())
     }

@@ -1,13 +1,15 @@
 //! What the catalog says should exist, as far as health depends on it.
 
+use std::collections::BTreeSet;
+
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::causes::numbered;
 use super::{CrowdedHost, HostLayout};
 use crate::catalog::{
-    Catalog, Feature, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState, Location, MAJORITY_HOSTS,
-    Placement, PlacementState, Replication, partition_name,
+    Catalog, CoreRow, Feature, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState, Location,
+    MAJORITY_HOSTS, Placement, PlacementState, Replication, partition_name,
 };
 use crate::controller::{target_nodes, unmet_placements};
 use crate::wording::counted;
@@ -129,6 +131,9 @@ pub struct Layout {
     /// The hosts of `nodes`. Empty if the layout comes from an earlier release.
     #[serde(default)]
     pub hosts: Vec<HostLayout>,
+    /// Those of `nodes` that are cores of a service.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cores: Vec<CoreRow>,
     /// Whether partitions continue without replicas whose disks are full.
     pub tolerates_full_disks: bool,
     /// The catalog, then the active keyspaces.
@@ -143,6 +148,21 @@ impl Layout {
         })
     }
 
+    /// These nodes, and all other cores of their services.
+    pub fn with_siblings(&self, nodes: &[u64]) -> Vec<u64> {
+        let named = || self.cores.iter().filter(|row| nodes.contains(&row.node));
+        let is_sibling = |row: &&CoreRow| {
+            !nodes.contains(&row.node) && named().any(|it| it.core.shared_address == row.core.shared_address)
+        };
+        nodes.iter().copied().chain(self.cores.iter().filter(is_sibling).map(|row| row.node)).collect()
+    }
+
+    /// The number of services that these nodes belong to.
+    pub fn count_services(&self, nodes: impl Iterator<Item = u64>) -> usize {
+        let lowest_id = |node: u64| self.with_siblings(&[node]).into_iter().min();
+        nodes.map(lowest_id).collect::<BTreeSet<_>>().len()
+    }
+
     /// A warning for each keyspace that could not keep its replicas if `nodes` were drained or removed, or else one if too few hosts
     /// would remain.
     pub fn warnings_without(&self, nodes: &[u64]) -> Vec<String> {
@@ -152,7 +172,7 @@ impl Layout {
         let lost = numbered(nodes);
         let takes_replicas = |id: &u64| !self.drained.contains(id) && !self.edges.contains(id);
         let remains = |id: &u64| takes_replicas(id) && !nodes.contains(id);
-        let remaining = self.nodes.iter().filter(|id| remains(id)).count();
+        let remaining = self.count_services(self.nodes.iter().copied().filter(remains));
         let short = self.keyspaces.iter().filter(|keyspace| keyspace.replicas > remaining);
         let warning = |KeyspaceLayout { name, replicas, .. }: &KeyspaceLayout| {
             let replicas = counted(*replicas, "replica");
@@ -234,29 +254,30 @@ impl Layout {
         let active =
             catalog.topology().keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
         keyspaces.extend(active.map(describe));
-        let site = |id: NodeId| Site {
-            node: id.0,
-            region: node.members().region_of(id).to_owned(),
-            zone: node.members().zone_of(id).to_owned(),
-        };
         Layout {
             revision: catalog.revision(),
             nodes,
             drained,
             edges,
-            sites: ids().map(site).collect(),
+            sites: ids().map(|id| site(node, id)).collect(),
             hosts: host_layouts(catalog),
+            cores: catalog.core_rows(),
             tolerates_full_disks: catalog.supports(Feature::CapacityReports),
             keyspaces,
         }
     }
 }
 
+fn site(node: &Node, id: NodeId) -> Site {
+    let members = node.members();
+    Site { node: id.0, region: members.region_of(id).to_owned(), zone: members.zone_of(id).to_owned() }
+}
+
 fn eligible_nodes(node: &Node, keyspace: &KeyspaceDescriptor, drained: &[u64]) -> usize {
     let unknown = Location::default();
     let members = node.members().data_nodes().filter(|member| !drained.contains(&member.id));
-    let locations = members.map(|member| node.catalog().topology().location(member.node_id()));
-    locations.filter(|location| keyspace.policy.admits_member(location.unwrap_or(&unknown))).count()
+    let location = |node_id: NodeId| node.catalog().topology().location(node_id).unwrap_or(&unknown);
+    node.catalog().count_services(members.filter(|it| keyspace.policy.admits_member(location(it.node_id()))))
 }
 
 fn host_layouts(catalog: &Catalog) -> Vec<HostLayout> {

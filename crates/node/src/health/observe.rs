@@ -173,7 +173,7 @@ impl Pass<'_> {
 
     fn is_isolated(&self) -> bool {
         let nodes = self.shared.peers.roster().nodes().iter().map(|member| member.node_id());
-        let nodes = nodes.filter(|node| !self.shared.catalog.may_be_absent(*node));
+        let nodes = nodes.filter(|node| self.shared.catalog.counts_for_majority(*node));
         2 * nodes.clone().filter(|node| self.is_up(*node)).count() <= nodes.count()
     }
 

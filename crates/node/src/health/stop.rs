@@ -16,13 +16,15 @@ pub struct Obstacle {
 }
 
 impl Snapshot {
-    /// The partitions that would lack a quorum of current, connected replicas without `nodes`, or their search indexes. O(replicas).
+    /// The partitions that would lack a quorum of current, connected replicas without `nodes`, or their search indexes. The
+    /// other cores of their services stop with them. O(replicas).
     pub fn obstacles_to_stopping(&self, nodes: &[u64]) -> Vec<Obstacle> {
         let is_stopped = |node: &u64| {
             !self.is_up(*node)
                 && self.observations().all(|(_, observation)| observation.unreachable.contains(node))
         };
-        let running: Vec<u64> = nodes.iter().copied().filter(|node| !is_stopped(node)).collect();
+        let mut running = self.layout.with_siblings(nodes);
+        running.retain(|node| !is_stopped(node));
         let obstacles = self.layout.partitions().filter_map(|(keyspace, at, partition)| {
             let (permanent, text) = self.obstacle(partition, &running)?;
             let message = format!("{} {text}", keyspace.partition_name(at));

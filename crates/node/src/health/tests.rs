@@ -33,6 +33,7 @@ fn cluster(quorum: Quorum) -> Cluster {
         vec![keyspace("catalog", 1, RAFT, nodes.clone()), keyspace("k", GROUP, quorum, vec![1, 2, 3])];
     Cluster {
         layout: Layout {
+            cores: Vec::new(),
             revision: 1,
             nodes,
             drained: Vec::new(),

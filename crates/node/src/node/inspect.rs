@@ -46,6 +46,14 @@ impl Node {
         self.shared.fatal.as_deref()
     }
 
+    /// The memory of the data that cannot go to disk, including the second copies of changing keyspaces.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn pinned_memory(&self) -> u64 {
+        self.shared.used_memory - self.shared.spills.spillable_bytes
+    }
+
     /// The newest catalog known here.
     #[must_use]
     pub fn catalog(&self) -> &Catalog {
@@ -307,7 +315,7 @@ fn node_rows(node: &Node) -> Vec<NodeStatus> {
     let rows = node.roster().nodes().iter().filter(is_listed).chain(own).map(|member| NodeStatus {
         id: member.id,
         incarnation: member.incarnation,
-        resp: member.resp.clone(),
+        resp: node.catalog().own_address(member),
         peer: member.peer.clone(),
         http: member.http.clone(),
         alive: member.node_id() == node.id() || node.shared.peers.is_alive(member.node_id()),

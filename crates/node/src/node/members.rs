@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 
-use crate::catalog::{Feature, PlacementState, System};
+use crate::catalog::{Core, CoreRow, Feature, PlacementState, System, host_name};
 use crate::env::Shared;
 use crate::health::Quorum;
 use crate::wire::capacity::DiskSpace;
@@ -39,6 +39,48 @@ impl<'a> Members<'a> {
     #[must_use]
     pub fn may_be_absent(self, node: NodeId) -> bool {
         self.is_edge(node) || self.is_gateway(node)
+    }
+
+    /// Whether a member stands for its service in a majority: it is no edge node and no gateway, and the first of any cores.
+    #[must_use]
+    pub fn counts_for_majority(self, node: NodeId) -> bool {
+        !self.may_be_absent(node) && self.core_of(node).is_none_or(Core::is_first)
+    }
+
+    /// A member's place in its service, if that uses several cores.
+    #[must_use]
+    pub fn core_of(self, node: NodeId) -> Option<&'a Core> {
+        if node == self.id() {
+            self.shared.options.location.core()
+        } else {
+            self.shared.catalog.core_of(node)
+        }
+    }
+
+    /// The members that the catalog knows as cores.
+    #[must_use]
+    pub fn cores(self) -> Vec<CoreRow> {
+        self.shared.catalog.core_rows()
+    }
+
+    /// Whether two members are the same node, or cores of the same service.
+    #[must_use]
+    pub fn share_service(self, a: NodeId, b: NodeId) -> bool {
+        let cores = self.core_of(a).zip(self.core_of(b));
+        a == b || cores.is_some_and(|(a, b)| a.shared_address == b.shared_address)
+    }
+
+    /// The other cores of this node's service.
+    pub fn siblings(self) -> impl Iterator<Item = NodeId> {
+        let members = self.shared.peers.roster().nodes().iter().map(Member::node_id);
+        members.filter(move |node| *node != self.id() && self.share_service(*node, self.id()))
+    }
+
+    /// The name of a member's host.
+    #[must_use]
+    pub fn host_of(self, node: NodeId) -> &'a str {
+        let location = self.shared.catalog.topology().location(node);
+        self.shared.peers.roster().node(node).map_or("", |member| host_name(member, location))
     }
 
     /// The members that are not gateways.
@@ -213,20 +255,20 @@ impl<'a> Members<'a> {
                 }))
     }
 
-    /// The members that are neither edge nodes nor gateways.
-    fn core_nodes(self) -> impl Iterator<Item = NodeId> {
+    /// The members by which a majority of the cluster is counted.
+    fn counted_nodes(self) -> impl Iterator<Item = NodeId> {
         self.shared
             .peers
             .roster()
             .nodes()
             .iter()
             .map(Member::node_id)
-            .filter(move |node| !self.shared.catalog.may_be_absent(*node))
+            .filter(move |node| self.shared.catalog.counts_for_majority(*node))
     }
 
     /// Whether this node reaches a majority of the counted members. Edge nodes never count.
     fn reaches_most(self, is_counted: &dyn Fn(&NodeId) -> bool) -> bool {
-        let counted = || self.core_nodes().filter(is_counted);
+        let counted = || self.counted_nodes().filter(is_counted);
         2 * counted().filter(|node| self.is_alive(*node)).count() > counted().count()
     }
 
@@ -262,8 +304,8 @@ impl<'a> Members<'a> {
         let has_quorum = |group: &GroupId| self.reaches_quorum(*group);
         // A lost region may have had most of the nodes.
         let survives_region = || {
-            let mut lost: BTreeSet<&str> = self.core_nodes().map(|node| catalog.region_of(node)).collect();
-            self.core_nodes()
+            let mut lost: BTreeSet<&str> = self.counted_nodes().map(|node| catalog.region_of(node)).collect();
+            self.counted_nodes()
                 .filter(|node| self.is_alive(*node))
                 .for_each(|node| _ = lost.remove(catalog.region_of(node)));
             lost.iter().any(|region| {

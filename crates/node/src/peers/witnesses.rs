@@ -49,7 +49,7 @@ pub(super) struct Interval {
     pub(super) is_complete: bool,
 }
 
-/// The *witnesses* are all nodes but gateways and edges.
+/// The *witnesses* are all nodes but gateways and edges. The cores of a service share a clock, so only the first is one.
 #[derive(Debug)]
 pub(super) struct Witnesses {
     own: NodeId,

@@ -1,6 +1,7 @@
 //! Guards the catalog: written once, equal on all nodes, whatever leaders come and go.
 
 mod control;
+mod cores;
 mod hosts;
 
 use super::cluster::{Cluster, Fate};

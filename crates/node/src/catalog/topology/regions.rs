@@ -34,7 +34,9 @@ impl Topology {
     }
 
     pub(super) fn locate(&mut self, node: NodeId, location: Location, roster: &Roster, version: Version) {
+        let surplus = self.surplus_cores(roster);
         let before = self.locations.insert(node.0, location.clone()).unwrap_or_default();
+        self.drain_surplus_cores(&surplus, roster);
         if before.region() != location.region() {
             // Those that the change does not concern are pruned at once.
             for keyspace in self.keyspaces.keys() {
@@ -45,9 +47,9 @@ impl Topology {
             self.voters.remove(&node.0);
             self.fill_voters(roster, version);
         }
-        // A node that restarts while it is cut off must find the regions in its manifest.
-        self.revision +=
-            u64::from((before.region(), before.is_edge()) != (location.region(), location.is_edge()));
+        // A node that restarts while it is cut off must find the regions and the cores in its manifest.
+        let has_moved = (before.region(), before.is_edge()) != (location.region(), location.is_edge());
+        self.revision += u64::from(has_moved || before.core() != location.core());
     }
 
     /// Where a node was before a change of its region put its copy of the group outside the options.

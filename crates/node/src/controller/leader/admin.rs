@@ -661,7 +661,7 @@ fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {
         let location = catalog.topology().location(node);
         map(vec![
             ("node", integer(member.id)),
-            ("address", text(&member.resp)),
+            ("address", text(catalog.own_address(member))),
             ("zone", text(location.map_or("", |location| location.zone()))),
             ("host", text(host_name(member, location))),
             ("alive", Value::Boolean(shared.nodes.is_alive(node))),
@@ -679,6 +679,7 @@ fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {
             ("removal_obstacle", removal_obstacle(cx, node).map_or(Value::Null, text)),
             ("region", text(catalog.region_of(node))),
             ("edge", Value::Boolean(catalog.is_edge(node))),
+            ("core", optional(catalog.core_of(node).map(|core| u64::from(core.number)))),
         ])
     });
     Value::Array(rows.collect())

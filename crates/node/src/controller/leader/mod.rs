@@ -7,6 +7,7 @@ mod admin;
 mod calls;
 mod consumers;
 mod coordinators;
+mod cores;
 mod distances;
 mod fencing;
 mod gateways;
@@ -126,6 +127,7 @@ pub(super) struct Leader {
     coordinators: coordinators::Coordinators,
     distances: distances::Distances,
     gateways: gateways::Gateways,
+    surplus_cores: cores::SurplusCores,
     operations: Operations,
 }
 
@@ -157,6 +159,7 @@ impl Leader {
             coordinators: coordinators::Coordinators::default(),
             distances: distances::Distances::default(),
             gateways: gateways::Gateways::default(),
+            surplus_cores: cores::SurplusCores::default(),
             operations: Operations::default(),
         }
     }
@@ -230,6 +233,7 @@ impl Leader {
         nodes.expire(cx);
         self.distances.tick(cx, nodes, calls);
         self.gateways.tick(cx, calls);
+        self.surplus_cores.tick(cx, nodes, calls);
         roles.tick(cx, calls, inherited_until_ns);
         transfers.tick(cx, nodes, roles, *keeps_default_leader);
         // A plan made now could overwrite one that an operator's request is committing.

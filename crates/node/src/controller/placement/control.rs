@@ -38,7 +38,7 @@ impl Planner<'_> {
 
     fn voting_in(&self, region: &str) -> impl Iterator<Item = NodeId> {
         let local = self.candidates.iter().filter(move |each| each.location.region() == region);
-        local.filter(|each| !each.location.is_edge()).map(|each| each.id)
+        local.filter(|each| each.is_counted && !each.location.is_edge()).map(|each| each.id)
     }
 
     /// A region's claim to the majority: the keyspaces at home there that need leases, then all of those, then its nodes.

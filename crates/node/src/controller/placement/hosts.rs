@@ -1,6 +1,6 @@
 //! Keeps every host from having so many of a group's replicas that its loss would stop the group, or lose its writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keypact_protocol::NodeId;
 
@@ -54,9 +54,11 @@ impl Planner<'_> {
         if !self.votes_by_hosts || NodeBug::VotesIgnoreHosts.is_planted() {
             return most;
         }
+        let admitted = self.candidates.iter().filter(|each| policy.admits_member(&each.location));
+        let present = admitted.filter(|each| each.is_alive || current.contains(&each.id));
         let mut nodes_per_host = BTreeMap::<usize, usize>::new();
-        for candidate in self.eligible(policy).filter(|each| each.is_alive || current.contains(&each.id)) {
-            *nodes_per_host.entry(candidate.host).or_default() += 1;
+        for (host, _) in present.map(|each| (each.host, each.service)).collect::<BTreeSet<_>>() {
+            *nodes_per_host.entry(host).or_default() += 1;
         }
         let can_spread = |members: &usize| {
             let limit = policy.replicas_per_host(*members);

@@ -38,13 +38,15 @@ impl Planner<'_> {
         policy.admits_member(&self.candidates[node].location)
     }
 
+    /// One eligible candidate of each service.
     pub(super) fn eligible(&self, policy: &Policy) -> impl Iterator<Item = &Candidate> + Clone {
-        self.candidates.iter().filter(move |candidate| policy.admits_member(&candidate.location))
+        self.candidates.iter().filter(move |each| each.is_counted && policy.admits_member(&each.location))
     }
 
     /// The region of each eligible node that has one. A node without one may be in any, so it adds none.
     fn known_regions(&self, policy: &Policy) -> Vec<&str> {
-        let eligible = self.candidates.iter().filter(|each| policy.admits_member(&each.location));
+        let eligible =
+            self.candidates.iter().filter(|each| each.is_counted && policy.admits_member(&each.location));
         eligible.map(|each| each.location.region()).filter(|region| !region.is_empty()).collect()
     }
 

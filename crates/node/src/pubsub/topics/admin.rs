@@ -188,10 +188,12 @@ impl Admin {
         self.states.insert(from, (revision, is_ready));
     }
 
-    /// Whether a majority of the nodes, this one included, has reported its revision. Edges and gateways do not count.
+    /// Whether a majority of the nodes, this one included, has reported its revision. Edges, gateways and all but a
+    /// service's first core do not count.
     pub(super) fn has_heard_majority(&self, cx: &Services<'_>) -> bool {
-        let heard = self.states.keys().copied().chain([cx.id()]).filter(|node| !may_be_absent(cx, *node));
-        let members = cx.roster().nodes().iter().filter(|member| !may_be_absent(cx, member.node_id()));
+        let counts = |node: NodeId| !may_be_absent(cx, node) && cx.catalog().counts_for_majority(node);
+        let heard = self.states.keys().copied().chain([cx.id()]).filter(|node| counts(*node));
+        let members = cx.roster().nodes().iter().filter(|member| counts(member.node_id()));
         2 * heard.count() > members.count() && cx.catalog().is_founded()
     }
 }
