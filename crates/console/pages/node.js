@@ -19,15 +19,28 @@ function badges(cluster, node) {
   return [badge(nodeHealth(cluster, node)), marks.map((label) => label && badge({ tone: "plain", label }))];
 }
 
+/** A trial with all nodes on one machine has nothing to group. @param {Cluster} cluster */
+function sharesHosts(cluster) {
+  const nodes = cluster.nodes.filter((node) => !node.gateway && node.host);
+  const hosts = new Set(nodes.map((node) => node.host)).size;
+  return nodes.some((node) => node.core) || (hosts > 1 && hosts < nodes.length);
+}
+
+/** @param {Member} a @param {Member} b */
+const byHost = (a, b) => a.host.localeCompare(b.host, "en", { numeric: true }) || (a.core ?? 0) - (b.core ?? 0);
+
 /** @param {Cluster} cluster */
 export function nodeList(cluster) {
   const headings = ["Node", "Status", "Address", "#Uptime", "#Replicas", "#Leaders", "#Keys", "#Data", "#Memory", "#Disk free", "#CPU", "#Clients"];
   const isGrouped = hasRegions(cluster);
-  const sorted = cluster.nodes.toSorted((a, b) => byRegion(a, b) || Number(a.alive) - Number(b.alive));
-  return card("Nodes", `as seen by n${cluster.node}`, table("nodes", isGrouped ? ["Region", ...headings] : headings, sorted, (node) => {
+  const isByHost = sharesHosts(cluster);
+  const sorted = cluster.nodes.toSorted((a, b) => byRegion(a, b) || (isByHost ? byHost(a, b) : Number(a.alive) - Number(b.alive)));
+  const groups = [...(isGrouped ? ["Region"] : []), ...(isByHost ? ["Host"] : [])];
+  return card("Nodes", `as seen by n${cluster.node}`, table("nodes", [...groups, ...headings], sorted, (node) => {
     const sample = current(cluster, node);
     return [
       ...(isGrouped ? [node.region || UNKNOWN] : []),
+      ...(isByHost ? [node.core ? `${node.host}, core ${node.core}` : node.host] : []),
       nodeLink(node.id, placementOf(node.id)?.zone), badges(cluster, node), html("code", {}, node.address), duration(sample?.uptime_s),
       count(sample?.replicas), count(sample?.leaders), count(sample?.keys), bytes(sample?.data_bytes), bytes(sample?.resident_bytes),
       bytes(sample?.resources?.disk_available_bytes), percent(sample?.resources?.cpu_percent), count(sample?.connections),

@@ -41,7 +41,7 @@ interface ClusterHealth {
 interface LogEvent { kind: string; warning: boolean; group: number | null; message: string }
 
 interface Member {
-  id: number; address: string; alive: boolean; region: string; edge: boolean; gateway: boolean;
+  id: number; address: string; alive: boolean; host: string; core: number | null; region: string; edge: boolean; gateway: boolean;
   sequence: number; samples: Entry<Sample>[]; events: Entry<LogEvent>[];
 }
 

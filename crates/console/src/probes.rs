@@ -1,7 +1,8 @@
 //! The routes for programs, and the router that joins them with those of the console.
 //!
 //! `GET` only: `/health` (the process is alive), `/ready` (it can serve and is not behind), `/ready/cluster` (the whole cluster is healthy),
-//! `/metrics` (Prometheus), `/status` (JSON). All but the first two need the `metrics` permission.
+//! `/metrics` (Prometheus), `/status` (JSON). All but the first two need the `metrics` permission. At the first core of a service, `/ready`
+//! and `/metrics` cover all of its cores.
 
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
+use keypact_front::cores::metrics::{self, Texts};
 use keypact_front::figures::report::Report;
 use keypact_front::figures::status::AssessedStatus;
 use keypact_node::internal::health::Summary;
@@ -27,6 +29,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Question {
     pub answer: oneshot::Sender<Box<Report>>,
+    /// Asks for the metrics of the other cores too. A node that does not answer for a service drops it.
+    pub siblings: Option<oneshot::Sender<Texts>>,
 }
 
 pub type Questions = mpsc::Sender<Question>;
@@ -51,10 +55,17 @@ pub fn router(questions: Questions, console: Router, guard: Guard) -> Router {
 
 /// Asks the node; an error if it does not answer in time.
 async fn ask(questions: &Questions) -> Result<Box<Report>, Response> {
+    ask_with(questions, None).await
+}
+
+async fn ask_with(
+    questions: &Questions,
+    siblings: Option<oneshot::Sender<Texts>>,
+) -> Result<Box<Report>, Response> {
     let unavailable = |what: &'static str| (StatusCode::SERVICE_UNAVAILABLE, what).into_response();
     let (answer, report) = oneshot::channel();
     questions
-        .try_send(Question { answer })
+        .try_send(Question { answer, siblings })
         .map_err(|_| unavailable("too many requests are queued, or the node has stopped\n"))?;
     match tokio::time::timeout(PATIENCE, report).await {
         Ok(Ok(report)) => Ok(report),
@@ -71,7 +82,7 @@ async fn ready(State(questions): State<Questions>) -> Result<Response, Response>
         report.health.conditions.iter().map(|condition| condition.kind.name()).collect();
     kinds.dedup();
     let conditions = (!kinds.is_empty()).then(|| [("keypact-conditions", kinds.join(", "))]);
-    Ok(match report.full.not_ready {
+    Ok(match report.full.not_ready.or(report.unready_core) {
         None => (conditions, "ready\n").into_response(),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, conditions, reason + "\n").into_response(),
     })
@@ -88,14 +99,15 @@ async fn cluster_ready(State(questions): State<Questions>) -> Result<Response, R
     Ok((code, verdict.to_owned() + &health.summaries().iter().map(line).collect::<String>()).into_response())
 }
 
-async fn metrics(State(questions): State<Questions>) -> Response {
-    match ask(&questions).await {
-        Ok(report) => {
-            let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-            ([(header::CONTENT_TYPE, kind)], report.encode()).into_response()
-        }
-        Err(response) => response,
+async fn metrics(State(questions): State<Questions>) -> Result<Response, Response> {
+    let (siblings, texts) = oneshot::channel();
+    let mut text = ask_with(&questions, Some(siblings)).await?.encode();
+    if let Ok(Ok(mut texts)) = tokio::time::timeout(PATIENCE, texts).await {
+        texts.insert(1, text);
+        text = metrics::merge(&texts);
     }
+    let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    Ok(([(header::CONTENT_TYPE, kind)], text).into_response())
 }
 
 async fn status(State(questions): State<Questions>) -> Response {

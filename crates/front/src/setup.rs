@@ -35,6 +35,8 @@ pub struct Options {
     pub cluster_clients: bool,
     pub replica_roles: bool,
     pub sentinel: SentinelOptions,
+    /// For all cores of the service together.
+    pub maxmemory_bytes: u64,
     pub segment_bytes: u64,
     pub disk_reserve_bytes: Option<u64>,
     /// The first values of numeric parameters of `CONFIG SET`.

@@ -25,8 +25,6 @@ pub(crate) fn execute(host: &mut Host, id: SessionId, subcommand: &str, command:
                 host.world.clients.get(id).map(|own| description::describe(host, own)).unwrap_or_default(),
             ));
         }
-        ("pause", _) => pause(host, command)?,
-        ("unpause", _) => host.world.clients.unpause(),
         ("setname", _) => connection.profile.name = label("Client names", argument(command, 2))?,
         ("setinfo", "lib-name") => connection.library.0 = label("lib-name", argument(command, 3))?,
         ("setinfo", "lib-ver") => connection.library.1 = label("lib-ver", argument(command, 3))?,
@@ -90,7 +88,7 @@ pub(super) fn label(what: &str, text: &[u8]) -> Result<Bytes, ErrorReply> {
     }
 }
 
-fn pause(host: &mut Host, command: &Command) -> Result<(), ErrorReply> {
+pub(crate) fn pause(host: &mut Host, command: &Command) -> Result<(), ErrorReply> {
     let is_total = match (keyword(command, 3).as_str(), command.arguments().len()) {
         (_, 3) | ("all", 4) => true,
         ("write", 4) => false,

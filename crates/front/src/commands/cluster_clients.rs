@@ -1,4 +1,6 @@
 //! `CLIENT LIST`, `KILL` and `UNBLOCK`. With `cluster_clients`, every live node runs the command, and the caller's adds the results up.
+//!
+//! The cores of a service always do that among themselves, and also [repeat](super::tasks::Task::Repeat) a few other commands this way.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +34,24 @@ const COMMAND_BYTES_MAX: usize = 1 << 20;
 pub(crate) enum Message {
     Run { id: u64, words: Vec<Vec<u8>> },
     Part { id: u64, tally: Tally, is_last: bool },
+}
+
+/// The other nodes that run a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Audience {
+    Cluster,
+    /// The other cores of this node's service.
+    Siblings,
+}
+
+impl Audience {
+    pub(crate) fn live_peers(self, host: &Host) -> impl Iterator<Item = NodeId> {
+        let members = host.node.members();
+        let own = host.node.id();
+        members
+            .live_peers()
+            .filter(move |peer| self == Audience::Cluster || members.share_service(*peer, own))
+    }
 }
 
 /// What a command has found or done.
@@ -72,6 +92,10 @@ pub(crate) enum Request<'a> {
 }
 
 impl Request<'_> {
+    pub(crate) fn covers(command: &Command) -> bool {
+        matches!(command.spec().name, "client|list" | "client|kill" | "client|unblock")
+    }
+
     pub(crate) fn parse<'a>(
         users: &Users,
         command: &'a Command,
@@ -144,9 +168,14 @@ impl Request<'_> {
     }
 
     /// Sends the command to the live peers whose clients it may concern.
-    pub(crate) fn ask_peers(&self, host: &mut Host, command: &Command) -> Asked {
-        let peers: Vec<NodeId> =
-            host.node.members().live_peers().filter(|node| self.concerns(*node)).collect();
+    pub(crate) fn ask_peers(&self, host: &mut Host, command: &Command, audience: Audience) -> Asked {
+        let peers = audience.live_peers(host).filter(|node| self.concerns(*node)).collect();
+        Asked::send(host, command, peers)
+    }
+}
+
+impl Asked {
+    pub(crate) fn send(host: &mut Host, command: &Command, peers: Vec<NodeId>) -> Asked {
         // The id is random, so that an answer to an earlier process matches nothing.
         let id = host.platform.random_number();
         for &peer in &peers {
@@ -157,14 +186,14 @@ impl Request<'_> {
     }
 }
 
-/// Checks a command that all nodes are to run.
-pub(crate) fn task(users: &Users, command: &Command) -> Result<Outcome, ErrorReply> {
+/// Checks a command that other nodes are to run too.
+pub(crate) fn task(users: &Users, command: &Command, audience: Audience) -> Result<Outcome, ErrorReply> {
     if command.arguments().buffer.len() > COMMAND_BYTES_MAX {
         return Err(ErrorReply::err(format!(
-            "with cluster_clients, this command has at most {COMMAND_BYTES_MAX} bytes"
+            "with cluster_clients or cores, this command has at most {COMMAND_BYTES_MAX} bytes"
         )));
     }
-    Request::parse(users, command).map(|_| Outcome::Later(Task::Clients(command.clone())))
+    Request::parse(users, command).map(|_| Outcome::Later(Task::Clients(command.clone(), audience)))
 }
 
 impl Tally {

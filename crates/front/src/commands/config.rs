@@ -13,6 +13,7 @@ use keypact_resp::{ErrorReply, Value};
 
 use crate::access::Access;
 use crate::connection::registry::CONNECTIONS_MAX;
+use crate::cores::Cores;
 use crate::host::Host;
 use crate::setup::{Setup, THRESHOLDS};
 use crate::statistics::command_log::{LARGE_REPLY, LARGE_REQUEST, SLOW};
@@ -32,6 +33,7 @@ pub struct Config<'a> {
     pub(crate) host: &'a mut Host,
     pub(crate) setup: &'a mut Setup,
     pub(crate) access: &'a mut Access,
+    pub(crate) cores: &'a mut Cores,
 }
 
 /// An integer parameter: name, minimum, maximum, getter, setter.
@@ -42,7 +44,7 @@ const NUMERIC: [Numeric; 14] = [
     ("acllog-max-len", 0, 10_000,
         |it| it.access.log.capacity as i64, |it, n| it.access.log.capacity = n as usize),
     ("maxmemory", 0, i64::MAX,
-        |it| it.host.node.options().maxmemory_bytes as i64, |it, n| it.host.node.set_maxmemory(n as u64)),
+        |it| it.cores.maxmemory_bytes() as i64, |it, n| it.cores.set_maxmemory(it.host, n as u64)),
     ("maxclients", 1, CONNECTIONS_MAX as i64 - 1,
         |it| it.setup.max_clients(it.host) as i64, |it, n| it.setup.set_max_clients(it.host, n as usize)),
     ("tracking-table-max-keys", 0, i64::MAX,
@@ -235,33 +237,67 @@ impl Config<'_> {
                     )));
                 }
                 Some(present) if *present == value => Change::Nothing,
-                Some(_) => parse(self.host, id, &name, &value).map_err(|why| failed(&why))?,
+                Some(_) if name == EVICTION => {
+                    parse_eviction(self.host, id, &value).map_err(|why| failed(&why))?
+                }
+                Some(_) => parse(&name, &value).map_err(|why| failed(&why))?,
             };
-            if changes.insert(name, change).is_some() {
+            if changes.insert(name, (change, value.to_string())).is_some() {
                 return Err(failed("duplicate parameter"));
             }
         }
         let mut delegated = None;
-        for (name, change) in changes {
+        for (name, (change, value)) in changes {
             match change {
-                Change::Numeric(set, number) => set(self, number),
-                Change::Threshold(name, number) => self.setup.tunables.thresholds.extend([(name, number)]),
-                Change::RdbFormat(format) => self.setup.tunables.rdb_format = format,
-                Change::LocalScans(is_on) => self.host.node.set_local_scans(is_on),
-                Change::ClusterClients(is_on) => self.setup.options.cluster_clients = is_on,
-                Change::Notifications(classes) => {
-                    self.host.node.set_notifications(&classes, self.host.context, &mut self.host.world)?
-                }
-                Change::Eviction(command) => delegated = Some(command),
                 Change::Nothing => continue,
+                Change::Eviction(command) => delegated = Some(command),
+                change => {
+                    self.apply(change)?;
+                    self.cores.record_parameter(self.host, &name, value);
+                }
             }
             tracing::info!(parameter = name, "CONFIG SET");
         }
         Ok(delegated)
     }
+
+    /// Takes an assignment that another core of the service has made.
+    pub(crate) fn adopt(&mut self, name: &str, value: &str) {
+        let applied = parse(name, value).and_then(|change| self.apply(change).map_err(|it| it.to_string()));
+        if let Err(reason) = applied {
+            tracing::warn!(parameter = name, reason, "cannot follow another core's CONFIG SET");
+        }
+    }
+
+    /// Makes a change that concerns only this node.
+    fn apply(&mut self, change: Change) -> Result<(), ErrorReply> {
+        match change {
+            Change::Numeric(set, number) => set(self, number),
+            Change::Threshold(name, number) => self.setup.tunables.thresholds.extend([(name, number)]),
+            Change::RdbFormat(format) => self.setup.tunables.rdb_format = format,
+            Change::LocalScans(is_on) => self.host.node.set_local_scans(is_on),
+            Change::ClusterClients(is_on) => self.setup.options.cluster_clients = is_on,
+            Change::Notifications(classes) => {
+                self.host.node.set_notifications(&classes, self.host.context, &mut self.host.world)?
+            }
+            Change::Eviction(_) | Change::Nothing => {}
+        }
+        Ok(())
+    }
 }
 
-fn parse(host: &Host, id: SessionId, name: &str, value: &str) -> Result<Change, String> {
+fn parse_eviction(host: &Host, id: SessionId, value: &str) -> Result<Change, String> {
+    let policy = Eviction::from_name(&value.to_ascii_lowercase()).ok_or(
+        "argument(s) must be one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, \
+         allkeys-lru, allkeys-lfu, allkeys-random, noeviction",
+    )?;
+    let (keyspace, _) =
+        keyspace(host, id).ok_or("the selected database has no keyspace yet: write a key first")?;
+    let words = ["KEYSPACE", "ALTER", keyspace, "EVICTION", policy.name()].map(str::as_bytes);
+    Command::from_parts(&words).map(Change::Eviction).map_err(|error| error.to_string())
+}
+
+fn parse(name: &str, value: &str) -> Result<Change, String> {
     if let Some((_, min, max, _, set)) = NUMERIC.iter().find(|row| row.0 == name) {
         return Ok(Change::Numeric(*set, parse_number(name, value, *min, *max)?));
     }
@@ -280,16 +316,6 @@ fn parse(host: &Host, id: SessionId, name: &str, value: &str) -> Result<Change, 
             Ok(Change::Notifications(value.to_owned()))
         }
         (NOTIFICATIONS, _) => Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned()),
-        (EVICTION, policy) => {
-            let policy = Eviction::from_name(policy).ok_or(
-                "argument(s) must be one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, \
-                 allkeys-lru, allkeys-lfu, allkeys-random, noeviction",
-            )?;
-            let (keyspace, _) =
-                keyspace(host, id).ok_or("the selected database has no keyspace yet: write a key first")?;
-            let words = ["KEYSPACE", "ALTER", keyspace, "EVICTION", policy.name()].map(str::as_bytes);
-            Command::from_parts(&words).map(Change::Eviction).map_err(|error| error.to_string())
-        }
         _ => Err("can't set immutable config".to_owned()),
     }
 }

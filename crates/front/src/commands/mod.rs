@@ -89,9 +89,8 @@ pub(crate) fn execute_profile(
 }
 
 /// `CONFIG RESETSTAT`.
-pub(crate) fn reset_statistics(host: &mut Host) -> Value {
+pub(crate) fn reset_statistics(host: &mut Host) {
     host.world.clients.statistics.reset();
     host.world.driver.reset_figures();
     host.node.reset_statistics();
-    Value::ok()
 }

@@ -37,6 +37,12 @@ impl Stopping {
         self.pending.is_some()
     }
 
+    /// Stops like the core of the same service that has accepted `SHUTDOWN`.
+    pub(crate) fn follow_sibling(&mut self, skips_checkpoints: bool) {
+        self.skips_checkpoints = skips_checkpoints;
+        self.is_requested = true;
+    }
+
     /// Checks the command. `obstacle` returns why the other nodes cannot do without this one, and is called only for `SAFE`.
     pub(crate) fn execute(
         &mut self,

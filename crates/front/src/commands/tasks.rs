@@ -5,7 +5,7 @@ use std::time::Duration;
 use keypact_data::Command;
 use keypact_node::SessionId;
 
-use super::cluster_clients::Queries;
+use super::cluster_clients::{Audience, Queries};
 use super::redirects;
 use super::save::Saves;
 use super::shutdown::{Stop, Stopping};
@@ -22,8 +22,10 @@ pub(crate) type Caller = (SessionId, u64);
 pub(crate) enum Task {
     Save,
     Shutdown(Stop),
-    /// A subcommand of `CLIENT`, for all nodes.
-    Clients(Command),
+    /// A subcommand of `CLIENT`, for this node and those of the audience.
+    Clients(Command, Audience),
+    /// A command that has succeeded here, and that the other cores of the service repeat.
+    Repeat(Command),
     Redirect(Box<redirects::Request>),
     Profile(Box<profile::Query>),
 }

@@ -46,6 +46,7 @@ use crate::connection::login::resp_limits;
 use crate::connection::registry::Clients;
 use crate::connection::transport::Transport;
 use crate::connection::work::WorkResult;
+use crate::cores::Cores;
 use crate::figures::Sources;
 use crate::figures::own_writes::OwnWrites;
 use crate::health::space::Space;
@@ -72,6 +73,7 @@ pub struct Front {
     pub monitoring: Monitoring,
     pub tasks: Tasks,
     pub stopping: Stopping,
+    pub cores: Cores,
     classes: Classes,
     catalog_gate: CatalogGate,
     intake: Intake,
@@ -114,8 +116,11 @@ impl Front {
             events: Vec::new(),
             subscriber_output_bytes: options.subscriber_output_bytes,
         };
+        let mut host = Host::new(node, world);
+        let cores = Cores::new(&mut host, options.maxmemory_bytes);
         let mut front = Front {
-            host: Host::new(node, world),
+            host,
+            cores,
             access,
             sentinel: Sentinel::new(&options, platform.wall_ms()),
             space: Space::default(),
@@ -130,8 +135,8 @@ impl Front {
             own_writes: OwnWrites::default(),
             setup: Setup::new(options, &**platform),
         };
-        Config { host: &mut front.host, setup: &mut front.setup, access: &mut front.access }
-            .set_initial_parameters();
+        let Front { host, setup, access, cores, .. } = &mut front;
+        Config { host, setup, access, cores }.set_initial_parameters();
         front
     }
 
@@ -183,6 +188,7 @@ impl Front {
         self.tasks.poll(&mut self.host, &mut self.stopping);
         self.flush_node()?;
         self.own_writes.poll(&mut self.host);
+        self.cores.follow_memory(&mut self.host);
 
         if !self.host.node.log_may_wait() {
             self.host.world.driver.submit_log();
@@ -303,6 +309,7 @@ impl Front {
         self.monitoring.add_reading(reading, &*host.platform);
         self.monitoring.gathering.finish(host);
         self.health.share_observation(host, &vitals);
+        self.cores.tick(host, |node| self.health.readiness(node, &vitals));
 
         let tenants = host.world.clients.scheduler.take_report();
         // Without users or a second keyspace, all clients are one tenant.
@@ -335,6 +342,7 @@ impl Front {
             sentinel: &self.sentinel,
             health: &self.health,
             saves: &self.tasks.saves,
+            cores: &self.cores,
             space: self.space,
             vitals,
             driver,

@@ -11,16 +11,17 @@ use keypact_resp::{ErrorReply, Value};
 use postcard::from_bytes;
 
 use super::Front;
-use crate::commands::cluster_clients::{self, Request, Tally};
+use crate::commands::cluster_clients::{self, Asked, Audience, Request, Tally};
 use crate::commands::config::Config;
 use crate::commands::tasks::{Caller, Task};
 use crate::commands::{
     Outcome, acl, auth, clients, execute_profile, monitor, operator, ping, reset_statistics, time, tracking,
 };
+use crate::cores;
 use crate::figures::report::Report;
 use crate::figures::{info, memory, status};
-use crate::host::description;
 use crate::host::messages::MessageKind;
+use crate::host::{Host, description};
 use crate::monitoring::gather;
 use crate::profile::{self, Asker};
 use crate::sentinel::commands::SentinelOutcome;
@@ -32,10 +33,29 @@ fn later(outcome: Result<Outcome, ErrorReply>) -> Outcome {
     outcome.unwrap_or_else(|error| Outcome::Reply(error.into()))
 }
 
+/// Runs a command that each core of a service repeats. The assignments of `CONFIG SET` travel ahead of it, so there it only confirms them.
+fn run_repeated(host: &mut Host, command: &Command) -> Result<(), ErrorReply> {
+    match command.spec().name {
+        "client|pause" => clients::pause(host, command)?,
+        "client|unpause" => host.world.clients.unpause(),
+        "config|resetstat" => reset_statistics(host),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// The client's next connection may reach any core, so the reply waits for all that run.
+fn repeat_at_siblings(host: &Host, command: &Command) -> Outcome {
+    match Audience::Siblings.live_peers(host).next() {
+        Some(_) => Outcome::Later(Task::Repeat(command.clone())),
+        None => Outcome::Reply(Value::ok()),
+    }
+}
+
 impl Front {
     /// Runs a command that the server answers.
     pub(crate) fn execute(&mut self, id: SessionId, command: &Command) -> Outcome {
-        let Front { host, setup, access, sentinel, tasks, stopping, .. } = self;
+        let Front { host, setup, access, sentinel, tasks, stopping, cores, .. } = self;
         let name = command.spec().name;
         // Clients check the role of the node that a Sentinel has just named.
         if setup.options.replica_roles && matches!(name, "role" | "info" | "hello") {
@@ -80,13 +100,15 @@ impl Front {
             ("bgrewriteaof", _) => tasks.saves.bgrewriteaof(host),
             ("lastsave", _) => Ok(integer(tasks.saves.last_saved_seconds)),
             ("memory", subcommand) => memory::execute(host, &setup.options, subcommand, command),
+            ("client", "pause" | "unpause") | ("config", "resetstat") => {
+                return later(run_repeated(host, command).map(|()| repeat_at_siblings(host, command)));
+            }
             ("client", subcommand) => clients::execute(host, id, subcommand, command),
-            ("config", "get") => Ok(Config { host, setup, access }.get(id, command)),
-            ("config", "set") => match (Config { host, setup, access }).set(id, command) {
+            ("config", "get") => Ok(Config { host, setup, access, cores }.get(id, command)),
+            ("config", "set") => match (Config { host, setup, access, cores }).set(id, command) {
                 Ok(Some(command)) => return Outcome::Delegate(command),
-                result => result.map(|_| Value::ok()),
+                result => return later(result.map(|_| repeat_at_siblings(host, command))),
             },
-            ("config", "resetstat") => Ok(reset_statistics(host)),
             ("info", _) => Ok(verbatim(info::info(&self.sources(), id, command))),
             ("role", _) => Ok(info::role(&self.sources(), id)),
             ("module", _) => Ok(info::module_list()),
@@ -110,10 +132,12 @@ impl Front {
         self.stopping.execute(&mut self.host.world.clients, command, obstacle)
     }
 
-    /// Runs `CLIENT LIST`, `KILL` or `UNBLOCK` at this node, or makes it a task for all nodes.
+    /// Runs `CLIENT LIST`, `KILL` or `UNBLOCK` at this node, or makes it a task for several.
     fn execute_on_clients(&mut self, id: SessionId, command: &Command) -> Result<Outcome, ErrorReply> {
         if self.setup.options.cluster_clients && self.host.node.supports(Feature::ClientControls) {
-            cluster_clients::task(&self.access.users, command)
+            cluster_clients::task(&self.access.users, command, Audience::Cluster)
+        } else if Audience::Siblings.live_peers(&self.host).next().is_some() {
+            cluster_clients::task(&self.access.users, command, Audience::Siblings)
         } else {
             self.execute_on_own_clients(id, command).map(Outcome::Reply)
         }
@@ -144,10 +168,14 @@ impl Front {
             Task::Save => tasks.saves.start_for(host, caller),
             Task::Shutdown(stop) => self.stopping.start(host, tasks, caller, stop),
             Task::Redirect(request) => self.redirects.start(host, caller, *request),
-            Task::Clients(command) => {
+            Task::Repeat(command) => {
+                let asked = Asked::send(host, &command, Audience::Siblings.live_peers(host).collect());
+                tasks.queries.insert(host, asked, caller, |_| Ok(Value::ok()), Default::default());
+            }
+            Task::Clients(command, audience) => {
                 let (request, finish) =
                     Request::parse(&self.access.users, &command).expect("it has just been checked");
-                let asked = request.ask_peers(host, &command);
+                let asked = request.ask_peers(host, &command, audience);
                 let own = self.run_client_request(&request, Some(caller.0));
                 self.tasks.queries.insert(&self.host, asked, caller, finish, own);
             }
@@ -156,15 +184,29 @@ impl Front {
         self.host.poll_timer.poll_soon();
     }
 
-    /// `EXEC` cannot wait, so the task covers only this node.
+    /// `EXEC` cannot wait, so the reply covers only this node.
     pub(crate) fn run_task_in_transaction(&mut self, task: Task, id: SessionId) -> Value {
         match task {
-            Task::Clients(command) => self.execute_on_own_clients(id, &command).unwrap_or_else(Value::Error),
+            Task::Clients(command, audience) => {
+                if audience == Audience::Siblings && command.spec().name != "client|list" {
+                    self.tell_siblings(&command);
+                }
+                self.execute_on_own_clients(id, &command).unwrap_or_else(Value::Error)
+            }
+            Task::Repeat(command) => {
+                self.tell_siblings(&command);
+                Value::ok()
+            }
             Task::Redirect(_) => {
                 Value::error("ERR", "inside MULTI, REDIRECT needs a client of the same node")
             }
             _ => unreachable!("the others are not allowed in a transaction"),
         }
+    }
+
+    fn tell_siblings(&mut self, command: &Command) {
+        let siblings = Audience::Siblings.live_peers(&self.host).collect();
+        Asked::send(&mut self.host, command, siblings);
     }
 
     /// Takes a message of a peer's front end.
@@ -196,14 +238,40 @@ impl Front {
                 profile::receive(host, &mut self.tasks.profiles, from, from_bytes(body)?)
             }
             MessageKind::Clients => self.receive_client_request(from, from_bytes(body)?),
+            MessageKind::Cores => self.receive_from_sibling(from, from_bytes(body)?),
         }
         Ok(())
+    }
+
+    fn receive_from_sibling(&mut self, from: NodeId, message: cores::Message) {
+        let Front { host, setup, access, cores, stopping, .. } = self;
+        if !host.node.members().share_service(from, host.node.id()) {
+            return;
+        }
+        match message {
+            cores::Message::State(state) => {
+                for (name, value) in cores.receive(host, from, state) {
+                    Config { host, setup, access, cores }.adopt(&name, &value);
+                }
+            }
+            cores::Message::Stop { skips_checkpoints } => stopping.follow_sibling(skips_checkpoints),
+            cores::Message::AskMetrics { id } => {
+                let text = Box::new(Report::of(&self.sources())).encode();
+                self.host.send(from, MessageKind::Cores, &cores::Message::Metrics { id, text });
+            }
+            cores::Message::Metrics { id, text } => cores.scrapes.receive(host, from, id, text),
+        }
     }
 
     fn receive_client_request(&mut self, from: NodeId, message: cluster_clients::Message) {
         match message {
             cluster_clients::Message::Run { id, words } => {
                 let command = Command::from_parts(&words.iter().map(Vec::as_slice).collect::<Vec<_>>()).ok();
+                if let Some(command) = command.as_ref().filter(|command| !Request::covers(command)) {
+                    // The sender has checked it.
+                    let _ = run_repeated(&mut self.host, command);
+                    return Tally::default().send(&mut self.host, from, id);
+                }
                 // A user that this node does not know yet has no connections here.
                 let request =
                     command.as_ref().and_then(|command| Request::parse(&self.access.users, command).ok());

@@ -4,7 +4,7 @@ use super::Front;
 use crate::handover::ClientHandover;
 use crate::host::Host;
 use crate::intake::closing;
-use crate::regions;
+use crate::{cores, regions};
 
 const MS: u64 = 1_000_000;
 /// The driver calls [`PlannedStop::advance`] at this interval, and runs batches in between.
@@ -44,6 +44,9 @@ impl PlannedStop {
     pub fn begin(front: &mut Front) -> PlannedStop {
         front.host.context = front.host.platform.context();
         front.stopping.has_begun = true;
+        if front.stopping.is_requested {
+            cores::stop_siblings(&mut front.host, front.stopping.skips_checkpoints);
+        }
         // This sends Sentinel clients to another node.
         front.sentinel.review(&mut front.host, true);
         let deadline_ns =

@@ -13,6 +13,7 @@ pub mod status;
 mod table;
 
 use crate::commands::save::Saves;
+use crate::cores::Cores;
 use crate::health::space::Space;
 use crate::health::{HealthMonitor, Vitals};
 use crate::host::Host;
@@ -27,6 +28,7 @@ pub struct Sources<'a> {
     pub(crate) sentinel: &'a Sentinel,
     pub(crate) health: &'a HealthMonitor,
     pub(crate) saves: &'a Saves,
+    pub(crate) cores: &'a Cores,
     pub(crate) space: Space,
     pub(crate) vitals: Vitals,
     pub(crate) driver: DriverFigures,

@@ -21,6 +21,8 @@ use super::table::METRICS;
 pub struct Report {
     pub full: FullStatus,
     pub health: Health,
+    /// Why `/ready` fails although this node may be ready: it answers for a service, and another of its cores is not.
+    pub unready_core: Option<String>,
     /// One for each row of [`METRICS`].
     values: Vec<Value>,
 }
@@ -30,7 +32,8 @@ impl Report {
     pub fn of(sources: &Sources<'_>) -> Report {
         let readings = Readings::new(sources, None);
         let values = METRICS.iter().map(|metric| metric.read.value(&readings)).collect();
-        Report { full: readings.full.clone(), health: readings.health.clone(), values }
+        let unready_core = sources.cores.unready_sibling(sources.host);
+        Report { full: readings.full.clone(), health: readings.health.clone(), unready_core, values }
     }
 
     /// The OpenMetrics text.

@@ -1,8 +1,8 @@
 //! This node's view of the cluster, for `KEYPACT STATUS` and `/status`.
 
 use keypact_data::Command;
-use keypact_node::internal::ChangeStatus;
 use keypact_node::internal::health::{Health, Layout, Observation};
+use keypact_node::internal::{ChangeStatus, CoreRow};
 use keypact_node::{DEFAULT, GroupStatus, Node, NodeStatus, ReplicaReport, Role, Status};
 use keypact_resp::{ErrorReply, Value};
 use serde::Serialize;
@@ -45,6 +45,8 @@ pub struct FullStatus {
     pub(super) changes: Vec<ChangeStatus>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) gateways: Vec<NodeStatus>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    cores: Vec<CoreRow>,
     locations: Vec<NodeLocation>,
     region_round_trips: Vec<RoundTrip>,
 }
@@ -61,6 +63,7 @@ impl FullStatus {
             replicas: node.replica_reports(sources.host.platform.context()),
             changes: node.changes(sources.host.platform.context()),
             gateways: node.members().gateways(),
+            cores: node.members().cores(),
             locations: regions::locations(node),
             region_round_trips: regions::round_trips(node),
         }

@@ -264,6 +264,8 @@ pub(super) const SERVER: &[Row] = &[
     field("os", &|_| std::env::consts::OS),
     field("arch_bits", &|_| usize::BITS),
     field("process_id", &|r| r.driver.process_id),
+    field("keypact_core", &|r| r.node.options().location.core().map(|core| core.number.to_string())),
+    field("keypact_cores", &|r| r.node.options().location.core().map(|core| core.count.to_string())),
     field("run_id", &|r| r.sources.setup.run_id.to_string()),
     field("tcp_port", &|r| r.caller.and_then(|id| r.clients.get(id)).map_or(0, |it| it.local_address.port())),
     field("server_time_usec", &|r| r.host.platform.wall().as_micros().to_string()),

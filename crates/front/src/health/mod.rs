@@ -100,15 +100,12 @@ impl HealthMonitor {
         snapshot(node, self.observe(node, vitals), &self.peers).assess()
     }
 
-    /// Why the other nodes cannot do without this one now.
+    /// Why the other nodes cannot do without this one and its siblings now.
     pub(super) fn obstacle_to_stopping(&self, node: &Node, vitals: &Vitals) -> Option<String> {
         let obstacles =
             snapshot(node, self.observe(node, vitals), &self.peers).obstacles_to_stopping(&[node.id().0]);
-        obstacles
-            .into_iter()
-            .next()
-            .filter(|_| node.roster().nodes().len() > 1)
-            .map(|obstacle| obstacle.message)
+        let has_others = node.roster().nodes().len() > 1 + node.members().siblings().count();
+        obstacles.into_iter().next().filter(|_| has_others).map(|obstacle| obstacle.message)
     }
 
     /// Runs once a second. A healthy node sends a few bytes to each peer every [`REFRESH_NS`].

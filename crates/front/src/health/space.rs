@@ -8,6 +8,7 @@ use keypact_node::Event;
 use keypact_node::internal::DiskSpace;
 use keypact_protocol::GroupId;
 
+use crate::cores::Cores;
 use crate::disk::{DiskUsage, Level};
 use crate::host::Host;
 use crate::setup::Setup;
@@ -44,12 +45,15 @@ pub struct Space {
 }
 
 impl Space {
-    /// Takes a measurement, and passes its consequences on to the node and the peers.
-    pub fn update(&mut self, usage: DiskUsage, host: &mut Host, setup: &Setup) {
+    /// Takes a measurement, and passes its consequences on to the node and the peers. The cores of a service see the same free space,
+    /// so they keep one reserve for all of their logs and data, and divide what is above it.
+    pub fn update(&mut self, usage: DiskUsage, host: &mut Host, setup: &Setup, cores: &Cores) {
         let data_bytes = host.node.replicas().stored_bytes();
         let segment_bytes = setup.options.segment_bytes;
-        let for_log = (usage.total_bytes / 8).min(256 * MIB);
-        let automatic = (for_log + data_bytes).min(usage.total_bytes / 2).max(segment_bytes + MIB);
+        let for_log = (usage.total_bytes / 8).min(256 * MIB * cores.count());
+        let for_data = data_bytes + cores.siblings_stored_bytes();
+        let automatic =
+            (for_log + for_data).min(usage.total_bytes / 2).max((segment_bytes + MIB) * cores.count());
         let available_bytes = usage.available_bytes;
         let reserve_bytes = setup.options.disk_reserve_bytes.unwrap_or(automatic);
         let level = self.level.next(available_bytes, reserve_bytes);
@@ -77,12 +81,14 @@ impl Space {
         self.reserve_bytes = reserve_bytes;
         self.level = level;
         let state = match level {
-            Level::Full if available_bytes < segment_bytes + 2 * MIB => DiskSpace::Exhausted,
+            Level::Full if available_bytes < (segment_bytes + 2 * MIB) * cores.count() => {
+                DiskSpace::Exhausted
+            }
             Level::Full => DiskSpace::Full,
             Level::Ample | Level::Low => DiskSpace::Ample,
         };
         host.node.set_disk_space(state, available_bytes);
-        host.node.set_disk_headroom(available_bytes.saturating_sub(reserve_bytes));
+        host.node.set_disk_headroom(available_bytes.saturating_sub(reserve_bytes) / cores.count());
         host.world.driver.set_own_refusal(state.into());
 
         self.peak_data_bytes = self.peak_data_bytes.max(data_bytes);

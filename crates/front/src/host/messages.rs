@@ -32,6 +32,8 @@ pub(crate) enum MessageKind {
     NamedObservation,
     Claims,
     HistoryWithMemory,
+    /// Between the cores of one service.
+    Cores,
 }
 
 impl MessageKind {

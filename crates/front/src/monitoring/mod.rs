@@ -42,6 +42,9 @@ struct NodeOverview {
     id: u64,
     address: String,
     alive: bool,
+    host: String,
+    /// Its number in a service that uses several.
+    core: Option<u8>,
     region: String,
     edge: bool,
     gateway: bool,
@@ -164,6 +167,8 @@ impl Monitoring {
                 id: node.id,
                 address: node.resp,
                 alive: node.alive,
+                host: host.node.members().host_of(NodeId(node.id)).to_owned(),
+                core: host.node.members().core_of(NodeId(node.id)).map(|core| core.number),
                 region,
                 edge,
                 gateway,

@@ -5,7 +5,7 @@ use keypact_node::{Member, SessionId};
 use keypact_resp::{ErrorReply, Value};
 
 use super::choice::Choice;
-use super::{MS, Sentinel, endpoint, is_nearby, quorum};
+use super::{MS, Sentinel, endpoint, is_listed_beside, quorum};
 use crate::host::Host;
 
 const NO_SUCH_NAME: ErrorReply = ErrorReply::fixed("ERR", "No such master with that name");
@@ -107,19 +107,20 @@ impl<'a> View<'a> {
 
     pub(super) fn replicas(&self) -> impl Iterator<Item = &'a Member> {
         let node = &self.host.node;
-        let primary = self.named().id;
-        node.roster()
-            .nodes()
-            .iter()
-            .filter(move |member| member.id != primary && is_nearby(node, member.node_id()))
+        let primary = self.named().node_id();
+        node.roster().nodes().iter().filter(move |member| is_listed_beside(node, member.node_id(), primary))
     }
 
     /// The other nodes, each with its address of the kind that this connection uses: the client has the password for that kind.
     pub(super) fn sentinels(&self) -> impl Iterator<Item = (&'a Member, &'a str)> {
         let View { sentinel, host, is_on_sentinel_port } = *self;
-        let others = host.node.roster().nodes().iter().filter(|member| member.node_id() != host.node.id());
         // A client that learned of a distant Sentinel might ask it, and be sent to that region.
-        let others = others.filter(|member| is_nearby(&host.node, member.node_id()));
+        let others = host
+            .node
+            .roster()
+            .nodes()
+            .iter()
+            .filter(|member| is_listed_beside(&host.node, member.node_id(), host.node.id()));
         others.filter_map(move |member| match is_on_sentinel_port {
             true => Some((member, sentinel.peers.get(&member.node_id())?.address.as_deref()?)),
             false => Some((member, sentinel.client_address(&host.node, member))),

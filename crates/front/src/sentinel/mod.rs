@@ -2,7 +2,7 @@
 //!
 //! Each node derives it from the leadership of keyspace `default` (`choice`), and publishes Sentinel's events to its own
 //! subscribers. Nodes announce to each other what their replicas do not show: who leads, who stops, and where clients reach them.
-//! With regions, each region has a primary of its own.
+//! With regions, each region has a primary of its own. The cores of a service appear as one instance, at their shared address.
 //! See `docs/decisions/0055-sentinel-without-sentinels.md`.
 
 mod choice;
@@ -13,7 +13,7 @@ mod roles;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keypact_node::internal::Feature;
+use keypact_node::internal::{Core, Feature};
 use keypact_node::{Member, Node};
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
@@ -69,6 +69,8 @@ pub struct Sentinel {
     peers: BTreeMap<NodeId, Announcement>,
     /// The node that was last named, with the address that clients were given. It may have failed or left since.
     primary: Option<Member>,
+    /// Whether that is this node, or another core of its service.
+    is_own_primary: bool,
     choice: Choice,
     /// The members that accept clients.
     usable: BTreeSet<NodeId>,
@@ -97,6 +99,7 @@ impl Sentinel {
             },
             peers: BTreeMap::new(),
             primary: None,
+            is_own_primary: false,
             choice: Choice::Undecided,
             usable: BTreeSet::new(),
             down_since_ns: BTreeMap::new(),
@@ -143,30 +146,29 @@ impl Sentinel {
     }
 
     fn usable_voters(&self, node: &Node) -> usize {
-        self.usable.iter().filter(|id| !node.members().may_be_absent(**id)).count()
-    }
-
-    fn is_primary(&self, member: &Member) -> bool {
-        self.primary.as_ref().is_some_and(|primary| primary.id == member.id)
+        self.usable.iter().filter(|id| node.members().counts_for_majority(**id)).count()
     }
 
     /// Where Sentinel clients reach a member's client port.
-    fn client_address<'a>(&'a self, node: &Node, member: &'a Member) -> &'a str {
+    fn client_address<'a>(&'a self, node: &'a Node, member: &'a Member) -> &'a str {
         let announcement = match member.node_id() == node.id() {
             true => Some(&self.own),
             false => self.peers.get(&member.node_id()),
         };
-        announcement.and_then(|announcement| announcement.client_address.as_deref()).unwrap_or(&member.resp)
+        let announced = announcement.and_then(|announcement| announcement.client_address.as_deref());
+        let shared = || node.members().core_of(member.node_id()).map(|core| core.shared_address.as_str());
+        announced.or_else(shared).unwrap_or(&member.resp)
     }
 
     /// Where clients reach this node, and whether that was configured because it is behind NAT.
-    pub(crate) fn own_address<'a>(&'a self, node: &Node) -> (&'a str, bool) {
+    pub(crate) fn own_address<'a>(&'a self, node: &'a Node) -> (&'a str, bool) {
         (self.client_address(node, &self.me), self.own.client_address.is_some())
     }
 
     /// Where clients reach the other nodes that can take them over: those of this region or site, or else those of other regions.
     pub fn successors<'a>(&'a self, node: &'a Node) -> Vec<&'a str> {
-        let mut others: Vec<NodeId> = self.usable.iter().copied().filter(|id| *id != node.id()).collect();
+        let is_other = |id: &NodeId| !node.members().share_service(*id, node.id());
+        let mut others: Vec<NodeId> = self.usable.iter().copied().filter(is_other).collect();
         let has_nearby = others.iter().any(|id| is_nearby(node, *id));
         others
             .retain(|id| if has_nearby { is_nearby(node, *id) } else { !node.members().may_be_absent(*id) });
@@ -293,14 +295,19 @@ impl Sentinel {
             return;
         }
         let new = Member { resp: address.to_owned(), ..new.clone() };
+        let members = host.node.members();
+        let was_own =
+            std::mem::replace(&mut self.is_own_primary, members.share_service(node, host.node.id()));
         let Some(old) = self.primary.replace(new.clone()) else { return };
+        if old.resp == new.resp && members.share_service(old.node_id(), node) {
+            return;
+        }
         self.epoch += 1;
         tracing::info!(from = old.id, to = new.id, "Sentinel clients are sent to another node");
         let (old_host, old_port) = endpoint(&old.resp);
         let (new_host, new_port) = endpoint(&new.resp);
         // As Sentinel does, because clients read a server's role when they connect.
-        let has_new_role = old.id != new.id && [old.node_id(), node].contains(&host.node.id());
-        if self.replica_roles && has_new_role && !is_stopping {
+        if self.replica_roles && was_own != self.is_own_primary && !is_stopping {
             disconnect_clients(&mut host.world.clients, "this node's role has changed");
         }
         self.publish(host, "+switch-master", &|name| {
@@ -317,7 +324,7 @@ impl Sentinel {
         let (Some(primary), Some(member)) = (self.primary.clone(), host.node.roster().node(node)) else {
             return;
         };
-        if member.id != primary.id && !is_nearby(&host.node, node) {
+        if member.id != primary.id && !is_listed_beside(&host.node, node, primary.node_id()) {
             return;
         }
         let address = self.client_address(&host.node, member);
@@ -368,10 +375,18 @@ fn is_nearby(node: &Node, member: NodeId) -> bool {
         && (region.is_empty() || node.members().region_of(member) == region)
 }
 
-/// A majority of the members that are neither edge nodes nor gateways.
+/// Whether a member appears in a list of the instances other than `other`. A service appears as its first core.
+fn is_listed_beside(node: &Node, member: NodeId, other: NodeId) -> bool {
+    let members = node.members();
+    is_nearby(node, member)
+        && !members.share_service(member, other)
+        && members.core_of(member).is_none_or(Core::is_first)
+}
+
+/// A majority of the members that count for one.
 fn quorum(node: &Node) -> usize {
-    node.roster().nodes().iter().filter(|member| !node.members().may_be_absent(member.node_id())).count() / 2
-        + 1
+    let members = node.roster().nodes().iter().map(Member::node_id);
+    members.filter(|member| node.members().counts_for_majority(*member)).count() / 2 + 1
 }
 
 /// The host, without the brackets of an IPv6 address, and the port.

@@ -11,7 +11,7 @@ type Lines = Vec<(String, String)>;
 impl Sentinel {
     /// Whether this node presents itself as a replica. It accepts writes either way.
     pub(crate) fn is_replica(&self) -> bool {
-        self.replica_roles && self.primary.is_some() && !self.is_primary(&self.me)
+        self.replica_roles && self.primary.is_some() && !self.is_own_primary
     }
 
     /// The replicas that a primary lists: host and port.

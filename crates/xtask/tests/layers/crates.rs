@@ -56,7 +56,7 @@ const FRONT: Crate = Crate {
     layers: &[
         Layer::new("base", "disk platform regions statistics text traffic users"),
         Layer::new("connections", "connection host setup"),
-        Layer::new("components", "access handover health intake profile sentinel"),
+        Layer::new("components", "access cores handover health intake profile sentinel"),
         Layer::new("commands", "commands figures monitoring"),
         Layer::new("dispatch", "dispatch"),
     ],
