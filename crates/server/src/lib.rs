@@ -53,5 +53,6 @@ pub use shutdown::Shutdown;
 pub mod internal {
     pub use crate::platform::listen::listen;
     pub use crate::runtime::counting::{CountError, Workload};
+    pub use crate::shutdown::StopCause;
     pub use crate::tls::check_certificate;
 }

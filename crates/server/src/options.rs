@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use keypact_front::commands::config::parameters::parse_parameters;
-use keypact_node::internal::{JOBS_MAX, check_region_name};
+use keypact_node::internal::{Core, JOBS_MAX, check_region_name};
 use keypact_node::{Location, Policy};
 
 use crate::ServeError;
@@ -19,6 +19,9 @@ pub struct Options {
     /// Whether the node joins as a gateway, which holds no data and no vote. [`crate::run_with`] ends with an error that
     /// [`ServeError::is_detached`] once it must join again, with an empty directory.
     pub gateway: bool,
+    /// For a core of a service: where it listens for clients together with the others, `host:port`.
+    #[doc(hidden)]
+    pub shared_client_address: Option<String>,
     /// Whether what this node sends to other regions is compressed.
     pub region_compression: bool,
     /// For trials on one machine: what arrives from another region is delayed by half of this. At most 1000.
@@ -169,6 +172,7 @@ impl Default for Options {
         Options {
             location: Location::new("", ""),
             gateway: false,
+            shared_client_address: None,
             region_compression: true,
             simulated_rtt_ms: 0,
             default_policy: None,
@@ -209,18 +213,29 @@ impl Default for Options {
 }
 
 impl Options {
-    /// `workers`, with its default resolved.
-    pub(crate) fn worker_count(&self) -> usize {
-        match self.workers {
-            0 => std::thread::available_parallelism().map_or(1, usize::from).clamp(4, JOBS_MAX),
-            workers => workers,
-        }
+    /// How many nodes share the service's threads, memory and disk.
+    pub(crate) fn core_count(&self) -> u64 {
+        self.location.core().map_or(1, |core| core.count.into())
     }
 
-    /// `io_threads`, with its default resolved.
+    pub(crate) fn is_surplus_core(&self) -> bool {
+        self.location.core().is_some_and(Core::is_surplus)
+    }
+
+    /// This node's share of `workers`, with its default resolved.
+    pub(crate) fn worker_count(&self) -> usize {
+        let workers = match self.workers {
+            0 => std::thread::available_parallelism().map_or(1, usize::from).clamp(4, JOBS_MAX),
+            workers => workers,
+        };
+        (workers / self.core_count() as usize).max(1)
+    }
+
+    /// This node's share of `io_threads`, with its default resolved.
     pub(crate) fn io_thread_count(&self) -> usize {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        self.io_threads.unwrap_or(default_io_threads(cores))
+        let count = self.core_count() as usize;
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        self.io_threads.map_or(default_io_threads(cpus / count), |threads| threads / count)
     }
 
     pub(crate) fn validate(&self) -> Result<(), ServeError> {

@@ -193,9 +193,10 @@ impl Settings {
         node.command_timeout_ms = options.command_timeout_ms;
         node.slow_node_ms = options.slow_node_ms;
         node.cpu_clock = Some(crate::platform::clock::process_cpu_ns);
-        node.maxmemory_bytes = options.maxmemory_bytes;
+        // The cores of a service recover with equal shares. Their front ends then divide the memory by its use.
+        node.maxmemory_bytes = options.maxmemory_bytes.div_ceil(options.core_count());
         node.maxmemory_policy = options.maxmemory_policy;
-        node.memory_limit_bytes = crate::platform::memory::limit_bytes().unwrap_or(0);
+        node.memory_limit_bytes = crate::platform::memory::limit_bytes().unwrap_or(0) / options.core_count();
         node.gateway = options.gateway;
         // Its cluster clients see no other node.
         node.local_scans = options.local_scans && !options.gateway;
@@ -205,7 +206,7 @@ impl Settings {
         node.default_policy = options.default_policy.clone();
         node.move_bytes_per_second = options.move_bytes_per_second;
         node.once_max_bytes = options.once_max_bytes;
-        node.feed_disk_bytes = options.feed_disk_bytes;
+        node.feed_disk_bytes = options.feed_disk_bytes / options.core_count();
         node.config.value_limit_bytes = node.config.value_limit_bytes.min(options.value_limit_bytes);
         if options.value_limit_bytes > PLAIN_VALUE_BYTES && node.config.value_limit_bytes == PLAIN_VALUE_BYTES
         {

@@ -1,15 +1,28 @@
 //! A request to stop, which any thread can make.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
+
+/// Why a node has begun its planned stop.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum StopCause {
+    /// [`Shutdown::stop`] was called.
+    Caller,
+    /// A client has sent `SHUTDOWN`.
+    Client,
+    /// It is a surplus core, and the cluster has drained and removed it.
+    Retirement,
+}
 
 /// Asks a running node to stop, from any thread.
 #[derive(Clone, Default)]
 pub struct Shutdown {
     shared: Arc<(AtomicBool, Notify)>,
+    cause: Arc<OnceLock<StopCause>>,
 }
 
 impl fmt::Debug for Shutdown {
@@ -29,6 +42,17 @@ impl Shutdown {
     pub fn stop(&self) {
         self.shared.0.store(true, Ordering::Release);
         self.shared.1.notify_waiters();
+    }
+
+    /// Why the first of the nodes that run with this has stopped, if any has.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cause(&self) -> Option<StopCause> {
+        self.cause.get().copied()
+    }
+
+    pub(crate) fn record_cause(&self, cause: StopCause) {
+        self.cause.get_or_init(|| cause);
     }
 
     /// Waits until it is asked.

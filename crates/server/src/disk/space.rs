@@ -19,16 +19,16 @@ pub(crate) fn measure(directory: &Path) -> io::Result<DiskUsage> {
 }
 
 /// Scales the default sizes of the log down to a small file system, which they would fill by themselves. Returns how far the
-/// log's limit may grow with the data; one that the operator has set does not.
-pub(crate) fn fit_log(usage: DiskUsage, limits: &mut Limits) -> u64 {
+/// log's limit may grow with the data; one that the operator has set does not. The logs of `cores` nodes share the file system.
+pub(crate) fn fit_log(usage: DiskUsage, cores: u64, limits: &mut Limits) -> u64 {
     let defaults = Limits::default();
+    let share_bytes = usage.total_bytes / cores;
     if limits.segment_bytes == defaults.segment_bytes {
-        limits.segment_bytes = (usage.total_bytes / 32 / MIB * MIB).clamp(MIB, defaults.segment_bytes);
+        limits.segment_bytes = (share_bytes / 32 / MIB * MIB).clamp(MIB, defaults.segment_bytes);
     }
     if limits.log_bytes != defaults.log_bytes {
         return 0;
     }
-    limits.log_bytes =
-        (usage.total_bytes / 8).max(limits.segment_bytes.saturating_mul(2)).min(defaults.log_bytes);
-    usage.total_bytes / 4
+    limits.log_bytes = (share_bytes / 8).max(limits.segment_bytes.saturating_mul(2)).min(defaults.log_bytes);
+    share_bytes / 4
 }

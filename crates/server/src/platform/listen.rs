@@ -4,7 +4,7 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
-use rustix::net::sockopt::{set_ipv6_v6only, set_socket_reuseaddr};
+use rustix::net::sockopt::{set_ipv6_v6only, set_socket_reuseaddr, set_socket_reuseport};
 use rustix::net::{AddressFamily, SocketType};
 
 /// As [`TcpListener::bind`], but `[::]` means all interfaces of both families whatever the system's default, and all IPv4
@@ -15,21 +15,39 @@ use rustix::net::{AddressFamily, SocketType};
 pub fn listen(address: impl ToSocketAddrs) -> io::Result<TcpListener> {
     let addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
     match addresses[..] {
-        [all] if all.ip() == Ipv6Addr::UNSPECIFIED => match dual_stack(all) {
-            Err(Errno::AFNOSUPPORT | Errno::PROTONOSUPPORT | Errno::ADDRNOTAVAIL) => {
-                TcpListener::bind((Ipv4Addr::UNSPECIFIED, all.port()))
-            }
-            result => Ok(result?),
-        },
+        [all] if all.ip() == Ipv6Addr::UNSPECIFIED => Ok(bind(all, false)?),
         _ => TcpListener::bind(&addresses[..]),
     }
 }
 
-fn dual_stack(address: SocketAddr) -> rustix::io::Result<TcpListener> {
-    let socket = rustix::net::socket(AddressFamily::INET6, SocketType::STREAM, None)?;
+/// As [`listen`], on a port that other processes of the same user may listen on too. Linux spreads new connections over them. Other
+/// systems give all to one.
+pub(crate) fn listen_shared(address: SocketAddr) -> io::Result<TcpListener> {
+    Ok(bind(address, true)?)
+}
+
+fn bind(address: SocketAddr, is_shared: bool) -> rustix::io::Result<TcpListener> {
+    match bind_exactly(address, is_shared) {
+        Err(Errno::AFNOSUPPORT | Errno::PROTONOSUPPORT | Errno::ADDRNOTAVAIL)
+            if address.ip() == Ipv6Addr::UNSPECIFIED =>
+        {
+            bind_exactly((Ipv4Addr::UNSPECIFIED, address.port()).into(), is_shared)
+        }
+        result => result,
+    }
+}
+
+fn bind_exactly(address: SocketAddr, is_shared: bool) -> rustix::io::Result<TcpListener> {
+    let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
+    let socket = rustix::net::socket(family, SocketType::STREAM, None)?;
     fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
     set_socket_reuseaddr(&socket, true)?;
-    set_ipv6_v6only(&socket, false)?;
+    if is_shared {
+        set_socket_reuseport(&socket, true)?;
+    }
+    if address.is_ipv6() {
+        set_ipv6_v6only(&socket, false)?;
+    }
     rustix::net::bind(&socket, &address)?;
     rustix::net::listen(&socket, super::LISTEN_BACKLOG)?;
     Ok(socket.into())

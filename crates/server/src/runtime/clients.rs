@@ -17,6 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
+use super::listeners::OptionalPorts;
 use crate::client::socket::ClientSocket;
 use crate::io_threads::{Decoder, Socket};
 use crate::platform;
@@ -70,13 +71,15 @@ async fn linger(socket: &TcpStream) -> io::Result<()> {
 }
 
 impl Engine {
-    /// Starts the tasks that accept connections on the client port, and on the Sentinel port if there is one.
-    pub(crate) fn start_accepting(
+    /// Starts the tasks that accept connections on the client port, and on the shared port and the Sentinel port if there are those.
+    pub(super) fn start_accepting(
         self: &Rc<Self>,
         clients: TcpListener,
-        sentinel: Option<std::net::TcpListener>,
+        OptionalPorts { sentinel, shared }: OptionalPorts,
     ) -> io::Result<Vec<AbortHandle>> {
         let mut tasks = vec![self.spawn("clients", self.clone().accept_clients(clients, Port::Client))];
+        tasks
+            .extend(shared.map(|address| self.spawn("clients", self.clone().accept_on_shared_port(address))));
         if let Some(listener) = sentinel {
             let (core, address) = (&mut *self.core.borrow_mut(), listener.local_addr()?);
             let configured = core.setup.options.sentinel.address.as_deref().unwrap_or_default();
@@ -88,7 +91,7 @@ impl Engine {
         Ok(tasks)
     }
 
-    async fn accept_clients(self: Rc<Self>, listener: TcpListener, port: Port) {
+    pub(super) async fn accept_clients(self: Rc<Self>, listener: TcpListener, port: Port) {
         let tls = self.core.borrow().setup.tls.clone();
         loop {
             match listener.accept().await {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use keypact_console::backend::Request;
 use keypact_console::probes::Question;
+use keypact_front::cores::metrics;
 use keypact_front::dispatch::stop::{PlannedStop, STOP_POLL_NS};
 use keypact_front::figures::report::Report;
 use keypact_node::Event;
@@ -26,6 +27,7 @@ use super::{Core, Done, turns};
 use crate::disk::Answer;
 use crate::peer::Credentials;
 use crate::platform::clock;
+use crate::shutdown::StopCause;
 use crate::{ServeError, Shutdown};
 
 /// A leader that expects more writes polls for this long before it sleeps.
@@ -202,7 +204,7 @@ impl Engine {
             core.io_mut().workers.stop_idle_threads(now_ns);
             // A container can be resized while it runs.
             if let Some(bytes) = crate::platform::memory::limit_bytes() {
-                core.front.host.node.set_memory_limit(bytes);
+                core.front.cores.set_memory_limit(&mut core.front.host, bytes);
             }
 
             core.purger.follow(core.front.host.node.options());
@@ -302,12 +304,15 @@ impl Engine {
         Ok(())
     }
 
-    /// Waits for `shutdown` or for a client's `SHUTDOWN`, and then until the node may end.
+    /// Waits for `shutdown`, for a client's `SHUTDOWN` or for a surplus core's retirement, and then until the node may end.
     pub(super) async fn stop_on_request(&self, shutdown: &Shutdown, acceptors: &[AbortHandle]) {
-        tokio::select! {
-            () = shutdown.asked() => {}
-            () = self.stop_by_client.asked() => {}
-        }
+        let is_surplus = self.core.borrow().setup.options.is_surplus_core();
+        let cause = tokio::select! {
+            () = shutdown.asked() => StopCause::Caller,
+            () = self.stop_by_client.asked() => StopCause::Client,
+            () = self.retirement(), if is_surplus => StopCause::Retirement,
+        };
+        shutdown.record_cause(cause);
         let mut stop = PlannedStop::begin(&mut self.core.borrow_mut().front);
         while !stop.advance(&mut self.core.borrow_mut().front) {
             if !stop.accepts_clients() {
@@ -341,9 +346,13 @@ impl Engine {
     /// Answers the admin HTTP thread with reports.
     pub(crate) async fn answer_http(self: Rc<Self>, mut questions: mpsc::Receiver<Question>) {
         while let Some(question) = questions.recv().await {
-            let answer = Report::of(&self.core.borrow().front.sources());
+            let front = &mut self.core.borrow_mut().front;
             // Whoever asked may have gone.
-            let _ = question.answer.send(Box::new(answer));
+            let _ = question.answer.send(Box::new(Report::of(&front.sources())));
+            if let Some(siblings) = question.siblings.filter(|_| metrics::covers_service(&front.host)) {
+                front.cores.scrapes.start(&mut front.host, Box::new(|texts| _ = siblings.send(texts)));
+                self.touch();
+            }
         }
     }
 }

@@ -26,7 +26,7 @@ impl Engine {
             // A network file system can take long to answer.
             if let Ok(Ok(usage)) = tokio::task::spawn_blocking(move || measure(&directory)).await {
                 let core = &mut *self.core.borrow_mut();
-                core.front.space.update(usage, &mut core.front.host, &core.front.setup);
+                core.front.space.update(usage, &mut core.front.host, &core.front.setup, &core.front.cores);
                 wait_ms = usage.available_bytes.saturating_sub(core.front.space.reserve_bytes)
                     / FASTEST_BYTES_PER_MS;
                 if core.io().links.has_work() || !core.front.host.inbox.is_empty() {

@@ -3,9 +3,24 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
-use crate::{Identity, Listeners, ServeError, Settings, platform};
+use crate::{Identity, Listeners, Options, ServeError, Settings, platform};
 
 const PURPOSES: [&str; 3] = ["clients", "peers", "admin HTTP"];
+
+/// The ports that only some nodes have.
+pub(super) struct OptionalPorts {
+    pub(super) sentinel: Option<TcpListener>,
+    /// It is bound only once the core can serve.
+    pub(super) shared: Option<SocketAddr>,
+}
+
+impl OptionalPorts {
+    pub(super) fn prepare(options: &Options) -> Result<OptionalPorts, ServeError> {
+        let shared = options.shared_client_address.as_deref().map(|name| resolve_for(name, "clients"));
+        let sentinel = options.sentinel.address.as_deref().map(listen_for_sentinel_clients);
+        Ok(OptionalPorts { sentinel: sentinel.transpose()?, shared: shared.transpose()? })
+    }
+}
 
 pub(super) fn listen(settings: &mut Settings, identity: &Identity) -> Result<Listeners, ServeError> {
     let listeners = match settings.bind.listeners.take() {
@@ -25,12 +40,29 @@ pub(super) fn listen(settings: &mut Settings, identity: &Identity) -> Result<Lis
 }
 
 /// The Sentinel port gives no access to data, so it needs no password wherever it listens.
-pub(super) fn listen_for_sentinel_clients(name: &str) -> Result<TcpListener, ServeError> {
-    let (address, use_for) = (name.to_owned(), "Sentinel clients");
-    let resolved =
-        resolve(name).map_err(|source| ServeError::Address { address: address.clone(), use_for, source })?;
-    let listener =
-        platform::listen::listen(resolved).map_err(|source| ServeError::Bind { address, use_for, source })?;
+fn listen_for_sentinel_clients(name: &str) -> Result<TcpListener, ServeError> {
+    listen_besides(resolve_for(name, "Sentinel clients")?, "Sentinel clients", platform::listen::listen)
+}
+
+/// The core's own client port has the same host, so it has been checked for a password.
+pub(super) fn listen_on_shared_port(address: SocketAddr) -> Result<TcpListener, ServeError> {
+    listen_besides(address, "clients", platform::listen::listen_shared)
+}
+
+fn resolve_for(name: &str, use_for: &'static str) -> Result<SocketAddr, ServeError> {
+    resolve(name).map_err(|source| ServeError::Address { address: name.to_owned(), use_for, source })
+}
+
+fn listen_besides(
+    address: SocketAddr,
+    use_for: &'static str,
+    listen: fn(SocketAddr) -> io::Result<TcpListener>,
+) -> Result<TcpListener, ServeError> {
+    let listener = listen(address).map_err(|source| ServeError::Bind {
+        address: address.to_string(),
+        use_for,
+        source,
+    })?;
     platform::prepare_listener(&listener).map_err(super::system("prepare a listening socket"))?;
     Ok(listener)
 }

@@ -15,6 +15,7 @@ mod listeners;
 mod log_writer;
 pub(crate) mod purging;
 mod setup;
+mod shared_port;
 pub(crate) mod turns;
 mod workers;
 
@@ -39,6 +40,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use self::defragment::Defragmenter;
 use self::io::Io;
+use self::listeners::OptionalPorts;
 use crate::client::ClientSockets;
 use crate::disk::{self, CheckpointThread, DiskThreads, FeedThread, LogThread, Opened};
 use crate::io_threads::IoThreads;
@@ -106,7 +108,7 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     // Before recovery, which can take long.
     options.validate()?;
     let log_ceiling_bytes = disk::space::measure(&settings.folder)
-        .map_or(0, |usage| disk::space::fit_log(usage, &mut settings.limits));
+        .map_or(0, |usage| disk::space::fit_log(usage, options.core_count(), &mut settings.limits));
     let tls = options
         .tls
         .as_ref()
@@ -116,14 +118,13 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     let mut node_options = settings.node_options(&identity, &options, folder.version())?;
     node_options.log_ceiling_bytes = log_ceiling_bytes;
     let listeners = listeners::listen(&mut settings, &identity)?;
-    let sentinel =
-        options.sentinel.address.as_deref().map(listeners::listen_for_sentinel_clients).transpose()?;
+    let optional_ports = OptionalPorts::prepare(&options)?;
     if platform::is_portable() {
         tracing::info!("using the portable platform path: no io_uring, direct I/O or CLOCK_BOOTTIME");
     }
     let opened = disk::recover(&settings, &identity, node_options, &files, folder)?;
     let (served, awaiting_exit) =
-        serve(settings, options, opened, identity, tls, (listeners, sentinel), shutdown)?;
+        serve(settings, options, opened, identity, tls, (listeners, optional_ports), shutdown)?;
     // In this order, so that whoever has sent `SHUTDOWN` can start the node again at once.
     drop(files);
     drop(awaiting_exit);
@@ -207,7 +208,7 @@ fn serve(
     opened: Opened,
     identity: Identity,
     tls: Option<Arc<Tls>>,
-    (listeners, sentinel): (Listeners, Option<std::net::TcpListener>),
+    (listeners, optional_ports): (Listeners, OptionalPorts),
     shutdown: &Shutdown,
 ) -> Result<(Served, Vec<OwnedFd>), ServeError> {
     let (directory, http_shutdown) = (settings.folder.clone(), Shutdown::new());
@@ -243,7 +244,7 @@ fn serve(
         engine.spawn("http", engine.clone().answer_http(http_questions));
         engine.spawn("console", engine.clone().serve_console(console_requests));
         let acceptors =
-            engine.start_accepting(resp, sentinel).map_err(system("watch the Sentinel socket"))?;
+            engine.start_accepting(resp, optional_ports).map_err(system("watch the Sentinel socket"))?;
         engine.start_etcd().map_err(system("start the etcd thread"))?;
         engine.start_links(peer);
         engine.touch();

@@ -36,6 +36,7 @@ impl Setup {
                 output_bytes_max: limits.output_bytes_max,
             },
             connections: limits.connections,
+            maxmemory_bytes: options.maxmemory_bytes,
             segment_bytes: limits.segment_bytes,
             input_bytes: options.input_bytes,
             subscriber_output_bytes: options.subscriber_output_bytes,
