@@ -76,6 +76,11 @@ impl Layout {
         })
     }
 
+    /// Whether each partition has all its replicas in one lane.
+    pub(super) fn keeps_lanes(&self, lane: fn(NodeId) -> u64) -> bool {
+        self.partitions.iter().all(|nodes| nodes.iter().all(|node| lane(*node) == lane(nodes[0])))
+    }
+
     /// Whether the keyspace's contract promises service without these nodes, as long as the catalog has its quorum.
     pub(super) fn survives(&self, absent: &[NodeId]) -> bool {
         self.partitions.iter().all(|nodes| {

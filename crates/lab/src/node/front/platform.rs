@@ -79,6 +79,7 @@ pub(super) fn draw_options(node: &Node, random: &mut Random) -> Options {
             password: Some("sentinel-secret".to_owned()),
             ..SentinelOptions::default()
         },
+        maxmemory_bytes: node.options().maxmemory_bytes,
         segment_bytes: node.options().log_segment_bytes,
         disk_reserve_bytes: None,
         parameters: BTreeMap::new(),

@@ -47,7 +47,7 @@ fn drain_and_take_back(cluster: &str, host: u8) -> Vec<Step> {
     ]
 }
 
-fn lose(cluster: &str, host: u8, random: &mut Random) -> Vec<Step> {
+pub(super) fn lose(cluster: &str, host: u8, random: &mut Random) -> Vec<Step> {
     let (lost, others) = divide(cluster, host);
     let outage = random.pick(&[Outage::Down, Outage::Down, Outage::Suspended, Outage::CutOff]);
     let node = random.pick(&others);
@@ -62,6 +62,15 @@ fn lose(cluster: &str, host: u8, random: &mut Random) -> Vec<Step> {
     ]
 }
 
+/// Leaves the outages to the theme's script, and gives it time and a keyspace of each replication.
+pub(super) fn prepare_outages(swarm: &mut Swarm, stage: &mut Stage) {
+    swarm.faults = FaultSet::of(&[FaultKind::UnsyncedLost, FaultKind::Torn]);
+    swarm.safety_ns = SECOND_NS;
+    swarm.liveness_ns += 100 * SECOND_NS;
+    stage.keyspaces.truncate(3);
+    use_every_replication(stage);
+}
+
 impl Theme for SharedHosts {
     fn draw_features(&self, random: &mut Random) -> Vec<Feature> {
         vec![random.pick(&WORKLOADS)]
@@ -69,11 +78,7 @@ impl Theme for SharedHosts {
 
     fn prepare(&self, swarm: &mut Swarm, stage: &mut Stage, random: &mut Random) {
         swarm.nodes = random.pick(&CLUSTERS).len();
-        swarm.faults = FaultSet::of(&[FaultKind::UnsyncedLost, FaultKind::Torn]);
-        swarm.safety_ns = SECOND_NS;
-        swarm.liveness_ns += 100 * SECOND_NS;
-        stage.keyspaces.truncate(3);
-        use_every_replication(stage);
+        prepare_outages(swarm, stage);
     }
 
     fn add_clients(&self, clients: &mut SwarmClients, stage: &Shared, random: &mut Random) {

@@ -6,6 +6,7 @@ mod aimed;
 mod availability;
 mod builds;
 mod commands;
+mod cores;
 mod hosts;
 mod last_resort;
 mod lasting;
@@ -55,8 +56,8 @@ const THEMES: [(&dyn Theme, u64); 8] = [
 /// Any salt would do. This one spares the recorded seeds of the injected bugs that are rarely caught.
 const SALT: u64 = 375_902;
 /// Each of these themes takes so many parts per million of the seeds that are left. It has its own salt, for the same reason.
-const LATER_THEMES: [(&dyn Theme, u32, u64); 2] =
-    [(&builds::SlowBuilds, 40_000, 3_168), (&hosts::SharedHosts, 25_000, 3)];
+const LATER_THEMES: [(&dyn Theme, u32, u64); 3] =
+    [(&builds::SlowBuilds, 40_000, 3_168), (&hosts::SharedHosts, 25_000, 3), (&cores::Cores, 20_000, 21)];
 
 /// Draws the seed's theme, if it has one. The generator is left as it is.
 pub(super) fn draw(random: &Random) -> Option<&'static dyn Theme> {

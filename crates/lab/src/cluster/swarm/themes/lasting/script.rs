@@ -82,6 +82,8 @@ pub(in crate::cluster::swarm::themes) enum Step {
     Order(Vec<NodeId>, String),
     /// Asks the node until all partitions have their replicas, and nothing moves.
     AwaitRedundancy(NodeId),
+    /// The same, until each partition also has all replicas in one lane. The function gives a node's lane.
+    AwaitLanes(NodeId, fn(NodeId) -> u64),
     /// Begins an outage of this length.
     Begin(Outage, Vec<NodeId>, u64),
     EndOutages,
@@ -137,8 +139,15 @@ impl Script {
             Step::Order(_, command) if !replies[0].is_ok() => {
                 obstacle = Some(Violation::new("order-is-accepted", format!("{command} got {replies:?}")));
             }
-            Step::AwaitRedundancy(_) if let Err(reply) = layouts::read_redundant(replies) => {
+            Step::AwaitRedundancy(_) | Step::AwaitLanes(..)
+                if let Err(reply) = layouts::read_redundant(replies) =>
+            {
                 obstacle = Some(Violation::new("redundancy-is-restored", format!("{reply:?}")));
+            }
+            Step::AwaitLanes(_, lane) => {
+                let mut layouts = layouts::read_redundant(replies).into_iter().flatten();
+                let astray = layouts.find(|layout| !layout.keeps_lanes(*lane));
+                obstacle = astray.map(|layout| Violation::new("replicas-keep-lanes", format!("{layout:?}")));
             }
             _ => {}
         }
@@ -175,7 +184,7 @@ impl Workload for Script {
                 nodes.rotate_left(1);
                 return call(client, nodes[0], &[command], TIMEOUT_NS);
             }
-            Step::AwaitRedundancy(node) => {
+            Step::AwaitRedundancy(node) | Step::AwaitLanes(node, _) => {
                 return call(client, *node, &layouts::questions(&self.stage.borrow()), TIMEOUT_NS);
             }
             &mut Step::Wait(length_ns) => return self.advance(client, length_ns),
