@@ -16,15 +16,15 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use keypact_checker::text;
-use keypact_node::{Member, Policy, Reads};
+use keypact_node::{CLUSTER_NODES_MAX, Member, Policy, Reads};
 use keypact_server::Identity;
 
 use crate::certificates;
 use crate::config::{self, FILE_NAME as CONFIG, Template};
 use crate::failure::Failure;
 use crate::output::note;
-use crate::ports;
-use crate::regions::{Site, Spread};
+use crate::regions::{Site, Spread, with_setting};
+use crate::{cores, ports};
 
 #[cfg(test)]
 mod tests;
@@ -82,6 +82,15 @@ impl Place {
         }
     }
 
+    /// The client address of each of its cores, or its only one.
+    pub(crate) fn own_addresses(&self) -> Vec<String> {
+        let count = config::load(&self.config()).map_or(1, |config| config.cores);
+        match cores::members(&self.member, count) {
+            Ok(members) if count > 1 => members.into_iter().map(|member| member.resp).collect(),
+            _ => vec![self.member.resp.clone()],
+        }
+    }
+
     /// What its process says.
     pub(crate) fn log(&self) -> PathBuf {
         self.folder.join("node.log")
@@ -121,11 +130,26 @@ pub(crate) struct Founding {
     /// Use TLS on all ports of a new cluster, with certificates from a new authority in DIR/tls
     #[arg(long)]
     pub(crate) tls: bool,
+    /// Use this many cores on each host of a new cluster, with one node on each [default: 1]
+    #[arg(long, value_name = "N", value_parser = config::parse_cores)]
+    pub(crate) cores: Option<u8>,
     #[command(flatten)]
     catalog: config::Flags<false>,
 }
 
 impl Founding {
+    /// The addresses of all nodes that the services of these members run.
+    pub(crate) fn nodes_of(&self, members: &[Member]) -> Result<Vec<Member>, Failure> {
+        let Some(count @ 2..) = self.cores else { return Ok(members.to_vec()) };
+        if members.len() * usize::from(count) > CLUSTER_NODES_MAX {
+            return Err(Failure::cannot(format!(
+                "--cores: each core is a node, and a cluster has at most {CLUSTER_NODES_MAX}"
+            )));
+        }
+        let services: Result<Vec<_>, _> = members.iter().map(|first| cores::members(first, count)).collect();
+        Ok(services?.concat())
+    }
+
     /// Checks that the etcd of the flags can be used, and that the cluster of an `existing` node uses it.
     pub(crate) fn check_catalog(&self, existing: Option<&Place>) -> Result<(), Failure> {
         let (Some(etcd), _) = config::catalog_from(&self.catalog)? else { return Ok(()) };
@@ -139,6 +163,10 @@ impl Founding {
             Some(_) => Ok(()),
             None => keypact_server::check_etcd(&etcd).map_err(Failure::cannot),
         }
+    }
+
+    pub(crate) fn with_cores(count: u8) -> Founding {
+        Founding { cores: Some(count), ..Founding::default() }
     }
 }
 
@@ -160,6 +188,7 @@ pub(crate) fn form_with(
         )));
     }
     plan.regions.check(plan.members.len())?;
+    ports::check_distinct(&founding.nodes_of(plan.members)?)?;
     let (etcd, catalog_keys) = config::catalog_from(&founding.catalog)?;
     let policy = plan.policy.as_ref().map(Policy::to_string);
     let mut keys: Vec<(&str, &str)> =
@@ -177,7 +206,7 @@ pub(crate) fn form_with(
             identity.use_etcd();
         }
         let node = forming.join(folder_name(identity.node));
-        write_node(&node, &identity, plan, &keys)?;
+        write_node(&node, &identity, plan, &keys, founding.cores)?;
         certificates::issue_for_node(directory, &node, &[&identity.me().resp])?;
     }
     let failed = |error| Failure::cannot(format!("cannot write {}: {error}", directory.display()));
@@ -199,6 +228,7 @@ fn write_node(
     identity: &Identity,
     plan: &Plan<'_>,
     keys: &[(&str, &str)],
+    cores: Option<u8>,
 ) -> Result<(), Failure> {
     let data = directory.join("data");
     private_directory(&data)?;
@@ -215,7 +245,11 @@ fn write_node(
     let index = plan.members.iter().position(|member| member.id == *id).expect("a founder is a member");
     let mut keys = keys.to_vec();
     keys.extend(advertise_setting(identity.me()).map(|address| ("advertise", address)));
-    write_private(&directory.join(CONFIG), &plan.regions.configure(index, &template.text_with(&keys)))
+    let mut text = plan.regions.configure(index, &template.text_with(&keys));
+    if let Some(count) = cores {
+        text = with_setting(&text, "cores", i64::from(count).into());
+    }
+    write_private(&directory.join(CONFIG), &text)
 }
 
 /// Creates a directory that only its owner can read: a node's identity holds the cluster's secret.

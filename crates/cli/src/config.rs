@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use keypact_checker::text;
 pub(crate) use keypact_migrate::server::trim_secret;
+use keypact_node::internal::CORES_MAX;
 use keypact_node::{Eviction, Location, Policy, Reads};
 use keypact_server::{Bind, Options, Settings, TlsFiles};
 use serde::{Deserialize, Deserializer, de};
@@ -83,6 +84,8 @@ struct File {
     #[serde(deserialize_with = "eviction")]
     maxmemory_policy: Option<Eviction>,
     disk_reserve: Option<Size>,
+    #[serde(deserialize_with = "cores")]
+    cores: Option<u8>,
     io_threads: Option<usize>,
     local_scans: bool,
     standalone: bool,
@@ -122,6 +125,8 @@ struct File {
 pub(crate) struct Config {
     /// The node's id, to be compared with the data directory's.
     pub(crate) id: Option<u64>,
+    /// How many nodes the service runs. The other fields are those of the whole service.
+    pub(crate) cores: u8,
     pub(crate) settings: Settings,
     pub(crate) options: Options,
     pub(crate) first_start: FirstStart,
@@ -147,6 +152,7 @@ impl Config {
         let first_start = FirstStart { join_timeout_ms: 60_000, ..FirstStart::default() };
         Config {
             id: None,
+            cores: 1,
             settings: Settings::new(directory),
             options: Options::default(),
             first_start,
@@ -277,6 +283,7 @@ impl File {
             .as_ref()
             .ok_or("no data directory is set: pass --dir, or --config with a file that has `dir`")?;
         let mut config = Config::new(resolve(base, directory));
+        config.cores = self.cores()?;
         let Config { id, settings, options, first_start, secret_files, .. } = &mut config;
         let named = [
             &self.password_file,
@@ -331,6 +338,15 @@ impl File {
             config.options.command_timeout_ms = config.settings.default_command_timeout_ms();
         }
         Ok(config)
+    }
+
+    fn cores(&self) -> Result<u8, &'static str> {
+        match self.cores {
+            Some(2..) if self.edge || self.gateway => {
+                Err("a gateway or an edge node uses one core: remove `cores`")
+            }
+            cores => Ok(cores.unwrap_or(1)),
+        }
     }
 
     fn location(&self) -> Result<Location, &'static str> {
@@ -487,6 +503,16 @@ fn eviction<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Evictio
     let name = String::deserialize(deserializer)?;
     let unknown = || format!("{name:?} is not an eviction policy; use one of {}", Eviction::NAMES.join(", "));
     Eviction::from_name(name.trim()).map(Some).ok_or_else(|| de::Error::custom(unknown()))
+}
+
+/// A number of cores from the command line.
+pub(crate) fn parse_cores(text: &str) -> Result<u8, String> {
+    let cores = text.trim().parse().ok().filter(|cores| (1..=CORES_MAX).contains(cores));
+    cores.ok_or_else(|| format!("cores must be a number from 1 to {CORES_MAX}"))
+}
+
+fn cores<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u8>, D::Error> {
+    parse_cores(&toml::Value::deserialize(deserializer)?.to_string()).map(Some).map_err(de::Error::custom)
 }
 
 fn region<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {

@@ -232,8 +232,12 @@ impl Fleet {
     /// One ended, which is told with the end of its log; it takes too long; a signal came.
     pub(crate) fn wait_until_serving(&mut self, events: &Receiver<Event>) -> Result<Vec<Answer>, Failure> {
         let started: Vec<usize> = (0..self.slots.len()).filter(|at| self.pid(*at).is_some()).collect();
-        let places: Vec<Place> = started.iter().map(|at| self.place(*at).clone()).collect();
-        let addresses: Vec<String> = places.iter().map(|place| place.member.resp.clone()).collect();
+        // A service with several cores has a place for each.
+        let cores = |place: &Place| {
+            place.own_addresses().into_iter().map(|it| (place.clone(), it)).collect::<Vec<_>>()
+        };
+        let (places, addresses): (Vec<Place>, Vec<String>) =
+            started.iter().flat_map(|at| cores(self.place(*at))).unzip();
         let mut deadline = Instant::now() + START_LIMIT;
         loop {
             match events.recv_timeout(ASK_EVERY) {

@@ -1,7 +1,7 @@
 //! The keypact binary.
 //!
 //! One file per command in `cmd`; what several of them need stands beside this file:
-//! `config` (a node's TOML), `cluster` (folders of nodes), `ports`, `fleet` (node processes), `probe` (asking nodes how they are),
+//! `config` (a node's TOML), `cluster` (folders of nodes), `ports`, `cores` (a service's directories and ports), `fleet` (node processes), `probe` (asking nodes how they are),
 //! `load` (clients that record what they were told), `signals`, `input` (times, sizes and key files), `output`, `failure` (exit codes).
 
 mod address;
@@ -10,6 +10,7 @@ mod cluster;
 mod cmd;
 mod config;
 mod connect;
+mod cores;
 mod default_keyspace;
 mod fleet;
 mod health;
@@ -23,6 +24,7 @@ mod random;
 mod redis_config;
 mod regions;
 mod signals;
+mod temporary;
 mod tls;
 
 use std::process::ExitCode;
@@ -65,6 +67,7 @@ enum Command {
     Recover(cmd::backup::Recover),
     Debug(cmd::debug::Diagnose),
     Demo(cmd::demo::Demo),
+    Bench(cmd::bench::Bench),
     #[cfg(feature = "lab")]
     Sim(cmd::sim::Sim),
     #[cfg(feature = "lab")]
@@ -100,6 +103,7 @@ fn main() -> ExitCode {
         Command::Recover(recover) => recover.run(),
         Command::Debug(debug) => debug.run(),
         Command::Demo(demo) => demo.run(),
+        Command::Bench(bench) => bench.run(),
         #[cfg(feature = "lab")]
         Command::Sim(sim) => sim.run(),
         #[cfg(feature = "lab")]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use keypact_client::{Connection, Timeouts, Value};
 use keypact_node::internal::health::{Layout, Observation};
+use keypact_node::internal::{Core, CoreRow};
 use serde::{Deserialize, Serialize};
 
 use crate::connect::{Credentials, denial, wants_password};
@@ -53,6 +54,9 @@ pub(crate) struct Answer {
     /// The running changes of keyspaces.
     #[serde(default)]
     pub(crate) changes: Vec<serde_json::Value>,
+    /// The members that are cores of a service.
+    #[serde(default)]
+    pub(crate) cores: Vec<CoreRow>,
     /// The members that have a region.
     #[serde(default)]
     pub(crate) locations: Vec<Located>,
@@ -196,6 +200,31 @@ impl Answer {
         self.locations.iter().find(|row| row.node == node).map(|row| row.site.clone()).unwrap_or_default()
     }
 
+    /// A member's place in its service, if that uses several cores.
+    pub(crate) fn core(&self, node: u64) -> Option<&Core> {
+        self.cores.iter().find(|row| row.node == node).map(|row| &row.core)
+    }
+
+    /// The members as the catalog has them. There, a service's first core has the shared address and not its own.
+    pub(crate) fn members(&self) -> Vec<keypact_node::Member> {
+        let member = |row: &Member| {
+            let shared = self.core(row.id).filter(|core| core.is_first()).map(|core| &core.shared_address);
+            keypact_node::Member {
+                id: row.id,
+                incarnation: row.incarnation,
+                resp: shared.unwrap_or(&row.resp).clone(),
+                peer: row.peer.clone(),
+                http: row.http.clone(),
+            }
+        };
+        self.nodes.iter().map(member).collect()
+    }
+
+    /// Whether a member is a core other than the first of its service.
+    pub(crate) fn is_further_core(&self, node: u64) -> bool {
+        self.core(node).is_some_and(|core| !core.is_first())
+    }
+
     /// Whether a member is an edge node that the answering node does not hear. Asking it would only wait for a timeout.
     pub(crate) fn is_absent(&self, member: &Member) -> bool {
         !member.alive && self.site(member.id).edge
@@ -231,7 +260,8 @@ impl Answer {
 
     /// Where to ask a member. The node that answered may be reachable only at the address that was given for it.
     pub(crate) fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
-        if member.id == self.node { &self.address } else { &member.resp }
+        // A shared address would reach any core next time.
+        if member.id == self.node && self.core(member.id).is_none() { &self.address } else { &member.resp }
     }
 
     /// The replication of a local group.
@@ -375,7 +405,8 @@ impl Asking {
     /// As [`Asking::ask_cluster`], with a new answer from the first node too.
     pub(crate) fn ask_again(&self, first: &Answer) -> BTreeMap<u64, Result<Answer, String>> {
         let mut answers = self.ask_cluster(first);
-        answers.insert(first.node, self.ask(&first.address));
+        let own = first.nodes.iter().find(|member| member.id == first.node);
+        answers.insert(first.node, self.ask(own.map_or(&first.address, |own| first.address_of(own))));
         answers
     }
 
@@ -479,6 +510,7 @@ pub(crate) mod tests {
         Answer {
             gateways: Vec::new(),
             changes: Vec::new(),
+            cores: Vec::new(),
             locations: Vec::new(),
             region_round_trips: Vec::new(),
             cluster: "c".to_owned(),

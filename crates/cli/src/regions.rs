@@ -68,7 +68,7 @@ pub(crate) fn say_gateways(gateways: &[Gateway]) {
 }
 
 /// Sets a top-level key in place of its value, or else of its commented example.
-fn with_setting(text: &str, key: &str, value: toml::Value) -> String {
+pub(crate) fn with_setting(text: &str, key: &str, value: toml::Value) -> String {
     let (mut lines, setting): (Vec<&str>, _) = (text.lines().collect(), format!("{key} = {value}"));
     let find = |name: &str| {
         let mut top_level = lines.iter().take_while(|line| !line.starts_with('['));

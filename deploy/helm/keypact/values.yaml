@@ -1,6 +1,9 @@
 # Number of nodes. Three tolerate the loss of one.
 size: 3
 
+# The cores that each pod uses, with one node on each. Request as many CPUs. See docs/operate/cores.md.
+cores: 1
+
 image:
   # Built from deploy/Dockerfile.
   repository: keypact
@@ -41,7 +44,7 @@ sentinel:
   # The key of the Sentinel password in the Secret `secretName`. Empty for no password.
   passwordKey: ""
 
-# Memory for each node's data; 0 for no limit. The memory limit must be at least 1.5 times this plus 256 MiB.
+# Memory for each pod's data; 0 for no limit. The memory limit must be at least 1.5 times this, plus 256 MiB for each core.
 maxmemory: 1gb
 
 resources:

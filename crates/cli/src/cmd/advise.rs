@@ -14,6 +14,7 @@ use crate::failure::Failure;
 use crate::input::duration;
 use crate::output::{note, say, say_json};
 
+mod cores;
 mod regions;
 
 const AFTER: &str = "\
@@ -226,21 +227,24 @@ impl Advise {
         let subject = subject.map_err(|refusal| self.refuse(refusal))?;
         let profile = ask(&["PROFILE", &subject.profile_name()])?;
         let mut wanted = self.requirements();
-        // Drained and edge nodes take no voters. Only the catalog's leader lists them, and advice needs no quorum.
+        // Drained nodes, edge nodes and further cores take no voters. Only the catalog's leader lists them, and advice needs no quorum.
         let nodes = ask(&["NODES"]).unwrap_or_default();
         if let Some(geography) = self.geography()? {
             let geography = self.places.observe(geography, &self.target.status()?, &profile, &nodes)?;
             return self.say_regional(RegionalAdvice::for_existing(&subject, &profile, wanted, geography));
         }
-        let drained =
-            items(&nodes).iter().filter(|node| node["drained"] == true || node["edge"] == true).count();
-        wanted.nodes = items(&profile["nodes"]).len().saturating_sub(drained).max(1) as u64;
+        let uncounted = items(&nodes).iter().filter(|node| {
+            node["drained"] == true || node["edge"] == true || node["core"].as_u64() > Some(1)
+        });
+        wanted.nodes = items(&profile["nodes"]).len().saturating_sub(uncounted.count()).max(1) as u64;
         let proposal = with_progress(|progress| {
             Proposal::new(subject, &profile, wanted, self.rtt_ms.is_some(), progress)
         });
         let mut proposal = proposal.map_err(|refusal| self.refuse(refusal))?;
         if let Some(name) = &self.keyspace {
-            proposal.consider_storage(&ask(&["INFO", name])?, &profile);
+            let info = ask(&["INFO", name])?;
+            proposal.consider_storage(&info, &profile);
+            proposal.advice.notes.splice(..0, cores::note(&info, &nodes));
         }
         if self.target.json {
             return say_json(&proposal.to_json());

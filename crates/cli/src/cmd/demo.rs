@@ -1,6 +1,6 @@
 //! `keypact demo`: kills the leader under load, and lets a checker say whether anything was lost.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
@@ -20,6 +20,7 @@ use crate::input::duration::{self, MILLISECOND, SECOND};
 use crate::load::{Load, Promised, Recorded, longest_gap_ns, quantile};
 use crate::output::{agreeing, counted, grouped, note, say, say_json, table};
 use crate::regions::{LOCAL_RTT_MS, Spread};
+use crate::temporary::Temporary;
 use crate::{ports, probe, random, signals};
 
 mod regions;
@@ -123,7 +124,7 @@ impl Demo {
         signals::watch(move |name| {
             let _ = signals.send(Event::Signal(name));
         })?;
-        let folder = Temporary::new()?;
+        let folder = Temporary::new(std::env::temp_dir(), "keypact-demo")?;
         let members = ports::free_members(NODES.max(self.regions.len() as u16))?;
         let regions = Spread { names: &self.regions, rtt_ms: self.rtt_ms };
         let policy = Policy::parse(&["REPLICATION", self.replication.name()]).map_err(Failure::cannot)?;
@@ -467,40 +468,5 @@ impl Figures {
             let outcome = if converged { "converged" } else { "did NOT converge" };
             say(format!("Gossip promises convergence, not linearizability: the replicas {outcome}."));
         }
-    }
-}
-
-/// A folder of our own, removed at the end unless it is to be kept.
-struct Temporary {
-    path: PathBuf,
-    keep: std::cell::Cell<bool>,
-}
-
-impl Temporary {
-    fn new() -> Result<Temporary, Failure> {
-        let number =
-            random::number().map_err(|error| Failure::cannot(format!("no random number: {error}")))?;
-        let path = std::env::temp_dir().join(format!("keypact-demo-{:x}", number >> 24));
-        let made = crate::private::create_directory(&path);
-        made.map_err(|error| Failure::cannot(format!("cannot create {}: {error}", path.display())))?;
-        Ok(Temporary { path, keep: std::cell::Cell::new(false) })
-    }
-
-    fn keep(&self) {
-        self.keep.set(true);
-    }
-}
-
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        if !self.keep.get() {
-            remove(&self.path);
-        }
-    }
-}
-
-fn remove(path: &Path) {
-    if let Err(error) = std::fs::remove_dir_all(path) {
-        note(format!("cannot remove {}: {error}", path.display()));
     }
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use keypact_node::internal::CORE_PORT_STRIDE;
 use keypact_node::{CLUSTER_NODES_MAX, Member, Reads};
 
 use crate::address;
@@ -21,6 +22,7 @@ Examples:
   keypact init --nodes db1:7001,db2:7001,db3:7001 --out cluster
   keypact init --nodes 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --out cluster --name shop
   keypact init --nodes db1:7001,db2:7001,db3:7001 --regions us,eu,ap --out cluster
+  keypact init --nodes db1:7001,db2:7001,db3:7001 --cores 4 --partitions 12 --out cluster
 
 Writes DIR/node-N for each node, with its configuration (keypact.toml) and data directory. Move each to its host, and run \
 `keypact serve --config node-N/keypact.toml` there. Deploy each directory once, and keep it private: it holds the cluster's secret.
@@ -122,6 +124,12 @@ impl Init {
         if !members.iter().all(is_loopback) {
             say(format!(
                 "Between the hosts, open the client ports and those {PEER_OFFSET} (peers) and {HTTP_OFFSET} (admin HTTP) above."
+            ));
+        }
+        if let Some(count @ 2..) = self.founding.cores {
+            let last = CORE_PORT_STRIDE * u16::from(count) + HTTP_OFFSET;
+            say(format!(
+                "The {count} cores of a host also use every hundredth port up to {last} above its client port."
             ));
         }
         Ok(())

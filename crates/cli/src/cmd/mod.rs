@@ -3,6 +3,7 @@
 #[cfg(feature = "lab")]
 pub(crate) mod advise;
 pub(crate) mod backup;
+pub(crate) mod bench;
 pub(crate) mod check;
 pub(crate) mod command_table;
 pub(crate) mod completions;

@@ -181,7 +181,7 @@ impl Drain {
         let target = &self.moves.target;
         let subject = Subject::find(target, self.node, self.whole_host)?
             .map_err(|reason| Failure::wrong(format!("refused: {reason}")))?;
-        let nodes = subject.nodes();
+        let nodes = &subject.with_further_cores(target);
         let ids: Vec<String> = nodes.iter().map(u64::to_string).collect();
         let command: Vec<&str> = ["DRAIN"].into_iter().chain(ids.iter().map(String::as_str)).collect();
         if self.cancel {

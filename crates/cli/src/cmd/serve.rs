@@ -1,11 +1,13 @@
-//! `keypact serve`: one node, in this process, until it is asked to stop.
+//! `keypact serve`: one node in this process, or a process for each of several cores, until it is asked to stop.
 
+mod core;
 mod first_start;
 mod gateway;
 mod join;
 mod logger;
 mod memory;
 mod rejoin;
+mod supervisor;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::Read;
@@ -18,19 +20,24 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use keypact_node::Member;
+use keypact_server::internal::StopCause;
 use keypact_server::{Identity, ServeError, Shutdown};
 
+use self::core::Slot;
 use self::logger::Logger;
+use self::supervisor::Supervisor;
 use crate::config::{self, Config};
 use crate::failure::Failure;
 use crate::output::counted;
-use crate::signals;
+use crate::{cores, signals};
 
 const AFTER: &str = "\
 Examples:
   keypact serve --config cluster/node-1/keypact.toml
   keypact serve --dir data --advertise db1:7001 --bootstrap
   keypact serve --dir data --advertise db2:7001 --join db1:7001 --join-token-file token
+  keypact serve --dir data --bootstrap --cores 4
   keypact serve --dir state --gateway --join db1:7001,db2:7001 --join-token-file token
 
 Each setting is also a key of the configuration file and a variable: --hold-ms is hold_ms and KEYPACT_HOLD_MS. A flag overrides a variable, \
@@ -59,6 +66,9 @@ pub(crate) struct Serve {
     /// Stop cleanly when standard input closes
     #[arg(long)]
     stop_with_stdin: bool,
+    /// Run as this core of a supervisor
+    #[arg(long, hide = true, value_name = "NUMBER/COUNT")]
+    core: Option<Slot>,
 }
 
 impl Serve {
@@ -69,28 +79,51 @@ impl Serve {
             ));
         }
         let config = self.load()?;
-        let identity = stored_identity(&config)?;
+        let has_cores = config.cores > 1 || !cores::stored(&config.settings.folder).is_empty();
         if config.options.gateway {
-            gateway::check(&config, identity.as_ref())?;
+            gateway::check(&config, stored_identity(&config)?.as_ref())?;
         }
-        let logger =
-            Logger::install().map_err(|error| Failure::cannot(format!("cannot start the log: {error}")))?;
+        let logger = Logger::install(self.core.map(|slot| slot.number))
+            .map_err(|error| Failure::cannot(format!("cannot start the log: {error}")))?;
         handle_panics(logger.clone());
+        let shutdown = Shutdown::new();
+        let result = if has_cores && self.core.is_none() {
+            self.supervise(&config)
+        } else {
+            self.run_node(config, &shutdown, &logger)
+        };
+        // Through the logger, so that a stalled standard error cannot keep the process from ending.
+        logger
+            .finish(&result.as_ref().map_or_else(|failure| format!("error: {}", failure.text), Clone::clone));
+        let code = match (result, shutdown.cause().filter(|_| self.core.is_some())) {
+            (Err(failure), _) => failure.code,
+            (Ok(_), Some(StopCause::Client)) => core::EXIT_SHUTDOWN,
+            (Ok(_), Some(StopCause::Retirement)) => core::EXIT_RETIRED,
+            (Ok(_), _) => return Ok(()),
+        };
+        Err(Failure { code, text: String::new() })
+    }
+
+    fn supervise(&self, config: &Config) -> Result<String, Failure> {
+        Supervisor::new(&config.settings.folder, config.cores, self.stop_with_stdin)?.run()
+    }
+
+    /// Returns the last line of the log.
+    fn run_node(&self, config: Config, shutdown: &Shutdown, logger: &Logger) -> Result<String, Failure> {
         config.secret_files.iter().for_each(|path| crate::private::restrict(path));
         for variable in &config.ignored_variables {
             tracing::warn!(%variable, "ignoring a variable that is set for commands such as `keypact status`");
         }
-        let shutdown = Shutdown::new();
         let is_signalled = Arc::default();
-        stop_on_signals(&shutdown, Arc::clone(&is_signalled), logger.clone())?;
-        if self.stop_with_stdin {
-            stop_with_stdin(&shutdown)?;
+        // A service manager may signal the cores as well as their supervisor, which alone counts the signals.
+        stop_on_signals(shutdown, Arc::clone(&is_signalled), self.core.is_none().then(|| logger.clone()))?;
+        if self.core.is_some() {
+            // The supervisor was killed, and its successor is about to need the ports and the directory.
+            watch_stdin(|| process::exit(1))?;
+        } else if self.stop_with_stdin {
+            stop_with_stdin(shutdown)?;
         }
-        let result = self.serve(config, identity, &shutdown, &is_signalled);
-        // Through the logger, so that a stalled standard error cannot keep the process from ending.
-        logger
-            .finish(&result.as_ref().map_or_else(|failure| format!("error: {}", failure.text), Clone::clone));
-        result.map(drop).map_err(|failure| Failure { text: String::new(), ..failure })
+        self.serve(config, shutdown, &is_signalled)
     }
 
     fn load(&self) -> Result<Config, Failure> {
@@ -100,11 +133,9 @@ impl Serve {
         Ok(config)
     }
 
-    /// Returns the last line of the log.
     fn serve(
         &self,
         mut config: Config,
-        mut identity: Option<Identity>,
         shutdown: &Shutdown,
         is_signalled: &AtomicBool,
     ) -> Result<String, Failure> {
@@ -114,7 +145,7 @@ impl Serve {
             if config.options.gateway {
                 gateway::empty_directory(&mut config)?;
             }
-            match self.serve_once(config, identity.take(), shutdown, is_signalled)? {
+            match self.serve_once(config, shutdown, is_signalled)? {
                 Ending::Stopped(line) => return Ok(line),
                 Ending::Detached => {
                     config = self.load()?;
@@ -131,42 +162,78 @@ impl Serve {
                         text: format!("{error}\nThe node did not join again: {}", reason.text),
                         ..failure(&error)
                     };
-                    if error.is_damage() && !rejoin::run(self.load()?, &old, is_signalled).map_err(refused)? {
+                    if error.is_damage() && !self.rejoin(&old, is_signalled).map_err(refused)? {
                         return Ok("stopped before joining again".to_owned());
                     }
                     config = self.load()?;
-                    identity = stored_identity(&config)?;
                 }
             }
         }
     }
 
-    fn serve_once(
-        &self,
-        mut config: Config,
-        identity: Option<Identity>,
-        shutdown: &Shutdown,
-        is_signalled: &AtomicBool,
-    ) -> Result<Ending, Failure> {
-        let identity = match identity {
-            Some(identity) => identity,
-            None => match first_start::run(&mut config, self.port, is_signalled)? {
-                Some(identity) => identity,
-                None => return Ok(Ending::Stopped("stopped before joining a cluster".to_owned())),
-            },
+    /// Returns false if the process was stopped first.
+    fn rejoin(&self, old: &Identity, is_signalled: &AtomicBool) -> Result<bool, Failure> {
+        let mut config = self.load()?;
+        if self.core.is_some() {
+            let Some(first) = core::await_first_core(&config, is_signalled) else { return Ok(false) };
+            self.configure_node(&mut config, first.me())?;
+        }
+        rejoin::run(config, old, is_signalled)
+    }
+
+    /// Finds this node's identity, or gets it one, and completes its settings. Returns `None` if the process was stopped first.
+    fn prepare(&self, config: &mut Config, is_signalled: &AtomicBool) -> Result<Option<Identity>, Failure> {
+        let Some(slot) = self.core.filter(|slot| slot.number > 1) else {
+            let identity = match stored_identity(config)? {
+                None => first_start::run(config, self.port, is_signalled)?,
+                stored => stored,
+            };
+            identity.iter().try_for_each(|identity| self.configure_node(config, identity.me()))?;
+            return Ok(identity);
         };
-        let (own, advertise) = (identity.me(), &config.first_start.advertise);
-        if advertise.as_ref().is_some_and(|address| *address != own.resp)
-            || self.port.is_some_and(|port| !own.resp.ends_with(&format!(":{port}")))
+        let Some(first) = core::await_first_core(config, is_signalled) else { return Ok(None) };
+        self.configure_node(config, first.me())?;
+        match stored_identity(config)? {
+            Some(identity) if identity.cluster_id != first.cluster_id => Err(Failure::cannot(format!(
+                "{} belongs to another cluster than core 1: move it away",
+                config.settings.folder.display()
+            ))),
+            None if core::await_admission(config, &first, slot, is_signalled)? => {
+                first_start::run(config, None, is_signalled)
+            }
+            stored => Ok(stored),
+        }
+    }
+
+    /// Checks the settings against the service's first or only node, and derives where this process listens.
+    fn configure_node(&self, config: &mut Config, first: &Member) -> Result<(), Failure> {
+        let advertise = &config.first_start.advertise;
+        if advertise.as_ref().is_some_and(|address| *address != first.resp)
+            || self.port.is_some_and(|port| !first.resp.ends_with(&format!(":{port}")))
         {
             return Err(Failure::cannot(format!(
                 "node {} is at {}, and a node's address cannot change: correct --advertise or --port",
-                own.id, own.resp
+                first.id, first.resp
             )));
         }
         if self.config.is_none() || advertise.is_some() {
-            first_start::default_listeners(&mut config.settings.bind, own);
+            first_start::default_listeners(&mut config.settings.bind, first);
         }
+        let Some(Slot { number, count }) = self.core else { return Ok(()) };
+        // Each core checks the ports of all, so that the first one refuses too many.
+        cores::members(first, count)?;
+        cores::configure(config, first, number, count)
+    }
+
+    fn serve_once(
+        &self,
+        mut config: Config,
+        shutdown: &Shutdown,
+        is_signalled: &AtomicBool,
+    ) -> Result<Ending, Failure> {
+        let Some(identity) = self.prepare(&mut config, is_signalled)? else {
+            return Ok(Ending::Stopped("stopped before joining a cluster".to_owned()));
+        };
         let served = match keypact_server::run_with(config.settings, config.options, shutdown) {
             Err(error) if error.is_detached() => {
                 tracing::warn!(%error, "joining again");
@@ -182,7 +249,7 @@ impl Serve {
         };
         Ok(Ending::Stopped(format!(
             "node {} stopped as asked, after {} and {}",
-            own.id,
+            identity.node,
             counted(served.connections, "connection"),
             counted(served.commands, "command")
         )))
@@ -249,14 +316,17 @@ fn handle_panics(logger: Logger) {
     }));
 }
 
+/// With a logger, a second signal ends the process at once.
 fn stop_on_signals(
     shutdown: &Shutdown,
     is_signalled: Arc<AtomicBool>,
-    logger: Logger,
+    logger: Option<Logger>,
 ) -> Result<(), Failure> {
     let shutdown = shutdown.clone();
     signals::watch(move |name| {
-        if is_signalled.swap(true, Ordering::Relaxed) {
+        if is_signalled.swap(true, Ordering::Relaxed)
+            && let Some(logger) = &logger
+        {
             logger.finish(&format!("{name} again: ending at once"));
             process::exit(1);
         }
@@ -266,13 +336,20 @@ fn stop_on_signals(
 
 fn stop_with_stdin(shutdown: &Shutdown) -> Result<(), Failure> {
     let shutdown = shutdown.clone();
+    watch_stdin(move || {
+        shutdown.stop();
+        thread::sleep(ORPHAN_LIMIT);
+        process::exit(1);
+    })
+}
+
+/// Calls `on_close` on a thread of its own, once standard input has closed.
+fn watch_stdin(on_close: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
     let waiting = move || {
         let mut input = std::io::stdin().lock();
         let mut bytes = [0; 256];
         while matches!(input.read(&mut bytes), Ok(1..)) {}
-        shutdown.stop();
-        thread::sleep(ORPHAN_LIMIT);
-        process::exit(1);
+        on_close();
     };
     let started = thread::Builder::new().name("stdin".to_owned()).spawn(waiting);
     started.map(drop).map_err(|error| Failure::cannot(format!("cannot watch standard input: {error}")))

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
+use keypact_node::internal::Core;
 use keypact_node::internal::health::{Health, Kind, Layout, Severity, Snapshot};
 use serde::Serialize;
 
@@ -112,6 +113,10 @@ struct Node {
     ready: bool,
     /// Committed entries that its replicas have not applied, summed over all groups.
     lag: Option<u64>,
+    /// A node of an earlier release names none.
+    host: Option<String>,
+    /// Its place in a service that uses several cores.
+    core: Option<Core>,
     #[serde(flatten)]
     site: Site,
 }
@@ -224,6 +229,32 @@ impl GroupRow {
     }
 }
 
+fn dash() -> String {
+    "-".to_owned()
+}
+
+impl Node {
+    /// The cells `host` and `core`.
+    fn place(&self) -> Vec<String> {
+        let core = self.core.as_ref().map(|core| format!("{} of {}", core.number, core.count));
+        vec![self.host.clone().unwrap_or_else(dash), core.unwrap_or_else(dash)]
+    }
+
+    fn row(&self, scheme: &str) -> Vec<String> {
+        vec![
+            self.id.to_string(),
+            self.resp.clone(),
+            self.peer.clone(),
+            format!("{scheme}://{}", self.http),
+            self.site.liveness(self.alive).to_owned(),
+            self.seat.clone().unwrap_or_else(dash),
+            self.role.clone().unwrap_or_else(dash),
+            self.applied.map_or_else(dash, grouped),
+            self.lag.map_or_else(dash, grouped),
+        ]
+    }
+}
+
 impl View {
     fn new(first: &Answer, answers: &Answers, snapshot: &Snapshot) -> View {
         let told: Vec<&Answer> = answers.values().flatten().collect();
@@ -233,6 +264,7 @@ impl View {
         // `--check` names the first problem, and a node that is down usually explains the others.
         summaries.sort_by_key(|row| row.kind != Kind::NodeDown);
         let problems = summaries.into_iter().filter(|row| row.severity != Severity::Warning);
+        let hosts = &snapshot.layout().hosts;
         let nodes = first.nodes.iter().map(|member| {
             let seats = default.into_iter().flat_map(|group| &group.members);
             let mut seats = seats.filter(|s| s.node == member.id && s.incarnation == member.incarnation);
@@ -244,6 +276,8 @@ impl View {
                 peer: member.peer.clone(),
                 http: member.http.clone(),
                 alive: own.is_some(),
+                host: hosts.iter().find(|host| host.nodes.contains(&member.id)).map(|host| host.name.clone()),
+                core: first.core(member.id).cloned(),
                 site: first.site(member.id),
                 incarnation: member.incarnation,
                 seat: seats.next().map(|seat| seat.seat.clone()),
@@ -268,35 +302,32 @@ impl View {
         }
     }
 
+    /// Whether the table of nodes is grouped by host. A trial with all nodes on one machine has nothing to group.
+    fn shares_hosts(&self) -> bool {
+        let hosts: BTreeSet<_> = self.nodes.iter().filter_map(|node| node.host.as_ref()).collect();
+        self.nodes.iter().any(|node| node.core.is_some()) || (2..self.nodes.len()).contains(&hosts.len())
+    }
+
+    fn node_table(&self, scheme: &str) -> String {
+        let mut header = vec!["node", "RESP", "peer", "HTTP", "alive", "member", "role", "applied", "lag"];
+        let mut nodes: Vec<&Node> = self.nodes.iter().collect();
+        let is_by_host = self.shares_hosts();
+        if is_by_host {
+            header.splice(..0, ["host", "core"]);
+            nodes.sort_by_key(|node| {
+                (&node.host, node.core.as_ref().map(|it| (&it.shared_address, it.number)))
+            });
+        }
+        let row =
+            |node: &&Node| [if is_by_host { node.place() } else { Vec::new() }, node.row(scheme)].concat();
+        let rows = nodes.iter().map(row).collect();
+        node_table(&header, &["node", "applied", "lag"], rows, nodes.iter().map(|node| &node.site))
+    }
+
     /// `scheme` is that of the HTTP ports, which use TLS exactly if the client ports do.
     fn say(&self, scheme: &str) {
-        let dash = || "-".to_owned();
-        let rows: Vec<Vec<String>> = self
-            .nodes
-            .iter()
-            .map(|node| {
-                let alive = node.site.liveness(node.alive).to_owned();
-                let applied = node.applied.map_or_else(dash, grouped);
-                let role = node.role.clone().unwrap_or_else(dash);
-                let (resp, peer) = (node.resp.clone(), node.peer.clone());
-                let seat = node.seat.clone().unwrap_or_else(dash);
-                let http = format!("{scheme}://{}", node.http);
-                vec![
-                    node.id.to_string(),
-                    resp,
-                    peer,
-                    http,
-                    alive,
-                    seat,
-                    role,
-                    applied,
-                    node.lag.map_or_else(dash, grouped),
-                ]
-            })
-            .collect();
-        let header = ["node", "RESP", "peer", "HTTP", "alive", "member", "role", "applied", "lag"];
         say(format!("cluster {}, version {}\n", self.cluster, self.cluster_version));
-        say(node_table(&header, &["node", "applied", "lag"], rows, self.nodes.iter().map(|node| &node.site)));
+        say(self.node_table(scheme));
         crate::regions::say_gateways(&self.gateways);
         self.say_round_trips();
         let rows: Vec<Vec<String>> = self

@@ -30,6 +30,7 @@ Examples:
   keypact up --no-restart                     a node that you kill stays down
   keypact up --tls                            with generated certificates
   keypact up --regions us,eu,ap --rtt-ms 120  one node in each, with delayed links between them
+  keypact up --cores 2 --partitions 6         each node becomes two, behind the same port
   keypact up --replication chain --partitions 4
 
 The first start creates the cluster; later starts keep its data, ports, nodes, regions and policies.
@@ -173,7 +174,9 @@ impl Up {
     fn prepare(&self) -> Result<Found, Failure> {
         if cluster::is_empty(&self.dir)? {
             let members = ports::members("127.0.0.1", self.port.unwrap_or(PORT), self.size()?)?;
-            ports::check_free(&members, "Stop the process that uses it, or choose other ports with --port.")?;
+            let advice = "Stop the process that uses it, or choose other ports with --port.";
+            ports::check_free(&members, advice)?;
+            ports::check_free(&self.founding.nodes_of(&members)?, advice)?;
             let (reads, policy) = default_keyspace::from_flags(&self.policy, members.len())?;
             self.founding.check_catalog(None)?;
             let plan = Plan {
@@ -226,6 +229,9 @@ impl Up {
             note(format!(
                 "the cluster in {shown} keeps its regions: see `region` and `simulated_rtt_ms` in each node's keypact.toml"
             ));
+        }
+        if self.founding.cores.is_some_and(|cores| usize::from(cores) != places[0].own_addresses().len()) {
+            note(format!("the cluster in {shown} keeps its cores: see `cores` in each node's keypact.toml"));
         }
         let (reads, policy) = default_keyspace::from_flags(&self.policy, CLUSTER_NODES_MAX)?;
         if policy.is_some() {

@@ -76,10 +76,12 @@ KEYPACT_USER=keypact-operator KEYPACT_PASSWORD=$(keypact operator-password --dir
 {{/* Refuses values that would install a cluster which fails later. */}}
 {{- define "keypact.check" -}}
 {{- $limit := dig "limits" "memory" 0 (.Values.resources | default dict) | include "keypact.bytes" | int64 }}
-{{- $needed := add (div (mul (include "keypact.bytes" .Values.maxmemory) 3) 2) 268435456 }}
+{{- $needed := add (div (mul (include "keypact.bytes" .Values.maxmemory) 3) 2) (mul 268435456 (.Values.cores | default 1)) }}
 {{- if and $limit (lt $limit $needed) }}
-{{- fail (printf "resources.limits.memory must be at least %dMi: 1.5 times maxmemory plus 256 MiB" (div (add $needed 1048575) 1048576)) }}
+{{- fail (printf "resources.limits.memory must be at least %dMi: 1.5 times maxmemory, plus 256 MiB for each core" (div (add $needed 1048575) 1048576)) }}
 {{- end }}
+{{- if .Values.settings.cores }}{{ fail "set cores instead of settings.cores" }}{{ end }}
+{{- if gt (mul .Values.size (.Values.cores | default 1)) 128 }}{{ fail "size times cores must be at most 128" }}{{ end }}
 {{- if and .Values.zones.names (not .Values.zones.enabled) }}{{ fail "zones.names needs zones.enabled" }}{{ end }}
 {{- if and (.Values.regions).enabled .Values.settings.region }}{{ fail "settings.region conflicts with regions.enabled" }}{{ end }}
 {{- if .Values.settings.edge }}{{ fail "settings.edge would leave the cluster without a voter; run edge nodes outside the chart" }}{{ end }}

@@ -64,6 +64,9 @@ spec:
             - --dir=/data/node
             - --advertise=$(POD_NAME).{{ include "keypact.domain" . }}:7001
             - --bootstrap
+            {{- if gt (int .Values.cores) 1 }}
+            - --cores={{ int .Values.cores }}
+            {{- end }}
             {{- if gt (int .Values.size) 1 }}
             - --join={{ include "keypact.seeds" . }}
             {{- end }}
@@ -132,6 +135,10 @@ spec:
           livenessProbe:
             httpGet: {path: /health, port: admin, scheme: {{ $scheme }}}
             timeoutSeconds: 5
+            {{- if gt (int .Values.cores) 1 }}
+            # The first core answers, and it may have to start again while the others serve.
+            failureThreshold: 90
+            {{- end }}
           readinessProbe:
             httpGet: {path: /ready, port: admin, scheme: {{ $scheme }}}
             periodSeconds: 2

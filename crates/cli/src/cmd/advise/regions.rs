@@ -111,7 +111,8 @@ impl RegionArgs {
                 items(nodes).iter().any(|row| row["node"] == member.id && row["drained"] == true);
             let traffic = items(&profile["nodes"]).iter().find(|row| row["id"] == member.id);
             let weight = traffic.and_then(|row| row["requests"].as_f64()).unwrap_or(0.0);
-            add(&mut geography, Region { name, voters: u64::from(!site.edge && !is_drained), weight });
+            let may_vote = !site.edge && !is_drained && !status.is_further_core(member.id);
+            add(&mut geography, Region { name, voters: u64::from(may_vote), weight });
         }
         if geography.regions.is_empty() {
             return Err(Failure::cannot("no node of this cluster has the setting `region`"));

@@ -115,7 +115,7 @@ fn running_change(keyspace: &Json) -> String {
 pub(super) fn nodes(list: &Json) -> String {
     rows_with(
         &["node", "address", "zone", "host", "alive", "catalog", "drained", "replicas", "leaders"],
-        &["region", "edge"],
+        &["core", "region", "edge"],
         items(list),
     )
 }

@@ -223,7 +223,11 @@ fn next_address(view: &View) -> Result<(String, u16), Failure> {
         crate::address::parse(&member.resp).ok().filter(|(host, _)| host == HOST).map(|(_, port)| port)
     };
     let used: Option<Vec<u16>> = view.members().iter().map(local_port).collect();
-    let last = used.and_then(|used| used.into_iter().max());
+    // Ports further up are those of cores, which follow from their first's.
+    let last = used.and_then(|used| {
+        let lowest = *used.iter().min()?;
+        used.into_iter().filter(|port| !view.has_cores || port - lowest < ports::NODES_MAX).max()
+    });
     let next = last
         .ok_or_else(|| Failure::cannot("give the new node's client address with --at HOST:PORT"))?
         .saturating_add(1);

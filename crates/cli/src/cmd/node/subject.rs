@@ -53,6 +53,17 @@ impl Subject {
             Subject::Host(host) => &host.nodes,
         }
     }
+
+    /// The first core of a service stands for all of them, since they leave the cluster with it.
+    pub(super) fn with_further_cores(&self, target: &Target) -> Vec<u64> {
+        // If no node answers, the change itself fails and says so.
+        let (Subject::Node(node), Ok(snapshot)) = (self, target.snapshot()) else {
+            return self.nodes().to_vec();
+        };
+        let layout = snapshot.layout();
+        let is_first = layout.cores.iter().any(|row| row.node == *node && row.core.is_first());
+        if is_first { layout.with_siblings(&[*node]) } else { vec![*node] }
+    }
 }
 
 impl fmt::Display for Subject {

@@ -31,6 +31,11 @@ pub(crate) struct View {
     /// No node reports a group beyond [`GROUPS`].
     #[serde(skip)]
     has_default_only: bool,
+    /// The same nodes as the catalog has them.
+    #[serde(skip)]
+    members: Vec<Member>,
+    #[serde(skip)]
+    pub(super) has_cores: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -129,6 +134,12 @@ impl View {
         View {
             cluster,
             nodes: rows.collect(),
+            has_cores: !newest.cores.is_empty(),
+            members: newest
+                .members()
+                .into_iter()
+                .filter(|it| !newest.is_gone(it.id, it.incarnation))
+                .collect(),
             gateways,
             gone,
             asking,
@@ -173,14 +184,7 @@ impl View {
 
     /// The nodes with their addresses.
     pub(super) fn members(&self) -> Vec<Member> {
-        let member = |row: &Row| Member {
-            id: row.id,
-            incarnation: row.incarnation,
-            resp: row.resp.clone(),
-            peer: row.peer.clone(),
-            http: row.http.clone(),
-        };
-        self.nodes.iter().map(member).collect()
+        self.members.clone()
     }
 
     /// A number that no node ever had.

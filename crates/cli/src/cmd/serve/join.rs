@@ -19,9 +19,11 @@ use keypact_server::join::{Request, Response, Token, WRONG_TOKEN};
 use crate::config::{Config, FirstStart};
 use crate::connect::Credentials;
 use crate::failure::Failure;
+use crate::probe::Asking;
 use crate::tls::tls_config;
 
 const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), answer: Duration::from_secs(3) };
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Limits on a request to this node, which answers one at a time.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
@@ -95,7 +97,7 @@ fn check_offer(configured_id: Option<u64>, offer: &Member) -> Result<(), Failure
 }
 
 /// With these, this node reaches the client ports of the others.
-pub(super) fn credentials(config: &Config) -> Result<Credentials, Failure> {
+fn credentials(config: &Config) -> Result<Credentials, Failure> {
     let tls = config
         .options
         .tls
@@ -103,6 +105,13 @@ pub(super) fn credentials(config: &Config) -> Result<Credentials, Failure> {
         .map(|files| tls_config(Some(&files.ca), Some((&files.cert, &files.key))))
         .transpose()?;
     Ok(Credentials { tls, ..Credentials::default() })
+}
+
+/// Asks the nodes of the identity's cluster for their status, as the built-in user.
+pub(super) fn asking_as_operator(config: &Config, identity: &Identity) -> Result<Asking, Failure> {
+    let user = Some(Identity::OPERATOR.to_owned());
+    let credentials = Credentials { user, password: identity.operator_password(), ..credentials(config)? };
+    Ok(Asking::new(credentials, STATUS_TIMEOUT))
 }
 
 impl Joiner<'_> {

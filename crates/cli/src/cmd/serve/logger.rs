@@ -26,13 +26,16 @@ struct Counts {
 pub(super) struct Logger {
     lines: SyncSender<Vec<u8>>,
     counts: Arc<Counts>,
+    /// Begins each line.
+    prefix: Arc<str>,
 }
 
 impl Logger {
-    /// Starts the thread and routes `tracing` to it.
-    pub(super) fn install() -> io::Result<Logger> {
+    /// Starts the thread and routes `tracing` to it. The cores of a service write to one destination, so their lines name them.
+    pub(super) fn install(core: Option<u8>) -> io::Result<Logger> {
         let (lines, queue) = sync_channel(QUEUE_LINES);
-        let logger = Logger { lines, counts: Arc::default() };
+        let prefix = core.map_or_else(String::new, |number| format!("core {number}: ")).into();
+        let logger = Logger { lines, counts: Arc::default(), prefix };
         let (counts, writer) = (logger.counts.clone(), logger.clone());
         std::thread::Builder::new().name("stderr".to_owned()).spawn(move || write_lines(&queue, &counts))?;
         let level = std::env::var(LEVEL_VARIABLE).unwrap_or_default();
@@ -53,7 +56,8 @@ impl Logger {
         Ok(logger)
     }
 
-    fn enqueue(&self, line: Vec<u8>) {
+    fn enqueue(&self, line: &[u8]) {
+        let line = [self.prefix.as_bytes(), line].concat();
         self.counts.waiting.fetch_add(1, Ordering::Relaxed);
         if self.lines.try_send(line).is_err() {
             self.counts.waiting.fetch_sub(1, Ordering::Relaxed);
@@ -63,7 +67,7 @@ impl Logger {
 
     /// Writes the process's last line, and waits briefly for the queue to empty.
     pub(super) fn finish(&self, text: &str) {
-        self.enqueue(format!("{text}\n").into_bytes());
+        self.enqueue(format!("{text}\n").as_bytes());
         let began = Instant::now();
         while self.counts.waiting.load(Ordering::Relaxed) > 0 && began.elapsed() < FLUSH_LIMIT {
             std::thread::sleep(Duration::from_millis(1));
@@ -80,7 +84,7 @@ fn parse_filter(text: &str) -> Option<EnvFilter> {
 
 impl Write for Logger {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.enqueue(line.to_vec());
+        self.enqueue(line);
         Ok(line.len())
     }
 

@@ -15,12 +15,9 @@ use keypact_storage::FileDisk;
 use super::join::{self, Outcome};
 use super::{failure, first_start};
 use crate::config::Config;
-use crate::connect::Credentials;
 use crate::failure::Failure;
-use crate::probe::Asking;
 use crate::{cluster, health};
 
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The beginnings of the names of a node's files. Without `format` the rest counts as damaged, so an interrupted move is repeated.
 const NODE_FILES: [&str; 9] =
@@ -58,12 +55,8 @@ pub(super) fn run(mut config: Config, old: &Identity, is_stopped: &AtomicBool) -
 
 /// The catalog admits a replacement by its placements alone. This also requires the other replicas to be up and current.
 fn await_replicas(config: &Config, identity: &Identity, is_stopped: &AtomicBool) -> Result<bool, Failure> {
-    let credentials = Credentials {
-        user: Some(Identity::OPERATOR.to_owned()),
-        password: identity.operator_password(),
-        ..join::credentials(config)?
-    };
-    let (asking, began) = (Asking::new(credentials, ASK_TIMEOUT).observing(), Instant::now());
+    let asking = join::asking_as_operator(config, identity)?.observing();
+    let began = Instant::now();
     let mut logged = String::new();
     while !is_stopped.load(Ordering::Relaxed) {
         let mut answers = config.first_start.join.iter().filter_map(|address| asking.ask(address).ok());

@@ -280,7 +280,7 @@ impl<'a> Watch<'a> {
         let heard = answers.iter().map(|answer| answer.next_life(id)).max().unwrap_or(1);
         let incarnation = heard.max(place.member.incarnation + 1);
         let newest = super::newest_catalog(&answers);
-        let contacts: Vec<Member> = newest.into_iter().flat_map(|answer| &answer.nodes).map(member).collect();
+        let contacts: Vec<Member> = newest.map(Answer::members).unwrap_or_default();
         let next = Member { incarnation, ..place.member.clone() };
         cluster::put_remains_aside(&place)?;
         let site = newest.map(|answer| answer.site(id)).unwrap_or_default();
@@ -337,7 +337,7 @@ impl<'a> Watch<'a> {
         let Member { id, incarnation, .. } = self.fleet.place(index).member;
         let others =
             (0..self.fleet.places().len()).filter(|at| *at != index && self.fleet.pid(*at).is_some());
-        let addresses: Vec<String> = others.map(|at| self.fleet.place(at).member.resp.clone()).collect();
+        let addresses: Vec<String> = others.flat_map(|at| self.fleet.place(at).own_addresses()).collect();
         let answers = self.fleet.asking.clone().observing().ask_all(&addresses);
         let current: Vec<&Answer> = answers.iter().flatten().filter(|answer| !answer.is_removed()).collect();
         // A group's only replica may be on the removed node, and the catalog then lists it until its successor has the data.
@@ -355,7 +355,7 @@ impl<'a> Watch<'a> {
     /// Whoever belongs to the cluster and has no folder here may run elsewhere, or be lost: only people know.
     fn find_strangers(&mut self, answer: &Answer) {
         let now = Instant::now();
-        for member in &answer.nodes {
+        for member in answer.nodes.iter().filter(|member| !answer.is_further_core(member.id)) {
             let (id, resp) = (member.id, &member.resp);
             if self.fleet.places().any(|place| place.member.id == id) {
                 self.strangers.remove(&id);
@@ -395,15 +395,5 @@ impl<'a> Watch<'a> {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => note(format!("cannot move {}: {error}", place.folder.display())),
         }
-    }
-}
-
-fn member(told: &crate::probe::Member) -> Member {
-    Member {
-        id: told.id,
-        incarnation: told.incarnation,
-        resp: told.resp.clone(),
-        peer: told.peer.clone(),
-        http: told.http.clone(),
     }
 }

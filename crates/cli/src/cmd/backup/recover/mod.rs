@@ -73,8 +73,10 @@ impl Recover {
             survivors::install(&survivors, &excluded, &id)?;
             return self.announce(&survivors, Report { cluster_id: Some(id), ..Report::default() });
         }
-        let copies: Vec<Survivor> =
+        let mut copies: Vec<Survivor> =
             self.from.iter().map(|path| survivors[0].open_copy(path)).collect::<Result<_, _>>()?;
+        let cores = survivors.iter().chain(&copies).flat_map(Survivor::open_further_cores);
+        copies.extend(cores.collect::<Result<Vec<_>, _>>()?);
         let identities = survivors::identities(survivors.iter().chain(&copies))?;
         let warning = check_catalog(&survivors[0], &identities[0])?;
         let salvaged = read(survivors.iter().chain(&copies))?;

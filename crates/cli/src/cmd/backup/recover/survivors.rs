@@ -6,10 +6,10 @@ use keypact_server::{Identity, peek_identity};
 use keypact_storage::{Replacement, StorageError};
 
 use super::cluster_id;
-use crate::cluster;
 use crate::config::{self, Config};
 use crate::failure::Failure;
 use crate::output::note;
+use crate::{cluster, cores};
 
 pub(super) struct Survivor {
     /// `None` for a node that takes its settings from the environment.
@@ -47,6 +47,21 @@ impl Survivor {
     pub(super) fn open_copy(&self, path: &Path) -> Result<Survivor, Failure> {
         let data = Some(path.join("data")).filter(|data| Replacement::applies_to(data));
         Survivor::open((self.file.clone(), data.unwrap_or_else(|| path.to_owned())))
+    }
+
+    /// The other cores of its service. They supply data only, and join the new cluster as new nodes.
+    pub(super) fn open_further_cores(&self) -> impl Iterator<Item = Result<Survivor, Failure>> {
+        let directories =
+            cores::stored(&self.data).into_iter().map(|core| cores::directory(&self.data, core));
+        directories.map(|data| Survivor::open((self.file.clone(), data)))
+    }
+
+    fn archive_further_cores(&self, id: &str) -> std::io::Result<()> {
+        let archive = self.directory.archive(id);
+        for core in cores::stored(&self.data) {
+            std::fs::rename(cores::directory(&self.data, core), cores::directory(&archive, core))?;
+        }
+        [&archive, &self.data].into_iter().try_for_each(|path| std::fs::File::open(path)?.sync_all())
     }
 
     pub(super) fn config(&self) -> Result<Config, Failure> {
@@ -135,6 +150,7 @@ pub(super) fn install(survivors: &[Survivor], excluded: &[PathBuf], id: &str) ->
     let directories = || survivors.iter().map(|survivor| &survivor.directory);
     directories().try_for_each(|directory| directory.commit(id)).map_err(|error| failed(&error))?;
     directories().try_for_each(|directory| directory.install(id)).map_err(|error| failed(&error))?;
+    survivors.iter().try_for_each(|it| it.archive_further_cores(id)).map_err(|error| failed(&error))?;
     // `keypact up` starts every directory named node-N.
     for folder in excluded {
         let aside = folder.with_file_name(format!(

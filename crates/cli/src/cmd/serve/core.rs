@@ -1,0 +1,81 @@
+//! The process of one core, which a [supervisor](super::supervisor) has started.
+
+use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use keypact_server::Identity;
+use keypact_server::join::Token;
+
+use super::join;
+use crate::config::Config;
+use crate::failure::Failure;
+
+/// The exit code of a core that has accepted a client's `SHUTDOWN`, which ends the whole service.
+pub(super) const EXIT_SHUTDOWN: u8 = 10;
+/// The exit code of a surplus core that the cluster has drained and removed.
+pub(super) const EXIT_RETIRED: u8 = 11;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Which core of how many this process is. The count is the supervisor's, since the file may have changed after its start.
+#[derive(Clone, Copy)]
+pub(super) struct Slot {
+    pub(super) number: u8,
+    pub(super) count: u8,
+}
+
+impl FromStr for Slot {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Slot, &'static str> {
+        let parse = |number: &str| crate::config::parse_cores(number).ok();
+        let slot = |(number, count)| Some(Slot { number: parse(number)?, count: parse(count)? });
+        text.split_once('/').and_then(slot).ok_or("expected NUMBER/COUNT")
+    }
+}
+
+/// Waits until the first core has created or joined the cluster. Returns `None` if this process was stopped first.
+pub(super) fn await_first_core(config: &Config, is_stopped: &AtomicBool) -> Option<Identity> {
+    while !is_stopped.load(Ordering::Relaxed) {
+        // The first core reports any damage to that file.
+        if let Ok(Some(identity)) = keypact_server::peek_identity(&config.settings.folder) {
+            return Some(identity);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    None
+}
+
+/// Prepares a new core to join through the first, and waits until the catalog would recognize it as a core. Returns false if this
+/// process was stopped first.
+pub(super) fn await_admission(
+    config: &mut Config,
+    first: &Identity,
+    slot: Slot,
+    is_stopped: &AtomicBool,
+) -> Result<bool, Failure> {
+    config.options.join_token = Some(Token::of_member(first, &config.options));
+    // The service runs without this core meanwhile, so there is no reason to give up.
+    config.first_start.join_timeout_ms = u64::MAX;
+    let asking = join::asking_as_operator(config, first)?;
+    let mut logged = String::new();
+    while !is_stopped.load(Ordering::Relaxed) {
+        let reason = match asking.ask(&config.first_start.join[0]) {
+            Ok(answer) if answer.core(first.node).is_some_and(|core| core.count == slot.count) => {
+                return Ok(true);
+            }
+            Ok(answer) => answer.not_ready.unwrap_or_else(|| {
+                "the catalog has yet to record the cores; that needs a quorum, and all nodes upgraded"
+                    .to_owned()
+            }),
+            Err(error) => format!("core 1 does not answer: {error}"),
+        };
+        if reason != logged {
+            tracing::info!(reason, "waiting to join");
+            logged = reason;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(false)
+}
