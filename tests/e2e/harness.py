@@ -167,10 +167,20 @@ class Node:
             self.process.wait()
 
     def pause(self):
-        self.process.send_signal(signal.SIGSTOP)
+        self.signal_all(signal.SIGSTOP)
 
     def resume(self):
-        self.process.send_signal(signal.SIGCONT)
+        self.signal_all(signal.SIGCONT)
+
+    def cores(self):
+        """The process ids of its cores, if it has several."""
+        listed = subprocess.run(["pgrep", "-P", str(self.process.pid)], capture_output=True, text=True)
+        return list(map(int, listed.stdout.split()))
+
+    def signal_all(self, number):
+        self.process.send_signal(number)
+        for core in self.cores():
+            os.kill(core, number)
 
     def connect(self, timeout=30):
         connection = Connection(self.host, self.port, timeout)
@@ -228,10 +238,11 @@ class Node:
 class Cluster:
     """Nodes made by `keypact init`, on loopback or in the namespaces of a `network.Network`."""
 
-    def __init__(self, directory, size=3, *, binary=BINARY, env=None, init=(), network=None, **settings):
-        first = free_port(size + 2)
+    def __init__(self, directory, size=3, *, binary=BINARY, env=None, init=(), network=None, port=None, **settings):
+        """In a network, all nodes can have the same `port`."""
+        first = port or free_port(size + 2)
         ids = range(1, size + 1)
-        addresses = [f"{network.add(n) if network else '127.0.0.1'}:{first + n - 1}" for n in ids]
+        addresses = [f"{network.add(n) if network else '127.0.0.1'}:{port or first + n - 1}" for n in ids]
         keypact("init", "--nodes", ",".join(addresses), "--out", directory, *init, binary=binary)
         self.directory = directory
         self.nodes = [Node(directory / f"node-{n}", binary, env, network.enter(n) if network else ()) for n in ids]

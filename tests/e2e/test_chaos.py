@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import random
+import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -177,6 +178,9 @@ def inject(fault, target, cluster, network, etcd=None):
         network.partition([target], [etcd])
         time.sleep(5)
         network.heal()
+    elif fault == "kill a core":
+        os.kill(random.choice(target.cores()), signal.SIGKILL)
+        target.wait_ready()
     elif fault == "pause":
         target.pause()
         time.sleep(3)
@@ -228,6 +232,13 @@ def test_contracts_hold_on_nine_nodes(network, make_cluster):
     run(cluster, network, NODE_FAULTS + LINK_FAULTS, target_sets=[voters, others])
     assert [member["node"] for member in voters[0].group("catalog")["members"]] == [node.id for node in voters]
     others[-1].cli("verify")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600 * ROUNDS)
+def test_contracts_hold_on_three_hosts_of_four_cores(network, make_cluster):
+    cluster = make_cluster(3, network=network, port=7001, cores=4, **SETTINGS)
+    run(cluster, network, [*NODE_FAULTS, *LINK_FAULTS, "kill a core", "kill a core"])
 
 
 @pytest.mark.parametrize(

@@ -58,6 +58,8 @@ def test_regions_come_from_the_machines_and_are_the_only_strict_spread():
         ({"replicas": 5}, "replicas"),
         ({"maxmemory": "1 lot"}, "maxmemory"),
         ({"maxmemory": "2gb"}, "at least 3328Mi"),
+        ({"cores": 4}, "at least 2560Mi"),
+        ({"settings": {"cores": 2}}, "instead of settings.cores"),
         ({"settings": {"password": "x"}}, "password"),
         ({"standby": {"enabled": True}}, "needs standby.target"),
         ({"backup": {"target": "/backups"}}, "target"),
@@ -144,6 +146,13 @@ def test_one_pod_is_a_cluster_that_can_grow(start_pods):
     assert_may_stop(first)
     pods = start_pods(render("one", {"size": 3, "clusterDomain": ""}), "one")
     assert [pod("INCR", "n") for pod in pods] == [2, 3, 4]
+
+
+def test_pods_with_two_cores_form_a_cluster_of_six_nodes(start_pods):
+    pods = start_pods(render("wide", {"cores": 2, "clusterDomain": ""}), "wide")
+    assert [pod("INCR", "n") for pod in pods] == [1, 2, 3]
+    wait_for(lambda: len(json.loads(pods[0]("KEYPACT", "STATUS"))["cores"]) == 6, "all cores")
+    assert_may_stop(pods[0])
 
 
 def test_an_application_reaches_the_cluster_through_its_sidecar(start_pods, network, tmp_path):
