@@ -33,7 +33,13 @@ def test_a_keyspace_limit_is_shared_by_partitions_on_different_nodes(shared_clus
     assert node("SET", "log:b", VALUE * 8) == "OK"
     wait_for(lambda: node("SET", "log:c", 1).startswith("OOM"), "the third partition to refuse writes")
     assert node("KEYSPACE", "ALTER", "log", "EVICTION", "allkeys-lru") == "OK"
-    wait_for(lambda: node("EXISTS", *(f"log:a{n}" for n in range(45))) < 45, "the largest partition to evict")
+
+    def largest_partition_has_evicted():
+        # A partition takes over from one that is slow to evict. If `log:b` went that way, the limit must be exceeded again.
+        node("SET", "log:b", VALUE * 8, "NX")
+        return node("EXISTS", *(f"log:a{n}" for n in range(45))) < 45
+
+    wait_for(largest_partition_has_evicted, "the largest partition to evict")
     wait_for(lambda: node("SET", "log:c", 1) == "OK")
 
 
