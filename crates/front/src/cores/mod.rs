@@ -1,7 +1,7 @@
 //! What makes the cores of one service behave as one server (`docs/decisions/0143-one-node-per-core.md`).
 //!
-//! Each core sends its [`State`] to its *siblings* once a second, and whenever its data has grown or shrunk by a step. From the same
-//! figures they all compute their shares of the [memory]. The state also has the assignments of `CONFIG SET`, so a core that restarts
+//! Each core sends its state to its *siblings* once a second, and whenever its data has grown or shrunk by a step. From the same
+//! figures they all compute their shares of the memory. The state also has the assignments of `CONFIG SET`, so a core that restarts
 //! gets them back. A node without the setting `cores` has no siblings, and keeps all of the memory.
 
 mod memory;
