@@ -10,7 +10,10 @@ permissions:
 
 jobs:
   build:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     container:
       # The packages need the glibc of the system that builds them, and the image gets its libraries.
@@ -46,7 +49,7 @@ jobs:
 
       - uses: actions/upload-artifact@v4
         with:
-          name: packages
+          name: packages-${{ matrix.runner }}
           path: target/distrib
           if-no-files-found: error
 
@@ -59,12 +62,15 @@ jobs:
     steps:
       - uses: actions/download-artifact@v5
         with:
-          name: packages
+          pattern: packages-*
 
       - name: Create the draft release
         env:
           GH_REPO: ${{ github.repository }}
           GH_TOKEN: ${{ github.token }}
         run: |
+          cat packages-*/SHA256SUMS > SHA256SUMS
+          mv packages-*/keypact* .
+          rm -r packages-*
           sha256sum --check --strict SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes --title "Keypact ${GITHUB_REF_NAME#v}" ./*

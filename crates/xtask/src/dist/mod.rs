@@ -46,7 +46,8 @@ Examples:
   cargo xtask dist
   cargo xtask dist --binary target/release/keypact --compression 1
 
-It needs Debian, and names any package that is missing. Files get the time of SOURCE_DATE_EPOCH, or else of the last commit.";
+It packages for this machine's architecture, x86-64 or ARM64. It needs Debian, and names any package that is missing.
+Files get the time of SOURCE_DATE_EPOCH, or else of the last commit.";
 
 /// What to package, and where.
 #[derive(Args)]
@@ -104,6 +105,7 @@ pub(crate) fn build(repository: &Repository, options: &Options) -> Result<PathBu
     };
     check_version(repository, &binary)?;
     let platform = Platform::of(repository, &binary)?;
+    check_native(&platform)?;
     let scratch = Scratch(out.join(format!(".incomplete-{}", std::process::id())));
     let job = Job { repository, binary, platform, epoch_s, compression: options.compression, scratch };
     let mut names = Vec::new();
@@ -189,6 +191,17 @@ fn check_tools() -> Result<(), Failure> {
     none_found(
         missing.map(|(name, package)| format!("{name} is missing: apt-get install {package}")).collect(),
     )
+}
+
+/// The image and the Debian package's dependencies come from this machine's libraries, so an emulated binary would get the wrong ones.
+fn check_native(platform: &Platform) -> Result<(), Failure> {
+    let architecture = platform.architecture.linux;
+    if architecture != std::env::consts::ARCH {
+        return Err(Failure::found(format!(
+            "the binary is for {architecture}: package it on such a machine"
+        )));
+    }
+    Ok(())
 }
 
 /// The units and the manual come from this checkout, so the binary must have its version.

@@ -17,7 +17,7 @@ pub(super) fn units(context: &Context) -> Result<Vec<Unit>, Failure> {
     let files = collect(context, "not long", "::")?;
     let plain = files.iter().map(|file| unit(file, false, None));
     let threaded = files.iter().map(|file| unit(file, false, Some("2")));
-    let tests = collect(context, "long and not long(separately=True)", "[")?;
+    let tests = collect(context, "long and not long(separately=True) and not arm", "[")?;
     let cases = collect(context, "long(separately=True)", "\n")?;
     let long = interleave(vec![tests, cases]).iter().map(|test| unit(test, true, None)).collect();
     Ok(interleave(vec![plain.chain(threaded).collect(), long]))

@@ -15,6 +15,7 @@ mod install;
 mod ledger;
 mod long;
 mod patterns;
+mod platforms;
 mod programs;
 mod purity;
 mod schedule;
@@ -199,6 +200,11 @@ const STEPS: &[Step] = &[
         name: "install",
         about: "the crates can be packaged; with --long, installed binaries and the packages of a release serve",
         units: Several(install::units),
+    },
+    Step {
+        name: "platforms",
+        about: "with --long, an ARM64 build serves beside native nodes under qemu, and the workspace compiles for macOS",
+        units: Several(platforms::units),
     },
     Step {
         name: "fuzz",
