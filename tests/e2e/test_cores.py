@@ -212,6 +212,23 @@ def test_cores_are_raised_and_lowered_while_all_kinds_of_clients_are_served(make
     first.cli("verify")
 
 
+def test_a_surplus_core_that_was_down_at_its_removal_is_erased(make_services, tmp_path):
+    services = make_services(3, init=["--cores", 2, "--partitions", 2]).nodes
+    first = services[0]
+    wait_for(lambda: lanes(first, "default") == [[1] * 3, [2] * 3], "two lanes")
+    assert first("SET", "kept", 1) == "OK"
+    assert first.stop() == 0
+    (first.data / "core-2").rename(tmp_path / "core-2")
+    first.configure(cores=1)
+    first.start().wait_ready()
+    wait_for(lambda: len(first.status()["nodes"]) == 5, "the second core to be removed", 60)
+    assert first.stop() == 0
+    (tmp_path / "core-2").rename(first.data / "core-2")
+    first.start().wait_ready()
+    wait_for(lambda: not (first.data / "core-2").exists(), "core 2 to be erased", 60)
+    assert call(services, "GET", "kept") == b"1"
+
+
 def test_a_lost_host_is_replaced_and_a_lone_survivor_recovers_the_data_of_all_its_cores(make_services):
     cluster = make_services(3, init=["--cores", 2])
     first, second, lost = cluster.nodes

@@ -198,6 +198,10 @@ impl Serve {
                 "{} belongs to another cluster than core 1: move it away",
                 config.settings.folder.display()
             ))),
+            Some(identity) if slot.number > slot.count => {
+                core::watch_for_removal(config, &identity)?;
+                Ok(Some(identity))
+            }
             None if core::await_admission(config, &first, slot, is_signalled)? => {
                 first_start::run(config, None, is_signalled)
             }

@@ -10,6 +10,7 @@ use keypact_server::join::Token;
 use super::join;
 use crate::config::Config;
 use crate::failure::Failure;
+use crate::probe::{Answer, Asking};
 
 /// The exit code of a core that has accepted a client's `SHUTDOWN`, which ends the whole service.
 pub(super) const EXIT_SHUTDOWN: u8 = 10;
@@ -17,6 +18,7 @@ pub(super) const EXIT_SHUTDOWN: u8 = 10;
 pub(super) const EXIT_RETIRED: u8 = 11;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Which core of how many this process is. The count is the supervisor's, since the file may have changed after its start.
 #[derive(Clone, Copy)]
@@ -78,4 +80,35 @@ pub(super) fn await_admission(
         std::thread::sleep(POLL_INTERVAL);
     }
     Ok(false)
+}
+
+/// Ends this surplus core once the first core reports its removal. A core that was down at that moment never learns of it by itself,
+/// because its peers refuse it.
+pub(super) fn watch_for_removal(config: &Config, own: &Identity) -> Result<(), Failure> {
+    let asking = join::asking_as_operator(config, own)?.observing();
+    let (first_address, node, incarnation) = (config.first_start.join[0].clone(), own.node, own.incarnation);
+    let watch = move || {
+        loop {
+            std::thread::sleep(REMOVAL_POLL_INTERVAL);
+            if asking.ask(&first_address).is_ok_and(|first| has_left(&asking, &first, node, incarnation)) {
+                std::process::exit(EXIT_RETIRED.into());
+            }
+        }
+    };
+    let started = std::thread::Builder::new().name("removal".to_owned()).spawn(watch);
+    started.map(drop).map_err(|error| Failure::cannot(format!("cannot watch for a removal: {error}")))
+}
+
+/// Whether the node was removed, and no partition still needs its data or its vote. An operator may have removed it before it was drained.
+fn has_left(asking: &Asking, first: &Answer, node: u64, incarnation: u64) -> bool {
+    // A node that is still starting knows no keyspace.
+    let Some(layout) = first.layout.as_ref().filter(|layout| layout.keyspaces.len() > 1) else {
+        return false;
+    };
+    let holds_data = layout
+        .partitions()
+        .any(|(_, _, partition)| partition.active.contains(&node) || partition.leaving.contains(&node));
+    let is_released =
+        |answer: &Result<Answer, String>| answer.as_ref().is_ok_and(|it| !it.needs(node, incarnation));
+    first.is_gone(node, incarnation) && !holds_data && asking.ask_cluster(first).values().all(is_released)
 }
