@@ -86,7 +86,8 @@ pub(super) fn await_admission(
 /// because its peers refuse it.
 pub(super) fn watch_for_removal(config: &Config, own: &Identity) -> Result<(), Failure> {
     let asking = join::asking_as_operator(config, own)?.observing();
-    let (first_address, node, incarnation) = (config.first_start.join[0].clone(), own.node, own.incarnation);
+    let first_address = config.first_start.join[0].clone();
+    let (node, incarnation) = (own.node, own.incarnation);
     let watch = move || {
         loop {
             std::thread::sleep(REMOVAL_POLL_INTERVAL);
