@@ -14,12 +14,17 @@ from network import Network
 os.environ["KEYPACT_CONTEXTS_FILE"] = os.devnull
 os.environ.pop("KEYPACT_CONTEXT", None)
 
+# A new node fills one log segment with zeros. At the default size, the disk would limit the speed of the short tests.
+SHORT_TEST_SEGMENT_BYTES = 16 << 20
+
 
 @contextmanager
-def cluster_factory(tmp_path_factory):
+def cluster_factory(tmp_path_factory, is_long=False):
     with ExitStack() as cleanup:
 
-        def make(size=3, *, start=True, **options):
+        def make(size=3, *, start=True, default_segments=is_long, **options):
+            if not default_segments:
+                options.setdefault("segment_bytes", SHORT_TEST_SEGMENT_BYTES)
             directory = tmp_path_factory.mktemp("cluster")
             cleanup.callback(shutil.rmtree, directory)
             cluster = Cluster(directory, size, **options)
@@ -38,9 +43,9 @@ def contexts_file(tmp_path_factory, monkeypatch):
 
 
 @pytest.fixture
-def make_cluster(tmp_path_factory):
-    """`make_cluster(size, start=True, env=, init=, network=, binary=, setting=value ...)`."""
-    with cluster_factory(tmp_path_factory) as make:
+def make_cluster(request, tmp_path_factory):
+    """`make_cluster(size, start=True, default_segments=, env=, init=, network=, binary=, setting=value ...)`."""
+    with cluster_factory(tmp_path_factory, is_long=bool(request.node.get_closest_marker("long"))) as make:
         yield make
 
 

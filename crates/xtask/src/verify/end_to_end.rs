@@ -10,8 +10,8 @@ use crate::process::{Failure, Task};
 /// I/O threads, and one for each long test. A test that is marked `long(separately=True)` has one for each of its cases.
 pub(super) fn units(context: &Context) -> Result<Vec<Unit>, Failure> {
     if !context.long {
-        // Most of a test's time is spent waiting for timeouts, so two files run at once.
-        let arguments = ["tests/e2e", "--durations=10", "-n", "2", "--dist=loadfile"];
+        // Most of a test's time is spent waiting for timeouts, so four files run at once.
+        let arguments = ["tests/e2e", "--durations=10", "-n", "4", "--dist=loadfile"];
         return Ok(vec![Unit::new("e2e", move |context| run(pytest(context, false)?.arguments(arguments)))]);
     }
     let files = collect(context, "not long", "::")?;

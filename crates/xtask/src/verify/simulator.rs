@@ -93,7 +93,9 @@ impl<'a> Simulator<'a> {
     /// Returns the violation of the lowest seed from `first` on that catches an injected bug. Fails if that seed also fails
     /// without the bug, because it has then found a real fault, and shows nothing about the injected one.
     pub(super) fn catch(&self, plant: &Listed, first: u64) -> Result<Violation, Failure> {
-        for seeds in batches(first..first + PLANT_SEEDS, PLANT_BATCH) {
+        // A recorded seed usually catches the bug. In a batch, the other threads would meanwhile run further seeds in vain.
+        let further = batches(first + 1..first + PLANT_SEEDS, PLANT_BATCH);
+        for seeds in std::iter::once(first..first + 1).chain(further) {
             let violations = self.report("--plant", &plant.name, &seeds)?.violations;
             if let Some(violation) = violations.into_iter().min_by_key(|violation| violation.seed) {
                 let control = self.sweep(&plant.scenario, violation.seed..violation.seed + 1);
@@ -163,7 +165,7 @@ mod tests {
             )
         };
         let two = r#"{"seed":108,"property":"p","command":"d"},{"seed":107,"property":"p","command":"c"}"#;
-        let call = "sim --plant bug --json --seeds 105..205";
+        let call = "sim --plant bug --json --seeds 106..206";
         let rows = [
             (
                 format!("if [ \"$*\" = '{call}' ]; then {}; fi; {}", print(two, 1, 1), print("", 1, 0)),

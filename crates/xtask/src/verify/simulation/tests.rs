@@ -5,8 +5,8 @@ use crate::verify::ledger::Ledger;
 use crate::verify::scratch::Scratch;
 use crate::verify::seeds::{PLANTS_FILE, SCENARIOS_FILE};
 
-/// A body with which only the runs with an injected bug fail.
-const CATCHES: &str = "[ $2 != --plant ] || violate";
+/// A body with which only the runs with an injected bug fail, at the third seed of the search.
+const CATCHES: &str = "[ $2 != --plant ] || is_one_seed || violate 1";
 
 /// A script whose `body` may set the coverage counters `rare` and `pair`, `undecided`, `hash` and `violations`.
 fn context<'a>(scratch: &'a Scratch, long: bool, body: &str) -> Context<'a> {
@@ -16,7 +16,8 @@ fn context<'a>(scratch: &'a Scratch, long: bool, body: &str) -> Context<'a> {
 esac
 echo "$3 $seeds" >>target/calls
 rare=1 pair=1 undecided=0 hash=aa violations=
-violate() { violations="{\"seed\":$((${seeds%..*} + 2)),\"property\":\"p\",\"command\":\"c\"}"; }
+violate() { violations="{\"seed\":$((${seeds%..*} + ${1:-0})),\"property\":\"p\",\"command\":\"c\"}"; }
+is_one_seed() { [ $((${seeds#*..} - ${seeds%..*})) = 1 ]; }
 BODY
 echo "{\"violations\":[$violations],\"sometimes\":{\"rare\":$rare,\"pair:a+b\":$pair},
 \"histories_undecided\":$undecided,\"trace_hash\":\"$hash\"}"
@@ -54,7 +55,7 @@ fn the_gate_runs_its_seeds_and_more_only_for_a_missing_counter() {
         ("[ $seeds = 120..130 ] || rare=0", "30 seeds, 1 of 1 pairs of features", 3),
         ("rare=0", "FAILED `rare` never happened in 50 seeds", 5),
         ("undecided=1", "FAILED 1 histories of 10 seeds were too hard to judge", 1),
-        ("violate", "FAILED seed 102: p; c", 1),
+        ("violate 2", "FAILED seed 102: p; c", 1),
     ];
     let scratch = scratch();
     for (body, expected, rounds) in rows {
@@ -124,12 +125,18 @@ fn the_search_for_a_bug_starts_at_its_recorded_seed() {
     let gate = context(&scratch, false, CATCHES);
     let (summary, calls) = run(&gate, &plants(&gate).unwrap(), "");
     assert_eq!(summary, "attempt 3, seed 3: p; c");
-    assert_eq!(calls, ["old 40..140", "raft 42..43", "new 1..101", "swarm 3..4"]);
+    assert_eq!(calls, ["old 40..41", "old 41..141", "raft 42..43", "new 1..2", "new 2..102", "swarm 3..4"]);
+    let gate = context(&scratch, false, "[ $2 != --plant ] || violate");
+    assert_eq!(run(&gate, &plants(&gate).unwrap(), "old").1, ["old 40..41", "raft 40..41"]);
     let long = context(&scratch, true, CATCHES);
     let first = long.sources.fresh_seed();
     assert_eq!(
         run(&long, &plants(&long).unwrap(), "old").1,
-        [format!("old {first}..{}", first + 100), format!("raft {}..{}", first + 2, first + 3)]
+        [("old", 0, 1), ("old", 1, 101), ("raft", 2, 3)].map(|(name, start, end)| format!(
+            "{name} {}..{}",
+            first + start,
+            first + end
+        ))
     );
 }
 
@@ -144,7 +151,7 @@ fn rewriting_records_the_catching_seeds() {
     };
     assert_eq!(rewrite(CATCHES, &["typo".into()]), (false, "gone 9, old 40".into()));
     assert_eq!(rewrite(CATCHES, &["swarm".into()]), (true, "new 3, old 40".into()));
-    assert_eq!(rewrite("[ $3 != old ] || violate", &[]), (false, "new 3, old 42".into()));
+    assert_eq!(rewrite("[ $3 != old ] || is_one_seed || violate 1", &[]), (false, "new 3, old 42".into()));
 }
 
 #[test]
