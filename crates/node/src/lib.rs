@@ -49,6 +49,7 @@ mod node;
 mod notices;
 mod outbox;
 mod overlay;
+mod pacing;
 mod peers;
 mod plant;
 mod progress;

@@ -14,6 +14,7 @@ use super::lease::Rounds;
 use super::membership::{Active, GROUP_MAX};
 use super::read::PendingRead;
 use super::replication::Progress;
+use super::shared_pacing::SharedPacing;
 use super::{Raft, Record, State, StepDown, Timer};
 
 /// The volatile state of a leader, created at each election.
@@ -28,6 +29,7 @@ pub(super) struct Leader {
     pub(super) appended_bytes: u64,
     /// Decides whether new entries wait to be batched.
     pub(super) group_commit: GroupCommit,
+    pub(super) shared_pacing: SharedPacing,
     /// When [`Timer::Gather`] ends the batching delay of new entries; `u64::MAX` if the timer is not set.
     pub(super) gather_due_ns: u64,
     /// See [`Raft::log_may_wait`].
@@ -109,6 +111,7 @@ impl Raft {
             peers,
             appended_bytes: 0,
             group_commit: GroupCommit::default(),
+            shared_pacing: SharedPacing::default(),
             gather_due_ns: u64::MAX,
             log_may_wait: false,
             rounds: Rounds::new(),

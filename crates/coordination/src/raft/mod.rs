@@ -63,6 +63,7 @@ mod record;
 mod recovery;
 mod replication;
 mod rng;
+mod shared_pacing;
 mod snapshot;
 mod stall;
 mod status;
@@ -225,7 +226,7 @@ impl Protocol for Raft {
             Input::Timer(Timer::Election) => self.on_election_timer(context.now_ns, out),
             Input::Timer(Timer::Heartbeat) => self.on_heartbeat_timer(context.now_ns, out),
             // The following flush sends the delayed entries.
-            Input::Timer(Timer::Gather) => self.forget_gather_timer(),
+            Input::Timer(Timer::Gather) => self.on_gather_timer(context.now_ns),
             Input::Durable(lsn) => self.on_durable(lsn, context, out),
             Input::Unreachable(peer) => self.on_unreachable(peer, context.now_ns, out),
             Input::Snapshot(input) => self.on_snapshot_input(input, context.now_ns, out),

@@ -19,6 +19,7 @@ use keypact_log::{Outgoing, Position, Tail};
 use keypact_protocol::{NodeId, Sink, SnapshotRead};
 
 use super::distance::split_round;
+use super::leader::Leader;
 use super::membership::Active;
 use super::{AppendOutcome, Body, Config, Member, Raft, Seat, State, Timer};
 
@@ -46,6 +47,15 @@ enum Need {
     /// The commit does not need this peer, and a quorum has been sent everything. Sending to it now delays no
     /// other append.
     SpareWhenIdle,
+}
+
+/// The delay of new entries for all peers, in one flush.
+#[derive(Clone, Copy, Debug, Default)]
+struct Batching {
+    /// The end of group commit's wait, or 0.
+    until_ns: u64,
+    /// Entries need not wait for the acknowledgement of earlier ones.
+    overlaps: bool,
 }
 
 /// An unacknowledged append.
@@ -79,7 +89,7 @@ pub(super) struct Progress {
     sent_ns: u64,
     /// When the peer last acknowledged an in-flight append.
     progressed_ns: u64,
-    /// The value of [`super::leader::Leader::appended_bytes`] when the peer was last sent the end of the log;
+    /// The value of [`Leader::appended_bytes`] when the peer was last sent the end of the log;
     /// `None` while it is catching up.
     sent_all_at: Option<u64>,
     /// When the outstanding probe was sent, if there is one.
@@ -93,6 +103,10 @@ pub(super) struct Progress {
     /// The number of consecutive heartbeats for which the peer has lacked entries and acknowledged nothing.
     unacknowledged: u64,
     is_stalled: bool,
+    /// The time that the last acknowledged append took, until the host has read it.
+    pub(super) acknowledgement_ns: Option<u64>,
+    /// Peers with a higher one form the quorum. It is 0 without [shared pacing](super::shared_pacing).
+    pub(super) preference: u32,
     /// The snapshot transfer to this peer, in the `Snapshot` state.
     pub(super) outgoing: Option<Outgoing>,
 }
@@ -120,6 +134,8 @@ impl Progress {
             promised_ms: 0,
             unacknowledged: 0,
             is_stalled: false,
+            acknowledgement_ns: None,
+            preference: 0,
             outgoing: None,
         }
     }
@@ -158,6 +174,14 @@ impl Progress {
 
     pub(super) fn is_stalled(&self) -> bool {
         self.is_stalled
+    }
+
+    /// Whether the peer would acknowledge new entries promptly: its log matches, and no append that it has
+    /// yet to acknowledge was committed without it.
+    #[inline]
+    pub(super) fn keeps_up(&self, commit: u64) -> bool {
+        self.state == ProgressState::Replicate
+            && self.inflight.front().is_none_or(|oldest| oldest.last_index > commit)
     }
 
     /// The number of entries that the leader had one heartbeat ago and the peer still lacks.
@@ -269,6 +293,7 @@ impl Progress {
                     self.inflight.pop_front();
                     self.inflight_bytes -= first.bytes;
                     self.progressed_ns = now_ns;
+                    self.acknowledgement_ns = Some(now_ns.saturating_sub(first.sent_ns));
                 }
             }
             ProgressState::Snapshot => {}
@@ -300,34 +325,38 @@ impl Progress {
         }
     }
 
+    /// The size of the entries that wait for batching. `None` if they must not wait, because the peer is
+    /// catching up or they fill half an append.
+    fn delayable_bytes(&self, appended_bytes: u64, config: &Config) -> Option<u64> {
+        Some(appended_bytes - self.sent_all_at?).filter(|bytes| *bytes < config.max_append_bytes as u64 / 2)
+    }
+
     /// The deadline until which new entries for this peer are delayed for batching; `None` to send now.
     ///
-    /// There is no delay if the peer is catching up or half an append's worth of bytes is waiting. Otherwise
-    /// entries wait while an append is unacknowledged (Nagle's algorithm) unless rounds overlap, until
-    /// `batch_ns`, and for a spare peer after every append.
+    /// Entries wait while an append is unacknowledged (Nagle's algorithm) unless rounds overlap, until group
+    /// commit's batch is complete, and for a spare peer after every append.
     ///
     /// While the quorum is idle, three quarters of a spare peer's time or bytes suffice. Otherwise its large
     /// append would usually coincide with the next one that a commit needs.
     fn gathers_until(
         &self,
         need: Need,
-        appended_bytes: u64,
-        (batch_ns, overlaps): (u64, bool),
+        waiting_bytes: u64,
+        batching: Batching,
         now_ns: u64,
         config: &Config,
     ) -> Option<u64> {
-        let waiting_bytes = appended_bytes - self.sent_all_at?;
         let most_bytes = config.max_append_bytes as u64 / 2;
         let after_ns = |wait_ns: u64| self.sent_ns.saturating_add(wait_ns);
         let is_soon_due =
             waiting_bytes >= most_bytes / 4 * 3 || now_ns >= after_ns(config.spare_ns() / 4 * 3);
-        if waiting_bytes >= most_bytes || (need == Need::SpareWhenIdle && is_soon_due) {
+        if need == Need::SpareWhenIdle && is_soon_due {
             return None;
         }
         let unanswered_ns =
-            if self.inflight.is_empty() || overlaps { 0 } else { after_ns(config.gather_ns()) };
+            if self.inflight.is_empty() || batching.overlaps { 0 } else { after_ns(config.gather_ns()) };
         let spare_ns = if need == Need::Required { 0 } else { after_ns(config.spare_ns()) };
-        Some(unanswered_ns.max(spare_ns).max(batch_ns)).filter(|until_ns| *until_ns > now_ns)
+        Some(unanswered_ns.max(spare_ns).max(batching.until_ns)).filter(|until_ns| *until_ns > now_ns)
     }
 
     /// Records that an append ending at `last_index` was sent. While replicating, `next` advances
@@ -404,6 +433,35 @@ pub(super) fn resume_after(tail: &Tail, prev_index: u64, hint_term: u64, hint_in
     if low > floor && tail.term_at(low - 1) != Some(hint_term) { floor } else { low }
 }
 
+impl Leader {
+    #[inline]
+    fn batching(&mut self, last_index: u64, now_ns: u64, config: &Config) -> Batching {
+        if self.shared_pacing.is_on() {
+            return Batching::default();
+        }
+        let until_ns = self.group_commit.waits_until(last_index, now_ns, config.gather_ns()).unwrap_or(0);
+        Batching { until_ns, overlaps: self.group_commit.overlaps() }
+    }
+
+    /// The time for which the timer must be set to send the new entries of `peers[at]`; `None` to send now.
+    #[inline]
+    fn delay_until(
+        &mut self,
+        at: usize,
+        need: Need,
+        batching: Batching,
+        now_ns: u64,
+        config: &Config,
+    ) -> Option<u64> {
+        let peer = &self.peers[at];
+        let waiting_bytes = peer.delayable_bytes(self.appended_bytes, config)?;
+        if self.shared_pacing.is_on() && need != Need::Required {
+            return self.shared_pacing.spares_wait_until(now_ns, config.spare_ns());
+        }
+        peer.gathers_until(need, waiting_bytes, batching, now_ns, config)
+    }
+}
+
 impl Raft {
     /// Handles the reply to an append. A match may advance the commit index, and a conflict moves the peer's
     /// next index back.
@@ -448,9 +506,10 @@ impl Raft {
         let config = &self.config;
         let (has_spares, max_inflight) = (self.distances.has_spares(config), self.distances.window(config));
         self.shared_index = leader.peers.iter().map(Progress::matched).min().unwrap_or(last.index);
-        let batch_ns = leader.group_commit.waits_until(last.index, now_ns, config.gather_ns()).unwrap_or(0);
-        let batch = (batch_ns, leader.group_commit.overlaps());
-        let is_idle = has_spares && sent_index(&self.active, last.index, &leader.peers) == last.index;
+        let batching = leader.batching(last.index, now_ns, config);
+        let is_idle = has_spares
+            && !leader.shared_pacing.is_on()
+            && sent_index(&self.active, last.index, &leader.peers) == last.index;
         let spare = if is_idle { Need::SpareWhenIdle } else { Need::Spare };
         let mut due_ns = u64::MAX;
         for at in 0..leader.peers.len() {
@@ -459,17 +518,17 @@ impl Raft {
             }
             let is_spare = has_spares && is_spare(&self.active, last.index, &leader.peers, at);
             let need = if is_spare { spare } else { Need::Required };
-            let peer = &mut leader.peers[at];
             for _ in 0..FRAMES_PER_FLUSH {
+                let peer = &leader.peers[at];
                 if peer.next > last.index || !peer.may_send(max_inflight, config.max_inflight_bytes) {
                     break;
                 }
-                if let Some(until_ns) = peer.gathers_until(need, leader.appended_bytes, batch, now_ns, config)
-                {
+                if let Some(until_ns) = leader.delay_until(at, need, batching, now_ns, config) {
                     due_ns = due_ns.min(until_ns);
                     self.counters.appends_gathered += 1;
                     break;
                 }
+                let peer = &mut leader.peers[at];
                 if peer.next <= base.index && self.checkpoint.index < base.index {
                     // The peer needs evicted entries that no checkpoint covers yet.
                     self.counters.forgotten_needed += u64::from(!self.checkpoint.wanted);
@@ -499,9 +558,18 @@ impl Raft {
                 peer.sent_all_at = (last_index == last.index).then_some(leader.appended_bytes);
             }
         }
+        self.end_appends(due_ns, out);
+    }
+
+    /// Follows [`Raft::flush_appends`], which has delayed entries until `due_ns`.
+    #[inline]
+    fn end_appends(&mut self, due_ns: u64, out: &mut impl Sink<Raft>) {
+        let State::Leader(leader) = &mut self.state else { return };
+        let (last_index, durable_index) = (self.tail.last().index, self.tail.durable_index());
+        leader.shared_pacing.end_flush();
         leader.log_may_wait = due_ns < u64::MAX && {
-            let sent_index = sent_index(&self.active, last.index, &leader.peers);
-            sent_index < last.index && sent_index <= self.tail.durable_index()
+            let sent_index = sent_index(&self.active, last_index, &leader.peers);
+            sent_index < last_index && sent_index <= durable_index
         };
         // An acknowledgement usually arrives before the timer fires, so reset it only for an earlier
         // deadline.
@@ -525,10 +593,11 @@ impl Raft {
         }
     }
 
-    /// Records that [`Timer::Gather`] is no longer set.
-    pub(super) fn forget_gather_timer(&mut self) {
+    /// Records that [`Timer::Gather`] has fired.
+    pub(super) fn on_gather_timer(&mut self, now_ns: u64) {
         if let State::Leader(leader) = &mut self.state {
             leader.gather_due_ns = u64::MAX;
+            leader.shared_pacing.on_timer(now_ns);
         }
     }
 
@@ -557,12 +626,11 @@ fn sent_index(active: &Active, last_index: u64, peers: &[Progress]) -> u64 {
     index
 }
 
-/// Whether the leader and the peers ahead of `peers[at]` form a quorum without it. Ties go to the earlier
-/// peer, so that equal peers do not alternate.
+/// Whether the leader and the peers that are preferred to `peers[at]`, or else ahead of it, form a quorum
+/// without it. Ties go to the earlier peer, so that equal peers do not alternate.
 fn is_spare(active: &Active, last_index: u64, peers: &[Progress], at: usize) -> bool {
-    let matched = peers[at].matched;
-    let is_further =
-        |other: usize| peers[other].matched > matched || (other < at && peers[other].matched == matched);
+    let rank = |at: usize| (peers[at].preference, peers[at].matched);
+    let is_further = |other: usize| rank(other) > rank(at) || (other < at && rank(other) == rank(at));
     let further = peers
         .iter()
         .enumerate()

@@ -13,5 +13,6 @@ mod reads;
 mod recovery;
 mod replication;
 mod rng;
+mod shared_pacing;
 mod snapshots;
 mod wire;

@@ -8,7 +8,7 @@ use crate::{Member, NodeConfig, catalog};
 /// How long small appends wait to be batched: `docs/decisions/0018-fewer-calls-for-many-clients.md`.
 const GATHER_US: u64 = 1_000;
 /// The same for a peer whose acknowledgement no commit needs.
-const SPARE_US: u64 = 8_000;
+pub(crate) const SPARE_US: u64 = 8_000;
 /// Waiting entries are sent when they reach half of this.
 const APPEND_BYTES: usize = 768 << 10;
 

@@ -27,6 +27,7 @@ use crate::large_frames::{self, LargeFrames, Link};
 use crate::memory::Memory;
 use crate::notices::{Call, Module, Notice, TrimmedSegments};
 use crate::outbox::Outbox;
+use crate::pacing::Pacing;
 use crate::peers::Peers;
 use crate::progress::{Cause, Progress, round_ns};
 use crate::timers::{TimerKey, Timers};
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
     pub(crate) catalog_lease: CatalogLease,
     pub(crate) peers: Peers,
     pub(crate) outbox: Outbox,
+    pub(crate) pacing: Pacing,
     pub(crate) timers: Timers,
     pub(crate) counters: Counters,
     /// The commands that were resent with a trailer.
@@ -90,6 +92,7 @@ impl Shared {
             cursors: crate::cursors::Cursors::new(options.config.id, boot_id),
             peers: Peers::new(&options, boot_id, roster),
             outbox: Outbox::default(),
+            pacing: Pacing::default(),
             memory: Memory::new(&options),
             jobs: Jobs::new(&options),
             progress: Progress::default(),

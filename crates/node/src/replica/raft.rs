@@ -243,6 +243,9 @@ impl Adapter for RaftAdapter {
             self.announce_commits();
         }
         self.follow_distances(fx);
+        if self.protocol().has_unsent_entries() {
+            fx.shared.pacing.apply(fx.group, self.host.protocol_mut(), fx.context.now_ns);
+        }
         self.host.flush(fx);
         if let Some(divergence) = self.protocol().divergence() {
             fx.fatal(divergence.to_string());

@@ -238,6 +238,9 @@ impl Stream {
         {
             return self.sender.answer(place, ReadReply::Value(value), None, env);
         }
+        if is_write {
+            env.shared.pacing.note_forwarded_write(node);
+        }
         self.in_flight.push_back(place);
         replica.execute(ticket, client, command, freshness, env);
     }
@@ -322,6 +325,7 @@ impl Inbound {
                 return None;
             }
             stream.in_flight.push_back(place);
+            env.shared.pacing.note_forwarded_write(from);
             replica.write_in_run(Ticket { origin, number: place }, (from, session), command, env);
         } else {
             let replica = groups.get_mut(group).filter(|_| stream.in_flight.is_empty())?;

@@ -38,7 +38,7 @@ pub(crate) const NODE: Crate = Crate {
     layers: &[
         Layer::new(
             "base",
-            "api budgets capacity catalog completion cursors env errors ids input inquiry interpreters jobs large_frames memory notices outbox overlay peers plant progress queries roster scheduler table timers tracking units wire wording",
+            "api budgets capacity catalog completion cursors env errors ids input inquiry interpreters jobs large_frames memory notices outbox overlay pacing peers plant progress queries roster scheduler table timers tracking units wire wording",
         ),
         Layer::new("replica", "replica"),
         Layer::new("groups", "groups"),
