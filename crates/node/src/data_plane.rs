@@ -230,18 +230,27 @@ impl DataPlane {
                     body: core::mem::replace(&mut message.body, raft::Body::TimeoutNow),
                     ..*message
                 };
-                self.with_replica(*group, env, |replica, env| replica.receive_raft(from, message, env));
+                self.receive_raft(from, *group, message, env);
             }
             _ => self.handle(from, take(frame), env),
         }
         env.shared.run.end();
     }
 
+    #[inline]
+    fn receive_raft(&mut self, from: NodeId, group: GroupId, message: raft::Message, env: &mut Env<'_>) {
+        let replica = match message.body {
+            raft::Body::AppendReply { .. } => self.groups.activate_for_acknowledgement(group, env.shared),
+            _ => self.groups.activate(group, env.shared),
+        };
+        if let Some(replica) = replica {
+            replica.receive_raft(from, message, env);
+        }
+    }
+
     fn receive_message(&mut self, from: NodeId, message: PeerMessage, env: &mut Env<'_>) {
         match message {
-            PeerMessage::Group { group, message } => {
-                _ = self.with_replica(group, env, |replica, env| replica.receive_raft(from, message, env))
-            }
+            PeerMessage::Group { group, message } => self.receive_raft(from, group, message, env),
             PeerMessage::Heartbeats { wall_ms, lines } => {
                 // First, because the votes that elect this node may come with the clocks that must bound its first stamp.
                 env.shared.peers.record_clock(from, wall_ms, env.context);

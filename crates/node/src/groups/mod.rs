@@ -40,12 +40,28 @@ struct Slot {
     replica: Replica,
     /// Since the last flush. The group is in `active` unless this is 0.
     activations: u64,
+    /// Whether any of them was for something other than an [acknowledgement](Groups::activate_for_acknowledgement).
+    has_input: bool,
     awaits_sync: bool,
     /// The following are as of the last flush.
     leads: bool,
     is_log_long: bool,
     log_bytes: usize,
     replay_ns: u64,
+}
+
+impl Slot {
+    #[inline(always)]
+    fn activate(&mut self, active: &mut VecDeque<GroupId>, shared: &Shared) -> &mut Replica {
+        let replica = &mut self.replica;
+        self.activations += 1;
+        if self.activations == 1 {
+            active.push_back(replica.group());
+            replica.account.follow_budget(&mut replica.core, &replica.searches, shared);
+        }
+        replica.core.clock.refresh(&shared.peers);
+        replica
+    }
 }
 
 #[derive(Default)]
@@ -78,6 +94,8 @@ pub(crate) struct Groups {
     next_shortening: (u64, u64),
     /// The replay that checkpoints could save at a reasonable cost, in all groups.
     replay_ns: u64,
+    /// How often all phases of a replica's flush have run.
+    pub(crate) flush_count: u64,
 }
 
 impl Groups {
@@ -91,6 +109,7 @@ impl Groups {
         let slot = Slot {
             replica,
             activations: 0,
+            has_input: false,
             awaits_sync: false,
             leads: false,
             is_log_long: false,
@@ -136,13 +155,18 @@ impl Groups {
         select: impl FnOnce(&Replica) -> bool,
     ) -> Option<&mut Replica> {
         let slot = self.slots.get_mut(&group).filter(|slot| select(&slot.replica))?;
-        slot.activations += 1;
-        if slot.activations == 1 {
-            self.active.push_back(group);
-            slot.replica.account.follow_budget(&mut slot.replica.core, &slot.replica.searches, shared);
-        }
-        slot.replica.core.clock.refresh(&shared.peers);
-        Some(&mut slot.replica)
+        slot.has_input = true;
+        Some(slot.activate(&mut self.active, shared))
+    }
+
+    /// A replica that is about to learn that the local disk or a follower has its entries. That often concerns only its protocol.
+    #[inline]
+    pub(crate) fn activate_for_acknowledgement(
+        &mut self,
+        group: GroupId,
+        shared: &Shared,
+    ) -> Option<&mut Replica> {
+        Some(self.slots.get_mut(&group)?.activate(&mut self.active, shared))
     }
 
     /// Loads the entries of keys that are about to be read into the processor's cache, where this node leads. The misses of all groups overlap.
@@ -265,14 +289,19 @@ impl Groups {
             let Some(slot) = self.active.pop_front().and_then(|group| self.slots.get_mut(&group)) else {
                 continue;
             };
+            let has_input = core::mem::take(&mut slot.has_input);
             if core::mem::take(&mut slot.activations) == slot.replica.reads.take_direct_count() {
                 continue;
             }
-            slot.activations = slot.replica.flush(env).into();
-            let (group, log_bytes) = (slot.replica.group(), slot.replica.view().log_bytes);
-            if slot.activations > 0 {
-                self.active.push_back(group);
+            let group = slot.replica.group();
+            if has_input || !slot.replica.flush_protocol_alone(env) {
+                self.flush_count += 1;
+                if slot.replica.flush(env) {
+                    (slot.activations, slot.has_input) = (1, true);
+                    self.active.push_back(group);
+                }
             }
+            let log_bytes = slot.replica.view().log_bytes;
             if slot.replica.core.last_lsn() > self.durable {
                 self.last_lsn = self.last_lsn.max(slot.replica.core.last_lsn());
                 self.is_compacted &=
@@ -312,7 +341,8 @@ impl Groups {
         );
         for group in groups.drain(..) {
             self.slots.get_mut(&group).expect("a dropped group awaits nothing").awaits_sync = false;
-            self.activate(group, env.shared).expect("it was just found").on_durable(lsn, env);
+            let replica = self.activate_for_acknowledgement(group, env.shared).expect("it was just found");
+            replica.on_durable(lsn, env);
         }
         self.awaiting_sync = groups;
     }

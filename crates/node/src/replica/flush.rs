@@ -2,6 +2,9 @@
 //!
 //! During a batch, commands and messages only reach the protocol. Whatever is worth doing once for all of them waits for
 //! [`Replica::flush`]: sending entries, evaluating scripts, waking waiters, maintenance and starting jobs.
+//!
+//! About half of a busy replica's batches only bring the news that a disk or a follower has some entries. Unless that commits one, or a
+//! component has flagged that it follows such progress, only the protocol is flushed.
 
 use core::ops::ControlFlow;
 
@@ -36,6 +39,7 @@ impl Replica {
         self.run_scripts(env);
         // The protocol sends its entries, and may deliver some or change its leader. Every later phase depends on that.
         self.flush_protocol(env);
+        self.has_effects = false;
         // The other modules learn of a new leader and of changed keys before anything that waits for them continues.
         self.publish_changes(env);
         let has_resumed = self.resume_waiting(env);
@@ -63,6 +67,31 @@ impl Replica {
         // A job takes the partition away, and all phases above need it.
         self.start_job(env);
         has_proposed || has_resumed || self.scripts.has_due_work(&self.core, &self.reads, env)
+    }
+
+    /// Ends a batch in which the replica only got acknowledgements. Returns whether that is enough; otherwise [`Replica::flush`] must follow.
+    pub(crate) fn flush_protocol_alone(&mut self, env: &mut Env<'_>) -> bool {
+        // Only Raft's heartbeats are sure to cause a whole flush later, which accounts for the entries that this one evicts.
+        if self.has_news() || self.follows_acknowledgements(env) || self.raft().is_none() {
+            return false;
+        }
+        self.core.clock.refresh(&env.shared.peers);
+        self.drive(env, |adapter, fx| adapter.flush(fx));
+        !self.has_news()
+    }
+
+    /// Whether the protocol has done anything that the components have not seen.
+    #[inline]
+    fn has_news(&self) -> bool {
+        self.has_effects || !self.monitor.has_seen(self.core.view())
+    }
+
+    /// Whether a component waits for the disk or for a follower, which the protocol's view does not show.
+    fn follows_acknowledgements(&self, env: &Env<'_>) -> bool {
+        self.checkpoints.marks.is_pending()
+            || self.account.follows_acknowledgements(&env.shared.memory)
+            || self.shipping.is_enabled
+            || self.staleness.is_measured
     }
 
     fn prepare_log(&mut self, env: &mut Env<'_>) {

@@ -82,6 +82,12 @@ impl Account {
         }
     }
 
+    /// Whether writes may be waiting for a peer's progress, or for the memory of the entries that it acknowledges.
+    #[inline]
+    pub(super) fn follows_acknowledgements(&self, memory: &Memory) -> bool {
+        self.is_paced || self.catch_up_work > 0 || !self.awaiting_checkpoint.is_empty() || memory.is_tight()
+    }
+
     /// The first chunk is being read for a peer.
     pub(super) fn expect_transfer(&mut self, to: NodeId, core: &Core, now_ns: u64) {
         if !self.catch_ups.contains(to) {

@@ -187,6 +187,8 @@ pub(crate) struct Replica {
     pub(crate) monitor: Monitor,
     /// The last [run](crate::env::run) whose writes concerned no component.
     cleared_run: u64,
+    /// The protocol has had effects that the components have not been flushed for.
+    has_effects: bool,
 }
 
 /// The lifetime of a replica, and the questions that every layer asks.
@@ -225,6 +227,7 @@ impl Replica {
             staleness: Staleness::default(),
             monitor: Monitor::default(),
             cleared_run: 0,
+            has_effects: false,
         }
     }
 
@@ -409,6 +412,7 @@ impl Replica {
 
     #[inline(never)]
     fn execute_effects(&mut self, env: &mut Env<'_>) {
+        self.has_effects = true;
         if let Some(meta) = self.core.output.checkpoint.take() {
             self.checkpoints.request(meta, &mut self.core, &mut self.snapshots, env);
         }

@@ -61,6 +61,12 @@ impl Monitor {
         before
     }
 
+    /// Whether the last flush had this view.
+    #[inline]
+    pub(super) fn has_seen(&self, view: View) -> bool {
+        self.flushed_view == view
+    }
+
     /// Takes account of the entries that were applied since the view `before`, and announces their keyspace events.
     pub(super) fn follow_entries(&mut self, before: View, core: &Core, env: &mut Env<'_>) {
         let view = self.flushed_view;
