@@ -20,6 +20,7 @@ pub mod rdb_transfer;
 mod read_window;
 pub mod registry;
 pub(crate) mod requests;
+pub(crate) mod rounds;
 mod sending;
 mod sentinel_port;
 pub(crate) mod shares;
@@ -51,6 +52,7 @@ use self::profile::{Profile, ReplyMode};
 use self::rdb_transfer::RdbTransfer;
 use self::read_window::ReadWindow;
 use self::requests::FollowUp;
+use self::rounds::Membership;
 use self::shares::Standing;
 use self::transaction::Transaction;
 use self::transport::Transport;
@@ -138,6 +140,7 @@ pub struct Connection {
     /// A parsed command that waits for earlier replies or for the end of a pause.
     pub(super) held: Option<Command>,
     pub(super) standing: Standing,
+    membership: Membership,
     /// No further command runs until the one with this number is answered.
     pub(super) awaited: Option<(u64, FollowUp)>,
     pub(super) transaction: Option<Box<Transaction>>,
@@ -205,6 +208,7 @@ impl Connection {
             phase: Phase::Open,
             held: None,
             standing: Standing::default(),
+            membership: Membership::default(),
             awaited: None,
             transaction: None,
             rdb_transfer: None,

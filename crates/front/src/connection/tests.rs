@@ -31,7 +31,7 @@ impl Transport for Reader {
     }
 }
 
-struct StoppedClock;
+pub(super) struct StoppedClock;
 
 impl Platform for StoppedClock {
     fn now_ns(&self) -> u64 {
@@ -51,12 +51,12 @@ impl Platform for StoppedClock {
     }
 }
 
-fn connection() -> Connection {
+pub(super) fn connection() -> Connection {
     let address = SocketAddr::from(([127, 0, 0, 1], 0));
     Connection::new(Box::new(Reader), (address, address), Input::new(keypact_resp::Limits::default()), 1)
 }
 
-fn request(bytes: usize) -> Request {
+pub(super) fn request(bytes: usize) -> Request {
     let text = vec![0; bytes].into();
     Request {
         id: CommandId(1),

@@ -88,16 +88,21 @@ pub(super) fn refresh_subscribed(host: &mut Host, id: SessionId) {
 }
 
 impl Front {
-    /// Runs the commands of the connections whose wait for their share is over, and then those of the first `count` scheduled ones.
+    /// Runs the commands of the connections whose wait for their share is over, then those of the first `count` scheduled ones, and then
+    /// those of a round that has gathered.
     pub(crate) fn dispatch_clients(&mut self, count: usize) {
         let clients = &mut self.host.world.clients;
-        if count == 0 && !clients.scheduler.has_waiting() {
+        if count == 0 && !clients.scheduler.has_waiting() && self.rounds.held_count() == 0 {
             return;
         }
         clients.now_ns = self.host.platform.now_ns();
         clients.scheduler.begin_turn(clients.now_ns);
         self.dispatch_resumed();
         self.dispatch_scheduled(count);
+        let released = self.rounds.release(&mut self.host.world.clients);
+        if released > 0 {
+            self.dispatch_scheduled(released);
+        }
         let clients = &mut self.host.world.clients;
         if clients.scheduler.has_waiting() {
             clients.scheduler.end_turn(self.host.platform.now_ns());
@@ -122,8 +127,13 @@ impl Front {
     fn dispatch_scheduled(&mut self, count: usize) {
         let mut budget = Budget::new(self.host.world.clients.now_ns);
         for _ in 0..count {
-            let Some(id) = self.host.world.clients.scheduled.pop_front() else { return };
-            let Some(connection) = self.host.world.clients.get_mut(id) else { continue };
+            let clients = &mut self.host.world.clients;
+            let now_ns = clients.now_ns;
+            let Some(id) = clients.scheduled.pop_front() else { return };
+            let Some(connection) = clients.get_mut(id) else { continue };
+            if self.rounds.hold(connection, now_ns) {
+                continue;
+            }
             connection.is_scheduled = false;
             if !self.dispatch_connection(id, &mut budget) {
                 return self.host.world.clients.schedule(id);
@@ -363,7 +373,14 @@ impl Front {
         is_timed: bool,
         follow_up: Option<FollowUp>,
     ) {
-        let seq = self.host.world.clients.begin(id, &command, is_timed, follow_up);
+        let clients = &mut self.host.world.clients;
+        let now_ns = clients.now_ns;
+        let connection = clients.current(id);
+        if connection.in_flight() == 0 && follow_up.is_none() {
+            let needs_gathering = |database| self.host.node.replicas().needs_gathering(database, &command);
+            self.rounds.on_submitted(connection, &command, now_ns, needs_gathering);
+        }
+        let seq = clients.begin(id, &command, is_timed, follow_up);
         self.host.node.step_command(id, seq, command, self.host.context, &mut self.host.world);
         if follow_up.is_some() {
             self.complete_awaited();

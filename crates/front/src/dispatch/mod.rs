@@ -44,6 +44,7 @@ use crate::connection::classes::Classes;
 use crate::connection::input::Input;
 use crate::connection::login::resp_limits;
 use crate::connection::registry::Clients;
+use crate::connection::rounds::Rounds;
 use crate::connection::transport::Transport;
 use crate::connection::work::WorkResult;
 use crate::cores::Cores;
@@ -77,6 +78,7 @@ pub struct Front {
     classes: Classes,
     catalog_gate: CatalogGate,
     intake: Intake,
+    rounds: Rounds,
     health: HealthMonitor,
     redirects: Redirects,
     own_writes: OwnWrites,
@@ -92,8 +94,10 @@ pub enum Port {
 /// What a batch has done.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchReport {
-    /// The number of its events and commands.
+    /// The number of its events and commands, and of the connections whose write it has kept for a round.
     pub inputs: u64,
+    /// While a round or the log's next sync waits for more writes, their number.
+    pub awaited_writes: Option<u64>,
     pub ended_ns: u64,
 }
 
@@ -130,6 +134,7 @@ impl Front {
             classes: Classes::new(options.standalone),
             catalog_gate: CatalogGate::default(),
             intake: Intake::new(&options),
+            rounds: Rounds::default(),
             health: HealthMonitor::default(),
             redirects: Redirects::default(),
             own_writes: OwnWrites::default(),
@@ -184,13 +189,16 @@ impl Front {
         self.complete_awaited();
         self.sentinel.review_if_due(&mut self.host, self.stopping.has_begun);
         self.host.world.clients.profiler.follow_claims(&self.host.node);
+        let held_before = self.rounds.held_count();
         self.dispatch_clients(readable);
         self.tasks.poll(&mut self.host, &mut self.stopping);
         self.flush_node()?;
+        self.rounds.end_batch(&mut self.host.world.clients);
         self.own_writes.poll(&mut self.host);
         self.cores.follow_memory(&mut self.host);
 
-        if !self.host.node.log_may_wait() {
+        let log_may_wait = self.host.node.log_may_wait();
+        if !log_may_wait {
             self.host.world.driver.submit_log();
         }
         self.complete_awaited();
@@ -200,7 +208,12 @@ impl Front {
         let inputs = events + statistics.lifetime_commands - commands_before;
         let ended_ns = self.host.platform.now_ns();
         statistics.count_batch(inputs, ended_ns - self.host.context.now_ns);
-        Ok(BatchReport { inputs, ended_ns })
+        let newly_held = self.rounds.held_count().saturating_sub(held_before) as u64;
+        let awaited_writes = match self.rounds.missing_count() {
+            Some(count) => Some(count as u64),
+            None => log_may_wait.then(|| self.host.node.replicas().awaited_writes()),
+        };
+        Ok(BatchReport { inputs: inputs + newly_held, awaited_writes, ended_ns })
     }
 
     /// Ends the node's batch, and collects what the node has left for the front end.
@@ -279,6 +292,7 @@ impl Front {
             .min(clients.paused_until_ns().unwrap_or(u64::MAX))
             .min(self.host.poll_timer.wake_at_ns())
             .min(self.redirects.wake_at_ns())
+            .min(self.rounds.wake_at_ns())
             .min(self.intake.memory_wake_at_ns(&self.host))
     }
 

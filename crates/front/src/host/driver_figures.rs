@@ -43,6 +43,8 @@ pub struct LogFigures {
 #[derive(Clone, Debug, Default)]
 pub struct LinkFigures {
     pub messages_out: u64,
+    /// A batch of messages is one frame.
+    pub frames_out: u64,
     pub bytes_out: u64,
     pub messages_in: u64,
     pub bytes_in: u64,

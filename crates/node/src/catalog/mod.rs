@@ -390,6 +390,12 @@ impl Catalog {
         self.routes.resolve(database, key)
     }
 
+    /// All groups of the keyspace that holds a key.
+    #[inline]
+    pub(crate) fn keyspace_groups(&self, database: u8, key: &[u8]) -> &[GroupId] {
+        self.routes.find(database, key).map_or(&[], |route| &route.groups)
+    }
+
     /// The current routes, for use on another thread. O(1).
     pub(crate) fn routes(&self) -> Arc<Routes> {
         Arc::clone(&self.routes)

@@ -18,7 +18,7 @@ pub(crate) struct Route {
     pub(super) keyspace: KeyspaceId,
     /// The keyspace's `RATE`.
     rate: u32,
-    groups: Vec<GroupId>,
+    pub(super) groups: Vec<GroupId>,
     order: KeyOrder,
     /// Where each range partition but the last ends. Empty for slots.
     ends: Vec<RangeKey>,

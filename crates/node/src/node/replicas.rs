@@ -7,7 +7,7 @@ use keypact_protocol::{GroupId, NodeId};
 
 use super::residency::ResidencyReport;
 use crate::capacity::spills::ResidencyFigures;
-use crate::catalog::Feature;
+use crate::catalog::{Feature, GroupDescriptor, Replication};
 use crate::controller::Controller;
 use crate::data_plane::DataPlane;
 use crate::env::Shared;
@@ -32,6 +32,29 @@ impl Replicas<'_> {
     #[must_use]
     pub fn awaited_writes(self) -> u64 {
         self.plane.groups.awaited_writes()
+    }
+
+    /// Whether a client's write or script commits sooner together with those of other clients, although no single Raft group can gather them.
+    ///
+    /// A group counts its own entries. So it gathers neither scripts, many of which share an entry, nor the writes of several partitions.
+    #[must_use]
+    #[inline]
+    pub fn needs_gathering(self, database: u8, write: &keypact_data::Command) -> bool {
+        let (catalog, is_script) = (&self.shared.catalog, !write.spec().is_write());
+        let groups = catalog.keyspace_groups(database, write.keys().next().unwrap_or_default());
+        let is_replicated_by_raft = |group: &GroupDescriptor| {
+            group.policy.replication == Replication::Raft && group.replicas.len() > 1
+        };
+        (is_script || groups.len() > 1)
+            && groups.first().and_then(|first| catalog.group(*first)).is_some_and(is_replicated_by_raft)
+            // Between regions, nobody should wait for the slowest commit.
+            && catalog.longest_distance_ms() == 0
+    }
+
+    /// How often all phases of a replica's flush have run since the start.
+    #[must_use]
+    pub fn flush_count(self) -> u64 {
+        self.plane.groups.flush_count
     }
 
     /// The figures of the local partitions, including those that are lent to jobs.

@@ -1,9 +1,12 @@
 //! Many groups on a node: lifecycle, recovery, compaction, idleness.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use keypact_protocol::Lsn;
 use keypact_resp::Value;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, command};
 use crate::errors::has_code;
 use crate::{CATALOG, DEFAULT, Event, MANIFEST};
 
@@ -135,4 +138,49 @@ fn a_full_cache_evicts_only_its_own_keys() {
     assert!(cluster.call(3, 1, "SET store:0 v").is_ok());
     cluster.nodes.values_mut().for_each(|node| node.set_maxmemory(1));
     assert!(has_code(&cluster.call(1, 1, "SET k v"), "OOM"));
+}
+
+/// Node 1 gets 40 writes for keyspace `a` in each millisecond. Returns how many of those rounds were answered without a timer.
+fn write_rounds(cluster: &mut Cluster, rounds: usize) -> usize {
+    let mut is_prompt = |_: &usize| {
+        let writes = (0..40).map(|key| command(&format!("INCR a:{key}"))).collect();
+        let asked = cluster.ask_together(1, 2, writes);
+        cluster.settle();
+        let is_answered = asked.iter().all(|asked| cluster.answer(*asked).is_some());
+        cluster.advance(1);
+        is_answered
+    };
+    (0..rounds).filter(&mut is_prompt).count()
+}
+
+#[test]
+fn busy_groups_commit_with_the_node_that_forwards_their_writes() {
+    let mut cluster = Cluster::current(3, |_| ());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE a PARTITIONS 24").is_ok());
+    cluster.advance(5_000);
+    cluster.worlds.values_mut().for_each(|world| world.keeps_batches = true);
+    write_rounds(&mut cluster, 32);
+    let between_others = Rc::new(Cell::new(0));
+    let counter = between_others.clone();
+    cluster.loses = Box::new(move |from, to, _| {
+        counter.set(counter.get() + usize::from(from != 1 && to != 1));
+        false
+    });
+    assert_eq!(write_rounds(&mut cluster, 64), 64);
+    assert!(between_others.get() < 64, "{} frames in eight periods", between_others.get());
+}
+
+#[test]
+fn an_acknowledgement_that_commits_nothing_flushes_only_the_protocol() {
+    let mut cluster = Cluster::current(3, |_| ());
+    cluster.advance(1_000);
+    // This wakes the group, and lets the delay of its spare follower pass.
+    assert_eq!(cluster.call(1, 2, "INCR m"), Value::Integer(1));
+    cluster.advance(20);
+    let flushes =
+        |cluster: &Cluster| cluster.nodes.values().map(|node| node.replicas().flush_count()).sum::<u64>();
+    let (leader, before) = (cluster.pair().0, flushes(&cluster));
+    assert_eq!(cluster.run(leader, 1, "INCR n"), ":1");
+    // The proposal, its arrival at each follower, and the commit. Three syncs and a second reply need none.
+    assert_eq!(flushes(&cluster) - before, 4);
 }

@@ -89,8 +89,7 @@ impl Core {
         if has_io_threads {
             self.io_mut().io_threads.flush();
         }
-        let node = &self.front.host.node;
-        self.gathering.update(report.inputs, node.log_may_wait().then(|| node.replicas().awaited_writes()));
+        self.gathering.update(report.inputs, report.awaited_writes);
         self.batch_ended_ns = report.ended_ns;
         Ok(())
     }

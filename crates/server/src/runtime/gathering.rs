@@ -1,4 +1,4 @@
-//! How the main thread waits while group commit gathers the writes of clients that do not pipeline.
+//! How the main thread waits while group commit or a round gathers the writes of clients that do not pipeline.
 //!
 //! Those arrive one by one, and a turn for each costs more than the write. So while many are missing, the thread pauses without
 //! watching its sockets, and then reads what has come in one turn. For the last few it polls, which adds no delay to the commit.
@@ -27,7 +27,7 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
-    /// Follows a turn with this many inputs. `awaited_writes` is `None` unless the log's next write is delayed.
+    /// Follows a turn with this many inputs. `awaited_writes` is `None` unless something waits for more writes.
     pub(super) fn update(&mut self, inputs: u64, awaited_writes: Option<u64>) {
         let before = std::mem::replace(&mut self.awaited_writes, awaited_writes.unwrap_or(0));
         self.wait = match awaited_writes {
