@@ -52,7 +52,7 @@ pub use shutdown::Shutdown;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::platform::listen::listen;
-    pub use crate::runtime::counting::{CountError, Workload};
+    pub use crate::runtime::counting::{Activity, CountError, Workload};
     pub use crate::shutdown::StopCause;
     pub use crate::tls::check_certificate;
 }

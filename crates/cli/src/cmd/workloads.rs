@@ -10,6 +10,8 @@ use crate::failure::Failure;
 use crate::output;
 
 /// Run the workloads of the instruction budget, and print the number of counted operations of each
+///
+/// A workload of rounds adds their number, and their syncs, frames and flushes.
 #[derive(Args)]
 #[command(
     hide = true,
@@ -30,8 +32,10 @@ impl Workloads {
             let name = workload.name();
             if self.only.as_ref().is_none_or(|only| only == name) {
                 let failure = |error| Failure::wrong(format!("{name} in {}: {error}", self.dir.display()));
-                workload.run(&self.dir).map_err(failure)?;
-                output::say(format!("{name} {}", Workload::OPERATIONS));
+                let rounds = workload.run(&self.dir).map_err(failure)?.map_or_else(String::new, |it| {
+                    format!(" {} {} {} {}", Workload::ROUNDS, it.syncs, it.frames, it.flushes)
+                });
+                output::say(format!("{name} {}{rounds}", Workload::OPERATIONS));
             }
         }
         Ok(())

@@ -362,6 +362,7 @@ impl Links {
         }
         link.has_sent_since_tick = true;
         figures.messages_out += count;
+        figures.frames_out += 1;
         figures.bytes_out += bytes as u64;
     }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::record::Count;
+use super::record::{Count, Round};
 use crate::process::{Failure, Task, read_file};
 use crate::repository::Repository;
 
@@ -54,18 +54,37 @@ pub(super) fn measure(
     let unexpected = |reason: String| Failure::Output { command: command.clone(), reason };
     let mut all = Vec::new();
     for (line, part) in task.output()?.lines().zip(1..) {
-        let fields = line.split_once(' ').and_then(|(name, number)| Some((name, number.parse().ok()?)));
-        let (workload, operations) = fields.ok_or_else(|| unexpected(line.to_string()))?;
+        let (workload, operations, round) = parse_line(line).ok_or_else(|| unexpected(line.to_string()))?;
         let profile = directory.join(format!("{workload}.out"));
         // The main thread has the number 1.
         fs::rename(directory.join(format!("raw/out.{part}-01")), &profile)
             .map_err(|error| unexpected(format!("no profile of `{COUNTED}` for {workload}: {error}")))?;
         let count = count(&read_file(&profile)?, operations)
             .map_err(|reason| unexpected(format!("the profile of {workload} {reason}")))?;
+        let count = Count { round, ..count };
         all.push(Measured { workload: workload.to_string(), operations, count, profile });
     }
     fs::remove_dir_all(directory.join("raw")).map_err(failed)?;
     Ok(all)
+}
+
+/// A workload's name, its number of operations, and the cost of one round if it has rounds.
+fn parse_line(line: &str) -> Option<(&str, u32, Option<Round>)> {
+    let (name, numbers) = line.split_once(' ')?;
+    let numbers: Vec<u32> = numbers.split(' ').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+    match numbers[..] {
+        [operations] => Some((name, operations, None)),
+        [operations, rounds @ (1..), syncs, frames, flushes] => {
+            let [syncs, frames, flushes] =
+                [syncs, frames, flushes].map(|total| hundredths(f64::from(total) / f64::from(rounds)));
+            Some((name, operations, Some(Round { syncs, frames, flushes })))
+        }
+        _ => None,
+    }
+}
+
+fn hundredths(number: f64) -> f64 {
+    (number * 100.0).round() / 100.0
 }
 
 fn task(repository: &Repository, binary: &Path, directory: &Path) -> Task {
@@ -107,7 +126,8 @@ fn count(profile: &str, operations: u32) -> Result<Count, &'static str> {
     let per_operation = |total: u64| total as f64 / f64::from(operations);
     Ok(Count {
         instructions: per_operation(instructions).round() as u64,
-        allocations: (per_operation(allocations) * 100.0).round() / 100.0,
+        allocations: hundredths(per_operation(allocations)),
+        round: None,
     })
 }
 
@@ -163,9 +183,19 @@ totals: 1000
 
     #[test]
     fn an_allocation_counts_once_where_it_enters_the_allocator() {
-        assert_eq!(count(PROFILE, 3), Ok(Count { instructions: 333, allocations: 2.33 }));
+        assert_eq!(count(PROFILE, 3), Ok(Count { instructions: 333, allocations: 2.33, round: None }));
         assert_eq!(count("events: Ir\ntotals: 0\n", 3), Err("is empty"));
         assert_eq!(count(&PROFILE.replace("calls=2", "calls=x"), 3), Err("has a malformed count of calls"));
+    }
+
+    #[test]
+    fn the_totals_of_rounds_are_divided_by_their_number() {
+        let round = Round { syncs: 2.33, frames: 3.0, flushes: 10.0 };
+        assert_eq!(parse_line("set 150 3 7 9 30"), Some(("set", 150, Some(round))));
+        assert_eq!(parse_line("set 150"), Some(("set", 150, None)));
+        for line in ["set", "set x", "set 150 3", "set 150 0 7 9 30"] {
+            assert_eq!(parse_line(line), None, "{line}");
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use self::record::{Count, Record};
+use self::record::{Count, Record, Round};
 use crate::binary::existing_file;
 use crate::process::{Failure, Task, read_file, write_file};
 use crate::repository::{Build, Repository};
@@ -91,15 +91,18 @@ fn count_all(
     let all = callgrind::measure(repository, binary, None)?;
     let mut table = format!("  {:26} instructions   recorded   change  allocations   recorded\n", "workload");
     for measured in &all {
-        let (name, Count { instructions, allocations }) = (&measured.workload, measured.count);
+        let (name, Count { instructions, allocations, round }) = (&measured.workload, measured.count);
         table += &match record.workloads.get(name).map(|row| row.count) {
             None => format!("  {name:26} {instructions:12} {allocations:32.2}\n"),
-            Some(Count { instructions: old, allocations: old_allocations }) => {
+            Some(Count { instructions: old, allocations: old_allocations, .. }) => {
                 let percent = (instructions as f64 / old as f64 - 1.0) * 100.0;
                 let start = format!("  {name:26} {instructions:12} {old:10} {percent:+6.1} %");
                 format!("{start} {allocations:12.2} {old_allocations:10.2}\n")
             }
         };
+        if let Some(Round { syncs, frames, flushes }) = round {
+            table += &format!("    a round: {syncs} syncs, {frames} frames, {flushes} flushes\n");
+        }
     }
     print!("{table}");
     Ok(all.into_iter().map(|measured| (measured.workload, measured.count)).collect())
@@ -107,7 +110,7 @@ fn count_all(
 
 fn print_profile(repository: &Repository, binary: &Path, workload: &str) -> Result<(), Failure> {
     for measured in callgrind::measure(repository, binary, Some(workload))? {
-        let Count { instructions, allocations } = measured.count;
+        let Count { instructions, allocations, .. } = measured.count;
         println!("{workload}: {instructions} instructions and {allocations:.2} allocations per operation");
         for (function, total) in callgrind::functions(&read_file(&measured.profile)?) {
             // The rest is a long list of what runs once in a pipeline.

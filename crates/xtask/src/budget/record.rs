@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The share by which a count may differ from its record.
 const TOLERANCE: f64 = 0.02;
-/// Allocations are rounded to hundredths, so a difference of one hundredth may be none.
+/// Fractions are rounded to hundredths, so a difference of one hundredth may be none.
 const ROUNDING: f64 = 0.015;
 
 /// The cost of one operation.
@@ -14,14 +14,29 @@ const ROUNDING: f64 = 0.015;
 pub(super) struct Count {
     pub(super) instructions: u64,
     pub(super) allocations: f64,
+    /// Only a workload of many connections has rounds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) round: Option<Round>,
+}
+
+/// What all nodes do while each connection sends one operation.
+#[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
+pub(super) struct Round {
+    pub(super) syncs: f64,
+    pub(super) frames: f64,
+    pub(super) flushes: f64,
 }
 
 impl Count {
     /// How this count differs from `recorded` by more than the tolerance, one entry for each figure.
     fn changes(self, recorded: Count) -> Vec<String> {
+        let (old, new) = (recorded.round.unwrap_or_default(), self.round.unwrap_or_default());
         let figures = [
             ("instructions", recorded.instructions as f64, self.instructions as f64),
             ("allocations", recorded.allocations, self.allocations),
+            ("syncs of a round", old.syncs, new.syncs),
+            ("frames of a round", old.frames, new.frames),
+            ("flushes of a round", old.flushes, new.flushes),
         ];
         figures
             .into_iter()
@@ -82,7 +97,7 @@ mod tests {
 
     fn counts(rows: &[(&str, u64, f64)]) -> BTreeMap<String, Count> {
         let entry = |&(name, instructions, allocations): &(&str, u64, f64)| {
-            (name.to_string(), Count { instructions, allocations })
+            (name.to_string(), Count { instructions, allocations, round: None })
         };
         rows.iter().map(entry).collect()
     }
@@ -105,6 +120,18 @@ mod tests {
             let record = record(&[("set", recorded.0, recorded.1)], "first");
             assert_eq!(record.differences(&counts(&[("set", counted.0, counted.1)])).join("\n"), expected);
         }
+    }
+
+    #[test]
+    fn the_figures_of_a_round_are_recorded_and_judged_too() {
+        let with_syncs = |syncs| {
+            let round = Some(Round { syncs, frames: 3.0, flushes: 7.5 });
+            BTreeMap::from([("set".to_string(), Count { instructions: 1, allocations: 0.0, round })])
+        };
+        let record = Record::default().updated(&with_syncs(2.0), String::new(), "first");
+        let record: Record = serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
+        assert!(record.differences(&with_syncs(2.03)).is_empty());
+        assert_eq!(record.differences(&with_syncs(2.5)), ["set: syncs of a round rose from 2 to 2.5"]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 
 use bytes::BytesMut;
 
-use super::{CountError, PIPELINE};
+use super::CountError;
 
 /// More than the replies to any pipeline.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -22,14 +22,14 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    /// The pipelines of the operations with these numbers.
-    pub(super) fn all(numbers: Range<u64>, operation: Operation) -> Vec<Pipeline> {
+    /// The operations with these numbers, in pipelines of `length`.
+    pub(super) fn all(numbers: Range<u64>, length: u64, operation: Operation) -> Vec<Pipeline> {
         let build = |first: u64| {
             let mut pipeline = Pipeline::default();
-            (first..numbers.end.min(first + PIPELINE)).for_each(|number| operation(&mut pipeline, number));
+            (first..numbers.end.min(first + length)).for_each(|number| operation(&mut pipeline, number));
             pipeline
         };
-        numbers.clone().step_by(PIPELINE as usize).map(build).collect()
+        numbers.clone().step_by(length as usize).map(build).collect()
     }
 
     /// Appends a command, and its reply without the last line end.
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn only_the_expected_bytes_complete_a_pipeline() {
-        let pipelines = Pipeline::all(0..PIPELINE + 2, |pipeline, _| pipeline.push(&["PING"], "+PONG"));
+        let pipelines = Pipeline::all(0..34, 32, |pipeline, _| pipeline.push(&["PING"], "+PONG"));
         assert_eq!(pipelines.len(), 2);
         for (replies, outcome) in [
             ("", Some(false)),

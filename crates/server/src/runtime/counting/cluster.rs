@@ -20,7 +20,7 @@ use tokio::sync::mpsc::error::TryRecvError;
 use tokio::task::yield_now;
 
 use super::client::Client;
-use super::{CountError, without_counting};
+use super::{Activity, CountError, without_counting};
 use crate::disk::{self, Answer};
 use crate::platform::{clock, synthetic};
 use crate::runtime::{Assembled, Engine, assemble};
@@ -130,6 +130,18 @@ impl Cluster {
         };
         let leader = self.servers.iter().position(leads);
         leader.ok_or_else(|| CountError::Unexpected("the first partition has no leader".to_owned()))
+    }
+
+    /// What all nodes have done so far.
+    pub(super) fn activity(&self) -> Activity {
+        let mut total = Activity::default();
+        for server in &self.servers {
+            let core = server.engine.core.borrow();
+            total.syncs += core.io().log.thread.figures().sync_us.count();
+            total.frames += core.io().links.figures.frames_out;
+            total.flushes += core.front.host.node.replicas().flush_count();
+        }
+        total
     }
 
     pub(super) fn connect(&self, index: usize) -> io::Result<Client> {

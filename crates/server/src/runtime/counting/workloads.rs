@@ -20,12 +20,22 @@ pub(super) enum Target {
     Follower,
 }
 
-/// A cluster, and the operation that one client repeats on it.
+/// Who sends the operations.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Load {
+    /// One client, in pipelines.
+    Pipelines,
+    /// Many clients, each of which waits for every reply.
+    Rounds,
+}
+
+/// A cluster, and the operation that its clients repeat.
 pub struct Workload {
     name: &'static str,
     pub(super) nodes: usize,
     pub(super) partitions: u32,
     pub(super) target: Target,
+    pub(super) load: Load,
     /// What comes first, and how many times.
     pub(super) preparation: Option<(u64, Operation)>,
     pub(super) operation: Operation,
@@ -38,12 +48,21 @@ const SET: Workload = Workload {
     nodes: 1,
     partitions: 1,
     target: Target::Leader,
+    load: Load::Pipelines,
     preparation: None,
     operation: set,
     check: |pipeline, _| pipeline.push(&["DBSIZE"], &format!(":{KEYS}")),
 };
 
 const GET: Workload = Workload { name: "get", preparation: Some((KEYS, set)), operation: get, ..SET };
+
+const EVALSHA: Workload = Workload {
+    name: "evalsha",
+    preparation: Some((1, load_limiter)),
+    operation: evalsha,
+    check: |pipeline, _| pipeline.push(&["PERSIST", "limit:0"], ":1"),
+    ..SET
+};
 
 impl Workload {
     /// All workloads.
@@ -69,13 +88,7 @@ impl Workload {
             check: |pipeline, _| pipeline.push(&["PFCOUNT", "hll:0"], ":90"),
             ..SET
         },
-        Workload {
-            name: "evalsha",
-            preparation: Some((1, load_limiter)),
-            operation: evalsha,
-            check: |pipeline, _| pipeline.push(&["PERSIST", "limit:0"], ":1"),
-            ..SET
-        },
+        EVALSHA,
         Workload { name: "set-transaction", operation: set_in_transaction, ..SET },
         Workload { name: "set-64-partitions", partitions: 64, ..SET },
         Workload { name: "set-3-nodes", nodes: 3, ..SET },
@@ -83,6 +96,10 @@ impl Workload {
         Workload { name: "set-3-nodes-64-partitions", nodes: 3, partitions: 64, ..SET },
         Workload { name: "get-forwarded", nodes: 3, target: Target::Follower, ..GET },
         Workload { name: "get-3-nodes-64-partitions", nodes: 3, partitions: 64, ..GET },
+        Workload { name: "rounds-set", nodes: 3, load: Load::Rounds, ..SET },
+        Workload { name: "rounds-evalsha", nodes: 3, load: Load::Rounds, ..EVALSHA },
+        Workload { name: "rounds-set-3-partitions", nodes: 3, partitions: 3, load: Load::Rounds, ..SET },
+        Workload { name: "rounds-set-64-partitions", nodes: 3, partitions: 64, load: Load::Rounds, ..SET },
     ];
 
     /// Its name on the command line and in the record.
