@@ -20,6 +20,10 @@ use crate::output::{counted, grouped, note, say, say_json, table};
 use crate::temporary::Temporary;
 use crate::{config, signals};
 
+/// Cores are added for a growing load. A fixed one would give each node ever fewer commands for a wake-up and a sync.
+const CONNECTIONS_PER_NODE: usize = 16;
+const CONNECTIONS_MAX: u16 = 1_000;
+
 const AFTER: &str = "\
 Examples:
   keypact bench
@@ -46,9 +50,9 @@ pub(crate) struct Bench {
     /// How clients choose their node [default: both]
     #[arg(long, value_delimiter = ',')]
     client: Vec<Client>,
-    /// Connections, for all nodes together
-    #[arg(long, default_value_t = 48, value_parser = clap::value_parser!(u16).range(1..=1_000))]
-    connections: u16,
+    /// Connections, for all nodes together [default: 16 for each core of each host]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(CONNECTIONS_MAX)))]
+    connections: Option<u16>,
     /// The length of one measurement
     #[arg(long, default_value = "1s", value_parser = duration::within::<u32>(MILLISECOND, 10..=600_000))]
     time: u32,
@@ -133,6 +137,11 @@ impl Bench {
         (1..=CORES_MAX).filter(|cores| cores.is_power_of_two() && usize::from(*cores) <= most).collect()
     }
 
+    fn connections_to(&self, cluster: &Cluster) -> usize {
+        let nodes = usize::from(self.hosts) * usize::from(cluster.cores);
+        self.connections.map_or((CONNECTIONS_PER_NODE * nodes).min(CONNECTIONS_MAX.into()), usize::from)
+    }
+
     /// The clusters take turns, so that a change in the machine's speed affects them alike.
     fn compare(&self, clusters: &[Cluster], work: Work, client: Client) -> Result<Vec<Row>, Failure> {
         let time = Duration::from_millis(self.time.into());
@@ -140,7 +149,7 @@ impl Bench {
         for _ in 0..self.rounds {
             for (cluster, rounds) in clusters.iter().zip(&mut measured) {
                 cluster.check_running()?;
-                rounds.push(load::measure(cluster, work, client, self.connections.into(), time)?);
+                rounds.push(load::measure(cluster, work, client, self.connections_to(cluster), time)?);
             }
         }
         let rate = |rounds: &[Measurement]| median(rounds.iter().map(|it| it.per_second)).unwrap_or(0.0);
