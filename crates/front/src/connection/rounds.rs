@@ -19,13 +19,13 @@ const MS: u64 = 1_000_000;
 const CONNECTIONS_MIN: usize = 8;
 /// A round of this many clients, or of this much input, amortizes its syncs. Further ones overlap it instead.
 const CONNECTIONS_MAX: usize = 64;
-const BYTES_MAX: usize = 128 << 10;
+const BYTES_MAX: usize = 32 << 10;
 /// Nobody waits for a client whose writes are further apart.
 const INTERVAL_MAX_NS: u64 = 25 * MS;
 /// A wait ends when no awaited client has come for this long,
-const GAP_MAX_NS: u64 = MS;
+const GAP_MAX_NS: u64 = 2 * MS;
 /// and after this long in any case.
-const WAIT_MAX_NS: u64 = 5 * MS;
+const WAIT_MAX_NS: u64 = 8 * MS;
 /// The pause after a first miss, and the longest one.
 const PAUSE_MIN_NS: u64 = MS;
 const PAUSE_MAX_NS: u64 = 1_000 * MS;
