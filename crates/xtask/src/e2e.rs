@@ -38,17 +38,16 @@ impl Python {
     }
 }
 
-/// The programs that the end-to-end tests start, by the environment variables that name them.
+/// The programs that the end-to-end tests start besides the server, by the environment variables that name them.
 pub(crate) struct Programs(Vec<(String, PathBuf)>);
 
 impl Programs {
     /// Builds the examples and the latest release. Tests with the `long` mark also need the older releases.
-    pub(crate) fn build(repository: &Repository, server: &Path, long: bool) -> Result<Programs, Failure> {
+    pub(crate) fn build(repository: &Repository, long: bool) -> Result<Programs, Failure> {
         // Without naming the package, so that what `cargo test` built is reused.
         let examples = ["build", "--quiet", "--example", "transfer", "--example", "client_workload"];
         Task::cargo(repository, examples).run()?;
         let mut variables = vec![
-            ("KEYPACT_BIN".to_string(), server.to_path_buf()),
             ("KEYPACT_EXAMPLES".to_string(), repository.target.join("debug/examples")),
             ("KEYPACT_XTASK".to_string(), repository.xtask()),
         ];
@@ -62,15 +61,9 @@ impl Programs {
         Ok(Programs(variables))
     }
 
-    /// Adds the binary for the tests that inject panics.
-    pub(crate) fn with_test_binary(mut self, binary: &Path) -> Programs {
-        self.0.push(("KEYPACT_TEST_BIN".to_string(), binary.to_path_buf()));
-        self
-    }
-
-    /// pytest with these programs. It fails if it finds no test.
-    pub(crate) fn pytest(&self, repository: &Repository, python: &Python) -> Task {
-        let pytest = python.tool(repository, "pytest");
+    /// pytest with these programs and this server. It fails if it finds no test.
+    pub(crate) fn pytest(&self, repository: &Repository, python: &Python, server: &Path) -> Task {
+        let pytest = python.tool(repository, "pytest").variable("KEYPACT_BIN", server);
         self.0.iter().fold(pytest, |pytest, (name, path)| pytest.variable(name, path))
     }
 }
@@ -80,8 +73,8 @@ pub(crate) fn test(repository: &Repository, choice: &Choice, arguments: &[String
     let python = Python::install(repository)?;
     // Only `-m` can select the long tests.
     let long = arguments.iter().any(|argument| argument.starts_with("-m"));
-    let programs = Programs::build(repository, &choice.or_build(repository, Build::Server)?, long)?;
-    programs.pytest(repository, &python).arguments(arguments).run()
+    let server = choice.or_build(repository, Build::Server)?;
+    Programs::build(repository, long)?.pytest(repository, &python, &server).arguments(arguments).run()
 }
 
 /// Runs the chaos tests alone, showing each fault as it is injected.

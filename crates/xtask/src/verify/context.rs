@@ -7,7 +7,7 @@ use super::simulator::Simulator;
 use super::sources::{Inputs, Sources};
 use crate::binary::Choice;
 use crate::e2e::{Programs, Python};
-use crate::process::Failure;
+use crate::process::{Failure, Task};
 use crate::repository::{Build, Repository};
 
 /// The state of one run of `verify`.
@@ -18,6 +18,7 @@ pub(super) struct Context<'a> {
     pub(super) sources: Sources,
     choice: Choice,
     test_binary: Built<PathBuf>,
+    release_binary: Built<PathBuf>,
     debug_binary: Built<PathBuf>,
     python: Built<Python>,
     short_programs: Built<Programs>,
@@ -45,6 +46,7 @@ impl<'a> Context<'a> {
             sources: Sources::read(repository, &choice)?,
             choice,
             test_binary: Built::new(),
+            release_binary: Built::new(),
             debug_binary: Built::new(),
             python: Built::new(),
             short_programs: Built::new(),
@@ -77,13 +79,19 @@ impl<'a> Context<'a> {
         self.python.or_build(|| Python::install(self.repository))
     }
 
-    /// What the end-to-end tests start: those with the `long` mark, or the others.
+    /// What the end-to-end tests start besides the server: those with the `long` mark, or the others.
     pub(super) fn programs(&self, long_tests: bool) -> Result<&Programs, Failure> {
         let programs = if long_tests { &self.long_programs } else { &self.short_programs };
-        programs.or_build(|| {
-            let default = if self.long { Build::Server } else { Build::Test };
-            let server = self.choice.or_build(self.repository, default)?;
-            Ok(Programs::build(self.repository, &server, long_tests)?.with_test_binary(self.test_binary()?))
-        })
+        programs.or_build(|| Programs::build(self.repository, long_tests))
+    }
+
+    /// pytest with all that those tests start. The ones that inject panics always get the test binary.
+    pub(super) fn pytest(&self, long_tests: bool) -> Result<Task, Failure> {
+        let server = match self.long {
+            true => self.release_binary.or_build(|| self.choice.or_build(self.repository, Build::Server))?,
+            false => self.test_binary()?,
+        };
+        let pytest = self.programs(long_tests)?.pytest(self.repository, self.python()?, server);
+        Ok(pytest.variable("KEYPACT_TEST_BIN", self.test_binary()?))
     }
 }

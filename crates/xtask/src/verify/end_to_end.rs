@@ -39,7 +39,7 @@ fn unit(tests: &str, long: bool, io_threads: Option<&'static str>) -> Unit {
 
 fn pytest(context: &Context, long: bool) -> Result<Task, Failure> {
     let selection = ["--quiet", "-m", if long { "long" } else { "not long" }];
-    Ok(context.programs(long)?.pytest(context.repository, context.python()?).arguments(selection))
+    Ok(context.pytest(long)?.arguments(selection))
 }
 
 fn run(pytest: Task) -> Result<String, Failure> {

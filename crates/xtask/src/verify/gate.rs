@@ -49,6 +49,7 @@ pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         let start = Instant::now();
         if step.name == "e2e" {
             // These builds come first, because a background step would hold cargo's lock. The step reports a failure.
+            // The optimized build has another lock, so the background steps use the CPU that its last crates leave idle.
             let _ = context.programs(false);
             gate.run_with_background(step, start, &background);
         } else {

@@ -69,7 +69,7 @@ fn serve_on_arm(context: &Context) -> Result<String, Failure> {
         .variable("RUSTFLAGS", ARM_FLAGS)
         .variable("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", ARM_COMPILER)
         .run()?;
-    let pytest = context.programs(false)?.pytest(repository, context.python()?);
+    let pytest = context.pytest(false)?;
     pytest
         .arguments(["--quiet", "-m", "arm"])
         .variable("KEYPACT_ARM_BIN", write_emulator(repository)?)
