@@ -22,8 +22,8 @@ SHORT_TEST_SEGMENT_BYTES = 16 << 20
 def cluster_factory(tmp_path_factory, is_long=False):
     with ExitStack() as cleanup:
 
-        def make(size=3, *, start=True, default_segments=is_long, **options):
-            if not default_segments:
+        def make(size=3, *, start=True, **options):
+            if not is_long:
                 options.setdefault("segment_bytes", SHORT_TEST_SEGMENT_BYTES)
             directory = tmp_path_factory.mktemp("cluster")
             cleanup.callback(shutil.rmtree, directory)
@@ -44,7 +44,7 @@ def contexts_file(tmp_path_factory, monkeypatch):
 
 @pytest.fixture
 def make_cluster(request, tmp_path_factory):
-    """`make_cluster(size, start=True, default_segments=, env=, init=, network=, binary=, setting=value ...)`."""
+    """`make_cluster(size, start=True, env=, init=, network=, binary=, setting=value ...)`."""
     with cluster_factory(tmp_path_factory, is_long=bool(request.node.get_closest_marker("long"))) as make:
         yield make
 

@@ -25,7 +25,8 @@ def on_small_disk():
             subprocess.run([*node.prefix, "mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs", mount], check=True)
             from_outside = Path(f"/proc/{holder.pid}/root{mount}")
             shutil.move(node.data, from_outside)
-            node.configure(dir="disk/data")
+            # A node fits its log to a small disk only if the segments have their default size.
+            node.configure(dir="disk/data", segment_bytes=64 * MIB)
             return from_outside / "filler"
 
         yield move
@@ -49,7 +50,7 @@ def refuses_writes(node):
 
 
 def test_partitions_continue_without_a_full_node_which_then_catches_up(make_cluster, on_small_disk):
-    cluster = make_cluster(start=False, default_segments=True)
+    cluster = make_cluster(start=False)
     small = cluster.nodes[2]
     filler = on_small_disk(small)
     cluster.start()
@@ -80,7 +81,7 @@ def test_partitions_continue_without_a_full_node_which_then_catches_up(make_clus
 
 
 def test_a_full_follower_that_is_needed_warns_refuses_writes_everywhere_and_recovers(make_cluster, on_small_disk):
-    cluster = make_cluster(start=False, default_segments=True)
+    cluster = make_cluster(start=False)
     leader, other, small = cluster.nodes
     filler = on_small_disk(small)
     cluster.start()
@@ -116,7 +117,7 @@ def test_a_full_follower_that_is_needed_warns_refuses_writes_everywhere_and_reco
 
 
 def test_deleting_data_makes_room_on_a_node_that_was_left_behind(make_cluster, on_small_disk):
-    cluster = make_cluster(start=False, default_segments=True)
+    cluster = make_cluster(start=False)
     large, _, small = cluster.nodes
     on_small_disk(small)
     cluster.start()
@@ -130,7 +131,7 @@ def test_deleting_data_makes_room_on_a_node_that_was_left_behind(make_cluster, o
 
 
 def test_a_disk_filled_by_data_survives_a_restart_and_recovers_by_deletion(make_cluster, on_small_disk):
-    node = make_cluster(1, start=False, default_segments=True).nodes[0]
+    node = make_cluster(1, start=False).nodes[0]
     on_small_disk(node)
     value, count = os.urandom(20_000), 0
     with node.start().wait_ready().connect() as client:
