@@ -14,7 +14,6 @@ import itertools
 import random
 import selectors
 import socket
-import statistics
 import tempfile
 import time
 from collections import defaultdict, deque
@@ -24,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from disk import CONNECTIONS, Store
+from results import report_values
 
 DISK, MEMORY, KVROCKS = "Keypact", "Keypact in memory", "Kvrocks"
 WORKS = ("list", "stream", "zadd", "hash")
@@ -176,31 +176,27 @@ def started(name: str, options: argparse.Namespace) -> Iterator[Store]:
         yield store
 
 
-def report(work: str, unit: str, samples: dict[str, list[float]]) -> None:
-    """Prints each server's median and range, and the median of the rounds' ratios of the disk keyspace to it."""
+def report(work: str, unit: str, samples: dict[str, list[float]], as_json: bool) -> None:
     for name, figures in samples.items():
-        line = f"{work}, {name}: {statistics.median(figures):.0f}{unit} ({min(figures):.0f}-{max(figures):.0f})"
-        if name != DISK:
-            ratio = statistics.median(ours / theirs for ours, theirs in zip(samples[DISK], figures, strict=True))
-            line += f"; the disk keyspace has {ratio:.2f} times that"
-        print(line, flush=True)
+        report_values(f"{work}, {name}, {unit}", figures, as_json)
 
 
 def fill_and_drain(kind: str, names: list[str], options: argparse.Namespace) -> None:
     """Each round has a new server, so that none pays for the compactions of an earlier round."""
     queue = Queue((options.backlog_mib << 20) // options.item_bytes, options.item_bytes, options.batch)
     rates: dict[str, dict[str, list[float]]] = {"fill": defaultdict(list), "drain": defaultdict(list)}
+    peaks: dict[str, list[float]] = defaultdict(list)
     for turn in range(options.rounds):
         for name in names[:: -1 if turn % 2 else 1]:
             with started(name, options) as store, store.running():
                 fill = exchange(store, queue.fill_list() if kind == "list" else queue.fill_stream(name == KVROCKS))
                 drain = exchange(store, queue.drain_list() if kind == "list" else queue.drain_stream())
-                peak = store.memory("VmHWM") >> 20
-            print(f"{kind}, {name}: filled in {fill:.1f} s, drained in {drain:.1f} s, peak {peak} MiB", flush=True)
+                peaks[name].append(store.memory("VmHWM") >> 20)
             rates["fill"][name].append(queue.count / fill)
             rates["drain"][name].append(queue.count / drain)
     for phase, samples in rates.items():
-        report(f"{phase} a {kind}", " items/s", samples)
+        report(f"{phase} a {kind}", "a second", samples, options.json)
+    report(f"peak memory with a {kind}", "MiB", peaks, options.json)
 
 
 def load(store: Store, command: str, keys: Sequence[str], count: int, pair: Callable[[int], tuple[Word, Word]]) -> None:
@@ -262,7 +258,7 @@ def sorted_sets(names: list[str], options: argparse.Namespace) -> None:
             for store in stores[:: -1 if turn % 2 else 1]:
                 with store.running():
                     rates[store.name].append(add_in_turn(store, requests[store.name], options))
-    report(f"ZADD in turn to {len(keys)} sorted sets", "/s", rates)
+    report("ZADD in turn", "a second", rates, options.json)
 
 
 def read_bytes(store: Store) -> tuple[int, int]:
@@ -289,8 +285,7 @@ def cold_hashes(name: str, options: argparse.Namespace) -> None:
             asked.append(after[0] - before[0])
             delivered.append(after[1] - before[1])
     for what, figures in ("read", asked), ("read from the device", delivered):
-        median = statistics.median(figures)
-        print(f"bytes {what} for one field, {name}: {median:.0f} ({min(figures)}-{max(figures)})", flush=True)
+        report_values(f"bytes {what} for one field, {name}", figures, options.json)
 
 
 def main() -> None:
@@ -307,6 +302,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=20, help="the length of a round of ZADD")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--port", type=int, default=11611)
+    parser.add_argument("--json", action="store_true", help="one JSON object per row")
     options = parser.parse_args()
     on_disk = [DISK, KVROCKS] if options.kvrocks else [DISK]
     for work in options.works:

@@ -1,7 +1,6 @@
 """What clients notice of an online change of a keyspace, and what the traffic profile costs. Needs valkey-benchmark 9."""
 
 import argparse
-import json
 import random
 import socket
 import statistics
@@ -14,7 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from cluster import Row, admin, cluster
-from compare import Server, report
+from compare import Server
+from results import report, report_values
 
 VALUE = "v" * 100
 KEY = "k:__rand_int__"
@@ -164,9 +164,8 @@ def main() -> None:
     if args.suite == "profile":
         return profile(args)
     for options in args.change or CHANGES:
-        for name, [value] in change(args, options):
-            row = f"| {name} | {value:,.1f} |"
-            print(json.dumps({"work": name, "values": [value]}) if args.json else row, flush=True)
+        for name, values in change(args, options):
+            report_values(name, values, args.json)
 
 
 if __name__ == "__main__":

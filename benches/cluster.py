@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from compare import Server, process
+from results import report_values
 
 Row = tuple[str, Sequence[float]]
 VALUE_BYTES = 1024
@@ -138,8 +139,7 @@ def main() -> None:
     parser.add_argument("--json", action="store_true", help="one JSON object per row")
     args = parser.parse_args()
     for name, values in suites[args.suite](args):
-        row = f"| {name} | {statistics.median(values):,.2f} | {min(values):,.2f} to {max(values):,.2f} |"
-        print(json.dumps({"work": name, "values": values}) if args.json else row, flush=True)
+        report_values(name, values, args.json)
 
 
 if __name__ == "__main__":

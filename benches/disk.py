@@ -7,7 +7,6 @@ While one is measured, the other is stopped, so that its background work takes n
 import argparse
 import os
 import signal
-import statistics
 import subprocess
 import tempfile
 import time
@@ -15,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from results import report_values
 from servers import wait_for
 
 CLIENT = Path(__file__).parent.parent / "crates/client/examples/disk_load.rs"
@@ -76,8 +76,8 @@ def compare(stores: list[Store], work: str, keys: int, options: argparse.Namespa
                 seconds = options.seconds * (3 if turn == 0 and work == "skewed" else 1)
                 samples[store.name].append(result(store.load(work, keys, CONNECTIONS, seconds)))
     for name, (_warm_up, *rounds) in samples.items():
-        rates, p99 = [rate for rate, _ in rounds], statistics.median(p99 for _, p99 in rounds)
-        print(f"{work}, {name}: {statistics.median(rates):.0f}/s ({min(rates):.0f}-{max(rates):.0f}), p99 {p99:.0f} us")
+        report_values(f"{work}, {name}, a second", [rate for rate, _ in rounds], options.json)
+        report_values(f"{work}, {name}, p99 in µs", [p99 for _, p99 in rounds], options.json)
 
 
 def hot_keys(store: Store, keys: int, options: argparse.Namespace) -> None:
@@ -89,21 +89,24 @@ def hot_keys(store: Store, keys: int, options: argparse.Namespace) -> None:
         others = store.load("get", keys if prefix == "d" else HOT_KEYS, CONNECTIONS, 2, prefix)
         samples[prefix].append(result(store.load("get", HOT_KEYS, 1, 2, prefix))[1])
         result(others)
-    print("p99 of hot keys: {:.0f} us on disk, {:.0f} us in memory".format(*map(statistics.median, samples.values())))
+    report_values("p99 of hot keys on disk, µs", samples["d"], options.json)
+    report_values("p99 of hot keys in memory, µs", samples["m"], options.json)
 
 
-def restart(store: Store, keys: int) -> None:
-    sizes = sum(path.stat().st_size for path in (store.directory / "keypact").iterdir())
-    print(f"peak memory: {store.memory('VmHWM') >> 20} MiB; files: {sizes >> 20} MiB")
+def restart(store: Store, keys: int, as_json: bool) -> None:
+    sizes = sum(path.stat().st_size for path in (store.directory / "keypact").rglob("*") if path.is_file())
+    report_values("peak memory, MiB", [store.memory("VmHWM") >> 20], as_json)
+    report_values("files, MiB", [sizes >> 20], as_json)
     store.kill()
     began, store.process = time.monotonic(), store.start()
     with store.running():
         wait_for(lambda: store.call("DBSIZE").isdigit(), "all partitions")
-        print(f"restart after a kill: {time.monotonic() - began:.1f} s, peak {store.memory('VmHWM') >> 20} MiB")
+        report_values("restart after a kill, s", [time.monotonic() - began], as_json)
+        report_values("peak memory of the restart, MiB", [store.memory("VmHWM") >> 20], as_json)
         result(store.load("get", keys, CONNECTIONS, 1))
 
 
-def cold_keys(store: Store, keys: int) -> None:
+def cold_keys(store: Store, keys: int, as_json: bool) -> None:
     """A restart from checkpoints alone, with no memory for values, leaves only the keys."""
     with store.running():
         reply = store.call("SAVE")
@@ -114,7 +117,8 @@ def cold_keys(store: Store, keys: int) -> None:
     wait_for(lambda: store.call("DBSIZE").isdigit(), "all partitions", 600)
     time.sleep(3)
     counted = int(store.call("INFO memory").split("storage_resident_bytes:")[1].split()[0])
-    print(f"per cold key: {counted // keys} bytes counted, {store.memory('RssAnon') // keys} resident")
+    report_values("counted bytes per cold key", [counted / keys], as_json)
+    report_values("resident bytes per cold key", [store.memory("RssAnon") / keys], as_json)
 
 
 def main() -> None:
@@ -126,6 +130,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=5)
     parser.add_argument("--port", type=int, default=11601)
+    parser.add_argument("--json", action="store_true", help="one JSON object per row")
     options = parser.parse_args()
     mib, keys = options.memory_mib, options.memory_mib * 4096
     with ExitStack() as stack:
@@ -149,13 +154,13 @@ def main() -> None:
                 if name == "Keypact":
                     assert store.call(f"KEYSPACE CREATE d PARTITIONS {options.partitions} STORAGE disk") == "OK"
                 rate, _ = result(store.load("fill" if name == "Keypact" else "mset", keys, 4, 0))
-                print(f"fill, {name}: {rate:.0f}/s", flush=True)
+                report_values(f"fill, {name}, a second", [rate], options.json)
         for work in "get", "skewed", "set":
             compare(stores, work, keys, options)
         with stores[0].running():
             hot_keys(stores[0], keys, options)
-        restart(stores[0], keys)
-        cold_keys(stores[0], keys)
+        restart(stores[0], keys, options.json)
+        cold_keys(stores[0], keys, options.json)
 
 
 if __name__ == "__main__":

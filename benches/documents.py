@@ -19,14 +19,13 @@ import redis
 from results import report
 from servers import Server, keypact, process, wait_for
 
-ROUNDS = 5
 ITEMS = [{"id": n, "name": f"product number {n}", "price": n + 0.99, "sold": n > 5} for n in range(10)]
 DOCUMENT = json.dumps({"items": ITEMS, "note": "x" * 1024}, separators=(",", ":"))[:1022] + '"}'
 SCHEMA = "SCHEMA tag TAG n NUMERIC"
 
 
-def compare(work: str, ours: Callable[[], float], theirs: Callable[[], float]) -> None:
-    report(work, [(ours(), theirs()) for _ in range(ROUNDS)], False)
+def compare(options: argparse.Namespace, work: str, ours: Callable[[], float], theirs: Callable[[], float]) -> None:
+    report(work, [(ours(), theirs()) for _ in range(options.rounds)], options.json)
 
 
 def median_us(work: Callable[[], object], count: int) -> float:
@@ -51,13 +50,13 @@ def load(client: Any, commands: Iterable[Sequence[object]]) -> None:
         pipeline.execute()
 
 
-def documents(servers: Sequence[Server]) -> None:
+def documents(options: argparse.Namespace, servers: Sequence[Server]) -> None:
     for server in servers:
         load(connect(server), (["JSON.SET", f"j:{n:012}", "$", DOCUMENT] for n in range(20_000)))
     for words in ["JSON.SET", "j:__rand_int__", "$", DOCUMENT], ["JSON.GET", "j:__rand_int__"]:
         for depth in 1, 16:
-            rounds = (partial(server.benchmark, words, depth, 50_000, 20_000) for server in servers)
-            compare(f"{words[0]} a second, pipeline {depth}", *rounds)
+            rounds = (partial(server.benchmark, words, depth, options.requests, 20_000) for server in servers)
+            compare(options, f"{words[0]} a second, pipeline {depth}", *rounds)
 
 
 def tag_and_range(server: Server, count: int) -> Callable[[], float]:
@@ -75,7 +74,7 @@ def tag_and_range(server: Server, count: int) -> Callable[[], float]:
     return partial(median_us, query, 200)
 
 
-def vectors(server: Server) -> None:
+def vectors(options: argparse.Namespace, server: Server) -> None:
     os.environ["OPENBLAS_NUM_THREADS"] = os.environ["OMP_NUM_THREADS"] = "1"
     numpy, client = importlib.import_module("numpy"), connect(server)
     matrix = numpy.random.default_rng(1).standard_normal((100_000, 384), dtype="float32")
@@ -92,45 +91,62 @@ def vectors(server: Server) -> None:
         return set(numpy.argpartition(matrix @ matrix[7], -10)[-10:])
 
     assert ours() == theirs()
-    compare("10 nearest of 100,000, µs, beside NumPy", partial(median_us, ours, 40), partial(median_us, theirs, 40))
+    times = (partial(median_us, side, 40) for side in (ours, theirs))
+    compare(options, "10 nearest of 100,000, µs, beside NumPy", *times)
 
 
-def indexed_writes(server: Server) -> None:
+def indexed_writes(options: argparse.Namespace, server: Server) -> None:
     """Each write changes all three fields. The time includes a query, which waits for the index."""
 
     def rate(prefix: str, depth: int) -> float:
         fields = ["tag", "t__rand_int__", "n", "__rand_int__", "text", "running w__rand_int__"]
-        start, count = time.perf_counter(), 100_000 if depth == 1 else 400_000
+        count: int = options.requests * (2 if depth == 1 else 8)
+        start = time.perf_counter()
         server.benchmark(["HSET", f"{prefix}:__rand_int__", *fields], depth, count)
         server.call("FT.SEARCH", "h", "none")
         return count / (time.perf_counter() - start)
 
     server.call(*f"FT.CREATE h PREFIX 1 h: {SCHEMA} text TEXT".split())
     for depth in 1, 16:
-        compare(f"HSET a second, pipeline {depth}, beside no index", *(partial(rate, it, depth) for it in "hp"))
+        rates = (partial(rate, prefix, depth) for prefix in "hp")
+        compare(options, f"HSET a second, pipeline {depth}, beside no index", *rates)
+
+
+def growth(options: argparse.Namespace, server: Server) -> None:
+    sizes = (tag_and_range(server, count) for count in (1_000_000, 100_000))
+    compare(options, "tag and range among 1,000,000, µs, beside 100,000", *sizes)
+
+
+def beside_kvrocks(options: argparse.Namespace, server: Server) -> None:
+    settings = f"--bind 127.0.0.1 --port {options.port + 9} --dir . --rocksdb.write_options.sync yes"
+    with process([options.kvrocks, *settings.split()]) as child:
+        peer = Server(options.port + 9, child.pid)
+        wait_for(lambda: "PONG" in peer.call("PING"), "Kvrocks")
+        documents(options, [server, peer])
+        queries = (tag_and_range(each, 100_000) for each in (server, peer))
+        compare(options, "tag and range among 100,000, µs", *queries)
 
 
 def main() -> None:
+    parts = {"kvrocks": beside_kvrocks, "growth": growth, "vectors": vectors, "writes": indexed_writes}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keypact", default="target/release/keypact", type=os.path.abspath)
     parser.add_argument("--kvrocks", help="its binary; without it, those comparisons are left out")
+    parser.add_argument("--only", choices=parts, action="append", help="may be repeated")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--requests", type=int, default=50_000, help="JSON commands in a round; HSET gets more")
     parser.add_argument("--port", type=int, default=11701)
+    parser.add_argument("--json", action="store_true", help="one JSON object per row")
     options = parser.parse_args()
-    start = partial(keypact, options.keypact, options.port, "--nodes 1")
-    print("| Work | Keypact | Beside | Ratio |\n| --- | --- | --- | --- |")
-    if options.kvrocks:
-        settings = f"--bind 127.0.0.1 --port {options.port + 9} --dir . --rocksdb.write_options.sync yes"
-        with start() as server, process([options.kvrocks, *settings.split()]) as child:
-            peer = Server(options.port + 9, child.pid)
-            wait_for(lambda: "PONG" in peer.call("PING"), "Kvrocks")
-            documents([server, peer])
-            compare("tag and range among 100,000, µs", *(tag_and_range(each, 100_000) for each in (server, peer)))
-    with start() as server:
-        sizes = (tag_and_range(server, count) for count in (1_000_000, 100_000))
-        compare("tag and range among 1,000,000, µs, beside 100,000", *sizes)
-    for benchmark in vectors, indexed_writes:
-        with start() as server:
-            benchmark(server)
+    if not options.kvrocks:
+        if "kvrocks" in (options.only or ()):
+            parser.error("--only kvrocks needs --kvrocks")
+        del parts["kvrocks"]
+    if not options.json:
+        print("| Work | Keypact | Beside | Ratio |\n| --- | --- | --- | --- |")
+    for name in options.only or parts:
+        with keypact(options.keypact, options.port, "--nodes 1") as server:
+            parts[name](options, server)
 
 
 if __name__ == "__main__":

@@ -60,6 +60,14 @@ def report(work: str, pairs: Sequence[tuple[float, float]], as_json: bool, **det
         print_row([work, f"{ours:,.0f}", f"{theirs:,.0f}", spread, *cells])
 
 
+def report_values(work: str, values: Sequence[float], as_json: bool) -> None:
+    """The rounds of a figure that has no peer, as their median and range."""
+    if as_json:
+        print(json.dumps({"work": work, "values": values}), flush=True)
+    else:
+        print_row([work, f"{statistics.median(values):,.2f}", f"{min(values):,.2f} to {max(values):,.2f}"])
+
+
 def report_throughput(work: str, rounds: Rounds, as_json: bool, baseline: Rounds = ()) -> None:
     """`baseline` has the same rounds without I/O threads, and adds the main thread's columns."""
     sides = list(zip(*rounds, strict=True))

@@ -13,13 +13,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from documents import ROUNDS, connect, median_us
+from documents import connect, median_us
 from results import report
 from servers import keypact
 
 os.environ["OPENBLAS_NUM_THREADS"] = os.environ["OMP_NUM_THREADS"] = "1"
 numpy = importlib.import_module("numpy")
 
+ROUNDS = 5
 QUERIES_PER_ROUND = 20
 BATCH = 2_000
 
