@@ -397,11 +397,8 @@ def writers(cluster, names):
             process.wait()
 
 
-@pytest.mark.long
-@pytest.mark.timeout(1200)
-@pytest.mark.parametrize("fault", ["kill", "pause", "rolling restart"])
-def test_sentinel_clients_resume_writing(make_cluster, fault):
-    cluster = with_sentinel_ports(make_cluster(start=False)).start()
+def pauses_of_clients(cluster, fault):
+    """For each client library, its longest pause in seconds after each of as many faults as there are nodes."""
     # node-redis has no timeout for a server that hangs.
     names = ["redis-py", "ioredis", "ruby"] + ["node-redis"] * (fault != "pause")
     pauses = defaultdict(list)
@@ -415,6 +412,14 @@ def test_sentinel_clients_resume_writing(make_cluster, fault):
                 pauses[name].append(pause)
             node.resume() if fault == "pause" else node.start()
             node.wait_ready()
+    return pauses
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("fault", ["kill", "pause", "rolling restart"])
+def test_sentinel_clients_resume_writing(make_cluster, fault):
+    pauses = pauses_of_clients(with_sentinel_ports(make_cluster(start=False)).start(), fault)
     assert all(median(seconds) < 2 for seconds in pauses.values()), pauses
 
 
