@@ -65,7 +65,7 @@ fn a_waiting_node_is_admitted_although_no_keyspace_is_created() {
     assert_eq!(world.process(NodeId(4)).unwrap().node().catalog().nodes().len(), 4);
 }
 
-/// Prints the work per node for `docs/reference/benchmarks.md`. Every node holds about twelve replicas, three of each replication.
+/// Prints the work per node, which `--nocapture` shows. Every node holds about twelve replicas, three of each replication.
 #[test]
 fn idle_work_per_node_at_3_12_and_100_nodes() {
     const SECONDS: u64 = 5;
