@@ -114,7 +114,7 @@ exemptions! {
     TopicOnLostDisk, "topic-on-lost-disk", "build/messages.md",
         "| Lost with one disk | messages that no other node had | the same | nothing |";
     InterruptedScan, "interrupted-scan", "build/messages.md",
-        "It ends with `FEEDGAP` if a node that it reads from fails, if the feed has dropped changes since its start, or after 60 s without a call.";
+        "It ends with `FEEDGAP` if a node or replica that it reads from fails, if the feed has dropped changes since its start, or after 60 s without a call.";
     MissingFeed, "missing-feed", "reference/errors.md",
         "A keyspace does not exist, or has no feed.";
     FeedOverflow, "feed-overflow", "build/messages.md",

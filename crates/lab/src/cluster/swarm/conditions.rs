@@ -53,6 +53,10 @@ pub(super) struct Conditions {
     pub(super) lagging_ns: Option<u64>,
     /// By node, when the network last dropped a frame of its links, or it ran while a peer did not.
     pub(super) cut_off_ns: BTreeMap<NodeId, u64>,
+    /// When a replica was last quarantined because of a bug, and so dropped its state in memory.
+    pub(super) quarantined_ns: Option<u64>,
+    /// By node, the events of quarantine that it has logged since its start.
+    quarantine_events: BTreeMap<NodeId, u64>,
 }
 
 impl Conditions {
@@ -81,6 +85,13 @@ impl Conditions {
         }
         if self.nodes.values().any(|peer| peer.at_ns + STEP_GAP_MAX_NS < now_ns) {
             self.cut_off_ns.insert(node.id(), now_ns);
+        }
+    }
+
+    /// Call after each step of a node, with the number of its events of quarantine.
+    pub(super) fn observe_quarantines(&mut self, node: NodeId, events: u64, now_ns: u64) {
+        if events > self.quarantine_events.insert(node, events).unwrap_or(0) {
+            self.quarantined_ns = Some(now_ns);
         }
     }
 

@@ -39,6 +39,7 @@ impl Observer<ClusterProcess> for PeerWatch {
     ) -> Result<(), Violation> {
         let stage = &mut *self.0.borrow_mut();
         stage.conditions.observe(process.node(), now_ns);
+        stage.conditions.observe_quarantines(node, process.logged("quarantine"), now_ns);
         if !(1..=stage.nodes).all(|peer| process.node().members().is_alive(NodeId(peer))) {
             stage.last_unreachable_ns = now_ns;
         }

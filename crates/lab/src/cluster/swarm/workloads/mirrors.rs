@@ -39,9 +39,10 @@ struct Scan {
 }
 
 impl Scan {
-    /// Whether a node may have failed, a replica moved or the lease ended since it began.
+    /// Whether a node or a replica may have failed, a replica moved or the lease ended since it began.
     fn may_be_interrupted(&self, stage: &Stage, now_ns: u64) -> bool {
         stage.conditions.changed_ns.max(stage.last_unreachable_ns) >= self.began_ns
+            || stage.conditions.quarantined_ns >= Some(self.began_ns)
             || now_ns >= self.began_ns + SCAN_LEASE_NS
     }
 }
@@ -309,5 +310,26 @@ impl Workload for Mirrors {
     fn unfinished(&self) -> Option<String> {
         let reader = self.readers.iter().find(|reader| !reader.is_finished)?;
         Some(format!("the end of the feeds of {}", reader.keyspaces))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_quarantine_during_a_scan_explains_its_gap() {
+        let accepts_gap = |quarantine_events: &[(u64, u64)]| {
+            let mut stage = Stage::default();
+            for &(at_ns, events) in quarantine_events {
+                stage.conditions.observe_quarantines(NodeId(1), events, at_ns);
+            }
+            let scan = Scan { cursor: "0".to_owned(), mirror: Mirror::default(), began_ns: 20 };
+            let mut reader = Reader { scan: Some(scan), ..Reader::default() };
+            reader.failed(&ErrorReply::fixed("FEEDGAP", "the scan has ended"), 20, 40, &stage).is_ok()
+        };
+        assert!(accepts_gap(&[(10, 0), (30, 1)]));
+        assert!(!accepts_gap(&[(10, 0), (30, 0)]));
+        assert!(!accepts_gap(&[(10, 1), (30, 1)]));
     }
 }
