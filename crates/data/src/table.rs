@@ -34,6 +34,8 @@ pub(crate) const FIRST_VERSION_3_ID: u16 = 1_536;
 pub(crate) const FIRST_VERSION_4_ID: u16 = 2_048;
 /// All commands that cluster version 5 adds are numbered from here.
 pub(crate) const FIRST_VERSION_5_ID: u16 = 3_072;
+/// All commands that cluster version 6 adds are numbered from here.
+pub(crate) const FIRST_VERSION_6_ID: u16 = 3_584;
 
 /// The number of a command in the table, in the log and on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -323,6 +325,7 @@ impl Spec {
     pub fn min_cluster_version(&self) -> u32 {
         match self.id.0 {
             ..=LAST_VERSION_1_ID => 1,
+            FIRST_VERSION_6_ID.. => 6,
             FIRST_VERSION_5_ID.. => 5,
             FIRST_VERSION_4_ID.. => 4,
             _ if self.place() == Place::Node => 1,

@@ -25,7 +25,7 @@ pub fn peek_identity(folder: &Path) -> Result<Option<Bytes>, StorageError> {
 }
 
 /// The newest directory version that this program reads. A directory may hold the formats of the cluster version with its number.
-pub const DIRECTORY_VERSION: u32 = 5;
+pub const DIRECTORY_VERSION: u32 = 6;
 const FIRST_VERSION: u32 = 1;
 
 pub(crate) const FORMAT: &str = "format";

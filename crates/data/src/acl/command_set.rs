@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use super::additions::{ADDITIONS, Dialect};
 use super::{RuleError, SYNTAX, absent, has_space};
 use crate::acl::categories::categories;
-use crate::table::{self, FIRST_VERSION_3_ID, FIRST_VERSION_4_ID, FIRST_VERSION_5_ID, MAX_IDS, TABLE};
+use crate::table::{self, FIRST_VERSION_3_ID, FIRST_VERSION_4_ID, MAX_IDS, TABLE};
 use crate::{Command, CommandId, Flags};
 
 /// The command categories, in the order of `ACL CAT`.
@@ -186,10 +186,9 @@ fn first_version_of(full_name: &str) -> u32 {
         _ => Some(spec),
     });
     // Version 3 accepts all absent names, including those that have a row by now.
-    match row.filter(|row| !absent::is_command(row.name)).map(|row| row.id.0) {
-        Some(FIRST_VERSION_5_ID..) => 5,
-        Some(FIRST_VERSION_4_ID..FIRST_VERSION_5_ID) => 4,
-        Some(id @ ..FIRST_VERSION_3_ID) if !VERSION_3_SERVER_IDS.contains(&id) => 2,
+    match row.filter(|row| !absent::is_command(row.name)) {
+        Some(row) if row.id.0 >= FIRST_VERSION_4_ID => row.min_cluster_version(),
+        Some(row) if row.id.0 < FIRST_VERSION_3_ID && !VERSION_3_SERVER_IDS.contains(&row.id.0) => 2,
         _ => 3,
     }
 }
@@ -209,8 +208,9 @@ mod tests {
             ("vadd", 3),
             ("client|tracking", 3),
             ("feed|read", 3),
-            ("only-in-tests", 5),
-            ("only-in-tests|k", 5),
+            ("keyspace|refuse", 5),
+            ("only-in-tests", 6),
+            ("only-in-tests|k", 6),
         ];
         for (name, needed) in cases {
             let (mut set, rule) = (CommandSet::default(), format!("+{name}"));

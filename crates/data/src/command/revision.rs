@@ -230,7 +230,8 @@ mod tests {
             ("SET k 2 IFEQ 1", 3),
             ("DELEX k", 3),
             ("BF.CARD k", 4),
-            ("ONLY-IN-TESTS k", 5),
+            ("FT.SUGLEN k", 5),
+            ("ONLY-IN-TESTS k", 6),
         ];
         for (line, expected) in cases {
             assert_eq!(

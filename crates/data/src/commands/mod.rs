@@ -2,7 +2,7 @@
 //! table rows and handlers.
 //!
 //! Ids 1 to 255 and 1024 to 2047 are partition commands. Each module with ids in between names its range. Ids 2048 to 3071
-//! need cluster version 4, and 3072 to 4095 need version 5.
+//! need cluster version 4, 3072 to 3583 need version 5, and 3584 to 4095 need version 6.
 
 pub(crate) mod blocking;
 pub(crate) mod panics;
@@ -68,7 +68,7 @@ pub(crate) const ROWS: &[&[Spec]] = &[
     crate::commands::panics::ROWS,
     #[cfg(test)]
     &[
-        row!(4095 "only-in-tests" 2, READ_FAST, ONE META, Generic "0.1.0" "O(1)", "Has the last number of cluster version 5.",
+        row!(4095 "only-in-tests" 2, READ_FAST, ONE META, Generic "0.1.0" "O(1)", "Has the last number of cluster version 6.",
         "key", &[], Read(|_, _| Ok(Value::Integer(4))), CONSTANT),
     ],
 ];

@@ -39,7 +39,7 @@ fn call(source: &str) -> Command {
 fn evaluate(partition: &mut Partition, requests: &[Command]) -> Evaluation {
     Engine::new(Limits::default().with_time_ms(2)).evaluate(
         partition,
-        &OnePartition { cluster_version: 5 },
+        &OnePartition { cluster_version: 6 },
         1,
         7,
         &mut requests.iter(),
@@ -55,10 +55,10 @@ fn assert_error(reply: &Value, expected: &str, source: &str) {
 fn a_script_runs_only_the_commands_of_its_cluster_version() {
     let mut engine = Engine::new(Limits::default());
     for (name, needed, expected) in
-        [("hlen", 2, 0), ("delex", 3, 0), ("bf.card", 4, 0), ("only-in-tests", 5, 4)]
+        [("hlen", 2, 0), ("delex", 3, 0), ("bf.card", 4, 0), ("ft.suglen", 5, 0), ("only-in-tests", 6, 4)]
     {
         let request = [call(&format!("return redis.call('{name}', 'k')"))];
-        for cluster_version in 0..=5 {
+        for cluster_version in 0..=6 {
             let (mut partition, environment) = (Partition::new([1; 16]), OnePartition { cluster_version });
             let replies = engine.evaluate(&mut partition, &environment, 1, 7, &mut request.iter()).replies;
             match cluster_version.max(2) < needed {

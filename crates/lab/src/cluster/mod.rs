@@ -146,10 +146,12 @@ fn fill_disk(disks: &mut [NodeDisk], random: &mut Random) {
     disks[node].full_during_ns = start_ns..start_ns + random.between(500, 4_000) * MILLISECOND_NS;
 }
 
-/// In one run of four the cluster is in a rolling upgrade from version 2, 3 or 4, which ends when its first node restarts.
+/// In one run of four the cluster is in a rolling upgrade from a version between 2 and 5, which ends when its first node restarts.
 fn draw_upgrade(disks: &mut [NodeDisk], random: &mut Random) {
     if random.chance(250_000) {
-        let recent = random.clone().fork().pick(&[3, 4]);
+        let mut own = random.clone().fork();
+        let older = own.pick(&[3, 4]);
+        let recent = own.pick(&[older, older, 5]);
         let version = random.pick(&[2, 2, recent]);
         for (at, disk) in disks.iter_mut().enumerate() {
             *disk = NodeDisk::released(version, (at == 0).then_some(version));

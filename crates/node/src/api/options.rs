@@ -187,7 +187,7 @@ impl NodeOptions {
         }
         let checks = [
             (self.config.members.len() <= CLUSTER_NODES_MAX, "a cluster has at most 128 nodes"),
-            (self.highest_version <= CLUSTER_VERSION, "highest_version must be between 1 and 5"),
+            (self.highest_version <= CLUSTER_VERSION, "highest_version must be between 1 and 6"),
             (
                 (1..=self.highest_version).contains(&self.directory_version()),
                 "the data directory's version is not supported",

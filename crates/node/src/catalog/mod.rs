@@ -97,7 +97,7 @@ use update::Entry;
 use version::Version;
 
 /// The newest cluster version that this release supports.
-pub const CLUSTER_VERSION: u32 = 5;
+pub const CLUSTER_VERSION: u32 = 6;
 /// The number of databases that `SELECT` can choose from.
 pub(crate) const DATABASES: usize = 16;
 /// The most keyspaces in database 0.

@@ -6,7 +6,7 @@
 //! The version never falls, but nodes learn of a rise at different times. A receiver must accept what a feature sends even if its own
 //! catalog is behind, and applying a data entry must never depend on the local catalog's version: the proposer decides, and logs it.
 //!
-//! Versions 1 to 4 are released, so a new feature belongs to version 5. A command needs no feature: its number states its version.
+//! Versions 1 to 5 are released, so a new feature belongs to version 6. A command needs no feature: its number states its version.
 
 use keypact_data::Command;
 use keypact_data::acl::User;

@@ -46,7 +46,7 @@ fn a_new_cluster_starts_at_the_newest_version_and_remembers_it() {
 
 #[test]
 fn nodes_can_be_downgraded_until_the_last_one_is_upgraded() {
-    for (old, new) in [(2, 3), (2, 5), (3, 4), (3, 5), (4, 5)] {
+    for (old, new) in [(2, 3), (2, 6), (3, 4), (3, 6), (4, 5), (4, 6), (5, 6)] {
         let mut cluster = Cluster::at_version(3, old);
         for (step, (id, version)) in (1..).zip([(1, new), (2, new), (1, old), (3, new)]) {
             cluster.install(id, old, version);
@@ -115,6 +115,6 @@ fn a_node_stops_in_a_cluster_of_a_later_version() {
     cluster.install(3, 3, 3);
     assert_eq!(
         cluster.nodes[&3].fatal(),
-        Some("the cluster is at version 5, but this node is limited to version 3")
+        Some("the cluster is at version 6, but this node is limited to version 3")
     );
 }

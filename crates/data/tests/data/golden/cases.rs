@@ -116,7 +116,7 @@ fn streams() -> Vec<Row> {
     ]
 }
 
-/// These need cluster version 4, so `cb0a1e9` is the first release that writes them.
+/// These need cluster version 4, so `cb0a1e9` is the first release that writes them. Suggestions need version 5 and `5076ae5`.
 fn filters() -> Vec<Row> {
     let items = repeated(LARGE, " ", |n| format!("e{n}"));
     vec![

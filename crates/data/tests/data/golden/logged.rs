@@ -121,7 +121,7 @@ fn from_dump(payload: &[u8], case: &Case) -> Partition {
     let mut restore =
         Command::from_parts(&[b"RESTORE", b"k", deadline.as_bytes(), payload, b"ABSTTL"]).expect("a command");
     restore.revise();
-    let is_new = case.commands().any(|command| command.required_version() == 5);
+    let is_new = case.commands().any(|command| command.required_version() >= 5);
     restore.mark_version_5(is_new.then_some(usize::MAX));
     let mut target = Replica::new();
     run(&mut target, [&restore]);

@@ -1,4 +1,4 @@
-//! Golden bytes: every type of value in every format that leaves a partition, as release `cb0a1e9` writes it.
+//! Golden bytes: every type of value in every format that leaves a partition, as release `5076ae5` writes it.
 //!
 //! Each format is compared with its file, and is then decoded and compared with the value. `UPDATE=1` rewrites the files. The tests
 //! of this module fail for a type, a family of commands or an operation of feeds that has no [case](cases).

@@ -28,13 +28,14 @@ impl Variations {
     pub(super) fn draw(random: &Random) -> Variations {
         // Any distinct salts would do. These spare the recorded seeds of the injected bugs that are rarely caught.
         let chance = |salt: u64, ppm| Random::new(random.clone().bits() ^ salt).chance(ppm);
+        let older_version = if chance(930, 500_000) { 4 } else { 3 };
         Variations {
             has_panics: chance(166, 200_000),
             has_slow_disks: chance(1775, 80_000),
             ends_with_probes: chance(2207, 500_000),
             has_definitions: chance(127, 300_000),
             spills_buffers: chance(901, 200_000),
-            released_version: if chance(930, 500_000) { 4 } else { 3 },
+            released_version: if chance(1810, 400_000) { 5 } else { older_version },
             strains_search: chance(1021, 500_000),
             has_temporaries: chance(139, 700_000),
             has_backlogs: chance(79, 400_000),

@@ -165,7 +165,8 @@ fn versions_must_meet() {
         (2, (3, 3), Ok(())),
         (2, (4, 9), Ok(())),
         (2, (5, 9), Ok(())),
-        (2, (6, 9), Err(Cut::Version)),
+        (2, (6, 9), Ok(())),
+        (2, (7, 9), Err(Cut::Version)),
         (2, (0, 0), Err(Cut::Version)),
         (3, (1, 1), Err(Cut::Version)),
         (3, (1, 3), Ok(())),
@@ -174,6 +175,8 @@ fn versions_must_meet() {
         (4, (3, 4), Ok(())),
         (5, (4, 4), Err(Cut::Version)),
         (5, (4, 5), Ok(())),
+        (6, (5, 5), Err(Cut::Version)),
+        (6, (5, 6), Ok(())),
     ];
     for (cluster_version, versions, expected) in rows {
         let acceptor = Credentials { cluster_version: Cell::new(cluster_version), ..credentials(2) };
