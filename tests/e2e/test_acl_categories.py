@@ -1,5 +1,6 @@
 """The categories of every command, and the rights of users that were stored before a category gained one."""
 
+import pytest
 from harness import BINARY, keypact, wait_for
 from reference_servers import REDIS_8, reference_server
 from test_acl_names import allowed
@@ -62,6 +63,7 @@ def test_every_command_of_a_module_has_its_categories_and_those_of_its_flags(nod
 ADDED = {"dangerous": {b"ft.dropindex"}, "admin": {b"ft._list"}, "blocking": {b"wait", b"waitaof"}}
 
 
+@pytest.mark.long
 def test_users_keep_their_rights_in_a_mixed_cluster_an_upgrade_and_backups(make_cluster, tmp_path):
     released = release("cb0a1e9")
     old, new = nodes = make_cluster(2, binary=released, election_timeout_ms=1500).nodes

@@ -104,6 +104,7 @@ def test_two_hosts_get_a_warning_and_a_trial_on_one_machine_gets_none(make_clust
         wait_for(lambda: conditions() == [], "no condition")
 
 
+@pytest.mark.long
 def test_a_release_is_upgraded_a_host_at_a_time(make_cluster):
     hosts = "aabbc"
     cluster = on_hosts(make_cluster, hosts, binary=release("cb0a1e9"))
