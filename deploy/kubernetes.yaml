@@ -68,7 +68,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: "keypact"}
       containers:
         - name: keypact
-          image: "keypact:0.1.1"
+          image: "keypact:0.1.2"
           args:
             - serve
             - --dir=/data/node
