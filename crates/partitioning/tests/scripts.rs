@@ -1,8 +1,6 @@
 //! Runs the golden interaction scripts in `tests/interaction/{range,hash,ring}/*.txt`.
 
-mod interpreter;
-
-use interpreter::Interpreter;
+use crate::interpreter::Interpreter;
 use keypact_simulator::script::{replay_lines, run_files};
 
 fn run(directory: &str) {

@@ -1,6 +1,5 @@
-//! All integration tests of this crate, linked as one binary.
+//! The integration tests of this crate, linked as one binary. Only `adapters` has its own.
 
-mod adapters;
 mod laws;
 mod scripts;
 mod transfer;

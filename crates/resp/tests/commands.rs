@@ -1,9 +1,7 @@
 //! Commands as clients send them: tables of what is taken, what is refused and with which words.
 
-mod common;
-
+use crate::common::*;
 use bytes::BytesMut;
-use common::*;
 use keypact_resp::{Arguments, CommandParser, Limits, ProtocolError, Value, encode_command};
 use proptest::prelude::*;
 

@@ -1,10 +1,8 @@
 //! Our codec against `redis-protocol`, in both directions. What one writes the other reads, and on damaged streams
 //! the two differ only where ours is stricter, in the ways listed in `stricter`.
 
-mod common;
-
+use crate::common::*;
 use bytes::{Bytes, BytesMut};
-use common::*;
 use keypact_resp::{Limits, ProtocolError, Value, Version, encode_command};
 use proptest::prelude::*;
 use redis_protocol::resp2::types::BytesFrame as Frame2;

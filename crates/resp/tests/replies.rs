@@ -1,9 +1,7 @@
 //! Replies: tables of both encodings, of what the decoder takes, and of what it refuses.
 
-mod common;
-
+use crate::common::*;
 use bytes::{Bytes, BytesMut};
-use common::*;
 use keypact_resp::{
     DoubleText, ErrorReply, Limits, MAX_DEPTH, ProtocolError, Value, Version, encode_bulk, encode_command,
 };

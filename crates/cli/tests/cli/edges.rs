@@ -20,6 +20,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("resp", &[]),
     ("checker", &[]),
     ("xtask", &[]),
+    ("benches", &[]),
+    ("fuzz", &["search"]),
+    ("workspace-hack-core", &["crdt", "log", "recovery"]),
+    ("workspace-hack", &["workspace-hack-core"]),
     ("backup", &[]),
     ("etcd", &[]),
     ("data", &["crdt", "partitioning", "recovery", "ordering", "resp", "coordination"]),
@@ -58,7 +62,7 @@ const WITHOUT_STD: &[&str] = &[
 ];
 
 /// Workspaces beside the main one, whose manifests are held to the same rule about plants.
-const OTHER_WORKSPACES: &[&str] = &["benches/peers", "fuzz"];
+const OTHER_WORKSPACES: &[&str] = &["benches/peers"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("the workspace's folder")

@@ -1,5 +1,5 @@
 //! Shared by the tests: values at random, feeding in pieces, translation to the oracle's types.
-#![allow(dead_code, unreachable_pub, reason = "each test file uses a part")]
+#![allow(unreachable_pub, reason = "a module of the test binary")]
 
 use bytes::{Bytes, BytesMut};
 use keypact_resp::{

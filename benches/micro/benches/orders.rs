@@ -1,5 +1,5 @@
 //! The time per message of the protocols alone: three members that all broadcast, with instant links and
-//! disks. Run with `cargo bench -p keypact-ordering`.
+//! disks. Run with `cargo bench -p keypact-benches --bench orders`.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
 //! Benchmarks of merging, mutating and encoding sets, compared with the `crdts` crate where possible:
-//! `cargo bench -p keypact-crdt`.
+//! `cargo bench -p keypact-benches --bench merge`.
 
 use std::hint::black_box;
 

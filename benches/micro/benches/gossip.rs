@@ -1,6 +1,6 @@
 //! The cost of the protocol alone, in memory and with instant disks: a write, a round with nothing missing, a
 //! write pushed to a peer, and a transfer of a whole state. Run with
-//! `cargo bench -p keypact-replication --bench gossip`.
+//! `cargo bench -p keypact-benches --bench gossip`.
 
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};

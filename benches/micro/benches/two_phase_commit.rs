@@ -1,6 +1,6 @@
 //! Measures the CPU time per transaction, without network or disk, and the lock table.
 //!
-//! `cargo bench -p keypact-coordination --bench two_phase_commit`
+//! `cargo bench -p keypact-benches --bench two_phase_commit`
 
 use std::collections::VecDeque;
 use std::hint::black_box;

@@ -1,5 +1,5 @@
 //! Time per command in one partition of 100,000 and 1,000,000 keys, 16-byte keys and 64-byte values, in random order; and
-//! of taking and loading a snapshot. `cargo bench -p keypact-data`
+//! of taking and loading a snapshot. `cargo bench -p keypact-benches --bench apply`
 
 use std::hint::black_box;
 

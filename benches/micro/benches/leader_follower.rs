@@ -1,6 +1,6 @@
 //! The cost of the protocol alone, in memory and with instant disks: writes in groups of 1, 3 and 5 with
 //! various `acks`; leader, stale and session reads; a failover; and computing a loss from a last position.
-//! Run with `cargo bench -p keypact-replication --bench leader_follower`.
+//! Run with `cargo bench -p keypact-benches --bench leader_follower`.
 
 use std::collections::VecDeque;
 use std::hint::black_box;

@@ -1,4 +1,4 @@
-//! Parsing and encoding, ours beside `redis-protocol`: `cargo bench -p keypact-resp`.
+//! Parsing and encoding, ours beside `redis-protocol`: `cargo bench -p keypact-benches --bench codec`.
 
 use std::hint::black_box;
 

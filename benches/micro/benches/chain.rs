@@ -1,5 +1,5 @@
 //! The cost of the protocol alone, in memory and with instant disks: writes through chains of 1, 3 and 5
-//! members, clean and dirty reads, and layout changes. Run with `cargo bench -p keypact-replication`.
+//! members, clean and dirty reads, and layout changes. Run with `cargo bench -p keypact-benches --bench chain`.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
