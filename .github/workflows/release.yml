@@ -41,7 +41,8 @@ jobs:
           apt-get update
           apt-get upgrade --yes
           apt-get install --yes --no-install-recommends \
-            adduser busybox ca-certificates dpkg-dev iproute2 python3-venv redis-tools systemd zip
+            adduser binutils busybox ca-certificates dpkg-dev iproute2 openssl prometheus python3-venv \
+            redis-tools systemd zip
           rustup component add llvm-tools
 
       - name: Build and test the packages

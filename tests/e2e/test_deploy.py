@@ -9,12 +9,23 @@ from harness import BINARY, ROOT, up, wait_for
 from ports import HTTP_OFFSET
 
 DEPLOY = ROOT / "deploy"
+# Debian requires these packages, so the release workflow need not install them.
+IN_EVERY_IMAGE = set(
+    "bash coreutils dash dpkg findutils grep gzip hostname libc-bin mount passwd sed tar util-linux".split()
+)
 
 
 def run(*command):
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout + done.stderr
+
+
+def debian_packages(programs):
+    """The packages that have installed these programs here. Other words are ignored."""
+    paths = [f"{folder}/{name}" for name in programs for folder in ("/bin", "/sbin", "/usr/bin", "/usr/sbin")]
+    found = subprocess.run(["dpkg-query", "--search", *paths], capture_output=True, text=True, timeout=120).stdout
+    return set(re.findall(r"^([\w.+-]+): /", found, re.MULTILINE))
 
 
 def check_alerts(directory, case):
@@ -34,6 +45,29 @@ def test_actionlint_accepts_the_workflows():
     workflows = list((ROOT / ".github/workflows").glob("*.yml"))
     assert workflows
     run("actionlint", *workflows)
+
+
+def programs_of_the_package_tests():
+    """What test_packages.py and its helpers start, and the commands of the pages that it types."""
+    tests = ROOT / "tests/e2e"
+    modules = ["test_packages.py", "hosts.py", "private_root.py", "network.py"]
+    code = "".join((tests / name).read_text() for name in modules)
+    started = re.findall(r'(?:run\(|which\(|= \[|\*prefix, )"([\w-]+)[ "]', code)
+    pages = "".join((ROOT / page).read_text() for page in re.findall(r'ROOT / "(docs/\S+\.md)"', code))
+    blocks = "".join(re.findall(r"```.*?```", pages, re.DOTALL))
+    typed = re.findall(r"(?:^ *|\$ |\| |&& |\$\(|\) )([\w-]+) ", blocks, re.MULTILINE)
+    return {*started, *typed} - {stand_in.name for stand_in in (tests / "host_commands").iterdir()}
+
+
+def test_the_release_workflow_installs_what_the_packages_and_their_tests_need():
+    steps = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())["jobs"]["build"]["steps"]
+    script = "".join(step.get("run", "") for step in steps).replace("\\\n", " ")
+    installed = {word for line in re.findall(r"apt-get install (.*)", script) for word in line.split()}
+    needed = debian_packages(programs_of_the_package_tests())
+    assert {"prometheus", "redis-tools", "iproute2"} <= needed
+    tools = (ROOT / "crates/xtask/src/dist/mod.rs").read_text().partition("const TOOLS")[2].partition("];")[0]
+    needed |= set(re.findall(r', "(.+)"\)', tools))
+    assert needed - installed - IN_EVERY_IMAGE == set()
 
 
 def test_every_query_parses_and_names_metrics_that_exist(tmp_path):
