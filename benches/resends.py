@@ -1,4 +1,4 @@
-"""The cost of making every write safe to resend: one binary at cluster version 5, and at version 3, which has no trailers.
+"""The cost of making every write safe to resend: one binary at cluster version 6, and at version 3, which has no trailers.
 
 Each cluster has a fourth member that is down. In one of them it has last run release 93ef05c, which keeps the version at 3.
 """
@@ -66,7 +66,7 @@ def main() -> None:
         ("SET and GET in turn, one connection at the leader", mixed, 0),
     ]
     with (
-        cluster(args.keypact, args.keypact, args.port, 5) as with_trailers,
+        cluster(args.keypact, args.keypact, args.port, 6) as with_trailers,
         cluster(args.keypact, args.release, args.port + 500, 3) as without,
     ):
         for name, run, at in works:

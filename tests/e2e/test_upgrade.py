@@ -1,6 +1,6 @@
 """Data directories, backups and running clusters of the releases.
 
-KEYPACT_RELEASE_<commit> names a release's binary. Only the long tests have those of the releases before the latest.
+KEYPACT_RELEASE_<commit> names a release's binary. Only the long tests have these binaries.
 """
 
 import itertools
@@ -14,10 +14,12 @@ from contextlib import contextmanager
 import changing
 import feeds
 import pytest
+import release_data_5
 import release_fixtures
 import release_fixtures_2
 import release_fixtures_3
 import release_fixtures_4
+import release_fixtures_5
 from etcd import Etcd
 from followed_backup import ranges
 from harness import BINARY, Connection, Error, Node, keypact, up, wait_for
@@ -26,16 +28,13 @@ from ports import free_port
 from release_fixtures_2 import running
 from sample_data import run
 
-NEWEST = 5
+NEWEST = 6
 # The releases that can join with a token, and their cluster versions.
 JOINING_RELEASES = pytest.mark.parametrize(
-    ("commit", "version"),
-    [
-        pytest.param("9c97376", 2, marks=pytest.mark.long),
-        pytest.param("93ef05c", 3, marks=pytest.mark.long),
-        ("cb0a1e9", 4),
-    ],
+    ("commit", "version"), [("9c97376", 2), ("93ef05c", 3), ("cb0a1e9", 4), ("5076ae5", 5)]
 )
+# The releases are built without optimization, and the fixtures' writes are not repeated after a timeout.
+PATIENT = {"election_timeout_ms": 1500, "hold_ms": 20_000, "forward_timeout_ms": 20_000, "command_timeout_ms": 30_000}
 
 
 def release(commit):
@@ -153,6 +152,52 @@ def test_a_backup_of_cb0a1e9_is_restored(name, node, tmp_path):
     node.cli("restore", tmp_path / "backups" / name)
     release_fixtures_4.check_data(node)
     assert release_fixtures_4.has_large_value(node, "early")
+
+
+def test_a_cluster_of_5076ae5_opens_whole_and_finishes_its_expiry(network, tmp_path):
+    nodes = release_fixtures_5.extract("cluster", tmp_path)
+    # The first node follows the hints in its log, the second replays without them, and the third has checkpoints.
+    nodes[0].env = release_fixtures_5.LITTLE_MEMORY
+    for start in (1, 2):
+        with running(nodes):
+            wait_for_newest(nodes)
+            wait_for(lambda: "expiring" not in map(feeds.text, nodes[0]("FT._LIST")), "the end of the expiry")
+            changing.wait_for_equal_replicas(nodes[0])
+            release_fixtures_5.check_cluster(nodes[start - 1])
+            assert nodes[0]("RPUSH", "starts", "x") == start
+
+
+@pytest.mark.parametrize("name", release_fixtures_5.BACKUPS)
+def test_a_backup_of_5076ae5_is_restored(name, node, tmp_path):
+    release_fixtures_5.extract("backups", tmp_path)
+    source = tmp_path / "backups" / name
+    if name == "followed":
+        [(first_ms, _)] = ranges(source)
+        node.cli("restore", source, "--at", first_ms)
+        release_data_5.check_data(node, ["early"])
+        assert node("FLUSHALL") == "OK"
+    node.cli("restore", source)
+    release_data_5.check_data(node, ["early", "zlate"])
+
+
+def test_the_provisional_deadlines_of_5076ae5_outlast_the_outage(network, tmp_path):
+    nodes = release_fixtures_5.extract("outage", tmp_path)
+    for _ in range(2):
+        with running(nodes):
+            wait_for_newest(nodes)
+            for node in nodes:
+                release_fixtures_5.check_outage(node)
+            changing.wait_for_equal_replicas(nodes[0])
+
+
+def test_the_hosts_and_cores_of_5076ae5_keep_their_replicas_and_votes(network, tmp_path):
+    nodes = release_fixtures_5.extract("hosts", tmp_path)
+    for start in (1, 2):
+        with running(nodes):
+            wait_for_newest(nodes)
+            changing.wait_for_equal_replicas(nodes[0])
+            release_fixtures_5.check_hosts(nodes[start], tmp_path)
+            assert nodes[0]("RPUSH", "starts", "x") == start
 
 
 def write_until(stop, node, prefixes, acknowledged):
@@ -281,16 +326,10 @@ def test_a_rolling_upgrade_from_93ef05c_loses_nothing(make_cluster, tmp_path):
     assert_refuses_directory(three, released)
 
 
+@pytest.mark.long
 def test_a_rolling_upgrade_from_cb0a1e9_loses_nothing(make_cluster, tmp_path):
     released = release("cb0a1e9")
-    # The release is built without optimization, and the fixture's writes are not repeated after a timeout.
-    timeouts = {
-        "election_timeout_ms": 1500,
-        "hold_ms": 20_000,
-        "forward_timeout_ms": 20_000,
-        "command_timeout_ms": 30_000,
-    }
-    cluster = make_cluster(4, start=False, binary=released, checkpoint_after_bytes=16384, **timeouts)
+    cluster = make_cluster(4, start=False, binary=released, checkpoint_after_bytes=16384, **PATIENT)
     one, two, three, edge = nodes = release_fixtures_3.place(cluster.nodes)
     cluster.start()
     release_fixtures_4.create(one)
@@ -322,6 +361,44 @@ def test_a_rolling_upgrade_from_cb0a1e9_loses_nothing(make_cluster, tmp_path):
         wait_for_newest(nodes)
     release_fixtures_4.check_cluster(three)
     assert_refuses_directory(three, released)
+
+
+@pytest.mark.long
+def test_a_rolling_upgrade_from_5076ae5_loses_nothing(make_cluster, tmp_path):
+    released = release("5076ae5")
+    cluster = make_cluster(binary=released, checkpoint_after_bytes=16384, **PATIENT)
+    one, two, three = nodes = cluster.nodes
+    release_data_5.create(one)
+    feeds.create(one, **{name: release_fixtures_3.KEYSPACES[name] for name in ("altered", "gossip")})
+    changing.wait_for_end(one)
+    release_data_5.fill(one, "early")
+    prefixes = [("plain",), ("docs",), ("cold",), ("altered",), ("gossip",), ("plain", "docs", "cold")]
+    with load(nodes, prefixes, 3) as progress:
+        restart(one, BINARY)
+        # The upgraded node leads and logs the features of version 5, and the release must read all of that back.
+        one.lead()
+        wait_for(lambda: cluster.leader("catalog") is one, "the catalog's leader")
+        release_data_5.fill(one, "zlate")
+        changing.change(one, release_fixtures_3.CHANGE)
+        for node in (one, two):
+            release_data_5.check_cluster(node)
+        assert one("SAVE") == "OK"
+        one.cli("backup", tmp_path)
+        restart(one, released)
+        one.lead()
+        for node in nodes:
+            progress()
+            # A query may now meet either release at its own node and at each partition.
+            release_data_5.check_data(node, ["early", "zlate"])
+            assert versions(nodes) == {5}
+            restart(node, BINARY)
+        wait_for_newest(nodes)
+    release_data_5.check_cluster(three)
+    assert_refuses_directory(three, released)
+    # The backup of the mixed cluster is the way back to the release.
+    [target] = make_cluster(1, binary=released).nodes
+    keypact("restore", tmp_path, "--port", target.port, binary=released)
+    release_data_5.check_data(target, ["early", "zlate"])
 
 
 NEWER_FORMS = [
@@ -449,6 +526,7 @@ def test_a_split_that_9c97376_began_is_finished_after_the_upgrade(make_cluster, 
     assert changing.run(one, "ONCE token INCR r:n", "GET r:n") == [1, b"1"]
 
 
+@pytest.mark.long
 @JOINING_RELEASES
 def test_a_node_that_joins_during_an_upgrade_with_etcd_can_be_downgraded(make_cluster, tmp_path, commit, version):
     released = release(commit)
@@ -469,6 +547,7 @@ def test_a_node_that_joins_during_an_upgrade_with_etcd_can_be_downgraded(make_cl
             wait_for(lambda: new("GET", "k:a") == b"1")
 
 
+@pytest.mark.long
 @JOINING_RELEASES
 def test_a_release_cannot_enter_a_new_cluster(make_cluster, tmp_path, commit, version):
     released, cluster = release(commit), make_cluster(1)
