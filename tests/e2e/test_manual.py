@@ -5,13 +5,14 @@ import shlex
 import subprocess
 from urllib.parse import unquote, urlsplit
 
+import pytest
 from harness import ROOT, wait_for
 from test_tutorial import check, shell, steps
 
 README = ROOT / "README.md"
 README_PORT = 7001
-# `.ci/run` runs the first, and the step `install` of `cargo xtask verify` tests installation.
-BUILD_COMMANDS = ["cargo test", "cargo install --locked --path crates/cli"]
+# These only build, or start the same cluster from another build. The gate and the long run make those builds.
+BUILD_COMMANDS = ["cargo test", "cargo run --release -- up", "cargo install --locked --path crates/cli"]
 UPGRADE_DETAIL = re.compile(
     r"\b(?:[Cc]luster|[Aa]t|[Bb]efore|[Bb]elow|[Ff]rom|[Nn]eeds?|[Ss]ince|[Uu]ntil)\s+\[?versions?\s+\d\b(?!\.\d)"
     r"|\b(?=[a-f]*\d)(?=\d*[a-f])[0-9a-f]{7}\b"
@@ -51,19 +52,26 @@ def start_in_another_terminal(run, command, output):
     wait_for(lambda: output.exists() and "127.0.0.1" in output.read_text(), f"{command} to list its nodes", timeout=60)
 
 
+def follow_readme(run, directory):
+    """Runs all of the README's commands in order. The shell's binary stands in for the one that Cargo would build."""
+    for number, (command, shown) in enumerate(readme_commands()):
+        if command in BUILD_COMMANDS:
+            continue
+        command = command.replace("cargo run --", "keypact")
+        if command.startswith("keypact up"):
+            start_in_another_terminal(run, command, directory / f"up-{number}.txt")
+        else:
+            check(run, command, shown)
+    [console] = re.findall(r"<(http://127.*?)>", README.read_text())
+    check(run, f"curl --fail --silent --noproxy '*' {console}", "...<title>...")
+
+
+@pytest.mark.long
 def test_all_examples_of_the_readme_work_in_order(network, tmp_path):
-    """The network namespace lets the commands use their own ports."""
+    """The network namespace lets the commands use their own ports. The gate runs them in test_unoptimized.py."""
     with shell(tmp_path) as run:
         try:
-            for number, (command, shown) in enumerate(readme_commands()):
-                # The binary under test stands in for the one that Cargo would build.
-                command = command.replace("cargo run --release --", "keypact")
-                if command.startswith("keypact up"):
-                    start_in_another_terminal(run, command, tmp_path / f"up-{number}.txt")
-                elif command not in BUILD_COMMANDS:
-                    check(run, command, shown)
-            [console] = re.findall(r"<(http://127.*?)>", README.read_text())
-            check(run, f"curl --fail --silent --noproxy '*' {console}", "...<title>...")
+            follow_readme(run, tmp_path)
         finally:
             run("kill $(jobs -p); wait")
 

@@ -35,9 +35,9 @@ def matches(shown, output):
 
 
 @contextmanager
-def shell(directory):
+def shell(directory, binary=BINARY):
     """Yields a function that runs a command in one shell and returns its exit status and standard output."""
-    (directory / "keypact").symlink_to(os.path.abspath(BINARY))
+    (directory / "keypact").symlink_to(os.path.abspath(binary))
     env = os.environ | {"PATH": f"{directory}:{os.environ['PATH']}"}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
     with subprocess.Popen(["bash"], cwd=directory, env=env, start_new_session=True, **pipes) as process:

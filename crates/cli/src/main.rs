@@ -26,6 +26,7 @@ mod regions;
 mod signals;
 mod temporary;
 mod tls;
+mod version;
 
 use std::process::ExitCode;
 
@@ -43,7 +44,7 @@ Exit codes: 0 success; 1 a check failed or the request was refused; 2 usage, con
 
 /// A Redis-compatible data store in which each keyspace chooses its replication and partitioning.
 #[derive(Parser)]
-#[command(name = "keypact", version, after_help = AFTER, max_term_width = 110)]
+#[command(name = "keypact", version = version::VERSION, after_help = AFTER, max_term_width = 110)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

@@ -18,7 +18,7 @@ use crate::output::{counted, note, say, say_json};
 use crate::ports::{self, NODES_MAX};
 use crate::probe::{Answer, is_stranger};
 use crate::regions::{self, LOCAL_RTT_MS, Site, Spread, node_table};
-use crate::signals;
+use crate::{signals, version};
 use watch::Watch;
 
 mod watch;
@@ -88,6 +88,7 @@ impl Up {
         let absent: Vec<u64> = missing.iter().map(|place| place.member.id).collect();
         places.extend(missing);
         places.sort_by_key(|place| place.member.id);
+        version::note_if_unoptimized("up");
         let mut fleet = Fleet::new(places, sender)?;
         if self.founding.tls && fleet.asking.tls.is_none() {
             return Err(Failure::cannot(format!(

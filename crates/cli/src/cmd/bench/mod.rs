@@ -18,7 +18,7 @@ use crate::fleet::Event;
 use crate::input::duration::{self, MILLISECOND};
 use crate::output::{counted, grouped, note, say, say_json, table};
 use crate::temporary::Temporary;
-use crate::{config, signals};
+use crate::{config, signals, version};
 
 /// Cores are added for a growing load. A fixed one would give each node ever fewer commands for a wake-up and a sync.
 const CONNECTIONS_PER_NODE: usize = 16;
@@ -99,6 +99,7 @@ fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
 
 impl Bench {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        version::note_if_unoptimized("bench");
         let counts = self.core_counts();
         let (senders, receivers): (Vec<_>, Vec<_>) = counts.iter().map(|_| channel()).unzip();
         let listeners = senders.clone();
