@@ -3,22 +3,28 @@
 use std::path::{Path, PathBuf};
 
 use crate::binary::Choice;
-use crate::process::{Failure, Task};
-use crate::release::{LATEST, RELEASES, Release};
+use crate::process::{Failure, Task, read_file};
+use crate::release::{RELEASES, Release};
 use crate::repository::{Build, Repository};
 
 /// A virtual environment with the packages of `tests/requirements.txt`.
+#[derive(Clone)]
 pub(crate) struct Python(PathBuf);
 
 impl Python {
     /// Creates the environment on first use, and installs what it lacks.
     pub(crate) fn install(repository: &Repository) -> Result<Python, Failure> {
-        let python = Python(repository.target.join("venv"));
+        Python::install_for(repository, &repository.root, &repository.target)
+    }
+
+    /// The same for the checkout at `root`, with the environment below `target`.
+    fn install_for(repository: &Repository, root: &Path, target: &Path) -> Result<Python, Failure> {
+        let python = Python(target.join("venv"));
         if !python.0.join("bin/pip").exists() {
             Task::new(repository, "python3").arguments(["-m", "venv"]).argument(&python.0).run()?;
         }
         let install = ["install", "--quiet", "--disable-pip-version-check", "-r", "tests/requirements.txt"];
-        python.tool(repository, "pip").arguments(install).run()?;
+        python.tool(repository, "pip").arguments(install).directory(root).run()?;
         Ok(python)
     }
 
@@ -38,43 +44,58 @@ impl Python {
     }
 }
 
-/// The programs that the end-to-end tests start besides the server, by the environment variables that name them.
-pub(crate) struct Programs(Vec<(String, PathBuf)>);
+/// The end-to-end tests of one checkout, with its Python packages and its Rust clients.
+pub(crate) struct Suite {
+    root: PathBuf,
+    python: Python,
+    examples: PathBuf,
+}
 
-impl Programs {
-    /// Builds the examples and the latest release. Tests with the `long` mark also need the older releases.
-    pub(crate) fn build(repository: &Repository, long: bool) -> Result<Programs, Failure> {
-        // Without naming the package, so that what `cargo test` built is reused.
+impl Suite {
+    /// The tests of the working tree.
+    pub(crate) fn current(repository: &Repository, python: Python) -> Result<Suite, Failure> {
         let examples = ["build", "--quiet", "--example", "transfer", "--example", "client_workload"];
         Task::cargo(repository, examples).run()?;
-        let mut variables = vec![
-            ("KEYPACT_EXAMPLES".to_string(), repository.target.join("debug/examples")),
-            ("KEYPACT_XTASK".to_string(), repository.xtask()),
-        ];
-        let releases: &[Release] = if long { &RELEASES } else { std::slice::from_ref(LATEST) };
-        for release in releases {
-            let name = format!("KEYPACT_RELEASE_{}", release.commit);
-            if std::env::var_os(&name).is_none() {
-                variables.push((name, release.binary(repository)?));
-            }
-        }
-        Ok(Programs(variables))
+        Ok(Suite {
+            root: repository.root.clone(),
+            python,
+            examples: repository.target.join("debug/examples"),
+        })
     }
 
-    /// pytest with these programs and this server. It fails if it finds no test.
-    pub(crate) fn pytest(&self, repository: &Repository, python: &Python, server: &Path) -> Task {
-        let pytest = python.tool(repository, "pytest").variable("KEYPACT_BIN", server);
-        self.0.iter().fold(pytest, |pytest, (name, path)| pytest.variable(name, path))
+    /// The tests that a release came with.
+    pub(crate) fn released(repository: &Repository, release: &Release) -> Result<Suite, Failure> {
+        let root = release.sources(repository)?;
+        let python = Python::install_for(repository, &root, &root.join("target"))?;
+        Ok(Suite { root, python, examples: release.build(repository)?.join("examples") })
+    }
+
+    /// pytest in this checkout, without a server. It fails if it finds no test.
+    pub(crate) fn pytest(&self, repository: &Repository) -> Task {
+        let pytest = self.python.tool(repository, "pytest").directory(&self.root);
+        pytest.variable("KEYPACT_EXAMPLES", &self.examples).variable("KEYPACT_XTASK", repository.xtask())
+    }
+
+    /// The releases whose binaries the tests in `file` may run. Each takes minutes to build, so only those that the file names count.
+    pub(crate) fn releases_in(&self, file: &str) -> Result<Vec<&'static Release>, Failure> {
+        let source = read_file(&self.root.join(file))?;
+        Ok(RELEASES.iter().filter(|release| source.contains(release.commit)).collect())
     }
 }
 
 /// Runs pytest on the end-to-end tests, with further arguments.
 pub(crate) fn test(repository: &Repository, choice: &Choice, arguments: &[String]) -> Result<(), Failure> {
-    let python = Python::install(repository)?;
-    // Only `-m` can select the long tests.
-    let long = arguments.iter().any(|argument| argument.starts_with("-m"));
-    let server = choice.or_build(repository, Build::Server)?;
-    Programs::build(repository, long)?.pytest(repository, &python, &server).arguments(arguments).run()
+    let suite = Suite::current(repository, Python::install(repository)?)?;
+    let mut pytest =
+        suite.pytest(repository).variable("KEYPACT_BIN", choice.or_build(repository, Build::Server)?);
+    // Only the long tests run releases, and only `-m` can select them.
+    if arguments.iter().any(|argument| argument.starts_with("-m")) {
+        for release in &RELEASES {
+            pytest = pytest.variable(&release.variable(), release.binary(repository)?);
+        }
+    }
+    let unoptimized = repository.keypact(Build::Debug)?;
+    pytest.variable("KEYPACT_UNOPTIMIZED_BIN", unoptimized).arguments(arguments).run()
 }
 
 /// Runs the chaos tests alone, showing each fault as it is injected.

@@ -26,7 +26,7 @@ use repository::{Build, Repository};
     bin_name = "cargo xtask",
     about = "Repository tasks.",
     after_help = "Examples:\n  cargo xtask verify             everything that must hold, in one run\n  \
-                  cargo xtask verify --long --budget 30\n  cargo xtask sim -- --scenario cluster\n  cargo xtask fix\n  cargo xtask peers etcd --rounds 5"
+                  cargo xtask verify --long      the long checks that your changes touch\n  cargo xtask sim -- --scenario cluster\n  cargo xtask fix\n  cargo xtask peers etcd --rounds 5"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -37,8 +37,8 @@ struct Arguments {
 enum TaskName {
     /// Checks everything that must hold; prints a table, exits 1 if any step failed.
     Verify(verify::Options),
-    /// Compiles the tools and the release that the gate needs. CI runs this in the background.
-    Prepare,
+    /// Checks that changes to the public Rust API do not break the latest release, and records them for the gate.
+    Api,
     /// Builds a Linux archive, a Debian package, a Python wheel and a container image, and prints their paths.
     Dist(dist::Options),
     /// Builds the binary of the packages, with profile-guided optimization, and prints its path.
@@ -71,7 +71,7 @@ enum TaskName {
         choice: Choice,
     },
     /// Runs the end-to-end tests against a release build. Needs Linux and root for network namespaces.
-    #[command(after_help = "Examples:\n  cargo xtask e2e\n  cargo xtask e2e -- -k upgrade")]
+    #[command(after_help = "Examples:\n  cargo xtask e2e\n  cargo xtask e2e -- -k backup")]
     E2e {
         #[command(flatten)]
         choice: Choice,
@@ -93,7 +93,7 @@ enum TaskName {
     },
     /// Counts instructions and allocations per command, and compares them with the checked-in budget.
     Budget(budget::Options),
-    /// Runs the benches of all crates briefly; prints one table.
+    /// Runs the microbenchmarks briefly; prints one table.
     #[command(
         after_help = "Examples:\n  cargo xtask bench\n  cargo xtask bench resp    names that contain `resp`"
     )]
@@ -160,17 +160,11 @@ fn main() -> ExitCode {
 }
 
 fn run(task: &TaskName) -> Result<ExitCode, Failure> {
-    if let TaskName::Verify(options) = task
-        && options.list
-    {
-        verify::list();
-        return Ok(ExitCode::SUCCESS);
-    }
     let repository = Repository::find()?;
     match task {
         TaskName::Verify(options) => return verify::verify(&repository, options),
         TaskName::Sim { more } => return simulate(&repository, more),
-        TaskName::Prepare => verify::prepare(&repository)?,
+        TaskName::Api => verify::record_api(&repository)?,
         TaskName::Seeds { names, choice } => verify::rewrite_seeds(&repository, choice, names)?,
         TaskName::Dist(options) => drop(dist::build(&repository, options)?),
         TaskName::Pgo => println!("{}", dist::pgo::build(&repository)?.display()),

@@ -1,6 +1,5 @@
-//! The releases: the baselines of the API check and of the upgrade tests.
+//! The releases, against which later changes are checked.
 
-use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use crate::process::{Failure, Task};
@@ -14,48 +13,42 @@ pub(crate) struct Release {
 }
 
 /// Oldest first.
-pub(crate) static RELEASES: [Release; 4] = [
+pub(crate) static RELEASES: [Release; 5] = [
     Release { commit: "84f8814", extra_targets: &[] },
     Release { commit: "9c97376", extra_targets: &["--example", "transfer"] },
     Release { commit: "93ef05c", extra_targets: &["--example", "transfer"] },
     Release { commit: "cb0a1e9", extra_targets: &["--example", "transfer"] },
+    Release { commit: "5076ae5", extra_targets: &["--example", "transfer", "--example", "client_workload"] },
 ];
 
-/// The only release that the gate builds.
+/// The baseline of the version number, the API listing and the released requests.
 pub(crate) static LATEST: &Release = &RELEASES[RELEASES.len() - 1];
 
 impl Release {
-    /// Extracts the sources below the target directory, unless they are there, and returns their root.
+    /// Checks out the sources below the target directory, unless they are there, and returns their root.
+    ///
+    /// The checkout is a Git repository, because some of the release's tests list its files with Git.
     pub(crate) fn sources(&self, repository: &Repository) -> Result<PathBuf, Failure> {
-        let releases = repository.target.join("releases");
-        let root = releases.join(self.commit);
-        if root.is_dir() {
+        let root = repository.target.join("releases").join(self.commit);
+        // It is made last, so a checkout without it was interrupted.
+        let wrapper = root.join("env");
+        if wrapper.is_symlink() && root.join(".git").is_dir() {
             return Ok(root);
         }
-        let failed =
-            |error: std::io::Error| Failure::found(format!("cannot extract {}: {error}", root.display()));
-        // `prepare` may be doing the same, so the directory gets its name only when it is complete.
-        let scratch = releases.join(format!("{}.{}", self.commit, std::process::id()));
-        let archive = scratch.join("sources.tar");
-        std::fs::create_dir_all(&scratch).map_err(failed)?;
-        Task::new(repository, "git")
-            .arguments(["archive", self.commit, "--output"])
-            .argument(&archive)
-            .run()?;
-        Task::new(repository, "tar")
-            .argument("-xf")
-            .argument(&archive)
-            .argument("-C")
-            .argument(&scratch)
-            .run()?;
-        std::fs::remove_file(&archive).map_err(failed)?;
-        Task::new(repository, "ln").arguments(["-s", "/usr/bin/env"]).argument(scratch.join("env")).run()?;
-        match std::fs::rename(&scratch, &root) {
-            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => std::fs::remove_dir_all(&scratch),
-            result => result,
-        }
-        .map_err(failed)?;
+        let git = |arguments: &[&str]| Task::new(repository, "git").arguments(arguments);
+        let commit = git(&["rev-parse", "--verify", self.commit]).output()?;
+        git(&["init", "--quiet"]).argument(&root).run()?;
+        let fetch =
+            git(&["fetch", "--quiet", "--depth=1"]).argument(&repository.root).argument(commit.trim());
+        fetch.directory(&root).run()?;
+        git(&["checkout", "--quiet", "--force", "--detach", "FETCH_HEAD"]).directory(&root).run()?;
+        Task::new(repository, "ln").arguments(["-sf", "/usr/bin/env"]).argument(wrapper).run()?;
         Ok(root)
+    }
+
+    /// The contents of one of the release's files.
+    pub(crate) fn file(&self, repository: &Repository, path: &str) -> Result<String, Failure> {
+        Task::new(repository, "git").arguments(["show", &format!("{}:{path}", self.commit)]).output()
     }
 
     /// Runs cargo on the sources, unoptimized. Returns the task and the directory of its final outputs.
@@ -79,10 +72,23 @@ impl Release {
         Ok((task, root.join("target")))
     }
 
-    /// Builds the released binary and returns its path.
-    pub(crate) fn binary(&self, repository: &Repository) -> Result<PathBuf, Failure> {
+    /// Builds the released binary and examples, and returns the directory that has `keypact` and `examples`.
+    pub(crate) fn build(&self, repository: &Repository) -> Result<PathBuf, Failure> {
         let (task, target) = self.cargo(repository, &["build", "--quiet", "--bin", "keypact"])?;
         task.arguments(self.extra_targets).run()?;
-        Ok(target.join("debug/keypact"))
+        Ok(target.join("debug"))
+    }
+
+    /// The environment variable that names the released binary to the end-to-end tests.
+    pub(crate) fn variable(&self) -> String {
+        format!("KEYPACT_RELEASE_{}", self.commit)
+    }
+
+    /// Returns the binary that the environment names, or else builds one.
+    pub(crate) fn binary(&self, repository: &Repository) -> Result<PathBuf, Failure> {
+        match std::env::var_os(self.variable()) {
+            Some(binary) => Ok(binary.into()),
+            None => Ok(self.build(repository)?.join("keypact")),
+        }
     }
 }

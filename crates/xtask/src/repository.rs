@@ -23,6 +23,8 @@ pub(crate) struct Package {
     pub(crate) name: String,
     /// Its manifest's path.
     pub(crate) manifest_path: PathBuf,
+    /// The registries that it may be published to, or `None` for all.
+    publish: Option<Vec<String>>,
     targets: Vec<Target>,
 }
 
@@ -46,7 +48,7 @@ pub(crate) enum Build {
     Server,
     /// The profile `dist`, without the profile-guided optimization of the packages.
     Dist,
-    /// As developers run it, for comparing traces.
+    /// As the README's first command builds it.
     Debug,
     /// With planted bugs, each off unless it is asked for. It refuses to serve.
     Plant,
@@ -65,6 +67,11 @@ impl Package {
     /// The package's folder.
     pub(crate) fn folder(&self) -> &Path {
         self.manifest_path.parent().expect("a manifest lies in a folder")
+    }
+
+    /// Whether it is part of the product, rather than a tool for its development.
+    pub(crate) fn is_published(&self) -> bool {
+        self.publish.is_none()
     }
 
     /// Whether it has a library target.
@@ -109,11 +116,7 @@ impl Repository {
         let (task, folder) = match build {
             Build::Server => self.release_in("server", task),
             Build::Dist => (task.arguments(["--locked", "--profile", "dist"]), self.target.join("dist")),
-            // With the features that `cargo test` selects, so that nothing is compiled again.
-            Build::Debug => (
-                Task::cargo(self, ["test", "--quiet", "--no-run", "--test", "cli"]),
-                self.target.join("debug"),
-            ),
+            Build::Debug => (task, self.target.join("debug")),
             Build::Plant => {
                 let task = with_setting(task, "opt-level=0", &["server", "client", "cli"]);
                 self.release_in("plant", with_fast_lab(task).arguments(["--features", "plant"]))
@@ -144,11 +147,8 @@ impl Repository {
     /// Overrides the release profile for our own crates only. A profile of its own would compile all dependencies again.
     fn with_quick_settings(&self, task: Task) -> Task {
         // The binary does not contain these.
-        let names = self
-            .packages
-            .iter()
-            .map(Package::bare_name)
-            .filter(|name| !["blocking", "driver", "xtask"].contains(name));
+        let names =
+            self.published().map(Package::bare_name).filter(|name| !["blocking", "driver"].contains(name));
         let (unsimulated, simulated): (Vec<&str>, Vec<&str>) = names.partition(|name| {
             ["cli", "backup", "migrate", "etcd", "client", "console", "server"].contains(name)
         });
@@ -165,6 +165,11 @@ impl Repository {
     /// The version of the compiler, as one line.
     pub(crate) fn compiler(&self) -> Result<String, Failure> {
         Task::new(self, "rustc").argument("--version").output()
+    }
+
+    /// The packages of the product.
+    pub(crate) fn published(&self) -> impl Iterator<Item = &Package> {
+        self.packages.iter().filter(|package| package.is_published())
     }
 
     /// The package with this bare name.

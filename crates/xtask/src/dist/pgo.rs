@@ -31,6 +31,7 @@ const TOOL_CRATES: [&str; 7] = [
     "keypact_simulator",
 ];
 
+const PROFILE_FILE: &str = "keypact.profdata";
 const TRAINING_LIMIT: Duration = Duration::from_mins(20);
 
 /// One of the two builds, with its profile's path.
@@ -92,15 +93,27 @@ pub(crate) fn wrap_compiler() -> Option<ExitCode> {
 
 /// Builds, trains and builds again. Returns the path of the optimized binary, beside which the profile stays.
 pub(crate) fn build(repository: &Repository) -> Result<PathBuf, Failure> {
+    train(repository)?;
+    optimize(repository)
+}
+
+/// The directory of the profile and the optimized binary. [`train`] empties it.
+pub(crate) fn directory(repository: &Repository) -> PathBuf {
+    repository.target.join("pgo")
+}
+
+/// Builds an instrumented binary, and writes the profile of its training.
+pub(crate) fn train(repository: &Repository) -> Result<(), Failure> {
     let profdata = find_profdata(repository)?;
     if find_program("python3").is_none() || find_program("redis-cli").is_none() {
         return Err(Failure::found("the training needs: apt-get install python3 redis-tools"));
     }
-    let directory = repository.target.join("pgo");
+    let directory = directory(repository);
     if directory.exists() {
         fs::remove_dir_all(&directory).map_err(at(&directory))?;
     }
-    let (raw, profile) = (directory.join("raw"), directory.join("keypact.profdata"));
+    let raw = directory.join("raw");
+    let profile = directory.join(PROFILE_FILE);
     fs::create_dir_all(&raw).map_err(at(&raw))?;
 
     eprintln!("step 1 of 3: building an instrumented binary, which takes many minutes");
@@ -108,7 +121,14 @@ pub(crate) fn build(repository: &Repository) -> Result<PathBuf, Failure> {
     eprintln!("step 2 of 3: training");
     let training = Task::new(repository, "python3").argument("benches/training.py").argument(instrumented);
     training.without_variable("LLVM_PROFILE_FILE").within(TRAINING_LIMIT).run()?;
-    Task::new(repository, &profdata).arguments(["merge", "--output"]).arguments([&profile, &raw]).run()?;
+    Task::new(repository, &profdata).arguments(["merge", "--output"]).arguments([&profile, &raw]).run()
+}
+
+/// Builds with the profile that [`train`] has written, and returns the binary's path.
+pub(crate) fn optimize(repository: &Repository) -> Result<PathBuf, Failure> {
+    let profdata = find_profdata(repository)?;
+    let directory = directory(repository);
+    let profile = directory.join(PROFILE_FILE);
     eprintln!("step 3 of 3: building with the profile, which takes longer");
     let optimized = Stage::Use(profile.clone()).build(repository)?;
 

@@ -146,7 +146,8 @@ fn read(repository: &Repository) -> Result<Debts, Failure> {
 
 fn measure(repository: &Repository) -> Result<Measured, Failure> {
     let mut measured = Measured { debts: Debts::default(), long_files: Vec::new(), files: 0 };
-    for package in &repository.packages {
+    // The benchmarks and the fuzz targets have no `src`.
+    for package in repository.packages.iter().filter(|package| package.folder().join("src").is_dir()) {
         measure_crate(repository, package, &mut measured)?;
     }
     Ok(measured)

@@ -1,55 +1,105 @@
 //! The step `e2e`: the tests in `tests/e2e`.
 
 use super::Context;
-use super::schedule::interleave;
 use super::sources::Inputs;
 use super::unit::Unit;
+use crate::e2e::Suite;
 use crate::process::{Failure, Task};
 
-/// The gate runs all short tests as one unit. A long run has a unit for each file's short tests, another for the same with
-/// I/O threads, and one for each long test. A test that is marked `long(separately=True)` has one for each of its cases.
+/// Most of a short test's time is spent waiting for timeouts, so several files run at once.
+const SHORT_TESTS: [&str; 6] = ["--quiet", "-m", "not long", "-n", "4", "--dist=loadfile"];
+/// A long test has the machine to itself.
+const LONG_TESTS: [&str; 3] = ["--quiet", "-m", "long"];
+/// A long run divides the files of short tests into this many units, so that an interruption loses little.
+const BATCHES: usize = 4;
+
+/// The tests of one unit of a long run.
+#[derive(Clone)]
+pub(super) enum Selection {
+    /// The short tests of these files.
+    Short(Vec<String>),
+    /// The long test, or case of one, with this id.
+    Long(String),
+}
+
+impl Selection {
+    /// The files of short tests, in batches whose names are numbers.
+    pub(super) fn short(context: &Context, suite: &Suite) -> Result<Vec<(String, Selection)>, Failure> {
+        let files = collect(context, suite, "not long", "::")?;
+        let batch = |index| files.iter().skip(index).step_by(BATCHES).cloned().collect();
+        let batches = 0..BATCHES.min(files.len());
+        Ok(batches.map(|index| ((index + 1).to_string(), Selection::Short(batch(index)))).collect())
+    }
+
+    /// Each long test, or each case of one that is marked `long(separately=True)`. Their names are their ids without the directory.
+    pub(super) fn long(context: &Context, suite: &Suite) -> Result<Vec<(String, Selection)>, Failure> {
+        let mut ids = collect(context, suite, "long and not long(separately=True) and not arm", "[")?;
+        ids.extend(collect(context, suite, "long(separately=True)", "\n")?);
+        let named = |id: String| (id.trim_start_matches("tests/e2e/").to_string(), Selection::Long(id));
+        Ok(ids.into_iter().map(named).collect())
+    }
+
+    /// pytest for these tests, with the binaries that they need.
+    pub(super) fn pytest(&self, context: &Context, suite: &Suite) -> Result<Task, Failure> {
+        match self {
+            Selection::Short(files) => {
+                Ok(context.pytest(suite, &[])?.arguments(SHORT_TESTS).arguments(files))
+            }
+            Selection::Long(id) => {
+                let file = id.split("::").next().unwrap_or_default();
+                Ok(context.pytest(suite, &suite.releases_in(file)?)?.arguments(LONG_TESTS).argument(id))
+            }
+        }
+    }
+}
+
+/// The gate runs all short tests as one unit. A long run repeats them on the release build, and with I/O threads, and adds the long tests.
 pub(super) fn units(context: &Context) -> Result<Vec<Unit>, Failure> {
     if !context.long {
-        // Most of a test's time is spent waiting for timeouts, so four files run at once.
-        let arguments = ["tests/e2e", "--durations=10", "-n", "4", "--dist=loadfile"];
-        return Ok(vec![Unit::new("e2e", move |context| run(pytest(context, false)?.arguments(arguments)))]);
+        return Ok(vec![Unit::new("e2e", short_tests)]);
     }
-    let files = collect(context, "not long", "::")?;
-    let plain = files.iter().map(|file| unit(file, false, None));
-    let threaded = files.iter().map(|file| unit(file, false, Some("2")));
-    let tests = collect(context, "long and not long(separately=True) and not arm", "[")?;
-    let cases = collect(context, "long(separately=True)", "\n")?;
-    let long = interleave(vec![tests, cases]).iter().map(|test| unit(test, true, None)).collect();
-    Ok(interleave(vec![plain.chain(threaded).collect(), long]))
+    let suite = context.current_suite()?;
+    let mut units = Vec::new();
+    for (name, batch) in Selection::short(context, suite)? {
+        units.push(unit(format!("e2e/release-build/{name}"), batch.clone(), None));
+        units.push(unit(format!("e2e/io-threads/{name}"), batch, Some("2")));
+    }
+    for (name, test) in Selection::long(context, suite)? {
+        units.push(unit(format!("e2e/{name}"), test, None));
+    }
+    Ok(units)
 }
 
-fn unit(tests: &str, long: bool, io_threads: Option<&'static str>) -> Unit {
-    let suffix = if io_threads.is_some() { "/io-threads" } else { "" };
-    let name = format!("e2e/{}{suffix}", tests.trim_start_matches("tests/e2e/"));
-    let tests = tests.to_string();
+fn short_tests(context: &Context) -> Result<String, Failure> {
+    let pytest = context.pytest(context.current_suite()?, &[])?;
+    run(pytest.arguments(SHORT_TESTS).arguments(["tests/e2e", "--durations=10"]))
+}
+
+fn unit(name: String, selection: Selection, io_threads: Option<&'static str>) -> Unit {
     let check = move |context: &Context| {
-        let task = pytest(context, long)?.argument(&tests);
+        let pytest = selection.pytest(context, context.current_suite()?)?;
         run(match io_threads {
-            Some(count) => task.variable("KEYPACT_IO_THREADS", count),
-            None => task,
+            Some(count) => pytest.variable("KEYPACT_IO_THREADS", count),
+            None => pytest,
         })
     };
-    Unit::new(name, check).depending_on(Inputs::Server)
+    Unit::new(name, check).depending_on(Inputs::Server).long_only_if(true)
 }
 
-fn pytest(context: &Context, long: bool) -> Result<Task, Failure> {
-    let selection = ["--quiet", "-m", if long { "long" } else { "not long" }];
-    Ok(context.pytest(long)?.arguments(selection))
-}
-
+/// Returns pytest's last line, which counts the tests.
 fn run(pytest: Task) -> Result<String, Failure> {
-    pytest.run().map(|()| String::new())
+    let command = pytest.shown();
+    let finished = pytest.show_and_keep()?;
+    if !finished.status.success() {
+        return Err(Failure::Exit { command, status: finished.status });
+    }
+    Ok(finished.stdout.lines().next_back().unwrap_or_default().to_string())
 }
 
 /// The distinct ids of the tests that the expression `markers` selects, each cut before `separator`.
-fn collect(context: &Context, markers: &str, separator: &str) -> Result<Vec<String>, Failure> {
-    let pytest = context.python()?.tool(context.repository, "pytest");
-    let task = pytest.arguments(["tests/e2e", "--collect-only", "--quiet", "-m", markers]);
+fn collect(context: &Context, suite: &Suite, markers: &str, separator: &str) -> Result<Vec<String>, Failure> {
+    let task =
+        suite.pytest(context.repository).arguments(["tests/e2e", "--collect-only", "--quiet", "-m", markers]);
     let command = task.shown();
     let finished = task.keep()?;
     let ids = distinct_ids(&finished.stdout, separator);

@@ -13,7 +13,7 @@ const SECONDS: u32 = 30;
 
 pub(super) fn units(_: &Context) -> Result<Vec<Unit>, Failure> {
     let unit = |target| Unit::new(format!("fuzz/{target}"), move |context| fuzz(context, target));
-    Ok(TARGETS.map(|target| unit(target).long_only_if(true)).into())
+    Ok(TARGETS.map(unit).into())
 }
 
 /// Runs a target, from its seeds and from what earlier runs have found. A failing input is left in `target/fuzz`.
@@ -24,14 +24,17 @@ fn fuzz(context: &Context, target: &str) -> Result<String, Failure> {
     std::fs::create_dir_all(&corpus).map_err(|source| Failure::File { path: corpus.clone(), source })?;
     let seeds = Some(repository.root.join("fuzz/seeds").join(target)).filter(|seeds| seeds.exists());
     // With an explicit target, build scripts are not instrumented.
-    Task::cargo(repository, ["run", "--quiet", "--release", "--target", "host-tuple", "--bin", target])
-        .variable("RUSTFLAGS", COVERAGE)
-        .arguments(["--manifest-path", "fuzz/Cargo.toml", "--target-dir"])
-        .argument(&directory)
-        .arguments(["--", &format!("-max_total_time={SECONDS}"), "-timeout=60", "-verbosity=0"])
-        .argument(format!("-artifact_prefix={}/{target}-", directory.display()))
-        .argument(corpus)
-        .arguments(seeds)
-        .run()?;
+    Task::cargo(
+        repository,
+        ["run", "--quiet", "--profile", "fuzz", "--target", "host-tuple", "--bin", target],
+    )
+    .variable("RUSTFLAGS", COVERAGE)
+    .arguments(["-p", "keypact-fuzz", "--target-dir"])
+    .argument(&directory)
+    .arguments(["--", &format!("-max_total_time={SECONDS}"), "-timeout=60", "-verbosity=0"])
+    .argument(format!("-artifact_prefix={}/{target}-", directory.display()))
+    .argument(corpus)
+    .arguments(seeds)
+    .run()?;
     Ok(format!("{SECONDS} s"))
 }

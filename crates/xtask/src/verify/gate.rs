@@ -1,6 +1,5 @@
 //! The gate: `verify` without `--long`. It runs the chosen steps to the end, whatever fails on the way.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -9,12 +8,13 @@ use super::sources::Inputs;
 use super::{Context, Options, STEPS, Step};
 use crate::process::{Failure, write_file};
 
-/// The end-to-end tests leave the CPUs mostly idle, so these steps run meanwhile, at the lowest priority. None of them measures time.
-const BACKGROUND_STEPS: [&str; 10] =
-    ["clippy", "alone", "docs", "api", "install", "budget", "claims", "plants", "seeds", "determinism"];
+/// The end-to-end tests leave the CPUs partly idle, so these steps run meanwhile, at the lowest priority. None of them measures time.
+/// They start in this order. `seeds` uses all CPUs, so it comes last, and two steps that need Cargo's lock are not neighbours.
+const BACKGROUND_STEPS: [&str; 7] = ["clippy", "plants", "api", "budget", "claims", "determinism", "seeds"];
+/// Most of those steps use one CPU.
+const BACKGROUND_THREADS: usize = 2;
 /// The table, below the target directory. It is rewritten after each step, so an interrupted run leaves one too.
 const TABLE_FILE: &str = "verify/times.txt";
-const LONG_ONLY: &str = "runs only with --long";
 const UNCHANGED: &str = "passed before on the same library sources";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,16 +41,19 @@ struct Gate<'a> {
 /// Runs the chosen steps, prints the table, and fails if any step did.
 pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     let gate = Gate { context, outcomes: Mutex::default() };
-    let (background, foreground): (Vec<&Step>, Vec<&Step>) = STEPS
-        .iter()
-        .filter(|step| options.has_step(step.name))
-        .partition(|step| options.has_step("e2e") && BACKGROUND_STEPS.contains(&step.name));
+    // A step of the long run is an error if it was asked for by name, and otherwise no part of the gate.
+    let is_chosen =
+        |step: &&Step| options.has_step(step.name) && !(step.is_long_only() && options.only.is_empty());
+    let position = |step: &Step| BACKGROUND_STEPS.iter().position(|name| *name == step.name);
+    let (mut background, foreground): (Vec<&Step>, Vec<&Step>) =
+        STEPS.iter().filter(is_chosen).partition(|step| options.has_step("e2e") && position(step).is_some());
+    background.sort_by_key(|step| position(step));
     for step in foreground {
         let start = Instant::now();
         if step.name == "e2e" {
             // These builds come first, because a background step would hold cargo's lock. The step reports a failure.
             // The optimized build has another lock, so the background steps use the CPU that its last crates leave idle.
-            let _ = context.programs(false);
+            let _ = context.debug_binary().and(context.current_suite());
             gate.run_with_background(step, start, &background);
         } else {
             gate.run_step(step, start);
@@ -69,14 +72,21 @@ pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
 
 impl Gate<'_> {
     fn run_with_background(&self, step: &Step, start: Instant, background: &[&Step]) {
+        let waiting = Mutex::new(background.iter());
+        let next = || waiting.lock().expect("no step panics").next();
+        let work = || {
+            // On Linux this applies to the calling thread, and to the programs that it starts.
+            if let Err(error) = rustix::process::nice(19) {
+                eprintln!("warning: the background steps keep their priority: {error}");
+            }
+            while let Some(step) = next() {
+                self.run_step(step, Instant::now());
+            }
+        };
         std::thread::scope(|scope| {
-            scope.spawn(|| {
-                // On Linux this applies to the calling thread, and to the programs that it starts.
-                if let Err(error) = rustix::process::nice(19) {
-                    eprintln!("warning: the background steps keep their priority: {error}");
-                }
-                background.iter().for_each(|step| self.run_step(step, Instant::now()));
-            });
+            for _ in 0..BACKGROUND_THREADS {
+                scope.spawn(work);
+            }
             self.run_step(step, start);
         });
     }
@@ -99,14 +109,19 @@ impl Gate<'_> {
     }
 
     fn run_units(&self, step: &Step) -> Result<(Verdict, String), Failure> {
+        if step.is_long_only() {
+            return Err(Failure::found("this step runs only with --long"));
+        }
         let context = self.context;
         let mut ledger = Ledger::open(context.repository, "gate")?;
         let libraries = context.sources.fingerprint(Inputs::Libraries);
-        let (mut passed, mut failed, mut skipped) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut passed = Vec::new();
+        let mut failed = Vec::new();
+        let mut skipped = 0;
         for unit in step.units(context)? {
             let is_library = unit.inputs == Inputs::Libraries;
-            if unit.is_long_only || (is_library && ledger.has_passed(&unit.name, libraries)) {
-                *skipped.entry(if unit.is_long_only { LONG_ONLY } else { UNCHANGED }).or_insert(0) += 1;
+            if is_library && ledger.has_passed(&unit.name, libraries) {
+                skipped += 1;
                 continue;
             }
             let record = unit.run(context, &ledger).expect("only a long run has sums");
@@ -119,22 +134,24 @@ impl Gate<'_> {
                 ledger.append(record)?;
             }
         }
-        Ok(summarize(&passed, &failed, &skipped))
+        Ok(summarize(&passed, &failed, skipped))
     }
 }
 
-/// A step's result, from the summaries of its units and the number that were skipped for each reason.
-fn summarize(passed: &[String], failed: &[String], skipped: &BTreeMap<&str, usize>) -> (Verdict, String) {
+/// A step's result, from the summaries of its units and the number that were skipped.
+fn summarize(passed: &[String], failed: &[String], skipped: usize) -> (Verdict, String) {
     let ran = match (failed, passed) {
         ([only], _) => return (Verdict::Failed, only.clone()),
         ([first, ..], _) => return (Verdict::Failed, format!("{} units, first {first}", failed.len())),
-        ([], []) if skipped.is_empty() => return (Verdict::Failed, "nothing to run".to_string()),
-        ([], []) => return (Verdict::Skipped, skipped.keys().copied().collect::<Vec<_>>().join("; ")),
+        ([], []) if skipped == 0 => return (Verdict::Failed, "nothing to run".to_string()),
+        ([], []) => return (Verdict::Skipped, UNCHANGED.to_string()),
         ([], [only]) => only.clone(),
         ([], _) => format!("{} passed", passed.len()),
     };
-    let skipped = skipped.iter().map(|(reason, count)| format!("; {count} skipped ({reason})"));
-    (Verdict::Passed, std::iter::once(ran).chain(skipped).collect())
+    match skipped {
+        0 => (Verdict::Passed, ran),
+        _ => (Verdict::Passed, format!("{ran}; {skipped} skipped ({UNCHANGED})")),
+    }
 }
 
 fn table(outcomes: &[Outcome]) -> String {
@@ -178,7 +195,7 @@ mod tests {
         let long = Step { name: "long", about: "", units: LongOnly(|_| panic!("it must not run")) };
         assert_eq!(
             rows(&Scratch::new(), &[&fails, &nice, &long]),
-            ["e2e FAILED   e2e: first", "long skipped  runs only with --long", "nice ok       19"]
+            ["e2e FAILED   e2e: first", "long FAILED   this step runs only with --long", "nice ok       19"]
         );
         assert!(BACKGROUND_STEPS.iter().all(|name| STEPS.iter().any(|step| step.name == *name)));
     }

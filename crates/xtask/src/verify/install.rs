@@ -1,22 +1,26 @@
 //! Installation from Git, from packaged crates, and from the packages of `cargo xtask dist`.
 
 use super::Context;
+use super::sources::Inputs;
 use super::unit::Unit;
 use crate::dist;
-use crate::process::{Failure, Task};
+use crate::process::{Failure, Task, read_file, write_file};
 
-/// Packages every crate. A long run also installs the binary in every way and starts it outside the checkout.
+/// Packages every crate, installs the binary in every way, and starts it outside the checkout.
 pub(super) fn units(_: &Context) -> Result<Vec<Unit>, Failure> {
     Ok(vec![
         Unit::new("install/package", package),
-        Unit::new("install/serve", serve).long_only_if(true),
-        Unit::new("install/dist", distribute).long_only_if(true),
+        Unit::new("install/serve", serve),
+        Unit::new("install/training", |context| train(context).map(|()| "trained".to_owned())),
+        Unit::new("install/dist", distribute),
     ])
 }
 
 fn package(context: &Context) -> Result<String, Failure> {
-    let arguments = ["package", "--quiet", "--workspace", "--no-verify", "--allow-dirty"];
-    Task::cargo(context.repository, arguments).run()?;
+    let names = context.repository.published().flat_map(|package| ["-p", &package.name]);
+    Task::cargo(context.repository, ["package", "--quiet", "--no-verify", "--allow-dirty"])
+        .arguments(names)
+        .run()?;
     Ok("packaged".to_owned())
 }
 
@@ -27,13 +31,25 @@ fn serve(context: &Context) -> Result<String, Failure> {
     Ok("installed and started".to_owned())
 }
 
-/// Builds the packages of a release. The gate runs the same tests on packages of its own binary.
+/// Makes the profile for the packages' binary, unless it was made from these sources. Together, both builds would overrun a part.
+fn train(context: &Context) -> Result<(), Failure> {
+    let stamp_path = dist::pgo::directory(context.repository).join("sources");
+    let stamp = context.sources.fingerprint(Inputs::Server).to_string();
+    if !read_file(&stamp_path).is_ok_and(|written| written == stamp) {
+        dist::pgo::train(context.repository)?;
+        write_file(&stamp_path, &stamp)?;
+    }
+    Ok(())
+}
+
+/// Builds the packages of a release. The step `e2e` runs the same tests on packages of its own binary.
 fn distribute(context: &Context) -> Result<String, Failure> {
     let pytest = context.python()?.tool(context.repository, "pytest");
-    let binary = dist::pgo::build(context.repository)?;
+    train(context)?;
+    let binary = dist::pgo::optimize(context.repository)?;
     let packages = dist::build(context.repository, &dist::Options::for_binary(binary.clone()))?;
     pytest
-        .argument("tests/e2e/test_packages.py")
+        .arguments(["tests/e2e/test_packages.py", "-m", "long"])
         .variable("KEYPACT_PACKAGES", packages)
         .variable("KEYPACT_BIN", binary)
         .variable("KEYPACT_XTASK", context.repository.xtask())

@@ -1,7 +1,7 @@
 //! `cargo xtask verify`: everything that must hold, as steps that consist of units.
 //!
-//! The `gate` runs the steps in order, on checked-in seeds. A `long` run has more units and fresh seeds, and records each result
-//! in a `ledger`, so that it can be sharded and resumed.
+//! Every unit belongs to one of two runs. The `gate` runs its units in order, on checked-in seeds, for each submission. The `long` run
+//! is divided into named parts, uses fresh seeds, and records each result in a `ledger`, so that it can be resumed.
 
 mod api;
 mod blocking;
@@ -18,29 +18,30 @@ mod patterns;
 mod platforms;
 mod programs;
 mod purity;
-mod schedule;
+mod requests;
 #[cfg(test)]
 mod scratch;
 mod seeds;
+mod sharing;
 mod simulation;
 mod simulator;
 mod sources;
 mod stray;
 mod tools;
 mod unit;
+mod version;
 
 use std::process::ExitCode;
 
 use clap::Args;
 
-use self::Units::{LongOnly, One, Several};
+use self::Units::{LongOnly, LongSeveral, One, Several};
+pub(crate) use self::api::record as record_api;
 use self::context::Context;
-use self::schedule::Shard;
 use self::simulator::Simulator;
 use self::unit::Unit;
 use crate::binary::Choice;
 use crate::process::Failure;
-use crate::release::LATEST;
 use crate::repository::{Build, Repository};
 use crate::{budget, ratchet};
 
@@ -48,8 +49,10 @@ const AFTER_HELP: &str = "\
 Examples:
   cargo xtask verify
   cargo xtask verify --only clippy --only ratchet
-  cargo xtask verify --long --budget 30 --test-binary
-  cargo xtask verify --long --shard 2/4
+  cargo xtask verify --long                 the parts that your changes touch, and the one that has waited longest
+  cargo xtask verify --long --list          all parts, and which of them that would run
+  cargo xtask verify --long --part requests --test-binary
+  cargo xtask verify --long --all           before a release
   cargo xtask verify --long --only seeds --unit swarm
 
 Exit codes: 0 everything chosen has passed; 1 a failure; 2 invalid arguments; 3 units of a long run remain.";
@@ -58,15 +61,11 @@ Exit codes: 0 everything chosen has passed; 1 a failure; 2 invalid arguments; 3 
 #[derive(Args, Default)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Options {
-    /// Thousands of fresh seeds, all releases, and the long chaos, scale, installation and fuzz tests. Resumes an earlier run.
+    /// Runs parts of the long run instead of the gate: fresh seeds, releases, chaos, scale, installation and fuzzing. Resumes an earlier run.
     #[arg(long)]
     long: bool,
-    /// Starts no unit after this time. Those that ran least recently come first.
-    #[arg(long, value_name = "MINUTES", requires = "long")]
-    budget: Option<u32>,
-    /// Runs only part I of N.
-    #[arg(long, value_name = "I/N", requires = "long")]
-    shard: Option<Shard>,
+    #[command(flatten)]
+    parts: long::Options,
     /// Runs only the units whose name contains this; may be repeated.
     #[arg(long, value_name = "TEXT", requires = "long")]
     unit: Vec<String>,
@@ -78,9 +77,9 @@ pub(crate) struct Options {
     skip: Vec<String>,
     #[command(flatten)]
     choice: Choice,
-    /// Prints the steps and runs none.
+    /// Prints the steps, or with --long the parts, and runs none.
     #[arg(long)]
-    pub(crate) list: bool,
+    list: bool,
     /// Writes improved style figures before they are compared.
     #[arg(long)]
     ratchet_update: bool,
@@ -90,6 +89,11 @@ impl Options {
     fn has_step(&self, name: &str) -> bool {
         (self.only.is_empty() || self.only.iter().any(|only| only == name))
             && !self.skip.iter().any(|skip| skip == name)
+    }
+
+    /// Whether steps or units were chosen by name.
+    fn is_filtered(&self) -> bool {
+        !(self.only.is_empty() && self.skip.is_empty() && self.unit.is_empty())
     }
 
     fn has_unit(&self, name: &str) -> bool {
@@ -109,19 +113,30 @@ struct Step {
 enum Units {
     /// One check, which returns a short summary for the table.
     One(fn(&Context) -> Result<String, Failure>),
-    /// One check that the gate skips.
+    /// One check of the long run.
     LongOnly(fn(&Context) -> Result<String, Failure>),
     /// A function that lists the units.
     Several(fn(&Context) -> Result<Vec<Unit>, Failure>),
+    /// The same for a step of the long run, which the gate does not even list.
+    LongSeveral(fn(&Context) -> Result<Vec<Unit>, Failure>),
 }
 
 impl Step {
+    /// The step's units in this kind of run.
     fn units(&self, context: &Context) -> Result<Vec<Unit>, Failure> {
-        match self.units {
-            One(check) => Ok(vec![Unit::new(self.name, check)]),
-            LongOnly(check) => Ok(vec![Unit::new(self.name, check).long_only_if(true)]),
-            Several(list) => list(context),
-        }
+        let mut units = match self.units {
+            One(check) => vec![Unit::new(self.name, check)],
+            Several(list) => list(context)?,
+            LongOnly(_) | LongSeveral(_) if !context.long => Vec::new(),
+            LongOnly(check) => vec![Unit::new(self.name, check).long_only_if(true)],
+            LongSeveral(list) => list(context)?.into_iter().map(|unit| unit.long_only_if(true)).collect(),
+        };
+        units.retain(|unit| unit.is_long_only == context.long);
+        Ok(units)
+    }
+
+    fn is_long_only(&self) -> bool {
+        matches!(self.units, LongOnly(_) | LongSeveral(_))
     }
 }
 
@@ -144,16 +159,30 @@ const STEPS: &[Step] = &[
         units: One(purity::features),
     },
     Step {
+        name: "version",
+        about: "the version is a compatible successor of the latest release's, everywhere",
+        units: One(version::check),
+    },
+    Step {
+        name: "sharing",
+        about: "`cargo run`, `cargo test` and the tests of one crate compile no library twice",
+        units: One(sharing::check),
+    },
+    Step {
         name: "clippy",
-        about: "no warning from compiler or clippy, tests and benches included",
-        units: One(tools::clippy),
+        about: "no warning from compiler or clippy, in tests, benchmarks and fuzz targets too",
+        units: Several(tools::clippy),
     },
     Step {
         name: "alone",
-        about: "each no_std crate builds with what its own manifest asks for; each pattern alone, with few packages; the blocking client without Tokio",
-        units: One(purity::alone),
+        about: "with --long, each no_std crate builds with what its own manifest asks for; each pattern alone, with few packages; the blocking client without Tokio",
+        units: LongOnly(purity::alone),
     },
-    Step { name: "edges", about: "crates use only what the layout allows", units: One(tools::edges) },
+    Step {
+        name: "adapters",
+        about: "the Tokio and Tower adapters pass their tests, on a paused clock",
+        units: One(tools::adapters),
+    },
     Step {
         name: "tasks",
         about: "the tests of these tasks pass; the node keeps to its layers",
@@ -164,7 +193,11 @@ const STEPS: &[Step] = &[
         about: "with --long, the comparisons with other systems compile, by their own lockfile",
         units: LongOnly(tools::peers),
     },
-    Step { name: "docs", about: "documentation builds without a warning", units: One(tools::docs) },
+    Step {
+        name: "docs",
+        about: "with --long, the HTML documentation builds without a warning",
+        units: LongOnly(tools::docs),
+    },
     Step {
         name: "examples",
         about: "each pattern's example is short, and runs over sockets and files to its end",
@@ -177,8 +210,8 @@ const STEPS: &[Step] = &[
     },
     Step {
         name: "properties",
-        about: "with --long, the Rust tests pass with a fresh seed for the property tests",
-        units: Several(|_| Ok(vec![Unit::seeded("properties", tools::properties).long_only_if(true)])),
+        about: "with --long, the Rust tests pass at their full size, with a fresh seed for the property tests",
+        units: LongSeveral(tools::full_tests),
     },
     Step { name: "python", about: "Python files pass ruff and mypy", units: One(tools::python) },
     Step {
@@ -188,28 +221,33 @@ const STEPS: &[Step] = &[
     },
     Step {
         name: "e2e",
-        about: "real processes serve real clients through faults, upgrades and a short chaos run",
+        about: "real processes serve real clients through faults; with --long, through chaos and upgrades, and at scale",
         units: Several(end_to_end::units),
     },
     Step {
+        name: "requests",
+        about: "with --long, the latest release's own end-to-end tests pass on the new binary",
+        units: LongSeveral(requests::units),
+    },
+    Step {
         name: "api",
-        about: "the public Rust API of the latest release still compiles; with --long, of each release",
+        about: "the public Rust API is the listed one; with --long, it is compatible with each release",
         units: Several(api::units),
     },
     Step {
         name: "install",
-        about: "the crates can be packaged; with --long, installed binaries and the packages of a release serve",
-        units: Several(install::units),
+        about: "with --long, the crates can be packaged, and installed binaries and the packages of a release serve",
+        units: LongSeveral(install::units),
     },
     Step {
         name: "platforms",
         about: "with --long, an ARM64 build serves beside native nodes under qemu, and the workspace compiles for macOS",
-        units: Several(platforms::units),
+        units: LongSeveral(platforms::units),
     },
     Step {
         name: "fuzz",
         about: "with --long, fuzzing finds no crash and no wrong estimate",
-        units: Several(fuzz::units),
+        units: LongSeveral(fuzz::units),
     },
     Step {
         name: "budget",
@@ -238,19 +276,19 @@ fn step_names() -> Vec<&'static str> {
     STEPS.iter().map(|step| step.name).collect()
 }
 
-/// Prints all steps.
-pub(crate) fn list() {
-    for step in STEPS {
-        println!("{:12} {}", step.name, step.about);
-    }
-}
-
 /// Runs the chosen steps, whatever fails on the way.
 ///
 /// # Errors
 ///
 /// If any step failed; the table says which.
 pub(crate) fn verify(repository: &Repository, options: &Options) -> Result<ExitCode, Failure> {
+    if options.list {
+        match options.long {
+            true => long::list(repository, options)?,
+            false => STEPS.iter().for_each(|step| println!("{:12} {}", step.name, step.about)),
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
     if options.ratchet_update {
         println!("{}", ratchet::write_improved(repository)?);
     }
@@ -259,13 +297,6 @@ pub(crate) fn verify(repository: &Repository, options: &Options) -> Result<ExitC
         return long::run(&context, options);
     }
     gate::run(&context, options).map(|()| ExitCode::SUCCESS)
-}
-
-/// Compiles what the gate's `e2e` and `api` steps need, in that order.
-pub(crate) fn prepare(repository: &Repository) -> Result<(), Failure> {
-    LATEST.binary(repository)?;
-    api::install(repository)?;
-    api::document(repository, LATEST).map(drop)
 }
 
 /// Rewrites the gate's seeds for the injected bugs that `names` selects.
@@ -292,7 +323,7 @@ mod tests {
         let rows = [
             (options(&[], &[]), true),
             (options(&["docs"], &[]), true),
-            (options(&["edges"], &[]), false),
+            (options(&["api"], &[]), false),
             (options(&[], &["docs"]), false),
             (options(&["docs"], &["docs"]), false),
         ];

@@ -26,8 +26,7 @@ const ARM_COMPILER: &str = "aarch64-linux-gnu-g++";
 const ZIG_PACKAGES: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"];
 
 pub(super) fn units(_: &Context) -> Result<Vec<Unit>, Failure> {
-    let units = [Unit::new("platforms/arm", serve_on_arm), Unit::new("platforms/macos", compile_for_macos)];
-    Ok(units.into_iter().map(|unit| unit.long_only_if(true)).collect())
+    Ok(vec![Unit::new("platforms/arm", serve_on_arm), Unit::new("platforms/macos", compile_for_macos)])
 }
 
 fn directory(repository: &Repository) -> PathBuf {
@@ -69,7 +68,7 @@ fn serve_on_arm(context: &Context) -> Result<String, Failure> {
         .variable("RUSTFLAGS", ARM_FLAGS)
         .variable("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", ARM_COMPILER)
         .run()?;
-    let pytest = context.pytest(false)?;
+    let pytest = context.pytest(context.current_suite()?, &[])?;
     pytest
         .arguments(["--quiet", "-m", "arm"])
         .variable("KEYPACT_ARM_BIN", write_emulator(repository)?)

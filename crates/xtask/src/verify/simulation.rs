@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use super::Context;
 use super::coverage::Coverage;
-use super::schedule::interleave;
 use super::seeds::{self, PlantSeeds, Scenario};
 use super::simulator::batches;
 use super::sources::Inputs;
@@ -26,7 +25,7 @@ const TRACED_NODE_BATCH: u64 = 10;
 pub(super) fn seeds(context: &Context) -> Result<Vec<Unit>, Failure> {
     let scenarios = scenarios(context)?;
     if context.long {
-        return Ok(interleave(scenarios.iter().map(fresh_seeds).collect()));
+        return Ok(scenarios.iter().flat_map(fresh_seeds).collect());
     }
     let unit = |scenario: Scenario| {
         let (name, inputs) = (format!("seeds/{}", scenario.name), inputs(context, scenario.is_library));
@@ -58,6 +57,7 @@ fn fresh_seeds(scenario: &Scenario) -> Vec<Unit> {
             Ok(Passed { summary, coverage: Some(context.simulator()?.sweep(&name, seeds)?) })
         })
         .depending_on(Inputs::Crates)
+        .long_only_if(true)
     };
     let size = if scenario.is_library { LIBRARY_BATCH } else { NODE_BATCH };
     let mut units: Vec<Unit> = batches(0..scenario.long_seeds, size).map(batch).collect();
@@ -78,6 +78,7 @@ pub(super) fn plants(context: &Context) -> Result<Vec<Unit>, Failure> {
             Ok(format!("attempt {}, {violation}", violation.seed - first + 1))
         })
         .depending_on(inputs(context, is_library))
+        .long_only_if(context.long)
     });
     Ok(units.collect())
 }
@@ -97,16 +98,13 @@ pub(super) fn determinism(context: &Context) -> Result<Vec<Unit>, Failure> {
         };
         if context.long {
             let size = if *is_library { TRACED_SEEDS_LONG } else { TRACED_NODE_BATCH };
-            let batch = |offsets| unit(&format!("/{offsets:?}"), offsets, true);
+            let batch = |offsets| unit(&format!("/{offsets:?}"), offsets, true).long_only_if(true);
             return batches(0..TRACED_SEEDS_LONG, size).map(batch).collect();
         }
-        let offsets = 0..TRACED_SEEDS;
-        match is_library {
-            true => vec![unit("", offsets, true)],
-            false => vec![unit("", offsets.clone(), false), unit("/debug", offsets, true).long_only_if(true)],
-        }
+        // Whole nodes take seconds for each seed in the debug build.
+        vec![unit("", 0..TRACED_SEEDS, *is_library)]
     };
-    Ok(interleave(scenarios(context)?.iter().map(units).collect()))
+    Ok(scenarios(context)?.iter().flat_map(units).collect())
 }
 
 fn compare_traces(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use super::long::HISTORY_FILE;
 use crate::binary::Choice;
 use crate::budget::RECORD_FILE;
 use crate::process::{Failure, Task};
@@ -31,6 +32,10 @@ pub(super) enum Inputs {
 
 impl Inputs {
     fn includes(self, path: &str) -> bool {
+        // A long run writes this file between its parts.
+        if path == HISTORY_FILE {
+            return false;
+        }
         let Some(in_crates) = path.strip_prefix("crates/") else {
             let configures_build = path.starts_with("Cargo.") || path.starts_with(".cargo/");
             return configures_build || matches!(self, Inputs::Server | Inputs::Repository);
@@ -123,7 +128,8 @@ mod tests {
     #[test]
     fn a_file_changes_only_the_fingerprints_that_depend_on_it() {
         let all = [Libraries, Crates, Server, Repository];
-        let rows: [(&str, &[Inputs]); 9] = [
+        let rows: [(&str, &[Inputs]); 10] = [
+            (HISTORY_FILE, &[]),
             ("crates/log/src/lib.rs", &all),
             ("crates/new/src/lib.rs", &all),
             ("Cargo.lock", &all),

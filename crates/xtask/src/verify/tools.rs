@@ -1,21 +1,32 @@
 //! The steps that only run a standard tool, such as rustfmt, clippy or `cargo test`.
 
 use super::Context;
+use super::unit::Unit;
 use crate::process::{Failure, Task};
+use crate::repository::Package;
+
+/// Enables the adapters of `keypact-recovery` and their tests, which no other crate needs.
+pub(super) const ALL_ADAPTERS: &str = "--features=keypact-recovery/adapter-tests";
 
 pub(super) fn format(context: &Context) -> Result<String, Failure> {
     Task::cargo(context.repository, ["fmt", "--check"]).run()?;
     Ok(String::new())
 }
 
-pub(super) fn clippy(context: &Context) -> Result<String, Failure> {
-    let arguments = ["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"];
-    Task::cargo(context.repository, arguments).run()?;
-    // Planted code is compiled out above. The examples select the same features of the dependencies, which are then not checked again.
-    Task::cargo(context.repository, ["clippy", "--quiet", "--workspace", "--lib", "--bins", "--examples"])
-        .arguments(["--features", "keypact-cli/plant", "--", "-D", "warnings"])
-        .run()?;
-    Ok(String::new())
+/// One pass, with the injected bugs, sees all code but the few stubs that replace them. A long run checks those too.
+///
+/// The workspace includes the benchmarks and the fuzz targets, so this also shows that they compile.
+pub(super) fn clippy(_: &Context) -> Result<Vec<Unit>, Failure> {
+    let pass = |name, features: &'static [&'static str]| {
+        Unit::new(name, move |context: &Context| {
+            let task = Task::cargo(context.repository, ["clippy", "--quiet", "--workspace", "--all-targets"]);
+            task.arguments(features).arguments(["--", "-D", "warnings"]).run().map(|()| String::new())
+        })
+    };
+    Ok(vec![
+        pass("clippy/with-bugs", &[ALL_ADAPTERS, "--features=keypact-cli/plant"]),
+        pass("clippy/without-bugs", &[ALL_ADAPTERS]).long_only_if(true),
+    ])
 }
 
 pub(super) fn console(context: &Context) -> Result<String, Failure> {
@@ -34,9 +45,8 @@ pub(super) fn console(context: &Context) -> Result<String, Failure> {
     Ok(String::new())
 }
 
-pub(super) fn edges(context: &Context) -> Result<String, Failure> {
-    // Without naming the package: with its features alone everything would be compiled once more.
-    let task = Task::cargo(context.repository, ["test", "--quiet", "--test", "cli", "edges::"]);
+pub(super) fn adapters(context: &Context) -> Result<String, Failure> {
+    let task = Task::cargo(context.repository, ["test", "--quiet", "-p", "keypact-recovery", ALL_ADAPTERS]);
     passed_tests(task).map(|passed| format!("{passed} tests"))
 }
 
@@ -65,12 +75,22 @@ pub(super) fn docs(context: &Context) -> Result<String, Failure> {
     Ok(String::new())
 }
 
-/// The gate's seed for the property tests is in `.cargo/config.toml`.
-pub(super) fn properties(context: &Context, seed: u64) -> Result<String, Failure> {
-    let task = Task::cargo(context.repository, ["test", "--quiet", "--tests"]);
-    let passed = passed_tests(task.variable("PROPTEST_RNG_SEED", seed.to_string()));
-    let passed = passed.map_err(|failure| Failure::found(format!("PROPTEST_RNG_SEED={seed} {failure}")))?;
-    Ok(format!("{passed} tests"))
+/// Each crate's tests at their full size. The gate's seed for the property tests is in `.cargo/config.toml`.
+pub(super) fn full_tests(context: &Context) -> Result<Vec<Unit>, Failure> {
+    let unit = |package: &Package| {
+        let name = package.name.clone();
+        let check = move |context: &Context, seed: u64| {
+            let task = Task::cargo(context.repository, ["test", "--quiet", "--tests", "-p", &name]);
+            let task =
+                task.variable("KEYPACT_FULL_TESTS", "1").variable("PROPTEST_RNG_SEED", seed.to_string());
+            let result = task.run().map(|()| String::new());
+            result.map_err(|failure| {
+                Failure::found(format!("KEYPACT_FULL_TESTS=1 PROPTEST_RNG_SEED={seed} {failure}"))
+            })
+        };
+        Unit::seeded(format!("properties/{}", package.bare_name()), check)
+    };
+    Ok(context.repository.published().map(unit).collect())
 }
 
 pub(super) fn python(context: &Context) -> Result<String, Failure> {

@@ -1,8 +1,9 @@
 //! A unit: the smallest part of a step that runs, and is recorded, by itself.
 
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use super::Context;
+use super::context::time_without_builds;
 use super::coverage::Coverage;
 use super::ledger::{Ledger, Record};
 use super::sources::Inputs;
@@ -35,6 +36,7 @@ pub(super) struct Unit {
     /// `STEP` or `STEP/PART`. It stays the same when the sources change.
     pub(super) name: String,
     pub(super) inputs: Inputs,
+    /// Whether it belongs to the long run. Otherwise it belongs to the gate.
     pub(super) is_long_only: bool,
     work: Work,
 }
@@ -69,34 +71,29 @@ impl Unit {
         Unit { is_long_only, ..self }
     }
 
-    pub(super) fn step(&self) -> &str {
-        self.name.split('/').next().unwrap_or_default()
-    }
-
     pub(super) fn is_sum(&self) -> bool {
         matches!(self.work, Work::Sum(_))
     }
 
     /// Runs the unit and prints its result. Returns `None` for a sum whose batches have not all passed.
     pub(super) fn run(&self, context: &Context, ledger: &Ledger) -> Option<Record> {
-        let start = Instant::now();
         let inputs = context.sources.fingerprint(self.inputs);
         let seed = ledger.failed_seed(&self.name).unwrap_or_else(|| context.sources.fresh_seed());
-        let result = match &self.work {
-            Work::Check(check) => check(context, seed),
+        let (result, took) = match &self.work {
+            Work::Check(check) => time_without_builds(|| check(context, seed)),
             Work::Sum(batches) => {
                 let mut total = Coverage::default();
                 for batch in batches {
                     total.add(ledger.current(batch, inputs)?.coverage.as_ref()?);
                 }
-                total.judge(true).map(Passed::from)
+                (total.judge(true).map(Passed::from), Duration::ZERO)
             }
         };
         let (passed, Passed { summary, coverage }) = match result {
             Ok(passed) => (true, passed),
             Err(failure) => (false, failure.to_string().into()),
         };
-        let seconds = start.elapsed().as_secs_f64();
+        let seconds = took.as_secs_f64();
         if passed {
             println!("  {} ok, {seconds:.1} s: {summary}", self.name);
         } else {

@@ -11,12 +11,14 @@ use crate::verify::unit::Passed;
 
 /// Runs at most `budget` units as a new process would. Returns the counts of passed, failed and remaining units, and the report.
 fn slice(scratch: &Scratch, units: &[Unit], budget: usize) -> ([usize; 3], String) {
+    if !scratch.repository.root.join(HISTORY_FILE).exists() {
+        scratch.write(HISTORY_FILE, "");
+    }
     let context = scratch.context(true, None);
-    let mut ledger = Ledger::open(&scratch.repository, "long").unwrap();
     let mut starts = 0..budget;
-    run_pending(&context, units, &mut ledger, || starts.next().is_some()).unwrap();
-    let Tally { passed, failed, remaining, .. } = tally(&context, units, &ledger);
-    ([passed, failed, remaining], report(&context, units, &ledger))
+    let mut run = Run::new(&context, move || starts.next().is_some()).unwrap();
+    run.part("part", &Vec::from_iter(units), true).unwrap();
+    ([run.total.passed, run.total.failed, run.total.remaining], run.report())
 }
 
 /// One unit for each letter, and the letters of those that ran.
@@ -84,7 +86,7 @@ fn a_failure_is_reported_after_a_change_and_its_unit_runs_first() {
     slice(&scratch, &[Unit::new("docs/c", |_| Err::<String, _>(Failure::found("wrong")))], 1);
     scratch.write("README.md", "changed");
     let report = slice(&scratch, &units, 0).1;
-    assert!(report.contains("3          1\nunresolved docs/c"), "{report}");
+    assert!(report.contains("3\nunresolved docs/c"), "{report}");
     assert!(!slice(&scratch, &units, 3).1.contains("unresolved"));
     assert_eq!(ran.take(), "acba");
 }
@@ -95,10 +97,11 @@ fn a_unit_whose_sources_change_meanwhile_is_not_recorded() {
     let edits = Unit::new("docs", |context| {
         crate::process::write_file(&context.repository.root.join("README.md"), "new").map(|()| String::new())
     });
-    let mut ledger = Ledger::open(&scratch.repository, "long").unwrap();
-    let failure = run_pending(&scratch.context(true, None), &[edits], &mut ledger, || true).unwrap_err();
+    let context = scratch.context(true, None);
+    let mut run = Run::new(&context, || true).unwrap();
+    let failure = run.part("part", &[&edits], true).unwrap_err();
     assert!(failure.to_string().contains("the sources changed"), "{failure}");
-    assert!(ledger.latest("docs").is_none());
+    assert!(run.ledger.latest("docs").is_none());
 }
 
 #[test]
@@ -114,7 +117,8 @@ fn an_incomplete_line_loses_only_its_own_result() {
 fn coverage_is_judged_once_over_all_slices() {
     for (counts, expected) in [([1, 0, 0], [4, 0, 0]), ([0, 0, 0], [3, 1, 0])] {
         let (scratch, units) = (Scratch::new(), batches(&counts));
-        assert_eq!(slice(&scratch, &units, 2).0, [2, 0, 2]);
+        assert_eq!(slice(&scratch, &units, 2).0, [2, 0, 1]);
+        assert!(slice(&scratch, &units, 0).1.contains("not judged seeds/sum"));
         let (tally, report) = slice(&scratch, &units, 1);
         assert_eq!(tally, expected);
         assert_eq!(report.contains("`pair:a+b` never happened in 30 seeds"), counts[0] == 0, "{report}");
@@ -122,11 +126,17 @@ fn coverage_is_judged_once_over_all_slices() {
 }
 
 #[test]
-fn the_shards_together_leave_only_the_sum() {
+fn a_part_enters_the_history_only_when_all_of_its_units_have_passed() {
     let scratch = Scratch::new();
-    for (shard, passed) in [("1/2", 2), ("2/2", 1)] {
-        let units = in_shard(batches(&[0, 1, 0]), 0, shard.parse().ok());
-        assert_eq!(slice(&scratch, &units, 9).0, [passed, 0, 0]);
-    }
-    assert_eq!(slice(&scratch, &batches(&[0, 1, 0]), 0).0, [4, 0, 0]);
+    let has_passed = || History::read(&scratch.repository).unwrap().latest("part").is_some();
+    slice(&scratch, &[Unit::new("docs", |_| Err::<String, _>(Failure::found("wrong")))], 1);
+    assert!(!has_passed());
+    let (units, _) = lettered("ab");
+    slice(&scratch, &units, 1);
+    assert!(!has_passed());
+    let context = scratch.context(true, None);
+    Run::new(&context, || true).unwrap().part("part", &[&units[0]], false).unwrap();
+    assert!(!has_passed(), "a filter left a unit out");
+    slice(&scratch, &units, 1);
+    assert!(has_passed());
 }

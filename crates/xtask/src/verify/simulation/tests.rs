@@ -159,8 +159,7 @@ fn traces_must_be_equal_and_the_gate_has_no_debug_run_of_whole_nodes() {
     let scratch = scratch();
     for (body, expected) in [("", "seeds 100..104"), ("hash=$$", "FAILED seeds 100..104: trace hash")] {
         let context = context(&scratch, false, body);
-        let mut units = determinism(&context).unwrap();
-        units.retain(|unit| !unit.is_long_only);
+        let units = determinism(&context).unwrap();
         let (summary, calls) = run(&context, &units, "swarm");
         assert!(summary.starts_with(expected), "{summary}");
         assert_eq!(calls, ["swarm 100..104"; 2]);
