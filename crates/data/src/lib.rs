@@ -46,6 +46,8 @@ mod quarantine;
 pub mod rdb;
 mod scanner;
 pub mod script;
+#[doc(hidden)]
+mod sort;
 mod store;
 pub mod table;
 pub mod topic;
@@ -87,6 +89,7 @@ pub mod internal {
     pub use crate::rdb::file::{FileEncoder, LibrarySource};
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};
     pub use crate::script::overlap::{Footprint, LogEnd};
+    pub use crate::sort::CompactSort;
     pub use crate::store::eviction::Cohort;
     pub use crate::table::across::Across;
     pub use crate::table::owner::Owner;

@@ -3,6 +3,7 @@
 //! The order is that of `SORTBY`, or else the score and then the distance of `KNN`. Keys break ties, so pages agree between replicas.
 
 use keypact_data::Command;
+use keypact_data::internal::CompactSort;
 use keypact_data::internal::float;
 use keypact_data::internal::handlers::*;
 
@@ -297,14 +298,14 @@ impl Search {
             Order::Score => &[(RANK, true), (DISTANCE, false)],
             _ => &[(RANK, self.is_descending)],
         };
-        rows.sort_by(|a, b| rows::order_by(columns, a, b));
+        rows.compact_sort_by(|a, b| rows::order_by(columns, a, b));
     }
 
     /// Returns the number of matches, and the rows of the page.
     pub(crate) fn merge(&self, answers: Vec<Value>) -> Fallible<(usize, Vec<Row>)> {
         let (mut total, mut rows) = rows::decode(answers, WIDTH)?;
         if let Some(k) = self.query.nearest {
-            rows.sort_by(|a, b| rows::order_by(&[(DISTANCE, false)], a, b));
+            rows.compact_sort_by(|a, b| rows::order_by(&[(DISTANCE, false)], a, b));
             rows.truncate(k);
             total = total.min(k);
         }

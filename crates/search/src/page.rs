@@ -4,6 +4,7 @@
 //!
 //! Invariant: the fields of a result come from a state of the document that matches the query, and that has its place in the page's order.
 
+use keypact_data::internal::CompactSort;
 use keypact_data::internal::containers::packed;
 use keypact_data::internal::handlers::*;
 
@@ -30,7 +31,7 @@ impl Page {
     /// Takes the fetched rows, and drops those that no longer match. Returns whether each row has kept the values that put it on the page.
     pub(crate) fn complete(&mut self, search: &Search, answers: Vec<Value>) -> Fallible<bool> {
         let (_, mut fetched) = rows::decode(answers, WIDTH)?;
-        fetched.sort_by(|a, b| a[KEY].as_bytes().cmp(&b[KEY].as_bytes()));
+        fetched.compact_sort_by(|a, b| a[KEY].as_bytes().cmp(&b[KEY].as_bytes()));
         // A score depends on all other documents too, so it is not computed again.
         let ordering: &[usize] = if search.is_ordered_by_score() { &[DISTANCE] } else { &[RANK, DISTANCE] };
         let mut is_unchanged = true;

@@ -1,6 +1,7 @@
 //! `FT.TAGVALS`: the distinct tags of one field, in the documents that the user may read.
 
 use keypact_data::Command;
+use keypact_data::internal::CompactSort;
 use keypact_data::internal::containers::join;
 use keypact_data::internal::handlers::*;
 
@@ -55,7 +56,7 @@ pub(crate) fn merge(answers: Vec<Value>, account: &Account) -> Reply {
         account.add(2 * CELL_BYTES * own.len())?;
         tags.extend(own);
     }
-    tags.sort_by(|a, b| a.as_bytes().cmp(&b.as_bytes()));
+    tags.compact_sort_by(|a, b| a.as_bytes().cmp(&b.as_bytes()));
     tags.dedup();
     Ok(Value::Set(tags))
 }

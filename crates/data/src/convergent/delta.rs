@@ -9,6 +9,7 @@ use keypact_ordering::clock::{Dot, DotContext, HybridStamp, VectorClock, varint}
 
 use super::item::{Cell, Count, Deadline, Item, Payload, Section};
 use super::value::stored_score;
+use crate::sort::CompactSort;
 
 /// An item's tag is twice the number of its section, plus these flags. Cluster version 2 has the first, and six sections.
 const COUNT: u64 = 1;
@@ -41,7 +42,7 @@ impl keypact_crdt::Delta for Delta {
         self.removed.merge(&other.removed);
         self.items.extend(other.items);
         self.items.retain(|item| !self.removed.contains(item.dot));
-        self.items.sort_by_key(|item| item.dot);
+        self.items.compact_sort_by_key(|item| item.dot);
         self.items.dedup_by_key(|item| item.dot);
     }
 

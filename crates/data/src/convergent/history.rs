@@ -17,6 +17,7 @@ use super::item::{Item, Payload};
 use super::{Delta, Store};
 use crate::entry::relocation::CopyStatus;
 use crate::entry::relocation::stream::{MALFORMED, Record};
+use crate::sort::CompactSort;
 
 /// The tag of a relocation's record whose value is a delta.
 pub(super) const DELTA: u8 = 0x60;
@@ -76,7 +77,7 @@ impl Renaming {
                 parts[target].items.push(self.item(item));
             }
         }
-        parts.iter_mut().for_each(|part| part.items.sort_by_key(|item| item.dot));
+        parts.iter_mut().for_each(|part| part.items.compact_sort_by_key(|item| item.dot));
         parts
     }
 }
@@ -210,7 +211,7 @@ impl Inherited {
         let mut removed: DotContext = self.0.iter().flat_map(|record| record.removed.spans()).collect();
         let mut items: Vec<_> = self.0.drain(..).flat_map(|record| record.items).collect();
         items.retain(|item| events.contains(item.dot) && !removed.contains(item.dot));
-        items.sort_by_key(|item| item.dot);
+        items.compact_sort_by_key(|item| item.dot);
         items.dedup_by_key(|item| item.dot);
         removed.merge(&events.difference(&items.iter().map(|item| item.dot).collect()));
         events.insert(store.version.next(writer));

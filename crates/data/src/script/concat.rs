@@ -6,6 +6,8 @@
 //! Finding the operands needs no parser: within one level of brackets, an operand is the longest run of values and
 //! of operators that bind tighter than `..`.
 
+use crate::sort::CompactSort;
+
 /// The reserved words that are neither values nor unary operators.
 const KEYWORDS: [&str; 17] = [
     "and", "break", "do", "else", "elseif", "end", "for", "function", "if", "in", "local", "or", "repeat",
@@ -88,7 +90,7 @@ pub(super) fn rewrite(source: &[u8]) -> Option<Vec<u8>> {
         at += length;
     }
     operand.finish(source, &mut insertions);
-    insertions.sort_by_key(|&(at, _)| at);
+    insertions.compact_sort_by_key(|&(at, _)| at);
     let (mut out, mut copied) = (Vec::with_capacity(source.len()), 0);
     for (at, text) in insertions.into_iter().chain([(source.len(), "")]) {
         out.extend_from_slice(&source[copied..at]);

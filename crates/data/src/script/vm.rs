@@ -18,6 +18,7 @@ use super::limits::{
 use super::source::{self, FunctionInfo, Library, ScriptFlags};
 use super::{bit, concat, json, msgpack, structs};
 use crate::entry::script::{Call, Digest};
+use crate::sort::CompactSort;
 
 /// Compiled scripts and functions that are kept. Every call carries its source, so the cache can be dropped.
 const MAX_COMPILED: usize = 10_000;
@@ -141,7 +142,7 @@ impl Vm {
         if functions.is_empty() {
             return Err(ErrorReply::err("No functions registered"));
         }
-        functions.sort_by_key(|function| function.name.to_ascii_lowercase());
+        functions.compact_sort_by_key(|function| function.name.to_ascii_lowercase());
         Ok(Library { name, functions })
     }
 

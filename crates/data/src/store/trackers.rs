@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{BUCKETS, Location};
 use crate::containers::tree;
+use crate::sort::CompactSort;
 
 /// What an index has yet to be told.
 #[derive(Clone, Copy)]
@@ -45,7 +46,7 @@ pub(crate) struct Tracker {
 impl Tracker {
     fn new(prefixes: &[Vec<u8>]) -> Tracker {
         let mut prefixes = prefixes.to_vec();
-        prefixes.sort();
+        prefixes.compact_sort();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
         Tracker {
             prefixes,

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use keypact_data::internal::CompactSort;
 use keypact_data::internal::handlers::*;
 use keypact_resp::binary;
 
@@ -114,7 +115,7 @@ impl<'a> Groups<'a> {
         let mut states: Vec<Row> = self.into_states().collect();
         account.add(states.len() * spare_columns * CELL_BYTES)?;
         let order: Vec<_> = (0..keys.len()).map(|key| (key, false)).collect();
-        states.sort_by(|a, b| rows::order_by(&order, a, b));
+        states.compact_sort_by(|a, b| rows::order_by(&order, a, b));
         let row = |(rank, mut state): (usize, Row)| {
             let results = reducers.iter().zip(state.split_off(keys.len()));
             [Value::Double(rank as f64)]

@@ -14,6 +14,7 @@ mod reducer;
 mod steps;
 
 use keypact_data::Command;
+use keypact_data::internal::CompactSort;
 use keypact_data::internal::handlers::*;
 
 use self::cursor::Paging;
@@ -185,7 +186,7 @@ impl Aggregation {
             }
             stages => {
                 let (total, mut rows) = rows::decode(answers, self.pipeline.width())?;
-                rows.sort_by(|a, b| rows::order_by(&[], a, b));
+                rows.compact_sort_by(|a, b| rows::order_by(&[], a, b));
                 let total = self.query.nearest.map_or(total, |k| total.min(k));
                 self.pipeline.run_stages(stages, total, rows, account)
             }

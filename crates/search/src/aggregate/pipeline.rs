@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keypact_data::containment::injected;
+use keypact_data::internal::CompactSort;
 use keypact_data::internal::handlers::*;
 
 use super::group::{Grouping, Groups};
@@ -204,7 +205,7 @@ impl Pipeline {
         for stage in stages {
             account.check()?;
             match stage {
-                Stage::Sort(order) => rows.sort_by(|a, b| rows::order_by(order, a, b)),
+                Stage::Sort(order) => rows.compact_sort_by(|a, b| rows::order_by(order, a, b)),
                 Stage::Limit { offset, count } => {
                     rows = rows.into_iter().skip(*offset).take(*count).collect()
                 }

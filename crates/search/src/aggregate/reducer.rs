@@ -1,5 +1,6 @@
 //! The reducers of `GROUPBY`. The state of each is a list, and two states combine into one.
 
+use keypact_data::internal::CompactSort;
 use keypact_data::internal::handlers::*;
 
 use super::distinct;
@@ -142,7 +143,7 @@ impl Reducer {
 
     pub(super) fn compact(&self, state: &mut Row) {
         if self.keeps_distinct_values() || matches!(self.function, Function::Quantile | Function::Deviation) {
-            state.sort_by(|a, b| rows::order(a, b, false));
+            state.compact_sort_by(|a, b| rows::order(a, b, false));
         }
         if self.keeps_distinct_values() {
             state.dedup_by(|a, b| rows::order(a, b, false).is_eq());
@@ -158,7 +159,7 @@ impl Reducer {
             Function::Sample => {
                 let mut drawn: Vec<_> =
                     (0u64..).map(|at| xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes())).zip(state).collect();
-                drawn.sort_by_key(|(draw, _)| *draw);
+                drawn.compact_sort_by_key(|(draw, _)| *draw);
                 return array(drawn.into_iter().take(self.parameter as usize).map(|(_, value)| value));
             }
             Function::Count | Function::Sum => nth(0).unwrap_or(f64::NAN),

@@ -1,6 +1,7 @@
 //! The steps of an aggregate as they were given. Their names are resolved later, because the query's parameters can come last.
 
 use bytes::Bytes;
+use keypact_data::internal::CompactSort;
 use keypact_data::internal::handlers::*;
 
 use crate::format::Format;
@@ -124,7 +125,7 @@ impl<'a> Steps<'a> {
 
     /// Moves each `LOAD` before all other steps. No step may be added afterwards.
     pub(crate) fn load_first(&mut self) {
-        self.list.sort_by_key(|step| !matches!(step, Step::Load(_) | Step::LoadAll));
+        self.list.compact_sort_by_key(|step| !matches!(step, Step::Load(_) | Step::LoadAll));
     }
 
     /// The names that `LOAD` gives to the fields of the results, in its order.

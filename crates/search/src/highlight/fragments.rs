@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use keypact_data::internal::CompactSort;
+
 use crate::text::is_separator;
 
 /// Matches that are more words apart belong to different fragments.
@@ -59,7 +61,7 @@ impl Summary {
             matches.chunk_by(|a, b| b.position - a.position <= GAP_WORDS_MAX).collect();
         fragments.sort_by_cached_key(|fragment| core::cmp::Reverse(rarity(fragment)));
         fragments.truncate(self.fragment_count);
-        fragments.sort_by_key(|fragment| fragment[0].position);
+        fragments.compact_sort_by_key(|fragment| fragment[0].position);
         let mut out = Vec::new();
         let mut earliest = 0;
         for (at, fragment) in fragments.iter().enumerate() {

@@ -8,6 +8,7 @@ mod parse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use keypact_data::internal::CompactSort;
 use keypact_data::internal::handlers::*;
 
 use crate::Account;
@@ -91,15 +92,15 @@ impl Hybrid {
     ) -> Reply {
         let (_, mut rows) = rows::decode(answers, self.pipeline.width())?;
         let space = self.vector_query.probes[0].space(definition);
-        rows.sort_by(|a, b| rows::order_by(&[(TEXT_SCORE, true)], a, b));
+        rows.compact_sort_by(|a, b| rows::order_by(&[(TEXT_SCORE, true)], a, b));
         self.fuse(&mut rows, TEXT_SCORE, self.window, |score| score);
         account.check()?;
-        rows.sort_by(|a, b| rows::order_by(&[(VECTOR_SCORE, false)], a, b));
+        rows.compact_sort_by(|a, b| rows::order_by(&[(VECTOR_SCORE, false)], a, b));
         let nearest = self.vector_query.nearest.unwrap_or(self.window);
         self.fuse(&mut rows, VECTOR_SCORE, nearest, |distance| space.score(distance));
         account.check()?;
         rows.retain(|row| !row[SCORE].is_null());
-        rows.sort_by(|a, b| rows::order_by(&[(SCORE, true)], a, b));
+        rows.compact_sort_by(|a, b| rows::order_by(&[(SCORE, true)], a, b));
         let (total, results) = self.pipeline.run(rows, account)?;
         Ok(named([
             ("total_results", number(total)),
@@ -113,7 +114,7 @@ impl Hybrid {
     fn ordered(&self, mut result: Value) -> Value {
         if let Value::Map(fields) = &mut result {
             let position = |name: &Value| self.positions.get(name.as_bytes()?).copied();
-            fields.sort_by_key(|(name, _)| position(name).unwrap_or(usize::MAX));
+            fields.compact_sort_by_key(|(name, _)| position(name).unwrap_or(usize::MAX));
         }
         result
     }

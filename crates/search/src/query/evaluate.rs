@@ -3,6 +3,8 @@
 //! The trees count their items, so the size of each condition is known beforehand. An intersection starts with its smallest condition. Each
 //! further one either reads its own postings or looks at the remaining documents, whichever is less work.
 
+use keypact_data::internal::CompactSort;
+
 use super::positions::Tracer;
 use super::terms::{POSTING_NS, SEARCH_NS, Terms};
 use super::{Kind, Nearness, Node, Query};
@@ -167,7 +169,7 @@ impl Evaluator<'_> {
             .iter()
             .map(|condition| Ok((self.size(condition)?, condition)))
             .collect::<Fallible<_>>()?;
-        ordered.sort_by_key(|(size, _)| *size);
+        ordered.compact_sort_by_key(|(size, _)| *size);
         let mut ids: Option<Vec<u32>> = None;
         let before = self.reader.account.bytes();
         for (_, condition) in ordered {

@@ -3,6 +3,8 @@
 //! Redis drops the conditions that no document meets, and replaces an operator that is left with one operand by that operand. This loses the
 //! operator's weight, so equal scores need the same steps. They depend only on the statistics of all partitions.
 
+use keypact_data::internal::CompactSort;
+
 use super::statistics::{Counted, Statistics};
 use super::terms::{Role, Terms};
 use super::{Kind, Node, Query};
@@ -107,7 +109,7 @@ impl<'a> Planner<'a> {
         }
         // Some scorers measure the distances between neighbours in this order.
         if !self.query.nearness_of(node).is_ordered {
-            plans.sort_by(|a, b| a.cost().total_cmp(&b.cost()));
+            plans.compact_sort_by(|a, b| a.cost().total_cmp(&b.cost()));
         }
         let size = plans.iter().fold(u64::MAX, |least, plan| least.min(plan.size));
         Ok(Some(Plan { form: Form::Intersection(plans), node, weight: node.weight, size }))

@@ -1,5 +1,6 @@
 //! Where the words of a query stand in one document. Phrases, `SLOP` and some scorers depend on that.
 
+use keypact_data::internal::CompactSort;
 use keypact_data::internal::containers::join;
 
 use super::terms::{Role, SEARCH_NS, Terms, has_stems};
@@ -166,7 +167,7 @@ impl<'a> Tracer<'a> {
 
 /// Groups the terms that differ only in their field. Stems come first, as in Redis's dictionary.
 pub(super) fn by_word<'a, 'b>(terms: &'b mut [Term<'a>]) -> impl Iterator<Item = &'b [Term<'a>]> {
-    terms.sort_by_key(word_of);
+    terms.compact_sort_by_key(word_of);
     terms.chunk_by(|a, b| word_of(a) == word_of(b))
 }
 

@@ -3,6 +3,7 @@
 //! A word counts together with all terms that it stands for, and tags do not count. The statistics are the number of documents, their
 //! total length, and for each word of the query's text the number of documents that have it.
 
+use keypact_data::internal::CompactSort;
 use keypact_data::internal::containers::u64_at;
 use keypact_data::internal::handlers::Value;
 
@@ -40,7 +41,7 @@ fn words(query: &Query) -> Vec<Word<'_>> {
     let mut words = Vec::new();
     add(&query.root, 1.0, &mut words);
     words.retain(|word| word.weight > 0.0);
-    words.sort_by_key(|word| word.forms[0].offset);
+    words.compact_sort_by_key(|word| word.forms[0].offset);
     words
 }
 

@@ -16,6 +16,7 @@ use crate::containers::packed::{self, Reader};
 use crate::containers::tree::{Cursor, MIN_BULK_ITEMS, Tree};
 use crate::containers::{Item, Joined, is_same, join, tail};
 use crate::integer::integer;
+use crate::sort::CompactSort;
 use crate::values::Kind;
 use crate::values::spec::{Index, Layout};
 
@@ -58,7 +59,7 @@ pub(crate) fn tree_order<'f>(positions: Range<usize>, field: impl Fn(usize) -> &
     let mut order: Vec<Hashed> = positions.map(entry).collect();
     order.sort_unstable();
     for run in order.chunk_by_mut(|a, b| a.hash() == b.hash()).filter(|run| run.len() > 1) {
-        run.sort_by_key(|entry| field(entry.position()));
+        run.compact_sort_by_key(|entry| field(entry.position()));
     }
     order
 }

@@ -17,6 +17,7 @@ use keypact_resp::ErrorReply;
 use super::node::{BYTES_MAX, DEPTH_MAX, Json, Node, TOO_DEEP, TOO_LARGE, close, put_name};
 use super::sequence::Turn;
 use super::{Rules, path, print};
+use crate::sort::CompactSort;
 use crate::store::feed::Operation;
 
 /// What happens to one node. Values are in the stored form.
@@ -68,7 +69,7 @@ impl Version {
         if changes.is_empty() {
             return Ok(None);
         }
-        changes.sort_by_key(|(offset, _)| *offset);
+        changes.compact_sort_by_key(|(offset, _)| *offset);
         let mut builder = Builder {
             rules,
             out: Vec::with_capacity(root.bytes.len() + 256),

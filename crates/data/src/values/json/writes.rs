@@ -11,6 +11,7 @@ use super::sequence::{Draft, any_neighbours, are_same, last_changed, overlap};
 use super::{Rules, collection_of, parse, print};
 use crate::command::allowance::Allowance;
 use crate::command::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
+use crate::sort::CompactSort;
 use crate::table::prelude::*;
 
 /// The memory and the time for one change, with its reply.
@@ -216,7 +217,7 @@ impl<'a> Update<'a> {
         let mut draft = self.is_sequential(&nodes).then(|| Draft::new(root, write.allowance));
         let mut order: smallvec::SmallVec<[usize; 2]> = (0..nodes.len()).collect();
         if draft.is_some() {
-            order.sort_by_key(|at| Reverse(nodes[*at].offset));
+            order.compact_sort_by_key(|at| Reverse(nodes[*at].offset));
         }
         let mut replies = vec![None; nodes.len()];
         let mut changes = Vec::new();

@@ -10,6 +10,7 @@ use self::Operation::{Difference, Intersection, Union};
 use super::gossip;
 use crate::command::reach;
 use crate::convergent::commands::{collections, scratch};
+use crate::sort::CompactSort;
 use crate::store::feed;
 use crate::table::prelude::*;
 
@@ -208,7 +209,7 @@ fn sets<'a, 'k>(
 
 /// The members that all sets have, in the order of the smallest.
 fn common<'s>(sets: &'s mut [Collection<'_>]) -> impl Iterator<Item = &'s [u8]> {
-    sets.sort_by_key(Collection::len);
+    sets.compact_sort_by_key(Collection::len);
     let mut others: Vec<_> = sets[1..].iter().map(Collection::finder).collect();
     let members = sets[0].fields().map(|(member, _)| member);
     members.filter(move |member| others.iter_mut().all(|other| other.find(member).is_some()))
@@ -281,7 +282,7 @@ fn sunioncard(view: &View<'_>, arguments: &Arguments) -> Reply {
         }
     }
     let mut sets = sets(view, keys)?;
-    sets.sort_by_key(Collection::len);
+    sets.compact_sort_by_key(Collection::len);
     let (largest, others) = sets.split_last().expect("there is at least one key");
     let (mut finder, mut seen) = (largest.finder(), BTreeSet::new());
     let members = others.iter().flat_map(|set| set.fields()).map(|(member, _)| member);

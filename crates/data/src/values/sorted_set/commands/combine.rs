@@ -1,6 +1,7 @@
 //! These commands compute unions, intersections and differences of sorted sets. A plain set is an input whose scores are all 1.
 
 use super::*;
+use crate::sort::CompactSort;
 use crate::values::collection::map::hash_of;
 use crate::values::set::commands::{Operation, common_ns, input_sizes, parse_limit};
 use crate::values::sorted_set::value::{decode, sort};
@@ -160,7 +161,7 @@ fn difference<'i>(inputs: &'i [Input<'_>], aggregate: Aggregate) -> Vec<Scored<'
 fn compute<'i>(inputs: &'i mut [Input<'_>], operation: Operation, aggregate: Aggregate) -> Vec<Scored<'i>> {
     if operation != Difference {
         // The smallest input comes first, which is also the order in which Redis rounds sums.
-        inputs.sort_by_key(|input| input.set.len());
+        inputs.compact_sort_by_key(|input| input.set.len());
     }
     match operation {
         Union => union(inputs, aggregate).into_iter().map(|(_, member, score)| (member, score)).collect(),
@@ -195,7 +196,7 @@ pub(super) fn store(
 pub(super) fn count(view: &View<'_>, arguments: &Arguments) -> Reply {
     let mut words = Words::new(arguments, 1);
     let mut inputs = inputs(view, &mut words, "zintercard")?;
-    inputs.sort_by_key(|input| input.set.len());
+    inputs.compact_sort_by_key(|input| input.set.len());
     Ok(number(common(&inputs, f64::min).take(parse_limit(words)?).count()))
 }
 

@@ -13,6 +13,7 @@ use core::ops::Range;
 use super::index::{take, update};
 use super::{Collection, Group, Id, NO_CONSUMER, Pending, join, u128_at};
 use crate::containers::Item;
+use crate::sort::CompactSort;
 
 /// Whether an item of a collection's index marks a group as having the list. No other type has items without a value there.
 pub(crate) fn is_list_marker((key, value): Item<'_>) -> bool {
@@ -44,7 +45,7 @@ impl Collection<'_> {
         let ranks = self.pending_ranks(group, None, 0, Id::MAX);
         let decode = |(key, value)| Pending::decode(u128_at(key, 9), value);
         let mut all: Vec<_> = self.index.range(ranks).map(decode).collect();
-        all.sort_by_key(|pending| pending.delivered_ms);
+        all.compact_sort_by_key(|pending| pending.delivered_ms);
         all
     }
 
