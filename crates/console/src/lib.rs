@@ -13,5 +13,7 @@ pub mod guard;
 pub mod probes;
 #[doc(hidden)]
 pub mod routes;
+#[doc(hidden)]
+pub mod serve;
 mod sessions;
 mod viewer;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use tokio::sync::oneshot;
@@ -120,65 +121,109 @@ pub struct Client {
 impl Client {
     /// Connects to one of the configured endpoints. Certificate files are read each time.
     pub async fn connect(config: &Config, address: &str) -> Result<Client, Error> {
-        let connected = tokio::time::timeout(TIMEOUT, endpoint(config, address)?.connect()).await;
-        let channel = connected.map_err(|_| Error("connecting timed out".to_owned()))??;
-        let mut client = Client { channel, metadata: MetadataMap::new() };
-        // A member that has lost its quorum then fails requests and watches instead of leaving them waiting.
-        client.metadata.insert("hasleader", MetadataValue::from_static("true"));
-        if let Some((name, password)) = config.login.clone() {
-            match client
-                .open("Auth/Authenticate", AuthenticateRequest { name, password }, None, LOGIN_TIMEOUT)
-                .await
-            {
-                Ok((AuthenticateResponse { token }, _)) => {
-                    let token = token.parse().map_err(|_| Error("the token is malformed".to_owned()))?;
-                    client.metadata.insert("token", token);
-                }
-                // Authentication is off. Accepting that lets an operator roll credentials out before turning it on.
-                Err(status) if status.code() == Code::FailedPrecondition => {}
-                Err(status) => return Err(status.into()),
-            }
-        }
-        Ok(client)
+        Client::boxed_connect(config, address).await
     }
 
     /// Reads the first `limit` keys of a range, linearizably.
     pub async fn range(&self, keys: Range<String>, limit: u32) -> Result<Vec<KeyValue>, Error> {
-        let RangeResponse { kvs } = self.call("KV/Range", key_range(keys, limit)).await?;
-        Ok(kvs)
+        self.boxed_range(keys, limit).await
     }
 
     /// Returns the revision of the writes, or `None` if a condition did not hold.
     pub async fn commit(&self, transaction: Transaction) -> Result<Option<i64>, Error> {
-        let TxnResponse { header, succeeded } = self.call("KV/Txn", transaction.0).await?;
-        Ok(succeeded.then(|| header.unwrap_or_default().revision))
+        self.boxed_commit(transaction).await
     }
 
     /// Creates a lease and returns its id. etcd raises `seconds` to its own minimum.
     pub async fn grant(&self, seconds: u32) -> Result<i64, Error> {
-        let LeaseResponse { id, .. } =
-            self.call("Lease/LeaseGrant", LeaseGrantRequest { ttl: seconds.into() }).await?;
-        Ok(id)
+        self.boxed_grant(seconds).await
     }
 
     /// Renews a lease. Returns `false` if it has expired.
     pub async fn renew(&self, id: i64) -> Result<bool, Error> {
-        let (requests, closed) = oneshot::channel();
-        let (LeaseResponse { ttl, .. }, mut responses) =
-            self.open("Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id }, Some(closed), TIMEOUT).await?;
-        drop::<KeepOpen>(requests);
-        // etcd ends the call with success, its proxy with an error. Waiting for either avoids a reset.
-        tokio::time::timeout(TIMEOUT, responses.trailers()).await.map_err(|_| timed_out())?.ok();
-        Ok(ttl > 0)
+        self.boxed_renew(id).await
     }
 
     /// Watches a range from now on.
     pub async fn watch(&self, keys: Range<String>) -> Result<Watch, Error> {
-        let request = WatchRequest { create: Some(key_range(keys, 0)) };
-        let (_requests, closed) = oneshot::channel();
-        let (created, responses): (WatchResponse, _) =
-            self.open("Watch/Watch", request, Some(closed), TIMEOUT).await?;
-        if created.canceled { Err(Error(created.cancel_reason)) } else { Ok(Watch { responses, _requests }) }
+        self.boxed_watch(keys).await
+    }
+}
+
+/// The compiler generates the code of an `async fn` in the crate that awaits it. Boxes keep gRPC in this crate, which is not optimized.
+impl Client {
+    fn boxed_connect<'a>(config: &'a Config, address: &'a str) -> BoxFuture<'a, Result<Client, Error>> {
+        Box::pin(async move {
+            let connected = tokio::time::timeout(TIMEOUT, endpoint(config, address)?.connect()).await;
+            let channel = connected.map_err(|_| Error("connecting timed out".to_owned()))??;
+            let mut client = Client { channel, metadata: MetadataMap::new() };
+            // A member that has lost its quorum then fails requests and watches instead of leaving them waiting.
+            client.metadata.insert("hasleader", MetadataValue::from_static("true"));
+            if let Some((name, password)) = config.login.clone() {
+                match client
+                    .open("Auth/Authenticate", AuthenticateRequest { name, password }, None, LOGIN_TIMEOUT)
+                    .await
+                {
+                    Ok((AuthenticateResponse { token }, _)) => {
+                        let token = token.parse().map_err(|_| Error("the token is malformed".to_owned()))?;
+                        client.metadata.insert("token", token);
+                    }
+                    // Authentication is off. Accepting that lets an operator roll credentials out before turning it on.
+                    Err(status) if status.code() == Code::FailedPrecondition => {}
+                    Err(status) => return Err(status.into()),
+                }
+            }
+            Ok(client)
+        })
+    }
+
+    fn boxed_range(&self, keys: Range<String>, limit: u32) -> BoxFuture<'_, Result<Vec<KeyValue>, Error>> {
+        Box::pin(async move {
+            let RangeResponse { kvs } = self.call("KV/Range", key_range(keys, limit)).await?;
+            Ok(kvs)
+        })
+    }
+
+    fn boxed_commit(&self, transaction: Transaction) -> BoxFuture<'_, Result<Option<i64>, Error>> {
+        Box::pin(async move {
+            let TxnResponse { header, succeeded } = self.call("KV/Txn", transaction.0).await?;
+            Ok(succeeded.then(|| header.unwrap_or_default().revision))
+        })
+    }
+
+    fn boxed_grant(&self, seconds: u32) -> BoxFuture<'_, Result<i64, Error>> {
+        Box::pin(async move {
+            let LeaseResponse { id, .. } =
+                self.call("Lease/LeaseGrant", LeaseGrantRequest { ttl: seconds.into() }).await?;
+            Ok(id)
+        })
+    }
+
+    fn boxed_renew(&self, id: i64) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            let (requests, closed) = oneshot::channel();
+            let (LeaseResponse { ttl, .. }, mut responses) = self
+                .open("Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id }, Some(closed), TIMEOUT)
+                .await?;
+            drop::<KeepOpen>(requests);
+            // etcd ends the call with success, its proxy with an error. Waiting for either avoids a reset.
+            tokio::time::timeout(TIMEOUT, responses.trailers()).await.map_err(|_| timed_out())?.ok();
+            Ok(ttl > 0)
+        })
+    }
+
+    fn boxed_watch(&self, keys: Range<String>) -> BoxFuture<'_, Result<Watch, Error>> {
+        Box::pin(async move {
+            let request = WatchRequest { create: Some(key_range(keys, 0)) };
+            let (_requests, closed) = oneshot::channel();
+            let (created, responses): (WatchResponse, _) =
+                self.open("Watch/Watch", request, Some(closed), TIMEOUT).await?;
+            if created.canceled {
+                Err(Error(created.cancel_reason))
+            } else {
+                Ok(Watch { responses, _requests })
+            }
+        })
     }
 
     async fn call<R: Message + Default + 'static>(

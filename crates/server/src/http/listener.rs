@@ -1,13 +1,13 @@
 //! Bounds the number and idle time of HTTP connections, and does their TLS handshakes.
 
 use std::io;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::serve::Listener;
+use keypact_console::serve::{Accept, Pending, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -15,12 +15,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use crate::tls::{HANDSHAKE_TIMEOUT, Stream, Tls};
+use crate::tls::{HANDSHAKE_TIMEOUT, Tls};
 
 pub(super) struct Bounded {
     listener: TcpListener,
     tls: Option<Arc<Tls>>,
-    handshakes: JoinSet<Option<(Connection, SocketAddr)>>,
+    handshakes: JoinSet<Option<Connection>>,
     permits: Arc<Semaphore>,
     idle_timeout: Duration,
 }
@@ -40,19 +40,14 @@ impl Bounded {
             idle_timeout,
         }
     }
-}
 
-impl Listener for Bounded {
-    type Io = Connection;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
+    async fn next_connection(&mut self) -> Connection {
         loop {
             let next = async {
                 let permit = self.permits.clone().acquire_owned().await.expect("it is never closed");
                 (permit, Listener::accept(&mut self.listener).await)
             };
-            let (_permit, (socket, address)) = tokio::select! {
+            let (_permit, (socket, _)) = tokio::select! {
                 accepted = next => accepted,
                 Some(finished) = self.handshakes.join_next() => match finished {
                     Ok(Some(established)) => return established,
@@ -60,20 +55,21 @@ impl Listener for Bounded {
                 },
             };
             let (idle_timeout, idle) = (self.idle_timeout, Box::pin(sleep(self.idle_timeout)));
-            let ready =
-                move |stream: Box<dyn Stream>| (Connection { stream, idle, idle_timeout, _permit }, address);
+            let ready = move |stream: Box<dyn Stream>| Connection { stream, idle, idle_timeout, _permit };
             let Some(tls) = &self.tls else { return ready(Box::new(socket)) };
             let handshake = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls.configs().http).accept(socket));
             self.handshakes.spawn(async move { Some(ready(Box::new(handshake.await.ok()?.ok()?))) });
         }
     }
+}
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+impl Accept for Bounded {
+    fn accept(&mut self) -> Pending<'_, Box<dyn Stream>> {
+        Box::pin(async { Box::new(self.next_connection().await) as Box<dyn Stream> })
     }
 }
 
-pub(super) struct Connection {
+struct Connection {
     stream: Box<dyn Stream>,
     idle: Pin<Box<Sleep>>,
     idle_timeout: Duration,

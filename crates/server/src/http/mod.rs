@@ -11,6 +11,7 @@ use std::time::Duration;
 use axum::Router;
 use keypact_console::guard::Guard;
 use keypact_console::probes::{Questions, router};
+use keypact_console::serve::serve;
 use keypact_front::users::Users;
 use tokio::sync::watch;
 
@@ -44,7 +45,7 @@ pub(crate) fn spawn(
                 Err(error) => return tracing::error!(%error, "cannot start the admin HTTP server"),
             };
             tokio::select! {
-                result = axum::serve(listener, router(questions, console, guard)).into_future() => {
+                result = serve(Box::new(listener), router(questions, console, guard)) => {
                     tracing::error!(?result, "the admin HTTP ended");
                 }
                 () = shutdown.asked() => {}
@@ -113,7 +114,7 @@ mod tests {
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
             let bounded = listener::Bounded::new(listener, None, 1, Duration::from_millis(50));
-            let serving = axum::serve(bounded, router(questions, Router::new(), guard(true))).into_future();
+            let serving = serve(Box::new(bounded), router(questions, Router::new(), guard(true)));
             let answered = tokio::task::spawn_blocking(|| asking.join().unwrap());
             tokio::select! {
                 _ = serving => panic!("it goes on"),

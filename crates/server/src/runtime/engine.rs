@@ -7,6 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::pending;
 use std::io;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,6 +99,15 @@ impl Engine {
         self: &Rc<Self>,
         name: &'static str,
         task: impl Future<Output = ()> + 'static,
+    ) -> AbortHandle {
+        self.spawn_boxed(name, Box::pin(task))
+    }
+
+    /// Tokio's code for a task is large, and is compiled for each type of future.
+    fn spawn_boxed(
+        self: &Rc<Self>,
+        name: &'static str,
+        task: Pin<Box<dyn Future<Output = ()>>>,
     ) -> AbortHandle {
         let guard = PanicGuard { engine: self.clone(), name };
         spawn_local(async move {
