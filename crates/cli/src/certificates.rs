@@ -1,6 +1,5 @@
 //! A cluster's own certificate authority, and `keypact cert`.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -8,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use clap::Args;
+use keypact_node::internal::sorted::SortedSet;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -122,7 +122,7 @@ fn issue(authority: &Path, out: &Path, hosts: &[&str], days: u32) -> Result<(), 
         let host = address::parse(text).map_or_else(|_| (*text).to_owned(), |(host, _)| host);
         host.trim_matches(['[', ']', '.']).to_owned()
     };
-    let names: BTreeSet<String> = hosts.iter().chain(&LOOPBACK).map(name).collect();
+    let names: SortedSet<String> = hosts.iter().chain(&LOOPBACK).map(name).collect();
     let mut parameters = parameters("Keypact node", days);
     parameters.subject_alt_names =
         CertificateParams::new(Vec::from_iter(names)).map_err(failed)?.subject_alt_names;

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use keypact_checker::text;
+use keypact_node::internal::sorted::CompactSort;
 use keypact_node::{CLUSTER_NODES_MAX, Member, Policy, Reads};
 use keypact_server::Identity;
 
@@ -305,8 +306,8 @@ pub(crate) fn open(folder: &Path) -> Result<Found, Failure> {
             "{shown} is not empty, and not made by `keypact up`: choose another directory with --dir"
         )));
     }
-    places.sort_by_key(|place| place.member.id);
-    founders.sort_by_key(|founder| founder.id);
+    places.compact_sort_by_key(|place| place.member.id);
+    founders.compact_sort_by_key(|founder| founder.id);
     founders.dedup_by_key(|founder| founder.id);
     let here = |founder: &Member| places.iter().any(|place| place.member.id == founder.id);
     let lost = founders.into_iter().filter(|founder| !here(founder) && !was_removed(folder, founder.id));
@@ -418,7 +419,7 @@ pub(crate) fn node_folders(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
             found.push(path);
         }
     }
-    found.sort();
+    found.compact_sort();
     Ok(found)
 }
 

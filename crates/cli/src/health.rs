@@ -2,14 +2,13 @@
 
 pub(crate) mod legacy;
 
-use std::collections::BTreeMap;
-
 use keypact_node::internal::health::{Health, Layout, NodeState, Snapshot};
+use keypact_node::internal::sorted::SortedMap;
 
 use crate::output::{self, counted, grouped, note};
 use crate::probe::{Answer, Asking};
 
-pub(crate) type Answers = BTreeMap<u64, Result<Answer, String>>;
+pub(crate) type Answers = SortedMap<u64, Result<Answer, String>>;
 
 /// The cluster by the answers to an [`Asking::observing`], and by the newest catalog among them.
 pub(crate) fn snapshot(asking: &Asking, answers: &Answers) -> Snapshot {

@@ -1,9 +1,9 @@
 //! Which ports a cluster on one machine takes, and whether they are free.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, TcpListener};
 
 use keypact_node::Member;
+use keypact_node::internal::sorted::SortedMap;
 
 use crate::failure::Failure;
 use crate::random;
@@ -66,7 +66,7 @@ fn uses(members: &[Member]) -> impl Iterator<Item = (&str, String)> {
 
 /// Refuses members of which two would listen at one address.
 pub(crate) fn check_distinct(members: &[Member]) -> Result<(), Failure> {
-    let mut seen: BTreeMap<&str, String> = BTreeMap::new();
+    let mut seen: SortedMap<&str, String> = SortedMap::new();
     for (address, what) in uses(members) {
         if let Some(other) = seen.get(address) {
             return Err(Failure::cannot(format!(

@@ -1,12 +1,12 @@
 //! Asking nodes how they are, each by itself: `KEYPACT STATUS` on the clients' port.
 
-use std::collections::BTreeMap;
 use std::sync::Once;
 use std::thread;
 use std::time::Duration;
 
 use keypact_client::{Connection, Timeouts, Value};
 use keypact_node::internal::health::{Layout, Observation};
+use keypact_node::internal::sorted::SortedMap;
 use keypact_node::internal::{Core, CoreRow};
 use serde::{Deserialize, Serialize};
 
@@ -389,11 +389,11 @@ impl Asking {
     }
 
     /// What all nodes say that `first` knows of, itself included; each must be the one that is expected there.
-    pub(crate) fn ask_cluster(&self, first: &Answer) -> BTreeMap<u64, Result<Answer, String>> {
+    pub(crate) fn ask_cluster(&self, first: &Answer) -> SortedMap<u64, Result<Answer, String>> {
         let others = || first.nodes.iter().filter(|node| node.id != first.node && !first.is_absent(node));
         let addresses: Vec<String> = others().map(|node| node.resp.clone()).collect();
         let absent = first.nodes.iter().filter(|node| first.is_absent(node));
-        let mut answers: BTreeMap<_, _> =
+        let mut answers: SortedMap<_, _> =
             absent.map(|node| (node.id, Err("the edge node is absent".to_owned()))).collect();
         for (node, answer) in others().zip(self.ask_all(&addresses)) {
             answers.insert(node.id, answer.and_then(|answer| expected(answer, node.id, &first.cluster)));
@@ -403,7 +403,7 @@ impl Asking {
     }
 
     /// As [`Asking::ask_cluster`], with a new answer from the first node too.
-    pub(crate) fn ask_again(&self, first: &Answer) -> BTreeMap<u64, Result<Answer, String>> {
+    pub(crate) fn ask_again(&self, first: &Answer) -> SortedMap<u64, Result<Answer, String>> {
         let mut answers = self.ask_cluster(first);
         let own = first.nodes.iter().find(|member| member.id == first.node);
         answers.insert(first.node, self.ask(own.map_or(&first.address, |own| first.address_of(own))));
@@ -439,7 +439,7 @@ pub(crate) fn best_view<'a>(name: &str, told: &[&'a Answer]) -> Option<&'a Group
 
 /// Whether all of these nodes answer and are ready, and the members of each group agree on its leader.
 pub(crate) fn all_serve(answers: &[Result<Answer, String>]) -> bool {
-    let mut leaders = BTreeMap::new();
+    let mut leaders = SortedMap::new();
     let catalog = best_view("catalog", &answers.iter().flatten().collect::<Vec<_>>());
     for answer in answers {
         let Some(answer) = answer.as_ref().ok().filter(|answer| answer.not_ready.is_none()) else {

@@ -4,12 +4,12 @@
 //! A client that moved inside `WATCH` or `MULTI` would lose its transaction, so the push follows the end of that.
 //! See `docs/decisions/0100-handover-of-clients.md`.
 
-use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::net::IpAddr;
 
 use keypact_node::SessionId;
 use keypact_node::internal::NodeBug;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_resp::{Value, Version};
 
 use crate::connection::Connection;
@@ -40,7 +40,7 @@ pub struct ClientHandover {
     includes_node_redis: bool,
     /// A client that has sent nothing for this long is taken to be idle.
     idle_ns: u64,
-    leaving: BTreeMap<SessionId, Leaving>,
+    leaving: SortedMap<SessionId, Leaving>,
 }
 
 impl ClientHandover {
@@ -49,7 +49,7 @@ impl ClientHandover {
         (options.handover_ms > 0 && !options.local_scans).then(|| ClientHandover {
             includes_node_redis: options.handover_node_redis,
             idle_ns: options.handover_ms * MS / 2,
-            leaving: BTreeMap::new(),
+            leaving: SortedMap::new(),
         })
     }
 

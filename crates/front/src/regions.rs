@@ -1,8 +1,8 @@
 //! Where the members are, and how far apart.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use keypact_node::{Member, Node};
 use keypact_protocol::NodeId;
 use serde::Serialize;
@@ -53,14 +53,14 @@ pub(crate) fn peer_round_trips(node: &Node) -> impl Iterator<Item = (NodeId, Dur
 /// This node's own measurements, and the catalog's for other pairs. Of those, pairs of edge sites are left out: there can be thousands.
 pub(crate) fn round_trips(node: &Node) -> Vec<RoundTrip> {
     let own = node.members().region_of(node.id());
-    let mut pairs = BTreeMap::new();
+    let mut pairs = SortedMap::new();
     for (peer, time) in peer_round_trips(node).filter(|(peer, _)| is_remote(node, *peer)) {
         let other = node.members().region_of(peer);
         let least_ms = pairs.entry((own.min(other), own.max(other))).or_insert(u64::MAX);
         *least_ms = (time.as_millis() as u64).min(*least_ms);
     }
-    let all: BTreeSet<&str> = located(node).map(|id| node.members().region_of(id)).collect();
-    let voting: BTreeSet<&str> = located(node)
+    let all: SortedSet<&str> = located(node).map(|id| node.members().region_of(id)).collect();
+    let voting: SortedSet<&str> = located(node)
         .filter(|id| !node.members().is_edge(*id))
         .map(|id| node.members().region_of(id))
         .collect();

@@ -1,20 +1,20 @@
 //! Function libraries of a running server.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use keypact_resp::Value;
 
 use super::link::{Link, bytes, error_in, field, items, text};
 
 /// Code by name, or the server's refusal.
-pub(super) fn list(link: &mut Link) -> io::Result<Result<BTreeMap<String, Vec<u8>>, String>> {
+pub(super) fn list(link: &mut Link) -> io::Result<Result<SortedMap<String, Vec<u8>>, String>> {
     let reply = link.call(&[b"FUNCTION", b"LIST", b"WITHCODE"])?;
     Ok(error_in(&reply).map_or_else(|| Ok(parse(&reply)), Err))
 }
 
 /// Code by name, from the reply to `FUNCTION LIST WITHCODE`.
-pub(super) fn parse(reply: &Value) -> BTreeMap<String, Vec<u8>> {
+pub(super) fn parse(reply: &Value) -> SortedMap<String, Vec<u8>> {
     let entry =
         |library| (text(field(library, "library_name")), bytes(field(library, "library_code")).to_vec());
     items(reply).iter().map(entry).collect()
@@ -22,9 +22,9 @@ pub(super) fn parse(reply: &Value) -> BTreeMap<String, Vec<u8>> {
 
 /// Gives the target the `wanted` libraries, and deletes those that were `copied` earlier and are no longer wanted.
 pub(super) fn mirror(
-    wanted: &BTreeMap<String, Vec<u8>>,
+    wanted: &SortedMap<String, Vec<u8>>,
     target: &mut Link,
-    copied: &mut BTreeSet<String>,
+    copied: &mut SortedSet<String>,
 ) -> io::Result<()> {
     if wanted.is_empty() && copied.is_empty() {
         return Ok(());

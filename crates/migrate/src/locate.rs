@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
 use keypact_data::rdb::aof::{Manifest, parse_manifest};
+use keypact_node::internal::sorted::CompactSort;
 
 use super::meter::Observed;
 use super::spool::temporary_file;
@@ -87,7 +88,7 @@ pub(super) fn locate(path: &Path) -> io::Result<Located> {
 fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
     let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
-    paths.sort();
+    paths.compact_sort();
     Ok(paths)
 }
 

@@ -1,10 +1,10 @@
 //! A RESP2 connection whose replies are read piece by piece, since one `DUMP` can be larger than memory.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use keypact_resp::{Value, ValueParser, encode_command};
 
 use super::link::{LIMITS, bytes, cluster_id_in, field, integer, is_permanent, items, number, permanent};
@@ -272,12 +272,12 @@ impl Peer {
     }
 
     /// The databases that hold keys. Changes the selected one.
-    pub(super) fn databases(&mut self) -> io::Result<BTreeSet<u64>> {
+    pub(super) fn databases(&mut self) -> io::Result<SortedSet<u64>> {
         Ok(self.key_counts()?.into_keys().collect())
     }
 
     /// As [`Peer::databases`], with the number of keys in each.
-    pub(super) fn key_counts(&mut self) -> io::Result<BTreeMap<u64, u64>> {
+    pub(super) fn key_counts(&mut self) -> io::Result<SortedMap<u64, u64>> {
         if !self.is_keypact()? {
             let row = |line: &str| {
                 let (database, fields) = line.strip_prefix("db")?.split_once(':')?;
@@ -287,7 +287,7 @@ impl Peer {
             return Ok(self.info("keyspace")?.lines().filter_map(row).collect());
         }
         // A node's `INFO` counts only its own replicas.
-        let mut databases = BTreeMap::new();
+        let mut databases = SortedMap::new();
         for database in 0..KEYPACT_DATABASES {
             self.require(&[b"SELECT", database.to_string().as_bytes()])?;
             let keys = self.require(&[b"DBSIZE"])?.concat();

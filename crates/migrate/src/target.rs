@@ -1,12 +1,12 @@
 //! Sends batches, resends them across failovers, and accounts for every key.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use keypact_client::recovery::SECOND_NS;
 use keypact_client::recovery::retry::{Failure, Policy};
 use keypact_data::rdb::Detail;
+use keypact_node::internal::sorted::SortedMap;
 use serde::Serialize;
 
 use super::ledger::{Entry, Ledger, warn_unchecked};
@@ -52,7 +52,7 @@ pub struct Report {
     /// Whether nothing has failed.
     pub complete: bool,
     /// The keys that the target cannot hold. They count as failed too, unless their type may be left out.
-    pub skipped: BTreeMap<Unsupported, u64>,
+    pub skipped: SortedMap<Unsupported, u64>,
     /// The failed keys that the target acknowledged, and no longer held at the end.
     pub lost: u64,
     /// The partly evicted keys that were deleted.

@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::RangeInclusive;
 
+use keypact_node::internal::sorted::CompactSort;
 use keypact_partitioning::hash::Slot;
 
 use super::link::{Link, integer, item, items, text};
@@ -50,7 +51,7 @@ impl Topology {
 
     pub(super) fn of_cluster(link: &mut Link) -> io::Result<Topology> {
         let mut ranges = items(&link.require(&[b"CLUSTER", b"SLOTS"])?).to_vec();
-        ranges.sort_by_key(|range| integer(item(range, 0)));
+        ranges.compact_sort_by_key(|range| integer(item(range, 0)));
         let own_host = link.address().rsplit_once(':').map_or("", |(host, _)| host);
         let address = |node| {
             let port = integer(item(node, 1)).unwrap_or_default();
@@ -71,7 +72,7 @@ impl Topology {
                 None => shards.push(Shard { primary, slots: vec![first..=last] }),
             }
         }
-        nodes.sort();
+        nodes.compact_sort();
         nodes.dedup();
         if shards.is_empty() {
             return Err(io::Error::other(format!("the cluster of {} serves no slots", link.address())));

@@ -2,7 +2,6 @@
 //!
 //! Invariant: a cursor moves only in [`Cursors::commit`], which makes the reply, and only from the position at which that read began.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keypact_data::Command;
@@ -10,6 +9,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::Cursor;
 
+use crate::sorted::SortedMap;
 use crate::timers::{TimerKey, Timers};
 use crate::units::MS;
 
@@ -51,7 +51,7 @@ pub(crate) struct Cursors {
     node: u64,
     /// It starts elsewhere in each boot, so that an old id is most unlikely to find a new cursor.
     last_number: u32,
-    entries: BTreeMap<u64, Entry>,
+    entries: SortedMap<u64, Entry>,
     bytes: usize,
     next_sweep_ns: u64,
 }
@@ -70,7 +70,7 @@ impl Cursors {
         Cursors {
             node: node.0 & NODE_MASK,
             last_number: (boot_id.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as u32,
-            entries: BTreeMap::new(),
+            entries: SortedMap::new(),
             bytes: 0,
             next_sweep_ns: u64::MAX,
         }

@@ -6,8 +6,6 @@ mod queries;
 mod relay;
 mod slowness;
 
-use std::collections::BTreeSet;
-
 use keypact_coordination::raft;
 use keypact_protocol::{GroupId, NodeId};
 
@@ -23,6 +21,7 @@ use crate::replica::adapter::Step;
 use crate::replica::{Replica, monitor};
 use crate::router::inbound::Inbound;
 use crate::router::{Input, Router};
+use crate::sorted::SortedSet;
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::units::MS;
 use crate::wire::overlay::OverlayFrame;
@@ -58,7 +57,7 @@ pub(crate) struct DataPlane {
     allowance: (u64, u64),
     defers_until_ns: Option<u64>,
     /// The groups in which this node has given up its role because it is slow.
-    yielded: BTreeSet<GroupId>,
+    yielded: SortedSet<GroupId>,
 }
 
 impl DataPlane {
@@ -71,7 +70,7 @@ impl DataPlane {
             next_ping_ns: 0,
             allowance: (0, 0),
             defers_until_ns: None,
-            yielded: BTreeSet::new(),
+            yielded: SortedSet::new(),
         }
     }
 

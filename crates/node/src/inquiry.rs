@@ -16,9 +16,9 @@
 //! for query in queries.end_if(|query| query.inquiry.is_complete() || query.inquiry.is_overdue(now_ns)) { reply(query); }
 //! ```
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::NodeId;
+
+use crate::sorted::SortedMap;
 
 /// Consecutive ids, by default from 1 on.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ impl Ids {
 #[derive(Debug)]
 pub(crate) struct Outstanding<T> {
     ids: Ids,
-    by_id: BTreeMap<u64, T>,
+    by_id: SortedMap<u64, T>,
 }
 
 impl<T> Default for Outstanding<T> {
@@ -54,7 +54,7 @@ impl<T> Default for Outstanding<T> {
 impl<T> Outstanding<T> {
     /// See [`Ids::after`].
     pub(crate) fn after(base: u64) -> Self {
-        Outstanding { ids: Ids::after(base), by_id: BTreeMap::new() }
+        Outstanding { ids: Ids::after(base), by_id: SortedMap::new() }
     }
 
     /// Returns the id that the answers must carry.

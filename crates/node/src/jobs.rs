@@ -8,7 +8,7 @@ mod reply_memory;
 
 use core::any::Any;
 use core::fmt;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
 
 use keypact_data::internal::spill::unless_read_fails;
@@ -18,6 +18,7 @@ pub(crate) use self::reply_memory::ReplyMemory;
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
 use crate::ids::Module;
+use crate::sorted::SortedMap;
 use crate::{NodeOptions, SessionId};
 
 /// The most jobs that run at once, and so the most threads that a driver needs.
@@ -157,9 +158,9 @@ pub(crate) struct Jobs {
     budget_ns: u64,
     /// What this turn has left of the budget.
     left_ns: u64,
-    lanes: BTreeMap<Lane, Queue>,
+    lanes: SortedMap<Lane, Queue>,
     /// Waiting and running jobs.
-    entries: BTreeMap<JobId, Entry>,
+    entries: SortedMap<JobId, Entry>,
     running: usize,
     started: u64,
     last_id: u64,
@@ -172,8 +173,8 @@ impl Jobs {
             workers: options.workers.clamp(1, JOBS_MAX),
             budget_ns: options.inline_budget_ns,
             left_ns: options.inline_budget_ns,
-            lanes: BTreeMap::new(),
-            entries: BTreeMap::new(),
+            lanes: SortedMap::new(),
+            entries: SortedMap::new(),
             running: 0,
             started: 0,
             last_id: 0,

@@ -8,7 +8,7 @@
 
 mod flow_control;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_data::once;
@@ -19,6 +19,7 @@ use crate::api::job::JobId;
 use crate::jobs::{Jobs, Lane, Output, Owner};
 use crate::outbox::Outbox;
 use crate::peers::Peers;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::timers::{TimerKey, Timers};
 use crate::units::MS;
 use crate::wire::parts::{self, Encoded, Flow, PART_BYTES, Part};
@@ -80,12 +81,12 @@ struct Transfer {
 /// Invariant: no queue is empty, and none begins with a frame that could be passed on.
 #[derive(Default)]
 pub(crate) struct LargeFrames {
-    outgoing: BTreeMap<Key, VecDeque<Outgoing>>,
-    transfers: BTreeMap<NodeId, Transfer>,
-    incoming: BTreeMap<Key, VecDeque<Incoming>>,
+    outgoing: SortedMap<Key, VecDeque<Outgoing>>,
+    transfers: SortedMap<NodeId, Transfer>,
+    incoming: SortedMap<Key, VecDeque<Incoming>>,
     /// The flow of the last frame that each peer began to send, and when a part last came.
-    arriving: BTreeMap<NodeId, (Flow, u64)>,
-    windows: BTreeMap<NodeId, Window>,
+    arriving: SortedMap<NodeId, (Flow, u64)>,
+    windows: SortedMap<NodeId, Window>,
     arrivals: Arrivals,
     /// How many frames were begun.
     count: u64,
@@ -285,7 +286,8 @@ impl LargeFrames {
     /// Keeps the timeouts of forwarded commands from expiring, here and at the peers, while their frames are held up here.
     pub(crate) fn report_progress(&self, link: &mut Link<'_>) {
         let LargeFrames { outgoing, incoming, .. } = self;
-        let peers: BTreeSet<NodeId> = outgoing.keys().chain(incoming.keys()).map(|(peer, _)| *peer).collect();
+        let peers: SortedSet<NodeId> =
+            outgoing.keys().chain(incoming.keys()).map(|(peer, _)| *peer).collect();
         for peer in peers {
             link.peers.note_transfer(peer, link.now_ns);
             link.send(peer, Frame::Part(Part::keepalive()));

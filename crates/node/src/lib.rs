@@ -63,6 +63,8 @@ mod scheduler;
 mod search;
 mod services;
 mod session;
+#[doc(hidden)]
+mod sorted;
 mod table;
 mod timers;
 mod tracking;
@@ -145,6 +147,10 @@ pub mod internal {
 
     pub mod scheduler {
         pub use crate::scheduler::*;
+    }
+
+    pub mod sorted {
+        pub use crate::sorted::*;
     }
 
     pub mod traffic {

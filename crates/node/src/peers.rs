@@ -10,14 +10,13 @@ pub(crate) mod slowness;
 mod stalls;
 mod witnesses;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_coordination::raft;
 use keypact_protocol::{Context, GroupId, NodeId};
 
 use crate::catalog::{Feature, GroupDescriptor};
 use crate::overlay::{Change, Overlay};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::message::HEARTBEATS_LIMIT;
 use crate::wire::parts::{Assembly, Part};
@@ -66,12 +65,12 @@ pub(crate) struct Peers {
     /// The highest directory version that the driver was asked for.
     requested_format: u32,
     roster: Roster,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     /// The peers whose silence must be noticed quickly, such as those that share a data group with this node.
-    neighbors: BTreeSet<NodeId>,
+    neighbors: SortedSet<NodeId>,
     /// The edge nodes, the gateways and the longest distance in the durable catalog, and its revision.
-    edges: BTreeSet<NodeId>,
-    gateways: BTreeSet<NodeId>,
+    edges: SortedSet<NodeId>,
+    gateways: SortedSet<NodeId>,
     durable_distance_ms: u64,
     catalog_revision: u64,
     distance_revision: u64,
@@ -86,7 +85,7 @@ pub(crate) struct Peers {
     pub(crate) stalls: StallMeter,
     pub(crate) backlog: Backlog,
     /// Raft heartbeats and votes of the current batch, sent as one message per peer.
-    heartbeats: BTreeMap<NodeId, Vec<(GroupId, raft::Message)>>,
+    heartbeats: SortedMap<NodeId, Vec<(GroupId, raft::Message)>>,
 }
 
 impl Peers {
@@ -97,10 +96,10 @@ impl Peers {
             versions: Versions { supported: options.highest_version, directory: options.format },
             requested_format: options.format,
             roster,
-            peers: BTreeMap::new(),
-            neighbors: BTreeSet::new(),
-            edges: BTreeSet::new(),
-            gateways: BTreeSet::new(),
+            peers: SortedMap::new(),
+            neighbors: SortedSet::new(),
+            edges: SortedSet::new(),
+            gateways: SortedSet::new(),
             durable_distance_ms: 0,
             catalog_revision: 0,
             distance_revision: 0,
@@ -113,7 +112,7 @@ impl Peers {
             builds: Builds::default(),
             stalls: StallMeter::new(options),
             backlog: Backlog::default(),
-            heartbeats: BTreeMap::new(),
+            heartbeats: SortedMap::new(),
         }
     }
 
@@ -248,7 +247,7 @@ impl Peers {
     }
 
     /// A new gateway's clock can arrive before the catalog names it.
-    fn set_gateways(&mut self, gateways: BTreeSet<NodeId>) {
+    fn set_gateways(&mut self, gateways: SortedSet<NodeId>) {
         gateways.iter().for_each(|id| self.clock.witnesses.forget(*id));
         self.gateways = gateways;
     }
@@ -269,7 +268,7 @@ impl Peers {
         peer.boot_id.replace(boot_id)
     }
 
-    pub(crate) fn set_neighbors(&mut self, neighbors: BTreeSet<NodeId>, now_ns: u64) {
+    pub(crate) fn set_neighbors(&mut self, neighbors: SortedSet<NodeId>, now_ns: u64) {
         // A new neighbor was pinging rarely until now.
         for id in neighbors.difference(&self.neighbors) {
             self.peers.entry(*id).or_default().heard_ns = now_ns;

@@ -2,10 +2,9 @@
 //!
 //! While jobs run, a periodic round (`data_plane/progress.rs`) records their groups here, and each leader tells the other nodes.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::GroupId;
 
+use crate::sorted::SortedMap;
 use crate::table::Table;
 use crate::units::MS;
 pub(crate) use crate::wire::Cause;
@@ -30,9 +29,9 @@ pub(crate) struct Times {
 pub(crate) struct Progress {
     times: Table<GroupId, Times>,
     /// The local groups that have worked since the last round.
-    noted: BTreeMap<GroupId, Cause>,
+    noted: SortedMap<GroupId, Cause>,
     /// The commit indexes of the last round's groups.
-    commits: BTreeMap<GroupId, u64>,
+    commits: SortedMap<GroupId, u64>,
 }
 
 /// The period of the rounds.
@@ -67,7 +66,7 @@ impl Progress {
     }
 
     /// Begins a round. Returns the groups that were noted, and the commit indexes of the last round.
-    pub(crate) fn begin_round(&mut self) -> (BTreeMap<GroupId, Cause>, BTreeMap<GroupId, u64>) {
+    pub(crate) fn begin_round(&mut self) -> (SortedMap<GroupId, Cause>, SortedMap<GroupId, u64>) {
         (core::mem::take(&mut self.noted), core::mem::take(&mut self.commits))
     }
 

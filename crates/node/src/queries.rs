@@ -3,12 +3,11 @@
 //! A part of a query can be abandoned in many ways and at any stage, so nobody tells its replica. The node instead asks the router about
 //! each unanswered part at short intervals (`data_plane/queries.rs`).
 
-use std::collections::BTreeSet;
-
 use keypact_protocol::GroupId;
 use keypact_search::{Account, QueryMemory};
 
 use crate::memory::Budget;
+use crate::sorted::SortedSet;
 use crate::timers::{TimerKey, Timers};
 use crate::units::MS;
 
@@ -22,7 +21,7 @@ const LARGE_ANSWER_BYTES: usize = 256 << 10;
 pub(crate) struct Queries {
     memory: QueryMemory,
     /// Includes each group whose replica has an unanswered part.
-    watched: BTreeSet<GroupId>,
+    watched: SortedSet<GroupId>,
     /// The accounts of answers that may wait to be sent, each with the id of its inbound stream.
     unsent: Vec<(u64, Account)>,
     /// How much the indexes have grown since the node began to lack memory for them.
@@ -53,7 +52,7 @@ impl Queries {
         timers.set_no_later(TimerKey::SweepQueries, now_ns + SWEEP_NS);
     }
 
-    pub(crate) fn take_watched(&mut self) -> BTreeSet<GroupId> {
+    pub(crate) fn take_watched(&mut self) -> SortedSet<GroupId> {
         core::mem::take(&mut self.watched)
     }
 

@@ -6,7 +6,6 @@ pub(crate) mod reload;
 mod spilling;
 
 use core::fmt;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keypact_coordination::raft;
@@ -25,6 +24,7 @@ use crate::replica::hints::HINTS;
 use crate::replica::marks::{Label, MARKS, Marks};
 use crate::replica::snapshots::{Loaded, StateLoader};
 use crate::replica::{self, Replica};
+use crate::sorted::SortedMap;
 use crate::{CATALOG, Catalog, ConfigError, MANIFEST, Member, Node, NodeOptions, Roster, catalog};
 
 /// Why a node can't start. Nothing was written.
@@ -132,7 +132,7 @@ pub struct NodeRecovery {
     described: Catalog,
     /// The catalog in the checkpoint of its own group.
     checkpointed: Catalog,
-    groups: BTreeMap<GroupId, GroupRecovery>,
+    groups: SortedMap<GroupId, GroupRecovery>,
     journal: Journal,
     limits: spilling::Limits,
     follows_hints: bool,
@@ -141,13 +141,13 @@ pub struct NodeRecovery {
     /// The memory of all protocols' entries.
     tail_bytes: u64,
     /// For each group with a wrong hint, the last record that has contradicted one.
-    refuted: BTreeMap<GroupId, Lsn>,
+    refuted: SortedMap<GroupId, Lsn>,
     /// The oldest record that the log still has.
     first_lsn: Option<Lsn>,
     /// Dropped groups that still have a checkpoint.
     orphans: Vec<GroupId>,
     /// Nodes named in the catalog's log, committed or not. One of them may be the leader by now.
-    mentioned: BTreeMap<u64, Member>,
+    mentioned: SortedMap<u64, Member>,
 }
 
 // Recovery owns its protocols and shares no state with its caller.
@@ -178,15 +178,15 @@ impl NodeRecovery {
             seed,
             described: Catalog::default(),
             checkpointed: Catalog::default(),
-            groups: BTreeMap::new(),
+            groups: SortedMap::new(),
             journal: Journal::default(),
             follows_hints: false,
             replayed_bytes: 0,
             tail_bytes: 0,
-            refuted: BTreeMap::new(),
+            refuted: SortedMap::new(),
             first_lsn: None,
             orphans: Vec::new(),
-            mentioned: BTreeMap::new(),
+            mentioned: SortedMap::new(),
         }
     }
 
@@ -391,7 +391,7 @@ impl NodeRecovery {
 }
 
 /// The members named by the settings, the catalog and its log. A joining node does not count itself until the catalog does.
-fn initial_roster(options: &NodeOptions, catalog: &Catalog, mentioned: BTreeMap<u64, Member>) -> Roster {
+fn initial_roster(options: &NodeOptions, catalog: &Catalog, mentioned: SortedMap<u64, Member>) -> Roster {
     let config = &options.config;
     let configured = config.members.iter().filter(|member| config.founder || member.node_id() != config.id);
     let mut roster = Roster::of(configured.cloned().collect());

@@ -6,6 +6,8 @@
 use keypact_protocol::{Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::sorted::CompactSort;
+
 /// The most nodes of a cluster from version 2 on.
 pub const CLUSTER_NODES_MAX: usize = 128;
 /// The most nodes of a cluster at version 1, where every node votes in every group.
@@ -50,7 +52,7 @@ impl Roster {
     /// Of these nodes.
     #[must_use]
     pub fn of(mut nodes: Vec<Member>) -> Roster {
-        nodes.sort_unstable_by_key(|member| member.id);
+        nodes.compact_sort_by_key(|member| member.id);
         nodes.dedup_by_key(|member| member.id);
         Roster { nodes, gone: Vec::new() }
     }

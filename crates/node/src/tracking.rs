@@ -5,10 +5,9 @@
 //!
 //! Invariant: between a group's `Begin` or `BeginCopy` and its `End`, a stream has every change that the sender's replica applies, ahead of its reply.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::{GroupId, NodeId};
 
+use crate::sorted::SortedMap;
 use crate::units::MS;
 use crate::wire::tracking::{Event, Report, StreamId};
 
@@ -29,13 +28,13 @@ struct Subscriber {
     next_sequence: u64,
     renewed_ns: u64,
     /// The groups whose changes it is sent.
-    groups: BTreeMap<GroupId, Reporter>,
+    groups: SortedMap<GroupId, Reporter>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     /// May include this node.
-    subscribers: BTreeMap<NodeId, Subscriber>,
+    subscribers: SortedMap<NodeId, Subscriber>,
     opened: u64,
     /// Whether this node has tracking clients.
     pub(crate) is_subscribed: bool,
@@ -69,7 +68,7 @@ impl Streams {
             self.opened += 1;
             let stream = StreamId { subscription, serial: boot_id.wrapping_add(self.opened) };
             let subscriber =
-                Subscriber { stream, next_sequence: 0, renewed_ns: now_ns, groups: BTreeMap::new() };
+                Subscriber { stream, next_sequence: 0, renewed_ns: now_ns, groups: SortedMap::new() };
             self.subscribers.insert(node, subscriber);
         }
         is_new

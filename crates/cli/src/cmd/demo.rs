@@ -10,6 +10,7 @@ use clap::Args;
 use keypact_checker::format::write_jsonl;
 use keypact_checker::report::Judgement;
 use keypact_checker::{History, Limits, ModelKind, Operation, Outcome, Report, Value, check_history};
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use keypact_node::{Policy, Reads, Replication};
 use serde::Serialize;
 
@@ -350,7 +351,7 @@ struct Seen {
     latencies_us: Vec<u64>,
     writes_ns: Vec<u64>,
     promised: Promised,
-    found: std::collections::BTreeMap<String, Value>,
+    found: SortedMap<String, Value>,
     killed: Killed,
     /// When the clients stopped.
     end_ns: u64,
@@ -364,7 +365,7 @@ impl Seen {
             latencies_us: Vec::new(),
             writes_ns: Vec::new(),
             promised: Promised::default(),
-            found: std::collections::BTreeMap::new(),
+            found: SortedMap::new(),
             killed,
             end_ns,
         };
@@ -378,8 +379,7 @@ impl Seen {
     }
 
     fn keys(&self) -> Vec<String> {
-        let keys: std::collections::BTreeSet<&str> =
-            self.operations.iter().map(|operation| &*operation.key).collect();
+        let keys: SortedSet<&str> = self.operations.iter().map(|operation| &*operation.key).collect();
         keys.into_iter().map(str::to_owned).collect()
     }
 

@@ -1,11 +1,11 @@
 //! `keypact status`: what each node says of itself, and what they say of the groups.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
 use keypact_node::internal::Core;
 use keypact_node::internal::health::{Health, Kind, Layout, Severity, Snapshot};
+use keypact_node::internal::sorted::{CompactSort, SortedMap, SortedSet};
 use serde::Serialize;
 
 use super::keyspace::change::describe;
@@ -155,7 +155,7 @@ impl Status {
 
 /// Partitions share their keyspace's name. Where there are several, appends the group id, as the JSON field `name` always has.
 fn name_groups(answers: &mut Answers) {
-    let mut ids: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
+    let mut ids: SortedMap<String, SortedSet<u64>> = SortedMap::new();
     let replicas = || answers.values().flatten().flat_map(|answer| &answer.replicas);
     for replica in replicas().filter(|replica| replica.copy.is_none()) {
         ids.entry(replica.keyspace.clone()).or_default().insert(replica.group);
@@ -171,12 +171,12 @@ fn name_groups(answers: &mut Answers) {
 
 /// The rows in the order of the layout, each with its partition's number.
 fn group_rows(told: &[&Answer], layout: &Layout) -> Vec<GroupRow> {
-    let places: BTreeMap<u64, _> = layout
+    let places: SortedMap<u64, _> = layout
         .partitions()
         .enumerate()
         .map(|(rank, (keyspace, at, partition))| (partition.group, (rank, keyspace, at)))
         .collect();
-    let names: BTreeMap<u64, &str> = told
+    let names: SortedMap<u64, &str> = told
         .iter()
         .flat_map(|answer| answer.groups_by_id())
         .map(|(id, group)| (id, group.name.as_str()))
@@ -197,7 +197,7 @@ fn group_rows(told: &[&Answer], layout: &Layout) -> Vec<GroupRow> {
         Some(row)
     };
     let mut rows: Vec<GroupRow> = names.into_iter().filter_map(row).collect();
-    rows.sort_by_key(|row| places.get(&row.id).map_or(usize::MAX, |(rank, ..)| *rank));
+    rows.compact_sort_by_key(|row| places.get(&row.id).map_or(usize::MAX, |(rank, ..)| *rank));
     rows
 }
 
@@ -262,7 +262,7 @@ impl View {
         let (groups, health) = (group_rows(&told, snapshot.layout()), snapshot.assess());
         let mut summaries = health.summaries();
         // `--check` names the first problem, and a node that is down usually explains the others.
-        summaries.sort_by_key(|row| row.kind != Kind::NodeDown);
+        summaries.compact_sort_by_key(|row| row.kind != Kind::NodeDown);
         let problems = summaries.into_iter().filter(|row| row.severity != Severity::Warning);
         let hosts = &snapshot.layout().hosts;
         let nodes = first.nodes.iter().map(|member| {
@@ -304,7 +304,7 @@ impl View {
 
     /// Whether the table of nodes is grouped by host. A trial with all nodes on one machine has nothing to group.
     fn shares_hosts(&self) -> bool {
-        let hosts: BTreeSet<_> = self.nodes.iter().filter_map(|node| node.host.as_ref()).collect();
+        let hosts: SortedSet<_> = self.nodes.iter().filter_map(|node| node.host.as_ref()).collect();
         self.nodes.iter().any(|node| node.core.is_some()) || (2..self.nodes.len()).contains(&hosts.len())
     }
 
@@ -314,7 +314,7 @@ impl View {
         let is_by_host = self.shares_hosts();
         if is_by_host {
             header.splice(..0, ["host", "core"]);
-            nodes.sort_by_key(|node| {
+            nodes.compact_sort_by_key(|node| {
                 (&node.host, node.core.as_ref().map(|it| (&it.shared_address, it.number)))
             });
         }
@@ -380,7 +380,7 @@ mod tests {
     #[test]
     fn each_node_speaks_for_itself() {
         let first = answer(2, "follower", 4, Some(3));
-        let mut answers = BTreeMap::new();
+        let mut answers = SortedMap::new();
         answers.insert(1, Err("connection refused".to_owned()));
         answers.insert(3, Ok(answer(3, "leader", 4, Some(3))));
         answers.insert(2, Ok(first.clone()));

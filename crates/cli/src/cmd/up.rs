@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 
 use clap::Args;
+use keypact_node::internal::sorted::CompactSort;
 use keypact_node::{CLUSTER_NODES_MAX, Reads};
 use serde::Serialize;
 
@@ -87,7 +88,7 @@ impl Up {
         let Found { mut places, missing } = self.prepare()?;
         let absent: Vec<u64> = missing.iter().map(|place| place.member.id).collect();
         places.extend(missing);
-        places.sort_by_key(|place| place.member.id);
+        places.compact_sort_by_key(|place| place.member.id);
         version::note_if_unoptimized("up");
         let mut fleet = Fleet::new(places, sender)?;
         if self.founding.tls && fleet.asking.tls.is_none() {
@@ -199,7 +200,7 @@ impl Up {
         }
         let found = cluster::open(&self.dir)?;
         let mut places: Vec<&Place> = found.places.iter().chain(&found.missing).collect();
-        places.sort_by_key(|place| place.member.id);
+        places.compact_sort_by_key(|place| place.member.id);
         self.fits(&places)?;
         self.founding.check_catalog(found.places.first())?;
         // Of a missing folder too: its node may run yet, on files that have lost their names.

@@ -1,10 +1,10 @@
 //! `keypact verify`: compares the state hashes of the replicas of each partition, and of the catalog, at one log index.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use keypact_client::Value;
 use keypact_node::CATALOG;
+use keypact_node::internal::sorted::SortedMap;
 use serde::Serialize;
 
 use super::status::Target;
@@ -55,7 +55,7 @@ struct Comparison {
     /// 0 for gossip.
     index: u64,
     /// By node.
-    hashes: BTreeMap<u64, Option<String>>,
+    hashes: SortedMap<u64, Option<String>>,
     result: Verdict,
 }
 
@@ -65,16 +65,16 @@ struct Report {
     groups: Vec<Comparison>,
     catalog: Option<Comparison>,
     /// Nodes that did not answer, with the reason.
-    unreachable: BTreeMap<u64, String>,
+    unreachable: SortedMap<u64, String>,
     /// Edge nodes that did not answer. They are left out, and do not affect `ok`.
     absent: Vec<u64>,
 }
 
-type Answers = BTreeMap<u64, Result<Answer, String>>;
+type Answers = SortedMap<u64, Result<Answer, String>>;
 
 /// The replicas by group, each with its node.
-fn replicas(answers: &Answers) -> BTreeMap<u64, Vec<(u64, &Replica)>> {
-    let mut groups: BTreeMap<u64, Vec<_>> = BTreeMap::new();
+fn replicas(answers: &Answers) -> SortedMap<u64, Vec<(u64, &Replica)>> {
+    let mut groups: SortedMap<u64, Vec<_>> = SortedMap::new();
     // The node that was asked first may be a gateway, which hashes nothing.
     let is_data_node = |answer: &&Answer| answer.gateways.iter().all(|gateway| gateway.id != answer.node);
     for answer in answers.values().flatten().filter(is_data_node) {
@@ -100,7 +100,7 @@ fn compare(group: u64, replicas: &[(u64, &Replica)], stale: u64) -> Comparison {
         let fresh = replica.state_hash.filter(|(at, _)| !has_log || (*at == index && index > stale));
         fresh.map(|(_, hash)| format!("{hash:016x}"))
     };
-    let hashes: BTreeMap<_, _> = replicas.iter().map(|(node, replica)| (*node, hash_of(replica))).collect();
+    let hashes: SortedMap<_, _> = replicas.iter().map(|(node, replica)| (*node, hash_of(replica))).collect();
     let agree = hashes.values().flatten().min() == hashes.values().flatten().max();
     let result = match agree {
         false if has_log => Verdict::Different,
@@ -161,12 +161,12 @@ impl Verify {
         let applied = |replicas: Vec<(u64, &Replica)>| {
             replicas.iter().map(|(_, replica)| replica.applied).max().unwrap_or(0)
         };
-        let stale: BTreeMap<u64, u64> = replicas(&asking.ask_cluster(first))
+        let stale: SortedMap<u64, u64> = replicas(&asking.ask_cluster(first))
             .into_iter()
             .map(|(group, replicas)| (group, applied(replicas)))
             .collect();
         let (began, mut request_at, mut progress_at) = (Instant::now(), Duration::ZERO, PROGRESS_INTERVAL);
-        let (mut groups, mut unreachable) = (BTreeMap::<u64, Comparison>::new(), BTreeMap::new());
+        let (mut groups, mut unreachable) = (SortedMap::<u64, Comparison>::new(), SortedMap::new());
         loop {
             // A request is lost in a failover. Repeating it restarts the hashing, so the intervals grow.
             if began.elapsed() >= request_at {

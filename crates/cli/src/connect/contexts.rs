@@ -1,12 +1,12 @@
 //! The file of a user's saved contexts.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use keypact_checker::text;
+use keypact_node::internal::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::Profile;
@@ -21,7 +21,7 @@ const FILE_VARIABLE: &str = "KEYPACT_CONTEXTS_FILE";
 pub(crate) struct Contexts {
     pub(crate) current: Option<String>,
     #[serde(rename = "contexts")]
-    pub(crate) saved: BTreeMap<String, Profile>,
+    pub(crate) saved: SortedMap<String, Profile>,
     /// The directory of the file.
     #[serde(skip)]
     directory: PathBuf,

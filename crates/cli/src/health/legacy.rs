@@ -1,12 +1,11 @@
 //! Derives the model's inputs from the status of nodes whose release does not supply them, so that an upgrade can be checked from its start.
 
-use std::collections::BTreeMap;
-
 use keypact_node::CATALOG;
 use keypact_node::internal::health::{
     Fault, Finding, KeyspaceLayout, Layout, Observation, PartitionLayout, Quorum, Snapshot,
     is_rebuilding_role,
 };
+use keypact_node::internal::sorted::SortedMap;
 use serde_json::Value as Json;
 
 use super::{Answers, with_layout};
@@ -64,7 +63,7 @@ pub(super) fn keyspaces(asking: &Asking, answers: &Answers) -> Vec<Json> {
 /// Groups that `keyspaces` does not describe, such as the catalog, are taken from their members' answers.
 pub(crate) fn snapshot(answers: &Answers, keyspaces: &[Json]) -> Snapshot {
     let described: Vec<KeyspaceLayout> = keyspaces.iter().filter_map(described_keyspace).collect();
-    let mut views: BTreeMap<u64, (&Group, &str)> = BTreeMap::new();
+    let mut views: SortedMap<u64, (&Group, &str)> = SortedMap::new();
     for answer in answers.values().flatten() {
         for (at, (id, group)) in answer.groups_by_id().enumerate() {
             let rank = |group: &Group| (group.term, group.commit);

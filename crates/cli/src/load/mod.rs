@@ -3,7 +3,6 @@
 //! What they write is chosen so that a loss can be counted without a checker too: keys that are set once, increments, and appended
 //! words that nobody writes twice. Keys are left behind after a while, so that no key's history gets too long for a checker.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,6 +10,7 @@ use std::time::{Duration, Instant};
 use keypact_checker::history::Moment;
 use keypact_checker::{Answer, Call, Operation, Outcome as Told, Value as Kept};
 use keypact_client::{ClientError, Connection, Outcome, Timeouts, Value};
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 
 /// Operations after which the clients go on to new keys.
 const OPERATIONS_PER_GENERATION: u64 = 4_000;
@@ -58,9 +58,9 @@ pub(crate) struct Promised {
     /// Keys set once, and to what.
     pub(crate) once: Vec<(String, String)>,
     /// Acknowledged increments of a counter.
-    pub(crate) increments: BTreeMap<String, i64>,
+    pub(crate) increments: SortedMap<String, i64>,
     /// Words appended to a text.
-    pub(crate) words: BTreeMap<String, Vec<String>>,
+    pub(crate) words: SortedMap<String, Vec<String>>,
 }
 
 impl Promised {
@@ -76,7 +76,7 @@ impl Promised {
     }
 
     /// How many of these writes are not in what is there at the end. A key set more than once can't be judged so: the checker does.
-    pub(crate) fn lost(&self, found: &BTreeMap<String, Kept>) -> u64 {
+    pub(crate) fn lost(&self, found: &SortedMap<String, Kept>) -> u64 {
         let text = |key: &str| match found.get(key) {
             Some(Kept::Text(text)) => &**text,
             _ => "",
@@ -87,7 +87,7 @@ impl Promised {
             u64::try_from(promised.saturating_sub(there)).unwrap_or(0)
         });
         let words = self.words.iter().map(|(key, words)| {
-            let there: std::collections::BTreeSet<&str> = text(key).split(';').collect();
+            let there: SortedSet<&str> = text(key).split(';').collect();
             words.iter().filter(|word| !there.contains(word.as_str())).count() as u64
         });
         once + increments.sum::<u64>() + words.sum::<u64>()
@@ -230,10 +230,10 @@ impl Load {
         &self,
         node: usize,
         keys: &[String],
-    ) -> Result<(BTreeMap<String, Kept>, Vec<Operation>), String> {
+    ) -> Result<(SortedMap<String, Kept>, Vec<Operation>), String> {
         let mut connection =
             self.connect(node).ok_or_else(|| format!("{} does not answer", self.addresses[node]))?;
-        let mut found = BTreeMap::new();
+        let mut found = SortedMap::new();
         let mut operations = Vec::with_capacity(keys.len());
         for batch in keys.chunks(READS_AT_ONCE) {
             let asked = self.now_ns();

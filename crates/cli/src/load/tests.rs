@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn found(pairs: &[(&str, &str)]) -> BTreeMap<String, Kept> {
+fn found(pairs: &[(&str, &str)]) -> SortedMap<String, Kept> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), Kept::text(value))).collect()
 }
 

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use keypact_data::glob;
+use keypact_node::internal::sorted::CompactSort;
 use keypact_resp::internal::split_inline;
 
 use crate::input::key_file::decode_utf16;
@@ -180,6 +181,6 @@ fn expand(pattern: &Path) -> Vec<PathBuf> {
         paths = paths.iter().flat_map(children).collect();
     }
     paths.retain(|path| !has_wildcard || path.exists());
-    paths.sort();
+    paths.compact_sort();
     paths
 }

@@ -1,5 +1,6 @@
 //! What became of each directive and user.
 
+use keypact_node::internal::sorted::CompactSort;
 use serde::Serialize;
 
 use super::files::Directive;
@@ -81,7 +82,7 @@ impl Report {
         if !self.parameters.is_empty() {
             self.node_settings.push(format!("parameters = \"{}\"", self.parameters.join(", ")));
         }
-        self.items.sort_by_key(|item| item.outcome);
+        self.items.compact_sort_by_key(|item| item.outcome);
         if json {
             return say_json(&self);
         }

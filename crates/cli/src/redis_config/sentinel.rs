@@ -1,6 +1,6 @@
 //! A `sentinel.conf`. It changes nothing, because its password and users are those of the Sentinel and not of the data.
 
-use std::collections::BTreeMap;
+use keypact_node::internal::sorted::SortedMap;
 
 use super::files::{Directive, last};
 use super::report::{Outcome, Report};
@@ -23,7 +23,7 @@ pub(super) fn is_of_a_sentinel(directives: &[Directive]) -> bool {
 
 /// Lists the node settings that take the Sentinel's place.
 pub(super) fn list(directives: &[Directive], report: &mut Report) {
-    let (mut names, mut others) = (Vec::new(), BTreeMap::new());
+    let (mut names, mut others) = (Vec::new(), SortedMap::new());
     for directive in directives {
         if let Some(name) = monitored(directive) {
             let advice = "add the name to `sentinel_names` on each node";

@@ -1,9 +1,8 @@
 //! The counterpart of each directive other than those that define users. Only the values of carried directives are shown.
 
-use std::collections::BTreeMap;
-
 use keypact_data::{EventClasses, glob};
 use keypact_node::Eviction;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_server::{Parameters, parse_bytes};
 
 use super::files::Directive;
@@ -110,7 +109,7 @@ pub(super) fn carry_over(
     report: &mut Report,
 ) -> Result<(), Failure> {
     // Ordered by name, `maxmemory` would start to evict under the previous policy.
-    let effective: BTreeMap<_, _> =
+    let effective: SortedMap<_, _> =
         directives.iter().map(|line| ((line.name == "maxmemory", title(line)), line)).collect();
     let mut nodes = None;
     for ((_, title), directive) in effective {

@@ -1,10 +1,9 @@
 //! Users from `user` lines and `requirepass`. Passwords are hashed as they are read, and never shown.
 
-use std::collections::BTreeMap;
-
 use keypact_client::Value;
 use keypact_data::Command;
 use keypact_data::acl::{DEFAULT_USER, User};
+use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use sha2::{Digest, Sha256};
 
 use super::Target;
@@ -46,7 +45,7 @@ fn hashed(rule: &[u8]) -> Vec<u8> {
 pub(super) fn definitions(directives: &[Directive]) -> Result<Vec<Definition<'_>>, String> {
     let has_all_channels = last(directives, "acl-pubsub-default")
         .is_some_and(|directive| directive.value().eq_ignore_ascii_case("allchannels"));
-    let mut by_name = BTreeMap::new();
+    let mut by_name = SortedMap::new();
     for directive in directives.iter().filter(|directive| directive.name == "user") {
         let (name, given) = directive
             .arguments
@@ -130,7 +129,7 @@ pub(super) fn carry_over(
     }
     let mut import = Import { policy, existing: existing_users(target)?, has_administrator: false, target };
     let own_name = import.own_name();
-    definitions.sort_by_key(|definition| definition.name == own_name);
+    definitions.compact_sort_by_key(|definition| definition.name == own_name);
     for mut definition in definitions {
         let (outcome, detail) = match import.set_user(&mut definition)? {
             Ok(detail) => (Outcome::Applied, detail.to_owned()),
@@ -142,7 +141,7 @@ pub(super) fn carry_over(
 }
 
 /// The cluster's users by name, with their rules as in `ACL LIST`.
-fn existing_users(target: &mut Target) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Failure> {
+fn existing_users(target: &mut Target) -> Result<SortedMap<Vec<u8>, Vec<u8>>, Failure> {
     let lines = match target.call(&[b"ACL", b"LIST"])? {
         Ok(Value::Array(lines)) => lines,
         other => {
@@ -160,7 +159,7 @@ fn existing_users(target: &mut Target) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Fai
 struct Import<'a> {
     policy: &'a Policy,
     target: &'a mut Target,
-    existing: BTreeMap<Vec<u8>, Vec<u8>>,
+    existing: SortedMap<Vec<u8>, Vec<u8>>,
     /// Whether one of the users that were carried over so far is an administrator.
     has_administrator: bool,
 }

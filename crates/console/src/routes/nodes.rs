@@ -16,6 +16,7 @@ use keypact_front::statistics::command_log::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX};
 use keypact_front::text::json;
 use keypact_front::users::Account;
 use keypact_front::users::permissions::check_permissions;
+use keypact_node::internal::sorted::SortedMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
@@ -83,7 +84,7 @@ fn rates<'a, Items: Iterator<Item = (&'a String, u64)>>(
     rates
 }
 
-fn latencies(commands: &BTreeMap<String, Calls>) -> Vec<Json> {
+fn latencies(commands: &SortedMap<String, Calls>) -> Vec<Json> {
     let row = |(name, Calls { failed, latency_us }): (&String, &Calls)| {
         json!({
             "name": name, "calls": latency_us.count(), "failed": failed, "total_us": latency_us.sum(),

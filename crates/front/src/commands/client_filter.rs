@@ -1,8 +1,7 @@
 //! The filters of `CLIENT LIST` and `CLIENT KILL`: those of Redis 7.4, and those that Valkey adds.
 
-use std::collections::BTreeMap;
-
 use keypact_data::Command;
+use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use keypact_resp::ErrorReply;
 
 use crate::connection::Connection;
@@ -27,7 +26,7 @@ enum Condition<'a> {
 
 pub(crate) struct Filter<'a> {
     /// By keyword, so that a repeated one replaces the first.
-    conditions: BTreeMap<String, Condition<'a>>,
+    conditions: SortedMap<String, Condition<'a>>,
     pub(super) skips_caller: bool,
 }
 
@@ -86,7 +85,7 @@ impl<'a> Filter<'a> {
             let conditions = [("addr".to_owned(), Condition::Text(has_address, argument(command, 2)))].into();
             return Ok(Filter { conditions, skips_caller: false });
         }
-        let mut filter = Filter { conditions: BTreeMap::new(), skips_caller: is_kill };
+        let mut filter = Filter { conditions: SortedMap::new(), skips_caller: is_kill };
         let mut at = 2;
         while at < length {
             let name = keyword(command, at);
@@ -109,7 +108,7 @@ impl<'a> Filter<'a> {
         }
         for condition in filter.conditions.values_mut() {
             if let Condition::Ids(ids) = condition {
-                ids.sort_unstable();
+                ids.compact_sort();
             }
         }
         Ok(filter)

@@ -2,10 +2,9 @@
 //!
 //! The cores of a service always do that among themselves, and also [repeat](super::tasks::Task::Repeat) a few other commands this way.
 
-use std::collections::BTreeMap;
-
 use keypact_data::Command;
 use keypact_node::SessionId;
+use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use serde::{Deserialize, Serialize};
@@ -68,16 +67,16 @@ pub(super) type Finish = fn(Tally) -> Reply;
 struct Query {
     caller: Caller,
     finish: Finish,
-    tallies: BTreeMap<NodeId, Tally>,
+    tallies: SortedMap<NodeId, Tally>,
     /// The nodes that have not finished, and when each last sent a part.
-    awaited: BTreeMap<NodeId, u64>,
+    awaited: SortedMap<NodeId, u64>,
     /// The caller has closed its own connection.
     closes_caller: bool,
 }
 
 /// At most one for each connection.
 #[derive(Default)]
-pub(crate) struct Queries(BTreeMap<u64, Query>);
+pub(crate) struct Queries(SortedMap<u64, Query>);
 
 /// A command that has been sent to the peers that it concerns.
 pub(crate) struct Asked {
@@ -140,7 +139,7 @@ impl Request<'_> {
             let others = host.world.clients.iter().filter(|c| !(filter.skips_caller && Some(c.id) == caller));
             let mut found: Vec<_> =
                 others.filter(|c| filter.matches(host, c)).map(|c| (c.number, c.id)).collect();
-            found.sort_unstable();
+            found.compact_sort();
             found.into_iter().map(|(_, id)| id).collect::<Vec<_>>()
         };
         match self {

@@ -2,12 +2,11 @@
 
 pub mod parameters;
 
-use std::collections::BTreeMap;
-
 use keypact_data::acl::DEFAULT_USER;
 use keypact_data::internal::FileFormat;
 use keypact_data::{Command, EventClasses, glob};
 use keypact_node::internal::Feature;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_node::{Durability, Eviction, Policy, SessionId};
 use keypact_resp::{ErrorReply, Value};
 
@@ -118,7 +117,7 @@ pub(super) fn changes_catalog(command: &Command) -> bool {
 }
 
 impl Config<'_> {
-    fn parameters(&self, id: SessionId) -> BTreeMap<String, String> {
+    fn parameters(&self, id: SessionId) -> SortedMap<String, String> {
         let config = self.host.node.config();
         let options = self.host.node.options();
         let fsync = match keyspace(self.host, id).map_or(Durability::Always, |(_, policy)| policy.durability)
@@ -165,7 +164,7 @@ impl Config<'_> {
             ("keypact-election-timeout-ms", &config.election_timeout_ms),
             ("keypact-command-timeout-ms", &options.command_timeout_ms),
         ];
-        let mut all: BTreeMap<_, _> =
+        let mut all: SortedMap<_, _> =
             texts.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())).collect();
         all.extend(NUMERIC.map(|(name, _, _, get, _)| (name.to_owned(), get(self).to_string())));
         all.extend(ALIASES.map(|(alias, name)| (alias.to_owned(), all[name].clone())));
@@ -218,7 +217,7 @@ impl Config<'_> {
             return self.set_password(id, command).map(Some);
         }
         let current = self.parameters(id);
-        let mut changes = BTreeMap::new();
+        let mut changes = SortedMap::new();
         for at in (2..command.arguments().len()).step_by(2) {
             let written = quotable(argument(command, at));
             let value = quotable(argument(command, at + 1));

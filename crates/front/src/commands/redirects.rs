@@ -5,10 +5,9 @@
 //! Invariant: after a gap or a silence, the receiving node closes the target connections. Their clients then drop their caches, as they
 //! must after any disconnection.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_data::Command;
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use keypact_node::internal::{Blob, Invalidation, InvalidationCause, NO_SUCH_TARGET, TrackingOptions};
 use keypact_node::{Event, SessionId};
 use keypact_protocol::NodeId;
@@ -43,7 +42,7 @@ pub(crate) enum Message {
     Ack {
         stream: u64,
         sequence: u64,
-        missing: BTreeSet<Target>,
+        missing: SortedSet<Target>,
     },
     Broken {
         stream: u64,
@@ -55,7 +54,7 @@ pub(crate) enum Message {
 pub(crate) enum Content {
     Add(Target),
     /// The heartbeat, with the targets that are still in use. The stream ends if there is none.
-    Keep(BTreeSet<Target>),
+    Keep(SortedSet<Target>),
     Invalidate(Invalidations),
 }
 
@@ -72,22 +71,22 @@ struct Outbound {
     next_sequence: u64,
     received_ns: u64,
     /// The tracking connections.
-    sessions: BTreeMap<SessionId, Target>,
+    sessions: SortedMap<SessionId, Target>,
     /// By the sequence number of their `Add`.
-    requests: BTreeMap<u64, (Caller, Request)>,
+    requests: SortedMap<u64, (Caller, Request)>,
 }
 
 struct Inbound {
     stream: u64,
     next_sequence: u64,
     received_ns: u64,
-    targets: BTreeMap<Target, SessionId>,
+    targets: SortedMap<Target, SessionId>,
 }
 
 #[derive(Default)]
 pub(crate) struct Redirects {
-    outbound: BTreeMap<NodeId, Outbound>,
-    inbound: BTreeMap<NodeId, Inbound>,
+    outbound: SortedMap<NodeId, Outbound>,
+    inbound: SortedMap<NodeId, Inbound>,
     /// Set while there is a stream.
     tick_at_ns: Option<u64>,
 }
@@ -116,8 +115,8 @@ impl Redirects {
             stream: host.platform.random_number(),
             next_sequence: 0,
             received_ns: now_ns,
-            sessions: BTreeMap::new(),
-            requests: BTreeMap::new(),
+            sessions: SortedMap::new(),
+            requests: SortedMap::new(),
         });
         outbound.requests.insert(outbound.next_sequence, (caller, request));
         self.tick_at_ns.get_or_insert(now_ns + HEARTBEAT_NS);
@@ -169,7 +168,7 @@ impl Redirects {
             None => {
                 self.break_inbound(host, from);
                 let inbound =
-                    Inbound { stream, next_sequence: 0, received_ns: now_ns, targets: BTreeMap::new() };
+                    Inbound { stream, next_sequence: 0, received_ns: now_ns, targets: SortedMap::new() };
                 self.inbound.insert(from, inbound);
                 self.tick_at_ns.get_or_insert(now_ns + HEARTBEAT_NS);
             }
@@ -183,7 +182,7 @@ impl Redirects {
             Content::Add(target) => {
                 inbound.targets.remove(&target);
                 inbound.targets.extend(tracking::find(clients, target).map(|session| (target, session)));
-                BTreeSet::from([target])
+                SortedSet::from([target])
             }
             Content::Keep(targets) if targets.is_empty() => {
                 self.inbound.remove(&from);
@@ -209,7 +208,7 @@ impl Redirects {
         Some(Message::Ack { stream, sequence, missing })
     }
 
-    fn on_ack(&mut self, host: &mut Host, from: NodeId, sequence: u64, missing: &BTreeSet<Target>) {
+    fn on_ack(&mut self, host: &mut Host, from: NodeId, sequence: u64, missing: &SortedSet<Target>) {
         let outbound = self.outbound.get_mut(&from).expect("the stream is open");
         outbound.received_ns = host.context.now_ns;
         let broken: Vec<_> = match missing.is_empty() {
@@ -260,7 +259,7 @@ impl Redirects {
     }
 
     fn forward(&mut self, host: &mut Host) {
-        let mut batches: BTreeMap<NodeId, (usize, Invalidations)> = BTreeMap::new();
+        let mut batches: SortedMap<NodeId, (usize, Invalidations)> = SortedMap::new();
         for (session, target, keys) in std::mem::take(&mut host.world.clients.redirected) {
             let serves = |(node, outbound): &(&NodeId, &Outbound)| {
                 is_client_of(**node, target.cast_unsigned())
@@ -300,7 +299,7 @@ impl Redirects {
                 redirect.is_some_and(|redirect| redirect.id == *target)
             });
             let requested = outbound.requests.values().map(|(_, request)| request.target);
-            let targets: BTreeSet<Target> = outbound.sessions.values().copied().chain(requested).collect();
+            let targets: SortedSet<Target> = outbound.sessions.values().copied().chain(requested).collect();
             let has_ended = targets.is_empty();
             self.send(host, node, Content::Keep(targets));
             if has_ended {

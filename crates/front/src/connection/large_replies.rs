@@ -4,9 +4,10 @@
 //! also bounds what the leader builds and queues for that node. A reply's size is known from the last time that the same command ran here,
 //! or estimated from a local replica.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use keypact_data::{Command, Flags};
+use keypact_node::internal::sorted::SortedMap;
 use keypact_node::{Node, SessionId};
 
 use super::classes::Class;
@@ -59,7 +60,7 @@ pub(crate) struct LargeReplies {
     /// In order of arrival, with the bytes that each asks for. May name closed connections.
     waiting: VecDeque<(SessionId, usize)>,
     /// Commands in RESP, each with the memory that its reply took and the time at which that is forgotten.
-    known: BTreeMap<Box<[u8]>, (usize, u64)>,
+    known: SortedMap<Box<[u8]>, (usize, u64)>,
     next_expiry_ns: u64,
 }
 

@@ -1,12 +1,13 @@
 //! All client connections, and the queues of those that need attention.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use keypact_data::{Command, CommandId};
 use keypact_node::SessionId;
 use keypact_node::internal::scheduler::{Scheduler, Ticket};
+use keypact_node::internal::sorted::SortedMap;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
@@ -55,7 +56,7 @@ pub struct Clients {
     pub(crate) monitors: Vec<SessionId>,
     pub(crate) pause: Option<Pause>,
     /// The connections whose held command waits for a lease on the catalog, and since when.
-    pub(crate) awaiting_catalog: BTreeMap<SessionId, u64>,
+    pub(crate) awaiting_catalog: SortedMap<SessionId, u64>,
     pub(crate) in_flight_bytes: usize,
     /// The memory of all connections, as of each one's last turn.
     pub(crate) usage: Usage,
@@ -110,7 +111,7 @@ impl Clients {
             garbage: Garbage::new(),
             monitors: Vec::new(),
             pause: None,
-            awaiting_catalog: BTreeMap::new(),
+            awaiting_catalog: SortedMap::new(),
             in_flight_bytes: 0,
             usage: Usage::default(),
             large_replies: LargeReplies::default(),

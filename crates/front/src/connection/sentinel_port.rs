@@ -3,10 +3,9 @@
 //! Invariant: none of their commands reaches the node. Their subscriptions are kept here, so they neither see what applications
 //! publish nor can be misled by it.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use keypact_data::Command;
+use keypact_node::internal::sorted::SortedSet;
 use keypact_resp::{ErrorReply, Value};
 
 const SUBSCRIPTIONS_MAX: usize = 128;
@@ -15,8 +14,8 @@ const NAME_BYTES_MAX: usize = 256;
 
 #[derive(Default, Debug)]
 pub(crate) struct Subscriptions {
-    pub(crate) channels: BTreeSet<Bytes>,
-    pub(crate) patterns: BTreeSet<Bytes>,
+    pub(crate) channels: SortedSet<Bytes>,
+    pub(crate) patterns: SortedSet<Bytes>,
 }
 
 impl Subscriptions {
@@ -24,7 +23,7 @@ impl Subscriptions {
         self.channels.len() + self.patterns.len()
     }
 
-    fn of_kind(&mut self, is_pattern: bool) -> &mut BTreeSet<Bytes> {
+    fn of_kind(&mut self, is_pattern: bool) -> &mut SortedSet<Bytes> {
         if is_pattern { &mut self.patterns } else { &mut self.channels }
     }
 

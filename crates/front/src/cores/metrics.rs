@@ -1,7 +1,6 @@
 //! The metrics of all cores of a service, for one scrape of its admin port. Each series gets the label `core`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use keypact_protocol::NodeId;
 
 use super::{Message, own_core, send_to_siblings};
@@ -11,18 +10,18 @@ use crate::host::Host;
 const PATIENCE_NS: u64 = 500_000_000;
 
 /// The OpenMetrics texts of the other cores, by their numbers.
-pub type Texts = BTreeMap<u8, String>;
+pub type Texts = SortedMap<u8, String>;
 
 struct Scrape {
     answer: Box<dyn FnOnce(Texts)>,
     texts: Texts,
-    awaited: BTreeSet<NodeId>,
+    awaited: SortedSet<NodeId>,
     deadline_ns: u64,
 }
 
 /// The scrapes that wait for siblings. The admin port's limit on connections bounds their number.
 #[derive(Default)]
-pub struct Scrapes(BTreeMap<u64, Scrape>);
+pub struct Scrapes(SortedMap<u64, Scrape>);
 
 /// Whether this node's admin port answers for a whole service.
 pub fn covers_service(host: &Host) -> bool {
@@ -68,7 +67,7 @@ pub fn merge(texts: &Texts) -> String {
         described_by: Option<u8>,
         lines: String,
     }
-    let mut families = BTreeMap::<&str, Family>::new();
+    let mut families = SortedMap::<&str, Family>::new();
     for (&core, text) in texts {
         let mut name = "";
         for line in text.lines().filter(|line| *line != "# EOF") {

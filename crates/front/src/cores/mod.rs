@@ -7,9 +7,8 @@
 mod memory;
 pub mod metrics;
 
-use std::collections::BTreeMap;
-
 use keypact_node::Node;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_node::internal::{Core, Feature};
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
@@ -44,7 +43,7 @@ pub(crate) struct State {
     /// The size of its data, in memory or on disk.
     stored_bytes: u64,
     not_ready: Option<String>,
-    parameters: BTreeMap<String, Assignment>,
+    parameters: SortedMap<String, Assignment>,
 }
 
 /// A value that `CONFIG SET` has given to a parameter. The greater of two assignments wins.
@@ -58,7 +57,7 @@ struct Assignment {
 pub struct Cores {
     own: State,
     /// A sibling that is down keeps its last state, because it will need that memory again.
-    siblings: BTreeMap<NodeId, State>,
+    siblings: SortedMap<NodeId, State>,
     /// The service's setting `cores`.
     count: u64,
     memory: MemoryDivision,
@@ -92,9 +91,9 @@ impl Cores {
                 pinned_bytes: 0,
                 stored_bytes: 0,
                 not_ready: Some("it is starting".to_owned()),
-                parameters: BTreeMap::new(),
+                parameters: SortedMap::new(),
             },
-            siblings: BTreeMap::new(),
+            siblings: SortedMap::new(),
             count,
             memory: MemoryDivision { maxmemory_bytes, limit_bytes, step_bytes: None },
             scrapes: Scrapes::default(),

@@ -2,10 +2,9 @@
 //!
 //! The node [decides](CatalogCheck). The check is made here because users are in the catalog too, so it must precede logins and permissions.
 
-use std::collections::BTreeSet;
-
 use keypact_data::Command;
 use keypact_node::SessionId;
+use keypact_node::internal::sorted::SortedSet;
 use keypact_node::internal::{CatalogCheck, CatalogVerdict};
 
 use crate::access::Access;
@@ -20,7 +19,7 @@ pub(super) struct CatalogGate {
     /// Whether the commands of this batch need no check.
     is_open: bool,
     /// The connections that were accepted without a lease and have run no command. `default` may have had a password by then.
-    provisional: BTreeSet<SessionId>,
+    provisional: SortedSet<SessionId>,
     review_at_ns: u64,
 }
 

@@ -1,15 +1,14 @@
 //! The figures of change feeds, for `INFO`, the metrics and the console.
 
-use std::collections::BTreeMap;
-
 use keypact_node::Node;
 use keypact_node::internal::FeedReader;
+use keypact_node::internal::sorted::SortedMap;
 use serde::Serialize;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct FeedFigures {
     /// The changes in this node's replicas, by keyspace.
-    pub(super) bytes: BTreeMap<String, u64>,
+    pub(super) bytes: SortedMap<String, u64>,
     /// The changes in this node's files, and how much it has read from those.
     pub(super) disk_bytes: u64,
     pub(super) disk_read_bytes: u64,

@@ -1,8 +1,7 @@
 //! The fields of `INFO` whose names or number vary.
 
-use std::collections::BTreeMap;
-
 use keypact_node::GroupStatus;
+use keypact_node::internal::sorted::SortedMap;
 
 use super::readings::Readings;
 use super::row::InfoText;
@@ -86,7 +85,7 @@ struct Database {
 }
 
 pub(super) fn keyspace(r: &Readings<'_>, info: &mut InfoText) {
-    let mut databases: BTreeMap<u8, Database> = BTreeMap::new();
+    let mut databases: SortedMap<u8, Database> = SortedMap::new();
     let replicas = r.node.replica_reports(r.host.context).into_iter();
     for replica in replicas.filter(|replica| replica.keys > 0 && replica.copy.is_none()) {
         let figures = r.partitions.get(&replica.group).copied().unwrap_or_default();

@@ -2,10 +2,9 @@
 //!
 //! A follower learns of a commit after the reply has passed through it.
 
-use std::collections::BTreeMap;
-
 use keypact_data::Command;
 use keypact_node::SessionId;
+use keypact_node::internal::sorted::SortedMap;
 
 use super::info::shows_keyspace;
 use crate::host::Host;
@@ -17,7 +16,7 @@ const WAIT_MAX_NS: u64 = 1_000_000_000;
 #[derive(Default)]
 pub(crate) struct OwnWrites {
     /// When each wait ends at the latest. It is `None` once the connection has been scheduled.
-    waits: BTreeMap<SessionId, Option<u64>>,
+    waits: SortedMap<SessionId, Option<u64>>,
 }
 
 impl OwnWrites {

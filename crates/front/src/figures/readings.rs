@@ -1,10 +1,10 @@
 //! What one reply to `INFO`, one scrape of the metrics or one sample of the console reads.
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
 
 use keypact_data::Statistics;
 use keypact_node::internal::health::Health;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_node::internal::{NodeFigures, ResidencyFigures, ResidencyReport, SearchFigures};
 use keypact_node::{Node, SessionId, SessionStats, Status, TransactionStats};
 
@@ -38,7 +38,7 @@ pub(crate) struct Readings<'a> {
     pub(crate) driver: &'a DriverFigures,
     pub(crate) usage: Lazy<'a, Option<ProcessUsage>>,
     pub(crate) figures: Lazy<'a, NodeFigures>,
-    pub(crate) partitions: Lazy<'a, BTreeMap<u64, Statistics>>,
+    pub(crate) partitions: Lazy<'a, SortedMap<u64, Statistics>>,
     pub(crate) status: Lazy<'a, Status>,
     pub(crate) full: Lazy<'a, FullStatus>,
     pub(crate) health: Lazy<'a, Health>,

@@ -1,8 +1,7 @@
 //! The values of metrics that have labels or buckets.
 
-use std::collections::BTreeMap;
-
 use keypact_node::internal::health::Kind;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_node::internal::{ChangeStatus, MISS_BOUNDS_US, ResidencyFigures};
 use keypact_node::{CATALOG, GroupStatus, ReplicaReport, Role, Status};
 
@@ -38,7 +37,7 @@ pub(super) fn by_group(r: &Readings<'_>, count: fn(&GroupStatus) -> u64) -> Valu
 }
 
 pub(super) fn by_keyspace(r: &Readings<'_>, count: fn(&ReplicaReport) -> u64) -> Value {
-    let mut totals: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut totals: SortedMap<&str, u64> = SortedMap::new();
     for replica in r.full.replicas.iter().filter(|it| it.copy.is_none() && it.group != CATALOG.0) {
         *totals.entry(&replica.keyspace).or_default() += count(replica);
     }
@@ -51,7 +50,7 @@ pub(super) fn by_disk_keyspace(r: &Readings<'_>, count: fn(&ResidencyFigures) ->
 
 pub(super) fn by_change(r: &Readings<'_>, count: fn(&ChangeStatus) -> u64) -> Value {
     // A range keyspace can have several splits at once.
-    let mut slowest: BTreeMap<&str, &ChangeStatus> = BTreeMap::new();
+    let mut slowest: SortedMap<&str, &ChangeStatus> = SortedMap::new();
     for change in &r.full.changes {
         let known = slowest.entry(&change.keyspace).or_insert(change);
         *known = if change.percent < known.percent { change } else { *known };
@@ -73,7 +72,7 @@ fn label(number: Option<impl ToString>) -> String {
 
 pub(super) fn conditions(r: &Readings<'_>) -> Value {
     // Every kind has a series without a subject, so that queries see 0 instead of no data.
-    let mut counts: BTreeMap<_, u64> = Kind::ALL.iter().map(|kind| ((*kind, None, None, None), 0)).collect();
+    let mut counts: SortedMap<_, u64> = Kind::ALL.iter().map(|kind| ((*kind, None, None, None), 0)).collect();
     for condition in &r.health.conditions {
         let key = (condition.kind, condition.node, condition.keyspace.as_deref(), condition.partition);
         *counts.entry(key).or_default() += 1;

@@ -3,7 +3,6 @@
 pub(crate) mod space;
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
 
 use keypact_node::Node;
 use keypact_node::internal::Feature;
@@ -11,6 +10,7 @@ use keypact_node::internal::health::Layout;
 use keypact_node::internal::health::{
     Health, Kind, NodeState, Observation, Observer, Snapshot, awaited_build,
 };
+use keypact_node::internal::sorted::SortedMap;
 use keypact_protocol::NodeId;
 
 use crate::disk::Level;
@@ -44,7 +44,7 @@ pub(crate) struct HealthMonitor {
     /// The last observation sent, and when.
     sent: Option<(u64, Observation)>,
     /// Each peer's latest observation, and when it arrived.
-    peers: BTreeMap<u64, (u64, Observation)>,
+    peers: SortedMap<u64, (u64, Observation)>,
 }
 
 impl HealthMonitor {
@@ -69,7 +69,7 @@ impl HealthMonitor {
         // The peers' observations may date from before the start.
         let own = self.observer.borrow_mut().observe(node, vitals.context);
         let behind =
-            snapshot(node, own, &BTreeMap::new()).assess().conditions.into_iter().find(|condition| {
+            snapshot(node, own, &SortedMap::new()).assess().conditions.into_iter().find(|condition| {
                 matches!(condition.kind, Kind::ReplicaRebuilding | Kind::ReplicaLagging)
                     && condition.node == Some(node.id().0)
             });
@@ -122,12 +122,12 @@ impl HealthMonitor {
     }
 }
 
-fn snapshot(node: &Node, own: Observation, peers: &BTreeMap<u64, (u64, Observation)>) -> Snapshot {
+fn snapshot(node: &Node, own: Observation, peers: &SortedMap<u64, (u64, Observation)>) -> Snapshot {
     let layout = Layout::of(node);
     let reachable = layout.nodes.iter().filter(|id| !own.unreachable.contains(id));
     let state =
         |id: &u64| peers.get(id).map_or(NodeState::Unobserved, |(_, seen)| NodeState::Observed(seen.clone()));
-    let mut nodes: BTreeMap<u64, NodeState> = reachable.map(|id| (*id, state(id))).collect();
+    let mut nodes: SortedMap<u64, NodeState> = reachable.map(|id| (*id, state(id))).collect();
     nodes.insert(node.id().0, NodeState::Observed(own));
     Snapshot::new(layout, nodes)
 }

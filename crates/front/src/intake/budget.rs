@@ -13,6 +13,7 @@
 
 use keypact_node::SessionId;
 use keypact_node::internal::Budget;
+use keypact_node::internal::sorted::CompactSort;
 
 use super::Intake;
 use super::claims::Claims;
@@ -200,7 +201,7 @@ impl Victims {
     fn among(clients: &Clients, bounds: Bounds, size: impl Fn(&Connection) -> usize) -> Victims {
         let all = clients.iter().filter(|c| !is_protected(c)).map(|c| (size(c), c.id));
         let mut large: Vec<_> = all.filter(|(bytes, _)| *bytes > bounds.small_bytes).collect();
-        large.sort_unstable();
+        large.compact_sort();
         Victims(large)
     }
 

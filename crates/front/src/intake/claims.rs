@@ -7,10 +7,9 @@
 //! Every replica holds copies too, so the claims of *huge* writes, which take several log entries, have one order in the whole cluster. That
 //! is the mutual exclusion of Lamport (1978), with timeouts. It only paces: a lost message may cost memory, but changes no result.
 
-use std::collections::BTreeMap;
-
 use keypact_data::internal::{PLAIN_VALUE_BYTES, takes_large_values};
 use keypact_node::internal::Feature;
+use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use keypact_node::{Node, NodeOptions, SessionId};
 use keypact_protocol::NodeId;
 use keypact_resp::ErrorReply;
@@ -105,9 +104,9 @@ pub(super) enum Admission {
 #[derive(Default)]
 pub(crate) struct Claims {
     /// By ticket.
-    own: BTreeMap<u64, Claim>,
+    own: SortedMap<u64, Claim>,
     /// Each peer's last announcement, and when it came.
-    peers: BTreeMap<NodeId, (Announcement, u64)>,
+    peers: SortedMap<NodeId, (Announcement, u64)>,
     clock: u64,
     /// The claims of the last announcement to all peers, and when the next is due.
     announced: Vec<(u64, u64)>,
@@ -170,7 +169,7 @@ impl Claims {
     pub(super) fn holders(&self) -> Vec<SessionId> {
         let granted = self.own.values().filter(|claim| claim.granted_ns.is_some());
         let mut holders: Vec<SessionId> = granted.map(|claim| claim.session).collect();
-        holders.sort_unstable();
+        holders.compact_sort();
         holders
     }
 

@@ -1,7 +1,6 @@
 //! What happened on one node in an interval. Every rate that the console shows is such a count divided by the interval's length.
 
-use std::collections::BTreeMap;
-
+use keypact_node::internal::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::statistics::histogram::Log2;
@@ -34,7 +33,7 @@ impl Count for Log2 {
     }
 }
 
-impl<K: Ord + Clone, V: Count> Count for BTreeMap<K, V> {
+impl<K: Ord + Clone, V: Count> Count for SortedMap<K, V> {
     fn add(&mut self, other: &Self) {
         other.iter().for_each(|(name, more)| self.entry(name.clone()).or_default().add(more));
     }
@@ -94,10 +93,10 @@ counts! {
     /// The same work by name.
     struct Details {
         ns: u64,
-        commands: BTreeMap<String, Calls>,
-        keyspaces: BTreeMap<String, KeyCounts>,
+        commands: SortedMap<String, Calls>,
+        keyspaces: SortedMap<String, KeyCounts>,
         /// By keyspace, and by prefix as `PREFIX:*`.
-        requests: BTreeMap<String, u64>,
+        requests: SortedMap<String, u64>,
     }
 }
 

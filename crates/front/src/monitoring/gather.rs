@@ -1,8 +1,7 @@
 //! Puts one [`Question`] to every node, and names those whose report is missing.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_node::internal::Feature;
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -38,19 +37,19 @@ pub struct Missing {
 
 pub struct Gathered {
     /// By node.
-    pub reports: BTreeMap<u64, String>,
+    pub reports: SortedMap<u64, String>,
     pub missing: Vec<Missing>,
 }
 
 struct Pending {
     answer: Box<dyn FnOnce(Gathered)>,
-    reports: BTreeMap<u64, String>,
-    awaited: BTreeSet<NodeId>,
+    reports: SortedMap<u64, String>,
+    awaited: SortedSet<NodeId>,
     deadline_ns: u64,
 }
 
 #[derive(Default)]
-pub(crate) struct Gathering(BTreeMap<u64, Pending>);
+pub(crate) struct Gathering(SortedMap<u64, Pending>);
 
 pub fn start(
     host: &mut Host,
@@ -61,7 +60,7 @@ pub fn start(
     if monitoring.gathering.0.len() >= PENDING_MAX {
         return;
     }
-    let awaited: BTreeSet<NodeId> =
+    let awaited: SortedSet<NodeId> =
         host.node.members().live_peers().filter(|_| host.node.supports(Feature::ConsoleReports)).collect();
     // Random, so that an answer to an earlier process matches nothing.
     let id = host.platform.random_number();

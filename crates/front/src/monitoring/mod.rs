@@ -10,6 +10,7 @@ pub(crate) mod sampler;
 use std::collections::BTreeMap;
 
 use keypact_node::internal::Feature;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_protocol::NodeId;
 use serde::Serialize;
 
@@ -55,10 +56,10 @@ struct NodeOverview {
 pub struct Monitoring {
     own: History,
     /// Copies of the peers' histories, kept current while a browser watches.
-    peers: BTreeMap<NodeId, History>,
+    peers: SortedMap<NodeId, History>,
     polled_ns: u64,
     /// Whether each node answered at the last tick. One that has never answered is left out, since it may still be starting.
-    liveness: BTreeMap<NodeId, bool>,
+    liveness: SortedMap<NodeId, bool>,
     pub(crate) sampler: Sampler,
     day: Day,
     pub(crate) gathering: Gathering,
@@ -70,9 +71,9 @@ impl Monitoring {
         let own = History::starting_at(platform.wall_ms() << 10);
         Monitoring {
             own,
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             polled_ns: 0,
-            liveness: BTreeMap::new(),
+            liveness: SortedMap::new(),
             sampler: Sampler::new(platform),
             day: Day::new(),
             gathering: Gathering::default(),

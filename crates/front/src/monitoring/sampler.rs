@@ -1,7 +1,8 @@
 //! Turns a node's counters into one sample a second.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
+use keypact_node::internal::sorted::SortedMap;
 use keypact_node::{Node, ReplicaReport};
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
@@ -151,19 +152,19 @@ pub(crate) struct Reading {
     cpu_ns: u64,
     errors: u64,
     data_latency_us: Log2,
-    commands: BTreeMap<String, Calls>,
+    commands: SortedMap<String, Calls>,
     /// By group, since replicas come and go.
-    groups: BTreeMap<u64, KeyCounts>,
-    requests: BTreeMap<String, u64>,
+    groups: SortedMap<u64, KeyCounts>,
+    requests: SortedMap<String, u64>,
 }
 
 impl Reading {
     /// Reads the counters. `requests` comes from [`requests`]. O(groups + commands).
-    pub(crate) fn of(sources: &Sources<'_>, requests: BTreeMap<String, u64>) -> Reading {
+    pub(crate) fn of(sources: &Sources<'_>, requests: SortedMap<String, u64>) -> Reading {
         let readings = Readings::new(sources, None);
         let usage = *readings.usage;
         let statistics = &readings.clients.statistics;
-        let mut commands = BTreeMap::new();
+        let mut commands = SortedMap::new();
         for (spec, counts) in statistics.commands().filter(|(_, counts)| counts.latency_us.count() > 0) {
             let calls = Calls { failed: counts.failed, latency_us: counts.latency_us.clone() };
             commands.insert(spec.name.to_owned(), calls);
@@ -188,7 +189,7 @@ impl Reading {
 
     fn details_since(&self, before: &Reading) -> Details {
         let mut groups = self.groups.since(&before.groups);
-        let mut keyspaces = BTreeMap::<String, KeyCounts>::new();
+        let mut keyspaces = SortedMap::<String, KeyCounts>::new();
         for replica in &self.replicas {
             let mut counts = groups.remove(&replica.group).unwrap_or_default();
             // Each gossip replica counts only the keys that it chose to evict.
@@ -210,12 +211,12 @@ impl Reading {
     }
 }
 
-fn answered(commands: &BTreeMap<String, Calls>) -> u64 {
+fn answered(commands: &SortedMap<String, Calls>) -> u64 {
     commands.values().map(|calls| calls.latency_us.count()).sum()
 }
 
 /// The profile's counts, under the names of [`Details::requests`].
-pub(crate) fn requests(host: &mut Host) -> BTreeMap<String, u64> {
+pub(crate) fn requests(host: &mut Host) -> SortedMap<String, u64> {
     let named = |(name, is_keyspace, count): (Vec<u8>, bool, u64)| {
         (json::name(&name) + if is_keyspace { "" } else { ":*" }, count)
     };
@@ -227,7 +228,7 @@ pub(crate) struct Sampler {
     /// The last seconds, oldest first.
     recent: VecDeque<Details>,
     /// Since the process started.
-    keyspaces: BTreeMap<String, KeyCounts>,
+    keyspaces: SortedMap<String, KeyCounts>,
 }
 
 impl Sampler {
@@ -235,7 +236,7 @@ impl Sampler {
         let cpu_ns =
             platform.usage().map_or(0, |usage| ((usage.user_seconds + usage.system_seconds) * 1e9) as u64);
         let previous = Reading { ns: platform.now_ns(), cpu_ns, ..Reading::default() };
-        Sampler { previous, recent: VecDeque::new(), keyspaces: BTreeMap::new() }
+        Sampler { previous, recent: VecDeque::new(), keyspaces: SortedMap::new() }
     }
 
     /// The sample of the interval since the previous one, and what it was made of.
@@ -266,7 +267,7 @@ impl Sampler {
     }
 
     /// The profile halves its counts from time to time, so it is read again after each of its ticks.
-    pub(crate) fn rebase(&mut self, requests: BTreeMap<String, u64>) {
+    pub(crate) fn rebase(&mut self, requests: SortedMap<String, u64>) {
         self.previous.requests = requests;
     }
 

@@ -2,13 +2,13 @@
 
 pub(crate) mod dry_run;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keypact_data::Command;
 use keypact_data::internal::usage::PREFIX_BYTES_MAX;
 use keypact_node::SessionId;
 use keypact_node::internal::Feature;
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use serde::{Deserialize, Serialize};
@@ -66,15 +66,15 @@ pub enum Asker {
 struct Pending {
     asker: Asker,
     query: Query,
-    answers: BTreeMap<NodeId, Box<Answer>>,
-    awaited: BTreeSet<NodeId>,
+    answers: SortedMap<NodeId, Box<Answer>>,
+    awaited: SortedSet<NodeId>,
     deadline_ns: u64,
 }
 
 #[derive(Default)]
 pub struct Gathering {
     /// At most one for each connection.
-    pending: BTreeMap<u64, Pending>,
+    pending: SortedMap<u64, Pending>,
 }
 
 impl Gathering {
@@ -121,7 +121,7 @@ pub fn start(host: &mut Host, gathering: &mut Gathering, asker: Asker, query: Qu
     if matches!(asker, Asker::Console(_)) && gathering.pending.len() >= CONSOLE_QUERIES_MAX {
         return;
     }
-    let awaited: BTreeSet<NodeId> =
+    let awaited: SortedSet<NodeId> =
         host.node.members().live_peers().filter(|_| host.node.supports(Feature::Profiles)).collect();
     // Random, so that an answer to an earlier process matches nothing.
     let id = host.platform.random_number();
@@ -195,7 +195,7 @@ fn finish(host: &Host, Pending { query, answers, .. }: &Pending) -> Value {
     let roster = host.node.roster().nodes().iter().map(|member| member.node_id());
     let roster =
         roster.filter(|id| !host.node.members().is_gateway(*id) || host.node.members().is_alive(*id));
-    let ids: BTreeSet<NodeId> = roster.chain([host.node.id()]).collect();
+    let ids: SortedSet<NodeId> = roster.chain([host.node.id()]).collect();
     let member = |id: NodeId| Member {
         id: id.0,
         zone: host.node.members().zone_of(id),

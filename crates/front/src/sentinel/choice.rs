@@ -1,7 +1,6 @@
 //! Which node Sentinel clients are sent to.
 
-use std::collections::BTreeSet;
-
+use keypact_node::internal::sorted::SortedSet;
 use keypact_protocol::NodeId;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,7 +14,7 @@ pub(super) enum Choice {
 
 pub(super) struct Situation<'a> {
     /// The members that are alive, accept clients and are near enough to be named.
-    pub(super) usable: &'a BTreeSet<NodeId>,
+    pub(super) usable: &'a SortedSet<NodeId>,
     /// When a member's process started, if it has announced that.
     pub(super) started_ms: &'a dyn Fn(NodeId) -> Option<u64>,
     /// The leader of `default`, if it accepts clients. It may be in another region.

@@ -10,9 +10,8 @@ pub(crate) mod commands;
 pub(crate) mod port;
 mod roles;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use keypact_node::internal::{Core, Feature};
 use keypact_node::{Member, Node};
 use keypact_protocol::NodeId;
@@ -66,16 +65,16 @@ pub struct Sentinel {
     /// What clients are given as the duration of a failover.
     failover_timeout_ms: u64,
     own: Announcement,
-    peers: BTreeMap<NodeId, Announcement>,
+    peers: SortedMap<NodeId, Announcement>,
     /// The node that was last named, with the address that clients were given. It may have failed or left since.
     primary: Option<Member>,
     /// Whether that is this node, or another core of its service.
     is_own_primary: bool,
     choice: Choice,
     /// The members that accept clients.
-    usable: BTreeSet<NodeId>,
+    usable: SortedSet<NodeId>,
     /// Since when each of the other members has not.
-    down_since_ns: BTreeMap<NodeId, u64>,
+    down_since_ns: SortedMap<NodeId, u64>,
     /// Since when no usable leader is known.
     leaderless_since_ns: Option<u64>,
     /// Rises with each change of the primary, and is at least the leader's term.
@@ -97,12 +96,12 @@ impl Sentinel {
                 started_ms: Some(wall_ms),
                 ..Announcement::default()
             },
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             primary: None,
             is_own_primary: false,
             choice: Choice::Undecided,
-            usable: BTreeSet::new(),
-            down_since_ns: BTreeMap::new(),
+            usable: SortedSet::new(),
+            down_since_ns: SortedMap::new(),
             leaderless_since_ns: None,
             epoch: 0,
             next_review_ns: 0,
@@ -214,7 +213,7 @@ impl Sentinel {
         }
     }
 
-    fn usable_members(&mut self, node: &Node, is_stopping: bool) -> BTreeSet<NodeId> {
+    fn usable_members(&mut self, node: &Node, is_stopping: bool) -> SortedSet<NodeId> {
         let peers = &mut self.peers;
         let is_behind_nat = self.own.client_address.is_some();
         peers.retain(|id, _| node.roster().node(*id).is_some());
@@ -264,7 +263,7 @@ impl Sentinel {
         // A leader that stops answers its clients before it transfers leadership, which can take seconds.
         let is_draining = newest.is_some_and(|(_, leader)| node.members().is_alive(leader));
         let is_cut_off = self.usable_voters(node) < quorum(node);
-        let mut candidates: BTreeSet<NodeId> =
+        let mut candidates: SortedSet<NodeId> =
             self.usable.iter().copied().filter(|id| is_nearby(node, *id)).collect();
         if candidates.is_empty() {
             // This node is the last of its region, and is stopping.

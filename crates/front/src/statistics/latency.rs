@@ -1,9 +1,10 @@
 //! `LATENCY`: spikes above `latency-monitor-threshold`, and histograms per command.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use keypact_data::Command;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_resp::{ErrorReply, Value};
 
 use super::Statistics;
@@ -26,12 +27,12 @@ pub(crate) struct Spikes {
     platform: Rc<dyn Platform>,
     /// 0 turns the monitor off.
     pub(crate) threshold_ms: u64,
-    events: BTreeMap<&'static str, Series>,
+    events: SortedMap<&'static str, Series>,
 }
 
 impl Spikes {
     pub(super) fn new(platform: Rc<dyn Platform>) -> Spikes {
-        Spikes { platform, threshold_ms: 0, events: BTreeMap::new() }
+        Spikes { platform, threshold_ms: 0, events: SortedMap::new() }
     }
 
     #[inline]

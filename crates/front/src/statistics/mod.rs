@@ -4,10 +4,10 @@ pub mod command_log;
 pub mod histogram;
 pub(crate) mod latency;
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use keypact_data::table::{self, CommandId, Spec};
+use keypact_node::internal::sorted::SortedMap;
 use keypact_resp::Value;
 
 use self::command_log::CommandLogs;
@@ -41,7 +41,7 @@ pub struct Counters {
     pub(crate) evicted_clients: u64,
     pub(super) commands: u64,
     pub(super) error_replies: u64,
-    pub(super) errors: BTreeMap<String, u64>,
+    pub(super) errors: SortedMap<String, u64>,
     pub(super) batch_inputs: Log2,
     pub(super) batch_us: Log2,
     pub(super) peak_memory_bytes: u64,

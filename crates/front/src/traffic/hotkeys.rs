@@ -1,11 +1,11 @@
 //! Redis's `HOTKEYS`: on request, ranks the keys of this node's clients by the time and the bytes that their commands take.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use keypact_data::internal::usage::Slot;
 use keypact_data::{Command, Family, once};
+use keypact_node::internal::sorted::SortedSet;
 use keypact_resp::{ErrorReply, Value};
 
 use super::recorder::SAMPLED_ARGUMENTS_MAX;
@@ -24,7 +24,7 @@ struct Settings {
     duration_s: Option<u64>,
     sample_ratio: u64,
     /// Empty for all.
-    slots: BTreeSet<u16>,
+    slots: SortedSet<u16>,
 }
 
 /// The clocks at the start or the end of a session.
@@ -201,7 +201,7 @@ impl Session {
 }
 
 /// Each run of slots as its first and last, or as its only one.
-fn slot_ranges(slots: &BTreeSet<u16>) -> Value {
+fn slot_ranges(slots: &SortedSet<u16>) -> Value {
     let slots: Vec<u64> =
         if slots.is_empty() { (0..SLOTS).collect() } else { slots.iter().map(|it| u64::from(*it)).collect() };
     let range = |run: &[u64]| match run {
@@ -236,8 +236,14 @@ impl Settings {
         if !by_cpu && !by_net {
             return Err(ErrorReply::err("METRICS no valid metrics passed. Supported: CPU|NET"));
         }
-        let mut settings =
-            Settings { by_cpu, by_net, count: 10, duration_s: None, sample_ratio: 1, slots: BTreeSet::new() };
+        let mut settings = Settings {
+            by_cpu,
+            by_net,
+            count: 10,
+            duration_s: None,
+            sample_ratio: 1,
+            slots: SortedSet::new(),
+        };
         while let Some(option) = words.next() {
             let value = Some(words.next().ok_or(SYNTAX)?);
             if is(option, "COUNT") {

@@ -1,11 +1,11 @@
 //! Adds the nodes' answers up to the replies of `KEYSPACE PROFILE`, without the names that the caller may not see.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keypact_data::internal::usage::Options;
 use keypact_data::table::{self, CommandId, Spec, TABLE};
+use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
@@ -80,16 +80,16 @@ fn known(commands: &[CommandCount]) -> impl Iterator<Item = (&'static Spec, &Com
 
 /// The sums by name, largest first.
 fn counts(counts: impl Iterator<Item = (&'static str, u64)>) -> Value {
-    let mut sums = BTreeMap::<&str, u64>::new();
+    let mut sums = SortedMap::<&str, u64>::new();
     counts.for_each(|(name, count)| *sums.entry(name).or_default() += count);
     let mut sums: Vec<_> = sums.into_iter().collect();
-    sums.sort_by_key(|(_, count)| Reverse(*count));
+    sums.compact_sort_by_key(|(_, count)| Reverse(*count));
     map(sums.into_iter().map(|(name, count)| (name, integer(count))))
 }
 
 fn command_fields(Summary { usage, possible, .. }: &Summary) -> Fields {
     let all = || known(&usage.commands).chain(known(&usage.script_commands));
-    let mut options = BTreeMap::<&str, u32>::new();
+    let mut options = SortedMap::<&str, u32>::new();
     for (spec, command) in all().filter(|(_, command)| command.options & !SPAN_BITS != 0) {
         *options.entry(spec.name).or_default() |= command.options;
     }
@@ -116,7 +116,7 @@ fn span_fields(usage: &Usage, members: &[Member<'_>]) -> Fields {
         let spanning = known(commands).filter(|(_, command)| spanned(command.options).next().is_some());
         let rows = spanning
             .map(|(spec, command)| (spec.name, names(spanned(command.options).map(|(name, _)| name))));
-        if is_known { map(rows.collect::<BTreeMap<_, _>>()) } else { Value::Null }
+        if is_known { map(rows.collect::<SortedMap<_, _>>()) } else { Value::Null }
     };
     vec![("spans", by_command(&usage.commands)), ("script_spans", by_command(&usage.script_commands))]
 }
@@ -214,14 +214,14 @@ pub(crate) fn profile(name: &[u8], is_keyspace: bool, members: &[Member<'_>], vi
 
 pub(crate) fn list(members: &[Member<'_>], viewer: &Viewer) -> Value {
     let rows = |is_wanted: &dyn Fn(&Row) -> bool, count: usize| {
-        let mut sums = BTreeMap::<&[u8], (u64, u64, f64)>::new();
+        let mut sums = SortedMap::<&[u8], (u64, u64, f64)>::new();
         for row in answers(members).flat_map(|answer| &answer.rows).filter(|row| is_wanted(row)) {
             let sum = sums.entry(&row.name).or_default();
             let requests = row.reads + row.writes;
             *sum = (sum.0 + requests, sum.1 + row.reads, sum.2 + rate(requests, row.window_ms));
         }
         let mut sums: Vec<_> = sums.into_iter().collect();
-        sums.sort_by_key(|(_, (requests, ..))| Reverse(*requests));
+        sums.compact_sort_by_key(|(_, (requests, ..))| Reverse(*requests));
         let row = |(name, (requests, reads, per_second)): (&[u8], _)| {
             map([
                 ("name", Value::bulk(name.to_vec())),

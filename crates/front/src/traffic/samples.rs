@@ -1,9 +1,9 @@
 //! The sampled part of a profile: which requests to look at, the most frequent names, and the sizes of values.
 
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hasher};
 
 use foldhash::fast::FixedState;
+use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use serde::{Deserialize, Serialize};
 
 /// Longer keys are tracked, and shown, by this many of their first bytes.
@@ -145,10 +145,10 @@ pub(super) fn heaviest<'a>(
     names: impl Iterator<Item = (&'a [u8], u64)>,
     count: usize,
 ) -> Vec<(Vec<u8>, u64)> {
-    let mut sums = BTreeMap::<&[u8], u64>::new();
+    let mut sums = SortedMap::<&[u8], u64>::new();
     names.for_each(|(name, weight)| *sums.entry(name).or_default() += weight);
     let mut sums: Vec<_> = sums.into_iter().collect();
-    sums.sort_by_key(|(_, weight)| std::cmp::Reverse(*weight));
+    sums.compact_sort_by_key(|(_, weight)| std::cmp::Reverse(*weight));
     sums.into_iter().take(count).map(|(name, weight)| (name.to_vec(), weight)).collect()
 }
 
@@ -157,7 +157,7 @@ pub(super) fn heaviest<'a>(
 pub(super) struct Sizes {
     pub(super) samples: u64,
     /// By their lower bounds: the weight, and the largest size seen.
-    buckets: BTreeMap<u64, (u64, u64)>,
+    buckets: SortedMap<u64, (u64, u64)>,
 }
 
 impl Sizes {

@@ -4,13 +4,13 @@ pub(crate) mod databases;
 pub mod permissions;
 pub mod reasons;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_data::acl::{DEFAULT_USER, DatabaseSet, PasswordHash, User};
 use keypact_node::Node;
+use keypact_node::internal::sorted::SortedMap;
 use sha2::{Digest, Sha256};
 
 use crate::text::hex;
@@ -63,7 +63,7 @@ impl Account {
 #[derive(Clone)]
 pub struct Users {
     /// Always contains the default user.
-    accounts: BTreeMap<Bytes, Arc<Account>>,
+    accounts: SortedMap<Bytes, Arc<Account>>,
     /// See [`Identity::operator_password`].
     operator: Option<Arc<Account>>,
     /// The password in the node's settings.
@@ -85,14 +85,15 @@ impl Users {
             .map(|password| password.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}'))
             .filter(|trimmed| !trimmed.is_empty())
             .map(|trimmed| hash(trimmed.as_bytes()));
-        let mut users = Users { accounts: BTreeMap::new(), operator, configured, trimmed, are_stored: false };
+        let mut users =
+            Users { accounts: SortedMap::new(), operator, configured, trimmed, are_stored: false };
         users.insert(DEFAULT_USER, User::initial_default());
         users
     }
 
     /// The snapshot of the node's current catalog. O(users).
     pub(super) fn reloaded(&self, node: &Node) -> Users {
-        let mut users = Users { accounts: BTreeMap::new(), are_stored: false, ..self.clone() };
+        let mut users = Users { accounts: SortedMap::new(), are_stored: false, ..self.clone() };
         users.insert(DEFAULT_USER, User::initial_default());
         for (name, user) in node.users() {
             users.insert(name, user);

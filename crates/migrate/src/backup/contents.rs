@@ -3,11 +3,10 @@
 //! Keys that no change touches stream through. The others are rebuilt in memory, because a change may extend a deadline that has
 //! passed by now. If they outgrow the limit, a pass gives up half of its keys by their hashes, and leaves them to the next.
 
-use std::collections::BTreeMap;
-
 use bytes::BytesMut;
 use keypact_backup::{Keyspace, Reader};
 use keypact_data::backup::{Replay, put_database, put_row};
+use keypact_node::internal::sorted::SortedMap;
 use keypact_resp::ErrorReply;
 
 use super::entries::{self, Entry};
@@ -35,7 +34,7 @@ pub struct Contents<'a> {
 /// The keys that were sent.
 #[derive(Default)]
 pub struct Tally {
-    pub keys: BTreeMap<String, u64>,
+    pub keys: SortedMap<String, u64>,
     pub bytes: u64,
     /// Left out, because they now belong to another keyspace.
     pub foreign_keys: u64,
@@ -72,7 +71,7 @@ impl<'a> Contents<'a> {
                 survey,
                 first,
                 last: u64::MAX,
-                keyspaces: BTreeMap::new(),
+                keyspaces: SortedMap::new(),
                 limit_bytes,
                 added_bytes: 0,
             };
@@ -191,7 +190,7 @@ struct Pass<'a> {
     survey: &'a Survey,
     first: u64,
     last: u64,
-    keyspaces: BTreeMap<String, Replay>,
+    keyspaces: SortedMap<String, Replay>,
     limit_bytes: u64,
     /// Since the memory was last measured.
     added_bytes: u64,

@@ -1,8 +1,7 @@
 //! Which keyspace owns a key, in a backup or in a cluster.
 
-use std::collections::BTreeMap;
-
 use keypact_backup::Keyspace;
+use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use keypact_node::{Policy, Replication};
 
 use super::keyspaces::DEFAULT;
@@ -18,7 +17,7 @@ pub(super) fn uses_gossip(keyspace: &Keyspace) -> bool {
 pub fn names_without_feed(keyspaces: &[Keyspace]) -> Vec<String> {
     let mut names: Vec<String> =
         keyspaces.iter().filter(|each| !has_feed(each)).map(|each| each.name.clone()).collect();
-    names.sort();
+    names.compact_sort();
     names
 }
 
@@ -27,9 +26,9 @@ pub fn find<'a>(keyspaces: &'a [Keyspace], name: &str) -> Option<&'a Keyspace> {
 }
 
 pub struct Layout {
-    databases: BTreeMap<String, u8>,
+    databases: SortedMap<String, u8>,
     /// The keyspaces that own a whole database, or with `default` the rest of one.
-    owners: BTreeMap<u8, String>,
+    owners: SortedMap<u8, String>,
 }
 
 impl Layout {

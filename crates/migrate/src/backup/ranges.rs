@@ -2,6 +2,7 @@
 
 use keypact_backup::internal::Series;
 use keypact_backup::{Error, Location, Manifest, Reader};
+use keypact_node::internal::sorted::CompactSort;
 
 use super::time;
 use crate::failure::Failure;
@@ -75,7 +76,7 @@ pub fn open(source: Location) -> Result<Vec<Result<Reader, Error>>, Error> {
 
 /// Joins the ranges that overlap.
 pub fn merge(mut ranges: Vec<Range>) -> Vec<Range> {
-    ranges.sort_by_key(|range| range.from_ms);
+    ranges.compact_sort_by_key(|range| range.from_ms);
     ranges.dedup_by(|later, earlier| {
         let overlaps = later.from_ms <= earlier.to_ms + 1;
         if overlaps {

@@ -1,10 +1,11 @@
 //! The first pass over a backup's changes: checks their files, and finds what they touch up to a moment.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
 use keypact_backup::Keyspace;
 use keypact_backup::internal::Keys;
+use keypact_node::internal::sorted::SortedMap;
 
 use super::copies::PeriodicCopy;
 use super::entries::{self, Entry};
@@ -27,7 +28,7 @@ pub struct Survey {
     pub files: u64,
     pub changes: u64,
     /// How often each keyspace was flushed. Only what follows its last flush counts.
-    pub flushes: BTreeMap<String, u64>,
+    pub flushes: SortedMap<String, u64>,
     /// As they were at the moment.
     pub keyspaces: Vec<Keyspace>,
     /// The catalog rows at the moment, unless they are those of the full backup.
@@ -90,7 +91,7 @@ impl Survey {
             only: only.map(str::to_owned),
             files: 0,
             changes: 0,
-            flushes: BTreeMap::new(),
+            flushes: SortedMap::new(),
             keyspaces: base.clone(),
             rows: None,
             copy: None,

@@ -2,10 +2,11 @@
 
 pub(super) mod digest;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use keypact_resp::Value;
 use serde::Serialize;
 
@@ -129,8 +130,8 @@ fn is_standby(link: &mut Link, only: Option<u64>) -> bool {
 
 impl Comparer {
     /// The keys of each shard, by its index.
-    fn by_shard<'k>(&self, keys: &'k [Vec<u8>]) -> BTreeMap<usize, Vec<&'k [u8]>> {
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
+    fn by_shard<'k>(&self, keys: &'k [Vec<u8>]) -> SortedMap<usize, Vec<&'k [u8]>> {
+        let mut groups = SortedMap::<_, Vec<_>>::new();
         for key in keys {
             let index = self.topology.shards.iter().position(|shard| shard.has_key(key));
             groups.entry(index.unwrap_or(0)).or_default().push(&key[..]);
@@ -215,7 +216,7 @@ impl Comparer {
             thread::sleep(RECHECK_PAUSE);
             rounds += 1;
             let is_last = rounds >= MIN_ROUNDS && started.elapsed() >= RECHECK_TIME;
-            let mut by_database = BTreeMap::<u64, Vec<Vec<u8>>>::new();
+            let mut by_database = SortedMap::<u64, Vec<Vec<u8>>>::new();
             self.suspects
                 .keys()
                 .for_each(|(database, key)| by_database.entry(*database).or_default().push(key.clone()));
@@ -247,7 +248,7 @@ impl Comparer {
     }
 
     fn check_libraries(&mut self) -> io::Result<()> {
-        let (mut sources, targets) = (BTreeMap::new(), libraries::list(&mut self.target)?);
+        let (mut sources, targets) = (SortedMap::new(), libraries::list(&mut self.target)?);
         for link in &mut self.sources {
             match libraries::list(link)?.and_then(|found| targets.clone().map(|_| found)) {
                 Ok(found) => sources.extend(found),
@@ -258,7 +259,7 @@ impl Comparer {
             }
         }
         let targets = targets.unwrap_or_default();
-        for name in sources.keys().chain(targets.keys()).collect::<BTreeSet<_>>() {
+        for name in sources.keys().chain(targets.keys()).collect::<SortedSet<_>>() {
             self.result.libraries += 1;
             let reason = match (sources.get(name), targets.get(name)) {
                 (None, _) => "only in Keypact",

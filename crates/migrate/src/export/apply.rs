@@ -1,9 +1,9 @@
 //! Turns the source's changes into commands of the target.
 
-use std::collections::BTreeSet;
 use std::io;
 
 use keypact_client::feed::{Cause, Change};
+use keypact_node::internal::sorted::SortedSet;
 use keypact_resp::{Arguments, Value};
 
 use super::Stop;
@@ -76,7 +76,7 @@ fn lacks_each<const N: usize>(target: &mut Link, names: [&str; N]) -> io::Result
 pub(super) fn warn_of(state: &State) {
     let used = OPTIONAL.iter().filter(|(name, _)| state.missing_operations.contains(*name));
     let skipped = state.skipped.causes().into_iter().map(Unsupported::reason);
-    for warning in used.map(|(_, warning)| *warning).chain(skipped).collect::<BTreeSet<_>>() {
+    for warning in used.map(|(_, warning)| *warning).chain(skipped).collect::<SortedSet<_>>() {
         note(format!("warning: {warning}"));
     }
 }
@@ -191,8 +191,8 @@ impl Standby {
     /// `flushes` are consecutive in one transaction.
     fn add_flushes(&mut self, flushes: &[Change]) -> Result<(), Stop> {
         let keyspaces = self.state.keyspaces.clone();
-        let names: BTreeSet<&[u8]> = flushes.iter().map(|flush| &flush.keyspace[..]).collect();
-        for database in flushes.iter().map(|flush| self.database_of(flush)).collect::<BTreeSet<_>>() {
+        let names: SortedSet<&[u8]> = flushes.iter().map(|flush| &flush.keyspace[..]).collect();
+        for database in flushes.iter().map(|flush| self.database_of(flush)).collect::<SortedSet<_>>() {
             let present =
                 keyspaces.iter().filter(|(_, entry)| entry.database == database).map(|(name, _)| name);
             let (flushed, kept): (Vec<&str>, Vec<&str>) =
@@ -224,7 +224,7 @@ impl Standby {
     /// Adds the deletion of the keys that the target has, or that the batch gives it. All wanted keys begin with `prefix`.
     fn delete(&mut self, database: u64, prefix: &str, is_wanted: impl Fn(&[u8]) -> bool) -> Result<(), Stop> {
         let pending = self.batch.keys.iter().filter(|(other, key)| *other == database && is_wanted(key));
-        for key in pending.map(|(_, key)| key.clone()).collect::<BTreeSet<_>>() {
+        for key in pending.map(|(_, key)| key.clone()).collect::<SortedSet<_>>() {
             self.push(database, &[b"UNLINK", &key])?;
         }
         self.for_each_page(Some(database), prefix, |standby, link, _, mut keys| {

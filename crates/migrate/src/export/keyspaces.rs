@@ -1,8 +1,7 @@
 //! The source's keyspaces as the target reflects them, and the keys that each owns.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_node::internal::NodeBug;
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use crate::feeds::Keyspace;
@@ -18,7 +17,7 @@ pub(super) struct Entry {
 
 /// By name. A keyspace that is created later joins with its first change, since an earlier flush of `default` covers its prefix.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Keyspaces(BTreeMap<String, Entry>);
+pub(super) struct Keyspaces(SortedMap<String, Entry>);
 
 impl Keyspaces {
     pub(super) fn new(all: Vec<Keyspace>, only_database: Option<u64>) -> Keyspaces {
@@ -82,7 +81,7 @@ impl Keyspaces {
     }
 
     /// Databases and glob patterns that cover the keyspaces without a feed. Names have no special characters of patterns.
-    pub(super) fn patterns_without_feed(&self) -> BTreeSet<(u64, String)> {
+    pub(super) fn patterns_without_feed(&self) -> SortedSet<(u64, String)> {
         let without_feed = self.iter().filter(|(_, entry)| !entry.has_feed);
         without_feed.map(|(name, entry)| (entry.database, self.prefix(name, entry.database) + "*")).collect()
     }

@@ -2,10 +2,10 @@
 //!
 //! It has its own threads and connection, so that the status goes on while the export waits for either side.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use keypact_node::internal::sorted::SortedSet;
 use serde::Serialize;
 
 use super::Options;
@@ -48,7 +48,7 @@ struct Status {
     /// Whether the target has all keys, apart from its lag and the types that may be left out.
     complete: bool,
     /// What the target lacks because it cannot hold it.
-    skipped: BTreeSet<Unsupported>,
+    skipped: SortedSet<Unsupported>,
 }
 
 impl Status {
@@ -98,7 +98,7 @@ struct Board {
     /// Whether the target lacks nothing that it should have at its position.
     is_whole: bool,
     /// The keyspaces for which the reader of a copy may be stored.
-    copy_selections: BTreeSet<String>,
+    copy_selections: SortedSet<String>,
     /// Those that the target has.
     keyspaces: Keyspaces,
     /// When the lag was last asked for.
@@ -232,7 +232,7 @@ impl Monitor {
         }
     }
 
-    pub(super) fn record_skipped(&self, skipped: BTreeSet<Unsupported>, is_whole: bool) {
+    pub(super) fn record_skipped(&self, skipped: SortedSet<Unsupported>, is_whole: bool) {
         let mut board = lock(&self.board);
         board.status.skipped = skipped;
         board.is_whole = is_whole;
@@ -321,7 +321,7 @@ impl Reader {
             (std::mem::take(&mut lock(board).copy_selections), copy_reader_name(&self.name));
         selections
             .retain(|selection| matches!(self.source.forget(selection, &name), Err(Error::Unavailable(_))));
-        lock(board).copy_selections.append(&mut selections);
+        lock(board).copy_selections.extend(selections);
     }
 
     /// The lag is unknown while the source has a keyspace that the target does not follow.

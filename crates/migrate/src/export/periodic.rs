@@ -3,11 +3,11 @@
 //! The target may keep such keys outside transactions, so these writes do not go with the state. The copy watches that instead, and
 //! ends once the target is promoted or taken over. Deadlines stay as they are, since no change will delete the keys.
 
-use std::collections::BTreeSet;
 use std::io::{self, BufReader};
 use std::time::Duration;
 
 use keypact_data::rdb::decode::Record;
+use keypact_node::internal::sorted::SortedSet;
 
 use super::keyspaces::Keyspaces;
 use super::snapshot::Snapshot;
@@ -32,7 +32,7 @@ const STATE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Copied {
     /// The source's Unix time at its beginning.
     pub(super) began_ms: Option<u64>,
-    pub(super) skipped: BTreeSet<Unsupported>,
+    pub(super) skipped: SortedSet<Unsupported>,
 }
 
 pub(super) struct PeriodicCopy {

@@ -2,13 +2,13 @@
 
 mod copy;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use keypact_client::feed::{Batch, Change};
 use keypact_client::internal::CatchUp;
 use keypact_node::internal::NodeBug;
+use keypact_node::internal::sorted::SortedMap;
 
 use super::apply::Missing;
 use super::indexes::Indexes;
@@ -44,7 +44,7 @@ pub(super) struct Run<'a> {
     missing: Missing,
     needs_copy: bool,
     /// Those that the target is known to have.
-    libraries: Option<BTreeMap<String, Vec<u8>>>,
+    libraries: Option<SortedMap<String, Vec<u8>>>,
     has_warned_of_libraries: bool,
     indexes: Indexes,
     offer: StandingOffer,

@@ -1,8 +1,7 @@
 //! The keys that a standby lacks, because the target cannot hold their values.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_node::internal::NodeBug;
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use crate::unsupported::Unsupported;
@@ -14,11 +13,11 @@ const LISTED_BYTES_MAX: usize = 2 << 10;
 #[serde(default)]
 pub(super) struct Skipped {
     /// By database and escaped name. A key leaves the list when the source deletes or replaces it.
-    listed: BTreeMap<u64, BTreeMap<String, Unsupported>>,
+    listed: SortedMap<u64, SortedMap<String, Unsupported>>,
     /// What did not fit the list. Only a copy of all keys can tell that those are gone.
-    pub(super) unlisted: BTreeSet<Unsupported>,
+    pub(super) unlisted: SortedSet<Unsupported>,
     /// What the latest copy of the keyspaces without a feed has skipped.
-    pub(super) without_feed: BTreeSet<Unsupported>,
+    pub(super) without_feed: SortedSet<Unsupported>,
     /// The target's size limit when a key last exceeded it.
     pub(super) limit_bytes: usize,
 }
@@ -58,10 +57,10 @@ impl Skipped {
 
     /// The causes in the keyspaces with a feed.
     pub(super) fn with_feed(&self) -> impl Iterator<Item = Unsupported> {
-        self.listed.values().flat_map(BTreeMap::values).chain(&self.unlisted).copied()
+        self.listed.values().flat_map(SortedMap::values).chain(&self.unlisted).copied()
     }
 
-    pub(super) fn causes(&self) -> BTreeSet<Unsupported> {
+    pub(super) fn causes(&self) -> SortedSet<Unsupported> {
         self.with_feed().chain(self.without_feed.iter().copied()).collect()
     }
 

@@ -1,10 +1,10 @@
 //! The target of an export: who may write to it, and the transactions that do.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use keypact_node::internal::sorted::SortedSet;
 use keypact_resp::{CommandParser, Value};
 
 use super::keyspaces::Keyspaces;
@@ -67,7 +67,7 @@ pub(super) struct Standby {
     /// Set by a flush, with which Redis drops its indexes.
     pub(super) may_lack_indexes: bool,
     /// The databases that the target is known to have.
-    databases: BTreeSet<u64>,
+    databases: SortedSet<u64>,
     /// The source's cluster id.
     source: String,
     pub(super) replace: bool,
@@ -115,7 +115,7 @@ impl Standby {
             named: Seen::default(),
             allowed_missing: Vec::new(),
             may_lack_indexes: false,
-            databases: BTreeSet::from([home]),
+            databases: SortedSet::from([home]),
             source: String::new(),
             replace: false,
             owner: None,

@@ -1,8 +1,8 @@
 //! What an export stores at its target.
 
-use std::collections::BTreeSet;
 use std::io;
 
+use keypact_node::internal::sorted::SortedSet;
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
@@ -50,12 +50,12 @@ pub(super) struct State {
     pub(super) copied_ms: Option<u64>,
     /// Empty unless the target's keys are from this source.
     pub(super) keyspaces: Keyspaces,
-    pub(super) libraries: BTreeSet<String>,
+    pub(super) libraries: SortedSet<String>,
     #[serde(skip_serializing_if = "Copied::is_empty")]
     pub(super) indexes: Copied,
     pub(super) postponed: Postponed,
     /// The operations that were left out or replaced, since the target lacks them.
-    pub(super) missing_operations: BTreeSet<String>,
+    pub(super) missing_operations: SortedSet<String>,
     pub(super) skipped: Skipped,
     /// The types that the last export was allowed to leave out.
     pub(super) allowed_missing: Vec<Unsupported>,

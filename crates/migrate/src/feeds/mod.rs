@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use keypact_client::feed::{Batch, FeedError};
 use keypact_client::internal::CatchUp;
+use keypact_node::internal::sorted::CompactSort;
 use keypact_resp::{ErrorReply, Value};
 
 pub use self::offer::{DEFAULT_SIZE, FeedOffer};
@@ -267,7 +268,7 @@ impl Source {
             feed_bytes: number(row, "size"),
         };
         let mut keyspaces: Vec<Keyspace> = items(&reply).iter().map(describe).collect();
-        keyspaces.sort_by(|a, b| a.name.cmp(&b.name));
+        keyspaces.compact_sort_by(|a, b| a.name.cmp(&b.name));
         Ok(keyspaces)
     }
 }

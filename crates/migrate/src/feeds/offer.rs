@@ -1,7 +1,8 @@
 //! The offer to turn on the feeds that a follower needs.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
+
+use keypact_node::internal::sorted::SortedMap;
 
 use super::{Error, Keyspace, Source};
 use crate::failure::Failure;
@@ -36,8 +37,8 @@ impl FeedOffer {
     ) -> Result<Option<StandingOffer>, Failure> {
         let mut standing = StandingOffer {
             size: self.size.clone(),
-            settled: BTreeMap::new(),
-            without_feed: BTreeMap::new(),
+            settled: SortedMap::new(),
+            without_feed: SortedMap::new(),
             made_at: Instant::now(),
         };
         if self.size.is_none() {
@@ -104,9 +105,9 @@ impl Obstacle {
 pub(crate) struct StandingOffer {
     size: Option<String>,
     /// The names and ids of those that have had a feed. If an operator turns it off, it stays off.
-    settled: BTreeMap<String, Option<i64>>,
+    settled: SortedMap<String, Option<i64>>,
     /// The result of the last offer.
-    without_feed: BTreeMap<String, Obstacle>,
+    without_feed: SortedMap<String, Obstacle>,
     made_at: Instant,
 }
 

@@ -3,10 +3,10 @@
 //! A command that is replayed on an evicted key creates the key anew, without its other elements or its count. The stream does not tell
 //! whether the source had the key. So a batch first asks whether each key that the target may evict exists, and a missing one is copied.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use keypact_data::Command;
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
@@ -17,14 +17,14 @@ use crate::server::Server;
 
 /// The databases and prefixes of the keys that the target may evict.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Evictable(BTreeSet<(u64, Vec<u8>)>);
+pub(super) struct Evictable(SortedSet<(u64, Vec<u8>)>);
 
 impl Evictable {
     pub(super) fn read(target: &mut Link, only: Option<u64>) -> io::Result<Evictable> {
         let list = target.call(&[b"KEYSPACE", b"LIST"])?;
         let database = |policy| integer(field(policy, "database")).unwrap_or(0) as u64;
         let chosen = items(&list).iter().filter(|policy| evicts(bytes(field(policy, "eviction"))));
-        let mut prefixes: BTreeSet<_> =
+        let mut prefixes: SortedSet<_> =
             chosen.map(|policy| (database(policy), bytes(field(policy, "prefix")).to_vec())).collect();
         // A keyspace that follows the nodes' policy is listed with `noeviction`. A database without keyspaces reports that policy.
         let unused = (0..DATABASES).rev().find(|at| items(&list).iter().all(|it| database(it) != *at));
@@ -57,7 +57,7 @@ impl Evictable {
         if self.is_empty() {
             return entries;
         }
-        let (mut used, mut probed) = (BTreeSet::new(), Vec::with_capacity(entries.len()));
+        let (mut used, mut probed) = (SortedSet::new(), Vec::with_capacity(entries.len()));
         for entry in entries {
             if let Some((database, command)) = entry.replayed() {
                 for (nth, (database, key, _)) in keys(database, command).enumerate() {
@@ -106,7 +106,7 @@ fn overwrites(command: &Command, nth: usize) -> bool {
 
 /// How many keys each process of the target has evicted, by its `run_id`.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Evictions(BTreeMap<String, u64>);
+pub(super) struct Evictions(SortedMap<String, u64>);
 
 impl Evictions {
     /// Leaves out the nodes that do not answer. Every replica counts its partition's evictions.

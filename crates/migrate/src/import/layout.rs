@@ -2,6 +2,7 @@
 
 use std::io;
 
+use keypact_node::internal::sorted::CompactSort;
 use keypact_partitioning::hash::tag;
 
 use super::state::state_key;
@@ -49,7 +50,7 @@ impl Layout {
             },
         };
         let mut keyspaces: Vec<Keyspace> = items(&list).iter().map(describe).collect();
-        keyspaces.sort_by_key(|keyspace| std::cmp::Reverse(keyspace.prefix.len()));
+        keyspaces.compact_sort_by_key(|keyspace| std::cmp::Reverse(keyspace.prefix.len()));
         let limit = target.call(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
         let max_string_bytes = number(bytes(item(&limit, 1)));
         let mut layout = Layout {

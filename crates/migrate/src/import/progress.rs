@@ -1,9 +1,10 @@
 //! How far each shard is behind its source, and the status made of that.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use keypact_node::internal::NodeBug;
+use keypact_node::internal::sorted::SortedSet;
 use serde::Serialize;
 
 use crate::host::Instant;
@@ -38,7 +39,7 @@ pub(super) struct Progress {
     pub(super) recopied_keys: u64,
     pub(super) full_copies: u64,
     /// The types of the keys that were left out since the last full copy began.
-    pub(super) skipped: BTreeSet<Unsupported>,
+    pub(super) skipped: SortedSet<Unsupported>,
     /// The skipped keys that this process has named after a write.
     pub(super) named: Seen,
 }
@@ -137,7 +138,7 @@ pub(super) struct Status {
     full_copies: u64,
     /// Whether Keypact has all keys, apart from the types that may be left out. That is known only at the end.
     pub(super) complete: bool,
-    pub(super) skipped: BTreeSet<Unsupported>,
+    pub(super) skipped: SortedSet<Unsupported>,
 }
 
 impl Status {

@@ -7,13 +7,14 @@ mod repair;
 mod streams;
 mod translate;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use keypact_data::{Command, CommandId};
+use keypact_node::internal::sorted::SortedSet;
 use keypact_resp::{Arguments, CommandParser, Value};
 
 use super::batch::{Batch, Encoded, Entry};
@@ -82,7 +83,7 @@ pub(super) struct Replay<'a> {
     /// Fresh copies of dirty keys, each waiting for the stream to reach its offset.
     copies: VecDeque<(u64, Vec<Dump>)>,
     /// The commands and argument counts that the target has executed without an error.
-    proven: BTreeSet<(CommandId, usize)>,
+    proven: SortedSet<(CommandId, usize)>,
     are_libraries_stale: bool,
     indexes: Indexes,
     copier: Copier<'a>,
@@ -123,7 +124,7 @@ impl<'a> Replay<'a> {
             batch: Batch::default(),
             dirty,
             copies: VecDeque::new(),
-            proven: BTreeSet::new(),
+            proven: SortedSet::new(),
             are_libraries_stale: true,
             indexes: Indexes::new(task),
             copier: Copier::new(task, layout.max_argument_bytes),

@@ -1,11 +1,11 @@
 //! Replaces a shard's keys at the target with an RDB file's.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader};
 use std::time::Duration;
 
 use keypact_data::rdb::Detail;
 use keypact_data::rdb::decode::{Record, SEARCH_INDEXES};
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 
 use super::deadlines::Postponed;
 use super::queue::{Chunk, Reader};
@@ -55,7 +55,7 @@ pub(super) fn load(task: &Task, file: &[Chunk], journal: &mut Journal, state: &m
     task.retry(|| {
         purge(task, None, journal, state)?;
         // A function may have moved to another library, which could not be loaded beside the old one.
-        libraries::mirror(&BTreeMap::new(), &mut task.target(), &mut state.libraries)?;
+        libraries::mirror(&SortedMap::new(), &mut task.target(), &mut state.libraries)?;
         let mut target =
             Target::open(task.options.target.clone(), true)?.accepting_evictions(!state.evictable.is_empty());
         // The end of the import decides whether the user has allowed that.
@@ -107,7 +107,7 @@ fn copy_file(task: &Task, file: &[Chunk], writer: &mut Writer) -> io::Result<(u6
     let meter = writer.meter();
     meter.expect(file.iter().map(|chunk| chunk.length() as u64).sum());
     let observed = Observed(Reader::new(file), |bytes| meter.advance(bytes));
-    let (mut input, mut warnings) = (BufReader::with_capacity(1 << 16, observed), BTreeSet::new());
+    let (mut input, mut warnings) = (BufReader::with_capacity(1 << 16, observed), SortedSet::new());
     let summary = rdb::read_records(&mut input, |file, record| match record {
         Record::Key(key) if !task.owns(key.database, &key.name) => file.skip_value(&key),
         Record::Key(key) => rdb::copy_key(file, &key, key.database, writer),

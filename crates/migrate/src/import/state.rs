@@ -1,9 +1,9 @@
 //! A shard's position, and what else an import stores at the target.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use keypact_node::internal::sorted::SortedSet;
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +51,7 @@ pub(super) struct State {
     pub(super) position: Option<Position>,
     /// The keys that may differ from the source's at that position.
     pub(super) dirty: Vec<Key>,
-    pub(super) libraries: BTreeSet<String>,
+    pub(super) libraries: SortedSet<String>,
     #[serde(skip_serializing_if = "Copied::is_empty")]
     pub(super) indexes: Copied,
     /// `None` until a snapshot or the stream has shown an index.
@@ -66,7 +66,7 @@ pub(super) struct State {
     /// How many keys are known to have been evicted since then. The nodes forget their counts when they restart.
     pub(super) evicted: u64,
     /// The types of the keys that were left out since then.
-    skipped: BTreeSet<Unsupported>,
+    skipped: SortedSet<Unsupported>,
     /// Whether some consumer group's `entries-read` must be copied at the end.
     pub(super) has_uncounted_reads: bool,
     /// The source's own `notify-keyspace-events`, if it was changed.

@@ -1,8 +1,7 @@
 //! What the search modules write to files and replication streams.
 
-use std::collections::BTreeSet;
-
 use keypact_data::rdb::decode::{SEARCH_INDEXES, SPELLING_DICTIONARIES};
+use keypact_node::internal::sorted::SortedSet;
 use keypact_resp::Arguments;
 
 use crate::output::note;
@@ -88,7 +87,7 @@ pub(crate) fn report_module_data(reason: &str, writer: &mut Writer) {
 /// What the search commands of an append-only file have created.
 #[derive(Default)]
 pub(crate) struct Omissions {
-    subjects: BTreeSet<String>,
+    subjects: SortedSet<String>,
     has_unknown_deletions: bool,
 }
 

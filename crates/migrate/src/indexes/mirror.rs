@@ -3,10 +3,10 @@
 //! Invariant: only a name in [`Copied`] is changed or dropped, and a follower stores a name there before it creates it. So a run may be
 //! killed at any time, and the target's own indexes stay. Dropping one of those could even delete keys, if it is temporary.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use keypact_node::internal::NodeBug;
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -48,7 +48,7 @@ impl Fingerprint {
 /// The names that a tool manages at the target. An alias has no fingerprint, and neither has an index that is being changed.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Rows", into = "Rows")]
-pub(crate) struct Copied(BTreeMap<Name, Option<Fingerprint>>);
+pub(crate) struct Copied(SortedMap<Name, Option<Fingerprint>>);
 
 /// The keys of a map in JSON must be strings.
 type Rows = Vec<(Name, Option<Fingerprint>)>;
@@ -102,12 +102,12 @@ impl Plan {
 pub(crate) struct Mirror {
     /// `None` for all.
     database: Option<u64>,
-    warnings: BTreeSet<String>,
+    warnings: SortedSet<String>,
 }
 
 impl Mirror {
     pub(crate) fn new(database: Option<u64>) -> Mirror {
-        Mirror { database, warnings: BTreeSet::new() }
+        Mirror { database, warnings: SortedSet::new() }
     }
 
     /// Prints each warning once.
@@ -359,7 +359,7 @@ fn list(
 
 /// A listing that covers these names.
 fn list_names<'a>(target: &mut Link, names: impl Iterator<Item = &'a Name>) -> io::Result<Listing> {
-    let (databases, names): (BTreeSet<_>, PossibleAliases) =
+    let (databases, names): (SortedSet<_>, PossibleAliases) =
         names.map(|name| (name.database, name.bytes.clone())).unzip();
     if names.is_empty() { Ok(Listing::default()) } else { list(target, databases, &names) }
 }

@@ -8,10 +8,11 @@ mod listing;
 pub(crate) mod logged;
 mod mirror;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use keypact_node::internal::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::mirror::{Copied, Mirror};
@@ -48,7 +49,7 @@ impl Definition {
     }
 }
 
-pub(crate) type Definitions = BTreeMap<Name, Definition>;
+pub(crate) type Definitions = SortedMap<Name, Definition>;
 
 /// Whether the reply to `INFO search` shows an index.
 pub(crate) fn exist(info: &[u8]) -> bool {

@@ -1,6 +1,6 @@
 //! Stores ACL users in the catalog. The driver enforces them, before it passes a command to the node.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
 use keypact_data::Command;
@@ -12,6 +12,7 @@ use crate::catalog::{Catalog, Feature, RecordChange, Table, Update};
 use crate::inquiry::Outstanding;
 use crate::services::{Notice, Services};
 use crate::session::{put, require_upgrade};
+use crate::sorted::SortedSet;
 use crate::{SessionId, Traffic};
 
 const USERS_MAX: usize = 4_096;
@@ -127,7 +128,7 @@ fn delete_users(catalog: &Catalog, command: &Command) -> Plan {
     if names().any(|name| name == DEFAULT_USER) {
         return Err(ErrorReply::err("The 'default' user cannot be removed"));
     }
-    let found: BTreeSet<&[u8]> = names().filter(|name| catalog.record(table, name).is_some()).collect();
+    let found: SortedSet<&[u8]> = names().filter(|name| catalog.record(table, name).is_some()).collect();
     // Also without a match: this node may not have heard of the user yet.
     let mut changes = vec![RecordChange::Expect { table, revision: catalog.table_revision(table) }];
     changes

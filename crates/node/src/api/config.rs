@@ -6,6 +6,7 @@ use keypact_protocol::{Incarnation, NodeId};
 
 use crate::Reads;
 use crate::roster::{Member, NODES_MAX};
+use crate::sorted::CompactSort;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -118,7 +119,7 @@ impl NodeConfig {
     pub(super) fn validate_any_size(&self) -> Result<(), ConfigError> {
         let me = self.members.iter().filter(|m| m.id == self.id.0).count();
         let mut ids: Vec<u64> = self.members.iter().map(|m| m.id).collect();
-        ids.sort_unstable();
+        ids.compact_sort();
         ids.dedup();
         let mine = self.members.iter().find(|m| m.id == self.id.0).map(|m| m.incarnation);
         let times_ms = [

@@ -8,8 +8,6 @@
 //! No transaction is cut in half. If one is in the snapshot of partition A, it was prepared in B before that snapshot, and so
 //! before B's check. The check found no prepare since B's snapshot, and that was taken with none pending.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::{Bytes, BytesMut};
 use keypact_data::backup::put_database;
 use keypact_data::internal::feed::Point;
@@ -23,6 +21,7 @@ use super::round::{Questions, Round, Versions, to_replicas};
 use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
 use crate::budgets::Work;
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 
 const BEGIN_NS: u64 = 20 * SECOND_NS;
 const ATTEMPT_NS: u64 = 5 * SECOND_NS;
@@ -67,11 +66,11 @@ pub(super) struct Capture {
     catalog_index: u64,
     versions: Versions,
     /// The gossip replicas that have not answered the survey. The snapshots may lack writes that only those have.
-    skipped: BTreeSet<(GroupId, NodeId)>,
+    skipped: SortedSet<(GroupId, NodeId)>,
     /// The partitions that are not read to their end.
-    parts: BTreeMap<GroupId, Part>,
+    parts: SortedMap<GroupId, Part>,
     /// How many attempts each replica has made fail. A deposed leader may go on claiming its role, but passes no read barrier.
-    failures: BTreeMap<(GroupId, NodeId), u32>,
+    failures: SortedMap<(GroupId, NodeId), u32>,
     /// Catalog rows and database records that precede the next page.
     unsent: BytesMut,
     finished_keys: u64,
@@ -98,9 +97,9 @@ impl Capture {
             swap_revision: 0,
             catalog_index: 0,
             versions: Versions::default(),
-            skipped: BTreeSet::new(),
-            parts: BTreeMap::new(),
-            failures: BTreeMap::new(),
+            skipped: SortedSet::new(),
+            parts: SortedMap::new(),
+            failures: SortedMap::new(),
             unsent: BytesMut::new(),
             finished_keys: 0,
             cursor: Value::Null,
@@ -192,7 +191,7 @@ impl Capture {
         let mut questions = to_replicas(cx, &self.groups, &|_| Question::Position);
         // An edge may disconnect at any time, or have weeks of writes to send. It is asked only where no other replica runs.
         let is_dependable = |node| node == cx.id() || !cx.catalog().is_edge(node);
-        let covered: BTreeSet<GroupId> =
+        let covered: SortedSet<GroupId> =
             questions.keys().filter(|(_, node)| is_dependable(*node)).map(|(group, _)| *group).collect();
         questions.retain(|(group, node), _| is_dependable(*node) || !covered.contains(group));
         self.enter(Phase::Survey, questions);
@@ -233,7 +232,7 @@ impl Capture {
     /// The cursor is null without a feed, and while one is starting.
     fn describe_cut(&self, cx: &Services<'_>) -> Value {
         let cuts = || self.parts.iter().filter_map(|(group, part)| Some((*group, part.cut?)));
-        let points: BTreeMap<GroupId, Point> =
+        let points: SortedMap<GroupId, Point> =
             cuts().map(|(group, cut)| (group, Point { position: cut.position, tag: cut.tag })).collect();
         let cursor = crate::feed::cursor_at(cx, &points).filter(|_| !points.is_empty());
         let time_ms = cuts().map(|(_, cut)| cut.time_ms).max().unwrap_or(0);
@@ -246,7 +245,7 @@ impl Capture {
         let catalog = cx.catalog();
         let describe = |member: &crate::Member| {
             let groups = self.skipped.iter().filter(|(_, node)| *node == member.node_id());
-            let names: BTreeSet<&String> = groups
+            let names: SortedSet<&String> = groups
                 .filter_map(|(group, _)| Some(&catalog.keyspace(catalog.group(*group)?.keyspace)?.name))
                 .collect();
             let fields = [

@@ -14,8 +14,6 @@ mod routing;
 mod salvage;
 mod sources;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_data::{Command, describe};
 use keypact_protocol::NodeId;
@@ -32,6 +30,7 @@ use self::sources::Sources;
 use crate::catalog::{Feature, KeyspaceState, Restoring};
 use crate::inquiry::Ids;
 use crate::services::{Notice, Services};
+use crate::sorted::SortedMap;
 use crate::{LogLevel, SessionId, errors};
 
 /// Names the record stream that this release reads and writes.
@@ -58,7 +57,7 @@ enum Job {
 #[derive(Default)]
 pub(crate) struct Backups {
     /// Each with the number of the connection's unanswered command.
-    jobs: BTreeMap<SessionId, (Job, Option<u64>)>,
+    jobs: SortedMap<SessionId, (Job, Option<u64>)>,
     sources: Sources,
     tags: Ids,
     logged: Restoring,

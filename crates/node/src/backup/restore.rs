@@ -15,7 +15,7 @@
 //!
 //! Entries name their attempt, but gossip's commands cannot. So those are sent only under a lease on the catalog, which the next attempt waits out.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_data::backup::{self, Operation};
@@ -32,6 +32,7 @@ use crate::catalog::{Feature, RecordChange, System, Table, Update};
 use crate::inquiry::Ids;
 use crate::plant::NodeBug;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 use crate::{CATALOG, Catalog};
 
 const CLOSED: &[u8] = b"closed";
@@ -89,11 +90,11 @@ pub(super) struct Restore {
     /// What that change wrote: the job and the state.
     marker: Option<Bytes>,
     steps: VecDeque<Step>,
-    lanes: BTreeMap<GroupId, Lane>,
+    lanes: SortedMap<GroupId, Lane>,
     /// Groups whose next call is to be made, and not before when.
-    ready: BTreeMap<GroupId, u64>,
+    ready: SortedMap<GroupId, u64>,
     /// By tag.
-    in_flight: BTreeMap<u64, GroupId>,
+    in_flight: SortedMap<u64, GroupId>,
     round: Round,
     versions: Versions,
     router: Router,

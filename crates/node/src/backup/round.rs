@@ -1,7 +1,5 @@
 //! Questions to replicas, repeated until each is answered.
 
-use std::collections::BTreeMap;
-
 use keypact_crdt::clock::DotContext;
 use keypact_protocol::{GroupId, NodeId, Wire};
 
@@ -10,9 +8,10 @@ use super::{SECOND_NS, wake_at};
 use crate::catalog::PlacementState;
 use crate::inquiry::{Backoff, Retry};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
-pub(super) type Questions = BTreeMap<(GroupId, NodeId), Question>;
+pub(super) type Questions = SortedMap<(GroupId, NodeId), Question>;
 
 #[derive(Default)]
 pub(super) struct Round {
@@ -84,7 +83,7 @@ impl Round {
 
 /// For each gossip group, the writes that any of its replicas has reported.
 #[derive(Default)]
-pub(super) struct Versions(BTreeMap<GroupId, DotContext>);
+pub(super) struct Versions(SortedMap<GroupId, DotContext>);
 
 impl Versions {
     pub(super) fn merge(&mut self, group: GroupId, version: Vec<u8>) {

@@ -1,7 +1,5 @@
 //! Divides a backup's records among the partitions of the cluster that restores it.
 
-use std::collections::BTreeMap;
-
 use keypact_data::acl::User;
 use keypact_data::backup::{Reader, Sink, needs_upgrade};
 use keypact_data::containment::contain;
@@ -17,6 +15,7 @@ use crate::Catalog;
 use crate::catalog::{DATABASES, Feature, KeyspaceDescriptor, RecordChange, Table, quoted};
 use crate::plant::NodeBug;
 use crate::session::put;
+use crate::sorted::SortedMap;
 
 /// More than the catalog's tables can hold, counting [`ROW_BYTES`] for each row.
 const ROWS_BYTES_MAX: usize = 256 << 20;
@@ -43,9 +42,9 @@ struct State {
 /// Each partition's share of some bytes of the stream.
 #[derive(Default)]
 pub(super) struct Shares {
-    pub(super) records: BTreeMap<GroupId, Vec<u8>>,
+    pub(super) records: SortedMap<GroupId, Vec<u8>>,
     /// For gossip groups, with their sizes.
-    pub(super) commands: BTreeMap<GroupId, Vec<(usize, Command)>>,
+    pub(super) commands: SortedMap<GroupId, Vec<(usize, Command)>>,
 }
 
 struct Dividing<'a> {

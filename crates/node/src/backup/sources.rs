@@ -1,6 +1,6 @@
 //! The exports of this node's replicas. All state belongs to a lease, so a coordinator that dies leaves nothing behind.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use keypact_crdt::clock::DotContext;
@@ -19,6 +19,7 @@ use crate::jobs::{Lane, Output};
 use crate::plant::NodeBug;
 use crate::services::{Outcome, Services};
 use crate::session::leads;
+use crate::sorted::SortedMap;
 
 const LEASE_NS: u64 = 10 * SECOND_NS;
 /// The longest that transactions wait for one attempt to start the snapshots. Renewals do not extend it.
@@ -51,16 +52,16 @@ struct Lease {
     hold: Hold,
     held_since_ns: u64,
     catalog: Option<Arc<Catalog>>,
-    sources: BTreeMap<GroupId, Source>,
+    sources: SortedMap<GroupId, Source>,
     /// The latest page and its round.
     page: (u64, Page),
 }
 
 #[derive(Default)]
 pub(super) struct Sources {
-    leases: BTreeMap<u64, Lease>,
+    leases: SortedMap<u64, Lease>,
     /// Questions that wait for a read barrier, by group and tag.
-    barriers: BTreeMap<(GroupId, u64), (NodeId, Subject, Question)>,
+    barriers: SortedMap<(GroupId, u64), (NodeId, Subject, Question)>,
     tags: Ids,
 }
 

@@ -4,12 +4,12 @@
 //! wall clocks, and the commands that arrive then give the *baseline*. A latency that has another cause is part of the baseline, so it
 //! does not slow background work. LEDBAT++ and BBR measure their base delays in such pauses too.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use keypact_protocol::{Context, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 /// Not a whole second, so that the quiet period does not keep meeting a client's periodic work.
@@ -105,7 +105,7 @@ struct Measurement {
     aged_ns: u64,
     total: LatencyReport,
     /// When each node last asked, and the total at that time.
-    askers: BTreeMap<NodeId, (u64, LatencyReport)>,
+    askers: SortedMap<NodeId, (u64, LatencyReport)>,
 }
 
 impl Measurement {

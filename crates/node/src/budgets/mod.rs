@@ -6,7 +6,7 @@ mod client_latency;
 pub(crate) mod move_throttle;
 pub(crate) mod retired;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
@@ -15,6 +15,7 @@ pub(crate) use self::allowance::Allowance;
 pub(crate) use self::background::{BackgroundAllowance, Work};
 pub(crate) use self::client_latency::{ClientLatency, LatencyReport};
 use crate::NodeIo;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 /// The size of a chunk of a checkpoint or snapshot.
@@ -43,7 +44,7 @@ pub(crate) struct Budgets {
     yielded: Vec<GroupId>,
     queued: VecDeque<(GroupId, Bytes)>,
     /// When each transfer last read a chunk.
-    transfers: BTreeMap<(NodeId, GroupId), u64>,
+    transfers: SortedMap<(NodeId, GroupId), u64>,
     is_log_released: bool,
     campaigns: usize,
     deferred_campaigns: VecDeque<GroupId>,

@@ -5,10 +5,9 @@
 //!
 //! A group that cannot bypass its full nodes replicates to them out of their reserve, and takes only writes that free space.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::{GroupId, NodeId};
 
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::capacity::DiskSpace;
 
 /// A message of this size is taken even by an exhausted disk: elections and `FLUSHALL` need no more.
@@ -19,7 +18,7 @@ const SNAPSHOT_MARGIN_BYTES: u64 = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct FullPeer {
     pub(crate) space: DiskSpace,
-    pub(crate) shrunk_groups: BTreeSet<GroupId>,
+    pub(crate) shrunk_groups: SortedSet<GroupId>,
     pub(crate) reported_ns: u64,
 }
 
@@ -33,14 +32,14 @@ pub(crate) struct Disks {
     /// The size of the entries taken since the disk became exhausted.
     overdraft_bytes: u64,
     /// Bypassing groups from which this node takes data nevertheless, because catching up frees space.
-    pub(crate) shrunk_groups: BTreeSet<GroupId>,
+    pub(crate) shrunk_groups: SortedSet<GroupId>,
     /// `own` has changed since the last tick.
     has_changed: bool,
     /// What the peers were last told.
     pub(crate) announced: DiskSpace,
     /// Some local replica has yet to rejoin its group.
     pub(crate) has_bypassed_replicas: bool,
-    pub(crate) peers: BTreeMap<NodeId, FullPeer>,
+    pub(crate) peers: SortedMap<NodeId, FullPeer>,
 }
 
 impl Disks {

@@ -3,11 +3,12 @@
 //! A memory limit is checked when a write is proposed, against the applied data. So a pipeline of small commands that each make a large
 //! value would pass it as a whole. Such a write therefore waits while those in flight at this node may add much.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use keypact_protocol::GroupId;
 
 use crate::memory::Budget;
+use crate::sorted::SortedMap;
 
 /// A write that adds less neither counts nor waits.
 const SMALL_BYTES: usize = 16 << 10;
@@ -15,7 +16,7 @@ const SMALL_BYTES: usize = 16 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
     /// The log index and the estimate of each write, in order.
-    writes: BTreeMap<GroupId, VecDeque<(u64, usize)>>,
+    writes: SortedMap<GroupId, VecDeque<(u64, usize)>>,
     total_bytes: usize,
 }
 

@@ -1,9 +1,8 @@
 //! Usage against the node's `maxmemory` and each keyspace's `MAXMEMORY`, and what it means for writes.
 
-use std::collections::BTreeMap;
-
 use super::growth::Growth;
 use crate::catalog::KeyspaceId;
+use crate::sorted::SortedMap;
 
 /// Usage may exceed a limit by this much, or by an eighth of the limit, before writes are paced.
 const SLACK_BYTES: u64 = 1 << 20;
@@ -93,7 +92,7 @@ impl Limit {
 pub(crate) struct Limits {
     node: Limit,
     /// The keyspaces that have a limit and a local replica.
-    pub(crate) keyspaces: BTreeMap<KeyspaceId, Limit>,
+    pub(crate) keyspaces: SortedMap<KeyspaceId, Limit>,
     pub(crate) growth: Growth,
     pub(crate) is_recount_due: bool,
     /// Usage or the partitions' readiness to evict changed since eviction was last planned.

@@ -4,14 +4,13 @@
 //!
 //! The cache of the runs that commands have read shares that memory. It takes what the values leave, and displaces them from up to a quarter.
 
-use std::collections::BTreeSet;
-
 use keypact_data::internal::spill::EmptyTable;
 use keypact_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
 use crate::NodeOptions;
 use crate::memory::Budget;
+use crate::sorted::SortedSet;
 
 /// The values may exceed their memory by a sixteenth of the limit, or by this much, before writes wait.
 const SLACK_BYTES_MIN: u64 = 8 << 20;
@@ -48,7 +47,7 @@ impl MissLatency {
 /// The sums over the local replicas of disk keyspaces.
 #[derive(Debug, Default)]
 pub(crate) struct Spills {
-    pub(crate) groups: BTreeSet<GroupId>,
+    pub(crate) groups: SortedSet<GroupId>,
     /// The values in memory that could leave it, and those that have left.
     pub(crate) spillable_bytes: u64,
     pub(crate) cold_bytes: u64,

@@ -2,11 +2,10 @@
 //!
 //! Only a leader sees a partition's reads, so only it knows which keys are cold. A node polls the leaders while it needs their figures.
 
-use std::collections::BTreeMap;
-
 use keypact_data::internal::Cohort;
 use keypact_protocol::{GroupId, NodeId};
 
+use crate::sorted::SortedMap;
 use crate::units::MS;
 use crate::wire::capacity::GroupUsage;
 
@@ -37,7 +36,7 @@ struct Remote {
 
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
-    groups: BTreeMap<GroupId, Remote>,
+    groups: SortedMap<GroupId, Remote>,
     next_poll_ns: u64,
     poll_interval_ns: u64,
 }
@@ -48,7 +47,7 @@ impl Usage {
     }
 
     /// Tracks exactly the `needed` groups from now on, and schedules the next poll.
-    pub(crate) fn begin_poll(&mut self, needed: &BTreeMap<GroupId, bool>, now_ns: u64) {
+    pub(crate) fn begin_poll(&mut self, needed: &SortedMap<GroupId, bool>, now_ns: u64) {
         self.poll_interval_ns = needed.len() as u64 * POLL_NS_PER_GROUP;
         self.next_poll_ns = now_ns + self.poll_interval_ns;
         self.groups.retain(|group, _| needed.contains_key(group));

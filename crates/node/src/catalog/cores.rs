@@ -3,13 +3,12 @@
 //! A *service* is what one `keypact serve` runs. Its nodes start and stop together, so they count as one wherever replicas, votes or
 //! clocks are counted. A node without the setting `cores` is a service of its own.
 
-use std::collections::BTreeSet;
-
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Location};
 use crate::Member;
+use crate::sorted::SortedSet;
 
 /// The most cores of one service.
 pub const CORES_MAX: u8 = 64;
@@ -118,7 +117,7 @@ impl Catalog {
     /// The number of services that these members belong to.
     pub(crate) fn count_services<'a>(&self, members: impl Iterator<Item = &'a Member>) -> usize {
         let service = |node: NodeId| Service::of(node, self.topology.location(node));
-        members.map(|member| service(member.node_id())).collect::<BTreeSet<_>>().len()
+        members.map(|member| service(member.node_id())).collect::<SortedSet<_>>().len()
     }
 
     /// The members that are cores, by id.

@@ -3,15 +3,14 @@
 //! Its replicas check commands against their node's catalog instead. Every running node has learned of a new keyspace before `default` is
 //! searched for keys with the prefix.
 
-use std::collections::BTreeSet;
-
 use keypact_data::Command;
 
 use super::{Catalog, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceState, NAME_BYTES_MAX};
+use crate::sorted::SortedSet;
 
 /// The prefixes under which a replica takes no commands.
 #[derive(Debug, Default)]
-pub(crate) struct Fences(BTreeSet<Vec<u8>>);
+pub(crate) struct Fences(SortedSet<Vec<u8>>);
 
 impl Fences {
     pub(crate) fn of(catalog: &Catalog, group: &GroupDescriptor) -> Fences {

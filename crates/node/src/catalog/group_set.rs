@@ -5,6 +5,8 @@ use core::ops::Range;
 use keypact_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
+use crate::sorted::CompactSort;
+
 /// Invariant: the ranges are sorted, not empty, and separated by gaps.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct GroupSet(Vec<Range<u64>>);
@@ -24,7 +26,7 @@ impl GroupSet {
     }
 
     fn from_ranges(mut ranges: Vec<Range<u64>>) -> GroupSet {
-        ranges.sort_unstable_by_key(|range| range.start);
+        ranges.compact_sort_by_key(|range| range.start);
         let mut merged: Vec<Range<u64>> = Vec::new();
         for range in ranges {
             assert!(!range.is_empty(), "a set has no empty range");

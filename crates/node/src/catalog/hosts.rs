@@ -1,12 +1,12 @@
 //! Which nodes share a host, and how many of a partition's replicas one host may have.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use keypact_protocol::NodeId;
 
 use super::{Catalog, Feature, Location, Policy, Replication};
 use crate::Member;
+use crate::sorted::SortedMap;
 
 /// A majority outlives the loss of any host only if it is spread over this many.
 pub(crate) const MAJORITY_HOSTS: usize = 3;
@@ -32,7 +32,7 @@ pub(crate) struct Host<'a> {
 pub(crate) struct Hosts<'a> {
     hosts: Vec<Host<'a>>,
     /// The index of each node's host.
-    indexes: BTreeMap<NodeId, usize>,
+    indexes: SortedMap<NodeId, usize>,
     has_labels: bool,
 }
 
@@ -40,7 +40,7 @@ impl<'a> Hosts<'a> {
     /// An address names one machine everywhere, but two zones may each have a host with the same label.
     pub(crate) fn new(members: impl Iterator<Item = (&'a Member, Option<&'a Location>)>) -> Hosts<'a> {
         let mut all = Hosts::default();
-        let mut known = BTreeMap::new();
+        let mut known = SortedMap::new();
         for (member, location) in members {
             let name = host_name(member, location);
             let labelled = location.filter(|_| label(location).is_some());

@@ -1,6 +1,5 @@
 //! The decoded rows of [`Table::Indexes`]. A row's key is the number of a database, followed by the name of an index or an alias.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use keypact_resp::ErrorReply;
 use keypact_search::{Definition, Row};
 
 use super::{Catalog, Feature, LastUses, Replication, Table};
+use crate::sorted::{CompactSort, SortedMap};
 
 pub(crate) fn index_key(database: u8, name: &[u8]) -> Bytes {
     [&[database], name].concat().into()
@@ -19,7 +19,7 @@ pub(crate) fn index_key(database: u8, name: &[u8]) -> Bytes {
 #[derive(Default)]
 pub(crate) struct Indexes {
     revision: u64,
-    rows: BTreeMap<Bytes, (Bytes, Row)>,
+    rows: SortedMap<Bytes, (Bytes, Row)>,
     definitions_bytes: u64,
     /// What the node's used memory has of that.
     accounted_bytes: u64,
@@ -150,7 +150,7 @@ impl Catalog {
             .iter()
             .flat_map(|prefix| self.routes().groups_under(database, prefix))
             .collect();
-        groups.sort_unstable();
+        groups.compact_sort();
         groups.dedup();
         let gossip = groups
             .iter()

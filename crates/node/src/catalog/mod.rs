@@ -39,7 +39,6 @@ mod topology;
 mod update;
 mod version;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -88,6 +87,7 @@ pub use version::Feature;
 use crate::Member;
 pub(crate) use crate::roster::CLUSTER_NODES_MAX;
 use crate::roster::{NODES_MAX, Roster};
+use crate::sorted::{CompactSort, SortedMap};
 use databases::Databases;
 use history::History;
 use records::Records;
@@ -118,14 +118,14 @@ pub(crate) fn voters_wanted(nodes: usize) -> usize {
 pub(crate) fn founders(members: &[Member]) -> Vec<&Member> {
     let mut founders: Vec<&Member> = members.iter().collect();
     if founders.len() > NODES_MAX {
-        founders.sort_unstable_by_key(|member| member.id);
+        founders.compact_sort_by_key(|member| member.id);
         founders.truncate(VOTERS);
     }
     founders
 }
 
 /// Updates `members` by a log entry that may not be committed. Recovery finds peers this way before it can apply the log.
-pub(crate) fn members_in_entry(entry: &[u8], members: &mut BTreeMap<u64, Member>) {
+pub(crate) fn members_in_entry(entry: &[u8], members: &mut SortedMap<u64, Member>) {
     match Entry::decode(entry) {
         Ok(
             Entry::Command(CatalogCommand::Found { nodes, .. })

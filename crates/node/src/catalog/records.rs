@@ -1,6 +1,5 @@
 //! Small cluster-wide tables that other modules keep in the catalog.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,6 +7,7 @@ use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
 use super::repr;
+use crate::sorted::SortedMap;
 
 /// The most bytes of keys and values in one table.
 const TABLE_BYTES_MAX: usize = 16 << 20;
@@ -84,7 +84,7 @@ pub(crate) fn topic_of(channel: &[u8]) -> &[u8] {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 pub(super) struct Rows {
     #[serde(with = "repr")]
-    pub(super) rows: Arc<BTreeMap<Bytes, Bytes>>,
+    pub(super) rows: Arc<SortedMap<Bytes, Bytes>>,
     pub(super) revision: u64,
     pub(super) bytes: usize,
 }
@@ -98,7 +98,7 @@ impl Rows {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
-pub(super) struct Records(pub(super) BTreeMap<Table, Rows>);
+pub(super) struct Records(pub(super) SortedMap<Table, Rows>);
 
 impl Records {
     pub(super) fn table(&self, table: Table) -> Option<&Rows> {
@@ -143,7 +143,7 @@ impl Records {
 
     /// Rows that the same change replaces or deletes still count towards the limit.
     fn refusal(&self, changes: &[RecordChange]) -> Option<Value> {
-        let mut sizes: BTreeMap<Table, usize> =
+        let mut sizes: SortedMap<Table, usize> =
             self.0.iter().map(|(table, rows)| (*table, rows.bytes)).collect();
         for change in changes {
             match change {

@@ -8,7 +8,7 @@
 //! Until the switch, keys are routed to the sources alone, so a relocation is cancelled by deleting its targets. Variants are stored by
 //! position: only append. See `docs/decisions/0062-relocations.md`.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use keypact_data::relocation::Selector;
 use keypact_partitioning::range::RangeKey;
@@ -16,6 +16,7 @@ use keypact_protocol::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{KeyspaceId, Layout, Policy, Span, repr};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// What a relocation is for.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -205,11 +206,11 @@ pub(crate) struct Cancellation {
 /// The part of the topology that cluster version 3 adds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Relocations {
-    pub(super) running: BTreeMap<u64, Relocation>,
+    pub(super) running: SortedMap<u64, Relocation>,
     /// The latest of those that operators began, until the keyspace is changed again.
     pub(super) cancelled: VecDeque<Cancellation>,
     /// The range partitions whose start an automatic split has chosen.
-    pub(super) automatic_starts: BTreeSet<u64>,
+    pub(super) automatic_starts: SortedSet<u64>,
     /// Finished relocations whose sources remain on the edges that have yet to hand over.
     pub(super) handovers: Vec<Relocation>,
 }

@@ -7,6 +7,8 @@ use keypact_protocol::{GroupId, Incarnation, NodeId};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::sorted::SortedMap;
+
 /// A type that is serialized as another one.
 pub(crate) trait Repr: Sized {
     type Raw: Serialize + DeserializeOwned;
@@ -118,7 +120,7 @@ impl<A: Repr, B: Repr> Repr for (A, B) {
     }
 }
 
-impl<K: Repr + Ord, V: Repr> Repr for std::collections::BTreeMap<K, V> {
+impl<K: Repr + Ord, V: Repr> Repr for SortedMap<K, V> {
     type Raw = Vec<(K::Raw, V::Raw)>;
 
     fn to_raw(&self) -> Self::Raw {

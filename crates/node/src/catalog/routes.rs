@@ -1,7 +1,5 @@
 //! The index from database and key to group. Derived from the topology, never stored.
 
-use std::collections::BTreeMap;
-
 use keypact_partitioning::hash::{SLOTS, Slot};
 use keypact_partitioning::range::{KeyOrder, RangeKey};
 use keypact_protocol::GroupId;
@@ -11,6 +9,7 @@ use super::descriptor::{DEFAULT_KEYSPACE, KeyspaceId, KeyspaceState, Span};
 use super::topology::Topology;
 use super::{DATABASES, NAME_BYTES_MAX, Policy, Restoring};
 use crate::DEFAULT;
+use crate::sorted::{CompactSort, SortedMap};
 
 /// The partitions of one keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,7 +72,7 @@ pub(crate) struct Routes {
     /// The database that has the prefixes.
     prefixed: u8,
     /// Its keyspaces, by name.
-    prefixes: BTreeMap<Vec<u8>, Route>,
+    prefixes: SortedMap<Vec<u8>, Route>,
     /// Whether any name begins with this byte: most keys of `default` skip the search.
     first_bytes: [bool; 256],
     /// Whether a keyspace is being created. It has no route yet, but a later catalog may have given it one.
@@ -105,7 +104,7 @@ impl Routes {
             restoring: Restoring::default(),
             map: Databases::default(),
             prefixed: 0,
-            prefixes: BTreeMap::new(),
+            prefixes: SortedMap::new(),
             first_bytes: [false; 256],
             is_creating: false,
         }
@@ -127,7 +126,7 @@ impl Routes {
                 database.route = Some(route);
             }
         }
-        routes.databases.iter_mut().for_each(|database| database.groups.sort_unstable());
+        routes.databases.iter_mut().for_each(|database| database.groups.compact_sort());
         routes
     }
 
@@ -156,7 +155,7 @@ impl Routes {
             self.prefixes.iter().filter(|(name, _)| database == self.prefixed && name.starts_with(start));
         let routes = named.map(|(_, route)| route).chain(self.find(database, start));
         let mut groups: Vec<GroupId> = routes.flat_map(|route| &route.groups).copied().collect();
-        groups.sort_unstable();
+        groups.compact_sort();
         groups
     }
 

@@ -4,7 +4,6 @@
 //! tagged sections, cut into chunks anywhere. From version 3 on, a section holds the version, and others the relocations,
 //! the readers, the displaced nodes, the feeds' lineages, the retired groups and the gateways, if there are any.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -16,6 +15,7 @@ use serde::de::DeserializeOwned;
 use super::records::{Rows, Table};
 use super::relocation::Relocations;
 use super::{Catalog, Feature, Keyspace, Topology, Version};
+use crate::sorted::SortedMap;
 use crate::{Member, Roster};
 
 /// Version 1 cannot begin like this: its first field is a varint of at most ten bytes.
@@ -157,7 +157,7 @@ fn put(value: &impl Serialize, out: &mut BytesMut) {
 pub(crate) struct CatalogWriter {
     encoded: BytesMut,
     /// The tables that are not fully encoded, and the last encoded key of the first.
-    tables: BTreeMap<Table, Rows>,
+    tables: SortedMap<Table, Rows>,
     cursor: Option<Bytes>,
     /// What follows the tables.
     last_sections: BytesMut,

@@ -1,13 +1,13 @@
 //! The state of temporary indexes: the marks in the catalog, and when this node's clients last used each index. `search/expiry.rs` has the
 //! protocol.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, RecordChange, Table};
+use crate::sorted::SortedMap;
 
 /// A mark is a row of [`Table::Indexes`]. It has the key of its index, with this bit set in the number of the database.
 const MARK_BIT: u8 = 0x80;
@@ -67,7 +67,7 @@ struct LastUse {
 
 /// By the keys of the temporary indexes. An index that the node has just learned of, also by a restart, counts as just used.
 #[derive(Default)]
-pub(crate) struct LastUses(BTreeMap<Bytes, LastUse>);
+pub(crate) struct LastUses(SortedMap<Bytes, LastUse>);
 
 impl LastUses {
     fn entry(&mut self, index: &Bytes, now_ns: u64) -> &mut LastUse {

@@ -6,8 +6,6 @@ mod invariants;
 mod regions;
 mod relocations;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_partitioning::hash::SLOTS;
 use keypact_partitioning::range::RangeKey;
@@ -27,6 +25,7 @@ use super::relocation::Relocations;
 use super::update::{Change, ControllerState, Layout};
 use super::version::{Feature, Version};
 use super::{Core, GROUPS_MAX, Hosts, KEYSPACES_MAX, SYSTEM_DATABASE, founders, repr, voters_wanted};
+use crate::sorted::{CompactSort, SortedMap, SortedSet};
 use crate::{DEFAULT, Member, Roster};
 
 /// Allocated generations begin here, above the directory incarnations that group 2 starts with.
@@ -37,7 +36,7 @@ const FIRST_GENERATION: u64 = 1 << 20;
 struct Generations {
     allocated: u64,
     /// The latest generation of group 2 on each node.
-    default_group: BTreeMap<u64, u64>,
+    default_group: SortedMap<u64, u64>,
 }
 
 impl Generations {
@@ -72,19 +71,19 @@ pub(crate) struct Topology {
     next_keyspace: u32,
     next_group: u64,
     generations: Generations,
-    keyspaces: BTreeMap<KeyspaceId, KeyspaceDescriptor>,
-    groups: BTreeMap<u64, GroupDescriptor>,
+    keyspaces: SortedMap<KeyspaceId, KeyspaceDescriptor>,
+    groups: SortedMap<u64, GroupDescriptor>,
     #[serde(with = "repr")]
-    controllers: BTreeMap<GroupId, Bytes>,
+    controllers: SortedMap<GroupId, Bytes>,
     /// The nodes that vote in the catalog's own group.
-    voters: BTreeSet<u64>,
-    locations: BTreeMap<u64, Location>,
-    draining: BTreeSet<u64>,
+    voters: SortedSet<u64>,
+    locations: SortedMap<u64, Location>,
+    draining: SortedSet<u64>,
     #[serde(with = "repr")]
     ring: Bytes,
     /// Moves that have not started.
     #[serde(with = "repr")]
-    plan: BTreeMap<GroupId, Vec<NodeId>>,
+    plan: SortedMap<GroupId, Vec<NodeId>>,
     split: Option<Split>,
     default_reads: Option<ReadPolicy>,
     /// Stored in a section of its own, because this format cannot grow.
@@ -101,7 +100,7 @@ pub(crate) struct Topology {
     retired_groups: RetiredGroups,
     /// Likewise. The ids of the gateways, and of the removed ones, which later gateways take.
     #[serde(skip)]
-    gateways: BTreeSet<u64>,
+    gateways: SortedSet<u64>,
 }
 
 impl Topology {
@@ -176,11 +175,11 @@ impl Topology {
         self.voters.contains(&node.0)
     }
 
-    pub(super) fn gateways(&self) -> &BTreeSet<u64> {
+    pub(super) fn gateways(&self) -> &SortedSet<u64> {
         &self.gateways
     }
 
-    pub(super) fn set_gateways(&mut self, gateways: BTreeSet<u64>) {
+    pub(super) fn set_gateways(&mut self, gateways: SortedSet<u64>) {
         self.gateways = gateways;
     }
 
@@ -196,7 +195,7 @@ impl Topology {
         &self.ring
     }
 
-    pub(crate) fn plan(&self) -> &BTreeMap<GroupId, Vec<NodeId>> {
+    pub(crate) fn plan(&self) -> &SortedMap<GroupId, Vec<NodeId>> {
         &self.plan
     }
 
@@ -595,7 +594,7 @@ impl Topology {
             for placement in group.replicas.iter_mut().filter(|placement| placement.node == node) {
                 placement.state = PlacementState::Leaving;
             }
-            group.replicas.sort_by_key(|placement| placement.state == PlacementState::Leaving);
+            group.replicas.compact_sort_by_key(|placement| placement.state == PlacementState::Leaving);
             group.version += 1;
         }
         self.plan.retain(|_, nodes| !nodes.contains(&node));
@@ -642,7 +641,7 @@ impl Topology {
 
 /// `None` unless `nodes` are one or more distinct members.
 fn members<'a>(nodes: &[NodeId], roster: &'a Roster) -> Option<Vec<&'a Member>> {
-    if nodes.is_empty() || nodes.iter().collect::<BTreeSet<_>>().len() < nodes.len() {
+    if nodes.is_empty() || nodes.iter().collect::<SortedSet<_>>().len() < nodes.len() {
         return None;
     }
     nodes.iter().map(|node| roster.node(*node)).collect()

@@ -5,7 +5,6 @@
 //!
 //! A gateway shows only itself, with all slots, so that its clients stay with it. Other nodes show no gateway.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use keypact_data::Command;
@@ -18,6 +17,7 @@ use super::reply::{integer, map, text};
 use super::survey::Statuses;
 use crate::catalog::{Catalog, DEFAULT_KEYSPACE, Replication};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 use crate::{DEFAULT, Member};
 
 /// A node id in Redis's form: 40 hexadecimal digits.
@@ -87,7 +87,7 @@ struct SlotRange {
     primary: NodeId,
     has_leader: bool,
     /// The applied index, or number of gossip events, of each replica that answered.
-    offsets: BTreeMap<NodeId, u64>,
+    offsets: SortedMap<NodeId, u64>,
 }
 
 pub(super) struct SlotMap<'a> {
@@ -96,9 +96,9 @@ pub(super) struct SlotMap<'a> {
     epoch: u64,
     ranges: Vec<SlotRange>,
     /// Each node, and whether it is reachable.
-    nodes: BTreeMap<NodeId, (&'a Member, bool)>,
+    nodes: SortedMap<NodeId, (&'a Member, bool)>,
     /// For each node that is shown as a replica, its primary.
-    replicas: BTreeMap<NodeId, NodeId>,
+    replicas: SortedMap<NodeId, NodeId>,
 }
 
 impl<'a> SlotMap<'a> {
@@ -108,7 +108,7 @@ impl<'a> SlotMap<'a> {
             cx.options().config.members.iter().filter(|member| member.node_id() == own).chain(
                 cx.roster().nodes().iter().filter(|member| !cx.catalog().is_gateway(member.node_id())),
             );
-        let mut nodes: BTreeMap<_, _> = members
+        let mut nodes: SortedMap<_, _> = members
             .map(|member| {
                 (member.node_id(), (member, member.node_id() == own || cx.is_reachable(member.node_id())))
             })
@@ -117,7 +117,7 @@ impl<'a> SlotMap<'a> {
         let groups = default_groups(cx);
         // Range partitions have no slots. They are given equal shares too, so that clients learn of every leader.
         let bound = |index: usize| (index * usize::from(SLOTS)).div_ceil(groups.len());
-        let (mut ranges, mut replicas) = (Vec::new(), BTreeMap::new());
+        let (mut ranges, mut replicas) = (Vec::new(), SortedMap::new());
         for (index, &group) in groups.iter().enumerate() {
             let descriptor = cx.catalog().group(group);
             let holders: Vec<NodeId> = match descriptor {

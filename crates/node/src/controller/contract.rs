@@ -6,6 +6,7 @@ use keypact_resp::Value;
 
 use super::reply::{map, text};
 use crate::catalog::{Atomicity, Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
+use crate::sorted::CompactSort;
 use crate::wording::counted;
 
 pub(super) fn contract(name: &str, policy: &Policy, replicas: usize, region_loss: Option<Value>) -> Value {
@@ -220,6 +221,6 @@ pub(super) fn refused_commands(policy: &Policy) -> Vec<String> {
             || (spec.name == "keyrange" && policy.partitioning != Partitioning::Range)
     });
     let mut names: Vec<String> = refused.map(|spec| spec.name.to_ascii_uppercase()).collect();
-    names.sort_unstable();
+    names.compact_sort();
     names
 }

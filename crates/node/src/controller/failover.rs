@@ -15,6 +15,7 @@ use super::group::{GroupContext, GroupController};
 use crate::catalog::{GroupDescriptor, PlacementState, Replication};
 use crate::peers::PATIENCE_ROUND_TRIPS;
 use crate::replica::leader_follower::RENEW_MS;
+use crate::sorted::CompactSort;
 use crate::units::MS;
 
 /// The lease among close nodes. Not configurable: a new catalog leader must know how long its predecessor's leases last.
@@ -76,7 +77,7 @@ fn placements(cx: &GroupContext<'_>) -> Vec<Placement> {
         PlacementState::Leaving => Phase::Leaving,
     };
     let mut replicas: Vec<_> = cx.descriptor.replicas.iter().collect();
-    replicas.sort_by_key(|replica| {
+    replicas.compact_sort_by_key(|replica| {
         let build = Reverse(cx.peers.builds.state(cx.descriptor, replica.node));
         (cx.peers.is_impaired(replica.node), cx.catalog.is_outside_home(cx.descriptor, replica.node), build)
     });

@@ -1,12 +1,11 @@
 //! How the contracts of two policies differ.
 
-use std::collections::BTreeMap;
-
 use keypact_resp::Value;
 
 use super::contract::{clauses, durability, refused_commands};
 use super::reply::{map, text};
 use crate::catalog::{Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication, Survive};
+use crate::sorted::SortedMap;
 use crate::wording::counted;
 
 /// A policy as it is applied, and the replicas of each partition.
@@ -97,7 +96,7 @@ impl Difference<'_> {
 
     /// The fields of `KEYSPACE CONTRACT` whose text changes.
     fn changed_clauses(&self) -> Value {
-        let mut before: BTreeMap<_, _> = clauses(self.before.0, self.before.1).into_iter().collect();
+        let mut before: SortedMap<_, _> = clauses(self.before.0, self.before.1).into_iter().collect();
         let after = clauses(self.after.0, self.after.1).into_iter();
         let mut rows: Vec<_> = after.map(|(name, after)| (name, before.remove(name), Some(after))).collect();
         rows.extend(before.into_iter().map(|(name, before)| (name, Some(before), None)));

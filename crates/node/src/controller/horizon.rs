@@ -4,8 +4,6 @@
 //! to the leader that granted it. Any other quorum has a voter that made the promise, so the latest horizon among a quorum's earlier
 //! promises bounds all such leases.
 
-use std::collections::BTreeMap;
-
 use keypact_coordination::raft::{Promise, Raft, Seat};
 use keypact_protocol::NodeId;
 
@@ -14,6 +12,7 @@ use super::message::Message;
 use crate::CATALOG;
 use crate::catalog::Feature;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 /// Voters that are close to each other make short promises, which are too short for a distant replica.
@@ -49,7 +48,7 @@ pub(super) struct Horizon {
     /// The term of the last report that this node has sent, and its receiver.
     reported: Option<(u64, NodeId)>,
     /// Each voter's last report: its term, and the promise by this node's clock.
-    promises: BTreeMap<NodeId, (u64, Promise)>,
+    promises: SortedMap<NodeId, (u64, Promise)>,
 }
 
 impl Horizon {

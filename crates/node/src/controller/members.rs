@@ -4,8 +4,6 @@
 //! or any more, learns the members from its peers: nodes exchange their [`Roster`]s when they connect, when a roster changes, and while
 //! they know no leader. A node with an empty directory asks to be admitted until the catalog lists it.
 
-use std::collections::BTreeSet;
-
 use keypact_coordination::raft::{Body, ChangeRefusal, Raft};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
 
@@ -13,6 +11,7 @@ use super::{MILLISECOND_NS, join, led_term};
 use crate::catalog::{CatalogCommand, PlacementState, Replication, Update};
 use crate::roster::{GONE_MAX, Roster};
 use crate::services::Services;
+use crate::sorted::SortedSet;
 use crate::{CATALOG, DEFAULT, Member};
 
 /// The tag of membership proposals. The leader's other tags are higher.
@@ -287,7 +286,7 @@ pub(super) fn admission(cx: &Services<'_>, member: &Member) -> Result<CatalogCom
     check_addresses(roster, member)?;
     // There must be room to remember every member as removed.
     let ids = roster.nodes().iter().map(|known| known.id).chain(roster.gone().iter().map(|(id, _)| *id));
-    let ids: BTreeSet<u64> = ids.chain([node]).collect();
+    let ids: SortedSet<u64> = ids.chain([node]).collect();
     if roster.nodes().len() >= cx.catalog().nodes_max() || ids.len() > GONE_MAX {
         return Err(ChangeRefusal::TooMany.into());
     }
@@ -367,7 +366,7 @@ fn ask_peers(cx: &mut Services<'_>, knows_catalog_leader: bool) {
     let voters =
         members.filter(|node| cx.catalog().is_voter(*node) || cx.catalog().roster().node(*node).is_none());
     // A node that was removed and restarted may know its peers only from its groups' logs.
-    let peers: BTreeSet<NodeId> =
+    let peers: SortedSet<NodeId> =
         voters.chain(cx.needed().into_iter().map(|(node, _)| node)).filter(|node| *node != cx.id()).collect();
     cx.counters().asked_to_join += u64::from(wants_to_join);
     for peer in peers {

@@ -10,6 +10,7 @@ use super::relocation::report::Report;
 use crate::catalog::repr::{self, Repr};
 use crate::catalog::{Catalog, Feature, Location, NewEpoch, Options, Swap, System};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 use crate::{Member, Traffic};
 
 /// Longer messages take the bulk connection, so that they delay no vote.
@@ -98,7 +99,7 @@ pub(super) enum Message {
         headroom: Headroom,
     },
     /// To the catalog's leader, after a heartbeat: the sender's round trips in milliseconds, by node id.
-    RoundTrips(std::collections::BTreeMap<u64, u64>),
+    RoundTrips(SortedMap<u64, u64>),
     /// From a [former voter](super::former_voter) to the catalog's leader.
     AskSnapshotHead,
     SnapshotHead(super::former_voter::SnapshotHead),
@@ -201,7 +202,7 @@ pub(super) struct ReplicaStatus {
     pub(super) staleness_ms: Option<u64>,
     pub(super) chain_position: Option<u64>,
     /// Gossip: the number of events held of each writer.
-    pub(super) events: std::collections::BTreeMap<u64, u64>,
+    pub(super) events: SortedMap<u64, u64>,
     pub(super) keys: u64,
     pub(super) bytes: u64,
 }

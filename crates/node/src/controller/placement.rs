@@ -11,8 +11,6 @@ mod lanes;
 mod regions;
 mod unmet;
 
-use std::collections::BTreeMap;
-
 use keypact_partitioning::ring::{Point, Ring, RingConfig};
 use keypact_protocol::{Bug, GroupId, NodeId, Wire};
 
@@ -22,6 +20,7 @@ use crate::catalog::{
     PlacementState, Policy, REPLICAS_MAX, Replication, Service, Survive, voters_wanted,
 };
 use crate::plant::NodeBug;
+use crate::sorted::{CompactSort, SortedMap};
 use crate::{DEFAULT, Member};
 pub(crate) use unmet::unmet_placements;
 
@@ -135,8 +134,8 @@ impl<'a> Planner<'a> {
         is_alive: &dyn Fn(NodeId) -> bool,
     ) -> Planner<'a> {
         let hosts = Hosts::new(members.iter().copied());
-        let mut zones = BTreeMap::new();
-        let mut services = BTreeMap::new();
+        let mut zones = SortedMap::new();
+        let mut services = SortedMap::new();
         let candidates = members.iter().enumerate().map(|(index, &(member, location))| {
             let zone =
                 *zones.entry(location.map_or(("", ""), |it| (it.region(), it.zone()))).or_insert(index);
@@ -166,7 +165,7 @@ impl<'a> Planner<'a> {
             votes_by_hosts: catalog.votes_by_hosts(),
             lanes: Lanes::default(),
         };
-        planner.candidates.sort_unstable_by_key(|candidate| candidate.id);
+        planner.candidates.compact_sort_by_key(|candidate| candidate.id);
         planner.lanes = Lanes::new(&planner.candidates);
         for group in catalog.groups() {
             let nodes = planner.indexes(target_nodes(catalog, group));
@@ -274,7 +273,7 @@ impl<'a> Planner<'a> {
             })
             .collect();
         // Wide keyspaces must spread anyway. Narrow ones then move only for the imbalance that remains.
-        keyspaces.sort_by_key(|(_, partitions)| core::cmp::Reverse(partitions.len()));
+        keyspaces.compact_sort_by_key(|(_, partitions)| core::cmp::Reverse(partitions.len()));
         for _ in 0..PASSES_MAX {
             let mut changed = false;
             for (keyspace, partitions) in &mut keyspaces {
@@ -482,7 +481,7 @@ impl<'a> Planner<'a> {
         places.retain(|place| {
             self.candidates[partition.nodes[*place]].is_alive && may_give(partition.nodes[*place])
         });
-        places.sort_by_key(|place| self.cost(partition, partition.nodes[*place]));
+        places.compact_sort_by_key(|place| self.cost(partition, partition.nodes[*place]));
         for place in places.into_iter().rev() {
             let current = partition.nodes.remove(place);
             let better = self

@@ -3,19 +3,18 @@
 //! The local catalog may be stale. That only delays steps: a replica is removed only for a reason that stays true, and the group itself
 //! decides whether a step is safe.
 
-use std::collections::BTreeSet;
-
 use keypact_coordination::raft::{Body, Change, ChangeRefusal, Member, Membership, Role, Seat};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 
 use crate::catalog::{Feature, GroupDescriptor, PlacementState};
 use crate::services::Services;
+use crate::sorted::SortedSet;
 use crate::{CATALOG, DEFAULT};
 
 #[derive(Debug, Default)]
 pub(super) struct Reconfiguration {
     /// Groups whose members may differ from their descriptors.
-    unsettled: BTreeSet<GroupId>,
+    unsettled: SortedSet<GroupId>,
     /// The catalog's revision, and whether this node was removed, when all groups were last looked at.
     seen: (u64, bool),
 }

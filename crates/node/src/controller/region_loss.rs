@@ -1,12 +1,11 @@
 //! The part of `KEYSPACE CONTRACT` that says what losing each region does, given where the replicas are now.
 
-use std::collections::BTreeSet;
-
 use keypact_resp::Value;
 
 use super::reply::text;
 use crate::catalog::{Catalog, GroupDescriptor, KeyspaceDescriptor, PlacementState, Policy, Replication};
 use crate::services::Services;
+use crate::sorted::SortedSet;
 
 /// From the mildest to the gravest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -23,7 +22,7 @@ enum Effect {
 pub(super) fn clause(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Option<Value> {
     let catalog = cx.catalog();
     let nodes = || catalog.nodes().iter().map(|member| member.node_id());
-    let regions: BTreeSet<&str> =
+    let regions: SortedSet<&str> =
         nodes().map(|node| catalog.region_of(node)).filter(|it| !it.is_empty()).collect();
     let sentence = |region: &&str| {
         let voters = || nodes().filter(|node| catalog.is_voter(*node));

@@ -6,8 +6,6 @@
 //! A node that has just started or was stalled has not yet read what others have sent. It falls back on its own catalog only after it has
 //! run without interruption for [`SETTLING_NS`]. While it is cut off, stalls only suspend that count, so that they cannot hold its commands for ever.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +16,7 @@ use crate::catalog::Feature;
 use crate::inquiry::Retry;
 use crate::plant::NodeBug;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// Enough to open the connections to the peers again, and to hear from them.
 const SETTLING_NS: u64 = SECOND_NS;
@@ -66,7 +65,7 @@ pub(super) struct Renewal {
     fetch: Retry,
     /// The applied index at the last fetch.
     fetched_index: u64,
-    positions: BTreeMap<NodeId, Position>,
+    positions: SortedMap<NodeId, Position>,
     /// If [`Renewal::advance`] is not called again before this time, the node was stalled.
     running_until_ns: u64,
     running_since_ns: u64,

@@ -1,7 +1,5 @@
 //! Collects the current status of replicas from the nodes that host them. Needs no catalog quorum.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::{GroupId, NodeId};
 
 use super::message::{Message, ReplicaStatus};
@@ -12,13 +10,14 @@ use crate::catalog::Feature;
 use crate::inquiry::{Inquiry, Outstanding};
 use crate::replica::quarantine::StoppedEntry;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// The replicas that answered, by group and node.
 #[derive(Debug, Default)]
 pub(super) struct Statuses {
-    replicas: BTreeMap<GroupId, BTreeMap<NodeId, ReplicaStatus>>,
-    residency: BTreeMap<(GroupId, NodeId), ResidencyFigures>,
-    stops: BTreeMap<(GroupId, NodeId), StoppedEntry>,
+    replicas: SortedMap<GroupId, SortedMap<NodeId, ReplicaStatus>>,
+    residency: SortedMap<(GroupId, NodeId), ResidencyFigures>,
+    stops: SortedMap<(GroupId, NodeId), StoppedEntry>,
 }
 
 impl Statuses {
@@ -59,7 +58,7 @@ impl Statuses {
     /// The number of events that a gossip replica lacks and another one has.
     pub(super) fn missing_events(&self, group: GroupId, node: NodeId) -> Option<u64> {
         let own = &self.replica(group, node)?.events;
-        let mut missing: BTreeMap<u64, u64> = BTreeMap::new();
+        let mut missing: SortedMap<u64, u64> = SortedMap::new();
         for (writer, count) in self.replicas.get(&group)?.values().flat_map(|status| &status.events) {
             let most = missing.entry(*writer).or_default();
             *most = count.saturating_sub(own.get(writer).copied().unwrap_or(0)).max(*most);
@@ -100,7 +99,7 @@ impl Surveys {
     }
 
     pub(super) fn begin(&mut self, cx: &mut Services<'_>, query: Query, groups: &[GroupId]) {
-        let mut hosted: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        let mut hosted: SortedMap<NodeId, Vec<GroupId>> = SortedMap::new();
         for group in groups.iter().filter_map(|group| cx.catalog().group(*group)) {
             for placement in group
                 .copies()

@@ -1,7 +1,5 @@
 //! A node's link to the catalog's leader: heartbeats and reports go up; orders and, without a vote, catalog entries come down.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, NodeId};
@@ -10,6 +8,7 @@ use super::message::{Envelope, Heartbeat, LedGroup, Message, send_batched, send_
 use super::{MILLISECOND_NS, SECOND_NS, heartbeat_interval_ns, reconfigure, silence_limit_ns};
 use crate::catalog::{Catalog, Feature, GroupDescriptor, Location, Partitioning, Phase, Replication, Span};
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::{CATALOG, LogLevel};
 
 /// How often the statistics of range partitions are sent: they decide splits.
@@ -31,16 +30,16 @@ pub(super) struct Uplink {
     announced: Option<(CatalogLeader, u64)>,
     reports: Vec<Envelope>,
     /// Groups to include in the next heartbeat, if this node leads them.
-    changed: BTreeSet<GroupId>,
+    changed: SortedSet<GroupId>,
     /// Catalog index and started revision of the last heartbeat.
     acknowledged: (u64, u64),
     heartbeat_due_ns: u64,
     statistics_due_ns: u64,
     round: u64,
     /// The index and the chunks so far of an incoming catalog.
-    snapshot: (u64, BTreeMap<u32, Bytes>),
+    snapshot: (u64, SortedMap<u32, Bytes>),
     /// The local halves of a split that have done their part, each with the split's target. A lent partition keeps its last status.
-    copied_halves: BTreeSet<(GroupId, GroupId)>,
+    copied_halves: SortedSet<(GroupId, GroupId)>,
 }
 
 impl Uplink {
@@ -165,7 +164,7 @@ impl Uplink {
             return;
         }
         if self.snapshot.0 != index {
-            self.snapshot = (index, BTreeMap::new());
+            self.snapshot = (index, SortedMap::new());
         }
         self.snapshot.1.insert(chunk, bytes);
         if self.snapshot.1.len() == count as usize {

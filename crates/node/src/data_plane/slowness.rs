@@ -1,7 +1,5 @@
 //! Has the replicas give up their roles while this node's [breaker](crate::peers::slowness) is open, and take them back afterwards.
 
-use std::collections::BTreeSet;
-
 use keypact_protocol::{GroupId, NodeId};
 
 use super::DataPlane;
@@ -10,6 +8,7 @@ use crate::env::{Env, Shared};
 use crate::plant::NodeBug;
 use crate::replica::Replica;
 use crate::replica::chain::CHAIN_LENGTH_MIN;
+use crate::sorted::SortedSet;
 use crate::{CATALOG, LogLevel};
 
 /// A node with this much unsent for a peer is saturating its link.
@@ -57,7 +56,7 @@ impl DataPlane {
                 Some((replica.group(), has_role(replica), substitutes(replica, env.shared)?))
             })
             .collect();
-        let yielded: BTreeSet<GroupId> = yielding.iter().map(|(group, ..)| *group).collect();
+        let yielded: SortedSet<GroupId> = yielding.iter().map(|(group, ..)| *group).collect();
         for group in core::mem::replace(&mut self.yielded, yielded) {
             if !self.yielded.contains(&group) && !NodeBug::SlowNodeStaysOut.is_planted() {
                 self.with_replica(group, env, Replica::resume_role);

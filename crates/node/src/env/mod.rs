@@ -30,6 +30,7 @@ use crate::outbox::Outbox;
 use crate::pacing::Pacing;
 use crate::peers::Peers;
 use crate::progress::{Cause, Progress, round_ns};
+use crate::sorted::SortedSet;
 use crate::timers::{TimerKey, Timers};
 use crate::tracking::Streams;
 use crate::wire::Frame;
@@ -81,7 +82,7 @@ pub(crate) struct Shared {
     /// Something that routing depends on changed in this batch.
     pub(crate) routes_changed: bool,
     /// The groups whose local replica has stopped at an entry.
-    pub(crate) stopped: std::collections::BTreeSet<keypact_protocol::GroupId>,
+    pub(crate) stopped: SortedSet<keypact_protocol::GroupId>,
     pub(crate) is_leaving: bool,
     pub(crate) fatal: Option<String>,
 }
@@ -121,7 +122,7 @@ impl Shared {
             calls: VecDeque::new(),
             trimmed_segments: Vec::new(),
             routes_changed: false,
-            stopped: std::collections::BTreeSet::new(),
+            stopped: SortedSet::new(),
             is_leaving: false,
             resent_count: 0,
             fatal: None,

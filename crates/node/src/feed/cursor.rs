@@ -2,8 +2,6 @@
 //!
 //! The Rust client compares the positions in two cursors (`catch_up.rs`), so a change of [`Cursor`] needs a new letter.
 
-use std::collections::BTreeMap;
-
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use keypact_data::internal::feed::Point;
@@ -15,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use super::message::Id;
 use crate::catalog::{KeyspaceId, repr};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 const CHECKSUM_BYTES: usize = 6;
 /// Longer than the cursor of a cluster with the most partitions.
@@ -26,7 +25,7 @@ pub(super) struct Progress {
     /// Everything before it is delivered.
     pub(super) position: u64,
     /// The start and the end of each later share that is delivered. Transactions can commit in different orders in different logs.
-    pub(super) ahead: BTreeMap<u64, u64>,
+    pub(super) ahead: SortedMap<u64, u64>,
     /// Of the furthest record that is delivered.
     pub(super) tag: u32,
     /// The time of the last transaction that is delivered.
@@ -54,7 +53,7 @@ pub(super) struct KeyspaceCursor {
 /// Its order serves only maps; see [`Cursor::is_behind`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Cursor {
-    pub(super) keyspaces: BTreeMap<KeyspaceId, KeyspaceCursor>,
+    pub(super) keyspaces: SortedMap<KeyspaceId, KeyspaceCursor>,
     /// The number of the cluster's feeds that had ended when it was made.
     pub(super) ended_feeds: u64,
 }
@@ -140,9 +139,9 @@ fn checksum(cx: &Services<'_>, letter: char, fields: &[u8]) -> [u8; CHECKSUM_BYT
 }
 
 /// The cursor for `*` at a cut that divides no transaction. `None` unless every partition with a feed has a point.
-pub(crate) fn cursor_at(cx: &Services<'_>, points: &BTreeMap<GroupId, Point>) -> Option<String> {
+pub(crate) fn cursor_at(cx: &Services<'_>, points: &SortedMap<GroupId, Point>) -> Option<String> {
     let topology = cx.catalog().topology();
-    let mut cursor = Cursor { keyspaces: BTreeMap::new(), ended_feeds: topology.ended_feeds() };
+    let mut cursor = Cursor { keyspaces: SortedMap::new(), ended_feeds: topology.ended_feeds() };
     for keyspace in topology.user_keyspaces().filter(|keyspace| keyspace.can_be_followed()) {
         let Some(lineage) = topology.lineage(keyspace.id) else { continue };
         let groups = lineage.groups_at(lineage.revision(), &keyspace.groups);

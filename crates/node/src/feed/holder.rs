@@ -1,7 +1,5 @@
 //! Answers consumers' questions from the logs of the partitions that this node leads.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::TransactionId;
 use keypact_data::Partition;
@@ -21,6 +19,7 @@ use crate::inquiry::Outstanding;
 use crate::jobs::{Lane, Output};
 use crate::services::{Outcome, Services};
 use crate::session::leads;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// Further questions are dropped, and their consumers ask again.
 const WAITING_MAX: usize = 65_536;
@@ -42,11 +41,11 @@ struct Waiting {
 pub(super) struct Holder {
     /// By tag, and the same as a set.
     waiting: Outstanding<Waiting>,
-    subjects: BTreeSet<(NodeId, Subject)>,
+    subjects: SortedSet<(NodeId, Subject)>,
     /// Those that wait for the allowance, by the time at which they continue.
-    paused: BTreeSet<(u64, u64)>,
+    paused: SortedSet<(u64, u64)>,
     /// The nodes to tell when a group's log grows.
-    watchers: BTreeMap<GroupId, BTreeSet<NodeId>>,
+    watchers: SortedMap<GroupId, SortedSet<NodeId>>,
     pub(super) scans: Scans,
     pub(super) retention: Retention,
 }
@@ -106,8 +105,8 @@ impl Holder {
 
     /// Continues with the scans whose pause has ended.
     pub(super) fn resume_paused(&mut self, cx: &mut Services<'_>, link: &mut Link) {
-        let later = self.paused.split_off(&(cx.now_ns() + 1, 0));
-        for (_, tag) in core::mem::replace(&mut self.paused, later) {
+        let ended: Vec<_> = self.paused.extract_if(..(cx.now_ns() + 1, 0), |_| true).collect();
+        for (_, tag) in ended {
             if let Some(group) = self.waiting.get_mut(tag).map(|waiting| waiting.ask.keeper) {
                 self.resume(cx, link, group, tag, Outcome::Applied(Value::ok()));
             }
@@ -119,11 +118,11 @@ impl Holder {
 
     /// Continues with the questions whose segments have been loaded.
     pub(super) fn resume_loaded(&mut self, cx: &mut Services<'_>, link: &mut Link) {
-        for (tag, mut loaded) in self.retention.take_finished() {
+        for (tag, loaded) in self.retention.take_finished() {
             let Some(waiting) = self.waiting.get_mut(tag) else { continue };
             let group = waiting.ask.keeper;
             let may_answer = !loaded.is_empty() && leads(cx, group);
-            waiting.loaded.append(&mut loaded);
+            waiting.loaded.extend(loaded);
             self.resume(
                 cx,
                 link,

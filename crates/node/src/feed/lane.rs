@@ -1,6 +1,6 @@
 //! What one call knows of one log: the consumer's progress, and the records that follow it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::TransactionId;
@@ -9,6 +9,7 @@ use keypact_protocol::GroupId;
 
 use super::cursor::Progress;
 use super::message::{Place, Window};
+use crate::sorted::SortedMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum State {
@@ -56,7 +57,7 @@ pub(super) struct Lane {
     pub(super) wanted: Option<TransactionId>,
     /// Whether an earlier transaction waits for its share in this log, also if that has been asked for.
     pub(super) owes_share: bool,
-    pub(super) lookups: BTreeMap<TransactionId, Lookup>,
+    pub(super) lookups: SortedMap<TransactionId, Lookup>,
     /// The size of the last read.
     pub(super) read_bytes: usize,
     /// The end of the fetched records, and the furthest point in any answer.
@@ -65,7 +66,7 @@ pub(super) struct Lane {
     undecoded: Vec<(u64, Bytes)>,
     records: VecDeque<Record>,
     /// The positions of the shares among the records.
-    shares: BTreeMap<TransactionId, u64>,
+    shares: SortedMap<TransactionId, u64>,
 }
 
 impl Lane {
@@ -95,11 +96,11 @@ impl Lane {
             is_truncated: false,
             wanted: None,
             owes_share: false,
-            lookups: BTreeMap::new(),
+            lookups: SortedMap::new(),
             read_bytes: 0,
             undecoded: Vec::new(),
             records: VecDeque::new(),
-            shares: BTreeMap::new(),
+            shares: SortedMap::new(),
         }
     }
 

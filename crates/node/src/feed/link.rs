@@ -1,6 +1,6 @@
 //! Gathers the messages of one turn into a frame for each node, and finds the group that has a log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
@@ -10,6 +10,7 @@ use super::tag;
 use crate::inquiry::Ids;
 use crate::jobs::{Lane, Output};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 use crate::{Catalog, Traffic};
 
 /// A frame ends before it exceeds this many messages.
@@ -20,11 +21,11 @@ const WHOLE_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct Link {
-    outgoing: BTreeMap<NodeId, Vec<Envelope>>,
+    outgoing: SortedMap<NodeId, Vec<Envelope>>,
     /// With their senders, which may be this node.
     pub(super) incoming: VecDeque<(NodeId, Envelope)>,
     /// A catalog revision, and its [keepers](crate::catalog::Topology::log_keepers).
-    keepers: (u64, BTreeMap<GroupId, GroupId>),
+    keepers: (u64, SortedMap<GroupId, GroupId>),
     ids: Ids,
 }
 

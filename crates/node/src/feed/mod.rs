@@ -28,8 +28,6 @@ mod scans;
 mod shared_reads;
 mod task;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_data::{Command, describe};
 use keypact_protocol::{GroupId, NodeId};
@@ -50,6 +48,7 @@ use crate::catalog::{Feature, Table};
 use crate::inquiry::Ids;
 use crate::services::{Notice, Services};
 use crate::session::Caller;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::{LogLevel, SessionId, errors};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -91,7 +90,7 @@ struct Running {
     recipient: Recipient,
     wake_ns: u64,
     /// The logs under which it is among the watchers.
-    watched: BTreeSet<GroupId>,
+    watched: SortedSet<GroupId>,
     /// The answers that came while it was in a job.
     postponed: Vec<(NodeId, Envelope)>,
 }
@@ -101,19 +100,19 @@ pub(crate) struct Feeds {
     link: Link,
     holder: Holder,
     shared_reads: SharedReads,
-    tasks: BTreeMap<u64, Running>,
+    tasks: SortedMap<u64, Running>,
     ids: Ids,
-    by_session: BTreeMap<SessionId, u64>,
+    by_session: SortedMap<SessionId, u64>,
     /// The tasks that have had input since they last advanced.
-    active: BTreeSet<u64>,
-    wakes: BTreeSet<(u64, u64)>,
+    active: SortedSet<u64>,
+    wakes: SortedSet<(u64, u64)>,
     /// The tasks to tell when a log grows.
-    watchers: BTreeSet<(GroupId, u64)>,
+    watchers: SortedSet<(GroupId, u64)>,
     /// The catalog revision that the tasks were last told of.
     revision: u64,
     /// By tag.
-    changes: BTreeMap<u64, (Caller, Change)>,
-    surveys: BTreeMap<u64, Survey>,
+    changes: SortedMap<u64, (Caller, Change)>,
+    surveys: SortedMap<u64, Survey>,
     is_survey_due: bool,
     /// The result of the last survey without a client.
     consumers: Vec<FeedReader>,
@@ -250,7 +249,7 @@ impl Feeds {
             task: task(id),
             recipient,
             wake_ns: u64::MAX,
-            watched: BTreeSet::new(),
+            watched: SortedSet::new(),
             postponed: Vec::new(),
         };
         self.tasks.insert(id, running);

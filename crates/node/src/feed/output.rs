@@ -1,12 +1,11 @@
 //! Builds the changes of a reply.
 
-use std::collections::BTreeMap;
-
 use bytes::{Bytes, BytesMut};
 use keypact_data::internal::feed::{self, Cause, Change, Operation};
 use keypact_resp::Value;
 
 use super::request::Filter;
+use crate::sorted::SortedMap;
 
 /// A reply ends with the transaction that reaches this size.
 const REPLY_BYTES: usize = 4 << 20;
@@ -133,7 +132,7 @@ impl Output {
             self.add_until_flush(header, (part, feed::changes(part.changes)), &mut changes, &mut flushed);
         }
         while !flushed.is_empty() {
-            let mut by_keyspace = BTreeMap::new();
+            let mut by_keyspace = SortedMap::new();
             for (flush, (part, _)) in &flushed {
                 by_keyspace.entry(&part.label.name).or_insert((0, *part, *flush)).0 += 1;
             }

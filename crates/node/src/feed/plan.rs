@@ -1,7 +1,5 @@
 //! Finds the logs that a consumer must follow, from its cursor and the catalog.
 
-use std::collections::BTreeSet;
-
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 
@@ -11,6 +9,7 @@ use super::output::Label;
 use super::request::{Selection, gap};
 use crate::Catalog;
 use crate::catalog::{GroupSet, Handoff, KeyspaceDescriptor, KeyspaceId};
+use crate::sorted::{CompactSort, SortedSet};
 
 /// A keyspace that a consumer follows.
 pub(super) struct Followed {
@@ -89,8 +88,8 @@ impl Plan {
         for keyspace in &selected {
             plan.add(catalog, keyspace, selection, beginning)?;
         }
-        plan.handoffs.sort_by_key(|(_, handoff)| handoff.revision);
-        let current: BTreeSet<GroupId> =
+        plan.handoffs.compact_sort_by_key(|(_, handoff)| handoff.revision);
+        let current: SortedSet<GroupId> =
             selected.iter().flat_map(|keyspace| &keyspace.groups).copied().collect();
         for (index, (keyspace, handoff)) in plan.handoffs.iter().enumerate() {
             let lane = |group: &GroupId| {
@@ -98,7 +97,7 @@ impl Plan {
             };
             plan.lanes.extend(handoff.targets.iter().map(lane));
         }
-        plan.lanes.sort_by_key(|lane| lane.group);
+        plan.lanes.compact_sort_by_key(|lane| lane.group);
         plan.lanes.iter_mut().for_each(|lane| lane.is_current = current.contains(&lane.group));
         for (_, handoff) in &plan.handoffs {
             for source in &handoff.sources {

@@ -1,7 +1,5 @@
 //! One call's questions in flight, at most one for each log, each repeated until it is answered.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::{GroupId, NodeId};
 
 use super::SECOND_NS;
@@ -9,6 +7,7 @@ use super::link::Link;
 use super::message::{Answer, Ask, Message, Subject};
 use crate::inquiry::{Backoff, Retry};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 /// The pauses after refusals.
@@ -30,7 +29,7 @@ struct Pending {
 
 #[derive(Default)]
 pub(super) struct Questions {
-    pending: BTreeMap<GroupId, Pending>,
+    pending: SortedMap<GroupId, Pending>,
     /// No question is due earlier.
     pub(super) due_ns: u64,
 }

@@ -1,7 +1,5 @@
 //! The arguments of the `FEED` commands, and their errors.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use keypact_data::{Command, glob};
 use keypact_resp::ErrorReply;
@@ -11,6 +9,7 @@ use crate::Catalog;
 use crate::catalog::{KEYSPACES_MAX, KeyspaceDescriptor, number, quoted};
 use crate::plant::NodeBug;
 use crate::services::Services;
+use crate::sorted::SortedSet;
 
 const COUNT_DEFAULT: usize = 1_000;
 const COUNT_MAX: u64 = 100_000;
@@ -31,7 +30,7 @@ pub(super) fn lost(keyspace: &str) -> ErrorReply {
 pub(super) enum Selection {
     /// All that have a feed.
     All,
-    Named(BTreeSet<String>),
+    Named(SortedSet<String>),
 }
 
 impl Selection {

@@ -1,7 +1,5 @@
 //! The scans of this node's replicas. All state belongs to a lease, so a consumer that leaves costs nothing for long.
 
-use std::collections::BTreeMap;
-
 use keypact_data::glob;
 use keypact_data::internal::feed::{Point, ScanPage};
 use keypact_protocol::GroupId;
@@ -11,6 +9,7 @@ use super::tag;
 use crate::budgets::Work;
 use crate::catalog::{Catalog, Feature};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// Each open scan adds work to every write of its partition. Further ones wait briefly, and then fail.
 pub(super) const OPEN_MAX: usize = 64;
@@ -37,13 +36,13 @@ struct Lease {
     is_open: bool,
     /// When the allowance for background work admits the next page.
     resume_ns: u64,
-    parts: BTreeMap<GroupId, Part>,
+    parts: SortedMap<GroupId, Part>,
 }
 
 #[derive(Default)]
-pub(super) struct Scans(BTreeMap<u64, Lease>);
+pub(super) struct Scans(SortedMap<u64, Lease>);
 
-fn close(cx: &mut Services<'_>, scan: u64, parts: BTreeMap<GroupId, Part>) {
+fn close(cx: &mut Services<'_>, scan: u64, parts: SortedMap<GroupId, Part>) {
     for (group, _) in parts.into_iter().filter(|(_, part)| !part.page.is_last) {
         if let Some(replica) = cx.replica_mut(group) {
             replica.core.partition.adjust(move |partition| partition.walker().end_feed_scan(scan));
@@ -136,8 +135,7 @@ impl Scans {
     pub(super) fn renew(&mut self, cx: &mut Services<'_>, scan: u64, first: GroupId, is_open: bool) {
         let lease = self.0.entry(scan).or_default();
         (lease.until_ns, lease.is_open) = (cx.now_ns() + cx.options().scan_lease_ns, is_open);
-        let kept = lease.parts.split_off(&first);
-        close(cx, scan, core::mem::replace(&mut lease.parts, kept));
+        close(cx, scan, lease.parts.extract_if(..first, |_, _| true).collect());
         if !is_open && lease.parts.is_empty() {
             self.0.remove(&scan);
         }

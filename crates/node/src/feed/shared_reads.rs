@@ -7,17 +7,17 @@
 //!
 //! Invariant: no transaction between a parked consumer's own cursor and its shared read's has a change that the consumer wants.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keypact_data::internal::feed::{self, Operation, Record};
 
 use super::cursor::Cursor;
 use super::request::{Filter, Selection};
+use crate::sorted::SortedMap;
 
 /// The parked consumers of one shared read, by their tasks.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ParkedConsumers(BTreeMap<u64, Filter>);
+pub(super) struct ParkedConsumers(SortedMap<u64, Filter>);
 
 impl ParkedConsumers {
     pub(super) fn len(&self) -> usize {
@@ -63,10 +63,10 @@ pub(super) enum Overlap {
 /// The shared reads of this node, by their tasks.
 #[derive(Default)]
 pub(super) struct SharedReads {
-    shared_reads: BTreeMap<u64, SharedRead>,
+    shared_reads: SortedMap<u64, SharedRead>,
     /// Only those that are certain to be at their places.
-    by_place: BTreeMap<Place, u64>,
-    by_consumer: BTreeMap<u64, u64>,
+    by_place: SortedMap<Place, u64>,
+    by_consumer: SortedMap<u64, u64>,
 }
 
 impl SharedReads {

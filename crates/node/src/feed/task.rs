@@ -33,6 +33,7 @@ use crate::catalog::GroupSet;
 use crate::jobs::Lane as JobLane;
 use crate::plant::NodeBug;
 use crate::services::Services;
+use crate::sorted::CompactSort;
 use crate::units::MS;
 
 /// A waiting consumer asks again this often, in case a message was lost.
@@ -451,7 +452,7 @@ impl Task {
         let (cursor, frontier) = (self.planned().plan.cursor(), ids_of(&self.frontier));
         let Some(scan) = &mut self.scan else { return self.settle(cx, link) };
         (scan.cursor, scan.frontier) = (cursor, frontier);
-        scan.parts.sort_unstable_by(|a, b| b.cmp(a));
+        scan.parts.compact_sort_by(|a, b| b.cmp(a));
         self.origin = Origin::Scan(scan.clone());
         self.renew_scan(cx, link);
         self.enter(Phase::Paging)

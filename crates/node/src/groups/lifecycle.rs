@@ -6,8 +6,6 @@
 //! ```
 //! After a crash at any step, recovery finds either a complete replica or one that it ignores.
 
-use std::collections::BTreeMap;
-
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn};
 
@@ -20,6 +18,7 @@ use crate::notices::Notice;
 use crate::replica::adapter::{Setup, Step};
 use crate::replica::marks::Marks;
 use crate::replica::{self, Replica};
+use crate::sorted::SortedMap;
 use crate::{CATALOG, MANIFEST, Member};
 
 /// Checkpoint deletions in flight at once.
@@ -60,7 +59,7 @@ pub(crate) struct Lifecycle {
     persisted_revision: u64,
     /// The time at which the need to record it was last examined.
     time_examined_ms: u64,
-    dropped: BTreeMap<GroupId, Dropped>,
+    dropped: SortedMap<GroupId, Dropped>,
     purge: Purge,
     /// Stands for the partition of a group that has none here.
     empty: Partition,

@@ -6,6 +6,7 @@ use core::cmp::Reverse;
 use super::Groups;
 use crate::env::Env;
 use crate::replica::replay::CHECKPOINT_OVERHEAD_BYTES;
+use crate::sorted::CompactSort;
 use crate::units::MS;
 
 /// The time between two choices, each of which looks at all groups, unless the logs grow fast.
@@ -22,7 +23,7 @@ impl Groups {
         }
         let costly = self.slots.iter().filter(|(_, slot)| slot.replay_ns > 0);
         let mut costly: Vec<_> = costly.map(|(group, slot)| (Reverse(slot.replay_ns), *group)).collect();
-        costly.sort_unstable();
+        costly.compact_sort();
         let mut left_ns = self.replay_ns;
         for (Reverse(replay_ns), group) in costly {
             self.activate(group, env.shared).expect("it was just listed").shorten_replay(env);
@@ -43,7 +44,7 @@ impl Groups {
         if total_ns / MS < env.shared.options.replay_limit_ms / STOP_DIVISOR {
             return (0, 0);
         }
-        costly.sort_unstable_by_key(|(group, replay_ns)| (Reverse(*replay_ns), *group));
+        costly.compact_sort_by_key(|(group, replay_ns)| (Reverse(*replay_ns), *group));
         for (group, _) in &costly {
             let replica = self.activate(*group, env.shared).expect("it was just listed");
             if !replica.checkpoints.is_in_progress() {
@@ -68,7 +69,7 @@ impl Groups {
             Some((Reverse(gain), replica.group(), bytes))
         });
         let mut candidates: Vec<_> = candidates.collect();
-        candidates.sort_unstable();
+        candidates.compact_sort();
         for (_, group, bytes) in candidates {
             self.activate(group, env.shared).expect("it was just listed").force_checkpoint(env);
             excess = excess.saturating_sub(bytes);

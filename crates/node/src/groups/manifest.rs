@@ -3,13 +3,12 @@
 //! Recovery needs it before it can read any other group, so it is stored as the checkpoint of group 0: the replica list is the metadata,
 //! and the catalog is the chunks. A directory without one holds groups 1 and 2.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_protocol::{GroupId, Incarnation, Lsn};
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::KeyspaceId;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::{CATALOG, DEFAULT};
 
 const VERSION: u8 = 1;
@@ -25,13 +24,13 @@ pub(crate) struct Entry {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    entries: BTreeMap<u64, Entry>,
+    entries: SortedMap<u64, Entry>,
     /// The highest group ever listed. An unlisted group up to here was dropped; one beyond it means that the manifest is out of date.
     highest_group: u64,
     /// The keyspaces whose `REGIONS` exclude this node, and of which its log has nothing. They follow the other fields if there are
     /// any, which needs cluster version 3.
     #[serde(skip)]
-    pub(super) purged: BTreeSet<KeyspaceId>,
+    pub(super) purged: SortedSet<KeyspaceId>,
     /// A Unix time that had passed when it was written. It comes last unless it is 0, which needs cluster version 5.
     #[serde(skip)]
     pub(super) time_ms: u64,
@@ -41,9 +40,9 @@ impl Manifest {
     pub(crate) fn founding(incarnation: Incarnation) -> Manifest {
         let entry = Entry { generation: incarnation.0, start_lsn: 0, is_founding: true };
         Manifest {
-            entries: BTreeMap::from([(CATALOG.0, entry), (DEFAULT.0, entry)]),
+            entries: SortedMap::from([(CATALOG.0, entry), (DEFAULT.0, entry)]),
             highest_group: DEFAULT.0,
-            purged: BTreeSet::new(),
+            purged: SortedSet::new(),
             time_ms: 0,
         }
     }

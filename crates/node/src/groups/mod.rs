@@ -12,7 +12,7 @@ pub(crate) mod pressure;
 mod purge;
 mod sync_timer;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn, NodeId};
@@ -24,6 +24,7 @@ use crate::capacity::usage::Usage;
 use crate::env::{Env, Shared};
 use crate::replica::Replica;
 use crate::replica::adapter::SyncNeed;
+use crate::sorted::SortedSet;
 use crate::table::Table;
 use crate::timers::TimerKey;
 use crate::units::MS;
@@ -74,7 +75,7 @@ pub(crate) struct Groups {
     /// The sizes and key ages of the partitions that other nodes lead.
     usage: Usage,
     slots: Table<GroupId, Box<Slot>>,
-    ids: BTreeSet<GroupId>,
+    ids: SortedSet<GroupId>,
     /// Groups that had input since their last flush.
     active: VecDeque<GroupId>,
     awaiting_sync: Vec<GroupId>,
@@ -196,7 +197,7 @@ impl Groups {
 
     /// Members of local Raft groups that are not in the roster, with the incarnation of their directory.
     pub(crate) fn removed_members(&self, roster: &Roster) -> Vec<(NodeId, Incarnation)> {
-        let mut removed = BTreeSet::new();
+        let mut removed = SortedSet::new();
         for (group, raft) in self.iter().filter_map(|replica| Some((replica.group(), replica.raft()?))) {
             for member in raft.membership().members().iter().filter(|member| roster.node(member.id).is_none())
             {

@@ -5,8 +5,6 @@
 //! ```
 //! Only the last step is recorded, so a restart repeats the others. The same steps rid the log of a damaged file.
 
-use std::collections::BTreeSet;
-
 use keypact_protocol::Lsn;
 
 use super::Groups;
@@ -15,6 +13,7 @@ use crate::LogLevel;
 use crate::catalog::{KeyspaceId, KeyspaceState};
 use crate::env::Env;
 use crate::plant::NodeBug;
+use crate::sorted::SortedSet;
 use crate::timers::TimerKey;
 use crate::units::MS;
 
@@ -39,8 +38,8 @@ enum Step {
 pub(super) struct Purge {
     step: Step,
     /// The keyspaces that need a purge, and those of them that the running one covers.
-    pending: BTreeSet<KeyspaceId>,
-    covered: BTreeSet<KeyspaceId>,
+    pending: SortedSet<KeyspaceId>,
+    covered: SortedSet<KeyspaceId>,
     is_log_damaged: bool,
 }
 
@@ -49,7 +48,7 @@ impl Purge {
     pub(super) fn follow_catalog(&mut self, manifest: &mut Manifest, env: &mut Env<'_>) -> bool {
         let (catalog, region) = (&env.shared.catalog, env.shared.options.location.region());
         let keyspaces = catalog.topology().user_keyspaces();
-        let mut excluded: BTreeSet<KeyspaceId> =
+        let mut excluded: SortedSet<KeyspaceId> =
             keyspaces.filter(|each| !each.policy.geography().allows(region)).map(|each| each.id).collect();
         let held =
             manifest.entries().filter_map(|(group, _)| catalog.group(group)).map(|group| group.keyspace);
@@ -125,7 +124,7 @@ impl Purge {
         self.is_log_damaged = false;
         self.log("purged", env);
         self.pending.retain(|id| !self.covered.contains(id));
-        manifest.purged.append(&mut self.covered);
+        manifest.purged.extend(core::mem::take(&mut self.covered));
         self.schedule(env);
     }
 

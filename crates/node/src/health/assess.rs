@@ -1,12 +1,11 @@
 //! Derives the conditions from the layout and the nodes' observations.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::{
     Condition, CrowdedHost, Fault, Health, KeyspaceLayout, Kind, Layout, Observation, PartitionLayout,
     Quorum, Symptom,
 };
 use crate::CATALOG;
+use crate::sorted::{CompactSort, SortedMap, SortedSet};
 use crate::wording::counted;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,10 +21,10 @@ pub enum NodeState {
 #[derive(Debug)]
 pub struct Snapshot {
     pub(super) layout: Layout,
-    nodes: BTreeMap<u64, NodeState>,
+    nodes: SortedMap<u64, NodeState>,
     /// By group and node.
-    faults: BTreeSet<(u64, u64, Fault)>,
-    slow: BTreeMap<u64, Symptom>,
+    faults: SortedSet<(u64, u64, Fault)>,
+    slow: SortedMap<u64, Symptom>,
     /// Each with its node.
     pub(super) stops: Vec<(u64, super::StoppedEntry)>,
 }
@@ -35,11 +34,11 @@ pub(super) type Verdict = (Kind, Option<u64>, String);
 
 impl Snapshot {
     /// A member that `nodes` lacks counts as down.
-    pub fn new(layout: Layout, mut nodes: BTreeMap<u64, NodeState>) -> Snapshot {
+    pub fn new(layout: Layout, mut nodes: SortedMap<u64, NodeState>) -> Snapshot {
         let state = |id: &u64| (*id, nodes.remove(id).unwrap_or(NodeState::Down(None)));
         let nodes = layout.nodes.iter().map(state).collect();
         let mut snapshot =
-            Snapshot { layout, nodes, faults: BTreeSet::new(), slow: BTreeMap::new(), stops: Vec::new() };
+            Snapshot { layout, nodes, faults: SortedSet::new(), slow: SortedMap::new(), stops: Vec::new() };
         let stops = snapshot
             .observations()
             .flat_map(|(node, seen)| seen.stopped.iter().map(move |entry| (node, entry.clone())));
@@ -128,7 +127,7 @@ impl Snapshot {
         health.conditions.extend(self.layout.keyspaces.iter().filter_map(reduced_by_draining));
         health.conditions.extend(self.layout.keyspaces.iter().filter_map(unmet_placement));
         health.conditions.extend(is_offline.then(|| self.offline_condition()));
-        health.conditions.sort_by_key(|condition| condition.kind);
+        health.conditions.compact_sort_by_key(|condition| condition.kind);
         health.causes = self.causes(&health.conditions);
         health
     }

@@ -1,11 +1,10 @@
 //! Groups conditions by their cause, so that a lost node, host, zone or region is one line, however many partitions it affects.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::Serialize;
 
 use super::condition::{runs, summarize};
 use super::{Condition, Kind, NodeState, PartitionLayout, Quorum, Severity, Snapshot, Summary};
+use crate::sorted::{CompactSort, SortedMap, SortedSet};
 use crate::wording::{agreeing, counted};
 
 /// The most keyspaces that a message names.
@@ -46,7 +45,7 @@ impl Snapshot {
         let needs_lease =
             |it| matches!(self.partition_of(it).map(|it| it.quorum), Some(Quorum::Chain | Quorum::Leased(_)));
         let is_full = |node: Option<u64>| node.is_some_and(|node| self.is_disk_full(node));
-        let mut groups = BTreeMap::<Origin, Vec<&Condition>>::new();
+        let mut groups = SortedMap::<Origin, Vec<&Condition>>::new();
         for (at, condition) in conditions.iter().enumerate() {
             let origin = match condition.kind {
                 Kind::NodeDown => Origin::NodesDown,
@@ -68,7 +67,7 @@ impl Snapshot {
         }
         let mut causes: Vec<Cause> =
             groups.iter().map(|(origin, members)| self.cause(origin, members)).collect();
-        causes.sort_by_key(|cause| (cause.severity, cause.kind != Kind::NodeDown, cause.kind));
+        causes.compact_sort_by_key(|cause| (cause.severity, cause.kind != Kind::NodeDown, cause.kind));
         causes
     }
 
@@ -140,13 +139,13 @@ impl Snapshot {
 
     /// The regions, zones and hosts that are down as a whole, then the other nodes; and how many things that names.
     fn lost_places(&self, down: &[u64]) -> (Vec<String>, usize) {
-        let mut places = BTreeMap::<(&str, Option<&str>), Vec<u64>>::new();
+        let mut places = SortedMap::<(&str, Option<&str>), Vec<u64>>::new();
         for site in self.layout.sites.iter().filter(|site| !self.layout.edges.contains(&site.node)) {
             let region = (!site.region.is_empty()).then_some((site.region.as_str(), None));
             let zone = (!site.zone.is_empty()).then_some((site.region.as_str(), Some(site.zone.as_str())));
             region.into_iter().chain(zone).for_each(|place| places.entry(place).or_default().push(site.node));
         }
-        let (mut rest, mut subjects) = (down.iter().copied().collect::<BTreeSet<u64>>(), Vec::new());
+        let (mut rest, mut subjects) = (down.iter().copied().collect::<SortedSet<u64>>(), Vec::new());
         // A region precedes its zones, and takes their nodes.
         for ((region, zone), nodes) in places {
             let name = match zone {
@@ -185,7 +184,7 @@ fn impact(members: &[&Condition]) -> String {
     let states = [(Severity::Critical, "unavailable"), (Severity::Degraded, "under-replicated")];
     let clause = |(severity, state): (Severity, &str)| {
         let affected = members.iter().filter(|it| it.severity == severity && it.keyspace.is_some());
-        let partitions: BTreeSet<_> = affected.map(|it| (&it.keyspace, it.partition)).collect();
+        let partitions: SortedSet<_> = affected.map(|it| (&it.keyspace, it.partition)).collect();
         let (count, keyspaces) = (partitions.len(), names(partitions.iter().map(|(keyspace, _)| *keyspace)));
         (count > 0).then(|| {
             format!("{} {} {state} ({keyspaces})", counted(count, "partition"), agreeing(count, "is", "are"))
@@ -196,7 +195,7 @@ fn impact(members: &[&Condition]) -> String {
 
 fn names<'a>(keyspaces: impl Iterator<Item = &'a Option<String>>) -> String {
     // The system's own keyspaces come last.
-    let all: BTreeSet<(bool, &String)> =
+    let all: SortedSet<(bool, &String)> =
         keyspaces.flatten().map(|name| (name.starts_with('$'), name)).collect();
     let mut named: Vec<String> = all.iter().take(NAMED_MAX).map(|(_, name)| (*name).clone()).collect();
     named.extend((all.len() > NAMED_MAX).then(|| format!("{} more", all.len() - NAMED_MAX)));

@@ -1,9 +1,9 @@
 //! Conditions: the ways in which a cluster can be unhealthy.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use super::Cause;
+use crate::sorted::SortedMap;
 use crate::wording::counted;
 use serde::{Serialize, Serializer};
 
@@ -155,7 +155,7 @@ impl Health {
 }
 
 pub(super) fn summarize<'a>(conditions: impl Iterator<Item = &'a Condition>) -> Vec<Summary> {
-    let (mut summaries, mut positions) = (Vec::new(), BTreeMap::new());
+    let (mut summaries, mut positions) = (Vec::new(), SortedMap::new());
     for Condition { kind, severity, node, keyspace, partition, message } in conditions {
         let next = summaries.len();
         let at = partition.map_or(next, |_| *positions.entry((kind, node, keyspace)).or_insert(next));

@@ -7,6 +7,7 @@ use super::Kind;
 use super::assess::Verdict;
 use super::causes::numbered;
 use crate::catalog::{Hosts, Policy};
+use crate::sorted::CompactSort;
 
 /// The nodes that run on one host.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -19,7 +20,7 @@ pub struct HostLayout {
 impl HostLayout {
     pub(super) fn new(name: &str, nodes: &[NodeId]) -> HostLayout {
         let mut nodes: Vec<u64> = nodes.iter().map(|node| node.0).collect();
-        nodes.sort_unstable();
+        nodes.compact_sort();
         HostLayout { name: name.to_owned(), nodes }
     }
 

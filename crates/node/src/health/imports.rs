@@ -3,11 +3,10 @@
 //! `keypact import --follow` stores deadlines far in the future, and restores them when it finishes. It keeps its state as JSON in a key,
 //! which it rewrites every two seconds and deletes at the end. A state that no longer changes therefore belongs to a stopped import.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::GroupId;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 /// The state of the source's first shard.
@@ -25,7 +24,7 @@ struct Seen {
 
 /// The states of imports in the groups that this node leads.
 #[derive(Debug, Default)]
-pub(super) struct Imports(BTreeMap<GroupId, Seen>);
+pub(super) struct Imports(SortedMap<GroupId, Seen>);
 
 impl Imports {
     pub(super) fn record(&mut self, before: &Imports, group: GroupId, state: &[u8], now_ns: u64) {

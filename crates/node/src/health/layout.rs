@@ -1,7 +1,5 @@
 //! What the catalog says should exist, as far as health depends on it.
 
-use std::collections::BTreeSet;
-
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +10,7 @@ use crate::catalog::{
     MAJORITY_HOSTS, Placement, PlacementState, Replication, partition_name,
 };
 use crate::controller::{target_nodes, unmet_placements};
+use crate::sorted::SortedSet;
 use crate::wording::counted;
 use crate::{CATALOG, DEFAULT, Node};
 
@@ -160,7 +159,7 @@ impl Layout {
     /// The number of services that these nodes belong to.
     pub fn count_services(&self, nodes: impl Iterator<Item = u64>) -> usize {
         let lowest_id = |node: u64| self.with_siblings(&[node]).into_iter().min();
-        nodes.map(lowest_id).collect::<BTreeSet<_>>().len()
+        nodes.map(lowest_id).collect::<SortedSet<_>>().len()
     }
 
     /// A warning for each keyspace that could not keep its replicas if `nodes` were drained or removed, or else one if too few hosts

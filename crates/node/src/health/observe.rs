@@ -1,7 +1,5 @@
 //! What one node can tell about itself and its groups. Nodes send observations to each other, encoded by position: only append variants.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::{Context, GroupId, NodeId};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -11,6 +9,7 @@ use crate::catalog::Feature;
 use crate::env::Shared;
 use crate::replica::Replica;
 use crate::replica::adapter::PeerProgress;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 use crate::wire::slowness::Symptom;
 use crate::{CATALOG, Node};
@@ -98,9 +97,9 @@ struct Goal {
 /// Replicas that are behind, groups that wait for a commit, and imports that are idle. What matters is for how long.
 #[derive(Debug, Default)]
 struct Waits {
-    goals: BTreeMap<(GroupId, NodeId), Goal>,
+    goals: SortedMap<(GroupId, NodeId), Goal>,
     /// The commit index, and since when the leader has been waiting at it.
-    commits: BTreeMap<GroupId, (u64, u64)>,
+    commits: SortedMap<GroupId, (u64, u64)>,
     imports: Imports,
 }
 

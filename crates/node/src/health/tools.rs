@@ -2,13 +2,12 @@
 //!
 //! A followed backup or a standby shows as a named reader, whose name begins with `backup-` or `export-`.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::{Condition, Kind, Observation};
 use crate::catalog::{Catalog, Replication};
 use crate::feed::FeedReader;
+use crate::sorted::{CompactSort, SortedMap};
 use crate::units::MS;
 
 /// A follower is behind once it lacks a change of this age, or has not reported for this long.
@@ -41,7 +40,7 @@ fn tool_of(reader: &str) -> Option<&'static str> {
 
 /// By name and keyspaces: the time of each follower's last save, and since when this node has known it. The saver's clock may be wrong.
 #[derive(Debug, Default)]
-pub(super) struct Followers(BTreeMap<(String, String), (u64, u64)>);
+pub(super) struct Followers(SortedMap<(String, String), (u64, u64)>);
 
 impl Followers {
     pub(super) fn observe(
@@ -71,7 +70,7 @@ impl Followers {
             let omitted = unfollowed.iter().filter(|it| it.policy.replication != Replication::Gossip);
             faults.extend(omitted.map(|keyspace| ToolFault::Omits(name(), keyspace.name.clone())));
         }
-        faults.sort();
+        faults.compact_sort();
         faults.dedup();
         faults
     }
@@ -79,7 +78,7 @@ impl Followers {
 
 /// Every node judges each follower by its own clock and catalog, so a delay counts only if most of them report it.
 pub(super) fn conditions<'a>(observations: impl Iterator<Item = &'a Observation>) -> Vec<Condition> {
-    let (mut nodes, mut reports) = (0, BTreeMap::<&ToolFault, usize>::new());
+    let (mut nodes, mut reports) = (0, SortedMap::<&ToolFault, usize>::new());
     for observation in observations {
         nodes += 1;
         observation.tools.iter().for_each(|fault| *reports.entry(fault).or_default() += 1);

@@ -5,7 +5,6 @@
 
 mod scope;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keypact_data::internal::{Capacity, KillSwitch, LogEnd, Program, program};
@@ -19,6 +18,7 @@ use crate::catalog::{Feature, Table};
 use crate::jobs::Jobs;
 use crate::memory::Budget;
 use crate::plant::NodeBug;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::script_messages;
 use crate::{Catalog, NodeOptions};
@@ -90,12 +90,12 @@ impl Runner {
 #[derive(Default)]
 pub(crate) struct Interpreters {
     idle: Vec<Engine>,
-    running: BTreeMap<RunId, Running>,
+    running: SortedMap<RunId, Running>,
     last_run: u64,
     seeds_drawn: u64,
     audience: Arc<Audience>,
     /// The names of the topics, and the revision of their table.
-    topics: (Arc<std::collections::BTreeSet<bytes::Bytes>>, u64),
+    topics: (Arc<SortedSet<bytes::Bytes>>, u64),
     /// The commands of committed scripts; `None` until the driver first asks for them.
     called: Option<Vec<Called>>,
     is_monitored: bool,

@@ -1,6 +1,6 @@
 //! What a batch of scripts knows about its node: a snapshot, so that the batch can run on any thread.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 
 use crate::catalog::{Routes, topic_of};
+use crate::sorted::SortedSet;
 
 /// What an entry may have beside the largest value.
 const ENTRY_MARGIN_BYTES: usize = 32 << 10;
@@ -51,7 +52,7 @@ impl Audience {
 
 pub(super) struct Scope {
     pub(super) routes: Arc<Routes>,
-    pub(super) topics: Arc<BTreeSet<Bytes>>,
+    pub(super) topics: Arc<SortedSet<Bytes>>,
     pub(super) audience: Arc<Audience>,
     pub(super) group: GroupId,
     pub(super) database: u8,

@@ -4,12 +4,13 @@
 //! then wait unencoded, which in turn holds back their further [reads](crate::jobs::ReplyMemory). A pause expires unless it is renewed, so
 //! a lost signal only costs time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use keypact_protocol::NodeId;
 
 use super::Link;
 use crate::catalog::Feature;
+use crate::sorted::SortedMap;
 use crate::timers::TimerKey;
 use crate::units::MS;
 use crate::wire::parts::Flow;
@@ -69,7 +70,7 @@ impl Window {
 #[derive(Default)]
 pub(super) struct Arrivals {
     /// The peers that have recently sent one, or are paused.
-    senders: BTreeMap<NodeId, Sender>,
+    senders: SortedMap<NodeId, Sender>,
     decoding_bytes: usize,
     was_full: bool,
 }

@@ -10,6 +10,7 @@ use super::replicas::Replicas;
 use crate::catalog::{Feature, PlacementState};
 use crate::feed::FeedReader;
 use crate::replica::Replica;
+use crate::sorted::CompactSort;
 use crate::{
     CATALOG, Catalog, Counters, DEFAULT, GoneStatus, Member, NodeConfig, NodeOptions, NodeStatus, Role,
     Roster, Status,
@@ -326,7 +327,7 @@ fn node_rows(node: &Node) -> Vec<NodeStatus> {
         },
     });
     let mut rows: Vec<NodeStatus> = rows.collect();
-    rows.sort_by_key(|row| row.id);
+    rows.compact_sort_by_key(|row| row.id);
     assert!(rows.windows(2).all(|pair| pair[0].id < pair[1].id), "a node is listed once");
     rows
 }

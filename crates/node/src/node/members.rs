@@ -1,13 +1,12 @@
 //! The members of the cluster as one node sees them: where they are, which it reaches, and how full their disks are.
 
-use std::collections::BTreeSet;
-
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 
 use crate::catalog::{Core, CoreRow, Feature, PlacementState, System, host_name};
 use crate::env::Shared;
 use crate::health::Quorum;
+use crate::sorted::{CompactSort, SortedSet};
 use crate::wire::capacity::DiskSpace;
 use crate::{Member, NodeIo, NodeStatus, PeerFrame, Role, Traffic};
 
@@ -218,7 +217,7 @@ impl<'a> Members<'a> {
                 keys.filter_map(|key| catalog.resolve(database, key)).collect()
             }
         };
-        groups.sort_unstable();
+        groups.compact_sort();
         groups.dedup();
         match groups.len() {
             // The write creates its database, wherever there are nodes.
@@ -304,7 +303,8 @@ impl<'a> Members<'a> {
         let has_quorum = |group: &GroupId| self.reaches_quorum(*group);
         // A lost region may have had most of the nodes.
         let survives_region = || {
-            let mut lost: BTreeSet<&str> = self.counted_nodes().map(|node| catalog.region_of(node)).collect();
+            let mut lost: SortedSet<&str> =
+                self.counted_nodes().map(|node| catalog.region_of(node)).collect();
             self.counted_nodes()
                 .filter(|node| self.is_alive(*node))
                 .for_each(|node| _ = lost.remove(catalog.region_of(node)));

@@ -1,7 +1,5 @@
 //! Questions about the replicas that a node hosts.
 
-use std::collections::BTreeMap;
-
 use keypact_data::internal::spill::SpillArea;
 use keypact_protocol::{GroupId, NodeId};
 
@@ -12,6 +10,7 @@ use crate::controller::Controller;
 use crate::data_plane::DataPlane;
 use crate::env::Shared;
 use crate::replica::searches::SearchFigures;
+use crate::sorted::SortedMap;
 use crate::{DEFAULT, Eviction, SessionId};
 
 /// A read-only view of the local replicas.
@@ -159,7 +158,7 @@ impl Replicas<'_> {
     /// It takes time in proportion to the number of those replicas.
     pub fn residency_report(self) -> ResidencyReport {
         let shared = self.shared;
-        let mut keyspaces = BTreeMap::<String, ResidencyFigures>::new();
+        let mut keyspaces = SortedMap::<String, ResidencyFigures>::new();
         for replica in shared.spills.groups.iter().filter_map(|group| self.plane.groups.get(*group)) {
             let sum = keyspaces.entry(shared.keyspace_name(replica.group()).to_owned()).or_default();
             *sum = replica.residency_figures().into_iter().chain([*sum]).sum();
@@ -170,7 +169,7 @@ impl Replicas<'_> {
 
     /// For each keyspace with a feed, the size of the changes that this node's replicas retain. O(groups).
     pub fn feed_bytes(self) -> Vec<(String, u64)> {
-        let mut sizes = BTreeMap::new();
+        let mut sizes = SortedMap::new();
         for group in self.shared.catalog.groups().filter(|group| group.policy.feed_bytes() > 0) {
             let Some(keyspace) = self.shared.catalog.keyspace(group.keyspace) else { continue };
             let bytes = self.plane.groups.get(group.id).map_or(0, |replica| replica.core.feed_bytes());

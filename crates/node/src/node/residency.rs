@@ -1,20 +1,19 @@
 //! Where the data of the local replicas is, and the pass that moves it together in memory.
 
-use std::collections::BTreeMap;
-
 use keypact_data::internal::Defragmentation;
 use keypact_data::internal::spill::SpillCounts;
 use keypact_protocol::GroupId;
 
 use super::Node;
 use crate::capacity::spills::{MissLatency, ResidencyFigures};
+use crate::sorted::SortedMap;
 
 /// The local replicas of disk keyspaces.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ResidencyReport {
     /// By the keyspace's name.
-    pub keyspaces: BTreeMap<String, ResidencyFigures>,
+    pub keyspaces: SortedMap<String, ResidencyFigures>,
     /// Their spill files.
     pub files: SpillCounts,
     /// The waits of all their misses.

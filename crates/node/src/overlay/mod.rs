@@ -12,10 +12,9 @@
 //! A path carries only tables until the peer answers through one, so a dead or stalled peer causes no detour. Routing affects only
 //! liveness: to a protocol, a wrong route is frames that are lost, late or reordered.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::{Bug, NodeId, Wire};
 
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::Frame;
 use crate::wire::overlay::{Envelope, LinkState, OverlayFrame, RELAYS_MAX, Route, Table};
@@ -80,13 +79,13 @@ pub(crate) struct Overlay {
     table: Table,
     /// Whether the routes differ from those of the round before.
     has_changed: bool,
-    links: BTreeMap<NodeId, Link>,
+    links: SortedMap<NodeId, Link>,
     /// The paths that carry traffic. Apart from `links`, because every frame looks here and it is nearly always empty.
-    relayed: BTreeMap<NodeId, Vec<u64>>,
+    relayed: SortedMap<NodeId, Vec<u64>>,
     /// Peers whose direct frames are dropped.
-    ignored: BTreeSet<NodeId>,
+    ignored: SortedSet<NodeId>,
     /// Peers that do not know yet that a command of theirs was dropped.
-    owed_notice: BTreeSet<NodeId>,
+    owed_notice: SortedSet<NodeId>,
 }
 
 impl Overlay {
@@ -96,10 +95,10 @@ impl Overlay {
             incarnation,
             table: Table { boot_id, ..Table::default() },
             has_changed: false,
-            links: BTreeMap::new(),
-            relayed: BTreeMap::new(),
-            ignored: BTreeSet::new(),
-            owed_notice: BTreeSet::new(),
+            links: SortedMap::new(),
+            relayed: SortedMap::new(),
+            ignored: SortedSet::new(),
+            owed_notice: SortedSet::new(),
         }
     }
 
@@ -127,7 +126,7 @@ impl Overlay {
     }
 
     /// Each peer that is reached through other nodes, with those nodes in order.
-    pub(crate) fn relayed(&self) -> &BTreeMap<NodeId, Vec<u64>> {
+    pub(crate) fn relayed(&self) -> &SortedMap<NodeId, Vec<u64>> {
         &self.relayed
     }
 
@@ -233,7 +232,7 @@ impl Overlay {
 
     /// Judges the links and chooses paths. `peers` are the other members, each with the silence after which its link has failed.
     /// O(peers) while all links work, and O(peers × failed links²) otherwise.
-    pub(crate) fn round(&mut self, peers: &BTreeMap<NodeId, u64>, now_ns: u64) -> Vec<(NodeId, Change)> {
+    pub(crate) fn round(&mut self, peers: &SortedMap<NodeId, u64>, now_ns: u64) -> Vec<(NodeId, Change)> {
         self.links.retain(|peer, _| peers.contains_key(peer));
         self.relayed.retain(|peer, _| peers.contains_key(peer));
         self.ignored.retain(|peer| peers.contains_key(peer));

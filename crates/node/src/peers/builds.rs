@@ -3,13 +3,12 @@
 //! The states are hints. They may be late or missing, and only postpone changes that are voluntary. No election and no commit depends on
 //! them. Each rule compares two replicas, so none applies while all are in the same state, as they are after `FT.CREATE`.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{GroupDescriptor, PlacementState};
 use crate::plant::NodeBug;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 /// A report is forgotten unless it is repeated within this time.
@@ -46,14 +45,14 @@ pub(crate) struct ReplicaBuild {
 }
 
 /// A node's replicas that have indexes, by group.
-pub(crate) type BuildReport = BTreeMap<u64, ReplicaBuild>;
+pub(crate) type BuildReport = SortedMap<u64, ReplicaBuild>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Builds {
     local: BuildReport,
     has_unreported_change: bool,
     /// The last report of each node, this one included, and when it arrived.
-    reports: BTreeMap<NodeId, (BuildReport, u64)>,
+    reports: SortedMap<NodeId, (BuildReport, u64)>,
     revision: u64,
 }
 

@@ -2,13 +2,12 @@
 //!
 //! Timeouts that span a sync follow these sync times, so that slow disks are not taken for failed ones. No lease depends on them.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::NodeId;
 
 use crate::NodeOptions;
 use crate::catalog::{GroupDescriptor, Replication};
 use crate::plant::NodeBug;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::slowness::DelayReport;
 
@@ -26,9 +25,9 @@ pub(crate) struct Delays {
     /// Timeouts follow syncs up to the commands' deadline. No client would see the end of a longer one.
     sync_ms_max: u64,
     /// The reports of the live nodes that have delays, each with the time of its arrival.
-    reports: BTreeMap<NodeId, (DelayReport, u64)>,
+    reports: SortedMap<NodeId, (DelayReport, u64)>,
     /// The peers that were not alive in the last round.
-    absent: BTreeSet<NodeId>,
+    absent: SortedSet<NodeId>,
     /// The longest sync time of any node in that round.
     longest_ms: u64,
 }
@@ -43,8 +42,8 @@ impl Delays {
             } else {
                 options.command_timeout_ms
             },
-            reports: BTreeMap::new(),
-            absent: BTreeSet::new(),
+            reports: SortedMap::new(),
+            absent: SortedSet::new(),
             longest_ms: 0,
         }
     }
@@ -57,7 +56,7 @@ impl Delays {
     }
 
     /// Forgets the reports that no longer count.
-    pub(crate) fn end_round(&mut self, absent: BTreeSet<NodeId>, now_ns: u64) {
+    pub(crate) fn end_round(&mut self, absent: SortedSet<NodeId>, now_ns: u64) {
         self.reports.retain(|node, (report, at_ns)| {
             *report != DelayReport::default() && now_ns < *at_ns + self.fresh_ns && !absent.contains(node)
         });
@@ -143,8 +142,8 @@ mod tests {
                 own: NodeId(1),
                 fresh_ns: 0,
                 sync_ms_max: 10_000,
-                reports: BTreeMap::new(),
-                absent: BTreeSet::new(),
+                reports: SortedMap::new(),
+                absent: SortedSet::new(),
                 longest_ms: 0,
             };
             for (node, (synced_ms, syncing_ms)) in (1..).zip(syncs) {

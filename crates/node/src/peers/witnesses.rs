@@ -3,11 +3,10 @@
 //! A clock is kept as an *offset*: its Unix time minus this node's monotonic clock, in nanoseconds. The time that a message takes makes
 //! a peer's offset too small, never too large.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::{Context, NodeId};
 use smallvec::SmallVec;
 
+use crate::sorted::{CompactSort, SortedMap};
 use crate::units::MS;
 
 /// A reading that differs by less from the last one can wait for the next round.
@@ -54,13 +53,13 @@ pub(super) struct Interval {
 pub(super) struct Witnesses {
     own: NodeId,
     members: Vec<NodeId>,
-    readings: BTreeMap<NodeId, Reading>,
+    readings: SortedMap<NodeId, Reading>,
     validity_ns: u64,
 }
 
 impl Witnesses {
     pub(super) fn new(own: NodeId, validity_ns: u64) -> Witnesses {
-        Witnesses { own, members: Vec::new(), readings: BTreeMap::new(), validity_ns }
+        Witnesses { own, members: Vec::new(), readings: SortedMap::new(), validity_ns }
     }
 
     pub(super) fn set_members(&mut self, members: impl Iterator<Item = NodeId>) {
@@ -119,7 +118,7 @@ impl Witnesses {
                 false => self.readings.get(node).filter(|it| own.now_ns < it.valid_until_ns).map(field),
             };
             let mut offsets: Offsets = self.members.iter().filter_map(offset_of).collect();
-            offsets.sort_unstable();
+            offsets.compact_sort();
             offsets
         };
         let offsets = sorted(|reading| reading.offset_ns);
@@ -136,7 +135,7 @@ impl Witnesses {
     pub(super) fn medians_ns(&self, own: Context) -> [i64; 2] {
         let peers = self.readings.values().map(|reading| reading.offset_ns);
         let mut offsets: Offsets = peers.chain([wall_offset_ns(own)]).collect();
-        offsets.sort_unstable();
+        offsets.compact_sort();
         [offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]]
     }
 }

@@ -16,6 +16,7 @@ use crate::Traffic;
 use crate::catalog::repr;
 use crate::services::{Notice, Services};
 use crate::session::tag;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 /// The first byte of every message. No other message of the session module begins with it.
@@ -138,8 +139,8 @@ impl Mirror {
 
 #[derive(Default)]
 pub(super) struct Census {
-    streams: BTreeMap<NodeId, Stream>,
-    mirrors: BTreeMap<NodeId, Mirror>,
+    streams: SortedMap<NodeId, Stream>,
+    mirrors: SortedMap<NodeId, Mirror>,
     streams_begun: u64,
 }
 

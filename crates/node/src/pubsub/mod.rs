@@ -11,7 +11,7 @@ mod scripted;
 mod subscriptions;
 mod topics;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_data::{Command, glob};
@@ -27,6 +27,7 @@ use self::topics::{Delay, Topics};
 use crate::inquiry::{Inquiry, Outstanding};
 use crate::services::{Notice, Services};
 use crate::session::{Caller, Completion, Started, require_upgrade, tag};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::script_messages::Slice;
 use crate::wire::session::{Message, Tally};
 use crate::{Catalog, Member, SessionId};
@@ -66,13 +67,13 @@ struct Delayed {
 
 pub(crate) struct PubSub {
     topics: Topics,
-    delayed: BTreeMap<SessionId, VecDeque<Delayed>>,
+    delayed: SortedMap<SessionId, VecDeque<Delayed>>,
     subscriptions: Subscriptions,
     census: Census,
     scripted: Scripted,
     queries: Outstanding<Query>,
     /// Nodes that missed a deadline. They still get messages, but are not awaited until they answer one.
-    silent: BTreeSet<NodeId>,
+    silent: SortedSet<NodeId>,
     has_timer: bool,
 }
 
@@ -81,12 +82,12 @@ impl PubSub {
     pub(crate) fn new(seed: u64) -> PubSub {
         PubSub {
             topics: Topics::default(),
-            delayed: BTreeMap::new(),
+            delayed: SortedMap::new(),
             subscriptions: Subscriptions::default(),
             census: Census::default(),
             scripted: Scripted::default(),
             queries: Outstanding::after(seed >> 1),
-            silent: BTreeSet::new(),
+            silent: SortedSet::new(),
             has_timer: false,
         }
     }

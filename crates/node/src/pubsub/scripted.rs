@@ -5,8 +5,6 @@
 //!
 //! Invariant: a connection's held slices are of one group, and their places ascend in the order in which it has published them.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::{GroupId, NodeId};
 
 use super::peers;
@@ -14,6 +12,7 @@ use super::subscriptions::Subscriptions;
 use crate::SessionId;
 use crate::services::{Notice, Services};
 use crate::session::tag;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::blob::Blob;
 use crate::wire::script_messages::{Place, Slice};
@@ -39,13 +38,13 @@ struct Held {
 #[derive(Default)]
 pub(super) struct Scripted {
     /// This node's connections that are between two slices of a script.
-    paused: BTreeSet<SessionId>,
-    held: BTreeMap<Place, Held>,
+    paused: SortedSet<SessionId>,
+    held: SortedMap<Place, Held>,
     held_bytes: usize,
     /// The last held slice of each publisher.
-    last_held: BTreeMap<Publisher, Place>,
+    last_held: SortedMap<Publisher, Place>,
     /// For each group, the place after the latest slice that was delivered.
-    expected: BTreeMap<u64, Place>,
+    expected: SortedMap<u64, Place>,
 }
 
 impl Scripted {

@@ -10,6 +10,7 @@ use keypact_resp::{ErrorReply, Value};
 use crate::SessionId;
 pub(super) use crate::interpreters::SubscriptionKind as Kind;
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// What one connection's subscriptions may take, each counted as its name plus [`OVERHEAD_BYTES`].
 const MAX_BYTES: usize = 64 << 20;
@@ -18,7 +19,7 @@ const OVERHEAD_BYTES: usize = 128;
 const PATTERN_TAIL_BYTES_MAX: usize = 1024;
 pub(super) const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
 
-type Index = BTreeMap<Bytes, BTreeSet<SessionId>>;
+type Index = BTreeMap<Bytes, SortedSet<SessionId>>;
 
 #[derive(Default)]
 struct Subscriber {
@@ -38,7 +39,7 @@ impl Subscriber {
 #[derive(Default)]
 pub(crate) struct Subscriptions {
     by_name: [Index; 3],
-    by_session: BTreeMap<SessionId, Subscriber>,
+    by_session: SortedMap<SessionId, Subscriber>,
     /// Names whose number of subscribers the scripts have yet to learn.
     changed: Vec<(Kind, Bytes)>,
 }
@@ -79,7 +80,7 @@ impl Subscriptions {
     }
 
     pub(super) fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
-        self.by_name[kind as usize].get(name).map_or(0, BTreeSet::len)
+        self.by_name[kind as usize].get(name).map_or(0, SortedSet::len)
     }
 
     /// All names from this one on, ordered by kind and name.
@@ -101,7 +102,7 @@ impl Subscriptions {
     #[inline]
     pub(super) fn report_changes(&mut self, cx: &mut Services<'_>) {
         for (kind, name) in self.changed.drain(..) {
-            let subscribers = self.by_name[kind as usize].get(&name).map_or(0, BTreeSet::len);
+            let subscribers = self.by_name[kind as usize].get(&name).map_or(0, SortedSet::len);
             // A script's `PUBLISH` counts its receivers.
             cx.interpreters_mut().audience_mut().set(kind, name, subscribers);
         }
@@ -141,7 +142,7 @@ impl Subscriptions {
     }
 
     /// The connections with a subscription that `accepts`, given its name and whether it is a pattern. O(subscriptions).
-    pub(super) fn select(&self, accepts: impl Fn(&[u8], bool) -> bool) -> BTreeSet<SessionId> {
+    pub(super) fn select(&self, accepts: impl Fn(&[u8], bool) -> bool) -> SortedSet<SessionId> {
         let [channels, patterns, _] = &self.by_name;
         let channels = channels.iter().filter(|(name, _)| accepts(name, false));
         let patterns = patterns.iter().filter(|(name, _)| accepts(name, true));

@@ -12,8 +12,6 @@
 //!
 //! The load for a stream also finds out whether its write needs more of a collection on disk than fits in memory. Such a write is refused.
 
-use std::collections::BTreeMap;
-
 use keypact_data::Command;
 use keypact_data::internal::spill::{Load, Loaded, Needs, Verdict};
 use keypact_protocol::GroupId;
@@ -26,6 +24,7 @@ use crate::completion::Resume;
 use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
 use crate::notices::Notice;
+use crate::sorted::SortedMap;
 use crate::table::Table;
 use crate::units::MS;
 
@@ -69,7 +68,7 @@ impl MissTally {
 
 #[derive(Default)]
 pub(crate) struct Misses {
-    jobs: BTreeMap<JobId, Waiter>,
+    jobs: SortedMap<JobId, Waiter>,
     waits: Table<Waiter, Wait>,
     /// The streams whose loads have ended in this batch, each with the verdict on its command.
     served: Vec<(Origin, Verdict)>,

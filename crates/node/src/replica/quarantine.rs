@@ -10,8 +10,6 @@
 //!
 //! Invariant: no reply, checkpoint or snapshot shows a half-applied entry.
 
-use std::collections::BTreeSet;
-
 use keypact_data::containment;
 use keypact_data::internal::quarantine::{describe, discard_state, is_from_client};
 use keypact_data::{Command, Partition};
@@ -29,6 +27,7 @@ use crate::api::job::JobId;
 use crate::catalog::EntryId;
 use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
+use crate::sorted::SortedSet;
 use crate::units::MS;
 
 /// A failed reload is repeated after this long, and the pause doubles so many times.
@@ -120,7 +119,7 @@ struct Stop {
     capture_at: Option<u64>,
     failed_reloads: u32,
     /// The nodes that have reported applying the entry.
-    applied_by: BTreeSet<NodeId>,
+    applied_by: SortedSet<NodeId>,
 }
 
 impl Stop {
@@ -195,7 +194,7 @@ impl Quarantine {
             placeholder: Some(core.partition.withdraw(failure.summary)),
             capture_at: checkpoints.lose_capture(),
             failed_reloads: 0,
-            applied_by: BTreeSet::new(),
+            applied_by: SortedSet::new(),
         }));
         env.shared.stopped.insert(core.group);
         // The commands of a run assume that the partition stays.

@@ -15,6 +15,7 @@ use super::host::{Host, Hosted};
 use crate::api::raft_config::{config, founding_config};
 use crate::catalog::{Feature, GroupDescriptor};
 use crate::peers::delays::Delays;
+use crate::sorted::CompactSort;
 use crate::units::MS;
 use crate::{LogLevel, NodeConfig, PeerMessage, Traffic};
 
@@ -357,7 +358,7 @@ impl Adapter for RaftAdapter {
             let first = fx.group.0 as usize % successors.len();
             successors.rotate_left(first);
             if let Some(group) = fx.shared.catalog.group(fx.group) {
-                successors.sort_by_key(|node| {
+                successors.compact_sort_by_key(|node| {
                     (
                         fx.shared.catalog.is_outside_home(group, *node),
                         Reverse(fx.shared.peers.builds.state(group, *node)),

@@ -12,7 +12,7 @@
 //! | a part of a query | `FT.SEARCH` | on an [index](super::searches) |
 //! | any other | | in a job that borrows the partition |
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use keypact_data::internal::Detached;
 use keypact_data::internal::spill::{EmptyTable, Loaded};
@@ -32,6 +32,7 @@ use super::searches::Searches;
 use crate::api::job::JobId;
 use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::Token;
 
@@ -75,12 +76,12 @@ pub(crate) struct Reads {
     /// The last run of [direct reads](super::direct) for which the replica was cleared, with that clearance.
     pub(super) cleared: Option<(u64, Clearance)>,
     /// Confirmed reads and barriers, by the index that must be applied first.
-    queue: BTreeSet<(u64, RequestId)>,
-    listings: BTreeMap<ListingId, Ticket>,
+    queue: SortedSet<(u64, RequestId)>,
+    listings: SortedMap<ListingId, Ticket>,
     /// Reads that must see the current state and wait for the partition. No entry is applied until they have run.
     due: VecDeque<Read>,
     /// The reads in jobs, each with the time at which it becomes overdue.
-    running: BTreeMap<JobId, (Ticket, u64)>,
+    running: SortedMap<JobId, (Ticket, u64)>,
     /// When the last job ended, plus the time that the next may take.
     overdue_ns: u64,
     pub(crate) misses: MissTally,

@@ -3,8 +3,6 @@
 //! The node asks for a spill when its memory runs short (`groups/pressure/spills.rs`). The partition chooses the values in the next flush,
 //! and a job writes them. No job here borrows the partition. [`Misses`](super::misses::Misses) reads the values that commands need.
 
-use std::collections::BTreeSet;
-
 use keypact_data::Loader;
 use keypact_data::internal::spill::{Loaded, Occupancy, Spill, Spilled};
 use keypact_protocol::GroupId;
@@ -18,6 +16,7 @@ use crate::env::{Env, Shared};
 use crate::jobs::{Lane, Output, Owner};
 use crate::memory::blocks::BLOCK_WRITE_BYTES;
 use crate::notices::{Module, Notice};
+use crate::sorted::SortedSet;
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::units::MS;
 
@@ -45,7 +44,7 @@ pub(crate) struct Residency {
     review_ns: u64,
     /// About when the values that left last had been used.
     spilled_use_ns: u64,
-    read_ahead: BTreeSet<JobId>,
+    read_ahead: SortedSet<JobId>,
     /// The notices that are repeated once a walk has received values.
     postponed: Vec<(Module, Notice)>,
 }

@@ -11,7 +11,6 @@
 mod activity;
 mod indexer;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keypact_data::Command;
@@ -28,6 +27,7 @@ use crate::env::{Env, Shared};
 use crate::jobs::Output;
 use crate::peers::builds::{BuildState, ReplicaBuild};
 use crate::plant::NodeBug;
+use crate::sorted::SortedMap;
 use crate::table::Table;
 
 /// The keys that the main thread may collect in one step. Writes are paced at twice as many, and a query waits at four times as many.
@@ -115,12 +115,12 @@ struct Job {
     overdue_ns: u64,
 }
 
-type Running = BTreeMap<JobId, Job>;
+type Running = SortedMap<JobId, Job>;
 
 #[derive(Default)]
 pub(crate) struct Searches {
     /// By the ids of their definitions.
-    indexers: BTreeMap<u64, Indexer>,
+    indexers: SortedMap<u64, Indexer>,
     running: Running,
     /// The memory of the indexes, as of the last flush.
     memory: IndexMemory,

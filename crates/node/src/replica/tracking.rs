@@ -3,8 +3,6 @@
 //! A leader reports to all of them. A follower or reader reports to each node from which it has answered a stale read, because the
 //! leader's report may arrive before it has the write.
 
-use std::collections::BTreeMap;
-
 use keypact_data::internal::{Extent, KeyLog};
 use keypact_protocol::{Bug, GroupId, NodeId, RequestId};
 
@@ -14,6 +12,7 @@ use super::requests::Requests;
 use super::{Core, Freshness};
 use crate::env::Env;
 use crate::notices::{Module, Notice};
+use crate::sorted::SortedMap;
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::tracking::Reporter;
 use crate::units::MS;
@@ -229,7 +228,7 @@ pub(super) fn report_script_reads(
     if reads.extent != Extent::Listed {
         return report(group, false, Event::Unknown, env);
     }
-    let mut by_client: BTreeMap<Client, Vec<Blob>> = BTreeMap::new();
+    let mut by_client: SortedMap<Client, Vec<Blob>> = SortedMap::new();
     for (place, key) in reads.keys {
         if let Some(client) = place.and_then(|place| client_at(place as usize)) {
             by_client.entry(client).or_default().push(Blob(key.into()));

@@ -8,8 +8,6 @@ mod queries;
 mod stray_writes;
 mod swaps;
 
-use std::collections::BTreeSet;
-
 use keypact_data::internal::{Owner, transaction_covers_keyspace};
 use keypact_data::{Command, Family, Partition, Place, script, transaction};
 use keypact_protocol::{GroupId, NodeId};
@@ -29,6 +27,7 @@ use crate::completion::{Ending, Resume};
 use crate::env::{Env, Shared};
 use crate::notices::{Call, Module};
 use crate::plant::NodeBug;
+use crate::sorted::SortedSet;
 use crate::wire::Token;
 use crate::wire::script_messages::Slice;
 use crate::{CATALOG, Catalog, DEFAULT, ForwardReply, Reads, SessionId, errors};
@@ -119,7 +118,7 @@ impl Streams {
         self.groups.retain(|group| catalog.group(*group).is_some());
         let dropped = self.streams.extract_if(.., |stream| catalog.group(stream.group()).is_none());
         let written = dropped.filter_map(|stream| stream.token.and(stream.keyspace));
-        for keyspace in written.collect::<BTreeSet<_>>() {
+        for keyspace in written.collect::<SortedSet<_>>() {
             for heir in consistency::heirs(catalog, keyspace) {
                 let stream = self.of(heir);
                 stream.set_token(stream.token.or(Some(Token::default())), catalog);

@@ -1,7 +1,5 @@
 //! `READONLY`, `READWRITE`, `SESSION` and `WAIT`. They rest on the position of the connection's last write in each group.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -13,6 +11,7 @@ use crate::catalog::{DEFAULT_KEYSPACE, Feature, GROUPS_MAX, KeyspaceId};
 use crate::env::Env;
 use crate::plant::NodeBug;
 use crate::replica::{keeps_own_state, monitor};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::{Frame, Signal, Token};
 use crate::{Catalog, SessionId, Traffic, errors};
@@ -121,7 +120,7 @@ pub(super) fn heirs(catalog: &Catalog, keyspace: KeyspaceId) -> impl Iterator<It
 }
 
 /// The keyspaces of the groups that are waited for.
-pub(super) struct Written(BTreeMap<GroupId, KeyspaceId>);
+pub(super) struct Written(SortedMap<GroupId, KeyspaceId>);
 
 impl Written {
     pub(super) fn new(groups: impl Iterator<Item = GroupId>, catalog: &Catalog) -> Written {
@@ -131,7 +130,7 @@ impl Written {
     /// Replaces the groups that are gone by their heirs, and returns the new ones.
     pub(super) fn take_heirs(&mut self, catalog: &Catalog) -> Vec<GroupId> {
         let gone = self.0.extract_if(.., |group, _| catalog.group(*group).is_none());
-        let keyspaces: BTreeSet<KeyspaceId> = gone.map(|(_, keyspace)| keyspace).collect();
+        let keyspaces: SortedSet<KeyspaceId> = gone.map(|(_, keyspace)| keyspace).collect();
         let all = keyspaces.into_iter().flat_map(|id| heirs(catalog, id).map(move |heir| (heir, id)));
         all.filter(|(heir, id)| self.0.insert(*heir, *id).is_none()).map(|(heir, _)| heir).collect()
     }

@@ -1,6 +1,6 @@
 //! Commands that cover several partitions. They run in rounds of one part per group, and are not atomic across groups.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
 use keypact_protocol::{Bug, GroupId};
@@ -15,6 +15,7 @@ use super::{Scope, pattern, scan_cursor};
 use crate::catalog::{DATABASES, KeyspaceState, Partitioning, Span};
 use crate::cursors::Page;
 use crate::env::Shared;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 use crate::wire::resp_value::elements;
 use crate::wire::value;
@@ -414,7 +415,7 @@ impl FanOut {
             return Progress::Stalled;
         }
         let key = |position: usize| self.command.argument(position + 1).unwrap_or_default();
-        let mut parts: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        let mut parts: SortedMap<GroupId, Vec<usize>> = SortedMap::new();
         for position in pending.drain(..) {
             // Without a group the database was dropped, and the key with it.
             if let Some(group) = catalog.resolve(self.database, key(position)) {

@@ -1,7 +1,5 @@
 //! The fan-out of a query. Every round goes to all partitions that can hold keys of the index, and fails if one of them does.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_protocol::GroupId;
@@ -15,6 +13,7 @@ use crate::catalog::{Catalog, Feature};
 use crate::cursors::{Bookmark, Page};
 use crate::env::Shared;
 use crate::replica::keeps_own_state;
+use crate::sorted::SortedMap;
 
 /// The command that drops indexes once `command` has deleted their keys, and has checked its caller's access to them. By then, an alias
 /// may stand for another index.
@@ -139,7 +138,7 @@ fn part_for(group: GroupId, part: &Command, catalog: &Catalog) -> Result<Command
 }
 
 fn deletions(keys: &[Bytes], database: u8, catalog: &Catalog) -> Result<Vec<(GroupId, Command)>, ErrorReply> {
-    let mut shares: BTreeMap<GroupId, Vec<&[u8]>> = BTreeMap::new();
+    let mut shares: SortedMap<GroupId, Vec<&[u8]>> = SortedMap::new();
     for (group, key) in keys.iter().filter_map(|key| Some((catalog.resolve(database, key)?, key))) {
         shares.entry(group).or_insert_with(|| vec![b"unlink"]).push(key);
     }

@@ -2,16 +2,16 @@
 //!
 //! The session module keeps these sets. The router needs them when it forwards a read: a reply from any other replica must not be cached.
 
-use std::collections::BTreeSet;
-
 use keypact_protocol::{GroupId, NodeId};
+
+use crate::sorted::SortedSet;
 
 #[derive(Debug, Default)]
 pub(crate) struct Reporters {
     /// The leaders that report to this node.
-    pub(crate) sources: BTreeSet<(GroupId, NodeId)>,
+    pub(crate) sources: SortedSet<(GroupId, NodeId)>,
     /// The other replicas that do. They make only their own replies safe to cache.
-    pub(crate) copies: BTreeSet<(GroupId, NodeId)>,
+    pub(crate) copies: SortedSet<(GroupId, NodeId)>,
 }
 
 impl Reporters {

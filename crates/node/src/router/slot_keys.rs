@@ -8,6 +8,8 @@ use keypact_partitioning::hash::{SLOTS, Slot};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
+use crate::sorted::CompactSort;
+
 const PAGE_KEYS: &[u8] = b"2048";
 
 enum Question {
@@ -94,8 +96,8 @@ impl SlotScan {
             Question::Ranking { limit, is_ascending } => {
                 let mut slots: Vec<usize> = (0..self.counts.len()).collect();
                 match is_ascending {
-                    true => slots.sort_by_key(|slot| self.counts[*slot]),
-                    false => slots.sort_by_key(|slot| Reverse(self.counts[*slot])),
+                    true => slots.compact_sort_by_key(|slot| self.counts[*slot]),
+                    false => slots.compact_sort_by_key(|slot| Reverse(self.counts[*slot])),
                 }
                 slots.truncate(*limit);
                 slots

@@ -3,8 +3,6 @@
 //! A leader's `matched` would not do: under `DURABILITY everysec` followers acknowledge before they sync, and a Raft leader can commit
 //! without its own disk.
 
-use std::collections::BTreeSet;
-
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -15,6 +13,7 @@ use super::consistency::{Written, deadline_ns, integer, last_writes, poll_interv
 use crate::catalog::{Durability, GroupDescriptor};
 use crate::env::Env;
 use crate::replica::keeps_own_state;
+use crate::sorted::SortedSet;
 use crate::wire::{Frame, Signal, Token};
 use crate::{Catalog, SessionId, Traffic};
 
@@ -24,14 +23,14 @@ type Disks = (i64, i64);
 struct Write {
     group: GroupId,
     token: Token,
-    synced: BTreeSet<NodeId>,
+    synced: SortedSet<NodeId>,
     /// Whether one of them was the leader.
     is_at_leader: bool,
 }
 
 impl From<(GroupId, Token)> for Write {
     fn from((group, token): (GroupId, Token)) -> Write {
-        Write { group, token, synced: BTreeSet::new(), is_at_leader: false }
+        Write { group, token, synced: SortedSet::new(), is_at_leader: false }
     }
 }
 

@@ -20,7 +20,7 @@ mod slow_replies;
 mod tests;
 mod window;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,7 @@ use self::shedding::Shedding;
 use self::window::{Mode, Window};
 use crate::SessionId;
 use crate::plant::NodeBug;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 /// The time for which a turn takes the commands of the only active tenant.
@@ -137,7 +138,7 @@ struct Pass {
 pub struct Scheduler {
     shares: Vec<Share>,
     /// Each tenant's position in `shares`. The other positions are `free`.
-    positions: BTreeMap<Tenant, usize>,
+    positions: SortedMap<Tenant, usize>,
     free: Vec<usize>,
     /// The shares with waiting connections. The one that was served last is at the back.
     backlog: VecDeque<usize>,

@@ -1,8 +1,7 @@
 //! The quotas of keyspaces and users, as token buckets in the form of the generic cell rate algorithm (ITU-T I.371).
 
-use std::collections::BTreeMap;
-
 use super::{Demand, Tenant};
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 const SECOND_NS: u64 = 1_000 * MS;
@@ -27,7 +26,7 @@ struct Bucket {
 
 /// The buckets that are not full.
 #[derive(Default, Debug)]
-pub(super) struct Quotas(BTreeMap<Owner, Bucket>);
+pub(super) struct Quotas(SortedMap<Owner, Bucket>);
 
 fn owners(tenant: Tenant) -> [Owner; 2] {
     [Owner::Keyspace(tenant.keyspace), Owner::User(tenant.user)]

@@ -10,7 +10,6 @@
 //!
 //! Invariant: a node that has reported a `Closed` mark starts no command on that index until the mark is gone.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -24,6 +23,7 @@ use crate::catalog::{Catalog, ExpiryMark, RecordChange, Table, Update, index_key
 use crate::inquiry::{Ids, Retry};
 use crate::plant::NodeBug;
 use crate::services::{Notice, Services};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::{LogLevel, Member, Traffic};
 
@@ -58,16 +58,16 @@ impl Message {
 struct Task {
     mark: Option<ExpiryMark>,
     /// The nodes that have reported this mark, and enough idle time.
-    idle_nodes: BTreeSet<NodeId>,
+    idle_nodes: SortedSet<NodeId>,
     poll: Retry,
     deletion: Option<Deletion>,
 }
 
 pub(super) struct Expiry {
     /// The temporary indexes by their keys, as of this revision of the table.
-    indexes: Arc<BTreeMap<Bytes, Arc<Definition>>>,
+    indexes: Arc<SortedMap<Bytes, Arc<Definition>>>,
     revision: u64,
-    tasks: BTreeMap<Bytes, Task>,
+    tasks: SortedMap<Bytes, Task>,
     tags: Ids,
     /// The tag of the change in flight. Two would conflict.
     saving: Option<u64>,
@@ -79,7 +79,7 @@ impl Default for Expiry {
         Expiry {
             indexes: Arc::default(),
             revision: 0,
-            tasks: BTreeMap::new(),
+            tasks: SortedMap::new(),
             tags: Ids::after(FIRST_TAG),
             saving: None,
             ticked_ns: 0,

@@ -11,6 +11,7 @@ use keypact_search::Definition;
 
 use crate::catalog::Catalog;
 use crate::errors;
+use crate::sorted::CompactSort;
 
 const FIRST_CURSOR: Bytes = Bytes::from_static(b"0");
 const OCCUPIED: ErrorReply = ErrorReply::fixed(
@@ -32,7 +33,7 @@ pub(super) struct VacancyCheck {
 impl VacancyCheck {
     pub(super) fn new(definition: Arc<Definition>) -> VacancyCheck {
         let mut prefixes = definition.prefixes().to_vec();
-        prefixes.sort_unstable();
+        prefixes.compact_sort();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
         let first = prefixes[0].iter().enumerate();
         let common =

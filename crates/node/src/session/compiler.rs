@@ -2,7 +2,7 @@
 //!
 //! Compilation cannot be interrupted. A source that does not fit the turn's budget is compiled in a job, and its command starts afterwards.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_data::internal::COMPILE_NS_PER_BYTE;
@@ -13,6 +13,7 @@ use super::tag;
 use crate::SessionId;
 use crate::jobs::{Lane, Output};
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The oldest script leaves the cache beyond either limit.
 const MAX_CACHED_BYTES: usize = 64 << 20;
@@ -23,14 +24,14 @@ type Compiled = (Engine, Digest, Vec<u8>, Result<(), ErrorReply>);
 
 #[derive(Default)]
 pub(super) struct Compiler {
-    sources: BTreeMap<Digest, Vec<u8>>,
+    sources: SortedMap<Digest, Vec<u8>>,
     order: VecDeque<Digest>,
     bytes: usize,
     flush_mark: Option<Bytes>,
     /// The digest of the source that was last asked for, which is usually asked for again.
     latest: Option<Digest>,
     /// The connections that wait for each job.
-    compiling: BTreeMap<Digest, BTreeSet<SessionId>>,
+    compiling: SortedMap<Digest, SortedSet<SessionId>>,
     /// The source that a job has just found faulty, for the commands that waited for it.
     rejected: Option<(Digest, ErrorReply)>,
 }
@@ -71,7 +72,7 @@ impl Compiler {
         {
             return true;
         }
-        self.compiling.insert(digest, BTreeSet::from([session]));
+        self.compiling.insert(digest, SortedSet::from([session]));
         let (mut engine, source) = (cx.borrow_engine(), source.to_vec());
         cx.submit_job(tag::COMPILER, Lane::Compilation, cost_ns, move || -> Compiled {
             let result = engine.load_script(&digest, &source);
@@ -81,7 +82,7 @@ impl Compiler {
     }
 
     /// Returns the connections that waited.
-    pub(super) fn on_compiled(&mut self, cx: &mut Services<'_>, output: Output) -> BTreeSet<SessionId> {
+    pub(super) fn on_compiled(&mut self, cx: &mut Services<'_>, output: Output) -> SortedSet<SessionId> {
         let (engine, digest, source, result): Compiled = output.take();
         cx.return_engine(engine);
         match result {

@@ -1,8 +1,6 @@
 //! Function libraries. The catalog stores each with the list of its functions, so nodes index them without
 //! running Lua.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_data::script::{self, Digest, Engine};
 use keypact_data::{glob, rdb};
@@ -11,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::scripts::{Change, is_flush_mode, put};
 use crate::catalog::{Catalog, Feature, RecordChange, Table};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// A dump of cluster version 2 is this, the libraries, and the digest of both.
 const DUMP_MAGIC: &[u8] = b"KPFN1";
@@ -51,7 +50,7 @@ pub(super) fn load(engine: &mut Engine, argument: &[u8], is_dump: bool) -> Loade
     if let Some(libraries) = own_format {
         return Ok(libraries);
     }
-    let mut libraries = BTreeMap::new();
+    let mut libraries = SortedMap::new();
     for source in rdb::read_libraries(argument)? {
         let library = Library::load(engine, &source)?;
         if let Some(repeated) = libraries.insert(library.name.clone(), library) {
@@ -108,7 +107,7 @@ pub(super) struct Functions {
     revision: u64,
     libraries: Vec<Library>,
     /// From a function's lower-case name to its library's digest and index.
-    by_name: BTreeMap<Vec<u8>, (Digest, usize)>,
+    by_name: SortedMap<Vec<u8>, (Digest, usize)>,
 }
 
 impl Functions {
@@ -220,14 +219,14 @@ impl Functions {
 
     /// The changes apply only if the libraries are still those that were checked here.
     fn install(&self, added: &[Library], existing: Existing) -> Result<Vec<RecordChange>, ErrorReply> {
-        let names: BTreeSet<&str> = added.iter().map(|library| &*library.name).collect();
+        let names: SortedSet<&str> = added.iter().map(|library| &*library.name).collect();
         let installed = self.libraries.iter().filter(|_| existing != Existing::Flush);
         let (replaced, kept): (Vec<_>, Vec<_>) =
             installed.partition(|library| names.contains(&*library.name));
         if let Some(library) = replaced.first().filter(|_| existing == Existing::Keep) {
             return Err(ErrorReply::err(format!("Library {} already exists", library.name)));
         }
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let mut functions = kept.into_iter().chain(added).flat_map(|library| &library.functions);
         if let Some(function) = functions.find(|function| !seen.insert(function.name.to_ascii_lowercase())) {
             return Err(ErrorReply::err(format!("Function {} already exists", function.name)));

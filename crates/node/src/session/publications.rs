@@ -5,7 +5,7 @@
 //!
 //! Invariant: a message is published after all earlier commands of its connection are answered, and after the connection's earlier messages.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use keypact_data::{Command, Flags, Place, once};
 use keypact_resp::Value;
@@ -15,6 +15,7 @@ use super::{Caller, Started, scripts};
 use crate::plant::NodeBug;
 use crate::pubsub::PubSub;
 use crate::services::{Milestone, Services};
+use crate::sorted::SortedMap;
 
 pub(super) enum Publication {
     Publish(Command),
@@ -33,7 +34,7 @@ struct Waiting {
 pub(super) struct Publications {
     waiting: VecDeque<Waiting>,
     /// Those whose latest message awaits its count of receivers, by command number.
-    counting: BTreeMap<u64, Option<Execution>>,
+    counting: SortedMap<u64, Option<Execution>>,
     /// The one among those that has further messages, which the waiting ones must follow.
     unfinished: Option<u64>,
 }

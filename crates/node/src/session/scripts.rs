@@ -1,7 +1,5 @@
 //! Script sources at the client's node. `SCRIPT LOAD` and `FUNCTION` change the catalog; `EVAL` fills a local cache.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_data::internal::{COMPILE_NS_PER_BYTE, Program};
 use keypact_data::script::{self, Call, Digest, Engine};
@@ -15,6 +13,7 @@ use crate::SessionId;
 use crate::catalog::{Catalog, DEFAULT_KEYSPACE, RecordChange, Table, Update};
 use crate::jobs::{Lane, Output};
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 
 /// A setting that every `SCRIPT FLUSH` changes, so that all nodes empty their local caches.
@@ -45,9 +44,9 @@ pub(super) struct Scripts {
     compiler: Compiler,
     functions: Functions,
     /// Requests whose library a job loads, by tag.
-    loading: BTreeMap<u64, Request>,
+    loading: SortedMap<u64, Request>,
     /// Requests whose change is on its way into the catalog, with their replies.
-    saving: BTreeMap<u64, (Request, Value)>,
+    saving: SortedMap<u64, (Request, Value)>,
     tags_drawn: u64,
     /// The revision of the stored scripts, and when this node first saw it.
     stored: (u64, u64),
@@ -73,7 +72,7 @@ impl Scripts {
         source.is_none_or(|source| self.compiler.admits(cx, session, source))
     }
 
-    pub(super) fn on_compiled(&mut self, cx: &mut Services<'_>, output: Output) -> BTreeSet<SessionId> {
+    pub(super) fn on_compiled(&mut self, cx: &mut Services<'_>, output: Output) -> SortedSet<SessionId> {
         self.compiler.on_compiled(cx, output)
     }
 

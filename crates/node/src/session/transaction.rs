@@ -1,7 +1,7 @@
 //! `MULTI` and `EXEC`. The data commands and scripts become one log entry, or one transaction across partitions.
 //! Commands that the node answers, such as `PUBLISH`, run in order after that has committed. The front end's steps run last.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use keypact_data::script::{Call, Digest};
 use keypact_data::transaction::{Request, Watch, names_database};
@@ -16,6 +16,7 @@ use super::scripts::{self, Scripts};
 use super::selected_database;
 use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
+use crate::sorted::SortedSet;
 
 /// Largest transaction, the sources of its scripts included.
 const MAX_BYTES: usize = 32 << 20;
@@ -121,7 +122,7 @@ enum Source {
 /// The scripts that a transaction already carries.
 #[derive(Default)]
 struct CarriedScripts {
-    digests: BTreeSet<Digest>,
+    digests: SortedSet<Digest>,
     /// Of the sources that later calls left out. Across partitions, each call needs its own copy.
     omitted_bytes: usize,
 }

@@ -2,7 +2,7 @@
 //! partition's replicated state, so it survives a failover. It expires unless the client's node renews it, and a
 //! transaction whose registration is missing aborts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use keypact_data::transaction::Watch;
@@ -15,6 +15,7 @@ use crate::SessionId;
 use crate::catalog::{Catalog, Feature};
 use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
+use crate::sorted::SortedMap;
 
 const TTL_MS: u64 = 120_000;
 const RENEW_NS: u64 = 30_000_000_000;
@@ -32,7 +33,7 @@ struct Registration {
 #[derive(Default)]
 struct Watcher {
     /// By database, and by the group at the time; `None` if the database did not exist.
-    registrations: BTreeMap<(u8, Option<GroupId>), Registration>,
+    registrations: SortedMap<(u8, Option<GroupId>), Registration>,
     bytes: usize,
     /// Replies that the running `WATCH` waits for.
     awaited: usize,
@@ -59,7 +60,7 @@ impl Watcher {
 
 #[derive(Default)]
 pub(super) struct Watches {
-    by_session: BTreeMap<SessionId, Watcher>,
+    by_session: SortedMap<SessionId, Watcher>,
     issued: u64,
     has_timer: bool,
 }
@@ -115,7 +116,7 @@ impl Watches {
             watcher.is_incomplete = true;
             return Err(ErrorReply::err("watched keys exceed the limit of 32 MiB per connection"));
         }
-        let mut shares: BTreeMap<Option<GroupId>, Vec<&[u8]>> = BTreeMap::new();
+        let mut shares: SortedMap<Option<GroupId>, Vec<&[u8]>> = SortedMap::new();
         command
             .keys()
             .for_each(|key| shares.entry(cx.catalog().resolve(database, key)).or_default().push(key));

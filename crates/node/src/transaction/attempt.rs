@@ -7,8 +7,6 @@
 //! A transaction that writes takes its place in the serial order once all partitions are prepared, so those that it only read prepare too.
 //! If they released earlier, a client could overwrite what it read, and then miss its write at a chain's tail, which sees no reservations.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_data::transaction::{Program, Request, Step};
@@ -27,6 +25,7 @@ use crate::catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceId};
 use crate::jobs::Lane;
 use crate::progress::Times;
 use crate::services::{Module, Notice, Services};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::{SessionId, errors};
 
@@ -79,10 +78,10 @@ pub(super) struct Attempt {
     session: SessionId,
     phase: Phase,
     program: Program,
-    parts: BTreeMap<GroupId, Part>,
+    parts: SortedMap<GroupId, Part>,
     /// The group of each step of the round; at the end, all groups.
     order: Vec<GroupId>,
-    replies: BTreeMap<GroupId, Replies>,
+    replies: SortedMap<GroupId, Replies>,
     /// The awaited responses, or the computation.
     awaited: usize,
     /// While a job has the program: when that job is overdue.
@@ -100,7 +99,7 @@ pub(super) struct Attempt {
     is_committed: bool,
     /// Whether its partitions may commit before the decision is logged, and that has not been reported yet.
     is_early: bool,
-    keyspaces: BTreeSet<KeyspaceId>,
+    keyspaces: SortedSet<KeyspaceId>,
     writes: bool,
     has_ticked: bool,
     pub(super) marker: Option<Marker>,
@@ -119,7 +118,7 @@ impl Attempt {
         let (catalog, groups) = (cx.catalog(), || plan.claims.keys().copied());
         let keyspaces = groups().filter_map(|group| Some(catalog.group(group)?.keyspace)).collect();
         let is_early = catalog.commits_early(&groups().collect::<Vec<_>>(), cx.options().external_catalog);
-        let mut parts = BTreeMap::new();
+        let mut parts = SortedMap::new();
         for (group, claim) in plan.claims {
             let key = claim.keys.first().map(|lock| lock.key.clone());
             let claim =
@@ -147,7 +146,7 @@ impl Attempt {
             program: plan.program,
             parts,
             order: Vec::new(),
-            replies: BTreeMap::new(),
+            replies: SortedMap::new(),
             awaited: 0,
             computing_until_ns: None,
             is_ordered,

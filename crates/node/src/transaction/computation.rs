@@ -2,8 +2,6 @@
 //!
 //! It owns its inputs, so it runs the same on the main thread and in a job.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_data::once::{self, Token};
 use keypact_data::transaction::{Program, Step};
@@ -11,6 +9,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::message::Replies;
+use crate::sorted::SortedMap;
 
 /// The estimate for decoding or encoding one byte of replies.
 const CODEC_NS_PER_BYTE: u64 = 2;
@@ -28,7 +27,7 @@ pub(super) struct Computation {
     pub(super) program: Program,
     /// The group of each step of the last round.
     pub(super) order: Vec<GroupId>,
-    pub(super) replies: BTreeMap<GroupId, Replies>,
+    pub(super) replies: SortedMap<GroupId, Replies>,
     pub(super) record: Option<TokenRecord>,
 }
 
@@ -71,7 +70,7 @@ impl Computation {
         let Computation { mut program, order, replies, record } = self;
         let decoded =
             replies.into_iter().map(|(group, replies)| Some((group, replies.into_values()?.into_iter())));
-        let mut replies: BTreeMap<_, _> = decoded.collect::<Option<_>>()?;
+        let mut replies: SortedMap<_, _> = decoded.collect::<Option<_>>()?;
         let next_reply = |group| replies.get_mut(group).and_then(Iterator::next).unwrap_or(Value::Null);
         let mut steps = program.advance(order.iter().map(next_reply).collect());
         let reply = program.take_reply();

@@ -1,7 +1,5 @@
 //! `TXN LIST`, `TXN INFO` and the counters.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_coordination::two_phase_commit::{CoordinatorTable, ParticipantTable, Prepared, TransactionId};
 use keypact_data::Partition;
 use keypact_data::transaction::evaluated_at_ms;
@@ -12,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::inquiry::Inquiry;
 use crate::services::Services;
 use crate::session::Caller;
+use crate::sorted::{SortedMap, SortedSet};
 
 const ROWS_MAX: usize = 1_024;
 const KEY_NAMES_MAX: usize = 32;
@@ -72,10 +71,10 @@ fn integer(number: u64) -> Value {
 impl TransactionStats {
     pub(super) fn with_doubts(
         mut self,
-        tables: BTreeMap<GroupId, Tables<'_>>,
+        tables: SortedMap<GroupId, Tables<'_>>,
         wall_ms: u64,
     ) -> TransactionStats {
-        let mut ids = BTreeSet::new();
+        let mut ids = SortedSet::new();
         for prepared in tables.into_values().flat_map(Tables::prepared) {
             ids.insert(prepared.attempt.transaction);
             self.oldest_in_doubt_ms = self
@@ -128,8 +127,8 @@ impl Row {
 
 pub(super) fn local_rows(
     cx: &Services<'_>,
-    tables: BTreeMap<GroupId, Tables<'_>>,
-    ended: &BTreeSet<TransactionId>,
+    tables: SortedMap<GroupId, Tables<'_>>,
+    ended: &SortedSet<TransactionId>,
 ) -> Vec<Row> {
     let rows = tables.into_iter().flat_map(|(group, tables)| {
         let prepared = tables.prepared().map(move |prepared| {
@@ -162,14 +161,14 @@ pub(super) struct Survey {
     /// The argument of `TXN INFO`.
     wanted: Option<Vec<u8>>,
     inquiry: Inquiry,
-    rows: BTreeMap<[u64; 3], BTreeMap<Option<u64>, Row>>,
+    rows: SortedMap<[u64; 3], SortedMap<Option<u64>, Row>>,
     ticks: u32,
 }
 
 impl Survey {
     pub(super) fn new(caller: Caller, wanted: Option<&[u8]>, awaited: Vec<NodeId>) -> Survey {
         let inquiry = Inquiry::without_deadline(awaited);
-        Survey { caller, wanted: wanted.map(<[u8]>::to_vec), inquiry, rows: BTreeMap::new(), ticks: 0 }
+        Survey { caller, wanted: wanted.map(<[u8]>::to_vec), inquiry, rows: SortedMap::new(), ticks: 0 }
     }
 
     /// Returns whether it has answered the client.
@@ -206,7 +205,7 @@ impl Survey {
     }
 }
 
-fn describe(cx: &Services<'_>, rows: &BTreeMap<Option<u64>, Row>, with_keys: bool) -> Option<Value> {
+fn describe(cx: &Services<'_>, rows: &SortedMap<Option<u64>, Row>, with_keys: bool) -> Option<Value> {
     let first = rows.values().next()?;
     let mut fields = vec![
         field("id", Value::bulk(first.name())),

@@ -2,7 +2,7 @@
 //!
 //! A repeated `Lock` could renew a reservation that had ended, and a repeated `Commit` could get a second, different answer.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
@@ -11,6 +11,7 @@ use super::message::{AttemptId, Message, Response};
 use super::tag;
 use crate::jobs::Lane;
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// Peer processes whose frames are tracked.
 const PROCESSES_MAX: usize = 1_024;
@@ -49,12 +50,12 @@ impl Window {
 #[derive(Default)]
 pub(super) struct Link {
     inbox: VecDeque<(NodeId, Message)>,
-    unsent: BTreeMap<NodeId, Vec<Message>>,
-    sent: BTreeMap<NodeId, u64>,
+    unsent: SortedMap<NodeId, Vec<Message>>,
+    sent: SortedMap<NodeId, u64>,
     /// The peers for which a job is encoding a frame.
-    encoding: BTreeSet<NodeId>,
+    encoding: SortedSet<NodeId>,
     /// The peers of which a job is decoding a frame, each with the frames that came after it.
-    decoding: BTreeMap<NodeId, VecDeque<Bytes>>,
+    decoding: SortedMap<NodeId, VecDeque<Bytes>>,
     /// By the sender's boot id, newest first.
     windows: VecDeque<((NodeId, u64), Window)>,
 }

@@ -29,7 +29,7 @@ mod runs;
 mod shares;
 mod site;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use keypact_data::transaction::Request;
 use keypact_data::{Command, Partition};
@@ -47,6 +47,7 @@ use crate::catalog::{Feature, System};
 use crate::inquiry::Ids;
 use crate::services::{Notice, Outcome, Services};
 use crate::session::Caller;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::{Member, errors};
 
@@ -92,12 +93,12 @@ pub(crate) struct Transactions {
     common: Common,
     drivers: BTreeMap<u64, Driver>,
     last_driver: u64,
-    sites: BTreeMap<GroupId, Site>,
+    sites: SortedMap<GroupId, Site>,
     /// Sites that have had input since their last flush.
-    active: BTreeSet<GroupId>,
+    active: SortedSet<GroupId>,
     /// Groups whose log refused an entry. They are not flushed before the next tick.
-    suspended: BTreeSet<GroupId>,
-    surveys: BTreeMap<u64, Survey>,
+    suspended: SortedSet<GroupId>,
+    surveys: SortedMap<u64, Survey>,
     tags: Ids,
     is_ticking: bool,
 }
@@ -175,8 +176,8 @@ impl Transactions {
     fn tables<'a>(
         &'a self,
         partitions: impl Iterator<Item = (GroupId, &'a Partition)>,
-    ) -> BTreeMap<GroupId, Tables<'a>> {
-        let mut tables: BTreeMap<_, _> =
+    ) -> SortedMap<GroupId, Tables<'a>> {
+        let mut tables: SortedMap<_, _> =
             self.sites.iter().filter_map(|(group, site)| Some((*group, site.tables()?))).collect();
         tables.extend(partitions.map(|(group, partition)| (group, Tables::of(partition))));
         tables

@@ -2,10 +2,10 @@
 //!
 //! An orphan aborts only after each of its writers has reported that it has not committed early, and never will.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_coordination::two_phase_commit::{Attempt, TransactionId};
 use keypact_protocol::GroupId;
+
+use crate::sorted::{SortedMap, SortedSet};
 
 /// Further inquiries are ignored, and their senders repeat them.
 const ORPHANS_MAX: usize = 4_096;
@@ -15,11 +15,11 @@ struct Orphan {
     /// Empty until a participant has named them.
     writers: Vec<GroupId>,
     /// The groups that have yet to report. Once it is empty, the abort is being logged.
-    awaited: BTreeSet<GroupId>,
+    awaited: SortedSet<GroupId>,
 }
 
 #[derive(Default)]
-pub(super) struct Orphans(BTreeMap<TransactionId, Orphan>);
+pub(super) struct Orphans(SortedMap<TransactionId, Orphan>);
 
 /// What the reports about an orphan have shown.
 #[derive(PartialEq, Eq, Debug)]

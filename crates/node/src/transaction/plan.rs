@@ -1,7 +1,5 @@
 //! Decides which partitions a request touches, and whether they can commit together.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{Lock, Mode};
 use keypact_data::transaction::{Layout, Program, Request};
@@ -12,11 +10,12 @@ use super::message::Claim;
 use super::{DEPENDENT_COMMANDS_MAX, LOCKS_MAX, PARTITIONS_MAX};
 use crate::catalog::{Atomicity, DATABASES, Feature, GroupDescriptor};
 use crate::router::goes_key_by_key;
+use crate::sorted::SortedMap;
 use crate::{Catalog, MANIFEST, Partitioning, Replication};
 
 pub(super) struct Plan {
     pub(super) program: Program,
-    pub(super) claims: BTreeMap<GroupId, Claim>,
+    pub(super) claims: SortedMap<GroupId, Claim>,
     /// Otherwise each partition gets its share as one entry of its own.
     pub(super) needs_locks: bool,
     /// The groups that check and record the token, each with the key that the record belongs to.
@@ -80,7 +79,7 @@ impl Routes<'_> {
 pub(super) fn plan(request: &Request, catalog: &Catalog) -> Result<Plan, Obstacle> {
     let mut routes = Routes { catalog, missing: None, skips_gossip: is_lone_flush(request) };
     let program = Program::new(request, &mut routes).map_err(|error| Obstacle::Refused(error.into()))?;
-    let mut claims: BTreeMap<GroupId, Claim> = BTreeMap::new();
+    let mut claims: SortedMap<GroupId, Claim> = SortedMap::new();
     program.for_each_lock(&mut |group, lock, grows| {
         let claim = claims.entry(group).or_default();
         claim.is_whole |= lock.is_none();
@@ -146,7 +145,7 @@ fn is_lone_flush(request: &Request) -> bool {
 fn needs_locks(
     request: &Request,
     program: &Program,
-    claims: &BTreeMap<GroupId, Claim>,
+    claims: &SortedMap<GroupId, Claim>,
     catalog: &Catalog,
 ) -> Result<bool, Value> {
     if is_lone_flush(request) {

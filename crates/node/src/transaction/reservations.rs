@@ -22,6 +22,7 @@ use crate::errors;
 use crate::inquiry::Ids;
 use crate::interpreters::RunId;
 use crate::services::{Cause, Services};
+use crate::sorted::SortedMap;
 
 /// A reservation ends after this many ticks without a renewal. Counting ticks excuses a stall of this node.
 const LEASE_TICKS: u32 = 10;
@@ -146,7 +147,7 @@ pub(super) struct Reservations {
     to_evaluate: VecDeque<TransactionId>,
     to_confirm: Vec<TransactionId>,
     /// By the tag of their read barrier.
-    confirming: BTreeMap<u64, Vec<TransactionId>>,
+    confirming: SortedMap<u64, Vec<TransactionId>>,
     /// A round has borrowed the partition.
     has_loan: bool,
     /// A round had the last loan, so the replica's backlog gets the next.

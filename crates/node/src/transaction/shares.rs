@@ -2,8 +2,6 @@
 //!
 //! If a partition turns its share away because keys have moved, and others have applied theirs, that share becomes a request of its own.
 
-use std::collections::BTreeMap;
-
 use keypact_data::transaction::{Program, Request};
 use keypact_data::{Command, entry, once, script};
 use keypact_protocol::GroupId;
@@ -12,6 +10,7 @@ use keypact_resp::Value;
 use super::driver::Ending;
 use super::plan::{Plan, covers_keyspace};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 use crate::{SessionId, errors};
 
 /// A submitted share's tag is its driver's number, followed by this many bits of its position.
@@ -34,7 +33,7 @@ pub(super) struct Shares {
     order: Vec<GroupId>,
     /// Ordered by group, except that the share with the watch or the token is first, and runs before the others.
     shares: Vec<Share>,
-    replies: BTreeMap<GroupId, std::vec::IntoIter<Value>>,
+    replies: SortedMap<GroupId, std::vec::IntoIter<Value>>,
     failure: Option<Value>,
     /// The positions of the shares whose keys have moved.
     rejected: Vec<usize>,
@@ -52,7 +51,7 @@ impl Shares {
         request: &Request,
         Plan { mut program, claims, .. }: Plan,
     ) -> Shares {
-        let (mut order, mut commands) = (Vec::new(), BTreeMap::<GroupId, Vec<Command>>::new());
+        let (mut order, mut commands) = (Vec::new(), SortedMap::<GroupId, Vec<Command>>::new());
         for (group, command) in program.advance(Vec::new()) {
             order.push(group);
             commands.entry(group).or_default().push(command);
@@ -78,7 +77,7 @@ impl Shares {
             program,
             order,
             shares,
-            replies: BTreeMap::new(),
+            replies: SortedMap::new(),
             failure: None,
             rejected: Vec::new(),
             is_movable: request.token.is_none() && !covers_keyspace(request),

@@ -26,6 +26,7 @@ use super::{LOCKS_MAX, PARTITIONS_MAX};
 use crate::catalog::Feature;
 use crate::inquiry::Ids;
 use crate::services::{Cause, Outcome, Services};
+use crate::sorted::SortedMap;
 use crate::wire::Token;
 
 /// Inputs kept until the state machine leads. Further ones are lost, and their senders try again.
@@ -132,7 +133,7 @@ pub(super) struct Site {
     output: Output,
     proposals: Proposals,
     /// At the coordinator, the drivers that wait for an outcome.
-    requests: BTreeMap<RequestId, AttemptId>,
+    requests: SortedMap<RequestId, AttemptId>,
     /// At a participant, the drivers of the transactions that this site has logged and not yet finished.
     drivers: BTreeMap<TransactionId, Waiting>,
     orphans: Orphans,

@@ -8,7 +8,7 @@ const DATA: Crate = Crate {
     layers: &[
         Layer::new(
             "base",
-            "arguments case containers containment disk events extended float glob integer key_log limits scanner",
+            "arguments case containers containment disk events extended float glob integer key_log limits scanner sort",
         ),
         // A command points to its row, the row to its handlers, and a handler takes commands and the store.
         Layer::new("state machine", "command commands convergent entry store table values").with_cycles_of(7),
@@ -38,7 +38,7 @@ pub(crate) const NODE: Crate = Crate {
     layers: &[
         Layer::new(
             "base",
-            "api budgets capacity catalog completion cursors env errors ids input inquiry interpreters jobs large_frames memory notices outbox overlay pacing peers plant progress queries roster scheduler table timers tracking units wire wording",
+            "api budgets capacity catalog completion cursors env errors ids input inquiry interpreters jobs large_frames memory notices outbox overlay pacing peers plant progress queries roster scheduler sorted table timers tracking units wire wording",
         ),
         Layer::new("replica", "replica"),
         Layer::new("groups", "groups"),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use keypact_node::internal::CORES_MAX;
+use keypact_node::internal::sorted::CompactSort;
 use serde::Serialize;
 
 use self::cluster::Cluster;
@@ -93,7 +94,7 @@ fn name(value: impl ValueEnum) -> String {
 
 fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
+    values.compact_sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied()
 }
 

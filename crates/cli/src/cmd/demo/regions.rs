@@ -1,11 +1,11 @@
 //! `keypact demo --regions`: the placement that lets `default` survive the loss of its home.
 
-use std::collections::BTreeSet;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use keypact_client::{Timeouts, Value};
 use keypact_node::Replication;
+use keypact_node::internal::sorted::SortedSet;
 
 use super::{Demo, pass};
 use crate::connect::Credentials;
@@ -19,7 +19,7 @@ const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), answer: D
 
 impl Demo {
     pub(super) fn check_regions(&self) -> Result<(), Failure> {
-        let distinct = self.regions.iter().collect::<BTreeSet<_>>().len();
+        let distinct = self.regions.iter().collect::<SortedSet<_>>().len();
         if distinct == self.regions.len() && matches!(distinct, 0 | 3..=REGIONS_MAX) {
             return Ok(());
         }

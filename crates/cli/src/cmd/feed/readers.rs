@@ -1,10 +1,10 @@
 //! Named readers: listing, deleting and storing their cursors.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use keypact_client::Value;
 use keypact_client::feed::{Feed, FeedError};
+use keypact_node::internal::sorted::SortedSet;
 use serde_json::{Value as Json, json};
 use tokio::sync::watch;
 
@@ -26,7 +26,7 @@ fn call(connect: &Connect, command: &[&[u8]]) -> Result<Json, Failure> {
 }
 
 pub(super) fn list(connect: &Connect, keyspaces: Option<&str>, as_json: bool) -> Result<(), Failure> {
-    let names = |list: &str| list.split(',').map(str::to_owned).collect::<BTreeSet<_>>();
+    let names = |list: &str| list.split(',').map(str::to_owned).collect::<SortedSet<_>>();
     let reads_any = |reader: &&Json| {
         let own = reader["keyspaces"].as_str().unwrap_or_default();
         keyspaces.is_none_or(|wanted| wanted == "*" || own == "*" || !names(own).is_disjoint(&names(wanted)))

@@ -1,6 +1,7 @@
 //! `keypact keyspace profile`: how clients use a keyspace or a prefix.
 
 use clap::Args;
+use keypact_node::internal::sorted::CompactSort;
 use serde_json::{Value as Json, json};
 
 use super::render::{items, rows, size};
@@ -109,7 +110,7 @@ fn profile(reply: &Json) -> Vec<Option<String>> {
     }
     let mut commands: Vec<&str> = names("commands").collect();
     commands.extend(names("script_commands").filter(|name| reply["commands"][name].is_null()));
-    commands.sort_by_key(|name| std::cmp::Reverse(number(&reply["commands"][name])));
+    commands.compact_sort_by_key(|name| std::cmp::Reverse(number(&reply["commands"][name])));
     let command = |name: &&str| {
         let options = words(&reply["options"][name]).join(" ");
         vec![

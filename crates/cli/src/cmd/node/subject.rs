@@ -1,11 +1,11 @@
 //! What `can-stop` and `drain` act on: one node, or all nodes of a host.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::num::ParseIntError;
 use std::str::FromStr;
 
 use keypact_node::internal::health::HostLayout;
+use keypact_node::internal::sorted::SortedMap;
 
 use super::Target;
 use crate::cmd::keyspace::render::items;
@@ -82,7 +82,7 @@ fn hosts(target: &Target) -> Result<Vec<HostLayout>, Failure> {
     }
     // During a rolling upgrade from an earlier release, only the catalog's leader tells the hosts.
     let rows = target.keyspace(&["NODES"])?;
-    let mut places = BTreeMap::<[&str; 3], Vec<u64>>::new();
+    let mut places = SortedMap::<[&str; 3], Vec<u64>>::new();
     for row in items(&rows) {
         let place = ["region", "zone", "host"].map(|field| row[field].as_str().unwrap_or_default());
         places.entry(place).or_default().extend(row["node"].as_u64());

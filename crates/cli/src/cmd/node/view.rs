@@ -1,8 +1,7 @@
 //! A cluster's members as its nodes tell them.
 
-use std::collections::BTreeMap;
-
 use keypact_node::Member;
+use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -27,7 +26,7 @@ pub(crate) struct View {
     asking: Vec<u64>,
     /// Who has a seat in a group, under any life, also if the catalog has removed it: it may have to vote until the group has let it go.
     #[serde(skip)]
-    seated: BTreeMap<&'static str, Vec<u64>>,
+    seated: SortedMap<&'static str, Vec<u64>>,
     /// No node reports a group beyond [`GROUPS`].
     #[serde(skip)]
     has_default_only: bool,
@@ -48,7 +47,7 @@ struct Row {
     /// Whether it answered just now.
     alive: bool,
     /// Its part in each group, by name.
-    groups: BTreeMap<String, Part>,
+    groups: SortedMap<String, Part>,
     #[serde(flatten)]
     site: Site,
 }
@@ -78,7 +77,7 @@ pub(super) enum Standing {
 }
 
 impl View {
-    pub(super) fn new(first: &Answer, mut answers: BTreeMap<u64, Result<Answer, String>>) -> View {
+    pub(super) fn new(first: &Answer, mut answers: SortedMap<u64, Result<Answer, String>>) -> View {
         answers.values_mut().flatten().for_each(Answer::forget_copies);
         let told: Vec<&Answer> = answers.values().flatten().collect();
         // Whoever knows the most recent catalog names the nodes.
@@ -120,7 +119,7 @@ impl View {
             },
         );
         let mut asking: Vec<u64> = told.iter().flat_map(|answer| answer.asking.iter().copied()).collect();
-        asking.sort_unstable();
+        asking.compact_sort();
         asking.dedup();
         asking.retain(|id| !newest.nodes.iter().any(|member| member.id == *id));
         let seated = GROUPS.map(|name| {

@@ -2,7 +2,6 @@
 //!
 //! Invariant: silence never leads to a new cluster. A node that does not answer may hold the old one.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use keypact_client::{Timeouts, Value};
 use keypact_node::Member;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_resp::{Limits, ValueParser, Version};
 use keypact_server::Identity;
 use keypact_server::join::{Request, Response, Token, WRONG_TOKEN};
@@ -121,7 +121,7 @@ impl Joiner<'_> {
         if others.is_empty() {
             return Err(Failure::cannot("--join names only this node: list the other nodes too"));
         }
-        let (began, mut reasons) = (Instant::now(), BTreeMap::new());
+        let (began, mut reasons) = (Instant::now(), SortedMap::new());
         while !is_stopped.load(Ordering::Relaxed) {
             let mut empty = 0;
             for address in &others {

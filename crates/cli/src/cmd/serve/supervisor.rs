@@ -3,7 +3,6 @@
 //! A core is this same command with `--core`. It writes to the supervisor's standard error, and ends at once if the supervisor dies.
 //! The supervisor takes no part in serving: the cores share their port and their state among themselves.
 
-use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -11,6 +10,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use keypact_node::internal::sorted::SortedMap;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::core::{EXIT_RETIRED, EXIT_SHUTDOWN};
@@ -87,7 +87,7 @@ pub(super) struct Supervisor {
     directory: PathBuf,
     count: u8,
     /// By their numbers. Those above `count` run until the cluster has drained and removed them.
-    cores: BTreeMap<u8, Process>,
+    cores: SortedMap<u8, Process>,
     stop_requests: Receiver<Request>,
 }
 

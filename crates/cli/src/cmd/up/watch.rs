@@ -1,6 +1,5 @@
 //! Looking after nodes that serve: whoever ends is started again, a lost folder is replaced, who was let in is started, who was removed is stopped.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::ExitStatus;
@@ -9,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use keypact_node::Member;
 use keypact_node::internal::health::Layout;
+use keypact_node::internal::sorted::SortedMap;
 
 use crate::cluster::{self, Place};
 use crate::failure::Failure;
@@ -41,13 +41,13 @@ pub(super) struct Watch<'a> {
     /// When each was started last, and how long it waits after it ends.
     since: Vec<(Instant, Duration)>,
     /// Who is to be started again, and when.
-    due: BTreeMap<usize, Instant>,
+    due: SortedMap<usize, Instant>,
     /// Which cluster this is: folders of the same name may come to hold another.
     cluster_id: Option<[u8; 16]>,
     /// Whose folders are lost, and how long each waits if it can't get a new one.
-    lost: BTreeMap<usize, Duration>,
+    lost: SortedMap<usize, Duration>,
     /// Who belongs to the cluster and has no folder here: since when that is known, and whether it was said.
-    strangers: BTreeMap<u64, (Instant, bool)>,
+    strangers: SortedMap<u64, (Instant, bool)>,
     look_at: Instant,
     ask_at: Instant,
     /// Who is asked next.
@@ -63,7 +63,7 @@ impl<'a> Watch<'a> {
     ) -> Watch<'a> {
         let now = Instant::now();
         let since = vec![(now, BACK_OFF); fleet.places().len()];
-        let (due, lost, strangers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (due, lost, strangers) = (SortedMap::new(), SortedMap::new(), SortedMap::new());
         let (look_at, ask_at) = (now, now);
         let mut identities =
             fleet.places().map(|place| keypact_server::peek_identity(&place.folder.join("data")));

@@ -1,7 +1,8 @@
 //! The source's `notify-keyspace-events`.
 
-use std::collections::BTreeSet;
 use std::io;
+
+use keypact_node::internal::sorted::SortedSet;
 
 use crate::host::{self};
 use crate::import::state::State;
@@ -96,7 +97,7 @@ pub(super) fn probe(task: &Task, source: &mut Link) -> io::Result<bool> {
         return Ok(false);
     }
     subscriber.send(&[b"PING"])?;
-    let mut events = BTreeSet::new();
+    let mut events = SortedSet::new();
     while let Ok([_, _, channel, name]) = subscriber.reply()?.as_deref() {
         if name == key.as_bytes() {
             events.extend(channel.rsplit(|byte| *byte == b':').next().map(<[u8]>::to_vec));

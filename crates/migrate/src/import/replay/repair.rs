@@ -1,10 +1,10 @@
 //! Brings over what replaying does not: dirty keys, function libraries, indexes and the read counters of consumer groups.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use keypact_data::Command;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_partitioning::hash::Slot;
 
 use super::{Replay, Stop};
@@ -62,7 +62,7 @@ impl Replay<'_> {
     fn read_copies(&mut self) -> io::Result<()> {
         // A transaction at a cluster node is limited to one slot.
         let slot = |key: &[u8]| self.task.shard.first_slot().map(|_| Slot::of(key).number());
-        let mut groups = BTreeMap::<_, Vec<Key>>::new();
+        let mut groups = SortedMap::<_, Vec<Key>>::new();
         for key in self.dirty.ordered().take(KEYS_PER_ROUND) {
             groups.entry((key.0, slot(&key.1))).or_default().push(key.clone());
         }

@@ -8,7 +8,7 @@ mod suppliers;
 mod tests;
 mod transactions;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use keypact_data::backup::put_database;
@@ -21,6 +21,7 @@ pub use self::transactions::TransactionReport;
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
 use crate::catalog::{Change, EntryId, Feature, GroupDescriptor, PlacementState, Update};
 use crate::plant::NodeBug;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::{CATALOG, Catalog, Durability, Member, Replication};
 
 /// What a partition may have lost.
@@ -74,9 +75,9 @@ struct Log {
 #[derive(Default)]
 pub struct Salvage {
     catalog: Catalog,
-    logs: BTreeMap<GroupId, Log>,
-    stores: BTreeMap<GroupId, convergent::Store>,
-    replicas: BTreeSet<(GroupId, NodeId, Incarnation)>,
+    logs: SortedMap<GroupId, Log>,
+    stores: SortedMap<GroupId, convergent::Store>,
+    replicas: SortedSet<(GroupId, NodeId, Incarnation)>,
 }
 
 /// The survivors' data, ready to be read as a backup's stream.
@@ -95,7 +96,7 @@ pub struct Salvaged {
     pub transactions: Vec<TransactionReport>,
     catalog: Catalog,
     /// Pairs of a group, and a partition whose keys its copy supplies.
-    suppliers: BTreeSet<(GroupId, GroupId)>,
+    suppliers: SortedSet<(GroupId, GroupId)>,
     unread: VecDeque<(GroupId, Source)>,
     unsent: BytesMut,
     finished_keys: u64,

@@ -1,14 +1,13 @@
 //! Decides whose copy supplies each partition's keys. The survivors' catalog and logs may have stopped at different steps of a
 //! relocation or a split.
 
-use std::collections::BTreeSet;
-
 use keypact_protocol::GroupId;
 
 use super::Salvage;
 use crate::Partitioning;
 use crate::backup::layout;
 use crate::catalog::{Change, Feature, Phase, Relocation, RelocationStep, Transition, Update};
+use crate::sorted::SortedSet;
 
 impl Salvage {
     /// Switches the relocations of which a target was activated. That follows the switch, so the survivors' catalog is behind.
@@ -51,8 +50,8 @@ impl Salvage {
 
     /// Pairs of a group, and a partition whose keys it supplies. Those of an incomplete target may still be in its sources, or in the
     /// range before it.
-    pub(super) fn suppliers(&self) -> BTreeSet<(GroupId, GroupId)> {
-        let mut suppliers = BTreeSet::new();
+    pub(super) fn suppliers(&self) -> SortedSet<(GroupId, GroupId)> {
+        let mut suppliers = SortedSet::new();
         for keyspace in layout::keyspaces(&self.catalog) {
             let mut previous = None;
             for &group in &keyspace.groups {

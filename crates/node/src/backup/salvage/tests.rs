@@ -1,5 +1,3 @@
-use std::collections::BTreeMap;
-
 use bytes::{Bytes, BytesMut};
 use keypact_coordination::two_phase_commit::{
     Attempt, Lock, Mode, ParticipantBody, ParticipantRecord, TransactionId, Work,
@@ -11,6 +9,7 @@ use keypact_protocol::{Draft, GroupId};
 
 use super::{Log, transactions};
 use crate::Catalog;
+use crate::sorted::SortedMap;
 
 const WRITERS: [GroupId; 2] = [GroupId(2), GroupId(3)];
 
@@ -68,7 +67,7 @@ fn transactions_are_whole_or_reported() {
         (["p1 c1 wait", ""], [1, 0], "partial"),
     ];
     for (scripts, keys, outcomes) in rows {
-        let mut logs: BTreeMap<GroupId, Log> = WRITERS.into_iter().zip(scripts.map(log)).collect();
+        let mut logs: SortedMap<GroupId, Log> = WRITERS.into_iter().zip(scripts.map(log)).collect();
         let evidence = transactions::cut(&mut logs, &WRITERS.into(), &|_| false);
         logs.iter_mut().try_for_each(|(group, log)| log.apply(*group, &[])).expect("valid entries");
         let reports = evidence.settle(&mut logs, &Catalog::default());

@@ -3,7 +3,7 @@
 //! One log may hold a commit whose prepare never reached another. The first is then cut before that commit, if that costs
 //! little. A transaction that is left prepared commits if some log says so and no writer lacks it, and aborts otherwise.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use keypact_coordination::two_phase_commit::{Attempt, CoordinatorBody, End, ParticipantBody};
 use keypact_data::Command;
@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::{Log, payload};
 use crate::Catalog;
 use crate::backup::layout;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The most that is cut from the end of a log. Followers lag by milliseconds; a copy that is far behind is not worth matching.
 const CUT_MS_MAX: u64 = 1_000;
@@ -49,7 +50,7 @@ impl Trace {
         self.writers.iter().copied().filter(|writer| self.prepares.iter().all(|(group, _)| group != writer))
     }
 
-    fn is_torn(&self, logs: &BTreeMap<GroupId, Log>) -> bool {
+    fn is_torn(&self, logs: &SortedMap<GroupId, Log>) -> bool {
         !self.commits.is_empty() && self.missing().any(|group| logs.contains_key(&group))
     }
 }
@@ -58,15 +59,15 @@ impl Trace {
 ///
 /// A group is dropped with its keys, or replaced when it has no transaction in doubt, so such a one lacks no share.
 pub(super) fn cut(
-    logs: &mut BTreeMap<GroupId, Log>,
-    lossy: &BTreeSet<GroupId>,
+    logs: &mut SortedMap<GroupId, Log>,
+    lossy: &SortedSet<GroupId>,
     is_replaced: &dyn Fn(GroupId) -> bool,
 ) -> Evidence {
     let mut evidence = Evidence::default();
     logs.iter().for_each(|(group, log)| evidence.read_log(*group, log));
     evidence.read_checkpoints(logs);
     evidence.0.values_mut().for_each(|trace| trace.writers.retain(|writer| !is_replaced(*writer)));
-    let earliest_ms: BTreeMap<GroupId, u64> = lossy
+    let earliest_ms: SortedMap<GroupId, u64> = lossy
         .iter()
         .filter_map(|group| {
             Some((*group, logs.get(group)?.entries.last()?.header().stamp_ms.saturating_sub(CUT_MS_MAX)))
@@ -76,7 +77,7 @@ pub(super) fn cut(
         |(group, _, stamp_ms): &(GroupId, u64, u64)| earliest_ms.get(group).is_some_and(|ms| stamp_ms > ms);
     // A cut can remove the prepare of another transaction. Each pass removes at least one commit.
     loop {
-        let mut cuts = BTreeMap::<GroupId, u64>::new();
+        let mut cuts = SortedMap::<GroupId, u64>::new();
         let torn =
             evidence.0.values().filter(|trace| trace.commits.iter().all(may_cut) && trace.is_torn(logs));
         for &(group, index, _) in torn.flat_map(|trace| &trace.commits) {
@@ -151,7 +152,7 @@ impl Evidence {
     }
 
     /// Adds what happened before a log's first entry.
-    fn read_checkpoints(&mut self, logs: &BTreeMap<GroupId, Log>) {
+    fn read_checkpoints(&mut self, logs: &SortedMap<GroupId, Log>) {
         for (&attempt, trace) in &mut self.0 {
             let coordinator = logs.get(&attempt.transaction.coordinator);
             trace.is_decided |= coordinator.is_some_and(|log| log.partition.has_committed(attempt));
@@ -174,13 +175,13 @@ impl Evidence {
     /// Ends every prepared transaction. Call it after the entries are applied.
     pub(super) fn settle(
         self,
-        logs: &mut BTreeMap<GroupId, Log>,
+        logs: &mut SortedMap<GroupId, Log>,
         catalog: &Catalog,
     ) -> Vec<TransactionReport> {
         let commits = |trace: &Trace| {
             !trace.commits.is_empty() || (trace.is_decided && trace.missing().next().is_none())
         };
-        let mut in_doubt = BTreeSet::new();
+        let mut in_doubt = SortedSet::new();
         for Log { partition, .. } in logs.values_mut() {
             for attempt in partition.prepared().map(|prepared| prepared.attempt).collect::<Vec<_>>() {
                 let entry = partition.finish_entry_for(attempt, self.0.get(&attempt).is_some_and(commits));

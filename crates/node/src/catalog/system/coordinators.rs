@@ -2,14 +2,13 @@
 //!
 //! A coordinator logs only the ids of transactions and groups, so `REGIONS` does not restrict its placement.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::GroupId;
 
 use super::System;
 use crate::catalog::{
     Catalog, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Policy, Replication, Survive,
 };
+use crate::sorted::SortedMap;
 
 const PREFIX: &str = "$transactions@";
 
@@ -67,12 +66,12 @@ impl<'a> RegionalCoordinator<'a> {
     }
 
     /// Those that the users' partitions need, each with the highest `REPLICAS` among them. O(groups).
-    pub(crate) fn needed(catalog: &'a Catalog) -> BTreeMap<RegionalCoordinator<'a>, Option<u8>> {
+    pub(crate) fn needed(catalog: &'a Catalog) -> SortedMap<RegionalCoordinator<'a>, Option<u8>> {
         let takes_part = |group: &&GroupDescriptor| {
             group.policy.replication != Replication::Gossip
                 && catalog.keyspace(group.keyspace).is_some_and(|keyspace| !keyspace.is_system())
         };
-        let mut needed = BTreeMap::new();
+        let mut needed = SortedMap::new();
         for group in catalog.groups().filter(takes_part) {
             if let Some(coordinator) = RegionalCoordinator::of(catalog, group) {
                 let replicas = needed.entry(coordinator).or_default();

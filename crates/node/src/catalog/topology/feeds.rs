@@ -1,13 +1,12 @@
 //! The lineage of each keyspace's feed: which groups' logs continue which.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::Topology;
 use crate::catalog::relocation::{Purpose, Relocation};
 use crate::catalog::{DEFAULT_KEYSPACE, GroupSet, KeyspaceId, KeyspaceState, Policy, repr};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// A lineage forgets its oldest handoffs once they name more groups than this.
 const GROUPS_MAX: usize = 8_192;
@@ -15,7 +14,7 @@ const GROUPS_MAX: usize = 8_192;
 const RETIRED_RANGES_MAX: usize = 256;
 
 /// The groups that once had each keyspace's keys, with or without a feed. Other logs may still have shares of their transactions.
-pub(crate) type RetiredGroups = BTreeMap<KeyspaceId, GroupSet>;
+pub(crate) type RetiredGroups = SortedMap<KeyspaceId, GroupSet>;
 
 /// The switch of a relocation. The targets' logs continue those of the sources from their fence on.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -59,8 +58,8 @@ impl Lineage {
     }
 
     /// The keyspace's groups at a revision, given those that it has now.
-    pub(crate) fn groups_at(&self, revision: u64, current: &[GroupId]) -> BTreeSet<GroupId> {
-        let mut groups: BTreeSet<GroupId> = current.iter().copied().collect();
+    pub(crate) fn groups_at(&self, revision: u64, current: &[GroupId]) -> SortedSet<GroupId> {
+        let mut groups: SortedSet<GroupId> = current.iter().copied().collect();
         for handoff in self.handoffs_after(revision).iter().rev() {
             handoff.targets.iter().for_each(|target| _ = groups.remove(target));
             groups.extend(&handoff.sources);
@@ -79,7 +78,7 @@ impl Lineage {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(in crate::catalog) struct Lineages {
-    by_keyspace: BTreeMap<KeyspaceId, Lineage>,
+    by_keyspace: SortedMap<KeyspaceId, Lineage>,
     /// The number of feeds that were turned off, or dropped with their keyspaces.
     ended: u64,
 }
@@ -124,8 +123,8 @@ impl Topology {
     }
 
     /// By retired group, the existing group that has its log. O(lineages).
-    pub(crate) fn log_keepers(&self) -> BTreeMap<GroupId, GroupId> {
-        let mut keepers = BTreeMap::new();
+    pub(crate) fn log_keepers(&self) -> SortedMap<GroupId, GroupId> {
+        let mut keepers = SortedMap::new();
         let handoffs = self.lineages.by_keyspace.values().flat_map(|lineage| lineage.handoffs.iter().rev());
         for (source, target) in
             handoffs.flat_map(Handoff::keepers).filter(|(it, _)| self.group(*it).is_none())

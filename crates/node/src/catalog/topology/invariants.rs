@@ -8,6 +8,7 @@ use keypact_protocol::NodeId;
 use super::Topology;
 use crate::Roster;
 use crate::catalog::{GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Span};
+use crate::sorted::CompactSort;
 
 impl Topology {
     pub(in crate::catalog) fn assert_invariants(&self, roster: &Roster) {
@@ -20,11 +21,11 @@ impl Topology {
             self.assert_partitions(keyspace);
         }
         let mut names: Vec<&str> = self.keyspaces().map(|keyspace| keyspace.name.as_str()).collect();
-        names.sort_unstable();
+        names.compact_sort();
         assert!(names.is_sorted_by(|a, b| a < b), "keyspaces have distinct names");
         let mut homes: Vec<u8> =
             self.user_keyspaces().map(|it| it.database).filter(|home| *home > 0).collect();
-        homes.sort_unstable();
+        homes.compact_sort();
         assert!(homes.is_sorted_by(|a, b| a < b), "a database without prefixes is one keyspace");
         for (id, group) in &self.groups {
             assert!(group.id.0 == *id && *id < self.next_group, "a group is stored under an allocated id");

@@ -1,17 +1,16 @@
 //! The part of the topology that follows from regions: locations, edge nodes and readers.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::{GroupId, NodeId};
 
 use super::Topology;
 use crate::catalog::version::Version;
 use crate::catalog::{GroupDescriptor, KeyspaceId, Location, Placement, PlacementState, Replication};
+use crate::sorted::SortedMap;
 use crate::{DEFAULT, Roster};
 
 /// The former region of each node whose change of region has put its copies of a keyspace outside that keyspace's options. Without it,
 /// such a copy would look like one that an `ALTER` has excluded, which must be deleted.
-pub(super) type Displaced = BTreeMap<(KeyspaceId, u64), String>;
+pub(super) type Displaced = SortedMap<(KeyspaceId, u64), String>;
 
 /// Whether the group's options allow the node's kind of copy at this location.
 fn allows_copy(group: &GroupDescriptor, node: NodeId, location: &Location) -> bool {

@@ -11,6 +11,7 @@ use crate::catalog::{
     DEFAULT_KEYSPACE, GROUPS_MAX, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
     PlacementState, Policy, Span,
 };
+use crate::sorted::SortedSet;
 use crate::{Member, Roster};
 
 const CANCELLATIONS_KEPT: usize = 32;
@@ -360,7 +361,7 @@ impl Topology {
         };
         let automatic =
             relocation.sources.iter().filter(|group| self.relocations.has_automatic_start(**group));
-        let starts: std::collections::BTreeSet<_> = automatic.filter_map(start).collect();
+        let starts: SortedSet<_> = automatic.filter_map(start).collect();
         let is_split = matches!(relocation.purpose, Purpose::Split { is_automatic: true, .. });
         let inherits =
             |group: &&GroupId| is_split || start(group).is_some_and(|start| starts.contains(start));

@@ -1,7 +1,5 @@
 //! The [`GroupController`] of a chain.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use keypact_protocol::{DecodeError, NodeId, Wire};
 use keypact_replication::chain::{Controller, Layout, MemberState, Message};
@@ -11,6 +9,7 @@ use super::monitor::Leasing;
 use super::{Transfer, all_stay, encoded, node_list, nodes, placements, send_orders};
 use crate::catalog::GroupDescriptor;
 use crate::controller::group::{GroupContext, GroupController};
+use crate::sorted::SortedSet;
 
 pub(super) struct ChainController {
     controller: Controller,
@@ -18,7 +17,7 @@ pub(super) struct ChainController {
     version: Option<u64>,
     transfer: Option<Transfer>,
     /// The members that have reported in the current epoch.
-    adopters: BTreeSet<NodeId>,
+    adopters: SortedSet<NodeId>,
 }
 
 impl ChainController {
@@ -30,7 +29,7 @@ impl ChainController {
     ) -> Result<Self, DecodeError> {
         let layout = saved.cloned().map_or_else(|| Ok(Layout::new(&nodes(cx.descriptor))), Layout::decode)?;
         let controller = Controller::new(cx.descriptor.id, layout, lease, granted_ns);
-        Ok(ChainController { controller, version: None, transfer: None, adopters: BTreeSet::new() })
+        Ok(ChainController { controller, version: None, transfer: None, adopters: SortedSet::new() })
     }
 
     fn follow(&mut self, cx: &GroupContext<'_>) {

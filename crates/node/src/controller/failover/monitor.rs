@@ -5,8 +5,6 @@
 //!
 //! To the controller both look like delayed ticks and lost messages, which it tolerates anyway.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
@@ -15,6 +13,7 @@ use super::{LEASE_NS, distance_ms, lease_ns_at};
 use crate::catalog::{GroupDescriptor, Replication};
 use crate::controller::group::{GroupContext, GroupController};
 use crate::replica::leader_follower::quiescence::hint;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 /// One and a half renewal intervals.
@@ -50,7 +49,7 @@ struct Contact {
 
 pub(super) struct Monitor {
     controller: Box<dyn Leasing>,
-    contacts: BTreeMap<NodeId, Contact>,
+    contacts: SortedMap<NodeId, Contact>,
     /// When the controller was suspended, and the descriptor's version then.
     suspended: Option<(u64, u64)>,
     /// The first and last of a run of complaints by a leader that could be replaced.
@@ -70,7 +69,7 @@ impl Monitor {
     pub(super) fn new(controller: Box<dyn Leasing>, granted_ns: u64, cx: &mut GroupContext<'_>) -> Monitor {
         let mut monitor = Monitor {
             controller,
-            contacts: BTreeMap::new(),
+            contacts: SortedMap::new(),
             suspended: None,
             isolated_ns: (0, 0),
             ignored: None,

@@ -1,7 +1,5 @@
 //! Turns the `KEYSPACE` subcommands that need the catalog's leader into catalog changes.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
@@ -21,6 +19,7 @@ use crate::controller::message::Message;
 use crate::controller::placement::{Moves, has_movable_leader, target_nodes};
 use crate::controller::reply::{integer, map, node_ids, optional, text};
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::wording::{agreeing, counted};
 
 /// What must hold before a request is answered.
@@ -108,7 +107,7 @@ pub(super) fn decide(
             let count =
                 1 + others.iter().take_while(|word| word.first().is_some_and(u8::is_ascii_digit)).count();
             let (nodes, mode) = arguments.split_at(count);
-            let nodes: BTreeSet<NodeId> =
+            let nodes: SortedSet<NodeId> =
                 nodes.iter().map(|node| member(catalog, node)).collect::<Result<_, _>>()?;
             drain(cx, shared, Vec::from_iter(nodes), Mode::parse(mode)?)
         }
@@ -597,7 +596,7 @@ fn drain(cx: &Services<'_>, shared: &Shared, mut nodes: Vec<NodeId>, mode: Mode)
 }
 
 /// The queue of moves after `planned` is added to it.
-fn queued_with(catalog: &Catalog, planned: Moves) -> BTreeMap<GroupId, Vec<NodeId>> {
+fn queued_with(catalog: &Catalog, planned: Moves) -> SortedMap<GroupId, Vec<NodeId>> {
     catalog.topology().plan().clone().into_iter().chain(planned).collect()
 }
 
@@ -651,7 +650,7 @@ fn describe_moves(cx: &Services<'_>, shared: &Shared, planned: Moves, restores_l
 fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {
     let catalog = cx.catalog();
     let (mut replicas, mut leaders) =
-        (BTreeMap::<NodeId, u64>::new(), BTreeMap::<Option<NodeId>, u64>::new());
+        (SortedMap::<NodeId, u64>::new(), SortedMap::<Option<NodeId>, u64>::new());
     for group in catalog.groups() {
         group.copies().for_each(|placement| *replicas.entry(placement.node).or_default() += 1);
         *leaders.entry(current_leader(&shared.nodes, group)).or_default() += 1;

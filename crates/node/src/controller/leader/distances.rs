@@ -1,7 +1,5 @@
 //! Records in the catalog the round trips that the nodes have measured.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::NodeId;
 
 use super::calls::{Call, Calls};
@@ -9,6 +7,7 @@ use super::nodes::Nodes;
 use crate::catalog::{RecordChange, Update};
 use crate::peers::distance_ms;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// Keeps an entry small when there are many regions. The rest follows in the next.
 const ROWS_PER_ENTRY: usize = 256;
@@ -16,14 +15,14 @@ const ROWS_PER_ENTRY: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Distances {
     /// Each node's latest round trips in milliseconds, by peer.
-    reports: BTreeMap<NodeId, BTreeMap<u64, u64>>,
+    reports: SortedMap<NodeId, SortedMap<u64, u64>>,
     /// The catalog revision at which the reports called for no change.
     checked: Option<u64>,
     calls: Vec<Call>,
 }
 
 impl Distances {
-    pub(super) fn report(&mut self, from: NodeId, round_trips_ms: BTreeMap<u64, u64>) {
+    pub(super) fn report(&mut self, from: NodeId, round_trips_ms: SortedMap<u64, u64>) {
         if self.reports.get(&from) != Some(&round_trips_ms) {
             self.reports.insert(from, round_trips_ms);
             self.checked = None;
@@ -55,7 +54,7 @@ impl Distances {
 
     /// Two regions are as far apart as their nearest nodes. Edges count only for want of others. O(nodes²).
     fn changes(&self, cx: &Services<'_>, nodes: &Nodes) -> Vec<RecordChange> {
-        let (mut longest_ms, mut regions) = (0, BTreeMap::new());
+        let (mut longest_ms, mut regions) = (0, SortedMap::new());
         for (a, b, ms) in self.links() {
             let Some((a, b)) = nodes.location(a).zip(nodes.location(b)) else { continue };
             let edges = u8::from(a.is_edge()) + u8::from(b.is_edge());

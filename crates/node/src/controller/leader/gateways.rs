@@ -1,12 +1,11 @@
 //! Removes the gateways that have been absent for a while. They come and go with their applications, and no operator follows that.
 
-use std::collections::BTreeMap;
-
 use super::calls::{Call, Calls};
 use crate::LogLevel;
 use crate::catalog::CatalogCommand;
 use crate::controller::SECOND_NS;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// A removed gateway that still runs must close its clients' connections to join again, so this outlasts a short outage.
 const ABSENCE_NS: u64 = 30 * SECOND_NS;
@@ -14,7 +13,7 @@ const ABSENCE_NS: u64 = 30 * SECOND_NS;
 #[derive(Debug, Default)]
 pub(super) struct Gateways {
     /// Since when each has been absent in this term, by id and incarnation.
-    absent_since_ns: BTreeMap<(u64, u64), u64>,
+    absent_since_ns: SortedMap<(u64, u64), u64>,
     calls: Vec<Call>,
 }
 

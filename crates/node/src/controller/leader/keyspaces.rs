@@ -8,8 +8,6 @@
 //! ```
 //! Only the keyspace's state is in the catalog. Every step is idempotent, so a new leader starts from the first.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
@@ -27,6 +25,7 @@ use crate::catalog::{
 use crate::controller::reply::has_code;
 use crate::controller::{RESUME_TIMER, SECOND_NS};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// A keyspace that cannot be activated in this time is dropped.
 const CREATE_NS: u64 = 120 * SECOND_NS;
@@ -81,7 +80,7 @@ struct Task {
 
 #[derive(Debug, Default)]
 pub(super) struct Keyspaces {
-    tasks: BTreeMap<KeyspaceId, Task>,
+    tasks: SortedMap<KeyspaceId, Task>,
 }
 
 /// Whether `default` keeps fences in its log. Otherwise see [`Fences`](crate::catalog::Fences).

@@ -4,11 +4,10 @@
 //! once the leases that began before it have expired. Three things wait for that: the reply to a change, the activation of a database that
 //! nodes may take for unused, and a swap with such a database.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::NodeId;
 
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 const MILLION: u64 = 1_000_000;
 
@@ -34,7 +33,7 @@ struct Holder {
 }
 
 #[derive(Debug)]
-pub(super) struct Leases(BTreeMap<NodeId, Holder>);
+pub(super) struct Leases(SortedMap<NodeId, Holder>);
 
 impl Leases {
     /// Any member may hold a lease from an earlier leader.

@@ -38,6 +38,7 @@ use crate::catalog::{
     Catalog, CatalogCommand, Feature, GroupDescriptor, Keyspace, Layout, Policy, Swap, Update,
 };
 use crate::services::Services;
+use crate::sorted::SortedMap;
 use crate::wording::counted;
 use calls::{Call, Calls};
 use keyspaces::Keyspaces;
@@ -195,7 +196,7 @@ impl Leader {
         self.relocations.record(from, reports);
     }
 
-    pub(super) fn round_trips(&mut self, from: NodeId, round_trips_ms: std::collections::BTreeMap<u64, u64>) {
+    pub(super) fn round_trips(&mut self, from: NodeId, round_trips_ms: SortedMap<u64, u64>) {
         self.distances.report(from, round_trips_ms);
     }
 

@@ -3,8 +3,6 @@
 //! A move is a change of a group's members, made by its own protocol while it serves. Queue and progress are in the catalog, so a new
 //! leader continues them.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_partitioning::placement::Throttle;
 use keypact_protocol::{GroupId, NodeId, Wire};
 
@@ -16,6 +14,7 @@ use crate::catalog::{
 use crate::controller::placement::{Moves, target_nodes};
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::services::Services;
+use crate::sorted::{CompactSort, SortedMap, SortedSet};
 use crate::{DEFAULT, LogLevel, Member};
 
 /// The most replicas that are added at a time, in the cluster and on one node.
@@ -34,9 +33,9 @@ pub(super) fn queue(moves: &Moves) -> Vec<Change> {
 #[derive(Debug, Default)]
 pub(super) struct Mover {
     /// When each running move was first seen.
-    running: BTreeMap<GroupId, u64>,
+    running: SortedMap<GroupId, u64>,
     /// Groups whose move was started, and whose leadership is to follow once it has ended.
-    started: BTreeSet<GroupId>,
+    started: SortedSet<GroupId>,
     calls: Vec<Call>,
     /// The catalog index at which nothing needed repair.
     checked_index: u64,
@@ -234,7 +233,7 @@ fn repairs(catalog: &Catalog, shared: &Shared, leader: NodeId) -> Vec<Change> {
     if changes.is_empty() && unlocated().all(may_skip) {
         let mut voters: Vec<NodeId> = members().filter(|node| catalog.is_voter(*node)).collect();
         // Of equal voters the last are replaced, and replacing the leader would interrupt requests.
-        voters.sort_by_key(|node| *node != leader);
+        voters.compact_sort_by_key(|node| *node != leader);
         changes.extend(planner.place_voters(&voters).map(Change::Voters));
         let founded =
             catalog.group(DEFAULT).filter(|group| group.version == 1 && unlocated().next().is_none());

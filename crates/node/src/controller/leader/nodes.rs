@@ -1,13 +1,12 @@
 //! What the catalog's leader learns from heartbeats: which nodes are alive, how far they have followed the catalog, who leads each group.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::{GroupId, NodeId};
 
 use crate::catalog::Location;
 use crate::controller::message::{Heartbeat, LedGroup};
 use crate::controller::{MILLISECOND_NS, heartbeat_interval_ns, silence_limit_ns};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 #[derive(Debug)]
 struct Peer {
@@ -46,10 +45,10 @@ pub(super) struct Sample {
 #[derive(Debug, Default)]
 pub(super) struct Nodes {
     /// The nodes that are alive.
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     /// Those of them that are gateways.
-    gateways: BTreeMap<NodeId, Gateway>,
-    samples: BTreeMap<GroupId, Sample>,
+    gateways: SortedMap<NodeId, Gateway>,
+    samples: SortedMap<GroupId, Sample>,
 }
 
 impl Nodes {

@@ -1,7 +1,5 @@
 //! Decides when range partitions split and merge, from their leaders' samples.
 
-use std::collections::BTreeMap;
-
 use keypact_data::entry;
 use keypact_partitioning::range::{KeyOrder, SplitPolicy, SplitReason};
 use keypact_protocol::GroupId;
@@ -16,6 +14,7 @@ use crate::catalog::{
 };
 use crate::controller::SECOND_NS;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// A partition splits when so many samples in a row exceed a limit: one may predate its last split, or show a burst.
 const SAMPLES_OVER_LIMIT: u32 = 2;
@@ -39,7 +38,7 @@ struct History {
 
 #[derive(Debug, Default)]
 pub(super) struct Ranges {
-    history: BTreeMap<GroupId, History>,
+    history: SortedMap<GroupId, History>,
     /// The partition that is asked for its median key.
     asking: Option<(GroupId, Call)>,
     commit: Vec<Call>,

@@ -3,8 +3,6 @@
 //! Invariant: an order leaves only after the state that its controller saved before it has committed, and after this node's leadership of
 //! the catalog was confirmed. So a later leader knows every decision that a replica has acted on, and no deposed leader extends a lease.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -15,6 +13,7 @@ use crate::controller::group::{GroupContext, GroupController, GroupEffects};
 use crate::controller::message::{Envelope, Message, send_batched};
 use crate::controller::{failover, gossip, horizon};
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::{CATALOG, LogLevel};
 
 /// States are batched into catalog entries of about this size.
@@ -32,7 +31,7 @@ type Orders = Vec<(NodeId, Envelope)>;
 /// An entry that is being committed.
 struct Saving {
     entry: Bytes,
-    groups: BTreeSet<GroupId>,
+    groups: SortedSet<GroupId>,
     /// `None` after a failure, until the next tick proposes it again.
     call: Option<Call>,
     orders: Orders,
@@ -40,9 +39,9 @@ struct Saving {
 
 #[derive(Default)]
 pub(super) struct Roles {
-    controllers: BTreeMap<GroupId, Box<dyn GroupController>>,
+    controllers: SortedMap<GroupId, Box<dyn GroupController>>,
     /// States that have yet to be proposed, and the orders that wait for them.
-    unsaved: BTreeMap<GroupId, (Bytes, Orders)>,
+    unsaved: SortedMap<GroupId, (Bytes, Orders)>,
     /// No group is in two of them, so an entry that is proposed again cannot undo a later state.
     saving: Vec<Saving>,
     /// Orders whose states have committed.
@@ -255,7 +254,7 @@ fn context<'a>(cx: &'a Services<'_>, group: GroupId) -> Option<GroupContext<'a>>
 }
 
 fn send(cx: &mut Services<'_>, orders: Orders) {
-    let mut by_node: BTreeMap<NodeId, Vec<Envelope>> = BTreeMap::new();
+    let mut by_node: SortedMap<NodeId, Vec<Envelope>> = SortedMap::new();
     for (node, order) in orders {
         by_node.entry(node).or_default().push(order);
     }

@@ -1,7 +1,5 @@
 //! Sends the catalog to the nodes that have no vote in it.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::NodeId;
 
 use super::nodes::Nodes;
@@ -9,6 +7,7 @@ use crate::catalog::Feature;
 use crate::controller::message::{Message, send_catalog};
 use crate::controller::{SECOND_NS, heartbeat_interval_ns};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// How long an update may stay unacknowledged before it is sent again. A snapshot gets this much per chunk.
 const RESEND_NS: u64 = SECOND_NS / 2;
@@ -22,7 +21,7 @@ struct InFlight {
 
 #[derive(Debug, Default)]
 pub(super) struct Subscribers {
-    in_flight: BTreeMap<NodeId, InFlight>,
+    in_flight: SortedMap<NodeId, InFlight>,
     announce_ns: u64,
 }
 

@@ -13,8 +13,6 @@
 //!
 //! Only the swap itself is in the catalog, so a new leader starts from the first step.
 
-use std::collections::BTreeSet;
-
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
 
@@ -26,6 +24,7 @@ use crate::controller::{MILLISECOND_NS, heartbeat_interval_ns};
 use crate::plant::NodeBug;
 use crate::replica::keeps_own_state;
 use crate::services::Services;
+use crate::sorted::SortedSet;
 use crate::{LogLevel, Member};
 
 /// The most entries in flight.
@@ -41,7 +40,7 @@ struct Task {
     cancel_at_ns: u64,
     /// From then on, a gateway that has not drained is treated like a node that is cut off.
     gateways_due_ns: u64,
-    drained: BTreeSet<NodeId>,
+    drained: SortedSet<NodeId>,
     /// The groups that lack their entry, each with its call or the time for the next.
     groups: Vec<(GroupId, Option<Call>, u64)>,
     commit: Vec<Call>,
@@ -70,7 +69,7 @@ impl Swaps {
                 // Early enough that the commands which it holds do not time out.
                 cancel_at_ns: cx.now_ns() + cx.options().command_timeout_ms / 2 * MILLISECOND_NS,
                 gateways_due_ns: cx.now_ns() + heartbeat_interval_ns(cx),
-                drained: BTreeSet::new(),
+                drained: SortedSet::new(),
                 groups: logged.map(|group| (*group, None, 0)).collect(),
                 commit: Vec::new(),
                 commit_ns: 0,

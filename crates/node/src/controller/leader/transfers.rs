@@ -3,9 +3,6 @@
 //! Leaders outside their `HOME` and chains out of order are found by comparison with the catalog, so those attempts are repeated.
 //! So are leaders that must [build indexes](crate::peers::builds) which another replica has. A transfer waits for the build of its target.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::{GroupId, NodeId};
 
 use super::nodes::Nodes;
@@ -16,6 +13,7 @@ use crate::controller::message::Message;
 use crate::controller::placement::has_movable_leader;
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::services::Services;
+use crate::sorted::{Entry, SortedMap, SortedSet};
 
 const TRANSFER_NS: u64 = 5 * SECOND_NS;
 /// A node that returns gets its Raft leaderships back once it has stayed up this long.
@@ -40,15 +38,15 @@ struct Transfer {
 
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
-    running: BTreeMap<GroupId, Transfer>,
+    running: SortedMap<GroupId, Transfer>,
     /// When each node is to get the leaderships that prefer it, if it is alive by then.
-    returned: BTreeMap<NodeId, u64>,
+    returned: SortedMap<NodeId, u64>,
     /// Those of them that were slow. They get their leader-follower groups back too.
-    slow: BTreeSet<NodeId>,
-    tenures: BTreeMap<GroupId, Tenure>,
+    slow: SortedSet<NodeId>,
+    tenures: SortedMap<GroupId, Tenure>,
     reconcile_due_ns: u64,
     /// When each leader without its indexes was last to be replaced.
-    replaced_ns: BTreeMap<(GroupId, NodeId), u64>,
+    replaced_ns: SortedMap<(GroupId, NodeId), u64>,
 }
 
 /// A chain's head, or a leader outside its `HOME`.

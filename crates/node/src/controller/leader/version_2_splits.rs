@@ -8,8 +8,6 @@
 //! An asynchronous failover can undo steps. Such a split switches only once all running replicas have the copy, starts over with an empty
 //! target if the source may have taken writes again, and each later leader of either half is told its range once more.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_data::{Command, entry};
 use keypact_partitioning::Position;
@@ -27,6 +25,7 @@ use crate::catalog::{
 use crate::controller::SECOND_NS;
 use crate::controller::reply::has_code;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// Bytes of an import command reserved for everything but the page.
 const IMPORT_HEADER_BYTES: usize = 1 << 10;
@@ -60,7 +59,7 @@ pub(super) struct Splits {
     /// Since when all running replicas have had the copy.
     copied_ns: Option<u64>,
     /// The term in which each asynchronous partition's range was last restored.
-    restored: BTreeMap<GroupId, u64>,
+    restored: SortedMap<GroupId, u64>,
 }
 
 pub(super) fn is_splitting(catalog: &Catalog, keyspace: KeyspaceId) -> bool {

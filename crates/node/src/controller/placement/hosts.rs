@@ -1,12 +1,11 @@
 //! Keeps every host from having so many of a group's replicas that its loss would stop the group, or lose its writes.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::NodeId;
 
 use super::{Partition, Planner};
 use crate::catalog::{MAJORITY_HOSTS, Policy};
 use crate::plant::NodeBug;
+use crate::sorted::{SortedMap, SortedSet};
 
 impl Planner<'_> {
     /// The partition's other replicas on the node's host.
@@ -56,8 +55,8 @@ impl Planner<'_> {
         }
         let admitted = self.candidates.iter().filter(|each| policy.admits_member(&each.location));
         let present = admitted.filter(|each| each.is_alive || current.contains(&each.id));
-        let mut nodes_per_host = BTreeMap::<usize, usize>::new();
-        for (host, _) in present.map(|each| (each.host, each.service)).collect::<BTreeSet<_>>() {
+        let mut nodes_per_host = SortedMap::<usize, usize>::new();
+        for (host, _) in present.map(|each| (each.host, each.service)).collect::<SortedSet<_>>() {
             *nodes_per_host.entry(host).or_default() += 1;
         }
         let can_spread = |members: &usize| {

@@ -1,11 +1,10 @@
 //! What a policy's regional options mean for placement, and which placements are impossible.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::NodeId;
 
 use super::{Candidate, Moves, Partition, Planner, target_nodes};
 use crate::catalog::{Catalog, Feature, Policy, Replication, Survive};
+use crate::sorted::{CompactSort, SortedMap, SortedSet};
 use crate::wording::counted;
 
 /// Round trips that differ by less than this are no reason to move a replica.
@@ -50,7 +49,7 @@ impl Planner<'_> {
         eligible.map(|each| each.location.region()).filter(|region| !region.is_empty()).collect()
     }
 
-    pub(super) fn eligible_regions(&self, policy: &Policy) -> BTreeSet<&str> {
+    pub(super) fn eligible_regions(&self, policy: &Policy) -> SortedSet<&str> {
         self.known_regions(policy).into_iter().collect()
     }
 
@@ -92,7 +91,7 @@ impl Planner<'_> {
     /// Replaces replicas by live nodes in better regions, the worst first.
     pub(super) fn follow_regions(&self, partition: &mut Partition) {
         let mut places: Vec<usize> = (0..partition.nodes.len()).collect();
-        places.sort_by_key(|place| self.misfit(partition, partition.nodes[*place]));
+        places.compact_sort_by_key(|place| self.misfit(partition, partition.nodes[*place]));
         for place in places.into_iter().rev() {
             let current = partition.nodes.remove(place);
             let better = self.best_addition(partition).filter(|best| {
@@ -120,7 +119,7 @@ impl Planner<'_> {
             path[..=head].rotate_right(1);
             for at in 1..path.len() {
                 let previous = path[at - 1];
-                path[at..].sort_by_key(|next| hop(previous, *next));
+                path[at..].compact_sort_by_key(|next| hop(previous, *next));
             }
             path
         };
@@ -176,7 +175,7 @@ impl Planner<'_> {
                 |each: &Candidate| !planned.contains(&each.id) && group.placement(each.id).is_none();
             let mut nodes = self.extra_copies(&group.policy, &current, &is_free);
             self.keep_displaced(group, &current, &mut nodes);
-            if BTreeSet::from_iter(&nodes) != BTreeSet::from_iter(&current) {
+            if SortedSet::from_iter(&nodes) != SortedSet::from_iter(&current) {
                 self.count_extra_copies(nodes.iter().copied().filter(|node| !current.contains(node)));
                 changed.push((group.id, nodes));
             }
@@ -186,7 +185,7 @@ impl Planner<'_> {
 
     /// Whether this many replicas can be placed so that any one region can be lost.
     pub(super) fn can_spread(&self, policy: &Policy, replicas: usize) -> bool {
-        let mut nodes: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut nodes: SortedMap<&str, usize> = SortedMap::new();
         self.known_regions(policy).into_iter().for_each(|region| *nodes.entry(region).or_default() += 1);
         nodes.values().map(|count| region_limit(policy, replicas).min(*count)).sum::<usize>() >= replicas
     }
@@ -208,7 +207,7 @@ impl Planner<'_> {
     /// Checks that the policy's regions have the nodes that it needs.
     pub(in crate::controller) fn check_regions(&self, policy: &Policy) -> Result<(), String> {
         let geography = policy.geography();
-        let mut known: BTreeSet<&str> = self.candidates.iter().map(|each| each.location.region()).collect();
+        let mut known: SortedSet<&str> = self.candidates.iter().map(|each| each.location.region()).collect();
         known.remove("");
         let mut named = geography.home.iter().chain(&geography.regions).chain(&geography.readers);
         if let Some(region) = named.find(|region| !known.contains(region.as_str())) {
@@ -263,7 +262,7 @@ impl Planner<'_> {
     /// A node without a zone counts as a zone of its own.
     fn check_zones(&self, policy: &Policy) -> Result<(), String> {
         let zone = |each: &Candidate| (each.zone, each.location.zone().is_empty().then_some(each.id));
-        let zones = self.eligible(policy).map(zone).collect::<BTreeSet<_>>().len();
+        let zones = self.eligible(policy).map(zone).collect::<SortedSet<_>>().len();
         let needed =
             (2..usize::MAX).find(|count| policy.continues_without(1, *count)).expect("ACKS is finite");
         if zones >= needed {

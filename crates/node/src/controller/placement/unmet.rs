@@ -2,15 +2,14 @@
 //!
 //! The cause is often a misspelt setting, so such a keyspace gives up no copy that another node does not take over.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::NodeId;
 
 use super::{Planner, target_nodes};
 use crate::catalog::{Catalog, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, Location};
+use crate::sorted::SortedMap;
 
 /// Each user's keyspace whose options are not met, with the reason. O(replicas) if any keyspace has such options.
-pub(crate) fn unmet_placements(catalog: &Catalog) -> BTreeMap<KeyspaceId, String> {
+pub(crate) fn unmet_placements(catalog: &Catalog) -> SortedMap<KeyspaceId, String> {
     let mut planner = None;
     let regional =
         catalog.topology().user_keyspaces().filter(|each| each.policy.geography().places_replicas());

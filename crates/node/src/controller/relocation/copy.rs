@@ -2,8 +2,6 @@
 //!
 //! Invariant: after its seals, a copy sends nothing until the catalog has lifted that fence. So no import is in flight at the switch.
 
-use std::collections::BTreeMap;
-
 use keypact_crdt::clock::DotContext;
 use keypact_data::Command;
 use keypact_data::convergent::history::{HistoryCopier, Renaming};
@@ -21,6 +19,7 @@ use crate::controller::message::Message;
 use crate::plant::NodeBug;
 use crate::replica::keeps_own_state;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// The most unconfirmed imports of one source. With more targets than that, each has one.
 const IMPORTS_MAX: usize = 8;
@@ -78,7 +77,7 @@ pub(super) struct Copy {
     returning: Option<String>,
     state: State,
     /// By the target's position.
-    windows: BTreeMap<usize, SendWindow>,
+    windows: SortedMap<usize, SendWindow>,
     first_target: u64,
     format: Format,
     status: CopyStatus,
@@ -89,7 +88,7 @@ pub(super) struct Copy {
     /// While the copy yields to clients, the only target that gets new imports until the next step.
     sole_target: Option<usize>,
     /// Gossip: the epoch at which each other replica last stopped taking writes, and its version then.
-    held: BTreeMap<NodeId, (u64, DotContext)>,
+    held: SortedMap<NodeId, (u64, DotContext)>,
     has_news: bool,
     /// Takes the place of the replica's own copier if edges hand over later.
     history: Option<HistoryCopier>,
@@ -123,7 +122,7 @@ impl Copy {
             throttle: Throttle::default(),
             credit: Credit::default(),
             sole_target: None,
-            held: BTreeMap::new(),
+            held: SortedMap::new(),
             has_news: false,
         }
     }

@@ -3,8 +3,6 @@
 //! That needs no network, and repeating it changes nothing, so its progress is not stored. Anti-entropy then spreads the writes that
 //! only this edge had, and the catalog drops its sources. See `docs/decisions/0066-gossip-across-regions.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_crdt::clock::{Dot, DotContext};
 use keypact_data::convergent::Store;
 use keypact_data::convergent::history::Renaming;
@@ -17,6 +15,7 @@ use crate::controller::message::Message;
 use crate::controller::{MILLISECOND_NS, RESUME_TIMER};
 use crate::replica::gossip::HandoverState;
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The size of one step through a source.
 const PART_BYTES: usize = 128 << 10;
@@ -41,14 +40,14 @@ struct Handover {
     waiting: Vec<GroupId>,
     merge: Option<Merge>,
     /// For each target, the events that it must get, and the end of its log at the last step.
-    targets: BTreeMap<GroupId, (DotContext, Lsn)>,
+    targets: SortedMap<GroupId, (DotContext, Lsn)>,
     is_merged: bool,
 }
 
 /// This node's handovers, by the id of their relocation.
 #[derive(Default)]
 pub(super) struct Handovers {
-    owed: BTreeMap<u64, Handover>,
+    owed: SortedMap<u64, Handover>,
     report_due_ns: u64,
 }
 
@@ -68,7 +67,7 @@ impl Handovers {
                     route: catalog.route_over(relocation.keyspace, &relocation.policy, &relocation.targets),
                     waiting: relocation.sources.clone(),
                     merge: None,
-                    targets: BTreeMap::new(),
+                    targets: SortedMap::new(),
                     is_merged: false,
                 });
                 self.owed.insert(relocation.id, handover);
@@ -78,7 +77,7 @@ impl Handovers {
 
     /// The targets of one change of a keyspace are the sources of the next, so its handovers merge and end in order.
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, leader: Option<NodeId>) {
-        let (mut seen, mut merging) = (BTreeSet::new(), BTreeSet::new());
+        let (mut seen, mut merging) = (SortedSet::new(), SortedSet::new());
         let is_due = cx.now_ns() >= self.report_due_ns;
         if is_due {
             self.report_due_ns = cx.now_ns() + REPORT_NS;

@@ -12,8 +12,6 @@ pub(super) mod status;
 mod throttle;
 mod window;
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
@@ -31,6 +29,7 @@ use crate::catalog::{Durability, GroupDescriptor, Phase, Relocation};
 use crate::inquiry::Outstanding;
 use crate::replica::keeps_own_state;
 use crate::services::Services;
+use crate::sorted::{CompactSort, SortedMap};
 
 /// Marks the tags of imports. Those of the catalog's leader begin with its term.
 const TAG: u64 = 1 << 62;
@@ -53,9 +52,9 @@ pub(super) fn is_lossy(group: &GroupDescriptor) -> bool {
 /// The local work for one attempt.
 struct Attempt {
     targets: Targets,
-    copies: BTreeMap<GroupId, Copy>,
+    copies: SortedMap<GroupId, Copy>,
     /// What was last sent about each local replica other than a copy's progress.
-    findings: BTreeMap<GroupId, Finding>,
+    findings: SortedMap<GroupId, Finding>,
     report_due_ns: u64,
     /// The fence that the findings belong to.
     fence: Option<u64>,
@@ -63,7 +62,7 @@ struct Attempt {
 
 #[derive(Default)]
 pub(super) struct Copier {
-    attempts: BTreeMap<u64, Attempt>,
+    attempts: SortedMap<u64, Attempt>,
     /// The attempt, source and target of each import in flight.
     imports: Outstanding<(u64, GroupId, usize, Sent)>,
     /// The source that had the last turn.
@@ -165,7 +164,7 @@ impl Copier {
             let sources = self.attempts[&relocation.attempt()].copies.keys();
             turns.extend(sources.map(|source| (*source, relocation)));
         }
-        turns.sort_unstable_by_key(|(source, _)| (source.0 <= self.last_source, *source));
+        turns.compact_sort_by_key(|(source, _)| (source.0 <= self.last_source, *source));
         let most = if cx.background().is_yielding() { YIELDING_TURN_BYTES } else { usize::MAX };
         let (mut budget, mut has_more, mut drawn) = (cx.options().copy_turn_bytes.min(most), false, 0);
         for (source, relocation) in turns {
@@ -209,7 +208,7 @@ impl Attempt {
             (*source, Copy::new(cx.catalog(), relocation, *source, sender.boot_id != cx.boot_id()))
         };
         let copies = own.into_iter().map(copy).collect();
-        Attempt { targets, copies, findings: BTreeMap::new(), report_due_ns: 0, fence: None }
+        Attempt { targets, copies, findings: SortedMap::new(), report_due_ns: 0, fence: None }
     }
 
     fn report(&mut self, cx: &mut Services<'_>, relocation: &Relocation, leader: Option<NodeId>) {
@@ -250,7 +249,7 @@ impl Attempt {
                 found.push((sender, group, finding));
             }
         }
-        let mut messages: BTreeMap<NodeId, Vec<Report>> = BTreeMap::new();
+        let mut messages: SortedMap<NodeId, Vec<Report>> = SortedMap::new();
         for (to, group, finding) in found {
             messages.entry(to).or_default().push(Report { attempt, group, finding });
         }

@@ -1,15 +1,14 @@
 //! The latest progress that the senders of each relocation have reported.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::GroupId;
 
 use super::report::{Finding, Progress, Report};
 use crate::catalog::Relocation;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 #[derive(Debug, Default)]
-pub(in crate::controller) struct Board(BTreeMap<(u64, GroupId), Progress>);
+pub(in crate::controller) struct Board(SortedMap<(u64, GroupId), Progress>);
 
 impl Board {
     pub(in crate::controller) fn record(&mut self, cx: &Services<'_>, reports: &[Report]) {

@@ -6,6 +6,7 @@ use super::crossing::{Boundary, Crossing, Holder, Reach, Situation};
 use super::{Traffic, upper};
 use crate::catalog::{Durability, Eviction, Partitioning, Policy, Replication};
 use crate::controller::reply::{integer, map, text};
+use crate::sorted::{CompactSort, SortedSet};
 
 /// The options that decide which commands a policy serves, apart from the number of partitions.
 const DECISIVE: [&str; 10] = [
@@ -206,8 +207,8 @@ impl DryRun {
         let scan = |command| Failing { command, error: "CROSSSLOT", is_certain, reason: reason.to_owned() };
         all.extend(scans.into_iter().map(scan));
         all.extend(self.separated(traffic));
-        all.sort_by_key(|failing| !failing.is_certain);
-        let mut named = std::collections::BTreeSet::new();
+        all.compact_sort_by_key(|failing| !failing.is_certain);
+        let mut named = SortedSet::new();
         all.retain(|failing| named.insert(failing.command.clone()));
         all
     }

@@ -5,12 +5,12 @@
 mod crossing;
 mod dry_run;
 
-use std::collections::BTreeMap;
-
 use keypact_data::table::TABLE;
 use keypact_data::{Family, Spec, Support, convergent};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+
+use crate::sorted::{CompactSort, SortedMap};
 
 pub use crossing::{Boundary, Crossing, Holder, Situation};
 pub use dry_run::DryRun;
@@ -22,7 +22,7 @@ const REFUSED_BY_GOSSIP: [&str; 13] = [
 ];
 
 /// Lists of words by the name of a command.
-type Words = BTreeMap<String, Vec<String>>;
+type Words = SortedMap<String, Vec<String>>;
 
 /// One node's part in a profile.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -60,9 +60,9 @@ pub struct Traffic {
     /// The members that sent no profile.
     pub missing_nodes: Vec<u64>,
     /// What clients sent, with the counts.
-    pub commands: BTreeMap<String, u64>,
+    pub commands: SortedMap<String, u64>,
     /// What scripts ran, with the counts.
-    pub script_commands: BTreeMap<String, u64>,
+    pub script_commands: SortedMap<String, u64>,
     /// What may have been used without being counted.
     pub possible_commands: Vec<String>,
     possible_features: Vec<String>,
@@ -75,7 +75,7 @@ pub struct Traffic {
     script_spans: Option<Words>,
     /// Among them the counters, such as `cross_tag_scripts`.
     #[serde(flatten)]
-    others: BTreeMap<String, Field>,
+    others: SortedMap<String, Field>,
 }
 
 fn upper(name: &str) -> String {
@@ -131,7 +131,7 @@ impl Traffic {
     /// The commands in use, the busiest first.
     fn specs(&self) -> Vec<&'static Spec> {
         let mut specs: Vec<&Spec> = TABLE.iter().filter(|spec| self.uses(spec.name)).collect();
-        specs.sort_by_key(|spec| std::cmp::Reverse(self.commands.get(spec.name)));
+        specs.compact_sort_by_key(|spec| std::cmp::Reverse(self.commands.get(spec.name)));
         specs
     }
 

@@ -6,7 +6,7 @@
 //! label   keyspace, group, the segment's header
 //! ```
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_data::internal::feed::{Segment, SegmentHeader};
@@ -15,6 +15,7 @@ use keypact_protocol::GroupId;
 use crate::api::feed_files::{BlockAddress, FeedFileRequest};
 use crate::catalog::KeyspaceId;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 const FILE_BYTES_MAX: u64 = 8 << 20;
 /// A small limit is divided among about this many files.
@@ -25,7 +26,7 @@ const CHARGE_BYTES_MIN: u64 = 16 << 10;
 #[derive(Default)]
 pub(super) struct File {
     /// For each of its logs, the lowest and the highest position at which a segment ends.
-    pub(super) ends: BTreeMap<GroupId, (u64, u64)>,
+    pub(super) ends: SortedMap<GroupId, (u64, u64)>,
     /// `None` if no block of it can be read.
     pub(super) keyspace: Option<KeyspaceId>,
     blocks: usize,
@@ -36,11 +37,11 @@ pub(super) struct File {
 #[derive(Default)]
 pub(super) struct Files {
     /// By number, which is also by age.
-    files: BTreeMap<u64, File>,
+    files: SortedMap<u64, File>,
     /// Those of an earlier process that have yet to be scanned. The last is being scanned.
     unscanned: Vec<u64>,
     /// The file to which each keyspace's segments are appended.
-    open: BTreeMap<KeyspaceId, u64>,
+    open: SortedMap<KeyspaceId, u64>,
     next_number: u64,
     block_count: u64,
     bytes: u64,
@@ -95,7 +96,7 @@ impl Files {
         if self.charged_bytes <= limit_bytes {
             return None;
         }
-        let mut usage = BTreeMap::new();
+        let mut usage = SortedMap::new();
         for (number, file) in &self.files {
             usage.entry(file.keyspace).or_insert((0, *number)).0 += file.charged_bytes;
         }

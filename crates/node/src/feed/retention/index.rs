@@ -3,13 +3,12 @@
 //! A segment continues another if it starts at the point where that one ends. Points have tags, so a chain of segments that ends at
 //! a point of the leader's log belongs to that log's history, whichever nodes have stored them.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_data::internal::feed::{Point, SegmentHeader};
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::api::feed_files::BlockAddress;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// Names the segment with which a chain ends. Of two anchors in one log, the later is the greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -46,11 +45,11 @@ pub(super) struct Entry {
 /// No two of its segments overlap. All of its collections are keyed by the position at which a segment ends.
 #[derive(Default)]
 pub(in crate::feed) struct Index {
-    entries: BTreeMap<u64, Entry>,
+    entries: SortedMap<u64, Entry>,
     /// The segments that continue no other.
-    chain_starts: BTreeSet<u64>,
+    chain_starts: SortedSet<u64>,
     /// The segments that have a fence.
-    fenced: BTreeSet<u64>,
+    fenced: SortedSet<u64>,
 }
 
 impl Index {

@@ -1,7 +1,5 @@
 //! The reads of segments that are in flight, from this node's files or from another node.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_data::internal::feed::{self, SegmentHeader};
 use keypact_protocol::{GroupId, NodeId};
@@ -9,6 +7,7 @@ use keypact_protocol::{GroupId, NodeId};
 use super::index::Location;
 use crate::feed::SECOND_NS;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// Beyond this many bytes in flight, no further load begins.
 const BYTES_MAX: u64 = 64 << 20;
@@ -61,7 +60,7 @@ impl Load {
 
 #[derive(Default)]
 pub(super) struct Loads {
-    by_id: BTreeMap<u64, Load>,
+    by_id: SortedMap<u64, Load>,
     bytes: u64,
 }
 

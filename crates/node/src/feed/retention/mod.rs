@@ -20,8 +20,6 @@ mod needs;
 mod repair;
 mod searches;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_data::internal::feed::{Point, SegmentHeader};
 use keypact_protocol::{GroupId, NodeId};
@@ -42,6 +40,7 @@ use crate::api::feed_files::{FeedFileEvent, FeedFileRequest};
 use crate::catalog::{Feature, KeyspaceId, Table};
 use crate::notices::TrimmedSegments;
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The period at which files that no consumer needs are deleted.
 const TICK_NS: u64 = SECOND_NS / 2;
@@ -70,11 +69,11 @@ pub struct RetentionReport {
 }
 
 /// The records of segments, by the position at which each ends.
-pub(super) type Loaded = BTreeMap<u64, Bytes>;
+pub(super) type Loaded = SortedMap<u64, Bytes>;
 
 #[derive(Default)]
 pub(super) struct Retention {
-    indexes: BTreeMap<GroupId, Index>,
+    indexes: SortedMap<GroupId, Index>,
     needs: Needs,
     files: Files,
     searches: Searches,
@@ -83,7 +82,7 @@ pub(super) struct Retention {
     /// The tags of the questions whose loads have ended, each with the segments. A failed load has none.
     finished: Vec<(u64, Loaded)>,
     /// The files with values of an excluded keyspace whose deletion is not confirmed yet.
-    purging: BTreeSet<u64>,
+    purging: SortedSet<u64>,
     failed_until_ns: u64,
     quiet_until_ns: u64,
     report: RetentionReport,

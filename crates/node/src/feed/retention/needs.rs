@@ -1,7 +1,5 @@
 //! The position in each log from which on some named consumer has yet to read it.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::GroupId;
 
 use crate::catalog::Table;
@@ -11,6 +9,7 @@ use crate::feed::cursor::{Cursor, Text};
 use crate::feed::plan::{Beginning, Plan};
 use crate::feed::request::Selection;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// A cursor that has had a gap for this long needs nothing any more. A shorter gap may end when a node returns.
 const GAP_PATIENCE_NS: u64 = 30 * SECOND_NS;
@@ -19,14 +18,14 @@ const PAUSE_PER_CONSUMER_NS: u64 = 500_000;
 
 #[derive(Default)]
 pub(super) struct Needs {
-    positions: BTreeMap<GroupId, u64>,
+    positions: SortedMap<GroupId, u64>,
     /// The catalog's applied index when they were computed.
     applied_index: u64,
     /// Its revision and its number of consumers then. With others, the positions could lack a log.
     shape: Option<(u64, usize)>,
     pause_until_ns: u64,
     /// The stored cursors that have a gap, and since when.
-    gaps: BTreeMap<String, u64>,
+    gaps: SortedMap<String, u64>,
     /// After a restart the catalog may lack a consumer, for which the files were written.
     awaits_catalog: bool,
 }

@@ -3,8 +3,6 @@
 //! A search asks all live nodes for the chain that ends with the latest missing segment. Each answer fills that hole, and the next
 //! search looks for the hole before it, if there is one. The consumers' repeated questions drive all of that.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::{GroupId, NodeId};
 
 use super::index::Anchor;
@@ -13,6 +11,7 @@ use crate::feed::link::Link;
 use crate::feed::message::{Answer, Message};
 use crate::inquiry::Inquiry;
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 
 const RESEND_NS: u64 = 250 * MS;
@@ -30,7 +29,7 @@ struct Search {
 }
 
 #[derive(Default)]
-pub(super) struct Searches(BTreeMap<GroupId, Search>);
+pub(super) struct Searches(SortedMap<GroupId, Search>);
 
 impl Searches {
     pub(super) fn is_empty(&self) -> bool {
@@ -67,7 +66,7 @@ impl Searches {
         }
         let nodes = cx.roster().nodes().iter().map(crate::Member::node_id);
         let nodes = nodes.filter(|node| !cx.catalog().is_gateway(*node));
-        let awaited: BTreeSet<_> = nodes.filter(|node| *node != cx.id() && cx.is_alive(*node)).collect();
+        let awaited: SortedSet<_> = nodes.filter(|node| *node != cx.id() && cx.is_alive(*node)).collect();
         if awaited.is_empty() {
             return Answer::Trimmed;
         }

@@ -1,7 +1,5 @@
 //! Has replicas leave their groups while this node's disk is full, and rejoin them afterwards.
 
-use std::collections::BTreeSet;
-
 use keypact_protocol::{GroupId, NodeId};
 
 use super::send;
@@ -12,6 +10,7 @@ use crate::env::{Env, Shared};
 use crate::groups::Groups;
 use crate::replica::Replica;
 use crate::replica::adapter::Step;
+use crate::sorted::SortedSet;
 use crate::units::MS;
 use crate::wire::capacity::{DiskSpace, Message};
 
@@ -44,7 +43,7 @@ pub(super) fn on_report(
     if space == DiskSpace::Ample {
         return;
     }
-    let shrunk_groups: BTreeSet<GroupId> = shrunk.into_iter().take(SHRUNK_GROUPS_MAX).map(GroupId).collect();
+    let shrunk_groups: SortedSet<GroupId> = shrunk.into_iter().take(SHRUNK_GROUPS_MAX).map(GroupId).collect();
     for &group in shrunk_groups.difference(&known) {
         // A snapshot holds what is left. The log also holds what was deleted, which may not fit at the peer.
         if let Some(replica) = groups.activate(group, env.shared) {
@@ -76,7 +75,7 @@ pub(super) fn tick(groups: &mut Groups, env: &mut Env<'_>) {
     }
 }
 
-fn shrunk_groups(groups: &Groups, shared: &Shared) -> BTreeSet<GroupId> {
+fn shrunk_groups(groups: &Groups, shared: &Shared) -> SortedSet<GroupId> {
     let has_shrunk = |replica: &&Replica| {
         let Some(bytes) = groups.usage.bytes(replica.group()) else { return false };
         // A snapshot that has begun to arrive already takes some of the space.

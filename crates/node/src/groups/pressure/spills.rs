@@ -2,6 +2,7 @@
 
 use crate::env::Env;
 use crate::groups::Groups;
+use crate::sorted::CompactSort;
 
 /// The most replicas that write at a time.
 const WRITERS_MAX: usize = 4;
@@ -25,7 +26,7 @@ pub(super) fn request(groups: &mut Groups, env: &mut Env<'_>) {
             candidates.push((u128::from(bytes) * u128::from(idle_ns), replica.group(), bytes));
         }
     }
-    candidates.sort_unstable();
+    candidates.compact_sort();
     for (_, group, bytes) in candidates.into_iter().rev().take(WRITERS_MAX.saturating_sub(writers)) {
         if surplus_bytes > 0 {
             let replica = groups.activate(group, shared).expect("it was just listed");

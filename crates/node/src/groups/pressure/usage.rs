@@ -1,7 +1,5 @@
 //! Polls other leaders for their partitions' sizes and key ages, and answers their polls.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::{GroupId, NodeId};
 
 use super::send;
@@ -11,13 +9,14 @@ use crate::catalog::Eviction;
 use crate::env::{Env, Shared};
 use crate::groups::Groups;
 use crate::replica::Replica;
+use crate::sorted::SortedMap;
 use crate::wire::capacity::{GroupUsage, Message};
 
 const GROUPS_PER_MESSAGE: usize = 256;
 
 /// The groups whose figures this node needs, and for each whether it needs a sample too.
-fn needed(groups: &Groups, shared: &Shared) -> BTreeMap<GroupId, bool> {
-    let mut needed = BTreeMap::new();
+fn needed(groups: &Groups, shared: &Shared) -> SortedMap<GroupId, bool> {
+    let mut needed = SortedMap::new();
     if shared.disks.is_own_full() {
         needed.extend(groups.iter().filter(|each| each.core.is_bypassed()).map(|each| (each.group(), false)));
     }
@@ -55,7 +54,7 @@ pub(super) fn poll(groups: &mut Groups, env: &mut Env<'_>) {
     let needed = needed(groups, env.shared);
     let Shared { catalog, peers, .. } = &*env.shared;
     groups.usage.begin_poll(&needed, env.context.now_ns);
-    let mut asked: BTreeMap<(NodeId, bool), Vec<u64>> = BTreeMap::new();
+    let mut asked: SortedMap<(NodeId, bool), Vec<u64>> = SortedMap::new();
     for (group, wants_cohorts) in needed {
         let leader = groups.get(group).and_then(|replica| replica.view().leader);
         let members = catalog.group(group).into_iter().flat_map(|descriptor| &descriptor.replicas);

@@ -1,6 +1,6 @@
 //! `TOPIC CREATE` and `TOPIC DROP`, and what is known of the other nodes' definitions.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_data::Command;
@@ -17,6 +17,7 @@ use crate::inquiry::Retry;
 use crate::pubsub::distance::may_be_absent;
 use crate::services::Services;
 use crate::session::{Caller, Completion, put};
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 const TOPICS_MAX: usize = 4_096;
@@ -50,7 +51,7 @@ struct Change {
 pub(super) struct Admin {
     changes: VecDeque<Change>,
     /// Each probed node's revision, and whether it was ready.
-    states: BTreeMap<NodeId, (u64, bool)>,
+    states: SortedMap<NodeId, (u64, bool)>,
     retry: Retry,
 }
 

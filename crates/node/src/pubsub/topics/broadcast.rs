@@ -18,6 +18,7 @@ use super::wire::Frame;
 use super::{Output, batch_bytes, retention_bytes, takes_broadcasts};
 use crate::groups::journal::Recovered;
 use crate::services::Services;
+use crate::sorted::CompactSort;
 use crate::{Member, Traffic};
 
 const CHECKPOINT_AFTER_BYTES: usize = 8 << 20;
@@ -102,7 +103,7 @@ impl Broadcaster {
     fn follow_roster(&mut self, cx: &mut Services<'_>) {
         let others = cx.roster().nodes().iter().map(Member::node_id).filter(|node| *node != cx.id());
         let mut members: Vec<NodeId> = others.take(MEMBERS_MAX - 1).chain([cx.id()]).collect();
-        members.sort_unstable();
+        members.compact_sort();
         let absent = members.iter().copied().filter(|node| !takes_broadcasts(cx, *node)).collect();
         self.drive(cx, |core, out| with_core!(core, member => member.set_members(members, absent, out)));
     }

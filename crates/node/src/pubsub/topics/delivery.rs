@@ -1,7 +1,5 @@
 //! Hands ordered messages to this node's subscribers, or disconnects those that would miss some.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_protocol::Bug;
 use keypact_resp::Value;
@@ -10,13 +8,14 @@ use super::definitions::{self, Order};
 use super::wire::Batch;
 use crate::pubsub::subscriptions::{Kind, Subscriptions};
 use crate::services::Services;
+use crate::sorted::SortedMap;
 use crate::{Catalog, LogLevel};
 
 /// Counts since this node started.
 #[derive(Default)]
 pub(super) struct Deliveries {
     /// By topic.
-    messages: BTreeMap<Bytes, u64>,
+    messages: SortedMap<Bytes, u64>,
     /// By order.
     disconnected: [u64; 3],
 }

@@ -13,8 +13,6 @@ mod tokens;
 mod total;
 mod wire;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_data::{Command, describe};
 use keypact_ordering::broadcast::Body;
@@ -36,6 +34,7 @@ use super::distance;
 use super::subscriptions::Subscriptions;
 use crate::services::{Notice, Services};
 use crate::session::{Caller, Completion, Started};
+use crate::sorted::SortedMap;
 use crate::units::MS;
 use crate::{LogLevel, Member, SessionId};
 
@@ -420,7 +419,7 @@ impl Topics {
     }
 
     fn apply_outputs(&mut self, cx: &mut Services<'_>, subscriptions: &mut Subscriptions) {
-        let mut receipts: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+        let mut receipts: SortedMap<NodeId, Vec<_>> = SortedMap::new();
         for output in self.outputs.drain(..) {
             match output {
                 Output::Deliver(order, bytes) => {

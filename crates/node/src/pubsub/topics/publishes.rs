@@ -3,7 +3,7 @@
 //! A publish is answered once its batch is durable and every live node has reported its receivers. That also keeps publishers from
 //! outrunning the slowest live node. Distant nodes are not awaited, and their receivers are taken from the census.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use keypact_data::Command;
 use keypact_protocol::NodeId;
@@ -18,6 +18,7 @@ use crate::pubsub::subscriptions::Kind;
 use crate::pubsub::{ANSWER_NS, distance};
 use crate::services::Services;
 use crate::session::{Caller, Completion};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// Further publishes of an order wait while this much is unanswered.
 const PENDING_BYTES: usize = 4 << 20;
@@ -39,13 +40,13 @@ struct Pending {
 /// Arrays are indexed by [`Order`].
 #[derive(Default)]
 pub(super) struct Publishes {
-    pending: BTreeMap<u64, Pending>,
+    pending: SortedMap<u64, Pending>,
     /// Batches that their protocol has not taken yet.
     unsent: [VecDeque<(u64, Vec<u8>)>; 3],
     bytes: [usize; 3],
     ids: Ids,
     /// Nodes that missed a deadline. They are not awaited until they send another receipt.
-    silent: [BTreeSet<NodeId>; 3],
+    silent: [SortedSet<NodeId>; 3],
     done: Vec<Completion>,
 }
 

@@ -1,21 +1,20 @@
 //! The causal part of session tokens: one `-0.stream.count` for each entry of a vector clock. The router ignores these, since no group
 //! has id 0.
 
-use std::collections::BTreeMap;
-
 use keypact_data::Command;
 use keypact_ordering::broadcast::STREAMS_MAX;
 use keypact_ordering::clock::{COUNTER_MAX, ReplicaId, VectorClock};
 use keypact_resp::Value;
 
 use crate::SessionId;
+use crate::sorted::SortedMap;
 
 #[derive(Default)]
 pub(super) struct Tokens {
     /// What each connection's causal publishes must follow.
-    required: BTreeMap<SessionId, VectorClock>,
+    required: SortedMap<SessionId, VectorClock>,
     /// Commands that the router has not answered: the clock of a `SESSION SET`, or `None` for a `SESSION GET`.
-    captured: BTreeMap<SessionId, Option<VectorClock>>,
+    captured: SortedMap<SessionId, Option<VectorClock>>,
 }
 
 impl Tokens {

@@ -1,7 +1,5 @@
 //! Total order: every node appends its batches to one Raft group, and follows that group's log by long polling.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_data::{Partition, topic};
 use keypact_ordering::total::Submitter;
@@ -13,6 +11,7 @@ use super::wire::{Frame, put_part, take_part};
 use super::{Output, TICK_NS, is_alive, retention_bytes, tag};
 use crate::Traffic;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 
 /// While this many batches are uncommitted, the next one keeps growing.
@@ -38,7 +37,7 @@ pub(super) struct TotalOrder {
     repeats: usize,
     leader_hint: Option<NodeId>,
     /// Other nodes' unanswered polls.
-    polls: BTreeMap<NodeId, u64>,
+    polls: SortedMap<NodeId, u64>,
     /// The local replica's applied index at the last flush.
     applied: u64,
 }
@@ -55,7 +54,7 @@ impl TotalOrder {
             next_poll_ns: 0,
             repeats: 0,
             leader_hint: None,
-            polls: BTreeMap::new(),
+            polls: SortedMap::new(),
             applied: 0,
         }
     }
@@ -181,7 +180,7 @@ impl TotalOrder {
     }
 
     fn answer_polls(&mut self, cx: &mut Services<'_>, last: u64) {
-        let mut answers: BTreeMap<u64, Bytes> = BTreeMap::new();
+        let mut answers: SortedMap<u64, Bytes> = SortedMap::new();
         for (node, after) in self.polls.extract_if(.., |_, after| *after < last) {
             let answer = answers.entry(after).or_insert_with(|| {
                 let partition = cx.partition(self.group).expect("it has records");

@@ -5,6 +5,7 @@ use keypact_replication::gossip::{Link, Member};
 use super::GossipAdapter;
 use crate::catalog::Feature;
 use crate::replica::adapter::Effects;
+use crate::sorted::CompactSort;
 use crate::units::MS;
 use crate::wire::capacity::DiskSpace;
 
@@ -24,7 +25,7 @@ impl GossipAdapter {
             return;
         }
         let mut regions: Vec<&str> = view.members.iter().map(|row| catalog.region_of(row.node)).collect();
-        regions.sort_unstable();
+        regions.compact_sort();
         let link = |&Member { node, .. }: &Member| Link {
             node,
             region: regions.partition_point(|name| *name < catalog.region_of(node)),

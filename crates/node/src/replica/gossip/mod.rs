@@ -19,8 +19,6 @@ mod state;
 mod tests;
 mod work;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keypact_crdt::clock::{Dot, DotContext};
 use keypact_data::Command;
@@ -36,6 +34,7 @@ use crate::api::job::JobId;
 use crate::catalog::{Durability, GroupDescriptor};
 use crate::jobs::Output;
 use crate::peers::delays::Delays;
+use crate::sorted::SortedMap;
 use crate::wording::counted;
 use crate::{LogLevel, Traffic};
 use peers::Peers;
@@ -140,8 +139,8 @@ impl GossipAdapter {
     }
 
     /// How many events of each writer the replica holds.
-    pub(crate) fn event_counts(&self) -> BTreeMap<u64, u64> {
-        let mut events = BTreeMap::new();
+    pub(crate) fn event_counts(&self) -> SortedMap<u64, u64> {
+        let mut events = SortedMap::new();
         for span in self.host.protocol().version().spans() {
             *events.entry(span.replica.0).or_default() += span.last - span.first + 1;
         }

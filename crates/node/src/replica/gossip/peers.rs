@@ -1,10 +1,10 @@
 //! What a replica learns from its peers' digests: who serves, and up to what time it has their writes.
 
-use std::collections::BTreeMap;
-
 use keypact_crdt::clock::DotContext;
 use keypact_protocol::{Context, NodeId};
 use keypact_replication::gossip::{Link, Member, View};
+
+use crate::sorted::SortedMap;
 
 /// Expired keys are deleted this long after their deadline even if a core replica that might have extended it stays silent.
 pub(super) const EXPIRY_GRACE_MS: u64 = 10 * 60 * 1_000;
@@ -29,14 +29,14 @@ struct Peer {
 pub(super) struct Peers {
     me: NodeId,
     started_ns: u64,
-    known: BTreeMap<NodeId, Peer>,
+    known: SortedMap<NodeId, Peer>,
     /// The members that are edges, and whether each is absent. The others are the *core*.
-    edges: BTreeMap<NodeId, bool>,
+    edges: SortedMap<NodeId, bool>,
 }
 
 impl Peers {
     pub(super) fn new(me: NodeId) -> Peers {
-        Peers { me, started_ns: 0, known: BTreeMap::new(), edges: BTreeMap::new() }
+        Peers { me, started_ns: 0, known: SortedMap::new(), edges: SortedMap::new() }
     }
 
     pub(super) fn start(&mut self, now_ns: u64) {

@@ -11,6 +11,7 @@ use super::GossipAdapter;
 use super::state::State;
 use crate::catalog::GroupDescriptor;
 use crate::replica::adapter::{Adapter, Recovering, Setup};
+use crate::sorted::CompactSort;
 
 /// The view with which a group starts; `None` if a node id is too large for a replica identity.
 pub(crate) fn first_view(descriptor: &GroupDescriptor) -> Option<View> {
@@ -21,7 +22,7 @@ pub(crate) fn first_view(descriptor: &GroupDescriptor) -> Option<View> {
         Some(Member { node, folder, replica: ReplicaId::of_life(node, Incarnation(life))?, draining: false })
     };
     let mut members = descriptor.founders.iter().map(founder).collect::<Option<Vec<_>>>()?;
-    members.sort_by_key(|member| member.node);
+    members.compact_sort_by_key(|member| member.node);
     Some(View { number: 1, members: members.into(), forgets: Vec::new() })
 }
 

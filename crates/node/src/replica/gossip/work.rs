@@ -3,7 +3,7 @@
 //! The store clones in constant time, so a job works on a copy. Nothing waits for a read. A change replaces the store with its copy
 //! when it ends; until then, commands and messages queue in order, while timers, checkpoints and status continue.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use keypact_data::Command;
 use keypact_data::convergent::relocation::Relocation;
@@ -21,6 +21,7 @@ use crate::jobs::{Lane, Output, Owner};
 use crate::replica::adapter::{Effects, Step};
 use crate::replica::host::admit_to_disk;
 use crate::replica::loan::overdue_ns;
+use crate::sorted::SortedMap;
 use crate::wire::resp_value;
 
 /// Limits the queue, as does the memory budget. Further commands are refused; further messages are dropped, and a later round repairs
@@ -58,7 +59,7 @@ pub(super) struct Work {
     /// The job that changes the store, and when it becomes overdue.
     change: Option<(JobId, u64)>,
     change_began_ns: u64,
-    reads: BTreeMap<JobId, (RequestId, u64)>,
+    reads: SortedMap<JobId, (RequestId, u64)>,
     queue: VecDeque<Input>,
     queued_bytes: usize,
 }

@@ -3,8 +3,6 @@
 //! A pull names the end of the reader's log. If the backlog continues from there, the leader sends entries, up to a window. Otherwise it
 //! sends its checkpoint, and first writes a new one if the backlog does not continue that either.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_log::CheckpointMeta;
 use keypact_protocol::{GroupId, NodeId, SnapshotChunk, SnapshotRead};
 
@@ -18,6 +16,7 @@ use crate::replica::Core;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::memory::Account;
 use crate::replica::snapshots::Snapshots;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::Token;
 use crate::wire::readers::{ChunkHead, Pull, ReaderFrame, ReaderMessage, Sent, Status};
@@ -84,9 +83,9 @@ pub(in crate::replica) struct Shipping {
     /// Whether this is a member of a group whose policy names readers.
     pub(in crate::replica) is_enabled: bool,
     backlog: Option<Backlog>,
-    subscriptions: BTreeMap<NodeId, Subscription>,
+    subscriptions: SortedMap<NodeId, Subscription>,
     /// The readers for which a chunk is being read.
-    reading: BTreeSet<NodeId>,
+    reading: SortedSet<NodeId>,
 }
 
 impl Shipping {

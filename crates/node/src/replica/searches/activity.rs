@@ -2,9 +2,8 @@
 //!
 //! Invariant: an idle indexer is built, has no queries, tasks or job, and does not change until it is woken.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::indexer::Indexer;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The memory of one or more indexes.
 #[derive(Clone, Copy, Default)]
@@ -28,7 +27,7 @@ impl IndexMemory {
 
 #[derive(Default)]
 pub(super) struct Activity {
-    busy: BTreeSet<u64>,
+    busy: SortedSet<u64>,
     idle_memory: IndexMemory,
     /// The size of the partition when the idle indexes were last known to have all its keys.
     data_bytes: u64,
@@ -36,12 +35,12 @@ pub(super) struct Activity {
 
 impl Activity {
     /// The ids of the indexes that may have work.
-    pub(super) fn busy(&self) -> &BTreeSet<u64> {
+    pub(super) fn busy(&self) -> &SortedSet<u64> {
         &self.busy
     }
 
     /// Call this before an indexer is given any work.
-    pub(super) fn wake(&mut self, id: u64, indexers: &mut BTreeMap<u64, Indexer>) {
+    pub(super) fn wake(&mut self, id: u64, indexers: &mut SortedMap<u64, Indexer>) {
         if let Some(indexer) = indexers.get_mut(&id)
             && self.busy.insert(id)
         {
@@ -51,7 +50,7 @@ impl Activity {
     }
 
     /// Also follows any change in the set of indexers.
-    pub(super) fn wake_all(&mut self, indexers: &mut BTreeMap<u64, Indexer>) {
+    pub(super) fn wake_all(&mut self, indexers: &mut SortedMap<u64, Indexer>) {
         let idle = indexers.iter_mut().filter(|(id, _)| !self.busy.contains(id));
         idle.for_each(|(_, indexer)| indexer.resume(self.data_bytes));
         self.busy = indexers.keys().copied().collect();
@@ -62,7 +61,7 @@ impl Activity {
     pub(super) fn follow(
         &mut self,
         partition: &mut keypact_data::Partition,
-        indexers: &mut BTreeMap<u64, Indexer>,
+        indexers: &mut SortedMap<u64, Indexer>,
     ) {
         match partition.trackers().take_woken() {
             Some(ids) => ids.into_iter().for_each(|id| self.wake(id, indexers)),
@@ -74,7 +73,7 @@ impl Activity {
     /// Visits the busy indexers. `work` returns whether one has become idle.
     pub(super) fn run(
         &mut self,
-        indexers: &mut BTreeMap<u64, Indexer>,
+        indexers: &mut SortedMap<u64, Indexer>,
         mut work: impl FnMut(&mut Indexer) -> bool,
     ) {
         self.busy.retain(|id| {
@@ -88,7 +87,7 @@ impl Activity {
     }
 
     /// The memory of all indexes.
-    pub(super) fn memory(&self, indexers: &BTreeMap<u64, Indexer>) -> IndexMemory {
+    pub(super) fn memory(&self, indexers: &SortedMap<u64, Indexer>) -> IndexMemory {
         self.busy.iter().fold(self.idle_memory, |sum, id| sum.combine(indexers[id].memory(), u64::strict_add))
     }
 }

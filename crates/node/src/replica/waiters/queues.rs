@@ -9,6 +9,7 @@ use bytes::Bytes;
 use keypact_data::internal::{Supplier, Supply, Wanted};
 
 use crate::budgets::Allowance;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::session::{Position, Ticket};
 
@@ -24,9 +25,9 @@ const IS_LIVE: &str = "a queue lasts as long as it has members";
 pub(super) struct Queue {
     source: (Bytes, Wanted),
     members: usize,
-    pub(super) asleep: BTreeSet<Rank>,
+    pub(super) asleep: SortedSet<Rank>,
     /// Woken members whose write has yet to start, whichever of their queues woke them.
-    pub(super) turns: BTreeSet<Rank>,
+    pub(super) turns: SortedSet<Rank>,
     /// The members that this queue woke and that have not finished, and the elements set aside for them.
     pub(super) awake: usize,
     pub(super) claimed: u64,
@@ -92,8 +93,8 @@ impl Queues {
         let queue = self.queues.entry(id).or_insert_with(|| Queue {
             source,
             members: 0,
-            asleep: BTreeSet::new(),
-            turns: BTreeSet::new(),
+            asleep: SortedSet::new(),
+            turns: SortedSet::new(),
             awake: 0,
             claimed: 0,
             dormant_at: None,
@@ -205,7 +206,7 @@ impl Queues {
         None
     }
 
-    pub(super) fn assert_invariants(&self, expected: &BTreeMap<QueueId, Tally>) {
+    pub(super) fn assert_invariants(&self, expected: &SortedMap<QueueId, Tally>) {
         assert!(self.queues.keys().eq(expected.keys()), "{IS_LIVE}");
         let (mut dormant, mut polled) = (0, 0);
         for ((id, queue), expected) in self.queues.iter().zip(expected.values()) {

@@ -20,6 +20,7 @@ use crate::SessionId;
 use crate::completion::Resume;
 use crate::env::Env;
 use crate::replica::requests::Origin;
+use crate::sorted::SortedMap;
 use crate::units::MS;
 use crate::wire::session::{Message, Position, RENEW_NS, Ticket};
 
@@ -78,9 +79,9 @@ pub(super) struct Table {
     /// No waiter's position has a later time.
     pub(super) last_ms: u64,
     /// The woken waiters whose attempts are expected or held.
-    clients: BTreeMap<Client, Ticket>,
+    clients: SortedMap<Client, Ticket>,
     /// Attempts that must take nothing, and until when they may still come.
-    withdrawn: BTreeMap<Client, u64>,
+    withdrawn: SortedMap<Client, u64>,
     /// Held attempts that may have become first, but exceeded the allowance.
     releasable: VecDeque<Ticket>,
     /// Wake-ups of writers, in order of time.
@@ -89,7 +90,7 @@ pub(super) struct Table {
     pub(super) unchecked: VecDeque<(Ticket, Command)>,
     /// Counts lost connections to peers, and has each peer's latest.
     losses: u64,
-    lost: BTreeMap<NodeId, u64>,
+    lost: SortedMap<NodeId, u64>,
     /// When the partition was last seen lent, during which no attempt can start.
     lent_ns: u64,
     /// The next waiter that the search for expired ones visits, and when the next search begins.
@@ -104,13 +105,13 @@ impl Table {
             waiters: BTreeMap::new(),
             queues: Queues::default(),
             last_ms: 0,
-            clients: BTreeMap::new(),
-            withdrawn: BTreeMap::new(),
+            clients: SortedMap::new(),
+            withdrawn: SortedMap::new(),
             releasable: VecDeque::new(),
             wakes: VecDeque::new(),
             unchecked: VecDeque::new(),
             losses: 0,
-            lost: BTreeMap::new(),
+            lost: SortedMap::new(),
             lent_ns: 0,
             sweep_from: None,
             sweep_at_ns: now_ns + RENEW_NS,
@@ -478,7 +479,7 @@ impl Table {
     }
 
     pub(super) fn assert_invariants(&self) {
-        let mut expected: BTreeMap<QueueId, Tally> = BTreeMap::new();
+        let mut expected: SortedMap<QueueId, Tally> = SortedMap::new();
         for (ticket, waiter) in &self.waiters {
             assert!(waiter.position.since_ms <= self.last_ms, "a new waiter can be placed behind all others");
             let rank = (waiter.position, *ticket);

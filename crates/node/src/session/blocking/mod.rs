@@ -10,7 +10,7 @@ mod blocked;
 mod delayed;
 mod registrations;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use keypact_data::{Command, Flags, blocking};
 use keypact_protocol::{GroupId, NodeId};
@@ -23,6 +23,7 @@ use super::{Caller, Completion, Started, route, tag};
 use crate::budgets::Allowance;
 use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::session::{Message, Position, Ticket};
 use crate::{SessionId, errors};
@@ -41,11 +42,11 @@ enum Step {
 #[derive(Default)]
 pub(super) struct Blocking {
     blocked: BTreeMap<u64, Box<Blocked>>,
-    ids: BTreeMap<SessionId, u64>,
+    ids: SortedMap<SessionId, u64>,
     /// How many of them have had to wait.
     waited: usize,
     /// Woken waiters whose write is in flight.
-    serving: BTreeSet<u64>,
+    serving: SortedSet<u64>,
     steps: VecDeque<(u64, Step)>,
     allowance: Allowance,
     /// Waiters that register at the next tick.

@@ -3,7 +3,7 @@
 //! A *pass* visits every waiter, over several turns. It runs once in [`RENEW_NS`] to renew the registrations, which also repairs lost
 //! messages, and whenever a leader or the catalog has changed. Between passes, only the groups that have waiters are watched.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use keypact_data::entry;
 use keypact_protocol::{GroupId, NodeId};
@@ -13,6 +13,7 @@ use crate::budgets::Allowance;
 use crate::catalog::Feature;
 use crate::services::Services;
 use crate::session::tag;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::session::{Message, RENEW_NS, Ticket};
 
@@ -26,14 +27,14 @@ struct Pass {
 }
 
 /// The tickets to renew at each leader: those that are idle, and those with an attempt in flight.
-type Renewals = BTreeMap<(GroupId, NodeId), (Vec<Ticket>, Vec<Ticket>)>;
+type Renewals = SortedMap<(GroupId, NodeId), (Vec<Ticket>, Vec<Ticket>)>;
 
 #[derive(Default)]
 pub(super) struct Registrations {
     /// What the waiters take for their groups' leaders.
-    leaders: BTreeSet<(GroupId, Option<NodeId>)>,
+    leaders: SortedSet<(GroupId, Option<NodeId>)>,
     /// Groups for which a supposed leader has refused a waiter since the last tick.
-    refused: BTreeSet<GroupId>,
+    refused: SortedSet<GroupId>,
     pass: Option<Pass>,
     /// Something has changed that the current pass, if any, may have missed.
     is_outdated: bool,

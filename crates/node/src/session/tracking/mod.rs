@@ -14,8 +14,6 @@ mod options;
 mod subscription;
 mod table;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use keypact_data::{Command, Flags, blocking, once};
 use keypact_protocol::{GroupId, NodeId};
@@ -31,6 +29,7 @@ use crate::api::invalidation::{Cause, Invalidation};
 use crate::catalog::Feature;
 use crate::plant::NodeBug;
 use crate::services::{Notice, Services};
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::blob::Blob;
 use crate::wire::tracking::{Event, Report, Writer};
@@ -78,8 +77,8 @@ struct Client {
     /// An invalidation cannot wait for the reply to a blocking read, so its keys are invalidated after that.
     blocked_read: Option<Command>,
     /// What it has read from since the last loss that affected it.
-    groups: BTreeSet<GroupId>,
-    databases: BTreeSet<u8>,
+    groups: SortedSet<GroupId>,
+    databases: SortedSet<u8>,
 }
 
 impl Client {
@@ -126,7 +125,7 @@ impl Client {
 }
 
 pub(super) struct Tracking {
-    clients: BTreeMap<SessionId, Client>,
+    clients: SortedMap<SessionId, Client>,
     keys: KeyTable,
     prefixes: PrefixTable,
     naming: Naming,
@@ -134,7 +133,7 @@ pub(super) struct Tracking {
     flushes: u64,
     subscription: Subscription,
     /// While the subscription is new: until when it is waited for, and by which commands.
-    starting: Option<(u64, BTreeMap<SessionId, Caller>)>,
+    starting: Option<(u64, SortedMap<SessionId, Caller>)>,
 }
 
 impl Default for Tracking {
@@ -209,7 +208,7 @@ impl Tracking {
         let client = self.clients.entry(session).or_default();
         (client.prefix_bytes, client.options) = (options.prefix_bytes(), options);
         if !cx.tracking().is_subscribed {
-            self.starting = Some((cx.now_ns() + START_NS, BTreeMap::new()));
+            self.starting = Some((cx.now_ns() + START_NS, SortedMap::new()));
             self.subscription.start(cx);
             cx.set_timer_no_later(tag::TRACKING, cx.now_ns() + TICK_NS);
         }
@@ -422,7 +421,7 @@ impl Tracking {
     }
 
     fn on_changed(&mut self, cx: &mut Services<'_>, keys: Vec<(Blob, Option<Writer>)>) {
-        let mut by_prefix: BTreeMap<&Bytes, (&BTreeSet<SessionId>, Vec<_>)> = BTreeMap::new();
+        let mut by_prefix: SortedMap<&Bytes, (&SortedSet<SessionId>, Vec<_>)> = SortedMap::new();
         let skips = |session: SessionId, writer: Option<SessionId>| {
             writer == Some(session)
                 && self.clients.get(&session).is_some_and(|it| it.options.skips_own_writes)

@@ -2,12 +2,11 @@
 //!
 //! The table is ordered by key, so this takes a pass over all of it, a slice in each turn. One pass serves any number of connections.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::table::KeyTable;
 use crate::SessionId;
+use crate::sorted::SortedSet;
 
 /// Pairs of key and connection that one turn examines.
 const PAIRS_PER_TURN: usize = 1_024;
@@ -15,10 +14,10 @@ const PAIRS_PER_TURN: usize = 1_024;
 #[derive(Default)]
 pub(super) struct Naming {
     /// The connections of the current pass, and the last key that it has examined.
-    current: BTreeSet<SessionId>,
+    current: SortedSet<SessionId>,
     cursor: Option<Bytes>,
     /// Those that wait for the next pass, because the current one may be beyond their keys.
-    next: BTreeSet<SessionId>,
+    next: SortedSet<SessionId>,
 }
 
 impl Naming {

@@ -1,13 +1,12 @@
 //! The options of `CLIENT TRACKING`, with Redis's errors.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_resp::ErrorReply;
 
 use crate::api::invalidation::Redirect;
 use crate::session::memory::INDEXED_NAME_BYTES;
+use crate::sorted::SortedSet;
 
 pub(super) const SYNTAX: ErrorReply = ErrorReply::fixed("ERR", "syntax error");
 /// The refusal of a `REDIRECT`.
@@ -103,7 +102,7 @@ impl TrackingOptions {
         if let Some((_, message)) = objections.into_iter().find(|(applies, _)| *applies) {
             return Err(ErrorReply::err(message));
         }
-        let (mut all, mut given): (BTreeSet<Bytes>, _) = (known.iter().cloned().collect(), BTreeSet::new());
+        let (mut all, mut given): (SortedSet<Bytes>, _) = (known.iter().cloned().collect(), SortedSet::new());
         for prefix in &self.prefixes {
             if let Some(other) = overlapping(&all, prefix) {
                 return Err(overlap_error(prefix, "an existing", other));
@@ -120,7 +119,7 @@ impl TrackingOptions {
 }
 
 /// Among prefixes that do not overlap, only a neighbour can overlap another.
-fn overlapping<'a>(prefixes: &'a BTreeSet<Bytes>, prefix: &Bytes) -> Option<&'a Bytes> {
+fn overlapping<'a>(prefixes: &'a SortedSet<Bytes>, prefix: &Bytes) -> Option<&'a Bytes> {
     let neighbours = [
         prefixes.first(),
         prefixes.range(..prefix.clone()).next_back(),

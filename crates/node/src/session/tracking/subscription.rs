@@ -1,13 +1,12 @@
 //! This node's subscription to the changes of all nodes: which groups are reported, and where reports may have been missed.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::{Bug, GroupId, NodeId};
 
 use crate::Member;
 use crate::catalog::{Feature, Replication};
 use crate::services::Services;
 use crate::session::DATABASES;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::session::Message;
 use crate::wire::tracking::{Event, Report};
@@ -26,15 +25,15 @@ struct Stream {
 /// What caches can no longer be trusted for.
 #[derive(Default)]
 pub(super) struct Losses {
-    pub(super) groups: BTreeSet<GroupId>,
+    pub(super) groups: SortedSet<GroupId>,
     /// Databases whose keys are routed differently now.
-    pub(super) databases: BTreeSet<u8>,
+    pub(super) databases: SortedSet<u8>,
     pub(super) is_total: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Subscription {
-    streams: BTreeMap<NodeId, Stream>,
+    streams: SortedMap<NodeId, Stream>,
     opened: u64,
     /// Whether a majority of the catalog's voters reports. If not, a leader that does may have been replaced without knowing it.
     has_quorum: bool,

@@ -2,7 +2,7 @@
 //!
 //! Both tables are trees, because growing a large hash table would stall the main thread.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use crate::SessionId;
 use crate::memory::Budget;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The table's memory limit, whatever its limit on keys and the node's budget.
 const BYTES_MAX: usize = 256 << 20;
@@ -68,7 +69,7 @@ impl KeyTable {
     /// removed, and the last key that was examined unless the table has ended.
     pub(super) fn extract(
         &mut self,
-        sessions: &BTreeSet<SessionId>,
+        sessions: &SortedSet<SessionId>,
         after: Option<&Bytes>,
         mut budget: usize,
     ) -> (Vec<(Bytes, SessionId)>, Option<Bytes>) {
@@ -113,9 +114,9 @@ impl KeyTable {
 /// The prefixes of `BCAST` connections.
 #[derive(Default)]
 pub(super) struct PrefixTable {
-    prefixes: BTreeMap<Bytes, BTreeSet<SessionId>>,
+    prefixes: SortedMap<Bytes, SortedSet<SessionId>>,
     /// How many prefixes there are of each length.
-    lengths: BTreeMap<usize, usize>,
+    lengths: SortedMap<usize, usize>,
 }
 
 impl PrefixTable {
@@ -142,7 +143,7 @@ impl PrefixTable {
     }
 
     /// The prefixes of a key, each with its connections.
-    pub(super) fn matches(&self, key: &[u8]) -> impl Iterator<Item = (&Bytes, &BTreeSet<SessionId>)> {
+    pub(super) fn matches(&self, key: &[u8]) -> impl Iterator<Item = (&Bytes, &SortedSet<SessionId>)> {
         self.lengths
             .range(..=key.len())
             .filter_map(move |(length, _)| self.prefixes.get_key_value(&key[..*length]))

@@ -7,6 +7,7 @@ use keypact_data::glob;
 use keypact_migrate::backup::entries::Entry;
 use keypact_migrate::backup::layout::{find, has_feed};
 use keypact_migrate::backup::ranges::Range;
+use keypact_node::internal::sorted::SortedMap;
 
 use super::row::Row;
 
@@ -73,7 +74,7 @@ pub(super) struct Listing {
     /// As the entries so far describe them.
     keyspaces: Vec<Keyspace>,
     /// The keyspaces that were asked for and seen, each with whether it always had a feed.
-    seen: BTreeMap<String, bool>,
+    seen: SortedMap<String, bool>,
     /// By time, and then in the order of arrival, which keeps that of each key.
     waiting: BTreeMap<(u64, u64), Row>,
     waiting_bytes: usize,
@@ -82,7 +83,7 @@ pub(super) struct Listing {
 
 impl Listing {
     pub(super) fn new(filter: Filter) -> Listing {
-        let (seen, waiting) = (BTreeMap::new(), BTreeMap::new());
+        let (seen, waiting) = (SortedMap::new(), BTreeMap::new());
         Listing {
             filter,
             period: None,

@@ -9,6 +9,7 @@ use keypact_client::Timeouts;
 use keypact_migrate::backup::recover::{founding_policy, load, save};
 use keypact_migrate::backup::session::{REPLY_TIMEOUT, Session};
 use keypact_node::backup::Salvaged;
+use keypact_node::internal::sorted::CompactSort;
 use keypact_node::{Member, Policy};
 use keypact_server::{Identity, Listeners, ServeError, Served, Shutdown};
 
@@ -24,7 +25,7 @@ const PRIVATE: &str = "127.0.0.1:0";
 /// Returns the new cluster's ID. The survivors' own files are not touched.
 pub(super) fn stage(survivors: &[Survivor], old: &[Identity], salvaged: Salvaged) -> Result<String, Failure> {
     let mut members: Vec<Member> = old.iter().map(|identity| identity.me().clone()).collect();
-    members.sort_by_key(|member| member.id);
+    members.compact_sort_by_key(|member| member.id);
     let mut model = Identity::of_new_cluster(&old[0].cluster, &members).swap_remove(0);
     if survivors[0].config()?.options.etcd.is_some() {
         model.use_etcd();

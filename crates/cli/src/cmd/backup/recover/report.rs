@@ -6,6 +6,7 @@ use indicatif::HumanDuration;
 use keypact_migrate::backup::keyspaces::{Regions, fit};
 use keypact_migrate::backup::recover;
 use keypact_node::backup::{Loss, PartitionReport, Salvaged, TransactionReport};
+use keypact_node::internal::sorted::CompactSort;
 use keypact_server::Identity;
 use serde::Serialize;
 
@@ -69,7 +70,7 @@ impl Report {
             warnings.push("A restore was unfinished, so the data may be only part of its backup.".to_owned());
         }
         let mut transactions = salvaged.transactions.clone();
-        transactions.sort_by_key(|transaction| transaction.outcome != "partial");
+        transactions.compact_sort_by_key(|transaction| transaction.outcome != "partial");
         Ok(Report {
             old_cluster_id: members.first().map(cluster_id),
             cluster_id: None,

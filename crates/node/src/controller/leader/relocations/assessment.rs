@@ -2,8 +2,6 @@
 //!
 //! The leaders' samples are seconds old, so the sources and nodes are asked. Only what does not answer in time is judged by its sample.
 
-use std::collections::BTreeMap;
-
 use keypact_data::relocation;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -19,6 +17,7 @@ use crate::controller::reply::{has_code, refusal};
 use crate::inquiry::Retry;
 use crate::replica::keeps_own_state;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// How often a node is asked for its headroom.
 const ASK_NS: u64 = 200 * MILLISECOND_NS;
@@ -32,7 +31,7 @@ const COLD_KEY_BYTES: u64 = 96;
 
 /// The latest headroom that each node has reported, with the time of the question.
 #[derive(Debug, Default)]
-pub(in crate::controller::leader) struct Headrooms(BTreeMap<NodeId, (u64, Headroom)>);
+pub(in crate::controller::leader) struct Headrooms(SortedMap<NodeId, (u64, Headroom)>);
 
 impl Headrooms {
     pub(in crate::controller::leader) fn record(&mut self, node: NodeId, asked_ns: u64, headroom: Headroom) {
@@ -88,7 +87,7 @@ pub(in crate::controller::leader) struct Assessment {
     retry: Retry,
     estimates: Round,
     /// The moving keys, their bytes and their items.
-    sizes: BTreeMap<GroupId, [u64; 3]>,
+    sizes: SortedMap<GroupId, [u64; 3]>,
     /// A relocation makes these checks itself, so only a dry run has any.
     checks: Round,
     unsupported: Option<String>,
@@ -120,7 +119,7 @@ impl Assessment {
             began_ns: cx.now_ns(),
             retry: Retry::default(),
             estimates,
-            sizes: BTreeMap::new(),
+            sizes: SortedMap::new(),
             checks,
             unsupported: None,
         }
@@ -188,7 +187,7 @@ impl Assessment {
             let share = bytes.div_ceil(fed.len().max(1) as u64);
             targets[fed].iter_mut().for_each(|target| *target += share);
         }
-        let mut nodes: BTreeMap<NodeId, u64> = BTreeMap::new();
+        let mut nodes: SortedMap<NodeId, u64> = SortedMap::new();
         for (bytes, placed) in targets.iter().zip(&layout.nodes) {
             placed.iter().for_each(|node| *nodes.entry(*node).or_default() += bytes);
         }

@@ -1,7 +1,5 @@
 //! Which replicas of gossip sources a relocation needs. Any of them may have writes that the others lack.
 
-use std::collections::BTreeSet;
-
 use keypact_protocol::{GroupId, NodeId};
 
 use crate::catalog::{
@@ -10,6 +8,7 @@ use crate::catalog::{
 use crate::controller::gossip::IDENTITIES_MAX;
 use crate::controller::leader::Shared;
 use crate::replica::keeps_own_state;
+use crate::sorted::SortedSet;
 
 fn gossip<'a>(catalog: &'a Catalog, ids: &'a [GroupId]) -> impl Iterator<Item = &'a GroupDescriptor> {
     ids.iter().filter_map(|id| catalog.group(*id)).filter(|group| keeps_own_state(group))
@@ -29,7 +28,7 @@ fn deferrable(
         && policy.replication == Replication::Gossip
         && catalog.supports(Feature::GossipRelays)
         && nodes().count() <= targets.len() * IDENTITIES_MAX / 4;
-    let edges: BTreeSet<NodeId> = nodes().filter(|node| is_possible && catalog.is_edge(*node)).collect();
+    let edges: SortedSet<NodeId> = nodes().filter(|node| is_possible && catalog.is_edge(*node)).collect();
     edges.into_iter().filter(|edge| targets.iter().all(|nodes| nodes.contains(edge))).collect()
 }
 

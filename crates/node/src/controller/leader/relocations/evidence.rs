@@ -1,7 +1,5 @@
 //! What must be known before a fenced relocation may switch.
 
-use std::collections::BTreeMap;
-
 use keypact_protocol::{GroupId, NodeId};
 
 use crate::catalog::{GroupDescriptor, Relocation};
@@ -10,18 +8,19 @@ use crate::controller::relocation::is_lossy;
 use crate::controller::relocation::report::{Finding, decode_version};
 use crate::replica::keeps_own_state;
 use crate::services::Services;
+use crate::sorted::SortedMap;
 
 /// All of it belongs to one fence.
 #[derive(Debug, Default)]
 pub(super) struct Evidence {
     /// The mark of the fence that each logged source has committed.
-    committed: BTreeMap<GroupId, u64>,
+    committed: SortedMap<GroupId, u64>,
     /// The mark of the fence up to which each source was copied.
-    sealed: BTreeMap<GroupId, u64>,
+    sealed: SortedMap<GroupId, u64>,
     /// By gossip target and source, a version that includes the copy.
-    copied: BTreeMap<(u64, GroupId), Vec<u8>>,
+    copied: SortedMap<(u64, GroupId), Vec<u8>>,
     /// The replicas of lossy targets that have reported, with their versions.
-    settled: BTreeMap<(GroupId, NodeId), Vec<u8>>,
+    settled: SortedMap<(GroupId, NodeId), Vec<u8>>,
 }
 
 impl Evidence {

@@ -11,8 +11,6 @@ mod round;
 mod rows;
 mod task;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use keypact_protocol::NodeId;
 
 pub(super) use self::rows::rows;
@@ -23,13 +21,14 @@ use super::calls::Call;
 use crate::catalog::{Change, Relocation, RelocationStep};
 use crate::controller::relocation::report::{Finding, Report};
 use crate::services::Services;
+use crate::sorted::{SortedMap, SortedSet};
 
 #[derive(Debug, Default)]
 pub(super) struct Relocations {
     /// As of the catalog revision that the leader has followed.
-    running: BTreeMap<u64, (Relocation, Task)>,
+    running: SortedMap<u64, (Relocation, Task)>,
     /// The attempts and edges whose handovers were reported, and the entries that record such reports.
-    handed_over: BTreeSet<(u64, NodeId)>,
+    handed_over: SortedSet<(u64, NodeId)>,
     commits: Vec<Call>,
 }
 

@@ -1,7 +1,5 @@
 //! The relocations' rows in `KEYSPACE MOVES`.
 
-use std::collections::BTreeSet;
-
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
@@ -10,6 +8,7 @@ use crate::controller::leader::Shared;
 use crate::controller::relocation::status::{ChangeStatus, ClusterView, only_lingers};
 use crate::controller::reply::{integer, map, node_ids, text};
 use crate::services::Services;
+use crate::sorted::SortedSet;
 
 pub(in crate::controller::leader) fn rows(cx: &Services<'_>, shared: &Shared) -> Vec<Value> {
     let relocations = cx.catalog().topology().relocations().iter();
@@ -22,7 +21,7 @@ pub(in crate::controller::leader) fn rows(cx: &Services<'_>, shared: &Shared) ->
 /// Begins with the fields of a replica's move, which programs that know no relocations read.
 fn row(cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> Value {
     let catalog = cx.catalog();
-    let nodes = |groups: &[GroupId]| -> BTreeSet<NodeId> {
+    let nodes = |groups: &[GroupId]| -> SortedSet<NodeId> {
         let groups = groups.iter().filter_map(|id| catalog.group(*id));
         groups.flat_map(|group| &group.replicas).map(|placement| placement.node).collect()
     };
