@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use keypact_protocol::Lsn;
 use keypact_resp::Value;
 
-use super::cluster::{Asked, Cluster};
+use super::cluster::{Asked, Cluster, command};
 use crate::backup::FORMAT;
 use crate::units::MS;
 use crate::{Event, NodeInput};
@@ -14,6 +14,8 @@ use crate::{Event, NodeInput};
 const SYNC_MS: u64 = 5;
 const BYTES_PER_MS: usize = 16 << 10;
 const VALUE_BYTES: usize = 8 << 10;
+/// The keys are written in pipelines of this length, which divides the keys of one MiB.
+const PIPELINE: usize = 32;
 /// With this factor, work costs nothing and never waits.
 const FREE: u64 = 0;
 
@@ -40,8 +42,10 @@ impl Bench {
         let mut cluster = Cluster::current(3, |options| options.background_cost_factor = factor);
         assert_eq!(cluster.call(1, 1, format!("KEYSPACE CREATE k {options}").trim_end()), Value::ok());
         let (leader, value) = (cluster.key_leader("k:0"), "v".repeat(VALUE_BYTES));
-        for key in 0..(mib << 20) / VALUE_BYTES {
-            assert_eq!(cluster.call(leader, 1, &format!("SET k:{key} {value}")), Value::ok());
+        for first in (0..(mib << 20) / VALUE_BYTES).step_by(PIPELINE) {
+            let writes = (first..first + PIPELINE).map(|key| command(&format!("SET k:{key} {value}")));
+            let asked = cluster.ask_together(leader, 1, writes.collect());
+            assert_eq!(cluster.until_told(&asked), ["+OK"; PIPELINE]);
         }
         cluster.input(leader, Event::LogLong(cluster.group_of("k:0")));
         cluster.advance(1_000);

@@ -8,6 +8,7 @@ use keypact_data::Command;
 use keypact_protocol::{Context, GroupId, Incarnation, Lsn, NodeId, SnapshotChunk, Wire};
 use keypact_resp::{Arguments, Value, Version};
 
+use super::sizes::scale;
 use super::wan::Wan;
 use crate::internal::{FeedFileEvent, FeedFileRequest, Job};
 use crate::{
@@ -69,7 +70,7 @@ impl World {
         if self.batches > self.next_check {
             node.assert_invariants();
             let keys: usize = node.partitions().map(|(_, partition)| partition.len()).sum();
-            self.next_check = self.batches + self.batches / 32 + keys / 16;
+            self.next_check = self.batches + self.batches / scale(8, 32) + keys / scale(4, 16);
         }
     }
 }
@@ -558,11 +559,25 @@ impl Cluster {
 
     /// Gives a node several commands of one connection in one turn.
     pub(super) fn ask_together(&mut self, node: u64, session: u64, commands: Vec<Command>) -> Vec<Asked> {
-        let numbers = self.next_seq..self.next_seq + commands.len() as u64;
-        self.next_seq = numbers.end;
-        let event = |(seq, command)| Event::Command { session: SessionId(session), seq, command };
-        self.batch(node, numbers.clone().zip(commands).map(event).collect());
-        numbers.map(|seq| Asked { node, session, seq }).collect()
+        self.ask_in_one_turn(node, commands.into_iter().map(|command| (session, command)))
+    }
+
+    /// The same for commands that each name their connection.
+    pub(super) fn ask_in_one_turn(
+        &mut self,
+        node: u64,
+        commands: impl Iterator<Item = (u64, Command)>,
+    ) -> Vec<Asked> {
+        let mut asked = Vec::new();
+        let mut events = Vec::new();
+        for (session, command) in commands {
+            let seq = self.next_seq;
+            self.next_seq += 1;
+            asked.push(Asked { node, session, seq });
+            events.push(Event::Command { session: SessionId(session), seq, command });
+        }
+        self.batch(node, events);
+        asked
     }
 
     /// Asks and lets everything happen that needs no time.
@@ -639,23 +654,20 @@ impl Cluster {
             self.deliver(packet);
             return true;
         }
-        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-            if self.paused.contains(&id) {
+        for (&id, world) in &mut self.worlds {
+            let written = world.log.len() as u64;
+            let can_sync = !world.disk_hangs && world.durable < written;
+            let can_answer = !world.checkpoints_hang && !world.answers.is_empty();
+            if !(can_sync || can_answer) || !self.nodes.contains_key(&id) || self.paused.contains(&id) {
                 continue;
             }
-            let world = self.worlds.get_mut(&id).expect("every node has a folder");
-            let written = world.log.len() as u64;
-            if !world.disk_hangs && world.durable < written {
+            if can_sync {
                 (world.durable, world.syncs) = (written, world.syncs + 1);
                 self.input(id, NodeInput::Durable(Lsn(written)));
-                return true;
+            } else {
+                self.answer_one(id);
             }
-            if !world.checkpoints_hang
-                && let Some(answer) = world.answers.pop_front()
-            {
-                self.input(id, answer);
-                return true;
-            }
+            return true;
         }
         false
     }
@@ -674,13 +686,8 @@ impl Cluster {
         let end_ns = self.now_ns + ms * 1_000_000;
         self.settle();
         loop {
-            let due = self
-                .nodes
-                .keys()
-                .filter(|id| !self.paused.contains(id))
-                .filter_map(|id| self.worlds[id].wake_at_ns.map(|at_ns| (at_ns, *id)))
-                .min();
-            let until_ns = due.map_or(end_ns, |(at_ns, _)| at_ns.min(end_ns));
+            let due = self.first_wake_until(end_ns);
+            let until_ns = due.map_or(end_ns, |(at_ns, _)| at_ns);
             if let Some(at_ns) =
                 self.wan.as_ref().and_then(Wan::next_arrival_ns).filter(|at_ns| *at_ns <= until_ns)
             {
@@ -688,7 +695,7 @@ impl Cluster {
                 self.settle();
                 continue;
             }
-            let Some((at_ns, id)) = due.filter(|(at_ns, _)| *at_ns <= end_ns) else { break };
+            let Some((at_ns, id)) = due else { break };
             self.pass_to(at_ns.max(self.now_ns));
             self.worlds.get_mut(&id).expect("every node has a folder").wake_at_ns = None;
             self.input(id, NodeInput::Wake);
@@ -696,6 +703,22 @@ impl Cluster {
         }
         self.pass_to(end_ns);
         self.settle();
+    }
+
+    /// When a running node next wants to wake, and which one, unless that is after `end_ns`.
+    fn first_wake_until(&self, end_ns: u64) -> Option<(u64, u64)> {
+        let mut first = None;
+        for (id, world) in &self.worlds {
+            if let Some(at_ns) = world.wake_at_ns
+                && at_ns <= end_ns
+                && first.is_none_or(|(first_ns, _)| at_ns < first_ns)
+                && self.nodes.contains_key(id)
+                && !self.paused.contains(id)
+            {
+                first = Some((at_ns, *id));
+            }
+        }
+        first
     }
 
     /// Lets time pass until the next node wakes, and does nothing else.

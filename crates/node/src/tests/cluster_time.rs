@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
+use super::sizes::{pairs, subset};
 use crate::internal::NodeBug;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -64,30 +65,24 @@ fn an_outage_with_one_wrong_clock_changes_no_deadline() {
         ("gossip", &[1, 2]),
         ("gossip", &[1]),
     ];
-    for (policy, returning) in rows {
-        for error_ms in [-HOUR_MS, -24 * HOUR_MS, 24 * HOUR_MS] {
-            let case = format!("{policy} at {returning:?}, {error_ms}");
-            let cluster = &mut after_outage(policy, error_ms, returning);
-            let at_ms = cluster.wall_ms + 900_000;
-            let absolute = format!("SET k:absolute v PXAT {at_ms}");
-            run_all(
-                cluster,
-                1,
-                &[&absolute, "SET k:first v EX 1800", "RENAME k:first k:new", "SADD k:old b"],
-            );
-            run_all(cluster, 1, &["SET k:short v PX 2000"]);
-            cluster.advance(1_900);
-            assert_eq!(number(cluster, 1, "EXISTS k:short"), 1, "{case}");
-            cluster.advance(200);
-            assert_eq!(number(cluster, 1, "EXISTS k:short"), 0, "{case}");
+    for ((policy, returning), error_ms) in pairs(&rows, &[-HOUR_MS, 24 * HOUR_MS, -24 * HOUR_MS]) {
+        let case = format!("{policy} at {returning:?}, {error_ms}");
+        let cluster = &mut after_outage(policy, error_ms, returning);
+        let at_ms = cluster.wall_ms + 900_000;
+        let absolute = format!("SET k:absolute v PXAT {at_ms}");
+        run_all(cluster, 1, &[&absolute, "SET k:first v EX 1800", "RENAME k:first k:new", "SADD k:old b"]);
+        run_all(cluster, 1, &["SET k:short v PX 2000"]);
+        cluster.advance(1_900);
+        assert_eq!(number(cluster, 1, "EXISTS k:short"), 1, "{case}");
+        cluster.advance(200);
+        assert_eq!(number(cluster, 1, "EXISTS k:short"), 0, "{case}");
 
-            start_all(cluster);
-            assert_eq!(number(cluster, 3, "EXISTS k:short k:ended"), 0, "{case}");
-            assert_eq!(number(cluster, 3, "PEXPIRETIME k:absolute"), at_ms.cast_signed(), "{case}");
-            assert_eq!(number(cluster, 3, "SCARD k:old"), 2, "{case}");
-            assert!((3_580..3_600).contains(&number(cluster, 3, "TTL k:old")), "{case}");
-            assert!((1_793..=1_795).contains(&number(cluster, 3, "TTL k:new")), "{case}");
-        }
+        start_all(cluster);
+        assert_eq!(number(cluster, 3, "EXISTS k:short k:ended"), 0, "{case}");
+        assert_eq!(number(cluster, 3, "PEXPIRETIME k:absolute"), at_ms.cast_signed(), "{case}");
+        assert_eq!(number(cluster, 3, "SCARD k:old"), 2, "{case}");
+        assert!((3_580..3_600).contains(&number(cluster, 3, "TTL k:old")), "{case}");
+        assert!((1_793..=1_795).contains(&number(cluster, 3, "TTL k:new")), "{case}");
     }
 }
 
@@ -233,7 +228,7 @@ fn the_later_of_two_concurrent_provisional_deadlines_wins() {
 #[test]
 fn a_backup_does_not_copy_provisional_deadlines() {
     let begin = format!("BACKUP BEGIN {}", crate::backup::FORMAT);
-    for policy in ["raft", "gossip"] {
+    for policy in subset(&["raft", "gossip"], &[0]) {
         let cluster = &mut after_outage(policy, -HOUR_MS, &[1, 2]);
         run_all(cluster, 1, &["SET k:new v EX 1800"]);
         cluster.advance(500);

@@ -4,11 +4,17 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::cluster::{Asked, Cluster};
+use super::sizes::{scale, subset};
 use crate::NodeOptions;
 use crate::wire::Frame;
 
 const MINUTE_MS: u64 = 60_000;
 const TIMEOUT_MS: u64 = 10_000;
+
+/// A wait that outlasts the timeout of a command more than once.
+fn long_wait_ms() -> u64 {
+    scale(2 * TIMEOUT_MS + 5_000, MINUTE_MS)
+}
 
 fn cluster_with(nodes: u64, keyspaces: &[&str], set: impl Fn(&mut NodeOptions)) -> Cluster {
     let mut cluster = Cluster::current(nodes, |options| {
@@ -55,7 +61,7 @@ impl Cluster {
 
 #[test]
 fn a_long_command_and_those_behind_it_get_their_replies_at_every_node() {
-    for policy in ["raft", "chain", "leader-follower ACKS 1", "leader-follower"] {
+    for policy in subset(&["raft", "chain", "leader-follower ACKS 1", "leader-follower"], &[0, 1, 2]) {
         // One node has no replica.
         let mut cluster = cluster(4, &[&format!("a REPLICATION {policy} REPLICAS 3")]);
         cluster.hold_all_jobs();
@@ -71,7 +77,7 @@ fn a_long_command_and_those_behind_it_get_their_replies_at_every_node() {
         }
         let late = [1, 2, 3, 4].map(|node| cluster.ask(node, 3, "GET a:none"));
         let fan_out = cluster.ask(1, 4, "KEYS none");
-        cluster.assert_unanswered_after(MINUTE_MS, &[&asked[..], &late, &[fan_out]].concat());
+        cluster.assert_unanswered_after(long_wait_ms(), &[&asked[..], &late, &[fan_out]].concat());
         cluster.release_all_jobs();
         let mut told = cluster.until_told(&asked);
         // `WAIT 0` counts the copies that there are so far.
@@ -95,7 +101,7 @@ fn a_read_waits_for_a_chains_tail_that_works_through_its_backlog() {
     cluster.hold_jobs(tail);
     assert_eq!(cluster.call(head, 2, "SET a:k v"), Value::ok());
     let asked = [1, 2, 3].map(|node| cluster.ask(node, 3, "GET a:k"));
-    cluster.assert_unanswered_after(MINUTE_MS, &asked);
+    cluster.assert_unanswered_after(long_wait_ms(), &asked);
     cluster.release_jobs(tail);
     assert_eq!(cluster.until_told(&asked), ["v"; 3]);
 }

@@ -7,6 +7,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, command};
+use super::sizes::pairs;
 use crate::internal::NodeBug;
 use crate::wire::Frame;
 use crate::{Event, PeerFrame};
@@ -84,13 +85,11 @@ fn value_after_return_of_leader(replication: &str, sender_has_replica: bool) -> 
 
 #[test]
 fn a_delayed_write_is_refused_by_a_leader_that_has_returned() {
-    for replication in ["raft", "chain", "leader-follower"] {
-        for has_replica in [true, false] {
-            let run = || value_after_return_of_leader(replication, has_replica);
-            assert_eq!(run(), Value::bulk("third"), "{replication}, {has_replica}");
-            let faulty = NodeBug::DelayedWriteAccepted.planted_in(run);
-            assert_eq!(faulty, Value::bulk("second"), "{replication}, {has_replica}");
-        }
+    for (replication, has_replica) in pairs(&["raft", "chain", "leader-follower"], &[true, false]) {
+        let run = || value_after_return_of_leader(replication, has_replica);
+        assert_eq!(run(), Value::bulk("third"), "{replication}, {has_replica}");
+        let faulty = NodeBug::DelayedWriteAccepted.planted_in(run);
+        assert_eq!(faulty, Value::bulk("second"), "{replication}, {has_replica}");
     }
 }
 

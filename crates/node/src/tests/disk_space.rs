@@ -4,6 +4,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, command};
+use super::sizes::subset;
 use crate::catalog::Feature;
 use crate::internal::DiskSpace::{self, Ample, Exhausted, Full};
 use crate::{CATALOG, Event};
@@ -67,7 +68,9 @@ fn until_equal(cluster: &mut Cluster) {
 
 #[test]
 fn a_full_node_gives_up_its_roles_falls_behind_and_catches_up() {
-    for (replication, space) in REPLICATIONS.into_iter().zip([Full, Exhausted].into_iter().cycle()) {
+    for (replication, space) in
+        subset(&REPLICATIONS, &[0, 1]).into_iter().zip([Full, Exhausted].into_iter().cycle())
+    {
         let mut cluster = cluster_with(&format!("PARTITIONS 3 REPLICATION {replication}"));
         let full = cluster.nodes[&1].raft(CATALOG).and_then(|raft| raft.leader()).expect("a leader").0;
         write(&mut cluster, 0..6);
@@ -96,7 +99,7 @@ fn a_full_node_gives_up_its_roles_falls_behind_and_catches_up() {
 
 #[test]
 fn partitions_without_a_quorum_of_nodes_with_space_refuse_writes_and_still_delete() {
-    for replication in ["raft", "chain", "leader-follower", "gossip ACKS 1"] {
+    for replication in subset(&["raft", "chain", "leader-follower", "gossip ACKS 1"], &[0, 3]) {
         let mut cluster = cluster_with(&format!("REPLICATION {replication}"));
         set_space(&mut cluster, 1, Full);
         cluster.advance(3_000);
@@ -131,7 +134,7 @@ fn only_the_partitions_that_need_the_full_node_refuse_writes() {
 
 #[test]
 fn deletions_reach_a_node_that_is_bypassed() {
-    for replication in REPLICATIONS {
+    for replication in subset(&REPLICATIONS, &[0, 4]) {
         let mut cluster = cluster_with(&format!("REPLICATION {replication}"));
         write(&mut cluster, 0..60);
         set_space(&mut cluster, 3, Full);
@@ -164,7 +167,7 @@ fn an_exhausted_node_takes_no_more_of_a_backlog_than_its_log_has_room_for() {
 
 #[test]
 fn a_full_node_stays_bypassed_after_a_restart_and_in_new_keyspaces() {
-    for replication in REPLICATIONS {
+    for replication in subset(&REPLICATIONS, &[2, 3]) {
         let mut cluster = Cluster::current(3, |_| ());
         set_space(&mut cluster, 2, Full);
         assert!(

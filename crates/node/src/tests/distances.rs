@@ -6,6 +6,7 @@ use keypact_coordination::raft::Body;
 use keypact_protocol::{GroupId, NodeId};
 
 use super::cluster::Cluster;
+use super::sizes::{scale, subset};
 use super::wan::Wan;
 use crate::catalog::Table;
 use crate::units::MS;
@@ -187,8 +188,8 @@ fn assert_no_failover(mut cluster: Cluster, seconds: u64) {
 
 #[test]
 fn jitter_and_loss_cause_no_failover() {
-    assert_no_failover(start(&[""; 3], Wan::new(|_, _| 400)), 30);
-    assert_no_failover(continents(THREE), 90);
+    assert_no_failover(start(&[""; 3], Wan::new(|_, _| 400)), scale(10, 30));
+    assert_no_failover(continents(THREE), scale(20, 90));
 }
 
 #[test]
@@ -211,7 +212,7 @@ fn raft_resumes_in_the_nearest_region_within_two_seconds_and_one_term() {
         let mut cluster = continents(regions);
         let group =
             create(&mut cluster, KEYSPACES[0], &format!("REPLICAS {} HOME us SURVIVE region", regions.len()));
-        for idle_ms in [0, 130, 6_000, 6_040] {
+        for idle_ms in subset(&[0, 130, 6_000, 6_040], &[0, 2]) {
             until_led_from(&mut cluster, &[group], "us");
             cluster.advance(2_000);
             time_to_write_ms(&mut cluster, 2, "r:a");
@@ -232,7 +233,7 @@ fn every_protocol_survives_the_loss_of_its_home_and_returns_there_under_load() {
     for keyspace in KEYSPACES {
         let (mut cluster, key) = (continents(THREE), format!("{}:a", keyspace.0));
         let group = create(&mut cluster, keyspace, "HOME us SURVIVE region");
-        for catalog_leader in [3, 2] {
+        for catalog_leader in subset(&[3, 2], &[1]) {
             until_led_from(&mut cluster, &[group], "us");
             lead_catalog(&mut cluster, catalog_leader);
             cut_off(&mut cluster, THREE, "us");
@@ -285,7 +286,7 @@ fn leaders_follow_an_altered_home_and_a_chain_regains_its_order() {
 /// At one chunk per round trip of 180 ms, 16 MiB would take over eleven seconds.
 #[test]
 fn a_distant_replica_gets_many_chunks_per_round_trip() {
-    for keyspace in KEYSPACES.into_iter().chain([("g", "gossip")]) {
+    for keyspace in subset(&KEYSPACES, &[0]).into_iter().chain([("g", "gossip")]) {
         let mut cluster = continents(&["us", "us", "ap"]);
         let (group, name) = (create(&mut cluster, keyspace, "REGIONS us"), keyspace.0);
         for number in 0..256 {

@@ -4,6 +4,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
+use super::sizes::subset;
 use crate::errors::has_code;
 use crate::{Eviction, NodeOptions};
 
@@ -58,7 +59,7 @@ fn keys_that_are_read_outlive_cold_keys_of_another_keyspace_and_leader() {
         (3, "EVICTION random", "EVICTION random"),
         (3, "EVICTION lfu REPLICATION chain", "EVICTION lru REPLICATION leader-follower PARTITIONS 3"),
     ];
-    for (nodes, hot, cold) in cases {
+    for (nodes, hot, cold) in subset(&cases, &[0, 3, 4]) {
         let mut cluster = Cluster::current(nodes, |options| options.maxmemory_bytes = 1_000 * KB);
         create(&mut cluster, &format!("hot {hot}"));
         create(&mut cluster, &format!("cold {cold}"));
@@ -135,7 +136,7 @@ fn a_node_that_only_follows_a_cache_has_its_leader_evict() {
 
 #[test]
 fn a_limit_applies_to_the_whole_keyspace_wherever_its_partitions_are() {
-    for layout in ["REPLICAS 3", "REPLICAS 1", "REPLICAS 2 REPLICATION chain"] {
+    for layout in subset(&["REPLICAS 3", "REPLICAS 1", "REPLICAS 2 REPLICATION chain"], &[2]) {
         let mut cluster = Cluster::current(3, |_| ());
         create(&mut cluster, &format!("k PARTITIONING range SPLIT b c d e f MAXMEMORY 1m {layout}"));
         put_all(&mut cluster, "k:a", 0..80);

@@ -6,6 +6,7 @@ use keypact_resp::Value;
 use super::change_feeds::{items, now, ok, parse, read_all, refusal, text, until_relocated};
 use super::cluster::Cluster;
 use super::regional_placement::{located, until_placed};
+use super::sizes::{scale, subset};
 use crate::Event;
 use crate::internal::NodeBug;
 
@@ -51,14 +52,15 @@ fn leader(cluster: &Cluster) -> u64 {
 
 #[test]
 fn a_named_reader_gets_every_transaction_and_the_files_go_once_it_has_saved() {
-    for options in
-        ["", "PARTITIONS 4", "PARTITIONS 4 REPLICATION chain", "REPLICATION leader-follower ACKS 0"]
-    {
+    let layouts =
+        ["", "PARTITIONS 4", "PARTITIONS 4 REPLICATION chain", "REPLICATION leader-follower ACKS 0"];
+    let transactions = scale(100, 200);
+    for options in subset(&layouts, &[1, 3]) {
         let (cluster, start) = &mut with_reader(3, options, AMPLE_BYTES);
-        let expected = write(cluster, 0..200);
+        let expected = write(cluster, 0..transactions);
         let lag = cluster.call(2, 1, "FEED LAG k @slow");
         assert!(
-            matches!(&lag, Value::Map(fields) if matches!(fields[0].1, Value::Integer(80_000..))),
+            matches!(&lag, Value::Map(fields) if matches!(fields[0].1, Value::Integer(bytes) if bytes >= 400 * transactions as i64)),
             "{lag:?}"
         );
         for count in [1, 7, 1_000] {
@@ -171,7 +173,7 @@ fn a_scan_ends_although_its_start_has_left_memory() {
     let (cluster, _) = &mut with_reader(3, "PARTITIONS 4", AMPLE_BYTES);
     write(cluster, 0..5);
     let mut page = cluster.call(1, 2, "FEED SCAN k 0 COUNT 1");
-    let expected = write(cluster, 5..200);
+    let expected = write(cluster, 5..scale(100, 200));
     while text(&items(&page)[0]) != "0" {
         page = cluster.call(1, 2, &format!("FEED SCAN k {} COUNT 1", text(&items(&page)[0])));
     }

@@ -2,8 +2,10 @@
 //! whose outcome can't be known are called uncertain and never sent again.
 
 use keypact_protocol::NodeId;
+use keypact_resp::Value;
 
 use super::cluster::{Asked, Cluster, Fate, Packet, command, is_forward, is_forward_reply};
+use super::sizes::scale;
 use crate::{DEFAULT, NodeInput, Order, Reads, SessionId};
 use crate::{Forward, ForwardReply, PeerMessage, Resolution};
 
@@ -421,18 +423,20 @@ fn the_next_leader_has_its_whole_time() {
     assert!(cluster.until_told(&[early])[0].starts_with(':'));
 }
 
+/// A stream may be idle for a minute, and the leader looks for such streams every ten seconds.
+fn until_streams_are_forgotten(cluster: &mut Cluster, leader: u64) {
+    cluster.advance(scale(72_000, 400_000));
+    let streams = cluster.nodes[&leader].plane.inbound.streams_in_flight();
+    assert_eq!(streams.len(), 0, "idle streams are forgotten");
+}
+
 /// A stream that the leader has forgotten goes on at once: its sender begins a new generation.
 #[test]
 fn a_stream_that_was_idle_for_long_goes_on() {
     let mut cluster = Cluster::new(3, Reads::Lease);
     let (leader, other) = cluster.pair();
     assert_eq!(cluster.run(other, 1, "INCR n"), ":1");
-    cluster.advance(400_000);
-    assert_eq!(
-        cluster.nodes[&leader].plane.inbound.streams_in_flight().len(),
-        0,
-        "idle streams are forgotten"
-    );
+    until_streams_are_forgotten(&mut cluster, leader);
     assert_eq!(cluster.run(other, 1, "INCR n"), ":2");
     assert_eq!(cluster.nodes[&other].counters().uncertain, 0);
 }
@@ -449,7 +453,7 @@ fn a_late_copy_finds_its_stream_forgotten() {
     cluster.settle();
     assert_eq!(cluster.told(asked), ":1");
     cluster.input(other, NodeInput::SessionClosed(SessionId(1)));
-    cluster.advance(400_000);
+    until_streams_are_forgotten(&mut cluster, leader);
     cluster.deliver(copy);
     cluster.settle();
     assert_eq!(cluster.run(leader, 2, "GET n"), "1");
@@ -465,12 +469,7 @@ fn a_late_copy_is_refused_in_whatever_order_streams_were_forgotten() {
     replies_to(&mut cluster, vec![forward(1, term, 3, 0, "GET n"), newest()]);
     cluster.advance(1_000);
     replies_to(&mut cluster, vec![forward(1, term, 3, 1, "GET n")]);
-    cluster.advance(400_000);
-    assert_eq!(
-        cluster.nodes[&leader].plane.inbound.streams_in_flight().len(),
-        0,
-        "idle streams are forgotten"
-    );
+    until_streams_are_forgotten(&mut cluster, leader);
     let replies = replies_to(&mut cluster, vec![newest()]);
     assert!(matches!(replies[0].resolution, Resolution::Forgotten), "{replies:?}");
     cluster.network_heals();
@@ -482,10 +481,20 @@ fn a_late_copy_is_refused_in_whatever_order_streams_were_forgotten() {
 fn many_short_connections_are_served() {
     let mut cluster = Cluster::new(2, Reads::Lease);
     let (leader, other) = cluster.pair();
-    for session in 0..70_000 {
-        assert_eq!(cluster.run(other, session, "GET a"), "_");
-        cluster.input(other, NodeInput::SessionClosed(SessionId(session)));
+    let at_once = scale(500, 1);
+    let read = command("GET a");
+    cluster.network(|packet| if is_forward(packet) { Fate::Waits } else { Fate::Arrives });
+    for first in (0..70_000).step_by(at_once) {
+        let sessions = (first..).take(at_once);
+        let asked = cluster.ask_in_one_turn(other, sessions.clone().map(|session| (session, read.clone())));
+        let forwards = cluster.waiting.drain(..).map(|packet| packet.message);
+        let inputs = forwards.map(|message| NodeInput::Peer { from: NodeId(other), message }).collect();
+        cluster.inputs(leader, inputs);
+        cluster.settle();
+        assert!(asked.iter().all(|asked| cluster.answer(*asked) == Some(&Value::Null)));
+        cluster.inputs(other, sessions.map(|session| NodeInput::SessionClosed(SessionId(session))).collect());
     }
+    cluster.network_heals();
     assert!(cluster.nodes[&leader].plane.inbound.streams_in_flight().len() <= 65_536);
     assert_eq!(cluster.run(other, 0, "INCR n"), ":1");
 }

@@ -8,6 +8,7 @@ use keypact_resp::Value;
 
 use super::cluster::{Cluster, encoded};
 use super::restart::add_members;
+use super::sizes::subset;
 use crate::catalog::Phase;
 use crate::{Catalog, Location};
 
@@ -97,7 +98,7 @@ fn assert_everywhere(cluster: &mut Cluster, expected: &[(&str, &str)]) {
 
 #[test]
 fn offline_writes_merge_after_any_number_of_repartitionings() {
-    for changes in [&[][..], &[5], &[3, 1]] {
+    for changes in subset(&[&[][..], &[5], &[3, 1]], &[0, 2]) {
         let mut cluster = cluster();
         run(&mut cluster, 1, &["SET g:a 1", "SET g:b 1", "SET g:c 1", "SADD g:s x y", "INCRBY g:n 10"]);
         run(&mut cluster, EDGE, &["INCRBY g:n 100", "INCRBY g:reset 7"]);

@@ -5,6 +5,7 @@ use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::restart::{add_members, cluster_with, until_converged};
+use super::sizes::subset;
 
 const MEMBERS: i64 = 3_000;
 
@@ -51,7 +52,7 @@ fn commands_on_a_whole_large_value_are_jobs_and_others_are_not() {
 #[test]
 fn peers_get_time_to_apply_a_long_write_before_it_is_uncertain() {
     // The second wait is longer than the command timeout.
-    for (peers_ms, expected) in [(8_000, ":1"), (13_000, ":1"), (16_000, "-UNCERTAIN")] {
+    for (peers_ms, expected) in subset(&[(8_000, ":1"), (13_000, ":1"), (16_000, "-UNCERTAIN")], &[1, 2]) {
         let (mut cluster, _) = with_large_set("gossip ACKS 1");
         (1..=3).for_each(|id| cluster.hold_jobs(id));
         let asked = ["DEL a:set", "SADD a:set later"].map(|text| cluster.ask(1, 1, text));

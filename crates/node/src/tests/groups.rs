@@ -7,6 +7,7 @@ use keypact_protocol::Lsn;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, command};
+use super::sizes::scale;
 use crate::errors::has_code;
 use crate::{CATALOG, DEFAULT, Event, MANIFEST};
 
@@ -96,7 +97,7 @@ fn idle_groups_send_nothing_and_still_fail_over() {
         cluster.sent_bytes
     };
     let with_one = idle_bytes(&mut cluster);
-    assert!(cluster.call(1, 1, "KEYSPACE CREATE a PARTITIONS 200").is_ok());
+    assert!(cluster.call(1, 1, &format!("KEYSPACE CREATE a PARTITIONS {}", scale(50, 200))).is_ok());
     let with_many = idle_bytes(&mut cluster);
     assert!(with_many < with_one * 3 / 2, "{with_many} bytes against {with_one}");
     cluster.crash(1, false);

@@ -6,6 +6,7 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::cluster::{Asked, Cluster, command};
+use super::sizes::subset;
 use super::slow_nodes::leadership;
 use super::wan::Wan;
 use crate::health::awaited_build;
@@ -268,7 +269,7 @@ fn begin_move(replication: &str) -> (Scene, u64) {
 
 #[test]
 fn a_move_keeps_the_old_replica_until_the_new_one_has_its_index() {
-    for replication in REPLICATIONS {
+    for replication in subset(&REPLICATIONS, &[1]) {
         let (mut scene, from) = begin_move(replication);
         assert!(scene.leader() == from && scene.serves(), "{replication}");
         scene.steps.clear();
@@ -294,7 +295,7 @@ fn a_failure_ends_the_wait_of_a_move() {
 
 #[test]
 fn a_keyspace_switches_once_its_new_partitions_have_the_index() {
-    for replication in REPLICATIONS {
+    for replication in subset(&REPLICATIONS, &[0]) {
         let mut scene = Scene::new(3, "raft");
         // Indexing one of these is estimated to take longer than an update may.
         for number in 0..4 {

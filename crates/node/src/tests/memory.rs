@@ -4,6 +4,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::cluster::{Asked, Cluster, members};
+use super::sizes::subset;
 use crate::memory::Budget;
 use crate::{NodeConfig, NodeOptions};
 
@@ -108,7 +109,7 @@ fn the_budget_follows_maxmemory_and_the_limit_of_the_process() {
 
 #[test]
 fn the_logs_of_many_partitions_share_one_budget_while_a_node_is_down() {
-    for replication in LOGGED.into_iter().chain(["gossip"]) {
+    for replication in subset(&LOGGED, &[0]).into_iter().chain(["gossip"]) {
         let (mut cluster, _) = after_outage(&format!("{replication} PARTITIONS 8"));
         cluster.start(3);
         cluster.until(is_converged);
@@ -172,7 +173,7 @@ fn until_reloading(cluster: &mut Cluster) {
 
 #[test]
 fn a_reloading_replica_serves_no_reads_and_survives_a_crash() {
-    for replication in LOGGED {
+    for replication in subset(&LOGGED, &[0, 2]) {
         let (mut cluster, _) = after_outage(replication);
         until_reloading(&mut cluster);
         assert_eq!(cluster.call(3, 5, "READONLY"), Value::ok());
@@ -186,7 +187,7 @@ fn a_reloading_replica_serves_no_reads_and_survives_a_crash() {
 
 #[test]
 fn a_peer_that_stalls_in_its_catch_up_does_not_stop_writes() {
-    for replication in LOGGED {
+    for replication in subset(&LOGGED, &[1]) {
         let (mut cluster, _) = after_outage(replication);
         until_reloading(&mut cluster);
         for n in 0..KEYS {

@@ -64,6 +64,7 @@ mod round_trips;
 mod routing;
 mod script_messages;
 mod scripts;
+pub(crate) mod sizes;
 mod slow_disks;
 mod slow_nodes;
 mod swaps;

@@ -4,6 +4,7 @@ use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::regional_placement::{cut_off, located, ok, until_placed};
+use super::sizes::subset;
 use crate::{CATALOG, Event};
 
 fn has_secret(cluster: &Cluster, node: u64) -> bool {
@@ -33,12 +34,13 @@ fn cluster() -> Cluster {
 
 #[test]
 fn values_leave_the_disks_of_excluded_nodes() {
-    for (before, change) in [
+    let changes = [
         ("CREATE k READERS eu,ship", "ALTER k READERS none REGIONS us"),
         ("CREATE k REPLICATION gossip", "ALTER k REGIONS us"),
         ("CREATE k REPLICATION chain", "ALTER k REGIONS us PARTITIONS 3"),
         ("ALTER default REPLICAS 4", "CREATE k ADOPT REGIONS us"),
-    ] {
+    ];
+    for (before, change) in subset(&changes, &[0, 3]) {
         let mut cluster = cluster();
         ok(&mut cluster, 1, &format!("KEYSPACE {before}"));
         ok(&mut cluster, 1, "SET k:a secret");

@@ -4,6 +4,7 @@ use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::regional_placement::{cut_off, groups, located, ok, until_placed};
+use super::sizes::{pairs, subset};
 use crate::replica::Replica;
 use crate::wire::Frame;
 
@@ -51,7 +52,7 @@ fn snapshots(cluster: &Cluster) -> u64 {
 
 #[test]
 fn a_reader_catches_up_through_lost_frames_restarts_and_absence() {
-    for protocol in PROTOCOLS {
+    for protocol in subset(&PROTOCOLS, &[0]) {
         let mut cluster = with_keyspace(protocol);
         fill(&mut cluster, "a");
         let mut random = 1u32;
@@ -130,9 +131,7 @@ fn stale_reads_stay_in_the_region_until_they_would_be_too_old() {
 
 #[test]
 fn members_that_are_cut_off_keep_to_the_bound_too() {
-    for (protocol, node) in
-        PROTOCOLS.into_iter().flat_map(|protocol| (1..=3).map(move |node| (protocol, node)))
-    {
+    for (protocol, node) in pairs(&PROTOCOLS, &[1, 2, 3]) {
         let mut cluster = with_keyspace(&format!("{protocol} MAXSTALENESS 500"));
         ok(&mut cluster, 1, "SET k:a 1");
         cluster.advance(500);

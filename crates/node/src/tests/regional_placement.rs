@@ -4,6 +4,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, World, members};
+use super::sizes::subset;
 use crate::catalog::GroupDescriptor;
 use crate::health::Layout;
 use crate::health::{NodeState, Observer, Snapshot};
@@ -87,7 +88,8 @@ pub(super) fn placement(cluster: &Cluster, keyspace: &str) -> String {
 
 #[test]
 fn every_option_can_be_altered_and_keeps_the_data() {
-    for (keyspace, replication) in [("default", "raft"), ("k", "raft"), ("k", "leader-follower")] {
+    let keyspaces = [("default", "raft"), ("k", "raft"), ("k", "leader-follower")];
+    for (keyspace, replication) in subset(&keyspaces, &[0, 2]) {
         let mut cluster = located("us us us eu eu eu ap", |_| ());
         if keyspace != "default" {
             ok(&mut cluster, 1, &format!("KEYSPACE CREATE k PARTITIONS 3 REPLICATION {replication}"));

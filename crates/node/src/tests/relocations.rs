@@ -3,6 +3,7 @@
 use keypact_resp::Value;
 
 use super::cluster::{Asked, Cluster};
+use super::sizes::pairs;
 use crate::catalog::{DEFAULT_KEYSPACE, Phase, Relocation, System};
 use crate::wire::Frame;
 use crate::{CATALOG, Catalog};
@@ -136,7 +137,7 @@ fn a_change_survives_a_crash_of_any_nodes_in_any_phase() {
     let mut cluster = Cluster::current(3, |_| ());
     ok(&mut cluster, "MSET k:a 7 k:m 7 k:z 7 other 7");
     let changes = ["CREATE k ADOPT REPLICATION leader-follower DURABILITY everysec", "DROP k KEEP"];
-    let cases = phases.into_iter().flat_map(|phase| [(phase, true), (phase, false)]);
+    let cases = pairs(&phases, &[true, false]).into_iter();
     for ((phase, is_everyone), change) in cases.flat_map(|case| changes.map(|change| (case, change))) {
         cluster.advance(1_000);
         let leader = catalog_leader(&cluster);

@@ -8,6 +8,7 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, encoded};
+use super::sizes::pairs;
 use crate::errors::has_code;
 use crate::notices::Module;
 use crate::replica::leader_follower::quiescence::hint;
@@ -67,7 +68,7 @@ fn idle_groups_go_quiet_and_resume_without_a_failover() {
 
 #[test]
 fn a_quiesced_group_fails_over_whichever_node_dies() {
-    for (replication, victim) in LEASED.into_iter().flat_map(|name| [1, 2, 3].map(|id| (name, id))) {
+    for (replication, victim) in pairs(&LEASED, &[1, 2, 3]) {
         let mut cluster = cluster_with(replication);
         cluster.advance(6_000);
         cluster.crash(victim, false);

@@ -4,6 +4,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
+use super::sizes::{pairs, scale, subset};
 use crate::env::Env;
 use crate::replica::marks::MARKS;
 use crate::{Event, NodeOptions};
@@ -57,7 +58,7 @@ fn unions(cluster: &mut Cluster, group: GroupId, ms: u64) {
 
 #[test]
 fn a_log_that_is_slow_to_replay_is_checkpointed_on_every_replica() {
-    for policy in LOGGED {
+    for policy in subset(&LOGGED, &[2]) {
         let (mut cluster, group) = cluster_with(policy, |options| options.replay_limit_ms = 20);
         add_members(&mut cluster, "a:set", 2_000);
         unions(&mut cluster, group, 10);
@@ -138,7 +139,7 @@ fn write_at(cluster: &mut Cluster, id: u64, numbers: core::ops::Range<usize>) {
 #[test]
 fn checkpoints_of_a_large_partition_write_at_most_twice_the_log() {
     const BUDGET: u64 = 384 << 10;
-    for (policy, budget) in LOGGED.into_iter().flat_map(|policy| [(policy, None), (policy, Some(BUDGET))]) {
+    for (policy, budget) in pairs(&LOGGED, &[Some(BUDGET), None]) {
         let (mut cluster, group) = large(policy, |options| options.memory_budget_bytes = budget);
         cluster.worlds.values_mut().for_each(|world| world.logged.clear());
         let released = cluster.nodes[&1].plane.groups.get(group).unwrap().oldest_needed_lsn();
@@ -157,7 +158,7 @@ fn checkpoints_of_a_large_partition_write_at_most_twice_the_log() {
 fn recovery_applies_marked_entries_instead_of_holding_them() {
     for policy in LOGGED {
         let (mut cluster, group) = large(policy, |_| ());
-        for round in 0..6 {
+        for round in 0..scale(2, 6) {
             write(&mut cluster, round * 37..round * 37 + 37);
             assert_eq!(cluster.call(1, 1, "INCR a:n"), Value::Integer(round as i64 + 1), "{policy}");
             let hash = until_converged(&mut cluster, group);
@@ -175,7 +176,7 @@ fn recovery_applies_marked_entries_instead_of_holding_them() {
 /// Where the last entry is at a mark, the protocol has nothing to checkpoint.
 #[test]
 fn a_peer_behind_a_mark_gets_a_new_checkpoint() {
-    for policy in LOGGED {
+    for policy in subset(&LOGGED, &[0]) {
         let (mut cluster, group) = large(policy, |_| ());
         for (is_at_mark, numbers) in [(false, 1_000..1_040), (true, 2_000..2_040)] {
             cluster.crash(3, true);
@@ -208,7 +209,7 @@ fn a_peer_behind_a_mark_gets_a_new_checkpoint() {
 /// The protocol postpones checkpoints while it sends a snapshot, and the snapshot waits for a checkpoint beyond the mark.
 #[test]
 fn a_snapshot_whose_first_chunk_was_lost_starts_again_after_a_mark() {
-    for policy in LOGGED {
+    for policy in subset(&LOGGED, &[1]) {
         let (mut cluster, group) = large(policy, |_| ());
         cluster.crash(3, true);
         cluster.advance(3_000);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use keypact_protocol::GroupId;
 
 use super::cluster::Cluster;
+use super::sizes::{pairs, scale, subset};
 use super::slow_nodes::{cluster_with, has_opened, is_in_chain, leadership, sync_slowly};
 use crate::plant::NodeBug;
 use crate::units::MS;
@@ -67,7 +68,7 @@ fn no_write_fails_and_no_role_moves_when_all_disks_turn_slow() {
     for replication in LED.into_iter().chain(["gossip ACKS 1"]) {
         let mut slow = SlowCluster::new(replication, if LED.contains(&replication) { 4_000 } else { 2_500 });
         let before = slow.leadership();
-        for node in [1, 2, 3, 1, 2, 3] {
+        for node in [1, 2, 3].repeat(scale(1, 2)) {
             assert_eq!(slow.call(node, &write), "+OK", "{replication} at node {node}");
         }
         assert_eq!(slow.leadership(), before, "{replication}");
@@ -104,10 +105,8 @@ fn fails_over(replication: &str, sync_ms: u64, victim: u64) -> bool {
 
 #[test]
 fn every_replication_fails_over_on_slow_disks_whichever_node_dies() {
-    for (replication, victim) in LED.into_iter().flat_map(|name| [1, 2, 3].map(|id| (name, id))) {
-        for sync_ms in [600, 4_000] {
-            assert!(fails_over(replication, sync_ms, victim), "{replication}, {sync_ms} ms, node {victim}");
-        }
+    for ((replication, victim), sync_ms) in pairs(&pairs(&LED, &[1, 2, 3]), &[4_000, 600]) {
+        assert!(fails_over(replication, sync_ms, victim), "{replication}, {sync_ms} ms, node {victim}");
     }
     assert!(
         !NodeBug::TimeoutsIgnoreSyncs.planted_in(|| (1..=3).all(|victim| fails_over(LED[2], 600, victim)))
@@ -116,7 +115,7 @@ fn every_replication_fails_over_on_slow_disks_whichever_node_dies() {
 
 #[test]
 fn a_group_waits_for_one_slow_disk_that_it_cannot_do_without() {
-    for (replication, offset) in LED.into_iter().flat_map(|name| [(name, 0), (name, 1)]) {
+    for (replication, offset) in pairs(&subset(&LED, &[0, 1, 2]), &[0, 1]) {
         let mut slow = SlowCluster::new(replication, 4_000);
         let victim = slow.leadership().1;
         slow.slow = vec![(victim + offset) % 3 + 1];
@@ -128,7 +127,7 @@ fn a_group_waits_for_one_slow_disk_that_it_cannot_do_without() {
 
 #[test]
 fn a_leader_whose_disk_alone_hangs_or_crawls_is_replaced() {
-    for (replication, sync_ms) in LED.into_iter().flat_map(|name| [(name, 2_500), (name, 3_600_000)]) {
+    for (replication, sync_ms) in pairs(&LED, &[2_500, 3_600_000]) {
         let mut slow = SlowCluster::new(replication, sync_ms);
         let leader = slow.leadership().1;
         slow.slow = vec![leader];
@@ -171,7 +170,7 @@ fn a_leader_whose_disk_hangs_is_replaced_although_its_writes_wait_for_memory() {
 
 #[test]
 fn a_cluster_restarts_on_slow_disks() {
-    for replication in LED {
+    for replication in subset(&LED, &[0, 2]) {
         let mut slow = SlowCluster::new(replication, 2_500);
         (1..=3).for_each(|node| slow.cluster.crash(node, true));
         (1..=3).for_each(|node| slow.cluster.start(node));
@@ -181,7 +180,7 @@ fn a_cluster_restarts_on_slow_disks() {
 
 #[test]
 fn the_first_transaction_has_time_to_create_its_coordinator() {
-    for replication in &LED[..3] {
+    for replication in subset(&LED[..3], &[0]) {
         assert_eq!(SlowCluster::new(replication, 1_000).call(1, "MSET k:a 1 b 1"), "+OK", "{replication}");
     }
 }
@@ -215,7 +214,7 @@ fn slow_disks_extend_the_retries_of_a_transaction_that_meets_a_full_log() {
 
 #[test]
 fn transactions_and_manual_failovers_end_on_slow_disks() {
-    for replication in &LED[..3] {
+    for replication in subset(&LED[..3], &[1]) {
         let mut slow = SlowCluster::new(replication, 2_500);
         assert!(slow.serves_within(60_000, 1, "MSET k:a 1 b 1"), "{replication}");
         let successor = slow.leadership().1 % 3 + 1;

@@ -7,6 +7,7 @@ use keypact_coordination::raft::Body;
 use keypact_protocol::{GroupId, Lsn, NodeId};
 
 use super::cluster::Cluster;
+use super::sizes::{pairs, scale, subset};
 use super::wan::Wan;
 use crate::health::Layout;
 use crate::health::{Kind, NodeState, Observer, Snapshot};
@@ -119,7 +120,7 @@ fn recover(cluster: &mut Cluster) {
 #[test]
 fn writes_take_at_most_twice_as_long_as_normal_five_seconds_after_their_leader_turns_slow() {
     let mut failures = Vec::new();
-    for (replication, fault) in REPLICATIONS.into_iter().flat_map(|name| FAULTS.map(|fault| (name, fault))) {
+    for (replication, fault) in pairs(&REPLICATIONS, &FAULTS) {
         let (mut cluster, group) = cluster_with(3, replication, |_| ());
         let (slow, from, context) =
             (leadership(&cluster, group).1, leadership(&cluster, CATALOG).1, cluster.context());
@@ -159,13 +160,15 @@ fn gets_its_role_back(replication: &str) -> bool {
 
 #[test]
 fn a_node_that_has_recovered_gets_its_roles_back() {
-    assert_eq!(REPLICATIONS.map(gets_its_role_back), [true; 3]);
+    for replication in subset(&REPLICATIONS, &[1]) {
+        assert!(gets_its_role_back(replication), "{replication}");
+    }
     assert!(!NodeBug::SlowNodeStaysOut.planted_in(|| gets_its_role_back("chain")));
 }
 
 #[test]
 fn nothing_moves_when_most_or_all_nodes_are_slow() {
-    for (fault, slow) in FAULTS.into_iter().flat_map(|fault| [(fault, &[2, 3][..]), (fault, &[1, 2, 3])]) {
+    for (fault, slow) in pairs(&FAULTS, &[&[2, 3][..], &[1, 2, 3]]) {
         let (mut cluster, _) = cluster_with(3, "leader-follower ACKS 1", |_| ());
         write(&mut cluster, 1, (fault, slow), 6_000);
         assert!(!has_opened(&cluster), "{fault:?} of {slow:?}");
@@ -225,7 +228,7 @@ fn measure_stalls(options: &mut NodeOptions) {
 
 #[test]
 fn a_throttled_leader_is_replaced_whatever_the_phase_of_its_pings() {
-    for (replication, phase_ms) in REPLICATIONS.into_iter().cycle().zip((0..100).step_by(17)) {
+    for (replication, phase_ms) in REPLICATIONS.into_iter().cycle().zip((0..100).step_by(scale(34, 17))) {
         let (mut cluster, group) = cluster_with(3, replication, measure_stalls);
         cluster.advance(phase_ms);
         let slow = leadership(&cluster, group).1;

@@ -5,6 +5,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
+use super::sizes::scale;
 use crate::internal::NodeBug;
 use crate::{CATALOG, DEFAULT, Order, Reads};
 
@@ -34,7 +35,7 @@ fn expired_keys_leave_the_memory_of_an_idle_cluster() {
 
     // Quiet when nothing expires.
     let last = cluster.raft(leader).last();
-    cluster.advance(100_000);
+    cluster.advance(scale(20_000, 100_000));
     assert_eq!(cluster.raft(leader).last(), last);
 }
 

@@ -7,6 +7,7 @@ use keypact_resp::Value;
 
 use super::change_feeds::{items, ok, text};
 use super::cluster::Cluster;
+use super::sizes::{pairs, subset};
 use crate::catalog::System;
 use crate::internal::NodeBug;
 use crate::services::Module;
@@ -105,7 +106,7 @@ impl Roles {
 
 #[test]
 fn a_session_sees_its_transaction_after_the_coordinator_is_lost() {
-    for (policy, is_noticed) in POLICIES.into_iter().flat_map(|policy| [(policy, true), (policy, false)]) {
+    for (policy, is_noticed) in pairs(&POLICIES, &[true, false]) {
         let mut roles = Roles::new(policy);
         roles.withhold_commit();
         let asked = roles.cluster.ask(roles.client, SESSION, "MSET a:k new b:k new");
@@ -157,7 +158,7 @@ fn a_commit_does_not_wait_for_the_reports_of_deposed_participants() {
 
 #[test]
 fn a_commit_that_a_partition_cannot_apply_is_not_acknowledged() {
-    for policy in POLICIES {
+    for policy in subset(&POLICIES, &[0, 2]) {
         let mut roles = Roles::new(policy);
         roles.withhold_commit();
         let asked = roles.cluster.ask(roles.client, SESSION, "MSET a:k new b:k new");

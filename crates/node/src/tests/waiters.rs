@@ -7,6 +7,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::{Asked, Cluster};
+use super::sizes::scale;
 use crate::errors::has_code;
 use crate::wire::Frame;
 use crate::wire::session::Message;
@@ -352,7 +353,7 @@ fn many_waiters_keep_their_order_in_a_failover() {
 #[test]
 fn a_failure_during_a_burst_loses_and_repeats_no_element() {
     const COUNT: usize = 6;
-    for (delivered, crashes) in (0..40).map(|step| (step, step % 2 == 0)) {
+    for (delivered, crashes) in (0..40).step_by(scale(3, 1)).map(|step| (step, step % 2 == 0)) {
         let mut cluster = three_nodes();
         let (leader, follower, other) = roles(&cluster);
         let nodes = if crashes { vec![follower, other] } else { vec![follower, leader, other] };

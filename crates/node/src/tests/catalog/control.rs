@@ -6,6 +6,7 @@ use keypact_resp::Value;
 
 use crate::catalog::KeyspaceState;
 use crate::tests::cluster::{Cluster, World};
+use crate::tests::sizes::{pairs, scale};
 use crate::{CATALOG, Node, Order};
 
 fn catalog_leader(cluster: &Cluster) -> Option<u64> {
@@ -52,7 +53,7 @@ fn interrupted(cluster: &mut Cluster, text: &str, mut frames: usize) -> Value {
 fn an_interrupted_create_or_drop_leaves_the_prefix_with_one_owner() {
     let mut cluster = Cluster::current(3, |_| ());
     let mut resumed = 0;
-    for frames in (1..100).step_by(3) {
+    for frames in (1..100).step_by(scale(12, 3)) {
         for (text, frames, wanted) in
             [("KEYSPACE CREATE k", frames, true), ("KEYSPACE DROP k", frames / 3, false)]
         {
@@ -67,17 +68,15 @@ fn an_interrupted_create_or_drop_leaves_the_prefix_with_one_owner() {
             assert_eq!(cluster.call(2, 1, "DEL k:1"), Value::Integer(1), "{text} after {frames} frames");
         }
     }
-    assert!(resumed >= 10, "only {resumed} operations were finished by the next leader");
+    assert!(resumed >= scale(3, 10), "only {resumed} operations were finished by the next leader");
 }
 
 #[test]
 fn an_interrupted_split_keeps_every_key() {
-    for (version, replication) in
-        [2, 3].into_iter().flat_map(|version| ["raft", "chain", "leader-follower"].map(|it| (version, it)))
-    {
+    for (version, replication) in pairs(&[3, 2], &["raft", "chain", "leader-follower"]) {
         let mut cluster = Cluster::at_version(3, version);
         let mut resumed = 0;
-        for frames in (1..120).step_by(7) {
+        for frames in (1..120).step_by(scale(28, 7)) {
             ok(&mut cluster, 1, &format!("KEYSPACE CREATE k REPLICATION {replication} PARTITIONING range"));
             ok(&mut cluster, 1, "MSET k:a a k:m m k:z z");
             let reply = interrupted(&mut cluster, "KEYSPACE SPLIT k m", frames);
@@ -93,7 +92,10 @@ fn an_interrupted_split_keeps_every_key() {
             assert_eq!(cluster.call(3, 1, "DBSIZE"), Value::Integer(3));
             ok(&mut cluster, 1, "KEYSPACE DROP k");
         }
-        assert!(resumed >= 3, "{replication}: only {resumed} splits were finished by the next leader");
+        assert!(
+            resumed >= scale(1, 3),
+            "{replication}: only {resumed} splits were finished by the next leader"
+        );
     }
 }
 
@@ -102,9 +104,7 @@ fn an_interrupted_split_keeps_every_key() {
 fn an_asynchronous_split_of_version_2_survives_the_loss_of_its_steps() {
     let mut cluster = Cluster::at_version(3, 2);
     let mut restarts = 0;
-    for (leader, delay_ms) in
-        (1..=3).flat_map(|leader| [0, 100, 400, 1_200].map(|delay_ms| (leader, delay_ms)))
-    {
+    for (leader, delay_ms) in pairs(&[1, 2, 3], &[0, 100, 400, 1_200]) {
         ok(&mut cluster, 1, "KEYSPACE CREATE k REPLICATION leader-follower ACKS 0 PARTITIONING range");
         cluster.advance(600);
         ok(&mut cluster, 1, &format!("KEYSPACE FAILOVER k TO {leader}"));
@@ -130,7 +130,7 @@ fn an_asynchronous_split_of_version_2_survives_the_loss_of_its_steps() {
         assert_eq!(cluster.call(3, 1, "DBSIZE"), Value::Integer(3), "{leader} {delay_ms}");
         ok(&mut cluster, 1, "KEYSPACE DROP k");
     }
-    assert!(restarts >= 3, "only {restarts} splits started over");
+    assert!(restarts >= scale(1, 3), "only {restarts} splits started over");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn the_only_replica_moves_with_its_keys() {
         let holder = |cluster: &Cluster| {
             cluster.nodes[&1].catalog().groups().last().expect("created").replicas[0].node.0
         };
-        for (count, frames) in (1..).zip((8..80).step_by(8)) {
+        for (count, frames) in (1..).zip((8..80).step_by(scale(24, 8))) {
             assert_eq!(cluster.call(1, 1, "INCR k:n"), Value::Integer(count), "{replication}");
             let from = holder(&cluster);
             interrupted(&mut cluster, &format!("KEYSPACE MOVE k 0 {from} {}", from % 3 + 1), frames);

@@ -9,6 +9,7 @@ use keypact_resp::Value;
 
 use super::{Cluster, cluster_in, isolate, succeed};
 use crate::tests::cluster::{Asked, encoded};
+use crate::tests::sizes::{pairs, subset};
 use crate::wire::Frame;
 use crate::{Event, PeerFrame, PeerMessage};
 
@@ -102,7 +103,7 @@ fn assert_two_round_trips(mut wan: Wan) {
 
 #[test]
 fn a_commit_survives_its_home_if_any_group_has_logged_it() {
-    for (logged, has_regions) in (0..8).flat_map(|logged| [(logged, true), (logged, false)]) {
+    for (logged, has_regions) in pairs(&subset(&[0, 1, 2, 3, 4, 5, 6, 7], &[0, 1, 3, 4, 6]), &[true, false]) {
         let mut wan = Wan::new(has_regions);
         let lost: Vec<GroupId> =
             (0..3).filter(|at| logged & (1 << at) == 0).map(|at| wan.groups[at]).collect();
