@@ -5,6 +5,11 @@ use crate::machine::{Machine, Random, random_runs, recover, rot_is_detected, sma
 use keypact_protocol::{GroupId, Lsn};
 use keypact_storage::{Disk, File, MemoryDisk, StorageError, Wal, WalOptions};
 
+/// The value for the size of test that is running: `full` if `KEYPACT_FULL_TESTS=1` is set.
+fn scale<T>(small: T, full: T) -> T {
+    if std::env::var_os("KEYPACT_FULL_TESTS").is_some_and(|value| value == "1") { full } else { small }
+}
+
 /// Three batches, each committed; the last has a record that spans sectors.
 fn three_batches() -> Machine {
     let mut machine = Machine::new(small_options());
@@ -611,7 +616,7 @@ fn a_misdirected_write_is_never_read_as_data() {
 
 #[test]
 fn random_crashes_lose_nothing_confirmed() {
-    for seed in 0..1_200 {
+    for seed in 0..scale(200, 1_200) {
         random_runs(seed, 12).unwrap_or_else(|e| panic!("{e}"));
     }
 }

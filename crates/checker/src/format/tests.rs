@@ -225,12 +225,17 @@ fn lists_of_several_clients_are_merged_by_time() {
     assert_eq!(History::merge(timeless), Err(Problem::MissingField("time_ns")));
 }
 
+/// The value for the size of test that is running: `full` if `KEYPACT_FULL_TESTS=1` is set.
+fn scale<T>(small: T, full: T) -> T {
+    if std::env::var_os("KEYPACT_FULL_TESTS").is_some_and(|value| value == "1") { full } else { small }
+}
+
 /// Truncated or corrupted files yield an error or a history, never a panic.
 #[test]
 fn damaged_texts_do_no_harm() {
     let history = everything();
     for text in [write_jsonl(&history), write_edn(&history)] {
-        for cut in (0..text.len()).filter(|&cut| text.is_char_boundary(cut)) {
+        for cut in (0..text.len()).step_by(scale(5, 1)).filter(|&cut| text.is_char_boundary(cut)) {
             let _ = read_text(&text[..cut], &ReadOptions::default());
             for with in ["", "{", "]", "\"", "#", "-9", ":"] {
                 let rest = &text[cut..];

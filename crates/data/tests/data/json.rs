@@ -10,6 +10,7 @@ use serde_json_path::JsonPath;
 
 use crate::feed::{log, new_copy, repeat, with_feed};
 use crate::replica::Replica;
+use crate::workload::scale;
 
 fn call(replica: &mut Replica, words: &[&str]) -> Value {
     replica.apply(
@@ -114,7 +115,7 @@ fn assert_holds(replica: &mut Replica, expected: Option<Json>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_000))]
+    #![proptest_config(ProptestConfig::with_cases(scale(250, 1_000)))]
 
     #[test]
     fn text_is_accepted_and_printed_as_by_serde_json(text in r#"(\[|\]|\{|\}|,|:| |"a"|"a":|"|\\|\\u(d83d|de00|0041)|-|0|1|\.|true|null){1,7}|\{("[ab]":[0-9],){0,5}"a":\{\}\}"#) {

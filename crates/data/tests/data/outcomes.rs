@@ -5,7 +5,7 @@ use keypact_data::{Command, EventClasses, Partition, entry};
 
 use crate::replica::{Replica, command, restore};
 use crate::typed_replicas::{client_command, state};
-use crate::workload::{Workload, seeds};
+use crate::workload::{Workload, scale, seeds};
 
 fn counters(partition: &Partition) -> [u64; 3] {
     let statistics = partition.statistics();
@@ -14,7 +14,7 @@ fn counters(partition: &Partition) -> [u64; 3] {
 
 #[test]
 fn installed_values_equal_executed_ones() {
-    for seed in seeds(48) {
+    for seed in seeds(scale(12, 48)) {
         let (mut workload, mut leader, mut follower) =
             (Workload::new(seed, true), Replica::new(), Replica::new());
         for round in 0..25 {

@@ -6,6 +6,7 @@ use keypact_resp::{Arguments, Value};
 use proptest::prelude::*;
 
 use crate::replica::{START_MS, restore};
+use crate::workload::scale;
 
 /// Every write, and how deadlines and numbers get into it. K is a key, V a value, N a small number.
 const WRITES: &[&str] = &[
@@ -136,7 +137,7 @@ struct Taking {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(scale(24, 96)))]
 
     /// One replica takes snapshots all the time, small chunk by small chunk; another none; a third is restored from each
     /// snapshot and fed what came after it.

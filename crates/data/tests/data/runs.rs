@@ -10,7 +10,7 @@ use crate::feed::{AMPLE_BYTES, records_from, with_feed};
 use crate::replica::{Replica, command, parse, restore};
 use crate::spill::{Disk, next_chunk, spill_all};
 use crate::story::render;
-use crate::workload::{Workload, seeds};
+use crate::workload::{Workload, scale, seeds};
 
 /// The items of each collection in the tests with runs of the real size.
 const ITEMS: usize = 30_000;
@@ -65,7 +65,7 @@ fn verdict(replica: &Replica, lines: &[&str]) -> Verdict {
 #[test]
 fn random_commands_have_the_same_results_and_read_only_when_that_was_predicted() {
     let (mut predicted, mut unpredicted) = (0, 0);
-    for seed in seeds(24) {
+    for seed in seeds(scale(6, 24)) {
         let mut workload = Workload::new(seed, false);
         let has_feed = seed % 3 == 0;
         let [mut plain, mut cold] =

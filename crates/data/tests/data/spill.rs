@@ -10,7 +10,7 @@ use keypact_data::{Loader, Partition, entry};
 
 use crate::redis::Control;
 use crate::replica::{Replica, command, parse, restore};
-use crate::workload::{Workload, seeds};
+use crate::workload::{Workload, scale, seeds};
 
 #[expect(clippy::disallowed_types, reason = "a disk is shared with jobs")]
 #[derive(Clone, Debug, Default)]
@@ -76,7 +76,7 @@ fn with_cold_strings(count: usize) -> (Replica, SpillArea, Disk) {
 #[test]
 fn random_commands_have_the_same_results_without_any_memory_for_values() {
     let mut misses = 0;
-    for seed in seeds(16) {
+    for seed in seeds(scale(6, 16)) {
         let mut workload = if seed % 2 == 0 {
             Workload::new(seed, false)
         } else {

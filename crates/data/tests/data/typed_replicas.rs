@@ -5,7 +5,7 @@ use keypact_data::{Command, Partition, entry};
 use keypact_resp::Value;
 
 use crate::replica::{Replica, parse, restore};
-use crate::workload::{Workload, seeds};
+use crate::workload::{Workload, scale, seeds};
 
 pub(crate) fn client_command(workload: &mut Workload) -> Command {
     let mut command =
@@ -33,7 +33,7 @@ pub(crate) fn state(partition: &Partition) -> (u64, usize, u64) {
 /// Each round snapshots and hashes one replica during writes, and continues with the replica restored from that.
 #[test]
 fn a_snapshot_taken_during_writes_equals_the_log() {
-    for seed in seeds(16) {
+    for seed in seeds(scale(6, 16)) {
         let (mut workload, mut busy, mut replayed) =
             (Workload::new(seed, true), Replica::new(), Replica::new());
         for _ in 0..12 {
@@ -68,7 +68,7 @@ fn a_snapshot_taken_during_writes_equals_the_log() {
 
 #[test]
 fn effects_repeat_an_evaluation_and_the_rest_leaves_no_trace() {
-    for seed in seeds(16) {
+    for seed in seeds(scale(6, 16)) {
         let (mut workload, mut leader, mut follower) =
             (Workload::new(seed, true), Replica::new(), Replica::new());
         for round in 0..25 {

@@ -23,6 +23,12 @@ const EXTREMES: [&str; 9] = [
     "*",
 ];
 
+/// The value for the size of test that is running: `full` if `KEYPACT_FULL_TESTS=1` is set.
+#[allow(clippy::disallowed_methods, reason = "a test may read its environment")]
+pub(crate) fn scale<T>(small: T, full: T) -> T {
+    if std::env::var_os("KEYPACT_FULL_TESTS").is_some_and(|value| value == "1") { full } else { small }
+}
+
 /// The seeds to run: `KEYPACT_DATA_SEEDS=first..end`, or the first `count`.
 #[allow(clippy::disallowed_methods, reason = "a test may read its environment")]
 pub(crate) fn seeds(count: u64) -> Range<u64> {

@@ -9,6 +9,11 @@ use crate::clients::WholeNode;
 
 type Cluster = World<ClusterProcess, ClusterClients, ClusterWatch>;
 
+/// The value for the size of test that is running: `full` if `KEYPACT_FULL_TESTS=1` is set.
+fn scale<T>(small: T, full: T) -> T {
+    if std::env::var_os("KEYPACT_FULL_TESTS").is_some_and(|value| value == "1") { full } else { small }
+}
+
 /// A cluster in which these keyspaces have been created.
 fn calm(nodes: usize, clients: u32, policies: &[(Replication, String)]) -> Cluster {
     let keyspaces = policies.iter().enumerate().map(|(number, (replication, options))| Keyspace {
@@ -67,9 +72,9 @@ fn a_waiting_node_is_admitted_although_no_keyspace_is_created() {
 
 /// Prints the work per node, which `--nocapture` shows. Every node holds about twelve replicas, three of each replication.
 #[test]
-fn idle_work_per_node_at_3_12_and_100_nodes() {
+fn idle_work_per_node_in_clusters_of_several_sizes() {
     const SECONDS: u64 = 5;
-    for nodes in [3, 12, 100] {
+    for nodes in scale(vec![3, 12], vec![3, 12, 100]) {
         let policies = [
             (Replication::Raft, "raft"),
             (Replication::Chain, "chain"),

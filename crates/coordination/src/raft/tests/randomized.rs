@@ -156,6 +156,11 @@ fn seeds(range: core::ops::Range<u64>, members: u64) {
     );
 }
 
+/// The value for the size of test that is running: `full` if `KEYPACT_FULL_TESTS=1` is set.
+fn scale<T>(small: T, full: T) -> T {
+    if std::env::var_os("KEYPACT_FULL_TESTS").is_some_and(|value| value == "1") { full } else { small }
+}
+
 /// The number of seeds. Set `KEYPACT_RAFT_SEEDS=20000` for a long run.
 fn count(usual: u64) -> u64 {
     std::env::var("KEYPACT_RAFT_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(usual)
@@ -163,10 +168,10 @@ fn count(usual: u64) -> u64 {
 
 #[test]
 fn three_members_survive() {
-    seeds(0..count(150), 3);
+    seeds(0..count(scale(50, 150)), 3);
 }
 
 #[test]
 fn five_members_survive() {
-    seeds(1_000_000..1_000_000 + count(60), 5);
+    seeds(1_000_000..1_000_000 + count(scale(20, 60)), 5);
 }
