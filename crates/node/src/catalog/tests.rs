@@ -234,3 +234,23 @@ fn an_alter_in_place_cannot_replace_the_replication() {
         assert_eq!(catalog.keyspace(keyspace).expect("it exists").policy.replication, Replication::Chain);
     }
 }
+
+/// Only a bug leads to a refusal, so no release's stored fixtures have one. These are the bytes of cluster version 5.
+#[test]
+fn a_refusal_keeps_its_released_encoding() {
+    let delivery = keypact_protocol::Delivery {
+        index: 3,
+        stamp_ms: 1_000,
+        seed: 9,
+        command: Bytes::new(),
+        request: None,
+    };
+    let entry = EntryId::of(&delivery);
+    let released = [0, 11, 5, 7, 3, 0xe8, 0x07, 9, 0];
+    assert_eq!(postcard::to_allocvec(&entry.refusal(GroupId(7))).unwrap(), released);
+
+    let change: RecordChange = postcard::from_bytes(&released).unwrap();
+    let mut catalog = Catalog::of_nodes(1);
+    assert!(catalog.commit(&Update::Records(vec![change]).encode()).is_ok());
+    assert_eq!(catalog.refused_in(GroupId(7)), [entry]);
+}
