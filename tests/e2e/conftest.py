@@ -1,11 +1,16 @@
 """Fixtures that start clusters and always end their processes."""
 
+import importlib
+import mmap
 import os
 import shutil
+import sys
 import uuid
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
 
 import pytest
+from browser import Browser
 from harness import BINARY, Cluster
 from memory_limit import MemoryLimit
 from network import Network
@@ -15,7 +20,32 @@ os.environ["KEYPACT_CONTEXTS_FILE"] = os.devnull
 os.environ.pop("KEYPACT_CONTEXT", None)
 
 # A new node fills one log segment with zeros. At the default size, the disk would limit the speed of the short tests.
-SHORT_TEST_SEGMENT_BYTES = 16 << 20
+SHORT_TEST_SEGMENT_BYTES = 4 << 20
+
+# A flag of Linux that the module `mmap` lacks.
+MAP_LOCKED = 0x2000
+
+# These take the longest, in this order. They start first, so that no worker is left alone with one at the end.
+SLOWEST_FILES = """
+    tutorial unoptimized upgrade export_follow feeds_mirror containment backlogs faults console cores console_pages
+    change_keyspace feeds import_files disk_storage replication self_repair follow_completeness lab regions
+""".split()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_sessionstart(session):
+    """Compiles the test files once, before the workers start. Each of them would otherwise compile all files."""
+    if session.config.getoption("numprocesses", None) and not hasattr(session.config, "workerinput"):
+        sys.dont_write_bytecode = False
+        for path in Path(__file__).parent.glob("test_*.py"):
+            # The workers report what cannot be imported.
+            with suppress(Exception):
+                importlib.import_module(path.stem)
+
+
+def pytest_collection_modifyitems(items):
+    ranks = {f"test_{name}": rank for rank, name in enumerate(SLOWEST_FILES)}
+    items.sort(key=lambda item: ranks.get(item.path.stem, len(ranks)))
 
 
 @contextmanager
@@ -32,6 +62,19 @@ def cluster_factory(tmp_path_factory, is_long=False):
             return cluster.start() if start else cluster
 
         yield make
+
+
+@pytest.fixture(scope="session", autouse=True)
+def resident_binary():
+    """Keeps the server's code in the page cache, if this user may lock that much memory.
+
+    Otherwise a node reads the code of each feature when it first runs. While others keep the disk busy, its main thread
+    can then wait for longer than an election timeout.
+    """
+    with ExitStack() as cleanup:
+        with suppress(OSError), open(BINARY, "rb") as file:
+            cleanup.enter_context(mmap.mmap(file.fileno(), 0, mmap.MAP_SHARED | MAP_LOCKED, mmap.PROT_READ))
+        yield
 
 
 @pytest.fixture(autouse=True)
@@ -87,6 +130,19 @@ def network():
     network = Network()
     yield network
     network.close()
+
+
+@pytest.fixture(scope="module")
+def shared_browser():
+    with closing(Browser()) as browser:
+        yield browser
+
+
+@pytest.fixture
+def browser(shared_browser):
+    """`browser.new_page()` opens a page, which is closed after the test."""
+    yield shared_browser
+    shared_browser.close_pages()
 
 
 @pytest.fixture(params=[0, 2], ids=["main-thread", "io-threads"])

@@ -3,12 +3,11 @@
 import json
 import os
 import re
-import shutil
 from http.client import HTTPConnection
 
 import pytest
 from harness import wait_for
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import expect
 from ports import HTTP_OFFSET
 from test_gateways import gateway_of
 from test_replication import Keyspace
@@ -18,27 +17,21 @@ expect.set_options(timeout=30_000)
 
 
 @pytest.fixture
-def visit():
+def visit(browser):
     """`visit(node, fragment)` opens a page. Script errors and requests to any other origin fail the test."""
-    chromium = shutil.which("chromium")
-    assert chromium, "apt-get install chromium"
-    problems, browsers = [], []
-    with sync_playwright() as playwright:
+    problems = []
 
-        def open_page(node, fragment="", **options):
-            if not browsers:
-                flags = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--no-proxy-server"]
-                browsers.append(playwright.chromium.launch(executable_path=chromium, args=flags))
-            origin = f"http://{node.host}:{node.port + HTTP_OFFSET}/"
-            page = browsers[0].new_page(viewport={"width": 1280, "height": 800}, **options)
-            page.on("pageerror", lambda error: problems.append(error))
-            page.on("requestfailed", lambda request: print(request.url, request.failure))
-            page.on("response", lambda response: response.ok or print(response.url, response.status))
-            page.on("request", lambda request: request.url.startswith(origin) or problems.append(request.url))
-            page.goto(f"{origin}#{fragment}")
-            return page
+    def open_page(node, fragment="", **options):
+        origin = f"http://{node.host}:{node.port + HTTP_OFFSET}/"
+        page = browser.new_page(viewport={"width": 1280, "height": 800}, **options)
+        page.on("pageerror", lambda error: problems.append(error))
+        page.on("requestfailed", lambda request: print(request.url, request.failure))
+        page.on("response", lambda response: response.ok or print(response.url, response.status))
+        page.on("request", lambda request: request.url.startswith(origin) or problems.append(request.url))
+        page.goto(f"{origin}#{fragment}")
+        return page
 
-        yield open_page
+    yield open_page
     assert problems == []
 
 
@@ -56,7 +49,9 @@ def last_sample(node):
     return next(member for member in members if member["id"] == node.id)["samples"][-1]["data"]
 
 
-def test_plots_cover_every_node_and_a_killed_node_shows_within_two_seconds(cluster, visit):
+# Only the long run has the machine to itself, which the limit of two seconds needs.
+@pytest.mark.parametrize("limit_ms", [None, pytest.param(2000, marks=pytest.mark.long)], ids=["ever", "in-two-seconds"])
+def test_plots_cover_every_node_and_a_killed_node_shows(cluster, visit, limit_ms):
     leader, (server, other) = cluster.leader(), cluster.followers()
     page = visit(server)
     expect(card(page, "Nodes").get_by_text("live")).to_have_count(3)
@@ -67,7 +62,7 @@ def test_plots_cover_every_node_and_a_killed_node_shows_within_two_seconds(clust
     page.get_by_role("link", name="Activity").click()
     expect(card(page, "Transactions in doubt")).to_contain_text("No transaction")
     leader.kill()
-    expect(page.get_by_role("alert")).to_contain_text(f"Node {leader.id} does not answer", timeout=2000)
+    expect(page.get_by_role("alert")).to_contain_text(f"Node {leader.id} does not answer", timeout=limit_ms)
     expect(card(page, "Events")).to_contain_text(f"node {leader.id} does not answer")
     page.get_by_role("link", name="Elections").click()
     expect(card(page, "Events")).to_contain_text(f"default: node {cluster.leader().id} is the leader")
@@ -80,13 +75,14 @@ def test_plots_cover_every_node_and_a_killed_node_shows_within_two_seconds(clust
     screenshot(page, "node-down")
 
     server.kill()
-    expect(page.get_by_role("alert")).to_contain_text("which serves this page, is unreachable", timeout=2000)
+    expect(page.get_by_role("alert")).to_contain_text("which serves this page, is unreachable", timeout=limit_ms)
     cluster.start()
     expect(page.get_by_role("alert")).to_have_text("")
     page.get_by_role("link", name="Activity").click()
     expect(card(page, "Events")).to_contain_text(f"node {leader.id} answers again")
 
 
+@pytest.mark.long
 def test_a_full_disk_shows_on_every_page_and_on_the_page_of_its_node(make_cluster, visit):
     cluster = make_cluster()
     server, _, full = cluster.nodes
@@ -115,6 +111,7 @@ def test_a_full_disk_shows_on_every_page_and_on_the_page_of_its_node(make_cluste
     expect(visit(server, f"view=nodes&name={MARKUP}").get_by_role("heading", level=1)).to_have_text(f"Node {MARKUP}")
 
 
+@pytest.mark.long
 def test_each_policy_is_drawn_and_keys_stay_text(cluster, visit):
     node = cluster.nodes[0]
     page = visit(node)
@@ -137,6 +134,7 @@ def test_each_policy_is_drawn_and_keys_stay_text(cluster, visit):
     expect(page.get_by_role("heading", level=1)).to_have_text(MARKUP)
 
 
+@pytest.mark.long
 def test_regions_show_round_trips_and_readers_and_an_absent_edge_is_no_alarm(make_cluster, visit, tmp_path):
     cluster = make_cluster(4, init=("--regions", "us,eu,us,shop"), start=False, simulated_rtt_ms=20)
     server, european, _, edge = cluster.nodes
@@ -165,6 +163,7 @@ def test_regions_show_round_trips_and_readers_and_an_absent_edge_is_no_alarm(mak
         screenshot(page, "gateway")
 
 
+@pytest.mark.long
 def test_a_thousand_partitions_are_mapped_and_paged(node, visit):
     assert node("KEYSPACE", "CREATE", "wide", "PARTITIONS", 1000) == "OK"
     page = visit(node, "view=keyspaces&name=wide")
@@ -176,6 +175,7 @@ def test_a_thousand_partitions_are_mapped_and_paged(node, visit):
     screenshot(page, "wide")
 
 
+@pytest.mark.long
 def test_a_loss_report_shows_keys_but_no_values(make_cluster, visit):
     keyspace = Keyspace(make_cluster(5), "leader-follower ACKS 0")
     leader, followers = keyspace.leader(), keyspace.nodes("follower")

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from harness import ROOT, wait_for
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import expect
 from ports import free_port
 from test_console import MARKUP, screenshot
 
@@ -59,22 +59,18 @@ def start_bridge(program):
 
 
 @pytest.fixture
-def visit():
-    """`visit(bridge)` opens a page. Script errors fail the test. Name it after `network`, to share its namespace."""
-    chromium, errors = shutil.which("chromium"), []
-    assert chromium, "apt-get install chromium"
-    with sync_playwright() as playwright:
-        flags = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--no-proxy-server"]
-        browser = playwright.chromium.launch(executable_path=chromium, args=flags)
+def visit(browser):
+    """`visit(bridge)` opens a page. Script errors fail the test."""
+    errors = []
 
-        def open_page(bridge, query="", status="Saved"):
-            page = browser.new_page()
-            page.on("pageerror", lambda error: errors.append(error))
-            page.goto(f"http://127.0.0.1:{bridge.port}/{query}")
-            expect_status(page, status)
-            return page
+    def open_page(bridge, query="", status="Saved"):
+        page = browser.new_page()
+        page.on("pageerror", lambda error: errors.append(error))
+        page.goto(f"http://127.0.0.1:{bridge.port}/{query}")
+        expect_status(page, status)
+        return page
 
-        yield open_page
+    yield open_page
     assert errors == []
 
 
@@ -123,6 +119,7 @@ def insertion(clock, character, after=None):
     return bytes([1, 1, 1, clock, *position, 1, ord(character), 0])
 
 
+@pytest.mark.long
 def test_both_sides_of_a_partition_type_compact_and_converge(network, make_cluster, start_bridge, visit):
     a, b, c = make_cluster(network=network).nodes
     bridges = [start_bridge(a), start_bridge(b)]
@@ -161,6 +158,7 @@ def test_both_sides_of_a_partition_type_compact_and_converge(network, make_clust
     wait_for(lambda: len(ids(a)) == 1, "one snapshot")
 
 
+@pytest.mark.long
 def test_edits_survive_restarts_and_large_pastes_arrive_whole(node, start_bridge, visit):
     bridge = start_bridge(node, updates_max=1)
     ann, ben = visit(bridge), visit(bridge)
@@ -209,6 +207,7 @@ def test_a_silent_node_or_bridge_shows_as_offline(node, start_bridge, visit):
     expect_text("Keypact;the bridge;", visit(start_bridge(node)))
 
 
+@pytest.mark.long
 def test_compaction_keeps_early_updates_and_foreign_fields(node, start_bridge, visit):
     bridge = start_bridge(node, updates_max=1)
     assert node("HSET", KEY, "b", insertion(1, "b", after=0), "c", insertion(2, "c", after=1), "other", "data") == 3
@@ -222,6 +221,7 @@ def test_compaction_keeps_early_updates_and_foreign_fields(node, start_bridge, v
     assert node("HGET", KEY, "other") == b"data"
 
 
+@pytest.mark.long
 def test_bad_messages_names_and_origins_are_refused(node, start_bridge, visit):
     bridge, valid = start_bridge(node), insertion(0, "a")
     listening = subprocess.check_output(["ss", "-Hltn", f"sport = {bridge.port}"], text=True)

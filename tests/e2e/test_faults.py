@@ -21,7 +21,7 @@ def test_writes_resume_after_peer_traffic_is_dropped(network, make_cluster):
     network.partition([one], [two, three])
     network.partition([two], [three])
     writer.send("SET", "b", 2)
-    time.sleep(8)
+    time.sleep(8)  # The length of the outage: all connections fall silent, and the first new ones fail too.
     assert writer.read().startswith(("UNCERTAIN", "CLUSTERDOWN"))
     network.heal()
     wait_for(lambda: all(node("SET", "c", 3) == "OK" for node in cluster.nodes), "writes at every node")
@@ -78,7 +78,8 @@ def test_a_node_without_its_checkpoint_refuses_to_start(node):
     assert node.start().process.wait(30) == 3
 
 
-def test_a_truncated_log_does_not_vote(cluster):
+def test_a_truncated_log_does_not_vote(make_cluster):
+    cluster = make_cluster(segment_bytes=16 << 20)
     one, two, three = cluster.nodes
     one.lead()
     three.stop()
@@ -103,7 +104,7 @@ def test_an_older_copy_of_a_follower_is_not_ready_while_behind(cluster, tmp_path
         leader("INCR", "n")
     committed = leader.group()["commit"]
     wait_for(lambda: old.group()["applied"] >= committed)
-    time.sleep(1)
+    time.sleep(1)  # The node tells its peers its log position in periodic probes, which nothing else shows.
     old.stop()
     shutil.rmtree(old.data)
     shutil.move(tmp_path / "copy", old.data)
@@ -153,7 +154,7 @@ def peak_memory_mib(node):
     return int(re.search(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{node.process.pid}/status").read_text())[1]) >> 10
 
 
-@pytest.mark.parametrize("reads", ["lease", "read-index"])
+@pytest.mark.parametrize("reads", ["lease", pytest.param("read-index", marks=pytest.mark.long)])
 def test_a_forwarded_pipeline_of_large_reads_takes_bounded_memory(make_cluster, reads):
     cluster = make_cluster(2)
     assert cluster.nodes[0]("KEYSPACE", "CREATE", "blob", "REPLICAS", 1, "READS", reads) == "OK"
