@@ -1,6 +1,10 @@
 """The waiting commands of a closed connection are dropped."""
 
+import fcntl
 import re
+import socket
+import struct
+import termios
 from contextlib import ExitStack
 
 import pytest
@@ -44,6 +48,13 @@ def abandon_for_pause(connect, observer):
     assert observer("INCR", "paused") == 1
 
 
+def let_close_overtake_unsent_bytes(connection):
+    """An ordinary close waits behind them, so a node that has stopped reading early would never learn of it."""
+    [unsent_bytes] = struct.unpack("i", fcntl.ioctl(connection.socket, termios.TIOCOUTQ, bytes(4)))
+    if unsent_bytes:
+        connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
 def abandon_for_memory(connect, observer):
     def has_waited():
         # The holder keeps its turn for as long as it sends.
@@ -56,6 +67,7 @@ def abandon_for_memory(connect, observer):
             assert waiter("CLIENT", "SETNAME", "waiter") == "OK"
             waiter.socket.sendall(encode("SET", "second", bytes(20 * MIB))[: 300 << 10])
             wait_for(has_waited, "the second writer to wait")
+            let_close_overtake_unsent_bytes(waiter)
         wait_for(lambda: not has_waited(), "the second writer's connection to close")
         wait_for_clients(observer, 2)
 

@@ -30,19 +30,19 @@ from changing import (
     writers,
 )
 from conftest import cluster_factory
+from elections import CALM
 from harness import Error, wait_for
 
 long = pytest.mark.long
 REPLICATIONS = ["raft", "chain", "leader-follower", "gossip"]
 NAMES = (f"k{n}-" for n in itertools.count())
-# The writers tolerate no error, so a busy machine must cause no election.
-STABLE = {"election_timeout_ms": 1000}
 
 
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory):
+    """The writers tolerate no error, so a busy machine must cause no election."""
     with cluster_factory(tmp_path_factory) as make:
-        yield make(**STABLE)
+        yield make(**CALM)
 
 
 @pytest.fixture
@@ -85,7 +85,7 @@ def test_every_logged_replication_and_partitioning(nodes):
 
 def test_a_copy_yields_to_clients_and_its_allowance_recovers(make_cluster):
     # On the shared nodes, the copy could inherit the unlimited allowance of the previous test's work.
-    nodes = make_cluster(**STABLE).nodes
+    nodes = make_cluster(**CALM).nodes
 
     def metric(name):
         lines = (line for node in nodes for line in node.http("/metrics")[1].splitlines())
@@ -171,7 +171,7 @@ def test_a_numbered_database(nodes):
 
 @long
 def test_default_beside_other_keyspaces(make_cluster):
-    cluster = make_cluster(**STABLE)
+    cluster = make_cluster(**CALM)
     nodes = cluster.nodes
     name = create(nodes[0], "REPLICATION chain")
     fill(nodes[0], "plain")
@@ -250,7 +250,7 @@ def test_a_prefix_is_adopted_and_returned(nodes):
     ],
 )
 def test_adoption_from_any_default(make_cluster, default, options):
-    nodes = make_cluster(default_keyspace=default, **STABLE).nodes
+    nodes = make_cluster(default_keyspace=default, **CALM).nodes
     name = adopt_and_return(nodes, options, rounds=2, for_gossip="gossip" in default + options)
     change(nodes[0], f"CREATE {name} ADOPT {options}")
     change(nodes[0], f"DROP {name}")

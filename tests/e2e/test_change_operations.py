@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 from changing import run, wait_for_end
+from elections import CALM
 from harness import BINARY, Error, wait_for
 from playwright.sync_api import expect
 from test_console import card, screenshot, visit  # noqa: F401
@@ -124,7 +125,7 @@ def test_a_change_must_fit_but_a_full_cache_and_a_split_go_ahead(node):
 
 
 def test_a_change_must_fit_on_every_disk(make_cluster, on_small_disk):  # noqa: F811
-    cluster = make_cluster(start=False)
+    cluster = make_cluster(start=False, **CALM)
     node, small = cluster.nodes[0], cluster.nodes[2]
     filler = on_small_disk(small)
     small.configure(disk_reserve="8mb")
@@ -166,6 +167,7 @@ def block_a_change(cluster):
         command_line(node, "alter cart --replication gossip --acks 2")
 
 
+@pytest.mark.long
 def test_a_running_change_shows_everywhere_and_yields_when_memory_runs_out(cluster, visit):  # noqa: F811
     node, paused = block_a_change(cluster)
     (row,) = keyspace(node, "MOVES")

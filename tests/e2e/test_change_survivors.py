@@ -21,8 +21,9 @@ from changing import (
     wait_for_end,
 )
 from conftest import cluster_factory
+from elections import CALM
 from harness import Error, keypact, wait_for
-from test_tracking import CALM, Client
+from test_tracking import Client
 
 FORMAT = "keypact-backup-1"
 CACHE = "REPLICATION leader-follower ACKS 0 ATOMICITY partition"

@@ -53,15 +53,26 @@ def core_info(service, number):
         return info(connection)
 
 
+def query(service, *args):
+    """The output of a command that changes nothing. With `replica_roles`, a change of roles may cut it off."""
+
+    def attempt():
+        done = service.cli(*args, check=False)
+        assert done.returncode == 0 or "closed by the node" in done.stderr, done.stdout + done.stderr
+        return done.returncode == 0 and done
+
+    return wait_for(attempt, f"an answer to {args}", timeout=90).stdout
+
+
 def lanes(service, keyspace):
     """For each partition, the numbers of the cores that have its replicas."""
-    cores = {row["node"]: row["core"] or 1 for row in json.loads(service.cli("keyspace", "nodes", "--json").stdout)}
-    layout = json.loads(service.cli("keyspace", "info", keyspace, "--json").stdout)["layout"]
+    cores = {row["node"]: row["core"] or 1 for row in json.loads(query(service, "keyspace", "nodes", "--json"))}
+    layout = json.loads(query(service, "keyspace", "info", keyspace, "--json"))["layout"]
     return sorted([cores.get(replica["node"], 0) for replica in partition["replicas"]] for partition in layout)
 
 
 def set_cores(service, count):
-    service.cli("node", "can-stop", "--wait", 60, "--allow-unreplicated")
+    query(service, "node", "can-stop", "--wait", 60, "--allow-unreplicated")
     assert service.stop() == 0
     service.configure(cores=count)
     service.start().wait_ready()
@@ -174,6 +185,7 @@ def test_one_partition_may_fill_the_memory_of_the_host_and_all_together_no_more(
     assert used() < 84 << 20
 
 
+@pytest.mark.long
 def test_cores_are_raised_and_lowered_while_all_kinds_of_clients_are_served(make_services):
     services = make_services(3, init=["--partitions", 4], replica_roles=True).nodes
     first = services[0]
@@ -209,7 +221,7 @@ def test_cores_are_raised_and_lowered_while_all_kinds_of_clients_are_served(make
             wait_for(lambda service=service: not (service.data / "core-2").exists(), "core 2 to be erased", 60)
     assert [row["id"] for row in first.status()["nodes"]] == [1, 2, 3]
     wait_until_safe(first)
-    first.cli("verify")
+    query(first, "verify")
 
 
 def test_a_surplus_core_that_was_down_at_its_removal_is_erased(make_services, tmp_path):
@@ -229,6 +241,7 @@ def test_a_surplus_core_that_was_down_at_its_removal_is_erased(make_services, tm
     assert call(services, "GET", "kept") == b"1"
 
 
+@pytest.mark.long
 def test_a_lost_host_is_replaced_and_a_lone_survivor_recovers_the_data_of_all_its_cores(make_services):
     cluster = make_services(3, init=["--cores", 2])
     first, second, lost = cluster.nodes

@@ -100,10 +100,16 @@ def test_a_bundle_names_the_nodes_that_are_down_or_hang(cluster, tmp_path):
     node, dead, hung = cluster.nodes
     dead.kill()
     hung.pause()
-    began = time.monotonic()
-    files, missing = bundle(node, tmp_path / "bundle.tar.gz", "--timeout", 2)
-    # A timeout for each of the hung node's eight files would take longer.
-    assert time.monotonic() - began < 14
+
+    def prompt_bundle():
+        """A timeout for each of the hung node's eight files would make every attempt late, unlike a busy machine."""
+        path = tmp_path / "bundle.tar.gz"
+        path.unlink(missing_ok=True)
+        began = time.monotonic()
+        contents = bundle(node, path, "--timeout", 2)
+        return time.monotonic() - began < 14 and contents
+
+    files, missing = wait_for(prompt_bundle, "a bundle that waits for the hung node only briefly", timeout=60)
     assert paths([node]) <= set(files)
     for path in paths([dead, hung]):
         assert "does not answer" in missing[path], path
@@ -145,7 +151,8 @@ def test_a_bundle_is_private_and_overwrites_nothing(node, tmp_path):
     assert (path.read_bytes(), path.stat().st_mode & 0o777) == (before, 0o600)
 
 
-@pytest.mark.parametrize("size", [1, pytest.param(9, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("size", [1, 9])
 def test_a_bundle_of_released_nodes(make_cluster, tmp_path, size):
     cluster = make_cluster(size, binary=os.environ["KEYPACT_RELEASE_cb0a1e9"])
     files, missing = bundle(cluster.nodes[0], tmp_path / "bundle.tar.gz")

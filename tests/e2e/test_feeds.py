@@ -165,8 +165,17 @@ def has_reply(connection):
 
 def test_block_waits_for_a_matching_change(nodes):
     create(nodes[0], k="PARTITIONS 3 FEED 1mb")
-    reader, start = Reader.from_now(nodes, "k"), time.monotonic()
-    assert reader.read("BLOCK", 200) == [] and 0.2 <= time.monotonic() - start < 5
+    reader = Reader.from_now(nodes, "k")
+
+    def blocked_seconds():
+        start = time.monotonic()
+        assert reader.read("BLOCK", 200) == []
+        seconds = time.monotonic() - start
+        assert seconds >= 0.2
+        return seconds
+
+    # A busy machine only adds to the time of a call, so the fastest one shows the node's own limit.
+    wait_for(lambda: blocked_seconds() < 1, "a call that ends soon after its time")
     with nodes[1].connect() as connection:
         connection.socket.sendall(encode(*"FEED READ k $ MATCH k:b* BLOCK 0".split()) + encode("ECHO", "behind"))
         assert reader.read("BLOCK", 200) == []
@@ -342,7 +351,7 @@ def test_a_value_larger_than_the_feed_is_delivered_or_reported(nodes):
     assert reader.lines() == [["set k:large small"]]
 
 
-@pytest.mark.parametrize("start, size", [("$", "8mb"), ("0", "4kb")])
+@pytest.mark.parametrize("start, size", [("$", "8mb"), pytest.param("0", "4kb", marks=pytest.mark.long)])
 def test_a_reader_that_starts_under_load_gets_whole_transactions_without_a_gap(nodes, start, size):
     create(nodes[0], a=f"PARTITIONS 3 FEED {size}", b=f"REPLICATION chain PARTITIONS 2 FEED {size}")
     bank, started = Bank(nodes, "a", "b"), []

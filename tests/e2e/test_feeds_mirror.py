@@ -6,6 +6,7 @@ import time
 
 import pytest
 from changing import fields, fill, pipeline, run
+from elections import terms
 from feeds import (
     FILTER_OPERATIONS,
     JSON_OPERATIONS,
@@ -28,7 +29,7 @@ from feeds import (
 from harness import wait_for
 from long_commands import load
 from reference_servers import REDIS_8, VALKEY
-from test_long_commands import bystanders, terms
+from test_long_commands import bystanders
 from test_support import BINARY_WORDS, EXAMPLES, PREPARE, load_scripts
 
 long = pytest.mark.long
@@ -296,13 +297,21 @@ def test_served_blocking_commands_are_recorded(nodes, mirror):
 @pytest.mark.parametrize("replication", ["raft", "chain", "leader-follower"])
 def test_expired_keys_and_fields_are_deleted_without_any_command(nodes, replication):
     create(nodes[0], k=f"REPLICATION {replication} PARTITIONS 2 FEED 1mb")
-    run(nodes[0], "HSET k:h stays 1", "SET k:s v PX 200", "HSETEX k:h PX 200 FIELDS 1 f v")
-    reader, changes = Reader(nodes, "k"), []
-    while len(expired := [change for change in changes if change.cause == "expired"]) < 2:
-        changes += flatten(wait_for(lambda: reader.read("BLOCK", 1000), "expiry"))
-    assert sorted(lines(expired)) == ["del k:s", "hdel k:h f"]
-    deadlines = {c.key: int(c.values[2 if c.operation == "set" else 0]) for c in changes if len(c.values) > 2}
-    assert all(0 <= change.time - deadlines[change.key] < 2000 for change in expired), changes
+    reader = Reader(nodes, "k")
+
+    def longest_delay_ms():
+        run(nodes[0], "HSET k:h stays 1", "SET k:s v PX 200", "HSETEX k:h PX 200 FIELDS 1 f v")
+        changes = []
+        while len(expired := [change for change in changes if change.cause == "expired"]) < 2:
+            changes += flatten(wait_for(lambda: reader.read("BLOCK", 1000), "expiry"))
+        assert sorted(lines(expired)) == ["del k:s", "hdel k:h f"]
+        deadlines = {c.key: int(c.values[2 if c.operation == "set" else 0]) for c in changes if len(c.values) > 2}
+        delays_ms = [change.time - deadlines[change.key] for change in expired]
+        assert min(delays_ms) >= 0, changes
+        return max(delays_ms)
+
+    # A busy machine only adds to a delay, so the shortest one shows the node's own.
+    wait_for(lambda: longest_delay_ms() < 2000, "prompt deletions")
 
 
 def test_evictions_are_recorded_and_the_feed_causes_none(nodes, mirror):

@@ -9,9 +9,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from elections import CALM
 from harness import ROOT, Node, keypact, wait_for
 from test_gateways import gateway_of, gateways
-from test_tracking import CALM, Client
+from test_tracking import Client
 
 ON = ("CLIENT", "MAINT_NOTIFICATIONS", "ON")
 # Longer than `Node.stop` waits, so a node that waited without a reason would fail the test.
@@ -51,6 +52,7 @@ def subscriber(node, library="", *commands):
     return client
 
 
+@pytest.mark.long
 def test_a_rolling_restart_gives_redis_py_and_node_redis_no_error(node_modules, hosts):
     first, is_done = hosts[0], threading.Event()
     url = f"redis://:{first.password or ''}@{first.host}:{first.port}"

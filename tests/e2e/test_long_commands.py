@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 import pytest
+from elections import CALM, no_election, terms, with_both_timeouts
 from harness import Error, encode, keypact, wait_for
 from long_commands import FAMILIES, cases, load, read_size
 
@@ -48,10 +49,6 @@ def row_of(table, case):
 
 def runs_in_gossip(table, case):
     return row_of(table, case)["gossip"] and not case.before and not case.not_in_gossip
-
-
-def terms(cluster):
-    return {(node.id, group["name"]): group["term"] for node in cluster.nodes for group in node.status()["groups"]}
 
 
 def is_caught_up(node):
@@ -255,23 +252,27 @@ def fill_days(connection, n):
             connection("ZADD", day, *[word for i in range(start, start + 5000) for word in (i * 7919 % n, f"{day}{i}")])
 
 
-def test_a_large_union_keeps_the_leader(cluster):
+@pytest.mark.parametrize(
+    ("timeouts", "members"), [(CALM, 100_000), pytest.param({}, 200_000, marks=pytest.mark.long)], ids=["calm", "full"]
+)
+def test_a_large_union_keeps_the_leader(make_cluster, timeouts, members):
+    cluster = make_cluster(**timeouts)
     with cluster.followers()[0].connect(timeout=120) as connection:
-        fill_days(connection, 200_000)
-        before = terms(cluster)
-        assert [connection(*UNION) for _ in range(3)] == [400_000] * 3
-    wait_for(lambda: all(map(is_caught_up, cluster.nodes)), "all replicas")
-    assert terms(cluster) == before
+        fill_days(connection, members)
+        with no_election(cluster):
+            assert [connection(*UNION) for _ in range(3)] == [2 * members] * 3
+            wait_for(lambda: all(map(is_caught_up, cluster.nodes)), "all replicas")
 
 
-def test_a_pipeline_of_short_unions_keeps_the_leader(cluster):
+@with_both_timeouts
+def test_a_pipeline_of_short_unions_keeps_the_leader(make_cluster, timeouts):
+    cluster = make_cluster(**timeouts)
     with cluster.leader().connect(timeout=120) as connection:
         fill_days(connection, 10_000)
-        before = terms(cluster)
-        connection.socket.sendall(encode(*UNION) * 100)
-        assert [connection.read() for _ in range(100)] == [20_000] * 100
-    wait_for(lambda: all(map(is_caught_up, cluster.nodes)), "all replicas")
-    assert terms(cluster) == before
+        with no_election(cluster):
+            connection.socket.sendall(encode(*UNION) * 100)
+            assert [connection.read() for _ in range(100)] == [20_000] * 100
+            wait_for(lambda: all(map(is_caught_up, cluster.nodes)), "all replicas")
 
 
 def test_a_stopped_leader_is_replaced_although_it_runs_a_job(cluster):

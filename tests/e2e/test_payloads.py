@@ -3,6 +3,7 @@
 import socket
 from pathlib import Path
 
+from elections import no_election, with_both_timeouts
 from harness import encode, wait_for
 
 
@@ -31,33 +32,30 @@ def test_a_long_command_runs_on_a_worker_and_is_counted(make_cluster):
         assert f"\nkeypact_{name} " in node.http("/metrics")[1]
 
 
-def terms(cluster):
-    return {group["name"]: group["term"] for group in cluster.nodes[0].status()["groups"]}
-
-
-def test_large_requests_and_replies_keep_their_order_and_the_leaders(cluster):
+@with_both_timeouts
+def test_large_requests_and_replies_keep_their_order_and_the_leaders(make_cluster, timeouts):
+    cluster = make_cluster(**timeouts)
     many, value = members(40_000), bytes(range(256)) * (20 << 10)
-    before = terms(cluster)
-    for node in [cluster.leader(), cluster.followers()[0]]:
-        commands = [
-            (("RPUSH", "list", *many), len(many)),
-            (("LRANGE", "list", 0, -1), many),
-            (("LLEN", "list"), len(many)),
-            (("SET", "value", value), "OK"),
-            (("GET", "value"), value),
-            (("PING",), "PONG"),
-            (("MULTI",), "OK"),
-            (("LRANGE", "list", 0, -1), "QUEUED"),
-            (("DEL", "list", "value"), "QUEUED"),
-            (("EXEC",), [many, 2]),
-        ]
-        with node.connect() as client:
-            client.socket.sendall(b"".join(encode(*command) for command, _ in commands))
-            client.socket.shutdown(socket.SHUT_WR)
-            for command, reply in commands:
-                is_expected = client.read() == reply
-                assert is_expected, (node, command[0])
-    assert terms(cluster) == before
+    commands = [
+        (("RPUSH", "list", *many), len(many)),
+        (("LRANGE", "list", 0, -1), many),
+        (("LLEN", "list"), len(many)),
+        (("SET", "value", value), "OK"),
+        (("GET", "value"), value),
+        (("PING",), "PONG"),
+        (("MULTI",), "OK"),
+        (("LRANGE", "list", 0, -1), "QUEUED"),
+        (("DEL", "list", "value"), "QUEUED"),
+        (("EXEC",), [many, 2]),
+    ]
+    with no_election(cluster):
+        for node in [cluster.leader(), cluster.followers()[0]]:
+            with node.connect() as client:
+                client.socket.sendall(b"".join(encode(*command) for command, _ in commands))
+                client.socket.shutdown(socket.SHUT_WR)
+                for command, reply in commands:
+                    is_expected = client.read() == reply
+                    assert is_expected, (node, command[0])
 
 
 def test_many_keys_are_merged_across_partitions(shared_cluster):

@@ -4,6 +4,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from elections import CALM, no_election, with_both_timeouts
 from harness import Connection, encode, wait_for
 from ports import free_port
 
@@ -68,10 +69,9 @@ def test_replies_match_redis(shared_cluster, reference, protocol):
     assert not different, "\n".join(different)
 
 
-def test_runaway_scripts_apply_nothing_and_cause_no_election(make_cluster):
-    cluster = make_cluster(3, script_time_limit_ms=150)
-    leader = cluster.leader()
-    term = leader.group()["term"]
+@with_both_timeouts
+def test_runaway_scripts_apply_nothing_and_cause_no_election(make_cluster, timeouts):
+    cluster = make_cluster(3, script_time_limit_ms=150, **timeouts)
     scripts = [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
@@ -80,7 +80,7 @@ def test_runaway_scripts_apply_nothing_and_cause_no_election(make_cluster):
         "local t = {} while true do pcall(function() t[#t + 1] = ('x'):rep(1e5) .. #t end) end",
         "local s, t = ('x'):rep(1e6) " + "t = s .. s " * 20_000,
     ]
-    with leader.connect() as client:
+    with no_election(cluster), cluster.leader().connect() as client:
         client.socket.sendall(b"".join(encode("EVAL", f"redis.call('set', 'k', 1) {code}", 0) for code in scripts))
         for code in scripts:
             assert "Script exceeded the" in client.read(), code[:80]
@@ -88,37 +88,41 @@ def test_runaway_scripts_apply_nothing_and_cause_no_election(make_cluster):
             client.send("FUNCTION", "LOAD", "#!lua name=slow\nwhile true do end")
         assert all("time limit" in client.read() for _ in range(4))
         assert client("EVAL", "return redis.call('exists', 'k')", 0) == 0
-    assert [node.group()["term"] for node in cluster.nodes] == [term] * 3
 
 
 COUNT = "return redis.call('incr', 'other')"
+REPLICATIONS = ["raft", "chain", "leader-follower"]
+each_replication = pytest.mark.parametrize(
+    ("replication", "timeouts"),
+    [
+        pytest.param("raft", CALM, id="raft-calm"),
+        *(pytest.param(name, {}, id=name, marks=pytest.mark.long) for name in REPLICATIONS),
+    ],
+)
 
 
-def terms(cluster):
-    return [{group["name"]: group["term"] for group in node.status()["groups"]} for node in cluster.nodes]
-
-
-@pytest.mark.parametrize("replication", ["raft", "chain", "leader-follower"])
-def test_a_runaway_script_blocks_only_its_partition_until_it_is_killed(cluster, replication):
+@each_replication
+def test_a_runaway_script_blocks_only_its_partition_until_it_is_killed(make_cluster, replication, timeouts):
+    cluster = make_cluster(**timeouts)
     first, second, third = cluster.nodes
     assert first("KEYSPACE", "CREATE", "slow", "REPLICATION", replication) == "OK"
     library = "#!lua name=l\nredis.register_function('spin', function(k) redis.call('incr', k[1]) while 1 do end end)"
     assert first("FUNCTION", "LOAD", library) == b"l"
     assert [first("INCR", "slow:n"), first("SET", "other", 0)] == [1, "OK"]
-    before = terms(cluster)
     runaways = {
         "SCRIPT": ("EVAL", "redis.call('incr', KEYS[1]) while true do end", 1, "slow:n"),
         "FUNCTION": ("FCALL", "spin", 1, "slow:n"),
     }
-    for kind, runaway in runaways.items():
-        with first.connect() as client:
-            client.send(*runaway)
-            # The kill waits until the script has run for a second, which is several election timeouts.
-            wait_for(lambda kind=kind: second("EVAL", COUNT, 0) > 0 and third(kind, "KILL") == "OK")
-            assert "Script killed by user" in client.read()
-    assert third("SCRIPT", "KILL").startswith("NOTBUSY")
-    assert second("GET", "slow:n") == b"1"
-    assert terms(cluster) == before
+    with no_election(cluster):
+        for kind, runaway in runaways.items():
+            with first.connect() as client, second.connect() as timer:
+                client.send(*runaway)
+                # The script outlasts the election timeout and its jitter, so missing heartbeats would show.
+                assert timer("BLPOP", "never", 2) is None
+                wait_for(lambda kind=kind: second("EVAL", COUNT, 0) > 0 and third(kind, "KILL") == "OK")
+                assert "Script killed by user" in client.read()
+        assert third("SCRIPT", "KILL").startswith("NOTBUSY")
+        assert second("GET", "slow:n") == b"1"
 
 
 MOVE_DUE_JOBS = """local due = redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', '+inf')
@@ -127,19 +131,17 @@ return redis.call('ZREMRANGEBYSCORE', KEYS[1], '-inf', '+inf')"""
 ADD_JOBS = "for i = 1, ARGV[1] do redis.call('ZADD', KEYS[1], i, i .. ('x'):rep(ARGV[2])) end return 1"
 
 
-@pytest.mark.parametrize("replication", ["raft", "chain", "leader-follower"])
+@each_replication
 @pytest.mark.parametrize(("jobs", "size"), [(2_000, 10_000), pytest.param(5_120, 100 << 10, marks=pytest.mark.long)])
-def test_a_script_may_write_more_than_an_entry_holds(cluster, replication, jobs, size):
+def test_a_script_may_write_more_than_an_entry_holds(make_cluster, replication, timeouts, jobs, size):
+    cluster = make_cluster(**timeouts)
     assert cluster.nodes[0]("KEYSPACE", "CREATE", "q", "REPLICATION", replication) == "OK"
     assert cluster.nodes[0]("DEL", "q:ready") == 0
-    before = terms(cluster)
-    with cluster.nodes[1].connect() as client:
-        client.socket.settimeout(120)
+    with no_election(cluster), cluster.nodes[1].connect(timeout=120) as client:
         assert client("EVAL", ADD_JOBS, 1, "q:delayed", jobs, size) == 1
         assert client("EVAL", MOVE_DUE_JOBS, 2, "q:delayed", "q:ready") == jobs
         assert [client("LLEN", "q:ready"), client("EXISTS", "q:delayed")] == [jobs, 0]
         assert client("LINDEX", "q:ready", -1) == b"%d%s" % (jobs, b"x" * size)
-    assert terms(cluster) == before
 
 
 @pytest.mark.long

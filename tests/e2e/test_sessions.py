@@ -3,7 +3,6 @@
 import itertools
 import re
 import socket
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -224,7 +223,10 @@ def test_a_paused_node_holds_up_neither_waiters_nor_publishers(cluster, connect)
     assert waiter.read() == [b"q", b"a"]
 
 
-@pytest.mark.parametrize("replication", POLICIES)
+@pytest.mark.parametrize(
+    "replication",
+    ["raft", pytest.param("chain", marks=pytest.mark.long), pytest.param("leader-follower", marks=pytest.mark.long)],
+)
 def test_a_job_queue_survives_its_leader(cluster, connect, replication):
     database = create(cluster, replication)
     assert connect(cluster.nodes[0], database)("SET", "ready", 1) == "OK"
@@ -280,8 +282,8 @@ def test_waiters_that_block_in_quick_succession_keep_their_order_in_a_failover(c
             assert node.running
     leader.kill()
     cluster.leader()
-    # No command shows when the waiters have registered with the new leader.
-    time.sleep(1)
+    # This reply needs a registration at the new leader, which follows those of the node's older waiters.
+    assert [node("BLPOP", "other", 0.2) for node in nodes] == [None, None]
     assert nodes[0]("RPUSH", "queue", *range(len(waiters))) == len(waiters)
     assert [int(waiter.read()[1]) for _, waiter, _ in waiters] == list(range(len(waiters)))
 

@@ -6,13 +6,12 @@ from types import SimpleNamespace
 import pytest
 import redis
 from conftest import cluster_factory
+from elections import CALM
 from harness import Connection, Error, encode, wait_for
 from redis.cache import CacheConfig
 from reference_servers import REDIS_8, VALKEY, reference_server
 
 EVERYTHING = None
-# For tests of exact messages. On a busy machine, a needless election would invalidate everything.
-CALM = {"election_timeout_ms": 1500}
 
 
 class Push(list):
