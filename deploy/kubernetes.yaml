@@ -1,5 +1,5 @@
 # A three-node cluster. It needs the image of deploy/Dockerfile and the Secret `keypact`; see docs/operate/deploying.md.
-# Generated from deploy/helm/keypact by `UPDATE=1 cargo xtask e2e -- -k generated`.
+# Generated from deploy/helm/keypact by `UPDATE=1 cargo xtask e2e -- -m long -k generated`.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

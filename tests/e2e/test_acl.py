@@ -103,10 +103,11 @@ CALLS = """GET a; SET a v; SET b v GET; STRLEN b; LPUSH a v; LPOP b; COPY a b; R
     ; BLMOVE a b LEFT LEFT 0; GEORADIUS a 0 0 1 m STORE b; OBJECT ENCODING a; FLUSHALL; AUTH x; WATCH a; PFCOUNT a"""
 
 
-def test_random_rules_permit_what_redis_permits(shared_cluster, reference):
+@pytest.mark.parametrize("rounds", [20, pytest.param(80, marks=pytest.mark.long)])
+def test_random_rules_permit_what_redis_permits(shared_cluster, reference, rounds):
     chance = random.Random(1)
     with shared_cluster.nodes[0].connect() as ours:
-        for _ in range(80):
+        for _ in range(rounds):
             rules = ["ACL", "SETUSER", "random", "reset", *chance.choices(shlex.split(RULES), k=8)]
             assert ours(*rules) == reference(*rules), rules
             for call in CALLS.split(";"):

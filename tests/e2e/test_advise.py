@@ -30,6 +30,7 @@ def apply(node, command, name, **expected):
     wait_for(is_done, f"the effect of {command}", timeout=60)
 
 
+@pytest.mark.long
 def test_an_advised_cache_evicts_and_takes_pipelines(shared_cluster):
     node = shared_cluster.node(1)
     advice = json.loads(keypact("advise", "--name", "pages", "--use", "cache", "--json", timeout=280).stdout)
@@ -60,6 +61,7 @@ def test_a_prefix_is_adopted_as_advised_and_then_left_alone(shared_cluster):
     assert conflict.returncode == 1 and "refuses APPEND" in conflict.stderr
 
 
+@pytest.mark.long
 def test_neither_one_request_nor_a_small_gain_moves_sessions_off_raft(shared_cluster):
     node = shared_cluster.node(1)
     run(node, "SET session:ada online")
@@ -77,6 +79,7 @@ def test_neither_one_request_nor_a_small_gain_moves_sessions_off_raft(shared_clu
     assert "simulation's error" in advice["reason"]
 
 
+@pytest.mark.long
 def test_an_altered_keyspace_serves_the_traffic_that_was_refused(shared_cluster):
     node = shared_cluster.node(1)
     run(node, "KEYSPACE CREATE shop REPLICATION leader-follower ACKS 0 READS stale PARTITIONS 4", "SET shop:a 1")

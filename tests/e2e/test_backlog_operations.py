@@ -17,9 +17,14 @@ from test_resends import PATIENT
 pytestmark = pytest.mark.timeout(1800)
 
 
-def cases(*gate_kinds, gate_mib=4):
-    """The gate runs some types with little memory, and the long run all of them with enough to test the figure."""
-    rows = [(kind, gate_mib) for kind in gate_kinds] + [long(kind, 64) for kind in KINDS]
+def cases(*gate_kinds, small=(), small_mib=4):
+    """The gate runs some types with little memory, and the long run all of them with enough to test the figure.
+
+    The long run also has the types in `small` with little memory.
+    """
+    rows = [(kind, small_mib) for kind in gate_kinds]
+    rows += [long(kind, small_mib) for kind in small]
+    rows += [long(kind, 64) for kind in KINDS]
     return pytest.mark.parametrize(("kind", "limit_mib"), rows)
 
 
@@ -41,7 +46,7 @@ def wait_until_caught_up(node, mib):
     wait_for(lambda: node.cli("verify", check=False).returncode == 0, "equal replicas", timeout=300)
 
 
-@cases("list", gate_mib=8)
+@cases(small=["list"], small_mib=8)
 def test_a_returning_node_installs_a_snapshot(make_cluster, kind, limit_mib):
     cluster = make_cluster(checkpoint_after_bytes=limit_mib * MIB // 4, **settings(limit_mib))
     first, _, absent = cluster.nodes
@@ -57,7 +62,7 @@ def test_a_returning_node_installs_a_snapshot(make_cluster, kind, limit_mib):
     assert_within_figure(cluster.nodes, limit_mib)
 
 
-@cases("list")
+@cases(small=["list"])
 def test_a_keyspace_is_altered_while_its_queue_is_in_use(make_cluster, kind, limit_mib):
     cluster = make_cluster(**settings(limit_mib))
     first, second, third = cluster.nodes

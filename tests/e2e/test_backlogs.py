@@ -53,8 +53,7 @@ def consume(connection, backlog):
     return found
 
 
-@pytest.mark.parametrize("limit_mib", [8, long(64)])
-@pytest.mark.parametrize("kind", ["list", "stream"])
+@pytest.mark.parametrize(("kind", "limit_mib"), [("list", 8), long("stream", 8), long("list", 64), long("stream", 64)])
 def test_a_queue_grows_and_drains_while_other_keyspaces_are_served(disk_node, kind, limit_mib):
     node = disk_node(limit_mib)
     create(node, profiles="STORAGE disk")
@@ -71,8 +70,15 @@ def test_a_queue_grows_and_drains_while_other_keyspaces_are_served(disk_node, ki
     wait_until_on_disk(node, "q", limit_mib, keys=0)
 
 
-@pytest.mark.parametrize(("limit_mib", "item_bytes"), [(4, 2000), long(8, 100), long(64, 2000)])
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    ("kind", "limit_mib", "item_bytes"),
+    [
+        *((kind, 4, 2000) for kind in ("list", "hash")),
+        *(long(kind, 4, 2000) for kind in ("stream", "set", "zset")),
+        *(long(kind, 8, 100) for kind in KINDS),
+        *(long(kind, 64, 2000) for kind in KINDS),
+    ],
+)
 def test_a_collection_is_scanned_renamed_restarted_copied_and_removed(disk_node, kind, limit_mib, item_bytes):
     node = disk_node(limit_mib)
     backlog = Backlog(kind, "q:{a}first", item_bytes).fill(node, 8 * limit_mib)
@@ -228,7 +234,7 @@ def assert_is_refused(connection, command):
 
 
 # The long cases exceed the memory figure, but not the 512 MiB above which any result gets another error.
-@pytest.mark.parametrize(("kind", "limit_mib"), [("list", 8), ("stream", 8), *(long(kind, 48) for kind in KINDS)])
+@pytest.mark.parametrize(("kind", "limit_mib"), [("list", 8), long("stream", 8), *(long(kind, 48) for kind in KINDS)])
 def test_a_command_that_needs_too_much_is_refused_and_changes_nothing(disk_node, kind, limit_mib):
     node = disk_node(limit_mib)
     backlog = Backlog(kind, "q:{a}all").fill(node, 8 * limit_mib)
@@ -286,7 +292,7 @@ def test_renaming_more_than_a_feed_can_record_leaves_a_gap(disk_node):
     assert_within_figure([node], 64)
 
 
-@pytest.mark.parametrize("limit_mib", [8, long(64)])
+@pytest.mark.parametrize("limit_mib", [long(8), long(64)])
 def test_a_consumer_group_loses_no_entry_of_a_backlog_when_the_leader_is_killed(make_cluster, limit_mib):
     cluster = make_cluster(maxmemory=f"{limit_mib}mb", **PATIENT)
     first = cluster.nodes[0]

@@ -77,6 +77,7 @@ def recorded_transfers(nodes):
         worker.result()
 
 
+@pytest.mark.long
 def test_twenty_random_moments_of_a_bank(cluster, node, tmp_path):
     create_bank(cluster.nodes[0])
     feed, committed = Reader(cluster.nodes, "*"), {}

@@ -66,6 +66,7 @@ def test_a_restricted_user_gets_the_category(shared_cluster):
         assert all(user(*line.split()).startswith("NOPERM") for line in ("BF.ADD read:a 1", "GET urls:a"))
 
 
+@pytest.mark.long
 def test_filters_outlast_a_change_a_followed_backup_and_a_restart(cluster, make_cluster, tmp_path):
     node = cluster.nodes[1]
     assert keyspace(node, "ALTER default FEED 64mb") == keyspace(node, "CREATE urls FEED 64mb") == "OK"
@@ -92,6 +93,7 @@ def test_filters_outlast_a_change_a_followed_backup_and_a_restart(cluster, make_
         assert [copy("DUMP", key) for key in ("urls:large", "renamed")] == expected and copy("TTL", "urls:large") > 0
 
 
+@pytest.mark.long
 def test_a_standby_an_import_and_an_rdb_file_copy_filters_between_clusters(make_cluster, tmp_path):
     source, standby, imported, loaded = (make_cluster(1).nodes[0] for _ in range(4))
     assert keyspace(source, "ALTER default FEED 16mb") == "OK"

@@ -219,6 +219,7 @@ def wait_for_progress(workloads, tasks):
         wait_for(lambda w=workload, goal=goal: len(w.outcomes["ok"]) >= goal, f"{workload.name} to serve")
 
 
+@pytest.mark.long
 def test_every_keyspace_keeps_its_contract(network, make_cluster):
     run(make_cluster(5, network=network, **SETTINGS), network, NODE_FAULTS + LINK_FAULTS)
 
@@ -241,13 +242,12 @@ def test_contracts_hold_on_three_hosts_of_four_cores(network, make_cluster):
     run(cluster, network, [*NODE_FAULTS, *LINK_FAULTS, "kill a core", "kill a core"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "faults",
     [
         pytest.param(["kill", "kill etcd"], id="kills"),
-        pytest.param(
-            [*NODE_FAULTS, *LINK_FAULTS, "kill etcd", "isolate from etcd"], id="all faults", marks=pytest.mark.long
-        ),
+        pytest.param([*NODE_FAULTS, *LINK_FAULTS, "kill etcd", "isolate from etcd"], id="all faults"),
     ],
 )
 def test_contracts_hold_with_the_catalog_in_etcd(network, make_cluster, tmp_path, faults):

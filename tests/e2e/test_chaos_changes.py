@@ -240,6 +240,7 @@ def is_whole(node):
     return all(replica["lag"] is not None and replica["lag"] < 20 for replica in replicas)
 
 
+@long
 def test_a_tour_of_replications_and_partition_counts(cluster):
     rng, faults = random.Random(SEED), {"PARTITIONS 16": "catalog", "REPLICATION raft": "all"}
     with business(cluster) as progress:

@@ -119,6 +119,7 @@ def run(cluster, network, directory, policies, faults):
     print(f"{len(work.reader.ids)} transactions, {len(work.ledger.numbers)} of the bank, {len(work.copies)} scans")
 
 
+@pytest.mark.long
 def test_a_mirror_and_a_bank_follow_the_feed_through_faults(network, make_cluster, tmp_path):
     cluster = make_cluster(network=network, checkpoint_after_bytes=65536)
     run(cluster, network, tmp_path, ["raft", "chain", "leader-follower ACKS 1"], ["kill", "pause", "isolate briefly"])

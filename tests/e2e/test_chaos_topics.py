@@ -86,7 +86,8 @@ class Topic:
                     assert successors.setdefault(first, second) == second, f"subscribers disagree after {first}"
 
 
-@pytest.mark.parametrize("size", [4, pytest.param(9, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("size", [4, 9])
 def test_every_topic_keeps_its_order(network, make_cluster, size):
     cluster, rng = create_topics(make_cluster(size, network=network)), random.Random(SEED)
     topics, stop_publishing, stop = [Topic(order) for order in ORDERS], threading.Event(), threading.Event()

@@ -89,7 +89,8 @@ class Bank(Workload):
         assert self.balances(cluster) == [sum(n for key, n in self.transfers if key == name) for name in ACCOUNTS]
 
 
-@pytest.mark.parametrize("size", [5, pytest.param(9, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("size", [5, 9])
 def test_transactions_stay_strictly_serializable(network, make_cluster, size):
     cluster = make_cluster(size, network=network, checkpoint_after_bytes=65536)
     rng, stop, workloads = random.Random(SEED), threading.Event(), [ListAppend(), Bank()]

@@ -5,6 +5,7 @@ import re
 import subprocess
 from urllib.parse import urlencode
 
+import pytest
 from harness import BINARY, wait_for
 from playwright.sync_api import expect
 from test_console import MARKUP, card, screenshot, visit  # noqa: F401
@@ -107,6 +108,7 @@ def test_keys_of_every_type_and_name_are_browsed(node, visit):  # noqa: F811
     expect(page.get_by_role("heading", level=1)).to_contain_text("as user default")
 
 
+@pytest.mark.long
 def test_the_pages_of_load_cover_every_node_agree_and_name_a_missing_one(cluster, visit):  # noqa: F811
     server, other, third = cluster.nodes
     assert server("KEYSPACE", "CREATE", "constructor", "MAXMEMORY", "1mb", "EVICTION", "allkeys-lru") == "OK"
@@ -173,6 +175,7 @@ def test_the_pages_of_load_cover_every_node_agree_and_name_a_missing_one(cluster
         expect(page.get_by_text("Without node 3 (down).").first).to_be_visible()
 
 
+@pytest.mark.long
 def test_backups_and_standbys_show_their_lag_and_what_they_cover(node, make_cluster, visit, tmp_path):  # noqa: F811
     [standby] = make_cluster(1).nodes
     assert node("KEYSPACE", "CREATE", "orders", "FEED", "1mb") == "OK"

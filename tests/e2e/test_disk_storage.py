@@ -52,7 +52,10 @@ def wait_until_cold(nodes, count):
     wait_for(lambda: all(int(info(node)["storage_cold_keys"]) >= count for node in nodes), "values on disk")
 
 
-@pytest.mark.parametrize("replication", ["raft", "chain", "leader-follower"])
+@pytest.mark.parametrize(
+    "replication",
+    ["raft", pytest.param("chain", marks=pytest.mark.long), pytest.param("leader-follower", marks=pytest.mark.long)],
+)
 def test_every_type_is_served_from_disk_and_returns_to_memory(make_cluster, replication):
     cluster = make_cluster(env=NO_MEMORY)
     node = cluster.nodes[0]
@@ -101,8 +104,9 @@ def test_the_costs_and_figures_are_shown(make_cluster):
     assert metric(node, "spill_file_bytes") > 100 * size
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("limit_mib", [8, pytest.param(128, marks=pytest.mark.long)])
+@pytest.mark.parametrize("limit_mib", [8, 128])
 def test_eight_times_the_memory_survives_snapshots_restarts_changes_and_backups(make_cluster, tmp_path, limit_mib):
     settings = {"maxmemory": f"{limit_mib}mb", "maxmemory_policy": "allkeys-lru", **PATIENT}
     cluster, numbers = make_cluster(checkpoint_after_bytes=limit_mib << 18, **settings), range(8 * limit_mib * 256)
@@ -229,8 +233,9 @@ def test_memory_returns_after_scattered_deletes(node):
     assert node("DBSIZE") == count // 10 and node("GET", "k10") == bytes(1400) + b"v"
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("limit_mib", [64, pytest.param(1024, marks=pytest.mark.long)])
+@pytest.mark.parametrize("limit_mib", [64, 1024])
 def test_a_gossip_repair_does_not_hold_a_partition_twice(make_cluster, memory_limit, limit_mib):
     cluster, count = make_cluster(maxmemory=f"{limit_mib}mb", **PATIENT), limit_mib * 200
     first, second, absent = cluster.nodes

@@ -8,6 +8,8 @@ import sys
 import pytest
 from harness import ROOT
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def python():

@@ -46,6 +46,7 @@ def test_documents_work_across_partitions_in_transactions_and_scripts(shared_clu
     assert "is a JSON document" in keyspace(node, "ALTER far REPLICATION gossip")
 
 
+@pytest.mark.long
 def test_a_document_can_have_64_mib(cluster):
     node, part = cluster.followers()[0], '"' + "x" * (30 << 20) + '"'
     assert node("JSON.SET", "k", "$", f"[{part}]") == "OK" and node("JSON.ARRAPPEND", "k", "$", part) == [2]
@@ -131,7 +132,10 @@ def write_and_find(writer, reader, start, is_done):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("size, keys", [(3, 10_000), pytest.param(9, 200_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "size, keys",
+    [(3, 2_000), pytest.param(3, 10_000, marks=pytest.mark.long), pytest.param(9, 200_000, marks=pytest.mark.long)],
+)
 def test_queries_are_complete_through_a_change_a_failure_and_a_restore(make_cluster, tmp_path, size, keys):
     cluster = make_cluster(size, start=False)
     first, skewed, absent = cluster.nodes[0], cluster.nodes[1], cluster.nodes[-1]
@@ -158,6 +162,7 @@ def test_queries_are_complete_through_a_change_a_failure_and_a_restore(make_clus
     assert [(count(node), count(node, "edit")) for node in (restored, absent)] == [(keys, 1)] * 2
 
 
+@pytest.mark.long
 def test_an_index_leaves_the_values_of_a_disk_keyspace_on_disk(make_cluster):
     node = make_cluster(1, maxmemory="16mb").nodes[0]
     run(node, "KEYSPACE CREATE d STORAGE disk", CREATE)

@@ -29,6 +29,7 @@ def writes(node, *keys):
         wait_for(lambda key=key: node("SET", key, "v") == "OK", f"a write of {key}")
 
 
+@pytest.mark.long
 def test_the_catalog_outlives_its_leader_and_reaches_a_new_node_after_compaction(etcd, make_cluster, tmp_path):
     cluster = make_cluster(init=["--catalog", etcd.url])
     first, second, _ = cluster.nodes

@@ -6,6 +6,7 @@ import sqlite3
 import subprocess
 from contextlib import closing, contextmanager
 
+import pytest
 from changing import run
 from feeds import OPERATIONS, Reader, Writes, create, flatten, is_copy, read_values
 from harness import wait_for
@@ -116,6 +117,7 @@ def wait_for_mirror(child, path, node):
     wait_for(is_equal, "an equal mirror")
 
 
+@pytest.mark.long
 def test_the_sqlite_mirror_equals_the_store_through_kills_and_a_gap(node, tmp_path):
     create(node, wide="PARTITIONS 3 FEED 4mb", two="DATABASE 2 FEED 4mb")
     run(node, "KEYSPACE ALTER default FEED 4mb")

@@ -183,7 +183,7 @@ class Bank:
         return repeating(self.transfer, self.audit, pause=0.005)
 
 
-@pytest.mark.parametrize("program", ["valkey", "keypact"])
+@pytest.mark.parametrize("program", ["valkey", pytest.param("keypact", marks=pytest.mark.long)])
 def test_the_bank_is_right_at_every_moment_through_kills(cluster, start_target, export, program):
     target = start_target(program, "--appendonly", "yes")
     if program == "keypact":

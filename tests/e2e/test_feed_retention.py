@@ -44,6 +44,7 @@ def named_reader(nodes):
     return reader
 
 
+@pytest.mark.long
 def test_changes_outlast_a_keyspace_change_and_a_restart_of_all_nodes(cluster):
     first = cluster.nodes[0]
     create(first, k="PARTITIONS 3 FEED 64kb")
@@ -91,7 +92,8 @@ def test_the_limit_ends_in_a_warning_and_a_gap(make_cluster):
     assert "they exceed feed_disk_bytes" in node.log_path.read_text()
 
 
-@pytest.mark.parametrize("size", [1, pytest.param(9, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("size", [1, 9])
 def test_paused_followers_need_no_second_copy(make_cluster, start_target, export, tmp_path, size):
     cluster = make_cluster(size)
     node = cluster.nodes[0]

@@ -79,6 +79,7 @@ CHANGES = [
 ]
 
 
+@long
 def test_cursors_survive_moves_splits_merges_and_new_policies(make_cluster):
     cluster = make_cluster(4)
     nodes = cluster.nodes

@@ -3,12 +3,14 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from harness import wait_for
 from test_gossip import converge, create, load, run
 
 KEYS = 20_000
 
 
+@pytest.mark.long
 def test_an_offline_edge_merges_into_new_partitions(make_cluster):
     cluster = make_cluster(4, start=False)
     *core, edge = cluster.nodes

@@ -3,6 +3,7 @@
 import json
 import subprocess
 
+import pytest
 from changing import change, keyspace, run
 from harness import BINARY, wait_for
 from playwright.sync_api import expect
@@ -91,6 +92,7 @@ def test_the_console_searches_with_the_permissions_of_its_user(node):
     wait_for(lambda: b"search_indexing_failures:1" in node("INFO", "search"), "the figure of failures")
 
 
+@pytest.mark.long
 def test_the_page_of_indexes_shows_names_and_documents_as_text(node, visit):  # noqa: F811
     run(node, SHELF, ["FT.CREATE", MARKUP, *SHELF.split()[2:]], ["HSET", f"item:{MARKUP}", "n", MARKUP])
     run(node, "FT.ALIASADD other shelf", *(["HSET", f"item:{n}", "name", MARKUP, "n", n] for n in range(12)))

@@ -294,6 +294,7 @@ def test_ranges_split_by_load(node):
     wait_for(lambda: has_all(node, keys) and len(layout(node, "r")) == 2)
 
 
+@pytest.mark.long
 def test_nine_nodes_survive_the_loss_of_a_zone(make_cluster):
     cluster = make_cluster(5, start=False)
     for node in cluster.nodes:

@@ -16,10 +16,12 @@ from control_plane import control_plane
 from feeds import follower_readers
 from harness import ROOT, wait_for
 
+pytestmark = pytest.mark.long
+
 MANIFEST = ROOT / "deploy/kubernetes.yaml"
 HEADER = """\
 # A three-node cluster. It needs the image of deploy/Dockerfile and the Secret `keypact`; see docs/operate/deploying.md.
-# Generated from deploy/helm/keypact by `UPDATE=1 cargo xtask e2e -- -k generated`.
+# Generated from deploy/helm/keypact by `UPDATE=1 cargo xtask e2e -- -m long -k generated`.
 """
 ZONE = "topology.kubernetes.io/zone"
 
@@ -299,7 +301,6 @@ def add_volume(api, name, storage_class):
     api("POST", "/api/v1/persistentvolumes", {"metadata": {"name": name}, "spec": spec | storage_class})
 
 
-@pytest.mark.long
 def test_kubernetes_admits_and_schedules_the_pods(tmp_path):
     def scheduled(release, count):
         def pods():

@@ -93,6 +93,7 @@ def test_bad_arguments_are_refused(arguments, message, tmp_path):
     assert message in done.stderr
 
 
+@pytest.mark.long
 def test_the_comparison_shows_each_trade_off(tmp_path):
     page = tmp_path / "compare.html"
     rows = report("lab", "compare", "--partitioning", "hash", "--html", page, timeout=600)["rows"]
@@ -112,6 +113,7 @@ def test_the_comparison_shows_each_trade_off(tmp_path):
     assert having(lambda row: True) - having(lambda row: row["crash_availability_percent"] < 100) == {"gossip"}
 
 
+@pytest.mark.long
 def test_a_live_comparison_partitions_real_nodes(tmp_path):
     only = ["--replication", "raft", "--partitioning", "hash"]
     [row] = report("lab", "compare", "--live", *only, env=os.environ | {"TMPDIR": str(tmp_path)}, timeout=300)["rows"]

@@ -49,7 +49,8 @@ def at_once(work, nodes):
 @pytest.mark.parametrize(
     ("way", "maxmemory_mib", "mib", "writers"),
     [
-        ("SET", 64, 60, 3),
+        ("SET", 64, 20, 3),
+        pytest.param("SET", 64, 60, 3, marks=LONG),
         pytest.param("SET", 64, 10, 45, marks=LONG),
         pytest.param("SET", 1024, 420, 3, marks=LONG),
         pytest.param("HSET", 256, 85, 3, marks=LONG),
@@ -109,7 +110,7 @@ def test_a_stalled_writer_does_not_keep_its_turn(make_cluster):
     ("place", "read"),
     [
         ("follower", "GET string"),
-        ("gateway", "HGETALL hash"),
+        pytest.param("gateway", "HGETALL hash", marks=LONG),
         pytest.param("follower", "HGETALL hash", marks=LONG),
         pytest.param("follower", "MULTI; HGETALL hash; EXEC", marks=LONG),
         pytest.param("gateway", "MGET string", marks=LONG),

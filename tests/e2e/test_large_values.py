@@ -27,7 +27,10 @@ def digest(value):
     return (len(value), zlib.crc32(value)) if isinstance(value, bytes) else value
 
 
-@pytest.mark.parametrize("replication", ["raft", "chain", "leader-follower"])
+@pytest.mark.parametrize(
+    "replication",
+    ["raft", pytest.param("chain", marks=pytest.mark.long), pytest.param("leader-follower", marks=pytest.mark.long)],
+)
 def test_a_large_value_is_written_through_any_node(make_cluster, replication):
     cluster, value = make_cluster(**PATIENT), blob(17)
     assert keyspace(cluster.nodes[0], f"CREATE b REPLICATION {replication}") == "OK"
@@ -82,8 +85,9 @@ def test_a_longer_argument_is_refused_by_its_header(make_cluster, limit, command
     assert (node("SETRANGE", "k", 16 * MIB, "x") == 16 * MIB + 1) == (limit != 16 * MIB)
 
 
+@pytest.mark.long
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("mib", [33, pytest.param(500, marks=pytest.mark.long)])
+@pytest.mark.parametrize("mib", [33, 500])
 def test_it_passes_through_feeds_changes_backups_and_imports(make_cluster, tmp_path, mib):
     cluster, value = make_cluster(**PATIENT), blob(mib)
     node, absent = cluster.nodes[0], cluster.nodes[2]

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+import pytest
 from harness import wait_for
 from test_region_tools import wait_for_regions
 
@@ -27,6 +28,7 @@ def files_with(node, text):
     return found
 
 
+@pytest.mark.long
 def test_idle_gossip_and_former_voters_release_the_log(make_cluster):
     nodes = start(make_cluster)
 

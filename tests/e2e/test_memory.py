@@ -73,6 +73,7 @@ def fail_and_catch_up(make_cluster, policy, maxmemory_mib, keys, value_bytes, re
     assert last("DBSIZE") == keys
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("policy", ["raft", "chain", "leader-follower ACKS 1"])
 def test_memory_stays_bounded_through_a_failure(make_cluster, policy):
     fail_and_catch_up(make_cluster, f"{policy} PARTITIONS 16", 32, 1000, 16000, rewrites=25_000, timeout=60)

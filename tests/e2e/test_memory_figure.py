@@ -54,7 +54,7 @@ def limited_node(make_cluster, memory_limit):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("size", "change"), [("64mb", None), long("8mb", None), long("64mb", "PARTITIONS 3")])
+@pytest.mark.parametrize(("size", "change"), [long("64mb", None), long("8mb", None), long("64mb", "PARTITIONS 3")])
 def test_feeds_larger_than_memory_keep_every_change_through_a_restart(limited_node, size, change):
     node, limit = limited_node(32)
     create(node, k=f"PARTITIONS 16 FEED {size}")
@@ -104,7 +104,7 @@ def test_a_node_starts_with_less_memory_after_a_crash(node, memory_limit, policy
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("policy", ["PARTITIONS 2", long("REPLICATION gossip"), long("STORAGE disk")])
+@pytest.mark.parametrize("policy", [long("PARTITIONS 2"), long("REPLICATION gossip"), long("STORAGE disk")])
 def test_stalled_backups_keep_their_old_values_on_disk(limited_node, policy):
     node, limit = limited_node(96)
     create(node, k=policy)

@@ -124,6 +124,7 @@ def test_a_node_without_a_replica_is_not_ready_while_default_has_no_quorum(make_
     node.wait_ready()
 
 
+@long
 def test_up_keeps_a_removed_node_running_while_a_partition_needs_it(tmp_path):
     with up(tmp_path, "--nodes", 9) as port, Connection("127.0.0.1", port) as client:
         run(client, "KEYSPACE CREATE pair REPLICAS 2", "SET pair:k 1")

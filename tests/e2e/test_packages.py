@@ -29,6 +29,8 @@ from hosts import HOME, named_hosts
 from private_root import container, copy_of_this_system
 from test_manual import check_readme_example
 
+pytestmark = pytest.mark.long
+
 XTASK = os.environ.get("KEYPACT_XTASK", ROOT / "target/debug/keypact-xtask")
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 SETTINGS = "/etc/keypact/keypact.env"
@@ -324,7 +326,6 @@ def test_missing_tools_and_another_program_are_refused(tmp_path):
     assert "must be seconds since 1970" in errors(BINARY, SOURCE_DATE_EPOCH="yesterday")
 
 
-@pytest.mark.long
 def test_the_same_binary_gives_the_same_packages(scratch):
     env = os.environ | {"SOURCE_DATE_EPOCH": "1700000000"}
     first = dist(scratch / "first", env=env, umask=0o022)

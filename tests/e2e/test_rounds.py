@@ -32,14 +32,15 @@ def test_a_round_does_not_depend_on_a_client_that_falls_silent_or_leaves(io_thre
                     dropped.close()
 
 
-def test_fifty_clients_lose_no_write_when_a_node_hangs(spread):
+@pytest.mark.parametrize("writes", [15_000, pytest.param(60_000, marks=pytest.mark.long)])
+def test_fifty_clients_lose_no_write_when_a_node_hangs(spread, writes):
     front, _, hung = spread.nodes
     keys = [f"spread:{key:012}" for key in range(100)]
 
     def total():
         return sum(map(int, front("MGET", *keys)))
 
-    options = ["-h", front.host, "-p", str(front.port), "-c", "50", "-n", "60000", "-r", "100", "-q"]
+    options = ["-h", front.host, "-p", str(front.port), "-c", "50", "-n", str(writes), "-r", "100", "-q"]
     command = ["redis-benchmark", *options, "INCR", "spread:__rand_int__"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as load:
         try:
@@ -48,4 +49,4 @@ def test_fifty_clients_lose_no_write_when_a_node_hangs(spread):
             assert load.wait(120) == 0
         finally:
             load.kill()
-    assert total() == 60000
+    assert total() == writes

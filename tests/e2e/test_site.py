@@ -10,6 +10,8 @@ import pytest
 from harness import ROOT
 from playwright.sync_api import expect, sync_playwright
 
+pytestmark = pytest.mark.long
+
 DOCS = ROOT / "docs"
 REDIRECTS = tomllib.loads((ROOT / "book.toml").read_text())["output"]["html"]["redirect"]
 

@@ -182,11 +182,12 @@ RANDOM_CALLS = """GET K; SET K V; SET K V GET KEEPTTL; SET K V EXAT T; SET K V V
 WORDS = {"K": "abcd", "V": ["0", "1", "-5", "x", "01", str(2**63 - 1), str(-(2**63))], "T": ["0", "x", "9000000000"]}
 
 
-def test_one_gossip_replica_answers_like_redis(server, reference):
+@pytest.mark.parametrize("steps", [1000, pytest.param(4000, marks=pytest.mark.long)])
+def test_one_gossip_replica_answers_like_redis(server, reference, steps):
     chance = random.Random(1)
     with connect(server, "gossip") as connection:
         assert connection("FLUSHDB") == reference("FLUSHDB")
-        for step in range(4000):
+        for step in range(steps):
             call = chance.choice(RANDOM_CALLS.split(";"))
             line = " ".join(chance.choice(WORDS.get(word, [word])) for word in call.split())
             assert run(connection, line) == run(reference, line), f"step {step}: {line}"

@@ -204,7 +204,8 @@ def test_a_full_keyspace_refuses_the_whole_transaction(client):
     assert pipeline(client, "GET r:oom", "STRLEN c:large") == [None, 1_200_000]
 
 
-def test_contention_neither_fails_writers_nor_starves_readers(nodes, client):
+@pytest.mark.parametrize("turns", [8, pytest.param(20, marks=pytest.mark.long)])
+def test_contention_neither_fails_writers_nor_starves_readers(nodes, client, turns):
     accounts, stop = [f"{name}:hot{number}" for name in KEYSPACES for number in range(2)], threading.Event()
 
     def transfer(node):
@@ -216,7 +217,7 @@ def test_contention_neither_fails_writers_nor_starves_readers(nodes, client):
     with ThreadPoolExecutor(12) as pool:
         writers = [pool.submit(transfer, node) for node in nodes * 4]
         try:
-            for turn in range(1, 21):
+            for turn in range(1, turns + 1):
                 assert sum(int(balance or 0) for balance in client("MGET", *accounts)) == 0
                 assert client("EVAL", INCR, 1, "c:turns") == turn
         finally:
