@@ -6,11 +6,6 @@ use std::ops::{ControlFlow, Range};
 
 use keypact_lab::{Options, SimError, SimReport, run, scenarios};
 
-/// The value for the size of test that is running: `full` if `KEYPACT_FULL_TESTS=1` is set.
-fn scale<T>(small: T, full: T) -> T {
-    if std::env::var_os("KEYPACT_FULL_TESTS").is_some_and(|value| value == "1") { full } else { small }
-}
-
 fn report(scenario: &str, seeds: Range<u64>, threads: usize) -> Result<SimReport, SimError> {
     let mut progress = |_: keypact_lab::Progress<'_>| ControlFlow::Continue(());
     let options =
@@ -23,18 +18,16 @@ fn fixed_seeds_hold_and_repeat() {
     let libraries: Vec<_> =
         scenarios().filter(|scenario| !scenario.about.starts_with("whole nodes")).collect();
     assert!(!libraries.is_empty());
-    for (number, scenario) in libraries.into_iter().enumerate() {
-        // All scenarios share the code that orders the results of several seeds, so one is enough to test it.
-        let count = if number == 0 { 2 } else { scale(1, 2) };
-        let first = report(scenario.name, 1..1 + count, 1).expect("a listed scenario runs");
+    for scenario in libraries {
+        let first = report(scenario.name, 1..3, 1).expect("a listed scenario runs");
         assert_eq!(first.violations, [], "{}", scenario.name);
-        assert_eq!(first.seeds, count);
+        assert_eq!(first.seeds, 2);
         assert!(first.operations > 0, "{}: clients did something", scenario.name);
         // On two threads, so that seeds end in another order.
-        let again = report(scenario.name, 1..1 + count, 2).expect("a listed scenario runs");
+        let again = report(scenario.name, 1..3, 2).expect("a listed scenario runs");
         assert_eq!(first.trace_hash, again.trace_hash, "{}", scenario.name);
         assert_eq!((first.messages, &first.sometimes), (again.messages, &again.sometimes));
-        let other = report(scenario.name, 3..3 + count, 2).expect("a listed scenario runs");
+        let other = report(scenario.name, 3..5, 2).expect("a listed scenario runs");
         assert_ne!(first.trace_hash, other.trace_hash, "{}: other seeds, other traces", scenario.name);
     }
 }
