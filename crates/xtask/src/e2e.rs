@@ -39,7 +39,7 @@ impl Python {
         self.tool(repository, "ruff").argument("check").arguments(paths).run()?;
         self.tool(repository, "ruff").arguments(["format", "--check"]).arguments(paths).run()?;
         self.tool(repository, "mypy")
-            .arguments(["--strict", "benches", "examples", "docs", "deploy/python"])
+            .arguments(["--strict", "benches", "examples", "docs", "deploy/python", "tests/released"])
             .run()
     }
 }

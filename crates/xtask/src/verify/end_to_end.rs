@@ -7,7 +7,7 @@ use crate::e2e::Suite;
 use crate::process::{Failure, Task};
 
 /// Most of a short test's time is spent waiting for timeouts, so several files run at once.
-const SHORT_TESTS: [&str; 6] = ["--quiet", "-m", "not long", "-n", "4", "--dist=loadfile"];
+const SHORT_TESTS: [&str; 6] = ["--quiet", "-m", "not long", "-n", "6", "--dist=loadfile"];
 /// A long test has the machine to itself.
 const LONG_TESTS: [&str; 3] = ["--quiet", "-m", "long"];
 /// A long run divides the files of short tests into this many units, so that an interruption loses little.

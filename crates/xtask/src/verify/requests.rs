@@ -10,6 +10,8 @@ use crate::process::{Failure, none_found, read_file};
 use crate::release::RELEASES;
 
 const DIFFERENCES_FILE: &str = "crates/xtask/released-requests.txt";
+/// Its plugin `new_versions` tells the released tests the version numbers of the new binary.
+const PLUGINS: &str = "tests/released";
 /// With these, pytest ends with one line for each test that passed or failed, and does not shorten the error in it.
 const SUMMARY: [&str; 3] = ["-rfEp", "--verbosity=2", "--show-capture=no"];
 
@@ -50,6 +52,9 @@ pub(super) fn units(context: &Context) -> Result<Vec<Unit>, Failure> {
 fn check(context: &Context, selection: &Selection) -> Result<String, Failure> {
     let differences = parse_differences(&read_file(&context.repository.root.join(DIFFERENCES_FILE))?)?;
     let mut pytest = selection.pytest(context, context.released_suite()?)?.arguments(SUMMARY);
+    pytest = pytest
+        .variable("PYTHONPATH", context.repository.root.join(PLUGINS))
+        .arguments(["-p", "new_versions"]);
     // The release's gate built its predecessor, so its short tests run that too.
     if let (Selection::Short(_), [.., predecessor, _]) = (selection, &RELEASES) {
         pytest = pytest.variable(&predecessor.variable(), context.released_binary(predecessor)?);
