@@ -2,7 +2,7 @@
 //!
 //! Clients are those of `keypact demo`, and its checker judges what they were told. Every wait is for a condition.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use crate::support::{bulk, eventually};
 use keypact_checker::report::Judgement;
 use keypact_checker::{History, Limits, ModelKind, Value as Kept, check_history};
 use keypact_client::{Outcome, Value};
+use keypact_node::internal::sorted::SortedMap;
 use rustix::process::Signal;
 
 /// A log of which little is kept, so that whoever is away for a moment needs a snapshot. All keys of the configuration file.
@@ -93,7 +94,7 @@ fn judged(nodes: &mut Nodes, clients: usize, disturb: impl FnOnce(&mut Nodes, &L
     }
     let keys: BTreeSet<String> = operations.iter().map(|operation| operation.key.to_string()).collect();
     let keys: Vec<String> = keys.into_iter().collect();
-    let mut found: BTreeMap<String, Kept> = BTreeMap::new();
+    let mut found: SortedMap<String, Kept> = SortedMap::new();
     eventually("all keys are read back", || {
         let Some((read, reads)) = (0..3).find_map(|node| load.read_back(node, &keys).ok()) else {
             return false;
