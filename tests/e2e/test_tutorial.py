@@ -82,7 +82,9 @@ def follow(run, path, first_port):
         check(run, re.sub(r"\b700[123]\b", lambda port: str(first_port + int(port[0]) - PAGE_PORT), command), shown)
 
 
+@pytest.mark.long
 def test_the_tutorial_works_as_written(tmp_path):
+    """The gate follows it in test_unoptimized.py."""
     with shell(tmp_path) as run:
         follow(run, ROOT / "docs/start/tutorial.md", free_port(3))
 

@@ -18,7 +18,8 @@ SLOW_NODE = "much more slowly than the other nodes"
 
 def check_notice(binary, text, command):
     is_expected = binary is UNOPTIMIZED
-    assert ("unoptimized" in text, command in text) == (is_expected, is_expected), text
+    assert bool(re.search(r"\bunoptimized\b", text)) == is_expected, text
+    assert (command in text) == is_expected, text
 
 
 def check_no_node_was_slow(logs):
@@ -67,5 +68,7 @@ def test_the_readme_works_without_alarms(network, tmp_path):
 
 def test_the_tutorial_works_without_alarms(tmp_path):
     with shell(tmp_path, UNOPTIMIZED) as run:
+        # The tutorial ends by removing its directory, which has the logs.
+        run('rm() { cp shop/node-*.log .; command rm "$@"; }')
         follow(run, ROOT / "docs/start/tutorial.md", free_port(3))
-    check_no_node_was_slow(list(tmp_path.glob("shop/node-*.log")))
+    check_no_node_was_slow(list(tmp_path.glob("node-*.log")))

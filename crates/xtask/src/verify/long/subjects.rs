@@ -15,7 +15,7 @@ pub(super) static SUBJECTS: &[Subject] = &[
     Subject {
         name: "swarm",
         about: "fresh seeds of the scenario that mixes all features",
-        parts: 10,
+        parts: 5,
         units: "seeds/swarm/",
         paths: "crates/data/src crates/front/src crates/node/src crates/storage/src crates/lab/src",
     },
@@ -59,7 +59,7 @@ pub(super) static SUBJECTS: &[Subject] = &[
     Subject {
         name: "scenarios",
         about: "fresh seeds of the whole-node scenarios that each explore one feature",
-        parts: 16,
+        parts: 8,
         units: "seeds/node/ seeds/cluster/ seeds/transactions/ seeds/topics/ seeds/caching/ seeds/feeds/ \
                 seeds/partial-partitions/ seeds/regions/ seeds/beyond/",
         paths: "crates/node/src/transaction crates/node/src/pubsub crates/node/src/feed crates/node/src/overlay \
@@ -68,7 +68,7 @@ pub(super) static SUBJECTS: &[Subject] = &[
     Subject {
         name: "chaos",
         about: "kills, pauses, partitions, slow disks and slow nodes, on real processes",
-        parts: 3,
+        parts: 6,
         units: "e2e/test_chaos e2e/test_faults e2e/test_partial_partitions e2e/test_slow_ e2e/test_self_repair \
                 e2e/test_nine_nodes e2e/test_silent_cluster e2e/test_handover e2e/test_resends",
         paths: "crates/coordination/src crates/replication/src crates/node/src/peers crates/node/src/router",
@@ -98,7 +98,7 @@ pub(super) static SUBJECTS: &[Subject] = &[
     Subject {
         name: "topology",
         about: "cores, gateways, regions, Sentinel, etcd and changes of keyspaces",
-        parts: 4,
+        parts: 5,
         units: "e2e/test_cores e2e/test_shared_hosts e2e/test_gateways e2e/test_region e2e/test_sentinel e2e/test_etcd \
                 e2e/test_change_ e2e/test_operations e2e/test_join",
         paths: "crates/node/src/controller crates/front/src/cores crates/front/src/sentinel crates/etcd",
@@ -155,7 +155,7 @@ pub(super) static SUBJECTS: &[Subject] = &[
     Subject {
         name: "plants",
         about: "each injected bug is caught from a fresh seed, and refutes its claim",
-        parts: 24,
+        parts: 12,
         units: "plants/ claims/",
         paths: "crates/checker crates/node/src/plant.rs crates/lab/src/exemptions.rs",
     },
