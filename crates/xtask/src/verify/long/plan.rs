@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(chosen(&[]), ["fuzz"]);
         assert_eq!(chosen(&["README.md"]), ["fuzz"]);
         assert_eq!(chosen(&["fuzz/fuzz_targets/query.rs"]), ["fuzz", "swarm-3"]);
-        assert_eq!(chosen(&["crates/xtask/api/node.txt"]), ["api", "fuzz"]);
+        assert_eq!(chosen(&["crates/xtask/api/node.txt"]), ["api-1", "api-2", "fuzz"]);
     }
 
     #[test]

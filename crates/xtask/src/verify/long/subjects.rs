@@ -30,7 +30,7 @@ pub(super) static SUBJECTS: &[Subject] = &[
     Subject {
         name: "api",
         about: "the public Rust API against each release",
-        parts: 1,
+        parts: 2,
         units: "api/",
         paths: "crates/xtask/api/ crates/xtask/src/release.rs",
     },
