@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::*;
-use crate::tests::sizes::subset;
 
 const US: u64 = 1_000;
 const SECOND: u64 = 1_000 * MS;
@@ -251,8 +250,7 @@ fn a_partition_without_a_leader_causes_no_shedding() {
 
 #[test]
 fn a_quota_holds_for_all_connections_together_and_sheds_nothing() {
-    let quotas = [(100, 0, 100), (0, 20_000, 20_000), (500, 50, 50), (1, 0, 1)];
-    for (keyspace_rate, user_rate, rate) in subset(&quotas, &[2, 3]) {
+    for (keyspace_rate, user_rate, rate) in [(100, 0, 100), (0, 20_000, 20_000), (500, 50, 50), (1, 0, 1)] {
         let mut load = reads(1, 1, 2 * US);
         (load.demand.keyspace_rate, load.demand.user_rate) = (keyspace_rate, user_rate);
         let mut model = Model::new(MS, &[(2_000, load)]);
