@@ -76,10 +76,16 @@ impl Suite {
         pytest.variable("KEYPACT_EXAMPLES", &self.examples).variable("KEYPACT_XTASK", repository.xtask())
     }
 
-    /// The releases whose binaries the tests in `file` may run. Each takes minutes to build, so only those that the file names count.
-    pub(crate) fn releases_in(&self, file: &str) -> Result<Vec<&'static Release>, Failure> {
-        let source = read_file(&self.root.join(file))?;
-        Ok(RELEASES.iter().filter(|release| source.contains(release.commit)).collect())
+    /// The releases whose binaries a test may run. Each takes minutes to build, so only those count that its id names, or else its file.
+    pub(crate) fn releases_of(&self, id: &str) -> Result<Vec<&'static Release>, Failure> {
+        let named_in =
+            |text: &str| Vec::from_iter(RELEASES.iter().filter(|release| text.contains(release.commit)));
+        let own = named_in(id);
+        if !own.is_empty() {
+            return Ok(own);
+        }
+        let file = id.split("::").next().unwrap_or_default();
+        Ok(named_in(&read_file(&self.root.join(file))?))
     }
 }
 

@@ -46,8 +46,7 @@ impl Selection {
                 Ok(context.pytest(suite, &[])?.arguments(SHORT_TESTS).arguments(files))
             }
             Selection::Long(id) => {
-                let file = id.split("::").next().unwrap_or_default();
-                Ok(context.pytest(suite, &suite.releases_in(file)?)?.arguments(LONG_TESTS).argument(id))
+                Ok(context.pytest(suite, &suite.releases_of(id)?)?.arguments(LONG_TESTS).argument(id))
             }
         }
     }

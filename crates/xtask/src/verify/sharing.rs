@@ -29,6 +29,13 @@ struct Target {
     kind: Vec<String>,
 }
 
+impl Artifact {
+    /// One file is enough, because `cargo build` names the others of a selected package by links without the hash.
+    fn shares_file_with(&self, other: &Artifact) -> bool {
+        self.filenames.iter().any(|name| other.filenames.contains(name))
+    }
+}
+
 pub(super) fn check(context: &Context) -> Result<String, Failure> {
     let repository = context.repository;
     let tested = libraries(repository, &["test", "--no-run"])?;
@@ -64,7 +71,7 @@ fn parse(output: &str) -> Vec<Artifact> {
 /// Why some of `used` are not the libraries in `tested`. Missing features are the usual cause, and the other differences follow from them.
 fn differences(used: &[Artifact], tested: &[Artifact]) -> Vec<String> {
     let is_shared =
-        |library: &&Artifact| library.fresh && tested.iter().any(|it| it.filenames == library.filenames);
+        |library: &&Artifact| library.fresh && tested.iter().any(|it| it.shares_file_with(library));
     let rebuilt: Vec<&Artifact> = used.iter().filter(|library| !is_shared(library)).collect();
     let causes: Vec<String> =
         rebuilt.iter().filter_map(|library| missing_features(library, tested)).collect();
