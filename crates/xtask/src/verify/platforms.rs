@@ -98,6 +98,7 @@ fn compile_for_macos(context: &Context) -> Result<String, Failure> {
     MACOS
         .with_toolchain(repository, "cargo-zigbuild")?
         .arguments(["check", "--quiet", "--locked", "--workspace", "--all-targets", "--target", MACOS.triple])
+        .arguments(["--exclude", "keypact-fuzz"])
         .run()?;
     Ok("compiled, but neither linked nor run".to_owned())
 }
