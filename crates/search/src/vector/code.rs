@@ -12,14 +12,17 @@ use std::sync::LazyLock;
 use multiversion::multiversion;
 
 use super::slices::{Slice, WIDTH, Weights, mismatches};
-use super::{DIMENSIONS_MAX, doubles};
+use super::{DIMENSIONS_MAX, LANES, doubles};
 
 /// A lower bound lies so many standard deviations below the estimate.
 const DEVIATIONS: f64 = 4.0;
 /// The share of the signs' variance that the residual does not explain.
 const UNEXPLAINED: f64 = 1.0 - core::f64::consts::FRAC_2_PI;
-/// It covers the relative rounding errors of the estimate and of the exact distance.
-const ROUNDING: f64 = 1e-5;
+/// The least allowance for the relative rounding errors of the estimate and of the exact distance.
+const ROUNDING_MIN: f64 = 1e-5;
+/// A bound on the mean error that a query's weights cause in each dimension, in standard deviations of its elements. The error is
+/// greater only for nearly parallel or opposite vectors, whose estimates vary so little that the margin has room for it.
+const WEIGHT_BIAS: f64 = 0.002;
 const ROTATION_ROUNDS: usize = 4;
 
 static RANDOM_SIGNS: LazyLock<Vec<i8>> = LazyLock::new(|| {
@@ -58,6 +61,12 @@ impl Quantizer {
     /// The rotation needs an even length.
     fn bits(self) -> usize {
         self.dimensions.next_multiple_of(2)
+    }
+
+    /// Bounds the relative rounding errors. Those of an exact distance add up along each lane if its terms are alike.
+    fn rounding(self) -> f64 {
+        let additions = (self.dimensions / LANES) as f64;
+        ROUNDING_MIN.max(additions * f64::from(f32::EPSILON) / 4.0)
     }
 
     /// The elements of stored vectors, in single precision.
@@ -102,7 +111,7 @@ impl Quantizer {
         let offset = if self.is_euclidean { squared_length } else { product(&residual, &centre.elements) };
         let rotated = self.rotate(residual);
         block.slices.iter_mut().zip(&rotated).for_each(|(slice, x)| slice.set(slot, *x > 0.0));
-        let magnitudes = sum(&rotated, &rotated, |x, _| x.abs()) + f64::MIN_POSITIVE;
+        let magnitudes = sum_of_magnitudes(&rotated) + f64::MIN_POSITIVE;
         block.offsets[slot] = offset as f32;
         block.scales[slot] =
             if magnitudes.is_finite() { (squared_length / magnitudes) as f32 } else { f32::NAN };
@@ -143,7 +152,6 @@ fn butterfly(a: f32, b: f32) -> [f32; 2] {
 /// Sums in double precision, in which no product of two elements overflows or vanishes.
 #[inline(always)]
 fn sum(a: &[f32], b: &[f32], term: impl Fn(f64, f64) -> f64) -> f64 {
-    const LANES: usize = 16;
     let (a_blocks, a_rest) = a.as_chunks::<LANES>();
     let (b_blocks, b_rest) = b.as_chunks::<LANES>();
     let mut lanes = [0.0; LANES];
@@ -159,6 +167,11 @@ fn sum(a: &[f32], b: &[f32], term: impl Fn(f64, f64) -> f64) -> f64 {
 #[multiversion(targets("x86_64+avx2"))]
 fn product(a: &[f32], b: &[f32]) -> f64 {
     sum(a, b, |a, b| a * b)
+}
+
+#[multiversion(targets("x86_64+avx2"))]
+fn sum_of_magnitudes(vector: &[f32]) -> f64 {
+    sum(vector, vector, |x, _| x.abs())
 }
 
 #[multiversion(targets("x86_64+avx2"))]
@@ -193,15 +206,16 @@ pub(super) struct Estimator {
 
 impl Estimator {
     pub(super) fn new(quantizer: Quantizer, query: &Point, centre: &Point) -> Estimator {
+        let precision = quantizer.rounding();
         // The offsets give the residuals' products with any multiple of the centre, so only the rest of the query is estimated.
         let (base, multiple, offset_weight, gain) = if quantizer.is_euclidean {
             let distance = squared_distance(&query.elements, &centre.elements);
-            let rounding = ROUNDING * (distance + (distance * query.squared_length).sqrt());
-            (distance - rounding - f64::from(f32::MIN_POSITIVE), 1.0, 1.0 - ROUNDING, 2.0)
+            let rounding = precision * (distance + (distance * query.squared_length).sqrt());
+            (distance - rounding - f64::from(f32::MIN_POSITIVE), 1.0, 1.0 - precision, 2.0)
         } else {
             let along = product(&query.elements, &centre.elements);
             let multiple = along / centre.squared_length.max(f64::MIN_POSITIVE);
-            let rounding = ROUNDING * (1.0 + (query.squared_length * centre.squared_length).sqrt());
+            let rounding = precision * (1.0 + (query.squared_length * centre.squared_length).sqrt());
             (1.0 - along - rounding, multiple, -multiple, 1.0)
         };
         let mut rest: Vec<f32> =
@@ -210,15 +224,19 @@ impl Estimator {
         let squared_length = product(&rest, &rest);
         // The rotated elements are about normally distributed, and the greatest weight stands for two standard deviations.
         let step = (squared_length / dimensions).sqrt() / 2.0;
+        let full_agreement = sum_of_magnitudes(&rest);
         let weights = quantize(&mut rest, step as f32);
+        // Rounding makes the weights 5 % too small on average. For a near vector that error grows with the dimensions, and the
+        // deviation only with their root. So a weight is given the value that makes the estimate exact if all signs agree.
+        let unit = full_agreement / f64::from(weights.total.max(1));
         let deviation = (UNEXPLAINED * squared_length + product(&rest, &rest)).sqrt();
-        let margin = DEVIATIONS * deviation + ROUNDING * (query.squared_length * dimensions).sqrt();
-        let full_agreement = step * f64::from(weights.total);
+        let bias = WEIGHT_BIAS * (squared_length * dimensions).sqrt();
+        let margin = DEVIATIONS * deviation + bias + precision * (query.squared_length * dimensions).sqrt();
         Estimator {
             weights,
             base: base as f32,
             offset_weight: offset_weight as f32,
-            slope: (gain * 2.0 * step) as f32,
+            slope: (gain * 2.0 * unit) as f32,
             intercept: (gain * (full_agreement + margin)) as f32,
             margin: (gain * margin) as f32,
         }

@@ -9,6 +9,7 @@ mod hybrid;
 mod memory;
 mod queries;
 mod ranking;
+mod recall;
 mod shapes;
 mod syntax;
 mod vectors;
