@@ -3,7 +3,7 @@
 //! ```text
 //! FT.HYBRID index [2] SEARCH query [SCORER name] [YIELD_SCORE_AS name]
 //!     VSIM @field $vector [KNN count K k ... | RANGE count RADIUS r ...] [FILTER [count] query ...] [YIELD_SCORE_AS name]
-//!     [COMBINE RRF|LINEAR count name value ...] [step ...] [NOSORT] PARAMS count name value ... [TIMEOUT ms]
+//!     [COMBINE RRF|LINEAR count name value ... [YIELD_SCORE_AS name]] [step ...] [NOSORT] PARAMS count name value ... [TIMEOUT ms]
 //! ```
 
 use std::collections::BTreeMap;
@@ -214,7 +214,10 @@ impl<'a> Combination<'a> {
             let (method, names) = lookup("COMBINE method", words.value()?, METHODS)?;
             is_linear = method == "LINEAR";
             given = pairs(method, &counted(words)?, names)?;
-            require(!given.is_empty(), "the method of COMBINE needs at least one argument")?;
+            if words.flag("yield_score_as") {
+                let counted_alias = given.insert("YIELD_SCORE_AS", words.value()?);
+                require(counted_alias.is_none(), "Duplicate YIELD_SCORE_AS argument")?;
+            }
         }
         let number = |name: &str| given.get(name).map(|text| real(text)).transpose();
         let fusion = match (number("ALPHA")?, number("BETA")?) {

@@ -41,6 +41,24 @@ fn scores_are_fused_by_rank_or_by_weight() {
 }
 
 #[test]
+fn combine_takes_its_alias_after_the_count_and_needs_no_arguments() {
+    for (short, counted) in [
+        ("RRF 2 CONSTANT 1 YIELD_SCORE_AS s", "RRF 4 CONSTANT 1 YIELD_SCORE_AS s"),
+        (
+            "LINEAR 4 ALPHA 0 BETA 1 YIELD_SCORE_AS s LIMIT 1 1",
+            "LINEAR 6 ALPHA 0 BETA 1 YIELD_SCORE_AS s LIMIT 1 1",
+        ),
+        ("RRF 0", "RRF 2 CONSTANT 60"),
+        ("LINEAR 0", "LINEAR 4 ALPHA 0.3 BETA 0.7"),
+        ("RRF 0 YIELD_SCORE_AS s", "RRF 2 YIELD_SCORE_AS s"),
+    ] {
+        let expected = ask(3, &format!("COMBINE {counted}"));
+        assert!(expected.starts_with("4 "), "{expected}");
+        assert_eq!(ask(3, &format!("COMBINE {short}")), expected, "{short}");
+    }
+}
+
+#[test]
 fn malformed_clauses_are_refused() {
     for clauses in [
         "KNN 2 K 0",
@@ -50,6 +68,7 @@ fn malformed_clauses_are_refused() {
         "FILTER 99 *",
         "YIELD_SCORE_AS g",
         "YIELD_SCORE_AS s COMBINE RRF 2 YIELD_SCORE_AS s",
+        "COMBINE RRF 2 YIELD_SCORE_AS s YIELD_SCORE_AS other",
         "COMBINE LINEAR 2 ALPHA 1",
         "COMBINE RRF 2 WINDOW 0",
         "NOSORT SORTBY 1 @g",
