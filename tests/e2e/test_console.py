@@ -186,7 +186,7 @@ def test_a_loss_report_shows_keys_but_no_values(make_cluster, visit):
     for node in followers:
         node.start().wait_ready()
     page = visit(followers[0], "view=activity")
-    expect(card(page, "Loss reports")).to_contain_text("at most")
+    expect(card(page, "Loss reports")).to_contain_text("unknown")
     leader.start()
     expect(card(page, "Loss reports")).to_contain_text(f"set k:{MARKUP}")
     assert "private" not in followers[0].http("/console/api/losses/k")[1]

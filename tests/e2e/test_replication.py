@@ -264,6 +264,7 @@ def test_an_asynchronous_failover_lists_the_lost_writes(make_cluster):
         node.start()
     wait_for(lambda: keyspace("GET", "k:a") == b"kept", "a failover")
     assert [(loss["node"], loss["count"]) for loss in keyspace.losses()] == [(leader.id, "at most")]
+    assert "unknown" in keyspace.losses()[0]["note"]
     for node in followers:
         with node.connect() as connection:
             assert (connection("READONLY"), connection("SESSION", "SET", token)) == ("OK", "OK")

@@ -54,11 +54,11 @@ export function lossCard(keyspaces) {
   const headings = ["Keyspace", "#Partition", "#Epoch", "Former leader", "#Entries lost", "Commands"];
   return card("Loss reports", "acknowledged writes that a failover discarded", loaded({ value: isKnown ? rows : undefined, error }, () =>
     table("losses", headings, rows, ({ name, loss }) => [
-      keyspaceLink(name), loss.partition, loss.epoch, nodeLabel(loss.node), `${loss.count === "exact" ? "" : "at most "}${count(loss.entries)}`,
+      keyspaceLink(name), loss.partition, loss.epoch, nodeLabel(loss.node), loss.count === "exact" ? count(loss.entries) : "unknown",
       [
         loss.commands.slice(0, COMMANDS_SHOWN).map((words) => html("div", {}, html("code", {}, words.join(" ")))),
         loss.commands.length > COMMANDS_SHOWN && "KEYSPACE LOSSES lists the rest.",
-        loss.count !== "exact" && "Known once the node returns.",
+        loss.count !== "exact" && "They are listed if the node returns with its log.",
       ],
     ], "No failover has lost a write.")));
 }

@@ -172,8 +172,23 @@ pub(super) fn fields(object: &Json) -> String {
 pub(super) fn losses(list: &Json) -> String {
     match items(list) {
         [] => "no losses are recorded".to_owned(),
-        losses => losses.iter().map(fields).collect::<Vec<_>>().join("\n\n"),
+        losses => losses.iter().map(loss).collect::<Vec<_>>().join("\n\n"),
     }
+}
+
+/// An inexact row has only the most that the leader was allowed to write, which a reader would take for the size of the loss.
+fn loss(row: &Json) -> String {
+    if row["count"] == "exact" {
+        return fields(row);
+    }
+    let mut shown = row.clone();
+    if let Some(shown) = shown.as_object_mut() {
+        shown.retain(|name, _| !["count", "commands", "note"].contains(&name.as_str()));
+        let entries =
+            format!("unknown, perhaps none; they are listed if node {} returns with its log", row["node"]);
+        shown.insert("entries".to_owned(), entries.into());
+    }
+    fields(&shown)
 }
 
 #[cfg(test)]
@@ -187,6 +202,14 @@ mod tests {
         assert!(info(&disk).contains("disk") && !info(&memory).contains("storage"));
         let list = keyspaces(&Json::from(vec![memory, disk]));
         assert!(list.contains("memory") && list.contains("disk"), "{list}");
+    }
+
+    #[test]
+    fn a_loss_has_a_number_only_if_it_is_exact() {
+        let row = |count| serde_json::json!([{ "node": 2, "count": count, "entries": 765, "commands": [] }]);
+        assert!(losses(&row("exact")).contains("765"));
+        let text = losses(&row("at most"));
+        assert!(text.contains("unknown") && text.contains("node 2") && !text.contains("765"), "{text}");
     }
 
     #[test]

@@ -4,6 +4,8 @@ use keypact_data::{Command, entry};
 use keypact_replication::leader_follower::{Extent, Loss, Succession};
 use keypact_resp::Value;
 
+const UNKNOWN_NOTE: &str = "The number of lost entries is unknown, and may be 0. The field entries is only the most that the node was allowed to write.";
+
 /// One map for each log suffix that a failover discarded and whose writes may have been acknowledged, oldest first.
 pub(super) fn describe(group: &Succession) -> Vec<Value> {
     group.losses().iter().filter(|loss| loss.answered && !loss.withdrawn).map(row).collect()
@@ -19,7 +21,7 @@ fn row(loss: &Loss) -> Value {
         }
         Extent::Unknown { .. } => ("at most", Vec::new()),
     };
-    let fields = [
+    let mut fields = vec![
         ("epoch", number(loss.epoch)),
         ("node", number(loss.member.0)),
         ("after", number(loss.after)),
@@ -27,6 +29,10 @@ fn row(loss: &Loss) -> Value {
         ("entries", number(loss.at_most())),
         ("commands", Value::Array(commands)),
     ];
+    // Programs rely on `entries` as a bound, but it has nothing to do with the traffic, so people need to be told.
+    if matches!(loss.extent, Extent::Unknown { .. }) {
+        fields.push(("note", Value::bulk(UNKNOWN_NOTE)));
+    }
     Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
 }
 
