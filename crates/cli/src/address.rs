@@ -5,9 +5,10 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 /// Longest DNS name, bytes.
 const NAME_BYTES_MAX: usize = 253;
 
-/// Splits a list at commas, semicolons and white space.
+/// Splits a list at commas, semicolons and white space. One with a login stays whole, or a piece of its password could pass for a host.
 pub(crate) fn split_list(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c: char| matches!(c, ',' | ';' | '\u{feff}') || c.is_whitespace())
+    let has_login = text.contains('@');
+    text.split(move |c: char| !has_login && (matches!(c, ',' | ';' | '\u{feff}') || c.is_whitespace()))
         .filter(|item| !item.is_empty())
 }
 

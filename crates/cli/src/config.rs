@@ -243,6 +243,7 @@ fn character_hint(line: &str) -> &'static str {
 }
 
 fn merge(path: &Path, text: &str, overrides: &[Override]) -> Result<(File, toml::Table), Failure> {
+    crate::invocation::learn_toml(text);
     let located = |error: toml::de::Error| {
         let (line, column) = place(text, error.span().map_or(0, |span| span.start));
         let message = error.message().lines().collect::<Vec<_>>().join(" ");
@@ -434,6 +435,7 @@ pub(crate) fn read_secret(
     if trim_secret(&secret).is_empty() || secret.len() > PASSWORD_BYTES_MAX {
         return Err(format!("{source} must have 1 to {PASSWORD_BYTES_MAX} bytes"));
     }
+    keypact_migrate::secrets::learn(key, &secret);
     Ok(Some(secret))
 }
 

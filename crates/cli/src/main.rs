@@ -15,6 +15,7 @@ mod default_keyspace;
 mod fleet;
 mod health;
 mod input;
+mod invocation;
 mod load;
 mod output;
 mod ports;
@@ -87,7 +88,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let result = match Arguments::parse().command {
+    let result = match invocation::parse::<Arguments>().command {
         Command::Up(up) => up.run(),
         Command::Status(status) => status.run(),
         Command::Context(context) => context.run(),

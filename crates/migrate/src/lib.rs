@@ -31,6 +31,8 @@ pub mod import;
 #[doc(hidden)]
 pub mod output;
 #[doc(hidden)]
+pub mod secrets;
+#[doc(hidden)]
 pub mod server;
 #[doc(hidden)]
 pub mod unsupported;

@@ -6,6 +6,7 @@ use std::time::Instant;
 use clap::Args;
 use keypact_migrate::copy::{self, Source};
 use keypact_migrate::finish::FinishRequest;
+use keypact_migrate::secrets::percent_decode;
 use keypact_migrate::server::Server;
 use keypact_migrate::unsupported::Unsupported;
 use keypact_migrate::{export, import};
@@ -227,19 +228,6 @@ impl Export {
             false => self.shared.copy(&Source::Server(source), target),
         }
     }
-}
-
-fn percent_decode(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let escaped =
-            part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
-        let (byte, rest) = escaped.unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Splits `/N` or `?db=N` off the end of a URL.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Profile;
 use crate::failure::Failure;
-use crate::{config, private};
+use crate::{config, invocation, private};
 
 const FILE_VARIABLE: &str = "KEYPACT_CONTEXTS_FILE";
 
@@ -32,6 +32,7 @@ impl Contexts {
     pub(crate) fn load() -> Result<Contexts, Failure> {
         let Some(path) = location().filter(|path| path.exists()) else { return Ok(Contexts::default()) };
         let text = text::read(&path).map_err(Failure::cannot)?;
+        invocation::learn_toml(&text);
         // The parser's message can quote a password.
         let contexts: Contexts = toml::from_str(&text).map_err(|error| {
             let (line, column) = config::place(&text, error.span().map_or(0, |span| span.start));

@@ -3,6 +3,7 @@
 use keypact_client::Value;
 use keypact_data::Command;
 use keypact_data::acl::{DEFAULT_USER, User};
+use keypact_migrate::secrets::MASK;
 use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use sha2::{Digest, Sha256};
 
@@ -81,6 +82,8 @@ pub(super) fn definitions(directives: &[Directive]) -> Result<Vec<Definition<'_>
 impl Definition<'_> {
     fn title(&self) -> String {
         match self.directive.name.as_str() {
+            // The name was left out, and this is a password or its hash.
+            "user" if matches!(self.name.first(), Some(b'>' | b'<' | b'#' | b'!')) => format!("user {MASK}"),
             "user" => format!("user {}", self.name.escape_ascii()),
             other => other.to_owned(),
         }

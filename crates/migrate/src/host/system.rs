@@ -14,6 +14,7 @@ use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, ClientConfig, ClientConnection, Error, StreamOwned};
 
 use super::{Socket, Stream};
+use crate::secrets::conceal;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,6 +35,7 @@ pub(super) fn random() -> io::Result<u64> {
 
 /// Writes at once, even into a pipe. It is no error if the reader has closed that.
 pub(super) fn print(stream: Stream, line: &str) {
+    let line = conceal(stream, line);
     let write = |out: &mut dyn Write| writeln!(out, "{line}").and_then(|()| out.flush());
     _ = match stream {
         Stream::Output => write(&mut io::stdout().lock()),

@@ -4,6 +4,8 @@ use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
 use keypact_client::{Connection, Value};
+use keypact_migrate::host::Stream;
+use keypact_migrate::secrets::conceal;
 use serde_json::Value as Json;
 
 use super::history::{self, Console};
@@ -65,7 +67,9 @@ const OF_CLUSTER: [Source; 3] = [
 
 impl Source {
     fn part(&self, node: Option<u64>, reply: Result<Json, String>) -> Part {
-        let contents = reply.map(|reply| (self.redact)(&reply));
+        let contents = reply
+            .map(|reply| (self.redact)(&reply))
+            .map_err(|reason| conceal(Stream::Error, &reason).into_owned());
         Part { node, file: self.file, description: self.description, contents }
     }
 }

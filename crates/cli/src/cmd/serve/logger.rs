@@ -7,6 +7,8 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use crate::output::{agreeing, counted};
+use keypact_migrate::host::Stream;
+use keypact_migrate::secrets::conceal;
 use tracing_subscriber::EnvFilter;
 
 /// The variable that sets the log level.
@@ -57,7 +59,8 @@ impl Logger {
     }
 
     fn enqueue(&self, line: &[u8]) {
-        let line = [self.prefix.as_bytes(), line].concat();
+        let text = String::from_utf8_lossy(line);
+        let line = [self.prefix.as_bytes(), conceal(Stream::Error, &text).as_bytes()].concat();
         self.counts.waiting.fetch_add(1, Ordering::Relaxed);
         if self.lines.try_send(line).is_err() {
             self.counts.waiting.fetch_sub(1, Ordering::Relaxed);
