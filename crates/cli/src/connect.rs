@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use keypact_client::{ClientError, Connection, Timeouts, Value};
 pub(crate) use keypact_migrate::server::Credentials;
-use keypact_migrate::server::Server;
+use keypact_migrate::server::{LOGIN_PATIENCE, Server, until_judged};
 
 pub(crate) use self::contexts::Contexts;
 use self::flags::Choice;
@@ -116,14 +116,24 @@ impl Connect {
     /// An authenticated connection to the first endpoint that responds.
     pub(crate) fn open(&self, reply_timeout: Duration) -> Result<Connection, Failure> {
         let (credentials, addresses) = (self.credentials()?, self.addresses()?);
+        let attempt = || Self::open_any(&credentials, &addresses, reply_timeout);
+        until_judged(reply_timeout.min(LOGIN_PATIENCE), attempt)
+            .map_err(|error| Failure::cannot(self.with_origin(error)))
+    }
+
+    fn open_any(
+        credentials: &Credentials,
+        addresses: &[String],
+        reply_timeout: Duration,
+    ) -> Result<Connection, String> {
         let (mut causes, mut denied) = (Vec::new(), None);
         for (index, address) in addresses.iter().enumerate() {
             // A hung node still accepts connections. Only the last endpoint gets the full timeout.
             let answer = if index + 1 == addresses.len() { reply_timeout } else { CONNECT_TIMEOUT };
-            let opened = credentials.open(address, Timeouts { connect: CONNECT_TIMEOUT, answer });
+            let opened = credentials.open_once(address, Timeouts { connect: CONNECT_TIMEOUT, answer });
             let checked = opened.and_then(|mut connection| {
                 if let Value::Error(error) = connection.call(&[b"PING"])?
-                    && matches!(&*error.code, "ERR" | "NOAUTH")
+                    && matches!(&*error.code, "ERR" | "NOAUTH" | "LOADING")
                 {
                     return Err(ClientError::Refused(error));
                 }
@@ -138,7 +148,7 @@ impl Connect {
                 Err(error) => causes.push(format!("{address}: {error}")),
             }
         }
-        Err(Failure::cannot(self.with_origin(denied.unwrap_or_else(|| causes.join("; ")))))
+        Err(denied.unwrap_or_else(|| causes.join("; ")))
     }
 
     /// The same connection without a user or password.

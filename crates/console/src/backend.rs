@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use keypact_data::Command;
+use keypact_front::access::login::Certainty;
 use keypact_front::dispatch::Front;
 use keypact_front::figures::feeds::FeedFigures;
 use keypact_front::monitoring::Overview;
@@ -25,6 +26,8 @@ pub enum Request {
     /// Each node's history after the given sequence number.
     Cluster(BTreeMap<u64, u64>, oneshot::Sender<Overview>),
     Health(oneshot::Sender<Health>),
+    /// Whether the node's users may deny a login now.
+    Certainty(oneshot::Sender<Certainty>),
     Feeds(oneshot::Sender<FeedFigures>),
     Run(Batch, oneshot::Sender<Vec<Value>>),
     /// `OK` if the user may run the command, which does not run.
@@ -64,6 +67,7 @@ impl Backend {
         // A send fails if the browser has left.
         match request {
             Request::Health(answer) => _ = answer.send(front.health()),
+            Request::Certainty(answer) => _ = answer.send(front.access.certainty(&host.node)),
             Request::Feeds(answer) => _ = answer.send(FeedFigures::of(&host.node)),
             Request::Cluster(cursors, answer) => _ = answer.send(front.monitoring.overview(host, &cursors)),
             Request::Run(batch, answer) => {

@@ -67,8 +67,8 @@ const FILES: &[(&str, &str)] = files!(
 type Requests = mpsc::Sender<Request>;
 type Failure = (StatusCode, String);
 
-/// The routes, which the caller must put behind authentication, and the requests that they make.
-pub fn routes() -> (Router, mpsc::Receiver<Request>) {
+/// The routes, which the caller must put behind authentication, and both ends of the channel for their requests.
+pub fn routes() -> (Router, mpsc::Sender<Request>, mpsc::Receiver<Request>) {
     let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
     let router = Router::new()
         .route("/", get(async || respond("text/html; charset=utf-8", include_str!("../pages/index.html"))))
@@ -93,8 +93,8 @@ pub fn routes() -> (Router, mpsc::Receiver<Request>) {
         .route("/console/api/topic/{name}", get(topic))
         .route("/console/api/{list}", get(list))
         .route("/console/api/{view}/{keyspace}", get(keyspace))
-        .with_state(requests);
-    (router, receiver)
+        .with_state(requests.clone());
+    (router, requests, receiver)
 }
 
 fn respond(kind: &'static str, body: impl Into<axum::body::Body>) -> Response {
@@ -126,7 +126,7 @@ async fn file(Path(name): Path<String>) -> Result<Response, Failure> {
     Ok(respond(kind, *text))
 }
 
-async fn ask<T>(
+pub(crate) async fn ask<T>(
     requests: &Requests,
     request: impl FnOnce(oneshot::Sender<T>) -> Request,
 ) -> Result<T, Failure> {

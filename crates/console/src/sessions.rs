@@ -74,9 +74,11 @@ impl Sessions {
         );
         let mut database = 0;
         for (seq, mut command) in (0..).zip(commands) {
-            if let Some(Err(error)) =
-                account.as_ref().map(|account| access.admit_console(node, account, database, &command))
-            {
+            let verdict = match &account {
+                Some(account) => access.admit_console(node, account, database, &command),
+                None => access.require_users(),
+            };
+            if let Err(error) = verdict {
                 self.reply(session, seq, error.into());
                 continue;
             }

@@ -9,7 +9,7 @@ use keypact_resp::{Value, ValueParser, encode_command};
 
 use super::link::{LIMITS, bytes, cluster_id_in, field, integer, is_permanent, items, number, permanent};
 use crate::host::{self, Socket};
-use crate::server::{Server, trim_secret};
+use crate::server::{LOGIN_PATIENCE, Server, trim_secret, until_judged};
 
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -43,6 +43,10 @@ pub(super) fn unexpected() -> io::Error {
 impl Server {
     /// Tries each address. The failure is permanent if one of them has refused the credentials or the registration.
     pub(super) fn connect(&self) -> io::Result<Peer> {
+        until_judged(LOGIN_PATIENCE, || self.connect_to_any())
+    }
+
+    fn connect_to_any(&self) -> io::Result<Peer> {
         let mut causes = Vec::new();
         for address in &self.addresses {
             match self.connect_to(address) {

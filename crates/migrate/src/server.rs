@@ -1,11 +1,18 @@
 //! The servers that a tool connects to.
 
+use std::fmt::Display;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keypact_client::{ClientError, Connection, Timeouts};
 use rustls::ClientConfig;
 
+use crate::host::{Instant, thread};
 use crate::registration::Registration;
+
+/// The longest time for which a connection is tried again while the nodes cannot judge its login.
+pub const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
+const LOGIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// A Redis server, or the nodes of a Keypact cluster.
 #[derive(Clone)]
@@ -50,8 +57,13 @@ pub struct Credentials {
 
 impl Credentials {
     /// Opens a real connection, for a command that the simulator does not run.
-    #[allow(clippy::disallowed_methods, reason = "no follower calls this")]
     pub fn open(&self, address: &str, timeouts: Timeouts) -> Result<Connection, ClientError> {
+        until_judged(timeouts.answer.min(LOGIN_PATIENCE), || self.open_once(address, timeouts))
+    }
+
+    /// The same without a second try, for a caller that has other addresses to try first.
+    #[allow(clippy::disallowed_methods, reason = "no follower calls this")]
+    pub fn open_once(&self, address: &str, timeouts: Timeouts) -> Result<Connection, ClientError> {
         let mut connection = match &self.tls {
             Some(config) => Connection::open_tls(address, timeouts, Arc::clone(config))?,
             None => Connection::open(address, timeouts)?,
@@ -65,10 +77,32 @@ impl Credentials {
         let given = self.password.as_deref().unwrap_or_default();
         match authenticate(trim_secret(given)) {
             // The line ending may be part of the password.
-            Err(ClientError::Refused(_)) if trim_secret(given) != given => authenticate(given)?,
+            Err(ClientError::Refused(reply)) if reply.code != "LOADING" && trim_secret(given) != given => {
+                authenticate(given)?;
+            }
             result => result?,
         }
         Ok(connection)
+    }
+}
+
+/// Repeats an attempt to connect for up to `patience`, as long as a node answers that it cannot judge a login yet.
+pub fn until_judged<T, E: Display>(
+    patience: Duration,
+    mut attempt: impl FnMut() -> Result<T, E>,
+) -> Result<T, E> {
+    let mut refused_at = None;
+    loop {
+        match attempt() {
+            // Redis says `LOADING` too, while it reads its files, which can take far longer.
+            Err(error)
+                if error.to_string().contains("LOADING this node")
+                    && refused_at.get_or_insert_with(Instant::now).elapsed() < patience =>
+            {
+                thread::sleep(LOGIN_PAUSE);
+            }
+            result => return result,
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use keypact_recovery::MILLISECOND_NS;
 use keypact_recovery::circuit_breaker::{self, WindowKind};
@@ -10,7 +10,11 @@ use keypact_recovery::retry::{BudgetConfig, Jitter, Policy};
 use redis::{ErrorKind, RedisError, RedisResult};
 
 use super::nodes::Cluster;
+use super::reply::UNAVAILABLE;
 use super::{Client, FOREVER, Tokens};
+
+/// The pause before a node that has answered a login with `LOADING` is asked again.
+const LOADING_PAUSE: Duration = Duration::from_millis(100);
 
 /// Builds a [`Client`].
 #[derive(Clone)]
@@ -155,7 +159,7 @@ impl Options {
         Options { breaker, ..self }
     }
 
-    /// Connects to the first of the `HOST:PORT` addresses that responds.
+    /// Connects to the first of the `HOST:PORT` addresses that responds. After `LOADING`, it tries again until the timeout of a call.
     ///
     /// # Errors
     /// If an option or address is invalid, the credentials are refused, or no seed responds.
@@ -164,7 +168,27 @@ impl Options {
         let cluster = Arc::new(Cluster::new(self, &seeds)?);
         let client =
             Client { cluster, timeout: None, deadline: None, tokens: Tokens::Automatic, watch: None };
-        client.cluster.acquire(false, client.call_deadline(Duration::ZERO)).await?.record_success();
-        Ok(client)
+        let deadline = client.call_deadline(Duration::ZERO);
+        let mut loading = None;
+        loop {
+            let error = match client.cluster.acquire(false, deadline).await {
+                Ok(mut lease) => {
+                    lease.record_success();
+                    return Ok(client);
+                }
+                Err(error) => error,
+            };
+            let is_loading = error.details().is_some_and(|causes| causes.contains("LOADING"));
+            if error.code() != UNAVAILABLE || !(is_loading || loading.is_some()) {
+                return Err(error.into());
+            }
+            // Later errors may only say that the node's breaker is open.
+            let first = loading.take().unwrap_or(error);
+            if Instant::now() + LOADING_PAUSE >= deadline {
+                return Err(first.into());
+            }
+            loading = Some(first);
+            tokio::time::sleep(LOADING_PAUSE).await;
+        }
     }
 }

@@ -295,3 +295,12 @@ async fn a_malformed_feed_reply_is_an_error() {
         assert_eq!(client.feed("a").open(start).await.unwrap_err(), FeedError::Malformed(part));
     }
 }
+
+#[tokio::test]
+async fn connecting_repeats_a_login_that_the_node_cannot_judge_yet() {
+    let (_, log) = scripted(options().password("secret"), &["-LOADING x", "-LOADING x", "+OK"]).await;
+    assert_eq!(column(&log, 0), ["AUTH"; 3]);
+    let (address, log) = listen(&["-LOADING x", "-WRONGPASS x", "+OK"]);
+    let error = options().password("guess").connect([address]).await.err().unwrap();
+    assert_eq!((error.code(), column(&log, 0).len()), (Some("WRONGPASS"), 2));
+}

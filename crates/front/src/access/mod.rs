@@ -5,6 +5,7 @@
 pub mod exposure;
 pub(crate) mod full_disk;
 mod log;
+pub mod login;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,14 +20,15 @@ use keypact_resp::ErrorReply;
 use self::exposure::Exposure;
 use self::full_disk::{lacks_space, refusal_for};
 use self::log::{Event, Log};
+use self::login::Certainty;
 use crate::connection::registry::Clients;
 use crate::disk::Refusal;
 use crate::host::{Host, description};
 use crate::platform::Platform;
-use crate::setup::SentinelOptions;
+use crate::setup::Options;
 use crate::users::databases::used_by;
 use crate::users::permissions::{changes_named_reader, check, is_keypact};
-use crate::users::{Account, Users};
+use crate::users::{Account, Knowledge, Users};
 
 const NOT_JOINED: ErrorReply = ErrorReply::fixed(
     "CLUSTERDOWN",
@@ -45,29 +47,24 @@ pub struct Access {
     seen_revision: u64,
     /// The revision of the last `SWAPDB` at that time.
     seen_swap: u64,
-    /// A joining node does not know the users until it has the catalog.
-    is_joining: bool,
+    /// See [`Options::founders_start_together`].
+    trusts_empty_catalog: bool,
     pub(crate) log: Log,
     pub exposure: Exposure,
     platform: Rc<dyn Platform>,
 }
 
 impl Access {
-    pub(crate) fn new(
-        initial: &Users,
-        sentinel: &SentinelOptions,
-        node: &Node,
-        platform: Rc<dyn Platform>,
-    ) -> Access {
-        let users = Arc::new(initial.reloaded(node));
-
+    pub(crate) fn new(options: &Options, node: &Node, platform: Rc<dyn Platform>) -> Access {
+        let initial = Users::new(options.password.as_deref(), options.operator_password.clone());
+        let trusts_empty_catalog = options.founders_start_together;
         Access {
-            users,
-            sentinel_users: Users::new(sentinel.password.as_deref(), None),
+            users: Arc::new(initial.reloaded(node, knowledge_of(node, trusts_empty_catalog))),
+            sentinel_users: Users::new(options.sentinel.password.as_deref(), None),
             seen_index: 0,
             seen_revision: node.users_revision(),
             seen_swap: node.catalog().swap_revision(),
-            is_joining: is_joining(node),
+            trusts_empty_catalog,
             log: Log::new(),
             exposure: Exposure::default(),
             platform,
@@ -81,7 +78,28 @@ impl Access {
 
     /// Logs a connection in as this account, or out.
     pub(crate) fn set_account(&self, host: &mut Host, id: SessionId, account: Option<Arc<Account>>) {
-        host.world.clients.current(id).set_account(account, &host.node, self.is_joining);
+        host.world.clients.current(id).set_account(account, &host.node, self.is_joining());
+    }
+
+    /// Whether the users may deny a login that arrives now.
+    pub fn certainty(&self, node: &Node) -> Certainty {
+        Certainty::of(node, &self.users, self.platform.now_ns())
+    }
+
+    fn is_joining(&self) -> bool {
+        self.users.knowledge == Knowledge::Joining
+    }
+
+    /// Gives a connection that was accepted while the users were in doubt the account that it would get now. Such a connection can have
+    /// logged in only as the operator, or with the password of the node's settings.
+    pub(crate) fn confirm_account(&self, host: &mut Host, id: SessionId) {
+        let profile = &host.world.clients.current(id).profile;
+        let is_valid = |account: &&Arc<Account>| {
+            account.is_operator() || self.users.configured.is_some_and(|hash| account.user.accepts(&hash))
+        };
+        let named = profile.account.as_ref().filter(|_| profile.has_logged_in);
+        let kept = named.and_then(|account| self.users.get(&account.name)).filter(is_valid).cloned();
+        self.set_account(host, id, kept.or_else(|| self.users.anonymous()));
     }
 
     /// Decides whether a connection's command may run. A script, or the reader of a feed, gets the restrictions that apply inside it.
@@ -96,7 +114,7 @@ impl Access {
         let database = connection.next_database();
         let verdict = connection.take_verdict(&account, database);
         let context = if connection.queued().is_some() { "multi" } else { "toplevel" };
-        if self.is_joining && !is_served_while_joining(command) {
+        if self.is_joining() && !is_served_while_joining(command) {
             return Err(NOT_JOINED);
         }
         if let Err(denial) = verdict.unwrap_or_else(|| check(&host.node, &account, database, command)) {
@@ -132,6 +150,11 @@ impl Access {
         Ok(())
     }
 
+    /// Refuses a command of the console while the node does not know the users. It would wait for the catalog, and then run unchecked.
+    pub fn require_users(&self) -> Result<(), ErrorReply> {
+        if self.users.knowledge == Knowledge::Known { Ok(()) } else { Err(NOT_JOINED) }
+    }
+
     /// Decides as `Access::admit` does, for a read that the console makes on a user's behalf.
     pub fn admit_console(
         &self,
@@ -140,9 +163,7 @@ impl Access {
         database: u8,
         command: &Command,
     ) -> Result<(), ErrorReply> {
-        if self.is_joining {
-            return Err(NOT_JOINED);
-        }
+        self.require_users()?;
         // The console's reads have no session yet, and do not wait.
         if CatalogCheck(node).judge(SessionId(0), database, command, self.platform.now_ns())
             != CatalogVerdict::Run
@@ -209,34 +230,40 @@ impl Access {
         if std::mem::replace(&mut self.seen_index, index) == index {
             return false;
         }
-        let was_joining = self.is_joining;
+        let were_unknown = self.users.knowledge != Knowledge::Known;
+        let knowledge =
+            if were_unknown { knowledge_of(&host.node, self.trusts_empty_catalog) } else { Knowledge::Known };
         let revision = host.node.users_revision();
-        self.is_joining = was_joining && is_joining(&host.node);
         let has_changed = std::mem::replace(&mut self.seen_revision, revision) != revision;
         let swap = host.node.catalog().swap_revision();
         let is_swapped = std::mem::replace(&mut self.seen_swap, swap) != swap;
-        if !has_changed && !is_swapped && self.is_joining == was_joining {
+        if !has_changed && !is_swapped && knowledge == self.users.knowledge {
             return false;
         }
-        self.users = Arc::new(self.users.reloaded(&host.node));
+        self.users = Arc::new(self.users.reloaded(&host.node, knowledge));
         self.exposure.review(&self.users);
         host.world.driver.users_changed(&self.users);
         for id in host.world.clients.ids() {
-            self.update_connection(host, id, was_joining, is_swapped);
+            self.update_connection(host, id, were_unknown, is_swapped);
         }
         true
     }
 
-    fn update_connection(&mut self, host: &mut Host, id: SessionId, was_joining: bool, is_swapped: bool) {
+    fn update_connection(&mut self, host: &mut Host, id: SessionId, were_unknown: bool, is_swapped: bool) {
         if host.world.clients.is_on_sentinel_port(id) {
             return;
         }
-        let Some(old) = host.world.clients.current(id).profile.account.clone() else {
+        let is_waiting = host.world.clients.awaiting_catalog.contains_key(&id);
+        let connection = host.world.clients.current(id);
+        // Such a client may be about to log in, and has not relied on an open `default`.
+        let is_undecided =
+            were_unknown && !connection.profile.has_logged_in && (is_waiting || connection.answered() == 0);
+        let Some(old) = connection.profile.account.clone().filter(|_| !is_undecided) else {
             return self.set_account(host, id, self.users.anonymous());
         };
-        // A login at a joining node was checked against users that may never have been current.
+        // The account comes from users that may never have been current.
         let is_same = |new: &&Arc<Account>| {
-            new.user.generation() == old.user.generation() && (!was_joining || new.user == old.user)
+            new.user.generation() == old.user.generation() && (!were_unknown || new.user == old.user)
         };
         let new = self.users.get(&old.name).filter(is_same).cloned();
         // `SWAPDB` can take a keyspace out of a user's databases.
@@ -291,20 +318,31 @@ impl Access {
     }
 }
 
-fn is_joining(node: &Node) -> bool {
+fn knowledge_of(node: &Node, trusts_empty_catalog: bool) -> Knowledge {
     let config = node.config();
     let roster = node.catalog().roster();
     let is_listed = roster.node(config.id).is_some_and(|member| member.incarnation >= config.incarnation.0);
-    !config.founder && !is_listed && !roster.is_gone(config.id, config.incarnation)
+    if !config.founder && !is_listed && !roster.is_gone(config.id, config.incarnation) {
+        Knowledge::Joining
+    } else if CatalogCheck(node).is_unfounded() && !trusts_empty_catalog {
+        Knowledge::Unfounded
+    } else {
+        Knowledge::Known
+    }
+}
+
+/// Whether the command only reports on this node.
+pub(crate) fn describes_node(command: &Command) -> bool {
+    matches!(command.spec().name, "ping" | "info" | "metrics") || is_keypact(command, "status")
 }
 
 /// Not `KEYPACT NODE`, which reveals the join token. If `MULTI` were refused, the rest of its pipeline could run outside a transaction once
 /// the node has joined.
-fn is_served_while_joining(command: &Command) -> bool {
+pub(crate) fn is_served_while_joining(command: &Command) -> bool {
     let spec = command.spec();
     (spec.family() == Family::Connection && !spec.flags.contains(Flags::ADMIN))
-        || matches!(spec.name, "info" | "metrics" | "multi" | "discard")
-        || is_keypact(command, "status")
+        || matches!(spec.name, "multi" | "discard")
+        || describes_node(command)
         || is_keypact(command, "join")
 }
 

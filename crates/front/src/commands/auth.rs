@@ -6,17 +6,31 @@ use keypact_data::Command;
 use keypact_data::acl::DEFAULT_USER;
 use keypact_data::describe::REDIS_VERSION;
 use keypact_node::SessionId;
+use keypact_node::internal::CatalogCheck;
 use keypact_resp::{ErrorReply, Value, Version};
 
 use super::clients::label;
 use crate::access::Access;
+use crate::access::login::UNDECIDED;
 use crate::host::Host;
 use crate::sentinel::Sentinel;
 use crate::text::{Reply, SYNTAX, argument, integer, number, quotable};
-use crate::users::Account;
+use crate::users::{Account, OPERATOR};
 
 const NO_PASSWORD_SET: &str = "AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?";
 const HELLO_NEEDS_AUTH: &str = "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time";
+const WRONG_PASSWORD: ErrorReply =
+    ErrorReply::fixed("WRONGPASS", "invalid username-password pair or user is disabled.");
+
+/// The reply to a failed login. An edge takes no lease, so its logins get here even if it is offline and may lack the user.
+fn denial(host: &mut Host, id: SessionId, user: &[u8], error: ErrorReply) -> ErrorReply {
+    let depends_on_catalog = user != OPERATOR.as_bytes() && !host.world.clients.is_on_sentinel_port(id);
+    if depends_on_catalog && CatalogCheck(&host.node).is_offline_edge() {
+        host.world.clients.current(id).close_after_replies();
+        return UNDECIDED;
+    }
+    error
+}
 
 fn authenticate(
     host: &mut Host,
@@ -28,20 +42,21 @@ fn authenticate(
 ) -> Result<Arc<Account>, ErrorReply> {
     access.users_for(&host.world.clients, id).authenticate(user, password).ok_or_else(|| {
         access.log_failed_login(host, id, command, user);
-        ErrorReply::fixed("WRONGPASS", "invalid username-password pair or user is disabled.")
+        denial(host, id, user, WRONG_PASSWORD)
     })
 }
 
 pub(crate) fn auth(host: &mut Host, access: &mut Access, id: SessionId, command: &Command) -> Reply {
     let (user, password) = match command.arguments().len() {
         2 if access.users_for(&host.world.clients, id).anonymous().is_some() => {
-            return Err(ErrorReply::err(NO_PASSWORD_SET));
+            return Err(denial(host, id, DEFAULT_USER, ErrorReply::err(NO_PASSWORD_SET)));
         }
         2 => (DEFAULT_USER, argument(command, 1)),
         3 => (argument(command, 1), argument(command, 2)),
         _ => return Err(SYNTAX),
     };
     let account = authenticate(host, access, id, command, user, password)?;
+    host.world.clients.current(id).profile.has_logged_in = true;
     access.set_account(host, id, Some(account));
     Ok(Value::ok())
 }
@@ -56,6 +71,7 @@ pub(crate) fn hello(
 ) -> Reply {
     let profile = &host.world.clients.current(id).profile;
     let mut account = profile.account.clone();
+    let mut has_logged_in = profile.has_logged_in;
     let mut name = profile.name.clone();
     let version = match command.argument(1).map(number::<i64>) {
         None => profile.version,
@@ -69,6 +85,7 @@ pub(crate) fn hello(
         match (command.argument(at + 1), command.argument(at + 2)) {
             (Some(user), Some(given)) if option.eq_ignore_ascii_case(b"AUTH") => {
                 account = Some(authenticate(host, access, id, command, user, given)?);
+                has_logged_in = true;
                 at += 3;
             }
             (Some(text), _) if option.eq_ignore_ascii_case(b"SETNAME") => {
@@ -86,6 +103,7 @@ pub(crate) fn hello(
     let connection = host.world.clients.current(id);
     connection.profile.version = version;
     connection.profile.name = name;
+    connection.profile.has_logged_in = has_logged_in;
     // redis-py's client-side cache, which needs RESP3, refuses a server with any other name.
     let server = if version == Version::Resp3 { "redis" } else { "keypact" };
     let fields = [

@@ -18,6 +18,8 @@ pub struct Profile {
     pub(crate) version: Version,
     /// `None` until the client has authenticated.
     pub(crate) account: Option<Arc<Account>>,
+    /// Whether it has the account from a login, and not because `default` is open.
+    pub(crate) has_logged_in: bool,
     /// Whether its commands must be checked.
     pub(crate) is_restricted: bool,
     pub(crate) database: u8,

@@ -1,37 +1,82 @@
 //! Holds commands back while the node's catalog may lack an acknowledged change.
 //!
 //! The node [decides](CatalogCheck). The check is made here because users are in the catalog too, so it must precede logins and permissions.
+//!
+//! No wait is endless. A command that sets its connection up cannot simply fail, so it is [dismissed](Passage::Dismiss) with its connection.
 
 use keypact_data::Command;
-use keypact_node::SessionId;
 use keypact_node::internal::sorted::SortedSet;
 use keypact_node::internal::{CatalogCheck, CatalogVerdict};
+use keypact_node::{Node, SessionId};
 
-use crate::access::Access;
+use crate::access::login::{Certainty, Login};
+use crate::access::{Access, describes_node, is_served_while_joining};
+use crate::connection::profile::Profile;
 use crate::host::Host;
 use crate::users::permissions::check;
+use crate::users::{Knowledge, Users};
 
+const MS: u64 = 1_000_000;
 /// Without a lease, the waiting commands are judged again at most this often. The node's own timers cause enough batches.
-const REVIEW_NS: u64 = 20_000_000;
+const REVIEW_NS: u64 = 20 * MS;
+/// A wait lasts this much longer than `hold_ms`, so that the node's own refusal comes first. That one keeps the connection open.
+const GRACE_MS: u64 = 1_000;
+/// How long a login waits at a node that does not know the users. Clients with short timeouts must get the answer too.
+const FIRST_USERS_NS: u64 = 500 * MS;
 
-#[derive(Default)]
+/// What becomes of a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Passage {
+    /// It goes on to its permissions.
+    Run,
+    /// Its connection holds it, and is scheduled again later.
+    Wait,
+    /// It gets [`CatalogCheck::REFUSAL`].
+    Refuse,
+    /// It gets [`UNDECIDED`](crate::access::login::UNDECIDED), and its connection closes.
+    Dismiss,
+}
+
+/// A command at the gate.
+#[derive(Clone, Copy)]
+struct Arrival<'a> {
+    id: SessionId,
+    command: &'a Command,
+    login: Option<Login>,
+    at_ns: u64,
+}
+
 pub(super) struct CatalogGate {
     /// Whether the commands of this batch need no check.
     is_open: bool,
-    /// The connections that were accepted without a lease and have run no command. `default` may have had a password by then.
+    /// The connections whose user no trusted catalog has confirmed. `default` may have had another password when they were accepted.
     provisional: SortedSet<SessionId>,
     review_at_ns: u64,
+    started_ns: u64,
+    /// The longest wait of a command that ends in a dismissal.
+    patience_ns: u64,
 }
 
 impl CatalogGate {
+    pub(super) fn new(node: &Node, command_timeout_ms: u64, now_ns: u64) -> CatalogGate {
+        let patience_ms = (node.config().hold_ms + GRACE_MS).min(command_timeout_ms * 9 / 10);
+        CatalogGate {
+            is_open: false,
+            provisional: SortedSet::new(),
+            review_at_ns: 0,
+            started_ns: now_ns,
+            patience_ns: patience_ms * MS,
+        }
+    }
+
     #[inline]
     pub(super) fn is_open(&self) -> bool {
         self.is_open
     }
 
     /// Takes a new connection on the client port.
-    pub(super) fn connected(&mut self, host: &Host, id: SessionId, now_ns: u64) {
-        if !CatalogCheck(&host.node).passes_all(now_ns) {
+    pub(super) fn connected(&mut self, host: &Host, access: &Access, id: SessionId, now_ns: u64) {
+        if !passes_all(&host.node, access, now_ns) {
             self.provisional.insert(id);
             self.is_open = false;
         }
@@ -40,7 +85,7 @@ impl CatalogGate {
     /// Follows the node's lease. `access` must have the node's current users.
     #[inline]
     pub(super) fn follow(&mut self, host: &mut Host, access: &Access) {
-        let is_open = CatalogCheck(&host.node).passes_all(host.context.now_ns);
+        let is_open = passes_all(&host.node, access, host.context.now_ns);
         if !(is_open && self.is_open) {
             self.is_open = is_open;
             self.review(host, access);
@@ -60,44 +105,130 @@ impl CatalogGate {
         waiting.keys().for_each(|id| clients.schedule(*id));
         if self.is_open {
             for id in std::mem::take(&mut self.provisional) {
-                access.set_account(host, id, access.users.anonymous());
+                access.confirm_account(host, id);
             }
         } else {
             clients.awaiting_catalog = waiting;
         }
     }
 
-    /// Judges a connection's next command. After [`CatalogVerdict::Wait`] the connection must hold it, and is scheduled again later.
+    /// Judges a connection's next command.
     pub(super) fn judge(
         &mut self,
         host: &mut Host,
         access: &Access,
         id: SessionId,
         command: &Command,
-    ) -> CatalogVerdict {
+    ) -> Passage {
         let clients = &mut host.world.clients;
         // That port has users of its own, and must answer during elections. A transfer has passed the check when it began.
         if clients.is_on_sentinel_port(id) || clients.current(id).rdb_transfer.is_some() {
-            return CatalogVerdict::Run;
+            return Passage::Run;
         }
-        let arrived_ns = clients.awaiting_catalog.remove(&id).unwrap_or(host.context.now_ns);
-        let database = clients.current(id).next_database();
-        let verdict = CatalogCheck(&host.node).judge(id, database, command, arrived_ns);
-        if CatalogCheck(&host.node).trusts_users(arrived_ns) {
-            if self.provisional.remove(&id) {
-                access.set_account(host, id, access.users.anonymous());
+        let at_ns = clients.awaiting_catalog.remove(&id).unwrap_or(host.context.now_ns);
+        let arrival = Arrival { id, command, login: Login::of(&access.users, command), at_ns };
+        let passage = match access.users.knowledge {
+            _ if arrival.login == Some(Login::Operator) => Passage::Run,
+            Knowledge::Known => self.judge_by_lease(host, access, arrival),
+            Knowledge::Joining | Knowledge::Unfounded => {
+                self.judge_without_users(host, &access.users, arrival)
             }
-            // A command that is going to be denied has nothing to wait for.
-            let account = host.world.clients.current(id).profile.account.as_ref();
-            if verdict != CatalogVerdict::Run
-                && account.is_none_or(|account| check(&host.node, account, database, command).is_err())
+        };
+        if passage == Passage::Wait {
+            host.world.clients.awaiting_catalog.insert(id, at_ns);
+        }
+        passage
+    }
+
+    fn judge_by_lease(&mut self, host: &mut Host, access: &Access, arrival: Arrival<'_>) -> Passage {
+        let Arrival { id, command, login, at_ns } = arrival;
+        let passage = self.ask_node(host, arrival);
+        if !CatalogCheck(&host.node).trusts_users(at_ns) {
+            return passage;
+        }
+        if self.provisional.remove(&id) {
+            access.confirm_account(host, id);
+        }
+        if login == Some(Login::Denied) {
+            return match Certainty::of(&host.node, &access.users, at_ns) {
+                Certainty::Final => Passage::Run,
+                Certainty::Awaited if !self.is_overdue(host, arrival) => Passage::Wait,
+                Certainty::Awaited | Certainty::Lacking => {
+                    // The right password would have been accepted, so guesses must not go unnoticed.
+                    host.world.clients.statistics.counters.failed_logins += 1;
+                    Passage::Dismiss
+                }
+            };
+        }
+        // A command that is going to be denied has nothing to wait for.
+        let connection = host.world.clients.current(id);
+        let database = connection.next_database();
+        let account = connection.profile.account.as_ref();
+        if passage != Passage::Run
+            && account.is_none_or(|account| check(&host.node, account, database, command).is_err())
+        {
+            return Passage::Run;
+        }
+        passage
+    }
+
+    /// Here `default` looks open unless the node has a password of its own, so only a password that the catalog does not hold counts.
+    fn judge_without_users(&self, host: &mut Host, users: &Users, arrival: Arrival<'_>) -> Passage {
+        let Arrival { id, command, login, at_ns } = arrival;
+        let now_ns = host.context.now_ns;
+        let is_unfounded = users.knowledge == Knowledge::Unfounded;
+        // This counts from the node's start, or each command of a pipeline would wait anew.
+        let expects_founding = is_unfounded && now_ns < self.started_ns + host.node.config().hold_ms * MS;
+        if login > Some(Login::Configured) {
+            let is_overdue =
+                self.is_overdue(host, arrival) || (!expects_founding && now_ns >= at_ns + FIRST_USERS_NS);
+            return if is_overdue { Passage::Dismiss } else { Passage::Wait };
+        }
+        if !needs_users(&host.world.clients.current(id).profile, users.knowledge, command) {
+            return self.ask_node(host, arrival);
+        }
+        if is_unfounded && !expects_founding && !CatalogCheck::may_change_connection(command) {
+            Passage::Refuse
+        } else if self.is_overdue(host, arrival) {
+            Passage::Dismiss
+        } else {
+            Passage::Wait
+        }
+    }
+
+    fn ask_node(&self, host: &mut Host, arrival: Arrival<'_>) -> Passage {
+        let Arrival { id, command, at_ns, .. } = arrival;
+        let database = host.world.clients.current(id).next_database();
+        match CatalogCheck(&host.node).judge(id, database, command, at_ns) {
+            CatalogVerdict::Run => Passage::Run,
+            CatalogVerdict::Refuse => Passage::Refuse,
+            CatalogVerdict::Wait
+                if CatalogCheck::may_change_connection(command) && self.is_overdue(host, arrival) =>
             {
-                return CatalogVerdict::Run;
+                Passage::Dismiss
             }
+            CatalogVerdict::Wait => Passage::Wait,
         }
-        if verdict == CatalogVerdict::Wait {
-            host.world.clients.awaiting_catalog.insert(id, arrived_ns);
-        }
-        verdict
+    }
+
+    fn is_overdue(&self, host: &Host, arrival: Arrival<'_>) -> bool {
+        host.context.now_ns >= arrival.at_ns + self.patience_ns
+    }
+}
+
+#[inline]
+fn passes_all(node: &Node, access: &Access, arrived_ns: u64) -> bool {
+    CatalogCheck(node).passes_all(arrived_ns) && access.users.knowledge == Knowledge::Known
+}
+
+/// Whether a command must wait until the node knows the users.
+fn needs_users(profile: &Profile, knowledge: Knowledge, command: &Command) -> bool {
+    match &profile.account {
+        None => false,
+        Some(account) if account.is_operator() => false,
+        // Its other commands are refused at once.
+        Some(_) if knowledge == Knowledge::Joining => !profile.has_logged_in && describes_node(command),
+        // Its operator must be able to see why a new cluster does not start.
+        Some(_) => !is_served_while_joining(command),
     }
 }

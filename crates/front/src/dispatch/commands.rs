@@ -6,14 +6,16 @@
 //! These are methods of [`Front`] because a command can reach any component: `EXEC` may run `INFO` or `CONFIG SET`.
 
 use keypact_data::{Command, Flags};
-use keypact_node::internal::{AbortReason, CatalogCheck, CatalogVerdict, Feature};
+use keypact_node::internal::{AbortReason, CatalogCheck, Feature};
 use keypact_node::{Node, SessionId};
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 use super::Front;
+use super::catalog::Passage;
 use super::plain::{self, Started};
 use super::transaction::{self, Steps};
 use crate::access::full_disk::knows_of_full_disk;
+use crate::access::login::UNDECIDED;
 use crate::commands::Outcome;
 use crate::commands::monitor::show_to_monitors;
 use crate::connection::classes::{Class, is_paused, refusal};
@@ -242,14 +244,18 @@ impl Front {
 
     /// Keeps or refuses a command that has not passed the check of the catalog.
     #[cold]
-    fn withhold(&mut self, id: SessionId, command: Command, verdict: CatalogVerdict) {
+    fn withhold(&mut self, id: SessionId, command: Command, passage: Passage) {
         let class = self.classes.of(&command);
         let clients = &mut self.host.world.clients;
-        if verdict == CatalogVerdict::Wait {
+        if passage == Passage::Wait {
             clients.current(id).held = Some(command);
             return;
         }
         clients.statistics.count_rejection(command.id());
+        if passage == Passage::Dismiss {
+            clients.current(id).close_after_replies();
+            return self.reject(id, UNDECIDED, false);
+        }
         if class == Class::Exec && clients.current(id).transaction.is_some() {
             return transaction::abort(self, id, command, AbortReason::DeniedExec(CatalogCheck::REFUSAL));
         }
@@ -260,9 +266,9 @@ impl Front {
     #[inline(never)]
     fn dispatch(&mut self, id: SessionId, command: Command) {
         if !self.catalog_gate.is_open() {
-            let verdict = self.catalog_gate.judge(&mut self.host, &self.access, id, &command);
-            if verdict != CatalogVerdict::Run {
-                return self.withhold(id, command, verdict);
+            let passage = self.catalog_gate.judge(&mut self.host, &self.access, id, &command);
+            if passage != Passage::Run {
+                return self.withhold(id, command, passage);
             }
         }
         let spec = command.spec();

@@ -62,7 +62,6 @@ use crate::monitoring::sampler::{self, Reading};
 use crate::platform::Platform;
 use crate::sentinel::Sentinel;
 use crate::setup::{Options, Setup};
-use crate::users::Users;
 
 /// A node with its clients.
 pub struct Front {
@@ -109,8 +108,8 @@ impl Front {
         platform: &Rc<dyn Platform>,
         options: Options,
     ) -> Front {
-        let users = Users::new(options.password.as_deref(), options.operator_password.clone());
-        let access = Access::new(&users, &options.sentinel, &node, platform.clone());
+        let access = Access::new(&options, &node, platform.clone());
+        let catalog_gate = CatalogGate::new(&node, options.command_timeout_ms, platform.now_ns());
         driver.users_changed(&access.users);
         driver.reserve_for_clients(options.connections);
         let clients = Clients::new(node.id(), platform.clone());
@@ -132,7 +131,7 @@ impl Front {
             tasks: Tasks::new(platform.wall()),
             stopping: Stopping::default(),
             classes: Classes::new(options.standalone),
-            catalog_gate: CatalogGate::default(),
+            catalog_gate,
             intake: Intake::new(&options),
             rounds: Rounds::default(),
             health: HealthMonitor::default(),
@@ -162,7 +161,7 @@ impl Front {
         let account = self.access.users_for(clients, id).anonymous();
         self.access.set_account(&mut self.host, id, account);
         if port == Port::Client {
-            self.catalog_gate.connected(&self.host, id, now_ns);
+            self.catalog_gate.connected(&self.host, &self.access, id, now_ns);
         }
         id
     }

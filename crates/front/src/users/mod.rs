@@ -36,6 +36,10 @@ impl Account {
         Account { name, user, id }
     }
 
+    pub(crate) fn is_operator(&self) -> bool {
+        self.name == OPERATOR
+    }
+
     /// Whether some command could read the key, in whichever database it is.
     pub fn may_read(&self, key: &[u8]) -> bool {
         self.may_read_in(DatabaseSet::ALL, key)
@@ -59,6 +63,17 @@ impl Account {
     }
 }
 
+/// Whether a node has learned its cluster's users. Until it has, `default` is as the node's own settings describe it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Knowledge {
+    /// The node is new, and its catalog does not list it yet.
+    Joining,
+    /// The node is a founder with an empty catalog. The cluster may be new, or may have run without this node.
+    Unfounded,
+    /// The users may still be out of date, unless the node holds a lease on the catalog.
+    Known,
+}
+
 /// An immutable snapshot, shared with the HTTP thread.
 #[derive(Clone)]
 pub struct Users {
@@ -72,6 +87,7 @@ pub struct Users {
     trimmed: Option<PasswordHash>,
     /// Whether the catalog holds any user.
     pub are_stored: bool,
+    pub knowledge: Knowledge,
 }
 
 impl Users {
@@ -85,15 +101,21 @@ impl Users {
             .map(|password| password.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}'))
             .filter(|trimmed| !trimmed.is_empty())
             .map(|trimmed| hash(trimmed.as_bytes()));
-        let mut users =
-            Users { accounts: SortedMap::new(), operator, configured, trimmed, are_stored: false };
+        let mut users = Users {
+            accounts: SortedMap::new(),
+            operator,
+            configured,
+            trimmed,
+            are_stored: false,
+            knowledge: Knowledge::Known,
+        };
         users.insert(DEFAULT_USER, User::initial_default());
         users
     }
 
     /// The snapshot of the node's current catalog. O(users).
-    pub(super) fn reloaded(&self, node: &Node) -> Users {
-        let mut users = Users { accounts: SortedMap::new(), are_stored: false, ..self.clone() };
+    pub(super) fn reloaded(&self, node: &Node, knowledge: Knowledge) -> Users {
+        let mut users = Users { accounts: SortedMap::new(), are_stored: false, knowledge, ..self.clone() };
         users.insert(DEFAULT_USER, User::initial_default());
         for (name, user) in node.users() {
             users.insert(name, user);
@@ -119,6 +141,21 @@ impl Users {
     /// The account of a client that has not authenticated.
     pub fn anonymous(&self) -> Option<Arc<Account>> {
         self.get(DEFAULT_USER).filter(|account| account.user.is_open()).cloned()
+    }
+
+    pub(crate) fn has_operator(&self) -> bool {
+        self.operator.is_some()
+    }
+
+    /// Whether this is the password in the node's settings.
+    pub(crate) fn is_configured(&self, password: &[u8]) -> bool {
+        [self.configured, self.trimmed].contains(&Some(hash(password)))
+    }
+
+    /// Whether an accepted login shows anything. At a joining node, it must rest on a password that the catalog does not hold.
+    pub fn can_vouch_for(&self, account: &Account) -> bool {
+        let is_local = account.is_operator() || (account.name == DEFAULT_USER && !account.user.is_open());
+        is_local || self.knowledge != Knowledge::Joining
     }
 
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {

@@ -7,7 +7,7 @@
 //! | cannot reach the catalog | runs by the last known definitions, unless it changes an index or its partitions are out of reach too |
 //!
 //! Once the node has had no lease for `hold_ms`, commands fail instead of waiting. Those such as `MULTI` and `AUTH` never do,
-//! because the commands behind them would run in the wrong state.
+//! because the commands behind them would run in the wrong state. The driver ends their wait by closing their connection.
 
 use keypact_data::{Command, Family, Flags, Place, once};
 use keypact_protocol::GroupId;
@@ -61,6 +61,32 @@ impl CatalogCheck<'_> {
     #[must_use]
     pub fn trusts_users(self, arrived_ns: u64) -> bool {
         self.passes_all(arrived_ns) || arrived_ns < self.0.shared.catalog_lease.fallback_until_ns
+    }
+
+    /// Whether the node has been without a lease for so long that commands no longer wait for one.
+    #[must_use]
+    pub fn has_stopped_waiting(self, arrived_ns: u64) -> bool {
+        arrived_ns < self.0.shared.catalog_lease.refusing_until_ns
+    }
+
+    /// Whether the node has not learned how the cluster was founded, which may have been long ago.
+    #[must_use]
+    pub fn is_unfounded(self) -> bool {
+        self.0.shared.awaits_catalog()
+    }
+
+    /// Whether the node is an edge, which takes no lease, and hears only other edges.
+    #[must_use]
+    pub fn is_offline_edge(self) -> bool {
+        let catalog = &self.0.shared.catalog;
+        let is_source = |node| !catalog.is_edge(node) && self.0.members().is_alive(node);
+        catalog.is_edge(self.0.id()) && !catalog.data_nodes().any(|member| is_source(member.node_id()))
+    }
+
+    /// Whether the commands behind this one would run in the wrong state if it failed.
+    #[must_use]
+    pub fn may_change_connection(command: &Command) -> bool {
+        may_change_connection(command)
     }
 
     /// Judges a command that had arrived by `arrived_ns`.

@@ -9,11 +9,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use axum::Router;
-use keypact_console::guard::Guard;
+use keypact_console::guard::{Guard, UserSource};
 use keypact_console::probes::{Questions, router};
 use keypact_console::serve::serve;
-use keypact_front::users::Users;
-use tokio::sync::watch;
 
 use crate::Shutdown;
 use crate::options::Options;
@@ -30,7 +28,7 @@ pub(crate) fn spawn(
     listener: TcpListener,
     questions: Questions,
     console: Router,
-    users: watch::Receiver<Arc<Users>>,
+    users: UserSource,
     obstacle: Option<&'static str>,
     tls: Option<Arc<Tls>>,
     shutdown: Shutdown,
@@ -76,16 +74,22 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpStream;
 
-    use tokio::sync::mpsc;
+    use keypact_console::backend::Request;
+    use keypact_front::access::login::Certainty;
+    use keypact_front::users::Users;
+    use tokio::sync::{mpsc, watch};
 
     use super::*;
 
     fn guard(is_local: bool) -> Guard {
-        Guard {
-            users: watch::channel(Arc::new(Users::new(Some("secret"), None))).1,
-            is_local,
-            obstacle: None,
-        }
+        let (node, mut requests) = mpsc::channel(1);
+        std::thread::spawn(move || {
+            while let Some(Request::Certainty(answer)) = requests.blocking_recv() {
+                answer.send(Certainty::Final).unwrap();
+            }
+        });
+        let last_known = watch::channel(Arc::new(Users::new(Some("secret"), None))).1;
+        Guard { users: UserSource { last_known, node }, is_local, obstacle: None }
     }
 
     fn answer_of(listener: std::net::SocketAddr, path: &str, authorization: &str) -> String {

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keypact_console::backend::Backend;
+use keypact_console::guard::UserSource;
 use keypact_front::access::exposure::Exposure;
 use keypact_front::dispatch::Front;
 use keypact_front::platform::Platform;
@@ -215,7 +216,7 @@ fn serve(
     let runtime = build_runtime().map_err(system("start the runtime"))?;
     let _saver = opened.witness.spawn_saver().map_err(system("start the witness thread"))?;
     let (questions, http_questions) = mpsc::channel(keypact_console::probes::QUESTIONS);
-    let (console, console_requests) = keypact_console::routes::routes();
+    let (console, console_sender, console_requests) = keypact_console::routes::routes();
     log_addresses(&listeners);
     let Assembled { mut core, credentials, news, checkpoint_answers, feed_answers, job_results } =
         assemble(settings, options, opened, identity, tls.clone())?;
@@ -226,7 +227,8 @@ fn serve(
     }
     let addresses = [&listeners.resp, &listeners.http].into_iter().flat_map(|socket| socket.local_addr());
     core.front.access.exposure = Exposure::new(addresses, &core.front.access.users);
-    let (users, obstacle) = (core.io().users.subscribe(), http::obstacle(&listeners, &core.setup.options));
+    let users = UserSource { last_known: core.io().users.subscribe(), node: console_sender };
+    let obstacle = http::obstacle(&listeners, &core.setup.options);
     let http = http::spawn(listeners.http, questions, console, users, obstacle, tls, http_shutdown.clone());
     let http = http.map_err(system("start the admin HTTP server"))?;
     let engine = Engine::new(core, credentials);

@@ -27,6 +27,7 @@ impl Setup {
             cluster_id: identity.cluster_id,
             password: settings.password,
             operator_password: identity.operator_password(),
+            founders_start_together: false,
             joining: Some(self.clone()),
             limits: keypact_front::connection::limits::Limits {
                 in_flight: limits.in_flight,

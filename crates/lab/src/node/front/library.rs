@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use keypact_data::Command;
+use keypact_front::access::login::UNDECIDED;
 use keypact_front::dispatch::Port;
 use keypact_node::internal::CatalogCheck;
 use keypact_resp::{ErrorReply, Limits, Value, ValueParser, encode_command};
@@ -176,6 +177,10 @@ impl Library {
         }
         loop {
             let mut value = self.parser.next(replies).expect("a node sends valid RESP")?;
+            // The connection closes next, which is how the workload learns of it.
+            if self.mode == Mode::Full && matches!(&value, Value::Error(error) if *error == UNDECIDED) {
+                continue;
+            }
             let is_push = match &mut value {
                 Value::Push(parts) => match parts[0].as_bytes().expect("a push begins with its kind") {
                     b"MOVING" => {
