@@ -339,18 +339,6 @@ impl Definition {
         self.kind == Kind::Hash
     }
 
-    /// Refuses a command that changes the index, unless its user may read all keys of the index, and with `deletes_keys` also write them.
-    pub fn check_access(&self, command: &Command, deletes_keys: bool) -> Fallible<()> {
-        let Some(permissions) = command.caller_permissions() else { return Ok(()) };
-        match self.prefixes.iter().find(|prefix| !permissions.covers_prefix(command, prefix, deletes_keys)) {
-            Some(prefix) => Err(ErrorReply::new(
-                "NOPERM",
-                format!("this needs access to all keys that begin with '{}'", quoted(prefix)),
-            )),
-            None => Ok(()),
-        }
-    }
-
     /// Whether its documents can be in Chinese.
     pub fn needs_dictionary(&self) -> bool {
         self.analyzer.is_chinese() || self.language_field.is_some()

@@ -198,7 +198,7 @@ impl Gather {
             Some(Awaited::Rows(Request::Hybrid(hybrid))) => {
                 return hybrid.merge(&self.definition, answers, resp3, &self.account).map(Next::Done);
             }
-            Some(Awaited::Info) => return info::merge(&self.definition, answers, resp3).map(Next::Done),
+            Some(Awaited::Info) => return info::merge(&self.definition, answers, command).map(Next::Done),
             Some(Awaited::TagValues) => return tag_values::merge(answers, &self.account).map(Next::Done),
             Some(Awaited::Keys) => {
                 let keys: Vec<Bytes> = rows::decode(answers, 1)?

@@ -1,10 +1,13 @@
 //! `FT.INFO`: the definition, and the sums of the partitions' figures.
 
+use keypact_data::Command;
 use keypact_data::internal::handlers::*;
 
+use crate::access::Disclosure;
 use crate::definition::{Definition, FIELD_FLAGS, Field, FieldKind};
 use crate::reader::{DOCUMENT_NS, Reader};
 use crate::rows::{self, as_number};
+use crate::source::Locator;
 use crate::words::Fallible;
 
 const SIZES: [&str; 4] = ["inverted_sz_mb", "vector_index_sz_mb", "doc_table_size_mb", "key_table_size_mb"];
@@ -62,7 +65,9 @@ fn visible_figures(reader: &Reader<'_>) -> Fallible<(usize, [usize; 4])> {
     Ok((postings, sizes))
 }
 
-pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -> Reply {
+pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, command: &Command) -> Reply {
+    let resp3 = command.is_resp3();
+    let disclosure = &Disclosure::new(definition, command);
     let (documents, rows) = rows::decode(answers, FIRST_SIZE + SIZES.len())?;
     let sum = |column: usize| rows.iter().filter_map(|row| as_number(&row[column])).sum::<f64>() + 0.0;
     let scanned = if rows.is_empty() { 1.0 } else { sum(SCANNED) / rows.len() as f64 };
@@ -70,11 +75,12 @@ pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -
         rows.iter().find(|row| !row[0].is_null()).map_or(Value::bulk("N/A"), |row| row[column].clone())
     };
     let sizes = (FIRST_SIZE..).zip(SIZES).map(|(column, name)| (name, sum(column) / f64::from(1 << 20)));
+    let schema = definition.fields.iter().filter(|_| disclosure.shows_schema);
     let mut fields = vec![
         ("index_name", copied(definition.name())),
         ("index_options", describe_options(definition)),
-        ("index_definition", describe(definition, resp3)),
-        ("attributes", array(definition.fields.iter().map(|field| describe_field(definition, field, resp3)))),
+        ("index_definition", describe(definition, disclosure, resp3)),
+        ("attributes", array(schema.map(|field| describe_field(definition, field, disclosure, resp3)))),
         ("num_docs", number(documents)),
         ("num_records", unsigned(sum(POSTINGS) as u64)),
         ("total_index_memory_sz_mb", double(sizes.clone().map(|(_, size)| size).sum(), resp3)),
@@ -98,7 +104,7 @@ pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -
         ("gc_stats", named([])),
         ("cursor_stats", named([])),
         ("vector_search", vector_method(vector_fields(definition).any(|(_, is_quantized)| is_quantized))),
-        ("vector_fields", describe_vector_fields(definition)),
+        ("vector_fields", describe_vector_fields(definition, disclosure)),
         (
             "Index Errors",
             named([
@@ -114,7 +120,8 @@ pub(crate) fn merge(definition: &Definition, answers: Vec<Value>, resp3: bool) -
         ordered.push(at.map_or((name, Value::Null), |at| fields.remove(at)));
     }
     let stop_words = definition.analyzer.stop_words.as_ref();
-    ordered.extend(stop_words.map(|words| ("stopwords_list", array(words.iter().map(|word| copied(word))))));
+    let stop_words = stop_words.map(|words| disclosure.stop_words(words.iter().map(|word| &word[..])));
+    ordered.extend(stop_words.map(|words| ("stopwords_list", words)));
     Ok(named(ordered.into_iter().chain(fields)))
 }
 
@@ -130,10 +137,11 @@ fn vector_method(is_quantized: bool) -> Value {
     Value::bulk(if is_quantized { "quantized" } else { "exact" })
 }
 
-fn describe_vector_fields(definition: &Definition) -> Value {
+fn describe_vector_fields(definition: &Definition, disclosure: &Disclosure) -> Value {
     Value::Map(
         vector_fields(definition)
-            .map(|(name, is_quantized)| (copied(name), vector_method(is_quantized)))
+            .filter(|_| disclosure.shows_schema)
+            .map(|(name, is_quantized)| (disclosure.field(name), vector_method(is_quantized)))
             .collect(),
     )
 }
@@ -155,32 +163,30 @@ fn describe_options(definition: &Definition) -> Value {
     array(options.filter(applies).map(Value::bulk))
 }
 
-fn describe(definition: &Definition, resp3: bool) -> Value {
+fn describe(definition: &Definition, disclosure: &Disclosure, resp3: bool) -> Value {
+    let source = |name, locator: &Option<Locator>| Some((name, disclosure.field(&locator.as_ref()?.text)));
     let mut fields = vec![
         ("key_type", Value::bulk(if definition.is_on_hashes() { "HASH" } else { "JSON" })),
-        ("prefixes", array(definition.prefixes().iter().map(|prefix| copied(prefix)))),
+        ("prefixes", disclosure.prefixes(definition.prefixes())),
     ];
-    fields.extend(definition.filter.as_ref().map(|filter| ("filter", copied(&filter.text))));
+    fields.extend(definition.filter.as_ref().map(|filter| ("filter", disclosure.values(&filter.text))));
     fields.extend(
         Some(definition.analyzer.language.0)
             .filter(|name| *name != "english")
             .map(|name| ("default_language", Value::bulk(name))),
     );
-    fields
-        .extend(definition.language_field.as_ref().map(|locator| ("language_field", copied(&locator.text))));
+    fields.extend(source("language_field", &definition.language_field));
     fields.push(("default_score", double(definition.score, resp3)));
-    fields.extend(
-        definition.score_field.as_ref().map(|locator| ("score_field", Value::Bulk(locator.text.clone()))),
-    );
-    fields.extend(definition.payload_field.as_ref().map(|locator| ("payload_field", copied(&locator.text))));
+    fields.extend(source("score_field", &definition.score_field));
+    fields.extend(source("payload_field", &definition.payload_field));
     fields.push(("indexes_all", Value::bulk(if definition.indexes_all { "true" } else { "false" })));
     named(fields)
 }
 
-fn describe_field(definition: &Definition, field: &Field, resp3: bool) -> Value {
+fn describe_field(definition: &Definition, field: &Field, disclosure: &Disclosure, resp3: bool) -> Value {
     let mut fields = vec![
-        ("identifier", Value::Bulk(field.locator.text.clone())),
-        ("attribute", Value::Bulk(field.name.clone())),
+        ("identifier", disclosure.field(&field.locator.text)),
+        ("attribute", disclosure.field(&field.name)),
         ("type", Value::bulk(field.kind.name())),
     ];
     match &field.kind {

@@ -15,6 +15,7 @@
 
 #![doc(hidden)]
 
+mod access;
 mod account;
 mod aggregate;
 mod alteration;

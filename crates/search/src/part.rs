@@ -123,10 +123,7 @@ pub(crate) fn encode(
 ) -> Command {
     let mut header = [&definition.id().to_be_bytes()[..], &[purpose as u8]].concat();
     header.extend(allowance_bytes.into_iter().flat_map(|bytes| (bytes as u64).to_be_bytes()));
-    let restricted = definition
-        .check_access(command, false)
-        .err()
-        .and_then(|_| command.caller_permissions()?.readable_patterns(command));
+    let restricted = definition.restriction(command);
     let mut patterns = Vec::new();
     restricted
         .unwrap_or_else(|| vec![b"*".to_vec()])

@@ -53,11 +53,16 @@ impl CommandSet {
         self.allowed.iter().all(|word| *word == u64::MAX)
     }
 
+    /// Whether it allows the command with any arguments.
+    pub(super) fn contains(&self, id: CommandId) -> bool {
+        let index = usize::from(id.0);
+        self.allowed[index / 64] >> (index % 64) & 1 == 1
+    }
+
     pub(super) fn allows(&self, command: &Command) -> bool {
-        let index = usize::from(command.id().0);
         let is_first =
             |word: &str| command.argument(1).is_some_and(|first| first.eq_ignore_ascii_case(word.as_bytes()));
-        self.allowed[index / 64] >> (index % 64) & 1 == 1
+        self.contains(command.id())
             || self.first_arguments.iter().any(|(id, word)| *id == command.id() && is_first(word))
     }
 

@@ -208,6 +208,14 @@ impl Permissions {
         self.selectors_for(DatabaseSet::ALL).any(|selector| selector.covers_prefix(command, prefix, writes))
     }
 
+    /// Whether the command with this name may change every key that begins with `prefix`, in any database.
+    #[doc(hidden)]
+    pub fn changes_prefix(&self, name: &str, prefix: &[u8]) -> bool {
+        crate::table::find(name.as_bytes()).is_some_and(|spec| {
+            self.selectors_for(DatabaseSet::ALL).any(|selector| selector.changes_prefix(spec.id, prefix))
+        })
+    }
+
     /// Whether a subscription to this channel or pattern may continue.
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))

@@ -5,7 +5,7 @@ use super::command_set::CommandSet;
 use super::databases::{DatabaseSet, Databases};
 use super::{Denial, Reason, RuleError, SYNTAX, has_space};
 use crate::table::keys::{key_flags, options};
-use crate::{Command, Flags, glob};
+use crate::{Command, CommandId, Flags, glob};
 
 const READ: u8 = 1;
 const WRITE: u8 = 2;
@@ -166,13 +166,20 @@ impl Selector {
     }
 
     pub(super) fn covers_prefix(&self, command: &Command, prefix: &[u8], writes: bool) -> bool {
-        let needed = if writes { READ | WRITE } else { READ };
+        self.commands.allows(command) && self.grants_prefix(prefix, if writes { READ | WRITE } else { READ })
+    }
+
+    pub(super) fn changes_prefix(&self, id: CommandId, prefix: &[u8]) -> bool {
+        self.commands.contains(id) && self.grants_prefix(prefix, WRITE)
+    }
+
+    fn grants_prefix(&self, prefix: &[u8], needed: u8) -> bool {
         // A pattern that ends in a wildcard, and matches the prefix, matches whatever follows that.
         let covers = |(pattern, access): &(Vec<u8>, u8)| {
             let is_open = pattern.ends_with(b"*") && !pattern.contains(&b'\\') && !pattern.contains(&b'[');
             access & needed == needed && is_open && (pattern == b"*" || glob::matches(pattern, prefix))
         };
-        self.commands.allows(command) && self.keys.iter().any(covers)
+        self.keys.iter().any(covers)
     }
 
     pub(super) fn allows_reading(&self, key: &[u8]) -> bool {

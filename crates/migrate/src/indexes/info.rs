@@ -17,6 +17,9 @@ const OPTIONS: [(&str, &str); 6] = [
 const FLAGS: [&str; 8] =
     ["CASESENSITIVE", "NOSTEM", "WITHSUFFIXTRIE", "INDEXEMPTY", "INDEXMISSING", "SORTABLE", "UNF", "NOINDEX"];
 
+/// Keypact shows this in place of a text that the user may not see.
+const HIDDEN: &[u8] = b"<hidden>";
+
 /// Redis sends names as simple strings, and some numbers as integers.
 pub(super) fn word(value: &Value) -> Option<Vec<u8>> {
     match value {
@@ -121,7 +124,7 @@ pub(super) fn arguments(info: &Value) -> Option<Vec<Vec<u8>>> {
     }
     create.0.push("SCHEMA".into());
     items(entry(info, "attributes")).iter().try_for_each(|field| create.field(field))?;
-    Some(create.0)
+    Some(create.0).filter(|words| words.iter().all(|word| word != HIDDEN))
 }
 
 #[cfg(test)]
@@ -152,6 +155,7 @@ mod tests {
                 Some("VECTOR HNSW 8 TYPE FLOAT32 DIM 3 DISTANCE_METRIC IP M 8"),
             ),
             ("VECTOR", None),
+            ("TAG SEPARATOR <hidden>", None),
         ] {
             let info = format!(
                 "index_options [ NOHL ] index_definition [ key_type HASH prefixes [ a: ] filter @n>1 ] \
