@@ -78,7 +78,7 @@ pub mod internal {
     pub use crate::command::cost::{CostClass, cost_class};
     pub use crate::command::large::takes_large_values;
     pub use crate::demand::{Changes, Demand, Supplier, Supply, Wanted};
-    pub use crate::entry::script::{Program, program, transaction_covers_keyspace};
+    pub use crate::entry::script::{Program, is_read_only_call, program, transaction_covers_keyspace};
     pub use crate::entry::transaction::staged::{STAGED_BYTES_MAX, Staging};
     pub use crate::key_log::{ChangedKeys, Extent, KeyLog};
     pub use crate::limits::PLAIN_VALUE_BYTES;

@@ -59,8 +59,6 @@ exemptions! {
     // Changes of keyspaces and definitions.
     OverlapsReset, "overlaps-reset", "build/clients.md",
         "`FLUSHDB` and `FLUSHALL` flush each partition separately";
-    FlushedIndex, "flushed-index", "build/clients.md",
-        "an index that you create during a flush may be dropped while its new documents stay.";
     DroppedReplica, "dropped-replica", "reference/options.md",
         "Until it hears, such a node serves its gossip replicas and single-replica Raft partitions of the keyspace, and those writes are discarded.";
     BlockedMove, "blocked-move", "operate/changing-keyspaces.md",

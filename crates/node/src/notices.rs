@@ -118,6 +118,13 @@ pub(crate) enum Notice {
     Denied(Origin, Denial),
 }
 
+/// A flush or an `FT.DROPINDEX DD`, which goes on to the search module once it has deleted its keys.
+pub(crate) struct IndexDrop {
+    pub(crate) command: Command,
+    /// The revision of the table of indexes before the first key was deleted. The indexes that were created later stay.
+    pub(crate) revision: u64,
+}
+
 /// A call into a module.
 pub(crate) enum Call {
     Notice(Module, Notice),
@@ -127,6 +134,12 @@ pub(crate) enum Call {
         seq: u64,
         database: u8,
         command: keypact_data::Command,
+    },
+    DropIndexes {
+        session: SessionId,
+        seq: u64,
+        database: u8,
+        drop: Box<IndexDrop>,
     },
     EnsureDatabase(u8),
     /// Advances `Shared::catalog_confirmed_ns`.

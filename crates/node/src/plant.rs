@@ -127,6 +127,7 @@ bugs! {
     (VotesIgnoreHosts, "votes-ignore-hosts", "swarm", "the catalog and `default` have a voter on every node, although one host then has half of them"),
     (CrowdedHostKept, "crowded-host-kept", "swarm", "replicas that share a host stay there until a rebalance, although another host is free"),
     (LanesIgnored, "lanes-ignored", "swarm", "partitions that were placed before a service had all its cores stay on the first ones"),
+    (FlushDropsNewIndex, "flush-drops-new-index", "swarm", "a flush drops an index that was created after it began"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -17,7 +17,7 @@ const VALUE_BYTES_MAX: usize = 512;
 /// The timeout is shorter than that of the HTTP request, so that the viewer gets the query's own error.
 const QUERY_OPTIONS: &str = "10 WITHSCORES DIALECT 2 TIMEOUT 3000";
 
-/// It reads the node's own catalog, because each `FT._LIST` would go through the catalog's log.
+/// It reads the node's own catalog, because each `FT._LIST` would have to ask the catalog's leader.
 pub(super) async fn list(
     State(requests): State<Requests>,
     Extension(viewer): Extension<Viewer>,

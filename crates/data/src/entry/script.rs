@@ -58,6 +58,11 @@ pub(crate) fn target(command: &Command) -> Option<(&Digest, &[u8], bool)> {
     Some((command.argument(at + 1)?.try_into().ok()?, command.argument(at + 4)?, mode == b"ro"))
 }
 
+/// Whether the command is the call of an `EVAL_RO`, `EVALSHA_RO` or `FCALL_RO`.
+pub fn is_read_only_call(command: &Command) -> bool {
+    target(command).is_some_and(|(_, _, is_read_only)| is_read_only)
+}
+
 /// The source and the user of a call, which do not distinguish it from another. Empty for other commands.
 pub(crate) fn incidental_arguments(command: &Command) -> core::ops::Range<usize> {
     let mode = (command.id() == SCRIPT_CALL).then(|| command.key_indices().count() + 2);

@@ -5,6 +5,7 @@
 
 mod command;
 mod cores;
+mod creations;
 mod databases;
 mod descriptor;
 mod distances;
@@ -88,6 +89,7 @@ use crate::Member;
 pub(crate) use crate::roster::CLUSTER_NODES_MAX;
 use crate::roster::{NODES_MAX, Roster};
 use crate::sorted::{CompactSort, SortedMap};
+use creations::Creations;
 use databases::Databases;
 use history::History;
 use records::Records;
@@ -161,6 +163,7 @@ pub struct Catalog {
     records: Records,
     routes: Arc<Routes>,
     history: History,
+    creations: Creations,
 }
 
 impl Catalog {
@@ -272,7 +275,9 @@ impl Catalog {
     fn change_records(&mut self, changes: Vec<RecordChange>) -> Value {
         let revisions = |catalog: &Catalog| Table::NEEDED_AT_START.map(|table| catalog.table_revision(table));
         let before = revisions(self);
+        let new_rows = self.new_index_rows(&changes);
         let result = self.records.apply(changes);
+        self.note_creations(new_rows);
         if revisions(self) != before {
             Arc::make_mut(&mut self.topology).raise_revision();
             if Restoring::stored_in(self) != self.restoring() {

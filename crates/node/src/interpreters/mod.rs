@@ -80,6 +80,14 @@ impl Runner {
         self.scope.log_end = Some(end);
     }
 
+    /// For an empty partition in place of a database that has no keyspace.
+    pub(crate) fn in_unused_database(mut self, database: u8) -> Runner {
+        self.scope.database = database;
+        self.scope.is_unused = true;
+        self.scope.sole_partition_of = Some(String::new());
+        self
+    }
+
     /// Returns the writes in one piece, for a transaction across partitions, which stages them itself.
     pub(crate) fn without_staging(mut self) -> Runner {
         self.scope.capacity.part_bytes = usize::MAX;
@@ -185,6 +193,7 @@ impl Interpreters {
             audience: Arc::clone(&self.audience),
             group,
             database: keyspace.map_or(0, |keyspace| catalog.database_of(keyspace)),
+            is_unused: false,
             sole_partition_of: match keyspace {
                 Some(keyspace) => (keyspace.groups.len() == 1).then(|| keyspace.name.clone()),
                 None => Some(String::new()),

@@ -56,6 +56,8 @@ pub(super) struct Scope {
     pub(super) audience: Arc<Audience>,
     pub(super) group: GroupId,
     pub(super) database: u8,
+    /// The database has no keyspace, so one empty partition stands for all of it.
+    pub(super) is_unused: bool,
     /// The name of the group's keyspace, if that has no other partition.
     pub(super) sole_partition_of: Option<String>,
     pub(super) value_limit_bytes: usize,
@@ -81,7 +83,8 @@ impl Scope {
 impl Environment for Scope {
     fn is_local(&self, command: &Command) -> bool {
         let spans_keyspace = command.spec().is_keyspace_wide() || command.reads_undeclared_keys();
-        let is_here = |key: &[u8]| self.routes.resolve(self.database, key) == Some(self.group);
+        let is_here =
+            |key: &[u8]| self.is_unused || self.routes.resolve(self.database, key) == Some(self.group);
         if let Some(key) = command.sole_key() {
             return is_here(key);
         }

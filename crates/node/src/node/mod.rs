@@ -307,6 +307,7 @@ impl Node {
     fn call(&mut self, call: Call, context: Context, io: &mut dyn NodeIo) {
         let module = match call {
             Call::Notice(module, _) | Call::AdminCommand { module, .. } => module,
+            Call::DropIndexes { .. } => Module::Search,
             Call::EnsureDatabase(_) | Call::ConfirmCatalog => Module::Controller,
         };
         let cx = &mut Services::new(module, &mut self.plane, Env { shared: &mut self.shared, io, context });
@@ -328,6 +329,9 @@ impl Node {
                 Module::Acl => self.acl.command(cx, session, seq, command),
                 _ => self.controller.command(cx, session, seq, command),
             },
+            Call::DropIndexes { session, seq, database, drop } => {
+                self.search.drop_indexes(cx, Caller { session, seq }, database, *drop)
+            }
             Call::EnsureDatabase(database) => self.controller.ensure_database(cx, database),
             Call::ConfirmCatalog => self.controller.confirm_catalog(cx),
         }

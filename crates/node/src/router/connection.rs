@@ -7,8 +7,9 @@ mod offload;
 mod queries;
 mod stray_writes;
 mod swaps;
+mod unused_database;
 
-use keypact_data::internal::{Owner, transaction_covers_keyspace};
+use keypact_data::internal::{Owner, is_read_only_call, transaction_covers_keyspace};
 use keypact_data::{Command, Family, Partition, Place, script, transaction};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -22,10 +23,10 @@ use super::supervision::Supervision;
 use super::sync_wait::SyncWait;
 use super::{Input, Milestone, Routing, SWEEP_NS, Scope};
 use crate::api::job::JobId;
-use crate::catalog::Feature;
+use crate::catalog::{Feature, Table};
 use crate::completion::{Ending, Resume};
 use crate::env::{Env, Shared};
-use crate::notices::{Call, Module};
+use crate::notices::{Call, IndexDrop, Module};
 use crate::plant::NodeBug;
 use crate::sorted::SortedSet;
 use crate::wire::Token;
@@ -59,7 +60,7 @@ enum Plan {
     Transaction,
     /// The database does not exist yet.
     NoDatabase,
-    /// The local catalog lacks the database, or a group of the session token, but may be out of date.
+    /// The local catalog may be out of date. It lacks the database or a group of the session token, or the command needs all indexes.
     Unconfirmed,
     /// The catalog must change first.
     Hold,
@@ -71,6 +72,8 @@ enum Barrier {
     FanOutInJob,
     Wait(Wait),
     SyncWait(SyncWait),
+    /// A worker runs a read-only script for a database that does not exist.
+    Script,
     /// A module has the command, and enforces its deadline.
     Admin,
     /// The same, but the deadlines of later commands keep running unless it reports progress.
@@ -144,8 +147,8 @@ pub(super) struct Connection {
     /// The barrier has had to wait, so its further jobs only repeat work.
     has_stalled: bool,
     merger: merging::Merger,
-    /// The barrier's command, if it goes on to the search module once it has deleted its keys.
-    index_drop: Option<Box<Command>>,
+    /// What is left of the barrier once it has deleted its keys.
+    index_drop: Option<Box<IndexDrop>>,
     /// The barrier keeps its temporary index from expiring.
     index_use: Option<crate::catalog::IndexUse>,
 }
@@ -521,14 +524,22 @@ impl Connection {
         if swaps::is_swap(&command) {
             return Ok(self.hand_to(Module::Controller, Request { header, command }, scope));
         }
+        if is_read_only_call(&command) {
+            return Ok(self.begin_script(command, header.database, scope));
+        }
         if command.spec().place() == Place::Partition
             || super::slot_keys::SlotScan::answers(&command)
             || Gather::answers(&command)
         {
             let drops_indexes =
                 super::fan_out::drops_indexes(&command, header.database, &scope.env.shared.catalog);
-            self.index_drop = drops_indexes
-                .then(|| Box::new(super::query::without_alias(&command, header.database, scope.env.shared)));
+            self.index_drop = drops_indexes.then(|| {
+                let command = super::query::without_alias(&command, header.database, scope.env.shared);
+                Box::new(IndexDrop {
+                    command,
+                    revision: scope.env.shared.catalog.table_revision(Table::Indexes),
+                })
+            });
             let is_query = Gather::answers(&command) && !header.is_write;
             self.queue.query = is_query.then(|| Box::new(Supervision::new(scope.env)));
             return FanOut::new(command, header.database).map(Barrier::FanOut);
@@ -576,7 +587,9 @@ impl Connection {
             header.postpone_deadline(self.queue.progress_ns);
             let header = *header;
             let progress = match barrier {
-                Barrier::Admin | Barrier::Transaction { .. } | Barrier::FanOutInJob => return false,
+                Barrier::Admin | Barrier::Transaction { .. } | Barrier::FanOutInJob | Barrier::Script => {
+                    return false;
+                }
                 Barrier::Wait(wait) => match wait.poll(self.queue.session, scope) {
                     Some(reply) => Progress::Done(reply),
                     None => return false,
@@ -649,15 +662,13 @@ impl Connection {
         let (header, barrier) = *self.barrier.take().expect("a barrier ends once");
         self.has_stalled = false;
         self.queue.query = None;
-        if let Some(command) = self.index_drop.take().filter(|_| reply.is_ok()) {
-            let (module, session, Header { seq, database, .. }) =
-                (Module::Search, self.queue.session, header);
-            env.shared.calls.push_back(Call::AdminCommand {
-                module,
-                session,
+        if let Some(drop) = self.index_drop.take().filter(|_| reply.is_ok()) {
+            let Header { seq, database, .. } = header;
+            env.shared.calls.push_back(Call::DropIndexes {
+                session: self.queue.session,
                 seq,
                 database,
-                command: *command,
+                drop,
             });
             return self.barrier = Some(Box::new((header, Barrier::Admin)));
         }
@@ -666,7 +677,7 @@ impl Connection {
         let restarts_deadlines = match barrier {
             Barrier::FanOut(_) | Barrier::FanOutInJob => false,
             Barrier::Transaction { .. } => !matches!(reply, Value::Error(_)),
-            Barrier::Wait(_) | Barrier::SyncWait(_) | Barrier::Admin => true,
+            Barrier::Wait(_) | Barrier::SyncWait(_) | Barrier::Script | Barrier::Admin => true,
         };
         let is_partial =
             matches!((barrier, &reply), (Barrier::Transaction { has_written: true }, Value::Error(_)));
@@ -708,7 +719,7 @@ impl Connection {
         };
         let is_blocked = matches!(
             self.barrier.as_deref(),
-            Some((_, Barrier::Wait(_) | Barrier::SyncWait(_) | Barrier::Admin))
+            Some((_, Barrier::Wait(_) | Barrier::SyncWait(_) | Barrier::Script | Barrier::Admin))
         );
         while let Some(queued) =
             self.queue.unrouted.pop_front_if(|queued| !is_blocked && is_late(queued, scope))
@@ -804,7 +815,8 @@ fn plan_by_catalog(
     }
     let is_ahead = FanOut::is_ahead_of(command, catalog);
     if is_ahead || FanOut::is_needed(command, header.database, shared) {
-        return if is_ahead && is_unconfirmed() { Plan::Unconfirmed } else { Plan::Barrier };
+        let is_in_doubt = is_ahead || may_miss_index(header, command, shared);
+        return if is_in_doubt && is_unconfirmed() { Plan::Unconfirmed } else { Plan::Barrier };
     }
     match catalog.sole_group(header.database) {
         Some(group) => Plan::Group(pinned_to.unwrap_or(group)),
@@ -829,7 +841,9 @@ fn may_stage(command: &Command, database: u8, shared: &Shared) -> bool {
 /// The plan for a command that no partition executes.
 fn plan_barrier(command: &Command, header: &Header, is_unconfirmed: bool, shared: &Shared) -> Plan {
     if Gather::answers(command) {
-        return match is_unconfirmed && may_miss_keyspace(header, command, shared) {
+        let is_in_doubt =
+            may_miss_keyspace(header, command, shared) || may_miss_index(header, command, shared);
+        return match is_unconfirmed && is_in_doubt {
             _ if shared.catalog.restoring().is_cluster => Plan::Refuse(errors::loading),
             true => Plan::Unconfirmed,
             false => Plan::Barrier,
@@ -843,7 +857,10 @@ fn plan_barrier(command: &Command, header: &Header, is_unconfirmed: bool, shared
     if let Some(feature) = needed.filter(|feature| !shared.catalog.supports(*feature)) {
         return await_version(shared, feature.version());
     }
-    let must_confirm = is_unconfirmed && consistency::is_ahead_of(command, &shared.catalog);
+    // A tool lists the indexes once it has heard of a change, which a lease covers only from its acknowledgement on.
+    let lists_indexes = matches!(command.spec().name, "ft._list" | "ft._definitions");
+    let must_confirm =
+        is_unconfirmed && (lists_indexes || consistency::is_ahead_of(command, &shared.catalog));
     if must_confirm { Plan::Unconfirmed } else { Plan::Barrier }
 }
 
@@ -853,7 +870,8 @@ fn may_miss_keyspace(header: &Header, command: &Command, shared: &Shared) -> boo
     let covers_database = || command.covers_keyspace() || Gather::answers(command);
     if shared.catalog.database_groups(header.database).is_empty() {
         // Other writes create the database, and so learn of one that exists.
-        let is_in_doubt = if header.is_write { covers_database() } else { !is_leased(header, shared) };
+        let is_write = header.is_write && !is_read_only_call(command);
+        let is_in_doubt = if is_write { covers_database() } else { !is_leased(header, shared) };
         if is_in_doubt {
             return true;
         }
@@ -864,11 +882,18 @@ fn may_miss_keyspace(header: &Header, command: &Command, shared: &Shared) -> boo
         && (header.is_write || !shared.options.location.is_edge())
 }
 
+/// Whether the command drops the indexes that exist when it begins, and the local catalog may lack one of those.
+fn may_miss_index(header: &Header, command: &Command, shared: &Shared) -> bool {
+    super::fan_out::drops_indexes(command, header.database, &shared.catalog) && !holds_lease(header, shared)
+}
+
 /// Whether a lease proves that the command's database is empty.
 fn is_leased(header: &Header, shared: &Shared) -> bool {
-    shared.options.config.reads != Reads::ReadIndex
-        && header.arrived_ns < shared.catalog_lease.until_ns
-        && shared.catalog.is_unused(header.database)
+    holds_lease(header, shared) && shared.catalog.is_unused(header.database)
+}
+
+fn holds_lease(header: &Header, shared: &Shared) -> bool {
+    shared.options.config.reads != Reads::ReadIndex && header.arrived_ns < shared.catalog_lease.until_ns
 }
 
 /// The plan for a command that needs a later cluster version.
@@ -880,7 +905,9 @@ fn await_version(shared: &Shared, needed: u32) -> Plan {
 fn plan_by_keys(command: &Command, database: u8, pinned_to: Option<GroupId>, catalog: &Catalog) -> Plan {
     let mut keys = command.keys();
     let first_key = keys.next().unwrap_or_default();
-    let Some(group) = catalog.resolve(database, first_key) else { return Plan::NoDatabase };
+    let Some(group) = catalog.resolve(database, first_key) else {
+        return if is_read_only_call(command) { Plan::Barrier } else { Plan::NoDatabase };
+    };
     if keys.any(|key| catalog.resolve(database, key) != Some(group)) {
         let is_divisible = FanOut::may_go_key_by_key(command, database, catalog);
         return if is_divisible { Plan::Barrier } else { Plan::Transaction };

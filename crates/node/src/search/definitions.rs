@@ -1,4 +1,4 @@
-//! `FT._DEFINITIONS`, from which imports and standbys copy indexes exactly.
+//! `FT._LIST`, and `FT._DEFINITIONS`, from which imports and standbys copy indexes exactly. The router has confirmed the catalog for them.
 
 use keypact_data::Command;
 use keypact_resp::Value;
@@ -6,8 +6,17 @@ use keypact_search::Row;
 
 use crate::catalog::Indexes;
 
-/// The commands that create a database's indexes, and then its aliases. An index whose keys the caller may not all read has only its name.
 pub(super) fn list(indexes: &Indexes, database: u8, request: &Command) -> Value {
+    match request.spec().name {
+        "ft._list" => {
+            Value::Set(indexes.definitions(database).map(|it| Value::bulk(it.name().to_vec())).collect())
+        }
+        _ => commands(indexes, database, request),
+    }
+}
+
+/// The commands that create a database's indexes, and then its aliases. An index whose keys the caller may not all read has only its name.
+fn commands(indexes: &Indexes, database: u8, request: &Command) -> Value {
     let copy = |word: &[u8]| Value::bulk(word.to_vec());
     let mut commands = Vec::new();
     let mut aliases = Vec::new();

@@ -240,7 +240,7 @@ impl Expiry {
             Deletion::new(index[0], Arc::clone(definition), replacements)
         });
         if deletion.advance(cx, &mut self.tags) && self.saving.is_none() {
-            let (_, changes) = super::plan(cx, index[0], deletion.command());
+            let (_, changes) = super::plan(cx, index[0], deletion.command(), None);
             self.save(cx, changes);
         }
     }

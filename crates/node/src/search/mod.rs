@@ -1,8 +1,8 @@
 //! Stores the definitions of indexes and their aliases in the catalog. Each replica then builds its own index (`replica/searches.rs`), and
 //! the router asks those (`router/query.rs`).
 //!
-//! Every command goes through the catalog's leader, with the revision of the table that it has seen. So even a refusal or a list is never
-//! based on an outdated copy.
+//! Every change goes through the catalog's log, with the revision of the table that it has seen. So even a refusal is never based on an
+//! outdated copy.
 
 mod definitions;
 mod deletion;
@@ -20,21 +20,32 @@ use keypact_search::{Definition, Gather, Row, unknown_index};
 
 use self::expiry::Expiry;
 use self::vacancy::VacancyCheck;
-use crate::catalog::{Catalog, ExpiryMark, Indexes, RecordChange, Replication, Table, Update, index_key};
+use crate::catalog::{
+    Catalog, DATABASES, ExpiryMark, Indexes, RecordChange, Replication, Table, Update, index_key,
+};
 use crate::errors::has_code;
 use crate::inquiry::Outstanding;
+use crate::notices::IndexDrop;
+use crate::plant::NodeBug;
 use crate::services::{Notice, Services};
 use crate::session::Caller;
+use crate::sorted::SortedSet;
 
 const NAMES_MAX: usize = 4_096;
 const NAME_BYTES_MAX: usize = 1_024;
 /// How often a change is planned again after another one came first.
 const RETRIES_MAX: u32 = 1_000;
+const INDEXES_REMAIN: ErrorReply = ErrorReply::fixed(
+    "UNCERTAIN",
+    "the keys were deleted, but the catalog could not drop their indexes; repeat the command to finish",
+);
 
 struct Request {
     caller: Caller,
     database: u8,
     command: Command,
+    /// For a command that has deleted keys, its [`IndexDrop::revision`].
+    began_at: Option<u64>,
     retries: u32,
     /// Whether it has passed its [`VacancyCheck`].
     is_vacant: bool,
@@ -66,13 +77,32 @@ pub(crate) struct Search {
 }
 
 impl Search {
-    /// Takes an `FT.*` command that is no query, or a flush whose keys are already deleted.
+    /// Takes an `FT.*` command that is no query.
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, caller: Caller, database: u8, command: Command) {
-        self.start(cx, Request { caller, database, command, retries: 0, is_vacant: false });
+        if !command.spec().is_write() {
+            let reply = definitions::list(cx.indexes().1, database, &command);
+            return cx.reply(caller.session, caller.seq, reply);
+        }
+        self.start(cx, Request { caller, database, command, began_at: None, retries: 0, is_vacant: false });
+    }
+
+    /// Finishes a command whose keys are already deleted.
+    pub(crate) fn drop_indexes(
+        &mut self,
+        cx: &mut Services<'_>,
+        caller: Caller,
+        database: u8,
+        drop: IndexDrop,
+    ) {
+        let IndexDrop { command, revision } = drop;
+        self.start(
+            cx,
+            Request { caller, database, command, began_at: Some(revision), retries: 0, is_vacant: false },
+        );
     }
 
     fn start(&mut self, cx: &mut Services<'_>, request: Request) {
-        let (reply, changes) = plan(cx, request.database, &request.command);
+        let (reply, changes) = plan(cx, request.database, &request.command, request.began_at);
         let skipping = (reply.is_ok() && !request.is_vacant).then(|| request.skipping_index(cx));
         if let Some(definition) = skipping.flatten() {
             return self.scan(cx, request, VacancyCheck::new(definition));
@@ -100,15 +130,12 @@ impl Search {
             };
         }
         let Some((request, reply)) = self.saving.end(tag) else { return };
-        let has_deleted_keys = request.command.spec().is_keyspace_wide() || Gather::answers(&request.command);
+        let has_deleted_keys = request.began_at.is_some();
         let reply = match &outcome {
             Value::Error(error) if error.message.starts_with("CONFLICT") && request.retries < RETRIES_MAX => {
                 return self.start(cx, Request { retries: request.retries + 1, ..request });
             }
-            Value::Error(_) if has_deleted_keys && !has_code(&outcome, "UNCERTAIN") => Value::error(
-                "UNCERTAIN",
-                "the keys were deleted, but the catalog could not drop their indexes; repeat the command to finish",
-            ),
+            Value::Error(_) if has_deleted_keys && !has_code(&outcome, "UNCERTAIN") => INDEXES_REMAIN.into(),
             Value::Error(_) => outcome,
             _ => reply,
         };
@@ -126,12 +153,17 @@ fn next_group(catalog: &Catalog, database: u8, definition: &Definition, first: G
 }
 
 /// Returns the reply to a command, and the changes that must commit first.
-fn plan(cx: &mut Services<'_>, database: u8, command: &Command) -> (Value, Vec<RecordChange>) {
+fn plan(
+    cx: &mut Services<'_>,
+    database: u8,
+    command: &Command,
+    began_at: Option<u64>,
+) -> (Value, Vec<RecordChange>) {
     let limit_bytes = cx.memory_budget().empty_indexes_bytes();
     let (catalog, indexes) = cx.indexes();
     let revision = catalog.table_revision(Table::Indexes);
     let changes = vec![RecordChange::Expect { table: Table::Indexes, revision }];
-    let mut plan = Plan { catalog, indexes, database, command, limit_bytes, changes };
+    let mut plan = Plan { catalog, indexes, database, command, began_at, limit_bytes, changes };
     (plan.make().unwrap_or_else(Value::Error), plan.changes)
 }
 
@@ -141,6 +173,8 @@ struct Plan<'a> {
     indexes: &'a Indexes,
     database: u8,
     command: &'a Command,
+    /// See [`Request::began_at`].
+    began_at: Option<u64>,
     /// What all indexes may take without documents.
     limit_bytes: u64,
     changes: Vec<RecordChange>,
@@ -150,31 +184,39 @@ impl<'a> Plan<'a> {
     fn make(&mut self) -> Result<Value, ErrorReply> {
         let Plan { indexes, database, command, .. } = *self;
         let [name, second] = [1, 2].map(|at| command.argument(at).unwrap_or_default());
+        let younger = self.younger_rows()?;
         match (command.spec().name, indexes.row(database, name)) {
-            ("flushall", _) => self.changes.push(RecordChange::Clear { table: Table::Indexes }),
-            ("flushdb", _) => indexes.rows(database).for_each(|(name, _)| self.delete(name)),
-            ("ft._definitions", _) => return Ok(definitions::list(indexes, database, command)),
-            ("ft._list", _) => {
-                return Ok(Value::Set(
-                    indexes.definitions(database).map(|it| Value::bulk(it.name().to_vec())).collect(),
-                ));
+            ("flushall", _) if younger.is_empty() => {
+                self.changes.push(RecordChange::Clear { table: Table::Indexes })
             }
+            ("flushall", _) => (0..DATABASES as u8).for_each(|database| self.flush(database, &younger)),
+            ("flushdb", _) => self.flush(database, &younger),
             ("ft.create", Some(_)) => return Err(ErrorReply::fixed("Index", "already exists")),
-            ("ft.create", None) => self.define(contain(|| Definition::parse(command))??)?,
+            ("ft.create", None) => {
+                let definition = contain(|| Definition::parse(command))??;
+                definition.check_expiry_right(command)?;
+                self.define(definition)?;
+            }
             ("ft.alter", _) => self.define(contain(|| self.existing(name)?.altered(command))??)?,
             ("ft.dropindex", _)
                 if command.arguments().len() > 2 && !Gather::answers(command) && !second.is_empty() =>
             {
                 return Err(ErrorReply::err("the only option of FT.DROPINDEX is DD"));
             }
+            // Another command has dropped the index whose documents this one has deleted.
+            ("ft.dropindex", _) if younger.contains(&index_key(database, name)) => {
+                return Err(unknown_index(command));
+            }
             ("ft.dropindex", _) => {
                 let dropped = self.existing(name)?.name();
                 let is_dropped = |(name, row): &(&[u8], &Row)| {
                     *name == dropped || matches!(row, Row::Alias(target) if target == dropped)
                 };
-                indexes.rows(database).filter(is_dropped).for_each(|(name, _)| self.delete(name));
+                indexes.rows(database).filter(is_dropped).for_each(|(name, _)| self.delete(database, name));
             }
-            ("ft.aliasdel", Some(Row::Alias(_))) => self.existing(name).map(|_| self.delete(name))?,
+            ("ft.aliasdel", Some(Row::Alias(_))) => {
+                self.existing(name).map(|_| self.delete(database, name))?
+            }
             ("ft.aliasdel", _) => return Err(ErrorReply::fixed("Alias", "does not exist")),
             (_, Some(Row::Index(_))) => {
                 return Err(ErrorReply::fixed("Alias", "conflicts with an existing index name"));
@@ -186,6 +228,25 @@ impl<'a> Plan<'a> {
             }
         }
         Ok(Value::ok())
+    }
+
+    /// The keys of the rows that were created after the command began to delete keys.
+    fn younger_rows(&self) -> Result<SortedSet<Bytes>, ErrorReply> {
+        match self.began_at.filter(|_| !NodeBug::FlushDropsNewIndex.is_planted()) {
+            Some(revision) => self.catalog.indexes_created_after(revision).ok_or(INDEXES_REMAIN),
+            None => Ok(SortedSet::new()),
+        }
+    }
+
+    /// Drops the indexes of a database, except the younger ones. An alias goes or stays with its index.
+    fn flush(&mut self, database: u8, younger: &SortedSet<Bytes>) {
+        let indexes = self.indexes;
+        for (name, _) in indexes.rows(database) {
+            let index = indexes.find(database, name);
+            if index.is_none_or(|index| !younger.contains(&index_key(database, index.name()))) {
+                self.delete(database, name);
+            }
+        }
     }
 
     /// An index that the user may change.
@@ -226,8 +287,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    fn delete(&mut self, name: &[u8]) {
-        let key = index_key(self.database, name);
+    fn delete(&mut self, database: u8, name: &[u8]) {
+        let key = index_key(database, name);
         self.changes.extend(self.catalog.expiry_mark(&key).map(|_| ExpiryMark::change(&key, None)));
         self.changes.push(RecordChange::Delete { table: Table::Indexes, key });
     }

@@ -109,14 +109,14 @@ fn cases() -> impl Iterator<Item = &'static Case> {
 }
 
 /// Three nodes. The victim leads only the keyspace `own`, and has its only replica, so no other node can correct it.
-struct Scene {
-    cluster: Cluster,
-    leader: u64,
-    victim: u64,
+pub(super) struct Scene {
+    pub(super) cluster: Cluster,
+    pub(super) leader: u64,
+    pub(super) victim: u64,
 }
 
 impl Scene {
-    fn new(setup: &[&str]) -> Scene {
+    pub(super) fn new(setup: &[&str]) -> Scene {
         let cluster = Cluster::current(3, |_| ());
         let leader = cluster.nodes[&1].raft(CATALOG).unwrap().leader().unwrap().0;
         let victim = (1..=3).find(|node| *node != leader && Some(*node) != cluster.leader()).unwrap();
@@ -138,7 +138,7 @@ impl Scene {
     }
 
     /// Does what the front end does with a command.
-    fn call(&mut self, node: u64, text: &str) -> Value {
+    pub(super) fn call(&mut self, node: u64, text: &str) -> Value {
         let words: Vec<String> = text.split(' ').map(|word| word.replace('~', " ")).collect();
         let command = Command::from_parts(&words.iter().map(String::as_bytes).collect::<Vec<_>>()).unwrap();
         let arrived_ns = self.cluster.now_ns;
@@ -160,7 +160,7 @@ impl Scene {
         self.cluster.answer(asked[0]).unwrap().clone()
     }
 
-    fn succeed(&mut self, node: u64, commands: &[&str]) {
+    pub(super) fn succeed(&mut self, node: u64, commands: &[&str]) {
         for text in commands {
             let reply = self.call(node, text);
             assert!(!matches!(reply, Value::Error(_)), "{text}: {reply:?}");
@@ -176,7 +176,7 @@ impl Scene {
         }
     }
 
-    fn change_during_stall(&mut self, change: &[&str]) {
+    pub(super) fn change_during_stall(&mut self, change: &[&str]) {
         self.cluster.paused.insert(self.victim);
         self.cut_off();
         self.succeed(self.leader, change);

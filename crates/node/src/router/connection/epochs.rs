@@ -33,7 +33,9 @@ impl Connection {
         }
         if let Some((header, barrier)) = self.barrier.as_deref() {
             let error = match barrier {
-                Barrier::Admin | Barrier::Transaction { .. } | Barrier::FanOutInJob => return,
+                Barrier::Admin | Barrier::Transaction { .. } | Barrier::FanOutInJob | Barrier::Script => {
+                    return;
+                }
                 Barrier::FanOut(_) if header.is_write => partly_applied(),
                 Barrier::FanOut(_) | Barrier::Wait(_) | Barrier::SyncWait(_) => errors::fenced(),
             };

@@ -1,9 +1,13 @@
 //! The steps of routing that take time in proportion to a command or its replies. They run in jobs, while the connection routes nothing else.
 
 use keypact_data::Command;
+use keypact_data::script::Evaluation;
+use keypact_search::Gather;
 
 use super::{Barrier, Connection, Plan, plan_by_keys};
 use crate::api::job::JobId;
+use crate::catalog::Table;
+use crate::interpreters::Runner;
 use crate::jobs::{Jobs, Lane, Output, Owner};
 use crate::router::Scope;
 use crate::router::fan_out::{FanOut, Progress};
@@ -17,10 +21,12 @@ const NS_PER_KEY: u64 = 100;
 pub(super) type KeyPlan = ((u64, u64), Plan);
 
 #[expect(clippy::large_enum_variant, reason = "a job's result is boxed as a whole")]
-enum Outcome {
+pub(super) enum Outcome {
     Planned(KeyPlan),
     /// Without the fan-out once that is done.
     Advanced(Option<FanOut>, Progress),
+    /// See [`Connection::begin_script`].
+    Evaluated(Evaluation, Runner),
 }
 
 #[inline]
@@ -40,7 +46,7 @@ impl Connection {
         let cost_ns = NS_PER_KEY * command.arguments().len() as u64;
         let (command, database, pinned_to) = (command.clone(), header.database, next.pinned_to);
         let catalog = catalog.clone_routing();
-        self.submit(cost_ns, scope, move || {
+        self.submit(Lane::Payloads, cost_ns, scope, move || {
             Outcome::Planned((subject, plan_by_keys(&command, database, pinned_to, &catalog)))
         });
         None
@@ -52,6 +58,10 @@ impl Connection {
         let Barrier::FanOut(fan_out) = barrier else { unreachable!("matched by the caller") };
         if self.queue.parts.is_empty() {
             fan_out.begin_attempt(self.queue.query.as_deref(), scope.env.shared);
+            // Each attempt of an `FT.DROPINDEX` deletes the documents of the index that has the name by then.
+            if let Some(drop) = self.index_drop.as_mut().filter(|drop| Gather::answers(&drop.command)) {
+                drop.revision = scope.env.shared.catalog.table_revision(Table::Indexes);
+            }
         }
         let (replies, round) = (core::mem::take(&mut self.queue.parts), fan_out.round(*arrived_ns, scope));
         let (cost_ns, shared) = (fan_out.cost_ns(&replies), &mut *scope.env.shared);
@@ -62,7 +72,7 @@ impl Connection {
             unreachable!("it was just matched")
         };
         let catalog = shared.catalog.clone_routing();
-        self.submit(cost_ns, scope, move || {
+        self.submit(Lane::Payloads, cost_ns, scope, move || {
             let progress = fan_out.advance(replies, &round, &catalog);
             // A finished fan-out may be large, and is freed here unless a transaction has yet to follow it.
             let is_needed =
@@ -72,15 +82,16 @@ impl Connection {
         None
     }
 
-    fn submit(
+    pub(super) fn submit(
         &mut self,
+        lane: Lane,
         cost_ns: u64,
         scope: &mut Scope<'_, '_>,
         work: impl FnOnce() -> Outcome + Send + 'static,
     ) {
         assert!(self.job.is_none(), "a connection has one job at a time");
         let owner = Owner::Connection(self.queue.session);
-        self.job = Some(scope.env.shared.jobs.submit(owner, Lane::Payloads, cost_ns, work));
+        self.job = Some(scope.env.shared.jobs.submit(owner, lane, cost_ns, work));
     }
 
     pub(in crate::router) fn awaits(&self, job: JobId) -> bool {
@@ -94,13 +105,16 @@ impl Connection {
         let is_retry = match &outcome {
             Outcome::Advanced(_, Progress::Stalled) => true,
             Outcome::Advanced(_, Progress::Send(_)) => self.has_stalled,
-            Outcome::Advanced(_, Progress::Done(_) | Progress::Page(_)) | Outcome::Planned(_) => false,
+            Outcome::Advanced(_, Progress::Done(_) | Progress::Page(_))
+            | Outcome::Planned(_)
+            | Outcome::Evaluated(..) => false,
         };
         if !is_retry {
             self.queue.progress_ns = scope.env.now_ns();
         }
         match outcome {
             Outcome::Planned(plan) => self.key_plan = Some(plan),
+            Outcome::Evaluated(evaluation, runner) => self.end_script(evaluation, runner, scope.env),
             Outcome::Advanced(fan_out, progress) => {
                 let (header, barrier) = self.barrier.as_deref_mut().expect("a fan-out outlasts its job");
                 *barrier = fan_out.map_or(Barrier::FanOutInJob, Barrier::FanOut);

@@ -14,7 +14,6 @@ use super::documents::result_strings;
 use crate::clients::{self, Answer, Workload, require};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Class, Shared, Site, Stage};
-use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, Index>;
 
@@ -27,17 +26,9 @@ pub(in crate::cluster::swarm) struct Index {
     number: u64,
     /// When its last successful command was sent.
     used_ns: Option<u64>,
-    /// Whether a flush was open at its creation. That flush may have emptied the partitions already, and then drops the index
-    /// without ending the epoch.
-    overlaps_flush: bool,
 }
 
 impl Index {
-    fn new(stage: &Stage, site: Site, number: u64) -> Index {
-        let overlaps_flush = stage.keyspace(site).open_resets.contains(&Feature::Flush);
-        Index { site, number, used_ns: None, overlaps_flush }
-    }
-
     /// Two documents, and a key that fails the filter.
     fn keys(self, stage: &Stage) -> [String; 3] {
         [0, 3, 1].map(|at| stage.stem(self.site, at, &format!("temporary{}-{at}", self.number)))
@@ -60,12 +51,6 @@ impl Temporaries {
 fn check_expiry(stage: &mut Stage, index: Index, answer: &Answer) -> Result<(), Violation> {
     let existing: Vec<bool> = answer.replies[1..].iter().map(|reply| *reply == Value::Integer(1)).collect();
     let idle_ns = answer.returned_ns[0] - index.used_ns.unwrap_or(answer.sent_ns);
-    // A flush can also interrupt an expiry that is due, but it explains no document that was deleted early.
-    let fits_flush =
-        existing == [true; 3] || (idle_ns >= SECOND_NS && existing[2] && existing[0] != existing[1]);
-    if Exemption::FlushedIndex.applies(index.overlaps_flush && fits_flush) {
-        return Ok(());
-    }
     require(idle_ns >= SECOND_NS, "used-index-stays", || format!("{index:?} is unknown after {idle_ns} ns"))?;
     // A restore or a swap of any keyspace ends the deletion.
     let may_remain = stage.has(Feature::Restore) || stage.has(Feature::Swap);
@@ -90,7 +75,7 @@ impl Workload for Temporaries {
         let index = self.current.take().unwrap_or_else(|| {
             self.last_number += 1;
             let site = stage.pick_site(&[Class::Linearizable], client.random);
-            Index::new(&stage, site, self.last_number)
+            Index { site, number: self.last_number, used_ns: None }
         });
         let name = format!("temporary{}", index.number);
         let keys = index.keys(&stage);
@@ -159,8 +144,7 @@ mod tests {
         let mut stage = Stage::default();
         stage.keyspaces.push(Keyspace::new("default", 0, Class::Linearizable));
         stage.keyspaces[0].open_resets = open_resets.to_vec();
-        let index = Index::new(&stage, stage.site(0), 1);
-        stage.keyspaces[0].open_resets.clear();
+        let index = Index { site: stage.site(0), number: 1, used_ns: None };
         let answer = Answer {
             replies: [Value::Null].into_iter().chain(existing.map(Value::Integer)).collect(),
             returned_ns: vec![0; 4],
@@ -173,8 +157,8 @@ mod tests {
     }
 
     #[test]
-    fn an_open_flush_explains_a_dropped_index_but_no_early_expiry() {
-        assert!(may_vanish(&[Feature::Flush], [1, 1, 1]));
+    fn an_open_flush_explains_no_dropped_index() {
+        assert!(!may_vanish(&[Feature::Flush], [1, 1, 1]));
         assert!(!may_vanish(&[Feature::Flush], [0, 0, 1]));
         assert!(!may_vanish(&[Feature::Flush], [0, 1, 1]));
         assert!(!may_vanish(&[], [1, 1, 1]));

@@ -1,0 +1,41 @@
+//! Runs a read-only script for a database that has no keyspace. There is no partition to send it to, and a read must not create one.
+
+use keypact_data::script::Evaluation;
+use keypact_data::{Command, Partition};
+use keypact_resp::Value;
+
+use super::offload::Outcome;
+use super::{Barrier, Connection};
+use crate::DEFAULT;
+use crate::env::{Env, Shared};
+use crate::interpreters::Runner;
+use crate::jobs::Lane;
+use crate::router::Scope;
+use crate::units::MS;
+
+impl Connection {
+    /// A worker evaluates the call on an empty partition.
+    pub(super) fn begin_script(&mut self, call: Command, database: u8, scope: &mut Scope<'_, '_>) -> Barrier {
+        let context = scope.env.context;
+        let Shared { interpreters, catalog, options, memory, boot_id, .. } = &mut *scope.env.shared;
+        let seed = interpreters.draw_seed(*boot_id);
+        let mut runner = interpreters
+            .borrow_runner(DEFAULT, context.wall_ms, false, catalog, options, memory.budget())
+            .in_unused_database(database);
+        interpreters.prepare_for_worker(&mut runner, &call, context.now_ns);
+        // That lane also has the other Lua code that runs without a partition.
+        self.submit(Lane::Compilation, MS, scope, move || {
+            let evaluation =
+                runner.evaluate(&mut Partition::new([0; 16]), seed, &mut core::iter::once(&call));
+            Outcome::Evaluated(evaluation, runner)
+        });
+        Barrier::Script
+    }
+
+    pub(super) fn end_script(&mut self, mut evaluation: Evaluation, runner: Runner, env: &mut Env<'_>) {
+        env.return_runner(runner, &mut evaluation);
+        env.shared.interpreters.record_called(&mut evaluation.called);
+        let reply = evaluation.replies.pop();
+        self.end_barrier(reply.unwrap_or_else(|| Value::error("TRYAGAIN", "the script did not finish")), env);
+    }
+}
