@@ -13,11 +13,11 @@ use rcgen::{
     KeyUsagePurpose,
 };
 
-use crate::address;
 use crate::failure::Failure;
 use crate::input::duration::{self, DAY};
 use crate::input::key_file::KeyFile;
 use crate::output::{counted, say, say_json};
+use crate::{address, owner};
 
 const DIRECTORY: &str = "tls";
 const AUTHORITY_DAYS: u32 = 3_650;
@@ -60,7 +60,9 @@ pub(crate) struct Cert {
 
 impl Cert {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        owner::require_directory(&self.out)?;
         if self.new_authority {
+            owner::require_directory(&self.dir.join(DIRECTORY))?;
             self.create_first_authority()?;
         }
         let hosts: Vec<&str> = self.host.iter().map(String::as_str).collect();

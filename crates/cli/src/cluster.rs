@@ -25,7 +25,7 @@ use crate::config::{self, FILE_NAME as CONFIG, Template};
 use crate::failure::Failure;
 use crate::output::note;
 use crate::regions::{Site, Spread, with_setting};
-use crate::{cores, ports};
+use crate::{cores, owner, ports};
 
 #[cfg(test)]
 mod tests;
@@ -188,6 +188,7 @@ pub(crate) fn form_with(
             directory.display()
         )));
     }
+    owner::require_directory(directory)?;
     plan.regions.check(plan.members.len())?;
     ports::check_distinct(&founding.nodes_of(plan.members)?)?;
     let (etcd, catalog_keys) = config::catalog_from(&founding.catalog)?;
@@ -279,6 +280,7 @@ pub(crate) fn open(folder: &Path) -> Result<Found, Failure> {
             "{shown} is incomplete because `keypact` was interrupted; no node ever ran in it: delete it and start again"
         )));
     }
+    require_owner(folder)?;
     let mut places = Vec::new();
     let mut founders: Vec<Member> = Vec::new();
     for folder in node_folders(folder)?.into_iter().filter(|folder| !is_lost(folder)) {
@@ -315,6 +317,13 @@ pub(crate) fn open(folder: &Path) -> Result<Found, Failure> {
     Ok(Found { places, missing })
 }
 
+/// Fails if the cluster's folder, or that of one of its nodes, is another user's.
+fn require_owner(cluster: &Path) -> Result<(), Failure> {
+    owner::require_directory(cluster)?;
+    let mut nodes = node_folders(cluster)?.into_iter().flat_map(|node| [node.join("data"), node]);
+    nodes.try_for_each(|directory| owner::require_directory(&directory))
+}
+
 /// The place of a founder whose folder is missing. Under which lives it was there must be known: a life that comes twice forgets its votes.
 fn missing_place(cluster: &Path, founder: Member) -> Result<Place, Failure> {
     let folder = cluster.join(folder_name(founder.id));
@@ -336,8 +345,9 @@ fn missing_place(cluster: &Path, founder: Member) -> Result<Place, Failure> {
 /// Waits until no other command adds a node in this folder, and keeps others from it until the handle is dropped.
 ///
 /// # Errors
-/// The folder can't be opened, or its file system has no locks.
+/// The folder is another user's or can't be opened, or its file system has no locks.
 pub(crate) fn lock(cluster: &Path) -> Result<fs::File, Failure> {
+    require_owner(cluster)?;
     let locked = fs::File::open(cluster).and_then(|folder| {
         match folder.try_lock() {
             Ok(()) => {}

@@ -18,6 +18,7 @@ mod input;
 mod invocation;
 mod load;
 mod output;
+mod owner;
 mod ports;
 mod private;
 mod probe;

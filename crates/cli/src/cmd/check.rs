@@ -237,6 +237,7 @@ fn silent_or(json: bool, text: impl Fn() -> String) -> String {
 
 fn write_as_edn(file: &Path, out: &Path, read: &ReadOptions) -> Result<(), Failure> {
     let (_, history) = read_file(file, read).map_err(Failure::cannot)?;
+    crate::owner::require_file(out)?;
     let in_file = |source| CheckError::File { path: out.to_path_buf(), source };
     std::fs::write(out, write_edn(&history)).map_err(in_file).map_err(Failure::cannot)
 }

@@ -135,6 +135,7 @@ fn cannot_write(path: &Path, error: &std::io::Error) -> Failure {
 /// Finds a bad path before a long run, and leaves the file as it was.
 fn check_writable(path: Option<&Path>) -> Result<(), Failure> {
     let Some(path) = path else { return Ok(()) };
+    crate::owner::require_file(path)?;
     let existed = path.symlink_metadata().is_ok();
     let opened = std::fs::OpenOptions::new().append(true).create(true).open(path);
     opened

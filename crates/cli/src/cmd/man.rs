@@ -25,6 +25,7 @@ pub(crate) struct ManualPages {
 
 impl ManualPages {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        crate::owner::require_directory(&self.directory)?;
         let mut whole = command_line().disable_help_subcommand(true);
         whole.build();
         fs::create_dir_all(&self.directory).and_then(|()| write_pages(&whole, &self.directory)).map_err(

@@ -30,7 +30,7 @@ use self::supervisor::Supervisor;
 use crate::config::{self, Config};
 use crate::failure::Failure;
 use crate::output::counted;
-use crate::{cores, signals};
+use crate::{cores, owner, signals};
 
 const AFTER: &str = "\
 Examples:
@@ -79,6 +79,7 @@ impl Serve {
             ));
         }
         let config = self.load()?;
+        owner::require_directory(&config.settings.folder)?;
         let has_cores = config.cores > 1 || !cores::stored(&config.settings.folder).is_empty();
         if config.options.gateway {
             gateway::check(&config, stored_identity(&config)?.as_ref())?;

@@ -25,7 +25,7 @@ use crate::connect::Connect;
 use crate::failure::Failure;
 use crate::input::{duration, size};
 use crate::output::note;
-use crate::signals;
+use crate::{owner, signals};
 
 const AFTER: &str = "\
 Examples:
@@ -108,6 +108,11 @@ fn open_session(connect: &Connect) -> Result<Session, Failure> {
 
 impl Backup {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        match self.target.to_string_lossy().split_once("://") {
+            None => owner::require_directory(self.target.as_ref())?,
+            Some(("file", path)) => owner::require_directory(path.as_ref())?,
+            Some(_) => {}
+        }
         if self.follow {
             return self.follow();
         }

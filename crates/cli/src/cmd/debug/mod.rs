@@ -79,6 +79,7 @@ impl Bundle {
         if path.symlink_metadata().is_ok() {
             return Err(Failure::cannot(format!("{} exists already; name another file", path.display())));
         }
+        crate::owner::require_file(&path)?;
         let timeout = Duration::from_secs(self.timeout);
         let asking = self.connect.asking(timeout)?;
         let first = self.connect.first_answer(&asking).map_err(|failure| Failure::cannot(failure.text))?;

@@ -9,7 +9,7 @@ use super::cluster_id;
 use crate::config::{self, Config};
 use crate::failure::Failure;
 use crate::output::note;
-use crate::{cluster, cores};
+use crate::{cluster, cores, owner};
 
 pub(super) struct Survivor {
     /// `None` for a node that takes its settings from the environment.
@@ -33,6 +33,8 @@ impl Survivor {
         if !Replacement::applies_to(&data) {
             return Err(Failure::cannot(format!("{} holds no node's data", data.display())));
         }
+        // Even reading it takes its lock file.
+        owner::require_directory(&data)?;
         let directory = Replacement::open(&data).map_err(|error| match error {
             StorageError::Locked { .. } => Failure::cannot(format!(
                 "{} is in use: stop its node first, and name it once",
