@@ -21,8 +21,8 @@ use crate::server::Server;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Part of the target's refusal of a run's number, and of the error of that run.
 const TAKEN_OVER: &str = "has taken over";
-const UNAVAILABLE: &str = "cannot fence earlier runs, which needs the catalog and every partition of the copied databases \
-                           (see `keypact status`)";
+const UNAVAILABLE: &str = "cannot fence earlier runs, which needs the catalog, and until all nodes are upgraded also every \
+                           partition of the copied databases (see `keypact status`)";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -43,6 +43,8 @@ pub(crate) struct Registration {
     /// How often the outcome of a command was unknown, and how many of those times precede a completed fence.
     doubts: AtomicU64,
     fenced_doubts: AtomicU64,
+    /// A node with an earlier epoch does not know which partitions a fence has left for later.
+    least_epoch: AtomicU64,
 }
 
 impl Registration {
@@ -63,6 +65,7 @@ impl Registration {
             ticket: host::random()? >> 1,
             doubts: AtomicU64::new(0),
             fenced_doubts: AtomicU64::new(0),
+            least_epoch: AtomicU64::new(0),
         };
         let mut link = Link::new(target, None);
         let mut complaints = Complaints::default();
@@ -105,7 +108,9 @@ impl Registration {
             check()?;
         }
         self.may_be_registered = true;
-        match error_in(&link.call(&as_bytes(&self.fence_command()))?) {
+        let reply = link.call(&as_bytes(&self.fence_command()))?;
+        self.least_epoch.fetch_max(integer(&reply).map_or(0, i64::unsigned_abs), SeqCst);
+        match error_in(&reply) {
             Some(error) if error.starts_with("NOPERM") => Ok(Some(error)),
             Some(error) if is_repeat => Err(refused(error)),
             // The node's catalog was behind, or another run has just started.
@@ -139,14 +144,20 @@ impl Registration {
         let doubts = self.doubts.load(SeqCst);
         if self.fenced_doubts.load(SeqCst) < doubts {
             peer.set_timeout(PATIENCE)?;
-            peer.call(&as_bytes(&self.fence_command()))?.map_err(refused)?;
+            let reply = peer.call(&as_bytes(&self.fence_command()))?.map_err(refused)?;
+            self.least_epoch.fetch_max(number(&reply.concat()).unwrap_or(0), SeqCst);
             self.fenced_doubts.fetch_max(doubts, SeqCst);
         }
         let fields = peer.call(&[b"FOLLOWER", b"ATTACH", self.destination.as_bytes()])?.map_err(refused)?;
-        let registered = fields.chunks_exact(2).find(|pair| pair[0] == b"run");
-        let registered: u64 = registered.and_then(|pair| number(&pair[1])).ok_or_else(unexpected)?;
-        if self.run < registered && !NodeBug::SupersededRunContinues.is_planted() {
+        let value_of = |name: &[u8]| {
+            let pair = fields.chunks_exact(2).find(|pair| pair[0] == name);
+            pair.and_then(|pair| number::<u64>(&pair[1])).ok_or_else(unexpected)
+        };
+        if self.run < value_of(b"run")? && !NodeBug::SupersededRunContinues.is_planted() {
             return Err(superseded());
+        }
+        if value_of(b"epoch")? < self.least_epoch.load(SeqCst) {
+            return Err(io::Error::other("the node has not learned of this run's fence yet"));
         }
         Ok(())
     }

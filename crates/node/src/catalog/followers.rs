@@ -2,6 +2,8 @@
 //!
 //! A database has one row once a follower has fenced it. The row's *epoch* is the catalog revision that the last fence has led to, so a
 //! command of an earlier epoch was routed by an earlier revision, and replicas can refuse it without knowing who sent it.
+//!
+//! A group has a row while it awaits a [`LateFence`].
 
 use std::ops::RangeInclusive;
 
@@ -9,7 +11,7 @@ use bytes::Bytes;
 use keypact_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, DATABASES, RecordChange, Table};
+use super::{Catalog, DATABASES, RecordChange, Table, Update};
 use crate::plant::NodeBug;
 
 /// The databases that a follower writes to.
@@ -57,6 +59,32 @@ impl Row {
     }
 }
 
+/// A partition that was unavailable during a fence. No attached connection writes to it until it refuses the earlier epochs too.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct LateFence {
+    pub(crate) group: GroupId,
+    pub(crate) epoch: u64,
+}
+
+impl LateFence {
+    /// Its length tells it from the key of a database.
+    fn key(group: GroupId) -> [u8; 8] {
+        group.0.to_be_bytes()
+    }
+
+    fn row(self) -> (Bytes, Bytes) {
+        (LateFence::key(self.group).to_vec().into(), self.epoch.to_be_bytes().to_vec().into())
+    }
+
+    /// The entry that removes it, unless a later fence has listed the group again.
+    pub(crate) fn completion(self) -> Bytes {
+        let table = Table::Followers;
+        let (key, value) = self.row();
+        let is_unchanged = RecordChange::ExpectValue { table, key: key.clone(), value: Some(value) };
+        Update::Records(vec![is_unchanged, RecordChange::Delete { table, key }]).encode()
+    }
+}
+
 /// The epoch to which a connection is bound.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attachment {
@@ -95,6 +123,32 @@ impl Catalog {
     /// The highest number of a run that is registered for these databases, or 0.
     pub(crate) fn follower_run(&self, destination: Destination) -> u64 {
         destination.databases().map(|database| Row::of(self, database).run.number).max().unwrap_or(0)
+    }
+
+    #[cold]
+    pub(crate) fn awaits_late_fence(&self, group: GroupId) -> bool {
+        self.record(Table::Followers, &LateFence::key(group)).is_some()
+    }
+
+    pub(crate) fn late_fences(&self) -> impl Iterator<Item = LateFence> {
+        let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_be_bytes);
+        self.records(Table::Followers).filter_map(move |(key, value)| {
+            Some(LateFence { group: GroupId(number(key)?), epoch: number(value)? })
+        })
+    }
+
+    /// It begins an epoch, by which a tool knows whether a node has the list. The caller raises the revision next.
+    pub(super) fn defer_fences(
+        &mut self,
+        destination: Destination,
+        groups: &[GroupId],
+    ) -> Result<(), String> {
+        self.begin_epoch(NewEpoch { destination, run: None })?;
+        let epoch = self.follower_epoch(destination);
+        let rows = groups.iter().map(|&group| LateFence { group, epoch }.row());
+        let changes = rows.map(|(key, value)| RecordChange::Put { table: Table::Followers, key, value });
+        self.records.apply(changes.collect());
+        Ok(())
     }
 
     /// The caller raises the revision next.

@@ -56,7 +56,7 @@ pub(crate) use descriptor::{
     PlacementState, Span, Split,
 };
 pub(crate) use fences::Fences;
-pub(crate) use followers::{Attachment, Destination, FollowerRun, NewEpoch};
+pub(crate) use followers::{Attachment, Destination, FollowerRun, LateFence, NewEpoch};
 pub use geography::check_region_name;
 pub(crate) use group_set::GroupSet;
 pub(crate) use hosts::{Hosts, MAJORITY_HOSTS, host_name};
@@ -247,6 +247,7 @@ impl Catalog {
                 match change {
                     Change::Swap(step) => self.apply_swap_step(step)?,
                     Change::Epoch(epoch) => self.begin_epoch(epoch)?,
+                    Change::LateFences(destination, ref groups) => self.defer_fences(destination, groups)?,
                     _ => {}
                 }
                 Arc::make_mut(&mut self.topology).apply(change, &self.roster, self.version)?

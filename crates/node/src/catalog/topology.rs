@@ -275,7 +275,7 @@ impl Topology {
             }
             Change::CancelPlan => self.plan.clear(),
             // These are stored as records, because this format cannot grow. Only the revision rises here.
-            Change::Swap(_) | Change::Epoch(_) => {}
+            Change::Swap(_) | Change::Epoch(_) | Change::LateFences(..) => {}
             Change::Relocate(step) => self.relocate(step, roster)?,
             Change::StartMoves(groups) => groups.into_iter().for_each(|group| self.start_move(group, roster)),
             Change::FinishMove(group, version) => self.finish_move(group, version)?,

@@ -124,6 +124,8 @@ pub(crate) enum Change {
     Close(KeyspaceId),
     /// Only `FOLLOWER FENCE` leads to it, which needs cluster version 5.
     Epoch(super::NewEpoch),
+    /// Begins a further epoch, in which these groups await a late fence. It needs cluster version 6.
+    LateFences(super::Destination, #[serde(with = "repr")] Vec<GroupId>),
 }
 
 impl Update {

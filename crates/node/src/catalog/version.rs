@@ -209,6 +209,8 @@ features! {
     VotesByHosts = 5,
     /// A node's location says which core of a service it is, and the cores of a service report to each other.
     Cores = 5,
+    /// A tool's fence leaves unavailable partitions for later, and the catalog lists them.
+    LateFences = 6,
 }
 
 impl Feature {

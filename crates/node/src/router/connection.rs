@@ -280,6 +280,7 @@ impl Connection {
             || queue.routed >= scope.env.config().session_limit
             || queue.is_read_only
             || (queue.has_session && !command.spec().is_write())
+            || (queue.attachment.is_some() && scope.env.shared.catalog.awaits_late_fence(group))
         {
             scope.env.shared.run.end();
             return self.accept(seq, command, routing, Recipient::Client, scope);

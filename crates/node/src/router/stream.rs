@@ -236,11 +236,14 @@ impl Stream {
         }
     }
 
-    /// Whether a follower's command must wait for the catalog. Gossip has no log that would tell a stalled node of a new epoch.
+    /// Whether a follower's command must wait for the catalog. Gossip has no log that would tell a stalled node of a new epoch,
+    /// and a partition that awaits a late fence could still apply an earlier epoch's write afterwards.
     #[cold]
-    fn lacks_lease(&self, env: &mut Env<'_>) -> bool {
-        env.shared.catalog.group(self.group).is_some_and(crate::replica::keeps_own_state)
-            && !env.shared.use_tool_lease(env.context.now_ns)
+    fn awaits_catalog(&self, env: &mut Env<'_>) -> bool {
+        match env.shared.catalog.group(self.group).is_some_and(crate::replica::keeps_own_state) {
+            true => !env.shared.use_tool_lease(env.context.now_ns),
+            false => env.shared.catalog.awaits_late_fence(self.group),
+        }
     }
 
     /// Takes the request out of `unstarted`, unless it must wait.
@@ -265,7 +268,7 @@ impl Stream {
             return self.resume(queue, scope.env);
         }
         if !self.choose_format(&request.header, scope)
-            || (queue.attachment.is_some() && self.lacks_lease(scope.env))
+            || (queue.attachment.is_some() && self.awaits_catalog(scope.env))
         {
             return;
         }

@@ -8,6 +8,7 @@ use super::cluster::Cluster;
 use super::deadlines::cluster;
 use crate::CATALOG;
 use crate::backup::FORMAT;
+use crate::catalog::Destination;
 use crate::internal::NodeBug;
 
 const OLD: u64 = 7;
@@ -83,6 +84,60 @@ fn a_frozen_node_cannot_load_keys_for_an_earlier_restore() {
         cluster.advance(3_000);
         assert_eq!(reply(&mut cluster, live, NEW, "GET a:k"), "new", "{policy}");
     }
+}
+
+/// Stops the only replica of keyspace `a`, and fences run 1 with run 2. Returns a live node and the stopped one.
+fn fence_without_a_partition() -> (Cluster, u64, u64) {
+    let mut cluster = cluster(3, &["a REPLICAS 1 PARTITIONS 1"]);
+    let group = cluster.nodes[&1].shared.catalog.resolve(0, b"a:k").expect("the keyspace exists");
+    let down = cluster.nodes[&1].shared.catalog.group(group).expect("it exists").replicas[0].node.0;
+    let live = down % 3 + 1;
+    assert_eq!(reply(&mut cluster, down, OLD, "FOLLOWER FENCE * 1 5"), "+OK");
+    assert_eq!(reply(&mut cluster, down, OLD, "FOLLOWER ATTACH *"), ":1");
+    assert_eq!(reply(&mut cluster, down, OLD, "SET a:k first"), "+OK");
+    cluster.paused.insert(down);
+    cluster.advance(5_000);
+    let Value::Integer(epoch) = cluster.call(live, NEW, "FOLLOWER FENCE * 2 6") else {
+        panic!("the fence names its epoch");
+    };
+    assert_eq!(cluster.nodes[&live].shared.catalog.follower_epoch(Destination::All), epoch.unsigned_abs());
+    assert_eq!(reply(&mut cluster, live, NEW, "FOLLOWER ATTACH *"), ":2");
+    (cluster, live, down)
+}
+
+#[test]
+fn a_fence_leaves_an_unavailable_partition_for_later() {
+    let (mut cluster, live, down) = fence_without_a_partition();
+    assert_eq!(reply(&mut cluster, live, NEW, "SET other new"), "+OK");
+    cluster.paused.clear();
+    let write = cluster.ask(live, NEW, "SET a:k new");
+    assert_eq!(cluster.until_told(&[write]), ["+OK"]);
+    assert_eq!(cluster.nodes[&live].shared.catalog.late_fences().count(), 0);
+    assert_eq!(reply(&mut cluster, down, OLD, "SET a:k old"), "-TRYAGAIN");
+    assert_eq!(reply(&mut cluster, live, NEW, "GET a:k"), "new");
+    assert_eq!(reply(&mut cluster, live, 1, "FOLLOWER FENCE *"), "+OK");
+}
+
+#[test]
+fn only_a_tool_waits_for_the_late_fence_of_a_partition() {
+    let (mut cluster, live, down) = fence_without_a_partition();
+    let other_tool = NEW + 1;
+    assert_eq!(reply(&mut cluster, live, other_tool, "FOLLOWER ATTACH *"), ":2");
+    // The catalog can commit nothing, so the partition stays listed although it has returned.
+    let set_disks = |cluster: &mut Cluster, hang: bool| {
+        let others = cluster.worlds.iter_mut().filter(|(node, _)| **node != down);
+        others.for_each(|(_, world)| world.disk_hangs = hang);
+    };
+    set_disks(&mut cluster, true);
+    cluster.paused.clear();
+    assert_eq!(reply(&mut cluster, live, 1, "SET a:k application"), "+OK");
+    let writes = [(NEW, "SET a:k tool"), (other_tool, "MSET a:k tool other tool")];
+    let asked = writes.map(|(session, text)| cluster.ask(live, session, text));
+    cluster.advance(300);
+    assert_eq!(asked.map(|asked| cluster.answer(asked).cloned()), [None, None]);
+    assert_eq!(reply(&mut cluster, live, 1, "GET a:k"), "application");
+    set_disks(&mut cluster, false);
+    assert_eq!(cluster.until_told(&asked), ["+OK", "+OK"]);
 }
 
 #[test]

@@ -216,6 +216,11 @@ impl Driver {
                 return Err(CATALOG);
             }
         };
+        if self.attachment.is_some()
+            && let Some(group) = plan.claims.keys().find(|group| cx.catalog().awaits_late_fence(**group))
+        {
+            return Err(*group);
+        }
         self.id.attempt += 1;
         if !plan.needs_locks {
             self.state = State::Divided(Box::new(Shares::start(cx, self.id.driver, &self.request, plan)));

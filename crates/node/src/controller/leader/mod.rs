@@ -125,6 +125,7 @@ pub(super) struct Leader {
     ranges: Ranges,
     relocations: Relocations,
     swaps: swaps::Swaps,
+    late_fences: fencing::LateFences,
     coordinators: coordinators::Coordinators,
     distances: distances::Distances,
     gateways: gateways::Gateways,
@@ -157,6 +158,7 @@ impl Leader {
             ranges: Ranges::default(),
             relocations: Relocations::default(),
             swaps: swaps::Swaps::default(),
+            late_fences: fencing::LateFences::default(),
             coordinators: coordinators::Coordinators::default(),
             distances: distances::Distances::default(),
             gateways: gateways::Gateways::default(),
@@ -257,6 +259,7 @@ impl Leader {
         self.ranges.advance(cx, &mut self.shared);
         self.relocations.advance(cx, &mut self.shared);
         self.swaps.advance(cx, &mut self.shared);
+        self.late_fences.advance(cx, &mut self.shared.calls);
         self.coordinators.advance(cx, &mut self.shared);
         self.operations.advance(cx, &mut self.shared, (&self.keyspaces, &self.relocations));
         self.shared.roles.flush(cx, &mut self.shared.calls);

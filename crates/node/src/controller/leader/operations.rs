@@ -247,6 +247,8 @@ impl Operation {
             Stage::Waiting(goal) => {
                 if let Err(reason) = progress(cx, shared, tasks, goal)? {
                     self.reply = refusal(reason);
+                } else if let Goal::Fenced(destination, _) = goal {
+                    self.reply = fencing::reply(cx.catalog(), *destination);
                 }
                 Some(Stage::Propagating { announcement: Announcement::now(cx), revision })
             }
