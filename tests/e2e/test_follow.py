@@ -377,7 +377,7 @@ def test_following_and_comparing_take_only_a_server(flag):
         assert (done.returncode, "cannot be used with" in done.stderr) == (2, True)
 
 
-def test_a_refused_write_is_copied_or_ends_the_import(make_cluster, start_source, follow):
+def test_a_refused_write_is_copied_or_left_out(make_cluster, start_source, follow):
     node = make_cluster(1, value_limit_bytes=16 << 20).nodes[0]
     source = start_source()
     follower = follow(source, node).following()
@@ -387,8 +387,8 @@ def test_a_refused_write_is_copied_or_ends_the_import(make_cluster, start_source
     follower.wait(lambda: node("LRANGE", "other", 0, -1) == [b"a"], "the copy")
     assert node("LRANGE", "list", 0, -1) == [b"b"]
     source.run("INCR counter", f"SETRANGE huge {17 << 20} x")
-    assert follower.process.wait(60) == 2
-    assert 'cannot copy key "huge"' in follower.errors.read_text()
+    follower.wait(lambda: 'not copied: key "huge"' in follower.errors.read_text(), "the key's name")
+    follower.kill()
     source.run("DEL huge")
     follower.start()
     assert follower.following().finish()["full_copies"] == 0

@@ -32,13 +32,23 @@ pub(super) struct Journal {
     pub(super) stored: Vec<u8>,
     /// The shortest time in which the key was read.
     pub(super) round_trip: Option<Duration>,
+    /// The indexes of the commands for which the last transaction was refused before it ran, with their errors.
+    pub(super) rejections: Vec<(usize, String)>,
     /// Otherwise the key's keyspace has no transactions, and there are no commands to commit with it.
     is_transactional: bool,
 }
 
 impl Journal {
     pub(super) fn new(link: Link, database: u64, key: Vec<u8>, is_transactional: bool) -> Journal {
-        Journal { link, database, key, stored: Vec::new(), round_trip: None, is_transactional }
+        Journal {
+            link,
+            database,
+            key,
+            stored: Vec::new(),
+            round_trip: None,
+            rejections: Vec::new(),
+            is_transactional,
+        }
     }
 
     /// Runs `SWAPDB` once, and leaves the key where it is. After an error, the databases may or may not be swapped.
@@ -93,6 +103,8 @@ impl Journal {
             Some(error @ Value::Error(_)) => {
                 // An aborted transaction may leave another database selected.
                 self.link.disconnect();
+                let own = queued.iter().skip(1).take(batch.count).enumerate();
+                self.rejections = own.filter_map(|(index, reply)| Some((index, error_in(reply)?))).collect();
                 Ok(Outcome::Refused(queued.iter().chain([&error]).find_map(error_in).unwrap_or_default()))
             }
             _ => Err(io::Error::other(ABORTED)),

@@ -17,7 +17,7 @@ use crate::server::Server;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The server's clock is read again after this long.
 const CLOCK_LIFETIME: Duration = Duration::from_secs(60);
-const TRANSIENT: [&str; 11] = [
+pub(super) const TRANSIENT: [&str; 11] = [
     "UNCERTAIN",
     "TRYAGAIN",
     "CLUSTERDOWN",
@@ -101,6 +101,11 @@ pub(crate) fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
 /// Empty if the server is not Keypact, or has refused `INFO`.
 pub(super) fn cluster_id_in(info: &str) -> &str {
     info_field(info, "keypact_cluster_id").unwrap_or_default()
+}
+
+/// What Keypact tells a user who may not read `proto-max-bulk-len`.
+pub(super) fn value_limit_in(info: &str) -> Option<usize> {
+    info_field(info, "keypact_value_limit_bytes")?.parse().ok()
 }
 
 /// Encoded commands.
@@ -321,9 +326,9 @@ impl Link {
             return Ok(vec![database]);
         }
         self.run(|connection| {
-            let databases = connection.peer.databases()?;
+            let databases = connection.peer.key_counts(None)?;
             connection.peer.require(&[b"SELECT", connection.database.to_string().as_bytes()])?;
-            Ok(databases.into_iter().collect())
+            Ok(databases.into_keys().collect())
         })
     }
 

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use keypact_node::internal::sorted::{SortedMap, SortedSet};
+use keypact_node::internal::sorted::SortedMap;
 use keypact_resp::{Value, ValueParser, encode_command};
 
 use super::link::{LIMITS, bytes, cluster_id_in, field, integer, is_permanent, items, number, permanent};
@@ -275,24 +275,24 @@ impl Peer {
         }
     }
 
-    /// The databases that hold keys. Changes the selected one.
-    pub(super) fn databases(&mut self) -> io::Result<SortedSet<u64>> {
-        Ok(self.key_counts()?.into_keys().collect())
-    }
-
-    /// As [`Peer::databases`], with the number of keys in each.
-    pub(super) fn key_counts(&mut self) -> io::Result<SortedMap<u64, u64>> {
-        if !self.is_keypact()? {
+    /// The number of keys in each database that holds some. Changes the selected one.
+    ///
+    /// With `only`, the others may be missing, since counting their keys would need their partitions.
+    pub(super) fn key_counts(&mut self, only: Option<u64>) -> io::Result<SortedMap<u64, u64>> {
+        let is_keypact = self.is_keypact()?;
+        let mut databases = SortedMap::new();
+        if !is_keypact || only.is_some() {
             let row = |line: &str| {
                 let (database, fields) = line.strip_prefix("db")?.split_once(':')?;
                 let keys = fields.split(',').find_map(|field| field.strip_prefix("keys=")?.parse().ok());
                 Some((database.parse().ok()?, keys.unwrap_or(0)))
             };
-            return Ok(self.info("keyspace")?.lines().filter_map(row).collect());
+            databases = self.info("keyspace")?.lines().filter_map(row).collect();
         }
         // A node's `INFO` counts only its own replicas.
-        let mut databases = SortedMap::new();
-        for database in 0..KEYPACT_DATABASES {
+        let is_counted = |database: &u64| is_keypact && only.is_none_or(|only| only == *database);
+        for database in (0..KEYPACT_DATABASES).filter(is_counted) {
+            databases.remove(&database);
             self.require(&[b"SELECT", database.to_string().as_bytes()])?;
             let keys = self.require(&[b"DBSIZE"])?.concat();
             if keys != b"0" {

@@ -27,7 +27,7 @@ pub(super) fn copy(peer: &mut Peer, writer: &mut Writer) -> io::Result<bool> {
     copy_functions(peer, writer)?;
     let has_indexes =
         peer.call(&[b"INFO", b"search"])?.is_ok_and(|info| crate::indexes::exist(&info.concat()));
-    let key_counts = peer.key_counts()?;
+    let key_counts = peer.key_counts(writer.only_database())?;
     let copied = key_counts.iter().filter(|(database, _)| writer.copies(**database));
     writer.meter().expect(copied.map(|(_, keys)| keys).sum());
     for database in key_counts.into_keys() {

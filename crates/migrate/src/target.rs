@@ -16,7 +16,7 @@ use super::writer::{Batch, Expect, Step};
 use crate::clock::Clock;
 use crate::host::channel::Receiver;
 use crate::host::{self, Instant, thread};
-use crate::link::is_permanent;
+use crate::link::{self, is_permanent, value_limit_in};
 use crate::output::{counted, grouped, note};
 use crate::registration::{Registration, Role};
 use crate::server::Server;
@@ -58,6 +58,9 @@ pub struct Report {
     /// The partly evicted keys that were deleted.
     #[serde(skip)]
     pub(super) dropped: u64,
+    /// The skipped keys with their databases, if they were [asked for](Target::listing_skipped_keys).
+    #[serde(skip)]
+    pub(super) skipped_keys: Vec<((u64, Vec<u8>), Unsupported)>,
     pub seconds: f64,
     /// The first failures. Standard error has them all.
     problems: Vec<Problem>,
@@ -77,6 +80,7 @@ pub(super) struct Target {
     error: Option<String>,
     ledger: Ledger,
     accepts_evictions: bool,
+    lists_skipped_keys: bool,
     is_keypact: bool,
     allowed_missing: Vec<Unsupported>,
     pub(super) clock: Option<Clock>,
@@ -96,6 +100,19 @@ pub(super) fn is_fatal(error: &str) -> bool {
     has_code(error, &FATAL)
 }
 
+/// Whether the user may run the command, but not on its key.
+pub(super) fn denies_key(error: &str) -> bool {
+    has_code(error, &["NOPERM"]) && error.contains("to access") && error.contains("key")
+}
+
+/// Whether this error of either side belongs to its key, and not to the server, the user or the database.
+pub(super) fn concerns_one_key(error: &str) -> bool {
+    let is_denied = has_code(error, &["NOPERM"]) && !denies_key(error);
+    let lacks_dump = error.starts_with("ERR unknown command") && error.to_ascii_uppercase().contains("DUMP");
+    let is_of_server = is_fatal(error) || has_code(error, &link::TRANSIENT) || lacks_dump;
+    !is_of_server && !is_denied && !error.contains("DB index")
+}
+
 pub(super) fn quoted(name: &[u8]) -> String {
     let (shown, rest) = name.split_at(name.len().min(MAX_NAME_BYTES));
     format!("\"{}\"{}", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
@@ -105,7 +122,7 @@ impl Target {
     pub(super) fn open(server: Server, replace: bool) -> io::Result<Target> {
         let mut peer = server.connect()?;
         let is_copied = |database: &u64| server.database.is_none_or(|only| only == *database);
-        if !replace && let Some(database) = peer.databases()?.into_iter().find(is_copied) {
+        if !replace && let Some(database) = peer.key_counts(server.database)?.into_keys().find(is_copied) {
             return Err(io::Error::other(format!(
                 "database {database} of the target holds keys; pass --replace to overwrite those with the same names"
             )));
@@ -119,6 +136,7 @@ impl Target {
             error: None,
             ledger: Ledger::new(),
             accepts_evictions: false,
+            lists_skipped_keys: false,
             report: Report::default(),
         })
     }
@@ -136,6 +154,10 @@ impl Target {
         Target { accepts_evictions, ..self }
     }
 
+    pub(super) fn listing_skipped_keys(self) -> Target {
+        Target { lists_skipped_keys: true, ..self }
+    }
+
     /// Keys of these types are no failure if the target cannot hold them.
     pub(super) fn allow_missing(&mut self, types: &[Unsupported]) {
         self.allowed_missing = types.to_vec();
@@ -143,7 +165,10 @@ impl Target {
 
     pub(super) fn max_argument_bytes(&mut self) -> io::Result<usize> {
         let (peer, _) = self.connection.as_mut().expect("a new target is connected");
-        let reply = peer.call(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?.unwrap_or_default();
+        let Ok(reply) = peer.call(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])? else {
+            let info = peer.call(&[b"INFO", b"server"])?.unwrap_or_default().concat();
+            return Ok(value_limit_in(&String::from_utf8_lossy(&info)).unwrap_or(DEFAULT_ARGUMENT_BYTES));
+        };
         let limit = reply.last().and_then(|text| String::from_utf8_lossy(text).parse::<u32>().ok());
         Ok(limit.map_or(DEFAULT_ARGUMENT_BYTES, |limit| limit as usize))
     }
@@ -297,7 +322,7 @@ impl Target {
         Ok(errors)
     }
 
-    /// Returns the commands that delete partly written keys.
+    /// Returns the commands that delete the failed keys, so that neither a part nor an earlier value passes for the copy.
     fn account(&mut self, batch: Batch, errors: Vec<Option<String>>) -> io::Result<Batch> {
         let (mut errors, mut cleanup) =
             (errors.into_iter(), Batch { database: batch.database, ..Batch::default() });
@@ -307,7 +332,7 @@ impl Target {
                     Some(error) if has_code(&error, &FATAL) => return Err(io::Error::other(error)),
                     error => self.error = self.error.take().or(error),
                 },
-                Step::Key { key, error, is_multipart, expires_ms, check, unsupported } => {
+                Step::Key { key, error, is_multipart, is_deletable, expires_ms, check, unsupported } => {
                     match error.or(self.error.take()) {
                         None => {
                             self.report.keys += 1;
@@ -318,11 +343,10 @@ impl Target {
                             unlink(&key, &mut cleanup)
                         }
                         Some(reason) => {
-                            let what = format!("key {} of database {}", quoted(&key), batch.database);
-                            self.fail_key(what, reason, unsupported);
-                            if is_multipart {
+                            if is_deletable && (is_multipart || concerns_one_key(&reason)) {
                                 unlink(&key, &mut cleanup);
                             }
+                            self.fail_key((batch.database, key), reason, unsupported);
                         }
                     }
                 }
@@ -353,7 +377,8 @@ impl Target {
     }
 
     /// `suspected` is why the target may be unable to hold the key.
-    fn fail_key(&mut self, what: String, reason: String, suspected: Option<Unsupported>) {
+    fn fail_key(&mut self, key: (u64, Vec<u8>), reason: String, suspected: Option<Unsupported>) {
+        let what = format!("key {} of database {}", quoted(&key.1), key.0);
         let lacks_type = reason.starts_with("ERR unknown command") || has_code(&reason, &["UNSUPPORTED"]);
         let unsupported = match suspected {
             _ if reason == NO_FIELD_EXPIRY => Some(Unsupported::FieldExpiry),
@@ -365,8 +390,9 @@ impl Target {
             }
             _ => suspected,
         };
-        if let Some(unsupported) = unsupported {
+        if let Some(unsupported) = unsupported.or(concerns_one_key(&reason).then_some(Unsupported::Refused)) {
             *self.report.skipped.entry(unsupported).or_default() += 1;
+            self.report.skipped_keys.extend(self.lists_skipped_keys.then_some((key, unsupported)));
             if self.allowed_missing.contains(&unsupported) {
                 return note(format!("left out: {what}: {reason}"));
             }

@@ -15,6 +15,8 @@ pub enum Unsupported {
     /// A hash has fields that expire, and no feed will delete them at the target.
     FieldExpiry,
     Suggestions,
+    /// The source or the target has refused this key for another reason.
+    Refused,
 }
 
 impl Unsupported {
@@ -47,6 +49,11 @@ impl Unsupported {
         (reason.starts_with("module type ") || reason.starts_with("arrays ")).then_some(Unsupported::Other)
     }
 
+    /// Whether the key's commands do not reveal it, so that only the key's name does.
+    pub(crate) fn needs_name(self) -> bool {
+        matches!(self, Unsupported::TooLarge | Unsupported::Refused)
+    }
+
     pub(crate) fn plural(self) -> &'static str {
         match self {
             Unsupported::Json => "JSON documents",
@@ -55,6 +62,7 @@ impl Unsupported {
             Unsupported::Other => "arrays or values of other modules",
             Unsupported::TooLarge => "values over its size limit",
             Unsupported::FieldExpiry => "hashes whose fields expire",
+            Unsupported::Refused => "keys that were refused",
         }
     }
 
@@ -70,6 +78,7 @@ impl Unsupported {
             Unsupported::FieldExpiry => {
                 "the target has no expiry times of hash fields, so it gets no such hashes from a keyspace without a feed"
             }
+            Unsupported::Refused => "a key was refused, so it is left out",
         }
     }
 
@@ -84,6 +93,7 @@ impl Unsupported {
                 "raise its proto-max-bulk-len, and let its user read that with CONFIG GET"
             }
             Unsupported::FieldExpiry => "upgrade it, or give their keyspace a feed",
+            Unsupported::Refused => "remove the cause that was given for each",
         }
     }
 }

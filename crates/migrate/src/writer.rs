@@ -25,7 +25,25 @@ const BATCH_BYTES: usize = 2 << 20;
 const CHUNK_BYTES: usize = 32 << 10;
 /// Keypact closes a connection whose command is larger than these.
 const MAX_ARGUMENTS: usize = 1 << 20;
+const MAX_KEY_BYTES: usize = 16 << 20;
 const COMMAND_SLACK_BYTES: usize = 64 << 10;
+
+/// Whether a target with this limit could have a key with a name this long. It closes the connection at a longer one.
+pub(super) fn can_name(key: &[u8], limit: usize) -> bool {
+    key.len() <= limit.min(MAX_KEY_BYTES)
+}
+
+/// Whether a target with this limit takes a command with arguments of these sizes.
+pub(super) fn fits(mut sizes: impl Iterator<Item = usize> + Clone, limit: usize) -> bool {
+    sizes.clone().sum::<usize>() <= limit + COMMAND_SLACK_BYTES && sizes.all(|size| size <= limit)
+}
+
+pub(super) const LONG_NAME: &str = "its name is too long for the target";
+
+/// The reason for a key with a command that does not [fit](fits).
+pub(super) fn too_large(limit: usize) -> String {
+    format!("a part of it exceeds the target's limit of {limit} bytes")
+}
 
 /// What a command's reply must be.
 #[derive(Clone, Copy)]
@@ -45,6 +63,8 @@ pub(super) enum Step {
         key: Vec<u8>,
         error: Option<String>,
         is_multipart: bool,
+        /// Otherwise its name is too long for any command.
+        is_deletable: bool,
         expires_ms: Option<i64>,
         check: Check,
         /// Why a target may be unable to hold it.
@@ -168,6 +188,14 @@ impl Writer {
         self.flush().map(|()| self.batch.database = database)
     }
 
+    pub(super) fn only_database(&self) -> Option<u64> {
+        self.only_database
+    }
+
+    pub(super) fn can_name(&self, key: &[u8]) -> bool {
+        can_name(key, self.max_argument_bytes)
+    }
+
     pub(super) fn copies(&self, database: u64) -> bool {
         self.only_database.is_none_or(|only| only == database)
     }
@@ -223,11 +251,12 @@ impl Writer {
     }
 
     fn accepts(&mut self, arguments: &[&[u8]], limit: usize) -> bool {
-        let mut sizes = arguments.iter().map(|argument| argument.len()).chain([self.current.key.len()]);
-        let fits =
-            sizes.clone().sum::<usize>() <= limit + COMMAND_SLACK_BYTES && sizes.all(|size| size <= limit);
-        if !self.is_ignoring() && (!fits || arguments.len() + 2 > MAX_ARGUMENTS) {
-            self.fail(format!("a part of it exceeds the target's limit of {limit} bytes"));
+        let sizes = arguments.iter().map(|argument| argument.len()).chain([self.current.key.len()]);
+        let has_long_name = !self.can_name(&self.current.key);
+        if !self.is_ignoring()
+            && (has_long_name || !fits(sizes, limit) || arguments.len() + 2 > MAX_ARGUMENTS)
+        {
+            self.fail(if has_long_name { LONG_NAME.to_owned() } else { too_large(limit) });
             self.current.unsupported = Some(Unsupported::TooLarge);
         }
         !self.is_ignoring()
@@ -379,14 +408,13 @@ impl Writer {
         let emptied_ms =
             (expiring_fields > 0 && expiring_fields == items_sent).then_some(last_deadline_ms as i64);
         let expires_ms = expiry.into_iter().chain(emptied_ms).min();
-        // In place, the target may still have an earlier value of a key that it cannot hold.
-        let is_multipart =
-            commands + u64::from(error.is_some()) > 1 || (self.overwrites && unsupported.is_some());
+        let is_multipart = commands + u64::from(error.is_some()) > 1;
+        let is_deletable = self.can_name(&key);
         let is_gone = is_expired || (commands == 0 && error.is_none());
         self.batch.steps.push(if is_gone {
             Step::Expired
         } else {
-            Step::Key { key, error, is_multipart, expires_ms, check, unsupported }
+            Step::Key { key, error, is_multipart, is_deletable, expires_ms, check, unsupported }
         });
         self.flush_if_full()
     }

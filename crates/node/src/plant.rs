@@ -92,6 +92,8 @@ bugs! {
     (BatchAppliedTwice, "batch-applied-twice", "swarm", "an import or export repeats a transaction whose reply was lost"),
     (ImportOvertakesKilledRun, "import-overtakes-killed-run", "swarm", "an import starts while a node still has writes of a killed run"),
     (ImportEndsEarly, "import-ends-early", "swarm", "an import catches up to an offset that its source had named before the request to finish"),
+    (ImportStopsAtRefusedKey, "import-stops-at-refused-key", "swarm", "a continuous import ends at the first key that the target refuses"),
+    (ImportForgetsRefusedKey, "import-forgets-refused-key", "swarm", "an import that is restarted counts as complete although it has left out a key"),
     (ImportMissesEvents, "import-misses-events", "swarm", "an import by keyspace events does not notice that some were never published"),
     (RepliesOutOfOrder, "replies-out-of-order", "swarm", "a reply is sent at once although an earlier command of its connection is unanswered"),
     (ExecKeepsOldPermissions, "exec-keeps-old-permissions", "swarm", "EXEC runs queued commands that its user is no longer allowed to run"),

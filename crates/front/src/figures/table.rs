@@ -260,6 +260,8 @@ pub(super) const SERVER: &[Row] = &[
     field("keypact_version", &|_| env!("CARGO_PKG_VERSION")),
     // A hash, since a peer's handshake uses the id itself.
     field("keypact_cluster_id", &|r| hex(&Sha256::digest(r.sources.setup.options.cluster_id)[..16])),
+    // For tools whose user may not run `CONFIG GET`.
+    field("keypact_value_limit_bytes", &|r| r.node.replicas().value_limit_bytes()),
     field("redis_mode", &|r| if r.is_for_sentinel() { "sentinel" } else { "standalone" }),
     field("os", &|_| std::env::consts::OS),
     field("arch_bits", &|_| usize::BITS),

@@ -9,11 +9,12 @@ use keypact_resp::{Arguments, Value};
 use super::Stop;
 use super::standby::Standby;
 use super::state::State;
-use crate::link::{Link, Pipeline, error_in, items, number, permanent};
+use crate::link::{Link, Pipeline, error_in, items, number};
 use crate::output::note;
 use crate::seen::Seen;
 use crate::target::quoted;
 use crate::unsupported::Unsupported;
+use crate::writer::{can_name, fits};
 
 const NO_FIELD_EXPIRY: &str = "the target has no expiry times of hash fields (it needs Redis 7.4 or Valkey 9), \
                                so fields expire there only while it follows";
@@ -116,18 +117,21 @@ impl Standby {
         let name = std::str::from_utf8(&change.operation).unwrap_or_default();
         let has_old_value = self.seen.as_mut().is_some_and(|seen| seen.insert(database, &key));
         if has_old_value && (name, change.cause) != ("set", Cause::Scan) {
-            self.push(database, &[b"UNLINK", &key])?;
+            self.push_deletion(database, &key)?;
         }
         if matches!(name, "del" | "set") {
             self.state.skipped.remove(database, &key);
         } else if self.state.skipped.has(database, &key) {
             return Ok(());
         }
+        if name == "del" && !self.can_name(&key) {
+            return Ok(());
+        }
         let lacked_type = Unsupported::of_operation(name).filter(|kind| missing.types.contains(kind));
         if let Some(cause) =
             lacked_type.or_else(|| self.is_too_large(command).then_some(Unsupported::TooLarge))
         {
-            return self.skip(database, &key, cause);
+            return self.skip(database, &key, cause, cause.reason());
         }
         if let Some((_, warning)) = missing.operations.iter().find(|(lacked, _)| *lacked == name) {
             if self.state.missing_operations.insert(name.to_owned()) {
@@ -156,34 +160,52 @@ impl Standby {
             [b"setrange", _, offset, bytes] => number::<usize>(offset).unwrap_or(0) + bytes.len(),
             _ => 0,
         };
-        self.layout.max_string_bytes.is_some_and(|limit| string_bytes > limit)
-            || command.iter().any(|argument| argument.len() > self.layout.max_argument_bytes)
+        let mut sizes = command.iter().map(|argument| argument.len());
+        let limit = self.layout.max_argument_bytes;
+        // Only Keypact limits the whole command.
+        let is_taken = if self.server.cluster_id.is_some() {
+            fits(sizes, limit)
+        } else {
+            sizes.all(|size| size <= limit)
+        };
+        !is_taken || self.layout.max_string_bytes.is_some_and(|limit| string_bytes > limit)
+    }
+
+    fn can_name(&self, key: &[u8]) -> bool {
+        can_name(key, self.layout.max_argument_bytes)
+    }
+
+    fn push_deletion(&mut self, database: u64, key: &[u8]) -> Result<(), Stop> {
+        if self.can_name(key) { self.push(database, &[b"UNLINK", key]) } else { Ok(()) }
     }
 
     /// Leaves a key out, with its later changes, until the source deletes or replaces it.
-    fn skip(&mut self, database: u64, key: &[u8], cause: Unsupported) -> Result<(), Stop> {
-        if self.named.insert(database, key) {
-            note(format!("warning: key {} of database {database}: {}", quoted(key), cause.reason()));
-        }
-        let is_listed = self.state.skipped.insert(database, key, cause);
-        if cause != Unsupported::TooLarge {
-            return Ok(());
-        }
-        let limit = self.layout.max_argument_bytes;
-        // Unlike those of a type, the later changes of such a key can be recognized only by its name.
-        if !is_listed {
-            return Err(
-                permanent(format!("too many values are over the target's limit of {limit} bytes")).into()
-            );
-        }
-        self.state.skipped.limit_bytes = limit;
-        self.push(database, &[b"UNLINK", key])
+    pub(super) fn skip(
+        &mut self,
+        database: u64,
+        key: &[u8],
+        cause: Unsupported,
+        reason: &str,
+    ) -> Result<(), Stop> {
+        self.list_as_skipped(database, key, cause, reason);
+        if cause.needs_name() { self.push_deletion(database, key) } else { Ok(()) }
     }
 
-    /// Whether the target has since become able to hold a key that was skipped. No feed would bring that key.
+    pub(super) fn list_as_skipped(&mut self, database: u64, key: &[u8], cause: Unsupported, reason: &str) {
+        if self.named.insert(database, key) {
+            note(format!("warning: key {} of database {database}: {reason}", quoted(key)));
+        }
+        self.state.skipped.insert(database, key, cause);
+        if cause == Unsupported::TooLarge {
+            self.state.skipped.limit_bytes = self.layout.max_argument_bytes;
+        }
+    }
+
+    /// Whether the target may since have become able to hold a key that was skipped. No feed would bring that key.
     pub(super) fn can_hold_skipped(&self, missing: &Missing) -> bool {
         self.state.skipped.with_feed().any(|cause| match cause {
             Unsupported::TooLarge => self.layout.max_argument_bytes > self.state.skipped.limit_bytes,
+            Unsupported::Refused => true,
             _ => !missing.types.contains(&cause),
         })
     }

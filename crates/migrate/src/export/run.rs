@@ -157,8 +157,11 @@ impl<'a> Run<'a> {
     fn catch_up(&mut self) -> Result<(), Stop> {
         if !self.needs_copy {
             self.standby.resume()?;
+            if self.standby.state.skipped.has_unknown_keys() {
+                return Err(Stop::NeedsCopy("more keys were left out than the target lists".to_owned()));
+            }
             if self.standby.can_hold_skipped(&self.missing) {
-                return Err(Stop::NeedsCopy("the target can now hold keys that were left out".to_owned()));
+                return Err(Stop::NeedsCopy("the target may now hold keys that were left out".to_owned()));
             }
         }
         if self.needs_copy || self.standby.state.cursor.is_none() {

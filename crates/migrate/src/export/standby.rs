@@ -4,10 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keypact_node::internal::sorted::SortedSet;
-use keypact_resp::{CommandParser, Value};
+use keypact_node::internal::sorted::{SortedMap, SortedSet};
+use keypact_resp::{Arguments, CommandParser, Value};
 
 use super::keyspaces::Keyspaces;
+use super::skipped::Overflow;
 use super::state::{STATE_KEY, Stage, State};
 use super::{FinishRequest, Stop};
 use crate::host::channel::{Receiver, sync_channel};
@@ -16,12 +17,12 @@ use crate::import::batch::capacity;
 use crate::import::layout::Layout;
 use crate::import::task::Complaints;
 use crate::journal::{Journal, Outcome, refused};
-use crate::link::{LIMITS, Link, Pipeline, error_in, info_field, is_permanent, permanent};
+use crate::link::{LIMITS, Link, Pipeline, error_in, info_field, is_permanent, number, permanent};
 use crate::output::note;
 use crate::registration::{Registration, Role};
 use crate::seen::Seen;
 use crate::server::Server;
-use crate::target::quoted;
+use crate::target::{denies_key, quoted};
 use crate::topology::{scan_all, scan_matching};
 use crate::unsupported::Unsupported;
 
@@ -58,6 +59,8 @@ pub(super) struct Standby {
     journal: Journal,
     /// What the next commit stores.
     pub(super) state: State,
+    /// The part of the last committed state that only this process knows.
+    overflow: Overflow,
     pub(super) batch: Batch,
     /// Set while a copy overwrites an earlier one in place.
     pub(super) seen: Option<Seen>,
@@ -110,6 +113,7 @@ impl Standby {
             layout: Layout::read(&mut link, home)?,
             journal: Journal::new(link, home, STATE_KEY.into(), true),
             state: State::default(),
+            overflow: Overflow::default(),
             batch: Batch::default(),
             seen: None,
             named: Seen::default(),
@@ -234,6 +238,7 @@ impl Standby {
             let state = State { serial: host::random()? >> 1, ..change(self, stored)? };
             self.journal.overwrite(&state.encode()).map(|()| state)
         })?;
+        self.overflow = Overflow::default();
         Ok(())
     }
 
@@ -241,6 +246,7 @@ impl Standby {
     pub(super) fn discard(&mut self) {
         (self.batch, self.seen) = (Batch::default(), None);
         self.state = serde_json::from_slice(&self.journal.stored).expect("this process has encoded it");
+        self.state.skipped.overflow.clone_from(&self.overflow);
     }
 
     /// Adds a command to the batch.
@@ -309,25 +315,83 @@ impl Standby {
         self.select(self.journal.database);
         let next_batch = Batch { is_divisible: self.batch.is_divisible, ..Batch::default() };
         let mut commands = std::mem::replace(&mut self.batch, next_batch).commands;
-        self.state.serial += 1;
-        let next = self.state.encode();
-        let replies = match retry(&self.request, || self.journal.try_commit(&commands, &next))? {
-            None => return Err(Stop::StateChanged),
-            Some(Outcome::Refused(reason)) => return Err(refused(&reason).into()),
-            Some(Outcome::RepliesLost) => return Ok(()),
-            Some(Outcome::Replies(replies)) => replies,
-        };
-        let failure = |(index, reply): (usize, &Value)| Some((index, error_in(reply)?));
-        let Some((index, error)) = replies.iter().enumerate().find_map(failure) else { return Ok(()) };
-        (self.state.stage, self.state.cursor) = (Stage::Diverged, None);
-        self.commit()?;
+        loop {
+            self.state.serial += 1;
+            let next = self.state.encode();
+            let outcome = retry(&self.request, || self.journal.try_commit(&commands, &next))?;
+            let replies = match outcome.ok_or(Stop::StateChanged)? {
+                Outcome::Refused(reason) => {
+                    commands = self.without_denied_keys(commands).ok_or_else(|| refused(&reason))?;
+                    continue;
+                }
+                Outcome::RepliesLost => Vec::new(),
+                Outcome::Replies(replies) => replies,
+            };
+            self.overflow.clone_from(&self.state.skipped.overflow);
+            return self.account(commands, &replies);
+        }
+    }
+
+    /// The commands of a batch, each with its database.
+    fn parse(&self, mut commands: Pipeline) -> Vec<(u64, Arguments)> {
         let mut parser = CommandParser::new(LIMITS);
-        let command = std::iter::from_fn(|| parser.next(&mut commands.bytes).ok().flatten()).nth(index);
-        let what = describe(command.iter().flat_map(|command| command.iter()));
-        Err(needs_replace(&format!(
-            "{what} failed at the target, which another client may have written ({error})"
-        ))
-        .into())
+        let mut database = self.journal.database;
+        let mut parsed = Vec::new();
+        while let Ok(Some(command)) = parser.next(&mut commands.bytes) {
+            if command.get(0) == Some(b"SELECT") {
+                database = command.get(1).and_then(number).unwrap_or(database);
+            }
+            parsed.push((database, command));
+        }
+        parsed
+    }
+
+    /// Skips the keys that the user may not write, and returns the other commands. `None` if the batch was refused for another reason.
+    fn without_denied_keys(&mut self, commands: Pipeline) -> Option<Pipeline> {
+        let rejections = std::mem::take(&mut self.journal.rejections);
+        if rejections.is_empty() || !rejections.iter().all(|(_, error)| denies_key(error)) {
+            return None;
+        }
+        let mut allowed = Pipeline::default();
+        for (index, (database, command)) in self.parse(commands).iter().enumerate() {
+            match rejections.binary_search_by_key(&index, |(index, _)| *index) {
+                Ok(at) => {
+                    let key = key_of(command.iter());
+                    self.list_as_skipped(*database, key, Unsupported::Refused, &rejections[at].1);
+                }
+                Err(_) => allowed.push_all(command.iter()),
+            }
+        }
+        Some(allowed)
+    }
+
+    /// Skips the keys that have outgrown the target. Any other error shows that the target is not what this export has written.
+    fn account(&mut self, commands: Pipeline, replies: &[Value]) -> Result<(), Stop> {
+        if replies.iter().find_map(error_in).is_none() {
+            return Ok(());
+        }
+        let parsed = self.parse(commands);
+        let mut outgrown = SortedMap::new();
+        for ((database, command), reply) in parsed.iter().zip(replies) {
+            let key = (*database, key_of(command.iter()));
+            match error_in(reply) {
+                Some(error) if is_about_size(&error) => _ = outgrown.insert(key, error),
+                Some(error) if !outgrown.contains_key(&key) => {
+                    (self.state.stage, self.state.cursor) = (Stage::Diverged, None);
+                    self.commit()?;
+                    let what = describe(command.iter());
+                    return Err(needs_replace(&format!(
+                        "{what} failed at the target, which another client may have written ({error})"
+                    ))
+                    .into());
+                }
+                _ => {}
+            }
+        }
+        for ((database, key), error) in outgrown {
+            self.skip(database, key, Unsupported::Refused, &error)?;
+        }
+        self.commit()
     }
 
     /// Lists the target's keys on a thread, which starts over after a transient error, and ends once the receiver is dropped.
@@ -372,9 +436,19 @@ pub(super) fn needs_replace(obstacle: &str) -> io::Error {
     permanent(format!("{obstacle}; pass --replace to delete its keys and copy the source"))
 }
 
+/// Whether the error is that of a limit which the target has not told.
+fn is_about_size(error: &str) -> bool {
+    ["exceeds", "too large", "too long", "too big"].iter().any(|words| error.contains(words))
+}
+
+fn key_of<'a>(mut command: impl Iterator<Item = &'a [u8]>) -> &'a [u8] {
+    let has_subcommand = command.next().is_some_and(|name| name.eq_ignore_ascii_case(b"XGROUP"));
+    command.nth(usize::from(has_subcommand)).unwrap_or_default()
+}
+
 /// A command's name and key.
-fn describe<'a>(mut command: impl Iterator<Item = &'a [u8]>) -> String {
-    let name = command.next().unwrap_or_default().to_ascii_uppercase();
-    let key = command.nth(usize::from(name == b"XGROUP")).unwrap_or_default();
-    format!("{} of key {}", name.escape_ascii(), quoted(key))
+fn describe<'a>(command: impl Iterator<Item = &'a [u8]>) -> String {
+    let mut command = command.peekable();
+    let name = command.peek().map(|name| name.to_ascii_uppercase()).unwrap_or_default();
+    format!("{} of key {}", name.escape_ascii(), quoted(key_of(command)))
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use super::recopy::{self, Dump};
+use super::recopy::{self, Dump, Refusal};
 use super::task::{Key, Task};
 use crate::host::Instant;
 use crate::link::{Link, Pipeline, bytes, error_in, integer};
@@ -94,7 +94,13 @@ impl<'a> Copier<'a> {
         }
         let mut rest = Duration::ZERO;
         for (key, size) in &large {
-            rest += self.copy_large(key, *size)?;
+            match self.copy_large(key, *size) {
+                Ok(earned) => rest += earned,
+                Err(error) => {
+                    let refusal = error.downcast::<Refusal>()?;
+                    refusal.leave_out(self.task, &mut self.target, self.max_argument_bytes)?;
+                }
+            }
         }
         if urgency == Urgency::Paced {
             self.rests_until = Instant::now() + rest;
@@ -132,8 +138,9 @@ impl<'a> Copier<'a> {
             self.mirrors.remove(&dump.key);
             self.streams.remove(&dump.key);
         }
-        let copies = recopy::commands(self.task, dumps, self.max_argument_bytes, None)?;
-        recopy::write(self.task, &mut self.target, dumps, &copies)?;
+        let mut copies = recopy::commands(dumps, self.max_argument_bytes, None)?;
+        recopy::write(self.task, &mut self.target, dumps, &mut copies)?;
+        recopy::settle(self.task, &mut self.target, dumps, &copies.refusals, self.max_argument_bytes)?;
         let streams = copies.commands.iter().filter(|(_, command)| command.get(0) == Some(b"XSETID"));
         self.streams.extend(streams.map(|(index, _)| dumps[*index].key.clone()));
         self.task.progress().recopied_keys += dumps.len() as u64;
@@ -157,6 +164,7 @@ impl<'a> Copier<'a> {
             (Some(dump), _) => self.write(&[dump])?,
             (_, Some(mirror)) => {
                 self.streams.remove(key);
+                self.task.record_copy(key);
                 self.task.progress().recopied_keys += 1;
                 let held: usize = self.mirrors.values().map(Mirror::bytes).sum();
                 if held + mirror.bytes() <= MIRROR_BYTES {

@@ -6,7 +6,7 @@ use keypact_node::internal::sorted::CompactSort;
 use keypact_partitioning::hash::tag;
 
 use super::state::state_key;
-use crate::link::{Link, bytes, field, integer, item, items, number};
+use crate::link::{Link, bytes, error_in, field, integer, item, items, number, text, value_limit_in};
 
 const DEFAULT_ARGUMENT_BYTES: usize = 16 << 20;
 pub(crate) const DATABASES: u64 = 16;
@@ -52,7 +52,10 @@ impl Layout {
         let mut keyspaces: Vec<Keyspace> = items(&list).iter().map(describe).collect();
         keyspaces.compact_sort_by_key(|keyspace| std::cmp::Reverse(keyspace.prefix.len()));
         let limit = target.call(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
-        let max_string_bytes = number(bytes(item(&limit, 1)));
+        let max_string_bytes = match error_in(&limit) {
+            None => number(bytes(item(&limit, 1))),
+            Some(_) => value_limit_in(&text(&target.call(&[b"INFO", b"server"])?)),
+        };
         let mut layout = Layout {
             has_transactions: true,
             is_all_transactional: keyspaces.iter().all(|keyspace| keyspace.has_transactions),

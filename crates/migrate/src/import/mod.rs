@@ -17,6 +17,7 @@ mod eviction;
 mod feed;
 mod indexes;
 pub(super) mod layout;
+mod left_out;
 mod moves;
 pub(super) mod progress;
 mod queue;
@@ -33,6 +34,7 @@ use std::time::Duration;
 
 pub use deadlines::original as original_deadline;
 use keypact_node::internal::NodeBug;
+use keypact_node::internal::sorted::SortedMap;
 pub use task::Options;
 
 use super::journal::Journal;
@@ -45,13 +47,15 @@ use crate::host::Instant;
 use crate::host::thread::{self, JoinHandle};
 use crate::output::{counted, note, say, say_json};
 use crate::registration::{Registration, Role};
+use crate::target::quoted;
+use crate::unsupported::Unsupported;
 use deadlines::{Postponed, Shift};
 use events::Scanner;
 use layout::Layout;
 use progress::{Phase, Progress, Status};
 use replay::{Replay, Stop};
 use state::{State, state_key};
-use task::{Complaints, End, PATIENCE, Task};
+use task::{Complaints, End, Key, PATIENCE, Task};
 
 const TICK: Duration = Duration::from_millis(20);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,7 +71,7 @@ pub fn follow(mut options: Options, request: FinishRequest) -> Result<(), Failur
     prepare(&mut options).map_err(|error| Failure::cannot(format!("{error}; nothing was changed")))?;
     let mut run = Run { options, request, shown: None, has_advised: false };
     let unfinished = |error| Failure::cannot(format!("{error}. {UNFINISHED}"));
-    let (Ended { has_caught_up, postponed, evicted_keys }, mut status) =
+    let (Ended { has_caught_up, postponed, evicted_keys, examples }, mut status) =
         run.follow_all().map_err(unfinished)?;
     status.phase = Phase::Finishing;
     run.show(&status);
@@ -85,7 +89,7 @@ pub fn follow(mut options: Options, request: FinishRequest) -> Result<(), Failur
         )));
     }
     let lacked = status.skipped.iter().filter(|kind| !run.options.allowed_missing.contains(kind));
-    let lacked: Vec<String> = lacked.map(|kind| format!("{}: {}", kind.plural(), kind.remedy())).collect();
+    let lacked: Vec<String> = lacked.map(|cause| describe(*cause, examples.get(cause))).collect();
     status.phase = Phase::Done;
     status.complete = lacked.is_empty();
     run.show(&status);
@@ -96,6 +100,17 @@ pub fn follow(mut options: Options, request: FinishRequest) -> Result<(), Failur
         )));
     }
     Ok(())
+}
+
+/// Tells which keys Keypact lacks, and what to do.
+fn describe(cause: Unsupported, example: Option<&Key>) -> String {
+    let example =
+        example.map(|(database, key)| format!(", such as key {} of database {database}", quoted(key)));
+    let remedy = match cause {
+        Unsupported::TooLarge => "split them, or raise value_limit_bytes",
+        _ => cause.remedy(),
+    };
+    format!("{}{}: {remedy}", cause.plural(), example.unwrap_or_default())
 }
 
 /// Does everything that must precede the first write.
@@ -151,10 +166,13 @@ fn check_sides(options: &mut Options) -> io::Result<Vec<State>> {
 }
 
 /// What the shards have left at the target.
+#[derive(Default)]
 struct Ended {
     has_caught_up: bool,
     postponed: Postponed,
     evicted_keys: u64,
+    /// For each cause, one of the keys that are left out.
+    examples: SortedMap<Unsupported, Key>,
 }
 
 /// The thread returns how it ended, the deadlines that it postponed, and the number of evicted keys.
@@ -172,7 +190,7 @@ impl Run {
         let mut is_fresh = false;
         loop {
             let Some(topology) = self.await_source()? else {
-                let ended = Ended { has_caught_up: false, postponed: Postponed::ALL, evicted_keys: 0 };
+                let ended = Ended { has_caught_up: false, postponed: Postponed::ALL, ..Ended::default() };
                 return Ok((ended, Status::default()));
             };
             self.options.source = topology.extend(&self.options.source);
@@ -240,7 +258,7 @@ impl Run {
         topology: &Topology,
         workers: &mut [Worker],
     ) -> io::Result<Option<(Ended, Status)>> {
-        let mut ended = Ended { has_caught_up: true, postponed: Postponed::default(), evicted_keys: 0 };
+        let mut ended = Ended { has_caught_up: true, ..Ended::default() };
         let mut checked_at = Instant::now();
         loop {
             let mut status = Status::default();
@@ -256,6 +274,9 @@ impl Run {
                     ended.postponed.keys |= own.keys;
                     ended.postponed.fields |= own.fields;
                     ended.evicted_keys = ended.evicted_keys.max(evicted_keys);
+                    let left_out = &task.progress().left_out;
+                    let example = |cause| Some((cause, left_out.example(cause)?.clone()));
+                    ended.examples.extend(left_out.causes().filter_map(example));
                 }
                 status.add(&task.progress());
             }

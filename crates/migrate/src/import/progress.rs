@@ -7,6 +7,7 @@ use keypact_node::internal::NodeBug;
 use keypact_node::internal::sorted::SortedSet;
 use serde::Serialize;
 
+use super::left_out::LeftOut;
 use crate::host::Instant;
 use crate::output::counted;
 use crate::seen::Seen;
@@ -38,9 +39,8 @@ pub(super) struct Progress {
     pub(super) writes: u64,
     pub(super) recopied_keys: u64,
     pub(super) full_copies: u64,
-    /// The types of the keys that were left out since the last full copy began.
-    pub(super) skipped: SortedSet<Unsupported>,
-    /// The skipped keys that this process has named after a write.
+    pub(super) left_out: LeftOut,
+    /// The keys of a type that Keypact lacks which this process has named after a write.
     pub(super) named: Seen,
 }
 
@@ -138,7 +138,10 @@ pub(super) struct Status {
     full_copies: u64,
     /// Whether Keypact has all keys, apart from the types that may be left out. That is known only at the end.
     pub(super) complete: bool,
+    /// Why keys are left out.
     pub(super) skipped: SortedSet<Unsupported>,
+    /// How many are. Of a type that Keypact lacks, only the first are counted.
+    skipped_keys: usize,
 }
 
 impl Status {
@@ -160,7 +163,8 @@ impl Status {
         self.writes += shard.writes;
         self.recopied_keys += shard.recopied_keys;
         self.full_copies += shard.full_copies;
-        self.skipped.extend(&shard.skipped);
+        self.skipped.extend(shard.left_out.causes());
+        self.skipped_keys += shard.left_out.len();
     }
 
     pub(super) fn is_replaying(&self) -> bool {
@@ -169,6 +173,10 @@ impl Status {
 
     pub(super) fn line(&self) -> String {
         let writes = counted(self.writes, "write");
+        let left_out = match self.skipped_keys {
+            0 => String::new(),
+            count => format!(", {} not copied", counted(count as u64, "key")),
+        };
         match self.phase {
             Phase::Connecting => "connecting to the source".to_owned(),
             Phase::Copying => "copying all keys".to_owned(),
@@ -177,11 +185,13 @@ impl Status {
                 let bytes =
                     self.lag_bytes.map(|bytes| format!(" ({})", counted(bytes, "byte"))).unwrap_or_default();
                 let pending = counted(self.pending_keys, "key");
-                format!("following: {seconds:.1} s behind{bytes}, {writes} applied, {pending} pending")
+                format!(
+                    "following: {seconds:.1} s behind{bytes}, {writes} applied, {pending} pending{left_out}"
+                )
             }
             Phase::Finishing => "restoring expiry times".to_owned(),
             Phase::Done | Phase::Paused => {
-                format!("caught up after {writes}; Keypact no longer follows the source")
+                format!("caught up after {writes}{left_out}; Keypact no longer follows the source")
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Copies single keys with `DUMP`.
 
+use std::fmt;
 use std::io;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -7,6 +8,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use keypact_data::internal::values::Kind;
 use keypact_data::rdb::Detail;
+use keypact_node::internal::NodeBug;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_resp::{Arguments, CommandParser, Value};
 
 use super::deadlines::Postponed;
@@ -16,11 +19,11 @@ use crate::clock::unknown_time;
 use crate::host::channel::sync_channel;
 use crate::host::{Instant, thread};
 use crate::ledger::Check;
-use crate::link::{LIMITS, Link, Pipeline, bytes, error_in, integer, items, permanent, text};
+use crate::link::{LIMITS, Link, Pipeline, bytes, error_in, integer, items, text};
 use crate::rdb;
-use crate::target::quoted;
+use crate::target::{concerns_one_key, denies_key, quoted};
 use crate::unsupported::Unsupported;
-use crate::writer::{Batch, Expect, Step, Writer};
+use crate::writer::{Batch, Expect, Step, Writer, can_name};
 
 /// The source buffers the payloads of one pipeline.
 pub(super) const KEYS_PER_PIPELINE: usize = 512;
@@ -36,7 +39,7 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct Dump {
     pub(super) key: Key,
     deadline_ms: Option<i64>,
-    /// The reply to `DUMP`, which is null if the key did not exist, or an array of a list's elements.
+    /// The reply to `DUMP`, which is null if the key did not exist and may be an error, or an array of a list's elements.
     payload: Value,
 }
 
@@ -52,10 +55,88 @@ pub(super) struct Copies {
     pub(super) commands: Vec<(usize, Arguments)>,
     /// For the keys that several commands fill, between which the target may evict them.
     checks: Vec<(usize, Check)>,
+    pub(super) refusals: Refusals,
+}
+
+/// Why some dumps could not be copied, by their index.
+pub(super) type Refusals = SortedMap<usize, Refusal>;
+
+/// Why a key could not be copied.
+#[derive(Clone, Debug)]
+pub(super) struct Refusal {
+    key: Key,
+    cause: Unsupported,
+    reason: String,
+}
+
+impl Refusal {
+    pub(super) fn new(key: &Key, reason: &str) -> Refusal {
+        let cause = Unsupported::of_refusal(reason).unwrap_or(Unsupported::Refused);
+        Refusal { key: key.clone(), cause, reason: reason.to_owned() }
+    }
+
+    pub(super) fn too_large(key: &Key, reason: &str) -> Refusal {
+        Refusal { cause: Unsupported::TooLarge, ..Refusal::new(key, reason) }
+    }
+
+    /// Deletes what the target has of the key, and lists it. Fails if the other keys would be refused too.
+    pub(super) fn leave_out(
+        &self,
+        task: &Task,
+        target: &mut Link,
+        max_argument_bytes: usize,
+    ) -> io::Result<()> {
+        let Refusal { key, cause, reason } = self;
+        if !concerns_one_key(reason) || NodeBug::ImportStopsAtRefusedKey.is_planted() {
+            return Err(self.clone().into());
+        }
+        if can_name(&key.1, max_argument_bytes) {
+            let reply =
+                task.retry(|| target.select(key.0).and_then(|()| target.call(&[b"UNLINK", &key.1])))?;
+            if let Some(error) = error_in(&reply).filter(|error| !denies_key(error)) {
+                return Err(cannot_copy(key, &error));
+            }
+        }
+        task.leave_out(key, *cause, reason);
+        Ok(())
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (database, key) = &self.key;
+        write!(formatter, "cannot copy key {} of database {database}: {}", quoted(key), self.reason)
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+/// The error is permanent, unless a caller takes the refusal out of it and goes on with other keys.
+impl From<Refusal> for io::Error {
+    fn from(refusal: Refusal) -> io::Error {
+        io::Error::new(io::ErrorKind::Unsupported, refusal)
+    }
 }
 
 pub(super) fn cannot_copy(key: &Key, reason: &str) -> io::Error {
-    permanent(format!("cannot copy key {} of database {}: {reason}", quoted(&key.1), key.0))
+    Refusal::new(key, reason).into()
+}
+
+/// Ends the copy of some dumps: each key is now either copied or left out.
+pub(super) fn settle(
+    task: &Task,
+    target: &mut Link,
+    dumps: &[Dump],
+    refusals: &Refusals,
+    max_argument_bytes: usize,
+) -> io::Result<()> {
+    for (index, dump) in dumps.iter().enumerate() {
+        match refusals.get(&index) {
+            Some(refusal) => refusal.leave_out(task, target, max_argument_bytes)?,
+            None => task.record_copy(&dump.key),
+        }
+    }
+    Ok(())
 }
 
 /// The command that asks for a key's deadline, and the time that its reply counts from.
@@ -87,13 +168,11 @@ fn request(source: &mut Link, keys: &[Key], commands: &mut Pipeline) -> io::Resu
     Ok(start_ms)
 }
 
-fn dumps(keys: &[Key], replies: &[Value], start_ms: i64) -> io::Result<Vec<Dump>> {
-    let dump = |(key, pair): (&Key, &[Value])| match pair.iter().find_map(error_in) {
-        Some(error) => Err(cannot_copy(key, &error)),
-        None => {
-            let deadline_ms = integer(&pair[0]).filter(|at| *at >= 0).map(|at| at.saturating_add(start_ms));
-            Ok(Dump { key: key.clone(), deadline_ms, payload: pair[1].clone() })
-        }
+fn dumps(keys: &[Key], replies: &[Value], start_ms: i64) -> Vec<Dump> {
+    let dump = |(key, pair): (&Key, &[Value])| {
+        let payload = pair.iter().find(|reply| matches!(reply, Value::Error(_))).unwrap_or(&pair[1]);
+        let deadline_ms = integer(&pair[0]).filter(|at| *at >= 0).map(|at| at.saturating_add(start_ms));
+        Dump { key: key.clone(), deadline_ms, payload: payload.clone() }
     };
     keys.iter().zip(replies.chunks_exact(2)).map(dump).collect()
 }
@@ -103,24 +182,38 @@ pub(super) fn read(source: &mut Link, keys: &[Key]) -> io::Result<Vec<Dump>> {
     let mut commands = Pipeline::default();
     let start_ms = request(source, keys, &mut commands)?;
     source.select(keys[0].0)?;
-    dumps(keys, &source.exchange(&commands)?, start_ms)
+    Ok(dumps(keys, &source.exchange(&commands)?, start_ms))
 }
 
 /// Reads keys of one database and slot at one instant, and returns them with its replication ID and offset.
 pub(super) fn read_atomically(source: &mut Link, keys: &[Key]) -> io::Result<(String, u64, Vec<Dump>)> {
-    let mut commands = Pipeline::default();
-    commands.push(&[b"MULTI"]);
-    let start_ms = request(source, keys, &mut commands)?;
-    commands.push(&[b"INFO", b"replication"]);
-    commands.push(&[b"EXEC"]);
-    source.select(keys[0].0)?;
-    let queued = source.exchange(&commands)?;
-    let replies = queued.last().map_or(&[][..], items);
-    let info = replies.last().map(text).unwrap_or_default();
-    let (id, offset) = replication_offset(&info).ok_or_else(|| {
-        cannot_copy(&keys[0], &queued.iter().find_map(error_in).unwrap_or("INFO has no offset".to_owned()))
-    })?;
-    Ok((id.to_owned(), offset, dumps(keys, replies, start_ms)?))
+    let mut allowed = keys.to_vec();
+    let mut denied = Vec::new();
+    loop {
+        let mut commands = Pipeline::default();
+        commands.push(&[b"MULTI"]);
+        let start_ms = request(source, &allowed, &mut commands)?;
+        commands.push(&[b"INFO", b"replication"]);
+        commands.push(&[b"EXEC"]);
+        source.select(keys[0].0)?;
+        let queued = source.exchange(&commands)?;
+        let replies = queued.last().map_or(&[][..], items);
+        let info = replies.last().map(text).unwrap_or_default();
+        if let Some((id, offset)) = replication_offset(&info) {
+            denied.extend(dumps(&allowed, replies, start_ms));
+            return Ok((id.to_owned(), offset, denied));
+        }
+        // A key that the user may not read aborts the whole transaction.
+        let is_denied = |dump: &Dump| error_in(&dump.payload).is_some_and(|error| denies_key(&error));
+        let (refused, others): (Vec<Dump>, Vec<Dump>) =
+            dumps(&allowed, &queued[1..], start_ms).into_iter().partition(is_denied);
+        if refused.is_empty() {
+            let reason = queued.iter().find_map(error_in).unwrap_or("INFO has no offset".to_owned());
+            return Err(cannot_copy(&keys[0], &reason));
+        }
+        denied.extend(refused);
+        allowed = others.into_iter().map(|dump| dump.key).collect();
+    }
 }
 
 /// Passes each of a [`Writer`]'s commands to `visit`, with its deadline postponed.
@@ -137,7 +230,6 @@ pub(super) fn for_each_command(
 }
 
 pub(super) fn commands(
-    task: &Task,
     dumps: &[Dump],
     max_argument_bytes: usize,
     mut postponed: Option<&mut Postponed>,
@@ -158,15 +250,14 @@ pub(super) fn commands(
         for step in batch.steps {
             match step {
                 Step::Reply(_) => owners.push(index),
-                Step::Key { error: Some(reason), key, .. }
-                    if let Some(kind) = Unsupported::of_refusal(&reason) =>
-                {
-                    task.skip(&dumps[index].key, kind, &reason);
-                    // It may have had another type before.
-                    copies.commands.push((index, Arguments::from_parts(&[b"UNLINK", &key])));
+                Step::Key { error: Some(reason), unsupported, .. } => {
+                    let refusal = match unsupported {
+                        Some(Unsupported::TooLarge) => Refusal::too_large(&dumps[index].key, &reason),
+                        _ => Refusal::new(&dumps[index].key, &reason),
+                    };
+                    copies.refusals.insert(index, refusal);
                     index += 1;
                 }
-                Step::Key { error: Some(reason), .. } => return Err(cannot_copy(&dumps[index].key, &reason)),
                 Step::Key { check, .. } => {
                     checks.push((index, check));
                     index += 1;
@@ -180,6 +271,7 @@ pub(super) fn commands(
             copies.commands.push((owners.next().expect("every command has a reply"), command));
         });
     }
+    copies.commands.retain(|(index, _)| !copies.refusals.contains_key(index));
     let mut fills = vec![0; dumps.len()];
     for (index, command) in &copies.commands {
         fills[*index] +=
@@ -196,13 +288,19 @@ fn encode(dump: &Dump, writer: &mut Writer) -> io::Result<()> {
             writer.begin(dump.key.1.clone(), dump.deadline_ms);
             elements.iter().try_for_each(|element| writer.item(Kind::List, &[], bytes(element)))?;
         }
+        (Value::Error(_), _) => {
+            writer.begin(dump.key.1.clone(), None);
+            writer.fail(error_in(&dump.payload).unwrap_or_default());
+        }
         (_, Some(mut payload)) => {
             writer.begin(dump.key.1.clone(), dump.deadline_ms);
             rdb::read_payload(&mut payload, writer).unwrap_or_else(|error| writer.fail(error));
         }
         _ => {
             writer.begin(dump.key.1.clone(), None);
-            writer.command("UNLINK", &[], Expect::Success)?;
+            if writer.can_name(&dump.key.1) {
+                writer.command("UNLINK", &[], Expect::Success)?;
+            }
         }
     }
     writer.finish()
@@ -233,10 +331,6 @@ pub(super) fn await_length(
     }
 }
 
-pub(super) fn discard(task: &Task, target: &mut Link, key: &Key) -> io::Result<()> {
-    task.retry(|| target.select(key.0).and_then(|()| target.require(&[b"UNLINK", &key.1]))).map(drop)
-}
-
 /// The indexes of the dumps of which the target holds only a part, once their commands have been sent.
 pub(super) fn partial(
     task: &Task,
@@ -245,7 +339,8 @@ pub(super) fn partial(
     copies: &Copies,
 ) -> io::Result<Vec<usize>> {
     let mut partial = Vec::new();
-    for (index, Check { command, reply }) in &copies.checks {
+    let checks = copies.checks.iter().filter(|(index, _)| !copies.refusals.contains_key(index));
+    for (index, Check { command, reply }) in checks {
         let length =
             task.retry(|| await_length(target, &dumps[*index].key, command, &(*reply..=u64::MAX)))?;
         partial.extend(matches!(length, Length::Wrong).then_some(*index));
@@ -253,34 +348,46 @@ pub(super) fn partial(
     Ok(partial)
 }
 
-/// Writes keys of one database outside a transaction. Each is whole or missing afterwards.
-pub(super) fn write(task: &Task, target: &mut Link, dumps: &[Dump], copies: &Copies) -> io::Result<()> {
+/// Writes keys of one database outside a transaction. Each is whole, missing or among the refusals afterwards.
+pub(super) fn write(task: &Task, target: &mut Link, dumps: &[Dump], copies: &mut Copies) -> io::Result<()> {
     let mut due: Vec<usize> = (0..dumps.len()).collect();
     for _ in 0..ATTEMPTS {
         let commands = copies.commands.iter().filter(|(index, _)| due.binary_search(index).is_ok());
-        send(task, target, dumps, &commands.collect::<Vec<_>>())?;
+        let refusals = send(task, target, dumps, &commands.collect::<Vec<_>>())?;
+        copies.refusals.extend(refusals);
         due = partial(task, target, dumps, copies)?;
         if due.is_empty() {
             return Ok(());
         }
     }
-    due.iter().try_for_each(|index| discard(task, target, &dumps[*index].key))?;
-    Err(cannot_copy(&dumps[due[0]].key, EVICTED_PART))
+    copies
+        .refusals
+        .extend(due.into_iter().map(|index| (index, Refusal::new(&dumps[index].key, EVICTED_PART))));
+    Ok(())
 }
 
 /// Each key's first command resets it, so all can be resent.
-fn send(task: &Task, target: &mut Link, dumps: &[Dump], commands: &[&(usize, Arguments)]) -> io::Result<()> {
+fn send(
+    task: &Task,
+    target: &mut Link,
+    dumps: &[Dump],
+    commands: &[&(usize, Arguments)],
+) -> io::Result<Refusals> {
     const COMMANDS_PER_PIPELINE: usize = 8_192;
     task.retry(|| {
+        let mut refusals = Refusals::new();
         for part in commands.chunks(COMMANDS_PER_PIPELINE) {
             let mut pipeline = Pipeline::default();
             part.iter().for_each(|(_, command)| pipeline.push_all(command.iter()));
             target.select(dumps[0].key.0)?;
             for ((index, _), reply) in part.iter().zip(target.exchange(&pipeline)?) {
-                error_in(&reply).map_or(Ok(()), |error| Err(cannot_copy(&dumps[*index].key, &error)))?;
+                // `EXEC` only repeats that an earlier command was refused.
+                if let Some(error) = error_in(&reply).filter(|_| !refusals.contains_key(index)) {
+                    refusals.insert(*index, Refusal::new(&dumps[*index].key, &error));
+                }
             }
         }
-        Ok(())
+        Ok(refusals)
     })
 }
 

@@ -1,6 +1,7 @@
 //! Applies a primary's replication stream to the target, in transactions that also store the position.
 //!
-//! Invariant: at the stored position, every key that the stored state does not list as dirty equals the source's.
+//! Invariant: at the stored position, every key that the stored state does not list as dirty equals the source's. That list
+//! includes the keys that are [left out](super::left_out).
 
 mod prepare;
 mod repair;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use keypact_data::{Command, CommandId};
+use keypact_node::internal::NodeBug;
 use keypact_node::internal::sorted::SortedSet;
 use keypact_resp::{Arguments, CommandParser, Value};
 
@@ -26,16 +28,17 @@ use super::indexes::Indexes;
 use super::layout::Layout;
 use super::moves::Window;
 use super::queue::Chunk;
-use super::recopy::{Dump, cannot_copy};
+use super::recopy::Dump;
 use super::snapshot;
 use super::state::{Position, State};
-use super::task::{Complaints, End, Task};
+use super::task::{Complaints, End, Key, Task};
 use crate::host::Instant;
 use crate::host::channel::RecvTimeoutError;
 use crate::journal::{Journal, Outcome};
 use crate::link::{LIMITS, Link, error_in, permanent};
 use crate::meter::Pace;
 use crate::output::note;
+use crate::target::denies_key;
 
 const IDLE_WAIT: Duration = Duration::from_millis(20);
 /// With more names of dirty keys, no position is stored, and a restart copies everything.
@@ -60,6 +63,15 @@ impl From<io::Error> for Stop {
     }
 }
 
+/// What is known of a committed batch.
+enum Committed {
+    /// It was applied. These keys' copies have failed, each with its error.
+    Confirmed(Vec<(Key, String)>),
+    RepliesLost,
+    /// Nothing was applied, for this reason.
+    Refused(String),
+}
+
 pub(super) struct Replay<'a> {
     task: &'a Arc<Task>,
     journal: &'a mut Journal,
@@ -80,6 +92,8 @@ pub(super) struct Replay<'a> {
     transaction: Option<Vec<Arguments>>,
     batch: Batch,
     dirty: Dirty,
+    /// How many keys were dirty, and how many left out, when the state was stored.
+    stored_counts: (usize, usize),
     /// Fresh copies of dirty keys, each waiting for the stream to reach its offset.
     copies: VecDeque<(u64, Vec<Dump>)>,
     /// The commands and argument counts that the target has executed without an error.
@@ -96,10 +110,6 @@ pub(super) struct Replay<'a> {
 
 fn shape(command: &Command) -> (CommandId, usize) {
     (command.id(), command.arguments().len().min(16))
-}
-
-fn copy_error(database: u64, command: &Command, reason: &str) -> Stop {
-    cannot_copy(&(database, command.keys().next().unwrap_or_default().to_vec()), reason).into()
 }
 
 impl<'a> Replay<'a> {
@@ -122,6 +132,7 @@ impl<'a> Replay<'a> {
             received: state.position.as_ref().map_or(0, |position| position.offset),
             transaction: None,
             batch: Batch::default(),
+            stored_counts: (dirty.len(), 0),
             dirty,
             copies: VecDeque::new(),
             proven: SortedSet::new(),
@@ -170,7 +181,11 @@ impl<'a> Replay<'a> {
             }
         }
         // The stored state may list keys whose commands have since been confirmed.
-        let is_outdated = self.position != self.state.position || self.state.dirty.len() != self.dirty.len();
+        let counts = (self.dirty.len(), self.task.progress().left_out.len());
+        // Too many keys that are left out keep the position from being stored for good.
+        let lacks_position =
+            self.position != self.state.position && (counts.1 == 0 || self.state.position.is_some());
+        let is_outdated = lacks_position || self.stored_counts != counts;
         let is_due = self.state.is_heartbeat_due() || (is_outdated && (is_idle || self.dirty.len() == 0));
         if !self.batch.entries.is_empty() || is_due {
             self.commit()?;
@@ -297,30 +312,49 @@ impl<'a> Replay<'a> {
         assumed
     }
 
-    /// Returns whether the batch was applied and its replies were seen.
-    fn commit(&mut self) -> Result<bool, Stop> {
+    /// Puts the keys that a later run must copy into the state, and the position unless they are too many.
+    fn record_position(&mut self, batch: &Encoded) {
+        let left_out = self.task.progress().left_out.len();
+        let is_few = (self.dirty.len() + left_out) * DIRTY_KEY_BYTES <= MAX_STORED_DIRTY_BYTES;
+        let mut keys = Vec::new();
+        if is_few {
+            keys.extend(self.assume(batch).iter().cloned());
+        }
+        self.stored_counts = (keys.len(), left_out);
+        if is_few && !NodeBug::ImportForgetsRefusedKey.is_planted() {
+            keys.extend(self.task.left_out_keys());
+        }
+        let bytes: usize = keys.iter().map(|(_, key)| key.len() + DIRTY_KEY_BYTES).sum();
+        let fits = is_few && bytes <= MAX_STORED_DIRTY_BYTES;
+        self.state.position = self.position.clone().filter(|_| fits && !self.is_torn);
+        self.state.dirty = if fits { keys } else { Vec::new() };
+    }
+
+    fn commit(&mut self) -> Result<Committed, Stop> {
         let batch = self.take_batch()?;
-        let name_bytes =
-            |dirty: &Dirty| dirty.iter().map(|(_, key)| key.len() + DIRTY_KEY_BYTES).sum::<usize>();
-        let stored = (self.dirty.len() * DIRTY_KEY_BYTES <= MAX_STORED_DIRTY_BYTES)
-            .then(|| self.assume(&batch))
-            .filter(|assumed| name_bytes(assumed) <= MAX_STORED_DIRTY_BYTES);
-        self.state.position = self.position.clone().filter(|_| stored.is_some() && !self.is_torn);
-        self.state.dirty = stored.iter().flat_map(Dirty::iter).cloned().collect();
+        self.record_position(&batch);
         let outcome = self.journal.commit(self.task, &batch.commands, self.state)?;
         let is_write = |entry: &&Entry| entry.replayed().is_some() || matches!(entry, Entry::Skip(_));
         self.task.progress().writes += batch.entries.iter().filter(is_write).count() as u64;
-        match &outcome {
-            Outcome::Replies(replies) => self.account(&batch, replies)?,
-            Outcome::RepliesLost => self.dirty = self.assume(&batch),
-            Outcome::Refused(reason) => self.recover(&batch, reason)?,
-        }
+        let committed = match outcome {
+            Outcome::Replies(replies) => Committed::Confirmed(self.account(&batch, &replies)?),
+            Outcome::RepliesLost => {
+                self.dirty = self.assume(&batch);
+                Committed::RepliesLost
+            }
+            Outcome::Refused(reason) => {
+                self.recover(&batch, &reason)?;
+                Committed::Refused(reason)
+            }
+        };
         self.dirty.advance(self.position.as_ref().map_or(0, |position| position.offset));
-        Ok(matches!(outcome, Outcome::Replies(_)))
+        Ok(committed)
     }
 
-    fn account(&mut self, batch: &Encoded, mut replies: &[Value]) -> Result<(), Stop> {
+    /// Returns the keys whose copies have failed, each with its error.
+    fn account(&mut self, batch: &Encoded, mut replies: &[Value]) -> Result<Vec<(Key, String)>, Stop> {
         let mut has_reported = false;
+        let mut failed_copies = Vec::new();
         for entry in &batch.entries {
             let own = replies.split_off(..entry.replies()).unwrap_or_default();
             let error = own.iter().find_map(error_in);
@@ -337,7 +371,8 @@ impl<'a> Replay<'a> {
                     }
                 }
                 (Entry::Copy(database, command), _, Some(error)) => {
-                    return Err(copy_error(*database, command, error));
+                    let key = command.keys().next().unwrap_or_default().to_vec();
+                    failed_copies.push(((*database, key), error.clone()));
                 }
                 (Entry::Select, _, Some(error)) => {
                     return Err(Stop::NeedsFullCopy(format!("SELECT failed: {error}")));
@@ -347,20 +382,21 @@ impl<'a> Replay<'a> {
             let is_unexpected = entry.expected_reply().is_some_and(|expected| own.first() != Some(expected));
             self.dirty.account(self.task, &self.layout, entry, error.is_some() || is_unexpected);
         }
-        Ok(())
+        Ok(failed_copies)
     }
 
     /// The target refused a whole batch. Its keys are copied instead, which names the key if the refusal persists.
     fn recover(&mut self, batch: &Encoded, reason: &str) -> Result<(), Stop> {
-        if batch.commands.count == 0 || ["OOM", "DISKFULL", "NOPERM"].iter().any(|code| reason.contains(code))
-        {
+        let concerns_all = ["OOM", "DISKFULL", "NOPERM"].iter().any(|code| reason.contains(code));
+        if batch.commands.count == 0 || (concerns_all && !denies_key(reason)) {
             return Err(permanent(format!("the target refuses writes: {reason}")).into());
         }
         // A keyspace may have been created.
         self.layout = self.task.retry(|| Layout::read(&mut self.journal.link, self.journal.database))?;
         for entry in &batch.entries {
             match entry {
-                Entry::Copy(database, command) => return Err(copy_error(*database, command, reason)),
+                // A batch of copies has nothing else, and their keys are dirty already.
+                Entry::Copy(..) => return Ok(()),
                 Entry::Replay(_, command) if command.keys().next().is_none() => {
                     return Err(Stop::NeedsFullCopy(format!("the target refused a transaction: {reason}")));
                 }

@@ -27,6 +27,7 @@ use crate::writer::{Batch, Step, Writer};
 use crate::{libraries, rdb};
 
 const TICK: Duration = Duration::from_millis(5);
+const LACKED_TYPES: [Unsupported; 2] = [Unsupported::Bloom, Unsupported::Other];
 
 /// Deletes the shard's keys in one database, or in all that are followed.
 pub(super) fn purge(
@@ -56,10 +57,11 @@ pub(super) fn load(task: &Task, file: &[Chunk], journal: &mut Journal, state: &m
         purge(task, None, journal, state)?;
         // A function may have moved to another library, which could not be loaded beside the old one.
         libraries::mirror(&SortedMap::new(), &mut task.target(), &mut state.libraries)?;
-        let mut target =
-            Target::open(task.options.target.clone(), true)?.accepting_evictions(!state.evictable.is_empty());
+        let mut target = Target::open(task.options.target.clone(), true)?
+            .accepting_evictions(!state.evictable.is_empty())
+            .listing_skipped_keys();
         // The end of the import decides whether the user has allowed that.
-        target.allow_missing(&[Unsupported::Bloom, Unsupported::Other]);
+        target.allow_missing(&LACKED_TYPES);
         let max_argument_bytes = target.max_argument_bytes()?;
         let ((to_filter, decoded), (to_target, filtered)) = (sync_channel(1), sync_channel(QUEUED_BATCHES));
         let mut writer = Writer::new(to_filter, max_argument_bytes, true)
@@ -92,10 +94,13 @@ pub(super) fn load(task: &Task, file: &[Chunk], journal: &mut Journal, state: &m
         alive?;
         let (database, aliases) =
             read.map_err(|error| permanent(format!("cannot read the source's snapshot: {error}")))?;
-        if report.failed > 0 {
+        let failed_keys = report.skipped_keys.iter().filter(|(_, cause)| !LACKED_TYPES.contains(cause));
+        if report.failed > failed_keys.count() as u64 {
             return Err(permanent(format!("{} not copied; see above", report.failed)));
         }
-        task.progress().skipped.extend(report.skipped.keys());
+        for (key, cause) in report.skipped_keys {
+            task.progress().left_out.insert(key, cause);
+        }
         (state.postponed, state.evicted) = (postponed, state.evicted.max(report.dropped));
         state.aliases = aliases;
         Ok(database)

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::deadlines::Postponed;
 use super::eviction::{Evictable, Evictions};
+use super::left_out::LeftOut;
 use super::task::{Key, Task};
 use crate::host::{self, Instant};
 use crate::indexes::{Copied, PossibleAliases};
@@ -49,7 +50,7 @@ pub(super) struct State {
     pub(super) database: Option<u64>,
     /// `None` if only a full copy can continue.
     pub(super) position: Option<Position>,
-    /// The keys that may differ from the source's at that position.
+    /// The keys that may differ from the source's at that position, including those that are left out.
     pub(super) dirty: Vec<Key>,
     pub(super) libraries: SortedSet<String>,
     #[serde(skip_serializing_if = "Copied::is_empty")]
@@ -65,7 +66,7 @@ pub(super) struct State {
     pub(super) evictions: Evictions,
     /// How many keys are known to have been evicted since then. The nodes forget their counts when they restart.
     pub(super) evicted: u64,
-    /// The types of the keys that were left out since then.
+    /// The types of the keys that were left out since then, and are not listed.
     skipped: SortedSet<Unsupported>,
     /// Whether some consumer group's `entries-read` must be copied at the end.
     pub(super) has_uncounted_reads: bool,
@@ -107,7 +108,7 @@ impl State {
     pub(super) fn begin_full_copy(&mut self, task: &Task) -> io::Result<()> {
         let mut target = task.target();
         self.evicted = 0;
-        task.progress().skipped.clear();
+        task.progress().left_out = LeftOut::default();
         self.evictable = task.retry(|| Evictable::read(&mut target, task.options.database))?;
         if !self.evictable.is_empty() {
             self.evictions = task.retry(|| Evictions::read(&task.options.target))?;
@@ -154,14 +155,14 @@ impl Journal {
             }
             journal.overwrite(&serde_json::to_vec(&state)?).map(|()| state)
         })?;
-        task.progress().skipped.extend(&state.skipped);
+        task.progress().left_out.unlisted.extend(&state.skipped);
         Ok((journal, state))
     }
 
     /// Applies `batch` and stores `state`, both exactly once or neither.
     pub(super) fn commit(&mut self, task: &Task, batch: &Pipeline, state: &mut State) -> io::Result<Outcome> {
         state.count_evictions_if_due(task)?;
-        state.skipped.clone_from(&task.progress().skipped);
+        state.skipped.clone_from(&task.progress().left_out.unlisted);
         state.serial += 1;
         state.stored_at = Some(Instant::now());
         let (next, mut may_recreate) = (serde_json::to_vec(state)?, !state.evictable.is_empty());

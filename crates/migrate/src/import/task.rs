@@ -81,13 +81,26 @@ impl Task {
         self.shard.has_key(key) && !(is_state_key(key) && database == self.options.database.unwrap_or(0))
     }
 
-    /// Records that Keypact cannot hold a key's type, and names the key once.
-    pub(super) fn skip(&self, key: &Key, kind: Unsupported, reason: &str) {
+    /// Records that a key could not be copied, and names it unless that is known.
+    pub(super) fn leave_out(&self, key: &Key, cause: Unsupported, reason: &str) {
         let mut progress = self.progress();
-        progress.skipped.insert(kind);
-        if progress.named.insert(key.0, &key.1) {
+        let is_new = !progress.left_out.contains(key.0, &key.1)
+            && (cause.needs_name() || progress.named.insert(key.0, &key.1));
+        progress.left_out.insert(key.clone(), cause);
+        if is_new {
             note(format!("not copied: key {} of database {}: {reason}", quoted(&key.1), key.0));
         }
+    }
+
+    /// Records that the target has the source's value of a key, or that neither has the key.
+    pub(super) fn record_copy(&self, key: &Key) {
+        if self.progress().left_out.remove(key) {
+            note(format!("no longer left out: key {} of database {}", quoted(&key.1), key.0));
+        }
+    }
+
+    pub(super) fn left_out_keys(&self) -> Vec<Key> {
+        self.progress().left_out.keys().cloned().collect()
     }
 
     pub(super) fn has_caught_up(&self) -> bool {

@@ -12,9 +12,10 @@ use keypact_resp::Value;
 use super::elements::{Element, Elements};
 use crate::host::channel::sync_channel;
 use crate::host::{Instant, thread};
-use crate::import::recopy::{self, ATTEMPTS, Dump, EVICTED_PART, Length, cannot_copy};
+use crate::import::recopy::{self, ATTEMPTS, Dump, EVICTED_PART, Length, Refusal, cannot_copy};
 use crate::import::task::{Key, Task};
 use crate::link::{Link, Pipeline, bytes, error_in, integer, item, items};
+use crate::writer::{LONG_NAME, can_name, fits, too_large};
 
 const PAGE_BYTES: u64 = 128 << 10;
 /// A page delays the source's other clients for about a microsecond per element. It takes as long as a round trip, within these bounds,
@@ -162,6 +163,9 @@ impl<'a> Paged<'a> {
     ) -> io::Result<Option<Mirror>> {
         let with_commands = |kind: Kind| Some(Scanned { kind, named: kind.commands().named()? });
         let Some(scanned) = Kind::from_name(type_name).and_then(with_commands) else { return Ok(None) };
+        if !can_name(&self.key.1, max_argument_bytes) {
+            return Err(Refusal::too_large(self.key, LONG_NAME).into());
+        }
         let (task, key, count) = (self.task, self.key, self.measure(scanned.kind.commands().length)?.1);
         let mut known = known.filter(|known| known.scanned == scanned).map(|known| known.elements);
         for attempt in 0..ATTEMPTS {
@@ -185,7 +189,7 @@ impl<'a> Paged<'a> {
                 Length::Missing | Length::Wrong => {}
             }
         }
-        recopy::discard(task, target, key).and(Err(cannot_copy(key, EVICTED_PART)))
+        Err(cannot_copy(key, EVICTED_PART))
     }
 
     /// Returns `false` if the key has changed its type.
@@ -203,10 +207,9 @@ impl<'a> Paged<'a> {
             task.check_cancelled()?;
             let changed: Vec<_> =
                 page.elements(scanned).filter(|element| elements.observe(element)).collect();
-            if changed.iter().any(|element| element.name.len().max(element.value.len()) > max_argument_bytes)
-            {
-                let reason = format!("a part of it exceeds the target's limit of {max_argument_bytes} bytes");
-                return Err(cannot_copy(key, &reason));
+            let sizes = |element: &Element<'_>| [key.1.len(), element.name.len(), element.value.len()];
+            if !changed.iter().all(|element| fits(sizes(element).into_iter(), max_argument_bytes)) {
+                return Err(Refusal::too_large(key, &too_large(max_argument_bytes)).into());
             }
             add(&mut commands, scanned, &key.1, &changed);
             send_if_full(task, target, key, &mut commands)

@@ -7,11 +7,11 @@ use keypact_data::Command;
 use keypact_node::internal::sorted::SortedMap;
 use keypact_partitioning::hash::Slot;
 
-use super::{Replay, Stop};
+use super::{Committed, Replay, Stop};
 use crate::host::Instant;
 use crate::import::batch::{Entry, Size};
 use crate::import::copier::{Copier, REST_PER_DUMP, Urgency};
-use crate::import::recopy::{self, Dump, KEYS_PER_PIPELINE};
+use crate::import::recopy::{self, Copies, Dump, KEYS_PER_PIPELINE, Refusal};
 use crate::import::task::Key;
 use crate::libraries;
 use crate::link::{Link, Pipeline, bytes, field, integer, items, permanent};
@@ -106,41 +106,68 @@ impl Replay<'_> {
         if !self.batch.entries.is_empty() {
             self.commit()?;
         }
-        let (mut is_confirmed, mut is_divided) = (true, false);
-        let mut copies = recopy::commands(
-            self.task,
-            dumps,
-            self.layout.max_argument_bytes,
-            Some(&mut self.state.postponed),
-        )?;
-        for (index, arguments) in std::mem::take(&mut copies.commands) {
-            let key = &dumps[index].key;
-            let command =
-                Command::parse(arguments).map_err(|error| recopy::cannot_copy(key, &error.to_string()))?;
-            if !matches!(command.spec().name, "multi" | "exec") {
-                let size = Size::of(key.0, &command, &self.layout);
-                if self.batch.size.plus(size).is_too_large(&self.layout) {
-                    is_confirmed &= self.commit()?;
-                    is_divided = true;
-                }
-                self.batch.push(Entry::Copy(key.0, command), size);
+        let limit = self.layout.max_argument_bytes;
+        let mut copies = recopy::commands(dumps, limit, Some(&mut self.state.postponed))?;
+        let (committed, is_divided) = self.commit_copies(dumps, &mut copies)?;
+        let failures = match (committed, dumps) {
+            (Committed::Confirmed(failures), _) => failures,
+            (Committed::RepliesLost, _) => return Ok(()),
+            (Committed::Refused(reason), [only]) => vec![(only.key.clone(), reason)],
+            // The refusal does not say which key it concerns.
+            (Committed::Refused(_), _) => {
+                return dumps.chunks(dumps.len().div_ceil(2)).try_for_each(|half| self.write_copies(half));
+            }
+        };
+        for (key, error) in failures {
+            if let Some(index) = dumps.iter().position(|dump| dump.key == key) {
+                copies.refusals.entry(index).or_insert_with(|| Refusal::new(&key, &error));
             }
         }
-        if self.commit()? && is_confirmed {
-            let partial = match is_divided {
-                true => recopy::partial(self.task, &mut self.journal.link, dumps, &copies)?,
-                false => Vec::new(),
-            };
-            let whole = dumps.iter().enumerate().filter(|(index, _)| !partial.contains(index));
-            whole.for_each(|(_, dump)| self.dirty.mark_copied(&dump.key));
-            self.task.progress().recopied_keys += dumps.len() as u64;
-        }
+        let partial = match is_divided {
+            true => recopy::partial(self.task, &mut self.journal.link, dumps, &copies)?,
+            false => Vec::new(),
+        };
+        recopy::settle(self.task, &mut self.journal.link, dumps, &copies.refusals, limit)?;
+        let settled = dumps.iter().enumerate().filter(|(index, _)| !partial.contains(index));
+        settled.for_each(|(_, dump)| self.dirty.mark_copied(&dump.key));
+        self.task.progress().recopied_keys += dumps.len() as u64;
         Ok(())
+    }
+
+    /// Takes the commands out of `copies`. Also returns whether they needed several transactions.
+    fn commit_copies(&mut self, dumps: &[Dump], copies: &mut Copies) -> Result<(Committed, bool), Stop> {
+        let mut parts = Vec::new();
+        for (index, arguments) in std::mem::take(&mut copies.commands) {
+            let key = &dumps[index].key;
+            match Command::parse(arguments) {
+                Err(error) => _ = copies.refusals.insert(index, Refusal::new(key, &error.to_string())),
+                Ok(command) if matches!(command.spec().name, "multi" | "exec") => {}
+                Ok(command) => {
+                    let size = Size::of(key.0, &command, &self.layout);
+                    if self.batch.size.plus(size).is_too_large(&self.layout) {
+                        parts.push(self.commit()?);
+                    }
+                    self.batch.push(Entry::Copy(key.0, command), size);
+                }
+            }
+        }
+        parts.push(self.commit()?);
+        let is_divided = parts.len() > 1;
+        let mut failures = Vec::new();
+        for part in parts {
+            match part {
+                Committed::Confirmed(own) => failures.extend(own),
+                unconfirmed => return Ok((unconfirmed, is_divided)),
+            }
+        }
+        Ok((Committed::Confirmed(failures), is_divided))
     }
 
     /// Copies the last dirty keys without waiting for the stream. Returns `false` if the source must be asked again.
     pub(super) fn finish(&mut self) -> Result<bool, Stop> {
         self.check_evictable()?;
+        // No write says that the target has become able to hold them.
+        self.task.left_out_keys().into_iter().for_each(|key| _ = self.dirty.mark(&self.layout, key));
         self.copy_unordered(Urgency::Now)?;
         // They stay dirty, since the copies may be ahead of the position.
         let keys: Vec<Key> = self.dirty.ordered().cloned().collect();

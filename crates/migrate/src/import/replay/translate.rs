@@ -139,7 +139,10 @@ impl Replay<'_> {
             return None;
         }
         let is_replayable = |(database, key, _): (u64, &[u8], bool)| {
-            database < DATABASES && self.task.follows(database) && self.layout.is_transactional(database, key)
+            database < DATABASES
+                && self.task.follows(database)
+                && self.layout.is_transactional(database, key)
+                && !self.task.progress().left_out.contains(database, key)
         };
         let (name, size) = (command.spec().name, Size::of(database, &command, &self.layout));
         let source_ms = if has_duration(name, command.arguments()) {
@@ -198,6 +201,10 @@ impl Replay<'_> {
         if database.is_some_and(|database| database >= DATABASES || !self.task.follows(database)) {
             return None;
         }
+        // Their next copy finds them gone, unless the source has written them again.
+        for key in self.task.left_out_keys() {
+            self.dirty.mark(&self.layout, key);
+        }
         // One shard of a cluster must leave the keys of the others.
         if !self.layout.is_all_transactional || self.task.shard.first_slot().is_some() {
             return Some(Action::Purge(database));
@@ -225,6 +232,7 @@ impl Replay<'_> {
         self.journal.swap(first, second).map_err(|error| needs_full_copy(&format!("and {error}")))?;
         self.indexes.doubt(self.state);
         self.dirty.swap(first, second);
+        self.task.progress().left_out.swap(first, second);
         self.layout = self.task.retry(|| Layout::read(&mut self.journal.link, self.journal.database))?;
         // They name their databases as these were at the time of reading.
         self.copies.clear();

@@ -127,6 +127,12 @@ impl Contents {
         self
     }
 
+    /// Leaves out the keys for which `is_removed` holds. It gets their names, and their values with the type first.
+    pub(super) fn without(mut self, is_removed: impl Fn(&str, &[String]) -> bool) -> Contents {
+        self.0.retain(|(_, key), entry| !is_removed(key, &entry.value));
+        self
+    }
+
     pub(super) fn count_differences(&self, other: &Contents) -> usize {
         let changed = self.0.iter().filter(|(name, entry)| other.0.get(name) != Some(entry));
         changed.count() + other.0.keys().filter(|name| !self.0.contains_key(name)).count()

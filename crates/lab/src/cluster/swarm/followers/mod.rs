@@ -15,6 +15,7 @@
 //! | `copy-equals-store` | finally a backup or standby has exactly the cluster's keys and values |
 //! | `copy-is-usable` | a backup can be restored, a standby accepts each change, and no deadline stays postponed after the end |
 //! | `rehearsal-is-exact` | with a cluster to itself, a tool copies exactly the chosen databases, and leaves the others alone |
+//! | `incomplete-is-reported` | an import has all keys but those that the target refuses, and exits with 1 exactly if there are such keys |
 
 mod application;
 mod archive;

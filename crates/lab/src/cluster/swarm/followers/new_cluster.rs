@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 use keypact_data::Command;
 use keypact_migrate::failure::Failure;
 use keypact_migrate::server::Server;
-use keypact_node::Policy;
+use keypact_node::{NodeOptions, Policy};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{ClientId, Loss, MILLISECOND_NS, Random, SECOND_NS, Swarm, Violation, World};
@@ -106,13 +106,28 @@ impl NewCluster {
     pub(in crate::cluster::swarm) fn with<T>(
         nodes: usize,
         default_policy: Option<&Policy>,
+        random: Random,
+        script: impl FnOnce(&mut NewCluster) -> Result<T, Violation>,
+    ) -> Result<T, Violation> {
+        NewCluster::with_options(
+            nodes,
+            |options| options.default_policy = default_policy.cloned(),
+            random,
+            script,
+        )
+    }
+
+    /// The same, after `configure` has changed each node's options.
+    pub(super) fn with_options<T>(
+        nodes: usize,
+        configure: impl Fn(&mut NodeOptions),
         mut random: Random,
         script: impl FnOnce(&mut NewCluster) -> Result<T, Violation>,
     ) -> Result<T, Violation> {
         let mut setup = assemble(Swarm::calm(nodes), Driver::new(Terminal::default()).closing_connections());
         draw_settings(&mut setup, None, &mut random);
         for ((options, _), disk) in setup.configs.iter_mut().zip(&mut setup.disks) {
-            options.default_policy = default_policy.cloned();
+            configure(options);
             options.memory_budget_bytes = None;
             options.resident_value_bytes = Some(random.pick(&[0, 1 << 20]));
             disk.front = Some(FrontModel { expects_full_disk: false });

@@ -4,6 +4,7 @@
 //! databases, and every key is compared after each round, before a later write or a new copy can hide a difference.
 
 mod indexes;
+mod refusals;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,11 +90,16 @@ impl Rehearsal<'_> {
         require(!matches!(reply, Value::Error(_)), "tool-succeeds", || format!("{reply:?}"))
     }
 
-    /// Creates the keyspaces, and fills them with `keypact import`.
-    fn prepare(&mut self) -> Result<(), Violation> {
+    fn await_founding(&mut self) -> Result<(), Violation> {
         while matches!(self.call(&["DBSIZE"])?, Value::Error(_)) {
             self.cluster.wait(100)?;
         }
+        Ok(())
+    }
+
+    /// Creates the keyspaces, and fills them with `keypact import`.
+    fn prepare(&mut self) -> Result<(), Violation> {
+        self.await_founding()?;
         self.create_keyspace("s7 PARTITIONS 2")?;
         (0..BURSTS_PER_ROUND).try_for_each(|_| self.write(Side::Redis))?;
         for database in 0..DATABASES {
@@ -161,11 +167,16 @@ impl Rehearsal<'_> {
         Ok(())
     }
 
-    fn finish(&mut self, mut tool: Tool<()>) -> Result<(), Violation> {
+    /// Sends Ctrl-C, and returns how the follower ends.
+    fn interrupt(&mut self, mut tool: Tool<()>) -> Result<Result<(), Failure>, Violation> {
         while !tool.interrupt() {
             self.keep_running(&mut tool, 1)?;
         }
-        self.cluster.finish(tool)?.map_err(|failure| Violation::new("tool-succeeds", failure.text))
+        self.cluster.finish(tool)
+    }
+
+    fn finish(&mut self, tool: Tool<()>) -> Result<(), Violation> {
+        self.interrupt(tool)?.map_err(|failure| Violation::new("tool-succeeds", failure.text))
     }
 
     /// Runs an import or export, which must catch up after each round.
@@ -224,28 +235,31 @@ impl Rehearsal<'_> {
     }
 }
 
+fn start_import(cluster: &mut NewCluster, database: Option<u64>, scan: bool) -> Tool<()> {
+    cluster.start_follower(move |target, on_start| {
+        let options = import::Options {
+            source: Redis::server(database),
+            target: target.clone(),
+            database,
+            replace: true,
+            scan,
+            allowed_missing: Vec::new(),
+            json: false,
+        };
+        let request = FinishRequest::default();
+        on_start(request.clone())?;
+        import::follow(options, request)
+    })
+}
+
 pub(super) fn import(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
     let database = rehearsal.only;
     let scan = rehearsal.cluster.random.chance(250_000);
-    let start = |cluster: &mut NewCluster| {
-        cluster.start_follower(move |target, on_start| {
-            let options = import::Options {
-                source: Redis::server(database),
-                target: target.clone(),
-                database,
-                replace: true,
-                scan,
-                allowed_missing: Vec::new(),
-                json: false,
-            };
-            let request = FinishRequest::default();
-            on_start(request.clone())?;
-            import::follow(options, request)
-        })
-    };
+    let start = |cluster: &mut NewCluster| start_import(cluster, database, scan);
     rehearsal.mirror(Side::Redis, Side::Cluster, start)?;
     rehearsal.check_comparison()?;
-    indexes::rehearse(rehearsal, Side::Redis, !scan, start)
+    indexes::rehearse(rehearsal, Side::Redis, !scan, start)?;
+    refusals::rehearse(scan, rehearsal.cluster.random.fork())
 }
 
 pub(super) fn export(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
