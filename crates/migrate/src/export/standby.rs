@@ -438,7 +438,7 @@ pub(super) fn needs_replace(obstacle: &str) -> io::Error {
 
 /// Whether the error is that of a limit which the target has not told.
 fn is_about_size(error: &str) -> bool {
-    ["exceeds", "too large", "too long", "too big"].iter().any(|words| error.contains(words))
+    ["exceeds", "larger than", "too large", "too long", "too big"].iter().any(|words| error.contains(words))
 }
 
 fn key_of<'a>(mut command: impl Iterator<Item = &'a [u8]>) -> &'a [u8] {
