@@ -130,6 +130,8 @@ bugs! {
     (CrowdedHostKept, "crowded-host-kept", "swarm", "replicas that share a host stay there until a rebalance, although another host is free"),
     (LanesIgnored, "lanes-ignored", "swarm", "partitions that were placed before a service had all its cores stay on the first ones"),
     (FlushDropsNewIndex, "flush-drops-new-index", "swarm", "a flush drops an index that was created after it began"),
+    (LeasesMissPause, "leases-miss-pause", "swarm", "leases run only by the monotonic clock, although the wall clock shows that the machine was paused"),
+    (ReadIndexTrustsCatalogLease, "read-index-trusts-catalog-lease", "swarm", "under `read-index`, users and definitions still rest on the lease on the catalog"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

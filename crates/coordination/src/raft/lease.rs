@@ -98,6 +98,15 @@ impl Rounds {
         true
     }
 
+    /// Moves the start times back. A round that would then precede the clock's origin gives no lease.
+    fn backdate(&mut self, by_ns: u64) {
+        self.confirmed_since_ns = self.confirmed_since_ns.and_then(|since_ns| since_ns.checked_sub(by_ns));
+        self.open.retain(|(_, since_ns)| *since_ns >= by_ns);
+        for (_, since_ns) in &mut self.open {
+            *since_ns -= by_ns;
+        }
+    }
+
     pub(super) fn assert_invariants(&self) {
         assert!(self.confirmed <= self.newest, "only started rounds are confirmed");
         assert!(self.open.len() <= ROUNDS_MAX, "open rounds are bounded");
@@ -120,6 +129,15 @@ impl Raft {
     #[doc(hidden)]
     pub fn disable_spare_delay(&mut self) {
         self.config.spare_us = 0;
+    }
+
+    /// Counts time that the monotonic clock has missed against the lease, and against the rounds that could
+    /// still renew it. What this member has promised to others lasts as long as before.
+    #[doc(hidden)]
+    pub fn shorten_lease(&mut self, missed_ns: u64) {
+        if let State::Leader(leader) = &mut self.state {
+            leader.rounds.backdate(missed_ns);
+        }
     }
 
     /// Makes the next flush start a round, even if `ROUNDS_MAX` are unconfirmed.

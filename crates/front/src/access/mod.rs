@@ -83,7 +83,7 @@ impl Access {
 
     /// Whether the users may deny a login that arrives now.
     pub fn certainty(&self, node: &Node) -> Certainty {
-        Certainty::of(node, &self.users, self.platform.now_ns())
+        Certainty::of(node, &self.users, CatalogCheck(node).arrival_ns(self.platform.context()))
     }
 
     fn is_joining(&self) -> bool {
@@ -165,9 +165,8 @@ impl Access {
     ) -> Result<(), ErrorReply> {
         self.require_users()?;
         // The console's reads have no session yet, and do not wait.
-        if CatalogCheck(node).judge(SessionId(0), database, command, self.platform.now_ns())
-            != CatalogVerdict::Run
-        {
+        let arrived_ns = CatalogCheck(node).arrival_ns(self.platform.context());
+        if CatalogCheck(node).judge(SessionId(0), database, command, arrived_ns) != CatalogVerdict::Run {
             return Err(CatalogCheck::REFUSAL);
         }
         check(node, account, database, command).map_err(|denial| denial.error())

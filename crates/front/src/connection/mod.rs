@@ -126,6 +126,8 @@ pub struct Connection {
     pub(crate) created_ns: u64,
     /// When bytes were last received or sent.
     pub active_ns: u64,
+    /// So many bytes of its input had arrived by this time. The commands in them share one confirmation of the catalog.
+    pub(crate) arrived_input: Option<(u64, u64)>,
     pub(crate) last_command: &'static str,
     pub(crate) totals: Totals,
     pub transport: Box<dyn Transport>,
@@ -196,6 +198,7 @@ impl Connection {
             library: (Bytes::new(), Bytes::new()),
             created_ns: now_ns,
             active_ns: now_ns,
+            arrived_input: None,
             last_command: "NULL",
             totals: Totals::default(),
             transport,

@@ -11,6 +11,7 @@ use keypact_node::{Node, SessionId};
 
 use crate::access::login::{Certainty, Login};
 use crate::access::{Access, describes_node, is_served_while_joining};
+use crate::connection::Connection;
 use crate::connection::profile::Profile;
 use crate::host::Host;
 use crate::users::permissions::check;
@@ -44,11 +45,35 @@ struct Arrival<'a> {
     command: &'a Command,
     login: Option<Login>,
     at_ns: u64,
+    /// Its node or keyspace has `read-index`, so the node's lease is not enough.
+    needs_round_trip: bool,
+}
+
+impl Arrival<'_> {
+    fn verdict(self, node: &Node, database: u8) -> CatalogVerdict {
+        if self.needs_round_trip {
+            CatalogCheck(node).judge_after_round_trip(self.id, database, self.command, self.at_ns)
+        } else {
+            CatalogCheck(node).judge(self.id, database, self.command, self.at_ns)
+        }
+    }
+
+    fn trusts_users(self, node: &Node) -> bool {
+        if self.needs_round_trip {
+            CatalogCheck(node).trusts_users_after_round_trip(self.at_ns)
+        } else {
+            CatalogCheck(node).trusts_users(self.at_ns)
+        }
+    }
 }
 
 pub(super) struct CatalogGate {
     /// Whether the commands of this batch need no check.
     is_open: bool,
+    /// Whether the node holds its lease. The gate is then open, unless some commands need a round trip.
+    is_leased: bool,
+    /// The latest round trip at the last review.
+    confirmed_ns: Option<u64>,
     /// The connections whose user no trusted catalog has confirmed. `default` may have had another password when they were accepted.
     provisional: SortedSet<SessionId>,
     review_at_ns: u64,
@@ -62,6 +87,8 @@ impl CatalogGate {
         let patience_ms = (node.config().hold_ms + GRACE_MS).min(command_timeout_ms * 9 / 10);
         CatalogGate {
             is_open: false,
+            is_leased: false,
+            confirmed_ns: None,
             provisional: SortedSet::new(),
             review_at_ns: 0,
             started_ns: now_ns,
@@ -74,41 +101,59 @@ impl CatalogGate {
         self.is_open
     }
 
+    /// Whether this command needs no check, although others keep the gate closed.
+    #[inline(never)]
+    pub(super) fn is_lease_enough(&self, host: &Host, id: SessionId, command: &Command) -> bool {
+        let needs_no_round_trip = |connection: &Connection| {
+            !CatalogCheck(&host.node).needs_round_trip(id, connection.profile.database, command)
+        };
+        self.is_leased && !self.is_open && host.world.clients.get(id).is_some_and(needs_no_round_trip)
+    }
+
     /// Takes a new connection on the client port.
-    pub(super) fn connected(&mut self, host: &Host, access: &Access, id: SessionId, now_ns: u64) {
-        if !passes_all(&host.node, access, now_ns) {
+    pub(super) fn connected(&mut self, host: &Host, access: &Access, id: SessionId) {
+        let catalog = CatalogCheck(&host.node);
+        if !passes_all(&host.node, access, catalog.arrival_ns(host.platform.context())) {
             self.provisional.insert(id);
             self.is_open = false;
+            self.is_leased = false;
+        } else if catalog.has_only_round_trips() {
+            self.provisional.insert(id);
         }
     }
 
     /// Follows the node's lease. `access` must have the node's current users.
     #[inline]
     pub(super) fn follow(&mut self, host: &mut Host, access: &Access) {
-        let is_open = passes_all(&host.node, access, host.context.now_ns);
+        let is_leased = passes_all(&host.node, access, host.context.now_ns);
+        let is_open = is_leased && !CatalogCheck(&host.node).has_round_trips();
         if !(is_open && self.is_open) {
             self.is_open = is_open;
-            self.review(host, access);
+            self.review(host, access, is_leased);
         }
     }
 
     #[cold]
-    fn review(&mut self, host: &mut Host, access: &Access) {
-        if !self.is_open && host.context.now_ns < self.review_at_ns {
+    fn review(&mut self, host: &mut Host, access: &Access, is_leased: bool) {
+        let confirmed_ns = CatalogCheck(&host.node).confirmed_ns();
+        let has_news = is_leased && (self.is_open || !self.is_leased || confirmed_ns != self.confirmed_ns);
+        self.is_leased = is_leased;
+        if !has_news && host.context.now_ns < self.review_at_ns {
             return;
         }
+        self.confirmed_ns = confirmed_ns;
         self.review_at_ns = host.context.now_ns + REVIEW_NS;
         let clients = &mut host.world.clients;
         self.provisional.retain(|id| clients.get(*id).is_some());
         let mut waiting = std::mem::take(&mut clients.awaiting_catalog);
         waiting.retain(|id, _| clients.get(*id).is_some());
         waiting.keys().for_each(|id| clients.schedule(*id));
-        if self.is_open {
+        if !is_leased {
+            clients.awaiting_catalog = waiting;
+        } else if !CatalogCheck(&host.node).has_only_round_trips() {
             for id in std::mem::take(&mut self.provisional) {
                 access.confirm_account(host, id);
             }
-        } else {
-            clients.awaiting_catalog = waiting;
         }
     }
 
@@ -125,10 +170,19 @@ impl CatalogGate {
         if clients.is_on_sentinel_port(id) || clients.current(id).rdb_transfer.is_some() {
             return Passage::Run;
         }
-        let at_ns = clients.awaiting_catalog.remove(&id).unwrap_or(host.context.now_ns);
-        let arrival = Arrival { id, command, login: Login::of(&access.users, command), at_ns };
+        let waiting_since_ns = clients.awaiting_catalog.remove(&id);
+        let connection = clients.current(id);
+        let needs_round_trip =
+            CatalogCheck(&host.node).needs_round_trip(id, connection.next_database(), command);
+        let at_ns = if needs_round_trip {
+            arrival_of_pipeline(connection, host.context.now_ns)
+        } else {
+            waiting_since_ns.unwrap_or(host.context.now_ns)
+        };
+        let login = Login::of(&access.users, command);
+        let arrival = Arrival { id, command, login, at_ns, needs_round_trip };
         let passage = match access.users.knowledge {
-            _ if arrival.login == Some(Login::Operator) => Passage::Run,
+            _ if login == Some(Login::Operator) => Passage::Run,
             Knowledge::Known => self.judge_by_lease(host, access, arrival),
             Knowledge::Joining | Knowledge::Unfounded => {
                 self.judge_without_users(host, &access.users, arrival)
@@ -136,14 +190,17 @@ impl CatalogGate {
         };
         if passage == Passage::Wait {
             host.world.clients.awaiting_catalog.insert(id, at_ns);
+            if needs_round_trip {
+                host.node.confirm_catalog(host.context, &mut host.world);
+            }
         }
         passage
     }
 
     fn judge_by_lease(&mut self, host: &mut Host, access: &Access, arrival: Arrival<'_>) -> Passage {
-        let Arrival { id, command, login, at_ns } = arrival;
+        let Arrival { id, command, login, at_ns, .. } = arrival;
         let passage = self.ask_node(host, arrival);
-        if !CatalogCheck(&host.node).trusts_users(at_ns) {
+        if !arrival.trusts_users(&host.node) {
             return passage;
         }
         if self.provisional.remove(&id) {
@@ -174,7 +231,7 @@ impl CatalogGate {
 
     /// Here `default` looks open unless the node has a password of its own, so only a password that the catalog does not hold counts.
     fn judge_without_users(&self, host: &mut Host, users: &Users, arrival: Arrival<'_>) -> Passage {
-        let Arrival { id, command, login, at_ns } = arrival;
+        let Arrival { id, command, login, at_ns, .. } = arrival;
         let now_ns = host.context.now_ns;
         let is_unfounded = users.knowledge == Knowledge::Unfounded;
         // This counts from the node's start, or each command of a pipeline would wait anew.
@@ -197,9 +254,9 @@ impl CatalogGate {
     }
 
     fn ask_node(&self, host: &mut Host, arrival: Arrival<'_>) -> Passage {
-        let Arrival { id, command, at_ns, .. } = arrival;
+        let Arrival { id, command, .. } = arrival;
         let database = host.world.clients.current(id).next_database();
-        match CatalogCheck(&host.node).judge(id, database, command, at_ns) {
+        match arrival.verdict(&host.node, database) {
             CatalogVerdict::Run => Passage::Run,
             CatalogVerdict::Refuse => Passage::Refuse,
             CatalogVerdict::Wait
@@ -231,4 +288,14 @@ fn needs_users(profile: &Profile, knowledge: Knowledge, command: &Command) -> bo
         // Its operator must be able to see why a new cluster does not start.
         Some(_) => !is_served_while_joining(command),
     }
+}
+
+/// A time by which the connection's current command had arrived. It stays the same for all commands that had arrived by then, so that a
+/// pipeline waits for one round trip, and not for one each.
+fn arrival_of_pipeline(connection: &mut Connection, now_ns: u64) -> u64 {
+    let received_bytes = connection.totals.input_bytes;
+    let parsed_bytes = received_bytes.saturating_sub(connection.input.len() as u64);
+    let known = connection.arrived_input.filter(|(bytes, _)| parsed_bytes <= *bytes);
+    let (_, arrived_ns) = *connection.arrived_input.insert(known.unwrap_or((received_bytes, now_ns)));
+    arrived_ns
 }

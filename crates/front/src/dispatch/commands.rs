@@ -212,7 +212,10 @@ impl Front {
         let mut started = None;
         if let Ok(command) = &mut parsed
             && self.classes.is_fast(command)
-            && *is_plain.get_or_insert_with(|| self.catalog_gate.is_open() && plain::is_plain(&self.host, id))
+            && (*is_plain
+                .get_or_insert_with(|| self.catalog_gate.is_open() && plain::is_plain(&self.host, id))
+                || (self.catalog_gate.is_lease_enough(&self.host, id, command)
+                    && plain::is_plain(&self.host, id)))
         {
             started = plain::start(&mut self.host, id, command);
         }

@@ -161,7 +161,7 @@ impl Front {
         let account = self.access.users_for(clients, id).anonymous();
         self.access.set_account(&mut self.host, id, account);
         if port == Port::Client {
-            self.catalog_gate.connected(&self.host, &self.access, id, now_ns);
+            self.catalog_gate.connected(&self.host, &self.access, id);
         }
         id
     }

@@ -57,6 +57,7 @@ impl Host {
     /// Samples the clocks for a batch, and ends a `CLIENT PAUSE` whose time is over.
     pub(super) fn sample_clocks(&mut self) {
         self.context = self.platform.context();
+        self.node.observe_clocks(self.context);
         let clients = &mut self.world.clients;
         clients.now_ns = self.context.now_ns;
         if clients.paused_until_ns().is_some_and(|until_ns| until_ns <= self.context.now_ns) {

@@ -4,7 +4,7 @@
 
 use keypact_protocol::NodeId;
 
-use super::{Catalog, Feature};
+use super::{Catalog, DEFAULT_KEYSPACE, Feature, KeyspaceDescriptor, ReadPolicy};
 use crate::units::MS;
 
 /// It outlasts most elections of the catalog's leader.
@@ -33,11 +33,25 @@ impl Catalog {
             Some(LEASE_NS)
         }
     }
+
+    /// Whether the keyspace has `READS read-index`. Until an operator chooses for `default`, it follows each node's setting instead.
+    pub(crate) fn has_read_index(&self, keyspace: &KeyspaceDescriptor) -> bool {
+        let reads =
+            if keyspace.id == DEFAULT_KEYSPACE { self.default_reads() } else { Some(keyspace.policy.reads) };
+        reads == Some(ReadPolicy::ReadIndex)
+    }
+
+    /// All such keyspaces. O(keyspaces).
+    pub(crate) fn read_index_keyspaces(&self) -> impl Iterator<Item = &KeyspaceDescriptor> {
+        self.topology().user_keyspaces().filter(|keyspace| self.has_read_index(keyspace))
+    }
 }
 
 /// This node's lease, and what takes its place while the catalog is out of reach. The controller keeps it up to date.
 #[derive(Debug, Default)]
 pub(crate) struct CatalogLease {
+    /// When the latest request that the catalog's leader has confirmed was made, in [lease time](crate::env::lease_clock).
+    pub(crate) requested_ns: Option<u64>,
     /// The catalog has every change that was acknowledged before this time.
     pub(crate) until_ns: u64,
     /// Until then, the node has tried for long enough to renew its lease, and knows of no newer catalog.
@@ -46,4 +60,19 @@ pub(crate) struct CatalogLease {
     pub(crate) refusing_until_ns: u64,
     /// The nodes that were asked how far their catalog is, and have not answered lately.
     pub(crate) silent: Vec<NodeId>,
+    /// Whether the lease ended so long ago that the node could have reached its peers again, had an unnoticed pause been the cause.
+    pub(crate) is_long_over: bool,
+    /// The answers of all nodes have shown that the catalog has every change that was acknowledged before this time.
+    pub(crate) compared_ns: Option<u64>,
+    /// Whether `read-index` makes any command wait for a round trip to the catalog's leader, although the node holds a lease.
+    pub(crate) has_round_trips: bool,
+}
+
+impl CatalogLease {
+    /// Counts time that the monotonic clock has missed.
+    pub(crate) fn shorten(&mut self, missed_ns: u64) {
+        for until_ns in [&mut self.until_ns, &mut self.fallback_until_ns, &mut self.refusing_until_ns] {
+            *until_ns = until_ns.saturating_sub(missed_ns);
+        }
+    }
 }

@@ -202,6 +202,17 @@ impl Controller {
         }
     }
 
+    /// Takes note of time that the monotonic clock has [missed](crate::env::lease_clock).
+    pub(crate) fn note_missed_time(&mut self, missed_ns: u64) {
+        self.renewal.note_missed_time(missed_ns);
+    }
+
+    /// Has the next flush ask for a new lease on the catalog.
+    pub(crate) fn renew_lease(&mut self) {
+        self.has_input = true;
+        self.renewal.hasten();
+    }
+
     /// Takes a `KEYSPACE`, `CLUSTER`, `FOLLOWER` or `SWAPDB` command.
     pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
         self.has_input = true;

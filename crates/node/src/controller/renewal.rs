@@ -42,7 +42,7 @@ pub(super) enum Comparison {
     },
 }
 
-/// How far a witness's catalog was, some time after `asked_ns` on the clock of the node that asked.
+/// How far a witness's catalog was, some time after `asked_ns` in the [lease time](crate::env::lease_clock) of the node that asked.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Position {
     asked_ns: u64,
@@ -69,6 +69,8 @@ pub(super) struct Renewal {
     /// If [`Renewal::advance`] is not called again before this time, the node was stalled.
     running_until_ns: u64,
     running_since_ns: u64,
+    /// The time of that last call.
+    advanced_ns: u64,
     /// Whether it had neither a lease nor answers from a majority of the witnesses at that last call.
     is_cut_off: bool,
     /// When the lease was last extended.
@@ -80,6 +82,16 @@ impl Renewal {
     pub(super) fn poll(&mut self, cx: &Services<'_>) -> bool {
         self.confirmation.is_due(cx.now_ns())
             && lease_ns(cx).is_some_and(|ns| self.confirmation.poll(cx.now_ns(), ns / RENEWALS_PER_LEASE))
+    }
+
+    /// A pause that the monotonic clock has missed is a stall too.
+    pub(super) fn note_missed_time(&mut self, missed_ns: u64) {
+        self.running_until_ns = self.running_until_ns.saturating_sub(missed_ns);
+    }
+
+    /// Makes the next request for a confirmation due at once.
+    pub(super) fn hasten(&mut self) {
+        self.confirmation = Retry::default();
     }
 
     pub(super) fn receive(&mut self, cx: &mut Services<'_>, from: NodeId, comparison: Comparison) {
@@ -105,16 +117,16 @@ impl Renewal {
     /// Updates the lease. It must follow the batch's confirmations, and run at least once in each tick.
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, knows_leader: bool) {
         let Some(lease_ns) = lease_ns(cx) else { return };
-        if let Some(confirmed_ns) = cx.catalog_confirmed_ns() {
+        if let Some(requested_ns) = cx.catalog_lease().requested_ns {
             let lease_ns = if NodeBug::CatalogLeaseNeverEnds.is_planted() { u64::MAX / 4 } else { lease_ns };
-            self.extend(cx, confirmed_ns + lease_ns);
+            self.extend(cx, requested_ns + lease_ns);
         }
         if !cx.catalog().supports(Feature::CatalogLeases) {
             return;
         }
         let now_ns = cx.now_ns();
+        let stalled_ns = now_ns.saturating_sub(core::mem::replace(&mut self.advanced_ns, now_ns));
         if now_ns >= self.running_until_ns {
-            let stalled_ns = now_ns - self.running_until_ns + lease_ns / 2;
             self.running_since_ns =
                 if self.is_cut_off { now_ns.min(self.running_since_ns + stalled_ns) } else { now_ns };
         }
@@ -129,6 +141,7 @@ impl Renewal {
             now_ns >= self.running_since_ns + SETTLING_NS && self.furthest_ahead(cx).is_none();
         let patience_ns = (cx.options().config.hold_ms * MILLISECOND_NS).max(SETTLING_NS);
         let lease = cx.catalog_lease();
+        lease.is_long_over = now_ns >= lease.until_ns + SETTLING_NS;
         self.is_cut_off = now_ns >= lease.until_ns && self.positions.len() <= lease.silent.len();
         let waiting_since_ns = self.running_since_ns.max(self.extended_ns).max(lease.until_ns);
         let is_refusing = now_ns >= waiting_since_ns + patience_ns;
@@ -136,7 +149,9 @@ impl Renewal {
         lease.refusing_until_ns = if is_refusing { self.running_until_ns } else { 0 };
     }
 
-    fn extend(&mut self, cx: &mut Services<'_>, until_ns: u64) {
+    /// Lets the lease last until this lease time.
+    fn extend(&mut self, cx: &mut Services<'_>, lease_time_ns: u64) {
+        let until_ns = cx.lease_clock().monotonic_ns(lease_time_ns);
         if until_ns > cx.catalog_lease().until_ns {
             cx.catalog_lease().until_ns = until_ns;
             self.extended_ns = cx.now_ns();
@@ -144,7 +159,7 @@ impl Renewal {
     }
 
     fn compare(&mut self, cx: &mut Services<'_>, lease_ns: u64) {
-        let now_ns = cx.now_ns();
+        let now_ns = cx.lease_time_ns();
         let mut witnesses = witnesses(cx);
         self.positions.insert(cx.id(), Position::local(cx, now_ns));
         self.positions.retain(|node, it| witnesses.contains(node) && now_ns < it.asked_ns + 2 * lease_ns);
@@ -166,6 +181,9 @@ impl Renewal {
             && let Some(asked_ns) = self.positions.values().map(|position| position.asked_ns).min()
         {
             self.extend(cx, asked_ns + lease_ns);
+            let compared_ns = Some(cx.lease_clock().monotonic_ns(asked_ns));
+            let lease = cx.catalog_lease();
+            lease.compared_ns = lease.compared_ns.max(compared_ns);
         }
         cx.catalog_lease().silent = witnesses;
     }

@@ -60,6 +60,8 @@ struct Pending {
     /// Executing it twice does no harm.
     is_idempotent: bool,
     began_ns: u64,
+    /// The same in [lease time](crate::env::lease_clock).
+    began_lease_time_ns: u64,
     /// When the work that it waits for last showed progress.
     progress_ns: u64,
     extra_ms: u64,
@@ -103,6 +105,7 @@ impl Requests {
             request,
             is_idempotent,
             began_ns: cx.now_ns(),
+            began_lease_time_ns: cx.lease_time_ns(),
             progress_ns: 0,
             stage,
         });
@@ -133,6 +136,8 @@ impl Requests {
                 matches!(pending.stage, Stage::Answered { index, .. } if cx.catalog().applied_index() >= index);
             if matches!(pending.request, Request::Confirm) && is_reached {
                 cx.set_catalog_confirmed(pending.began_ns, pending.origin != Origin::Lease);
+                let lease = cx.catalog_lease();
+                lease.requested_ns = lease.requested_ns.max(Some(pending.began_lease_time_ns));
             }
             pending.origin.answer(cx, value);
             false

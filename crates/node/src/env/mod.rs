@@ -8,6 +8,7 @@
 
 mod disks;
 mod keyspaces;
+pub(crate) mod lease_clock;
 pub(crate) mod run;
 
 use std::collections::VecDeque;
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
     /// `catalog` holds every change that was committed before this time.
     pub(crate) catalog_confirmed_ns: Option<u64>,
     pub(crate) catalog_lease: CatalogLease,
+    pub(crate) lease_clock: lease_clock::LeaseClock,
     pub(crate) peers: Peers,
     pub(crate) outbox: Outbox,
     pub(crate) pacing: Pacing,
@@ -103,6 +105,7 @@ impl Shared {
             catalog,
             catalog_confirmed_ns: None,
             catalog_lease: CatalogLease::default(),
+            lease_clock: lease_clock::LeaseClock::new(),
             timers: Timers::default(),
             counters: Counters::default(),
             budgets: Budgets::default(),
@@ -132,7 +135,9 @@ impl Shared {
     /// Whether a tool's command that no log can fence may start now. This renews the lease before it ends.
     #[cold]
     pub(crate) fn use_tool_lease(&mut self, now_ns: u64) -> bool {
-        let age_ns = self.catalog_confirmed_ns.map_or(u64::MAX, |at_ns| now_ns.saturating_sub(at_ns));
+        let lease_time_ns = self.lease_clock.lease_time_ns(now_ns);
+        let age_ns =
+            self.catalog_lease.requested_ns.map_or(u64::MAX, |at_ns| lease_time_ns.saturating_sub(at_ns));
         if age_ns > Catalog::TOOL_LEASE_NS / 4 {
             self.calls.push_back(Call::ConfirmCatalog);
         }

@@ -8,15 +8,20 @@
 //!
 //! Once the node has had no lease for `hold_ms`, commands fail instead of waiting. Those such as `MULTI` and `AUTH` never do,
 //! because the commands behind them would run in the wrong state. The driver ends their wait by closing their connection.
+//!
+//! No lease notices a pause in which both clocks stand still. So under `read-index` a command [needs a round trip](CatalogCheck::needs_round_trip)
+//! instead: the catalog must have been confirmed after it arrived. If that still fails a second after the lease's end, the table applies again.
 
 use keypact_data::{Command, Family, Flags, Place, once};
-use keypact_protocol::GroupId;
+use keypact_protocol::{Context, GroupId};
 use keypact_resp::ErrorReply;
 use keypact_search::Gather;
 
 use super::Node;
-use crate::SessionId;
 use crate::catalog::{Feature, PlacementState, ReadPolicy, Replication, Table};
+use crate::env::Shared;
+use crate::plant::NodeBug;
+use crate::{NodeIo, Reads, SessionId};
 
 /// Only so many keys of a command are looked up, because a waiting command is judged repeatedly on the main thread.
 const KEYS_MAX: usize = 256;
@@ -98,10 +103,114 @@ impl CatalogCheck<'_> {
         command: &Command,
         arrived_ns: u64,
     ) -> CatalogVerdict {
-        let lease = &self.0.shared.catalog_lease;
         if self.passes_all(arrived_ns) {
             return CatalogVerdict::Run;
         }
+        self.judge_without_lease(session, database, command, arrived_ns)
+    }
+
+    /// The time by which to judge something that arrives between batches. It is later than the monotonic clock if that has missed a
+    /// pause since the last batch.
+    #[must_use]
+    pub fn arrival_ns(self, context: Context) -> u64 {
+        context.now_ns + self.0.shared.lease_clock.uncounted_ns(context)
+    }
+
+    /// Whether any command may [need a round trip](CatalogCheck::needs_round_trip).
+    #[inline]
+    #[must_use]
+    pub fn has_round_trips(self) -> bool {
+        self.0.shared.catalog_lease.has_round_trips
+    }
+
+    /// Whether every command does, so that no login rests on the lease either.
+    #[must_use]
+    pub fn has_only_round_trips(self) -> bool {
+        self.has_round_trips() && self.0.config().reads == Reads::ReadIndex
+    }
+
+    /// Whether a lease is not enough for this command, because its node or one of its keyspaces has `read-index`.
+    #[must_use]
+    pub fn needs_round_trip(self, session: SessionId, database: u8, command: &Command) -> bool {
+        if !self.has_round_trips() {
+            false
+        } else if self.has_only_round_trips() {
+            true
+        } else if command.spec().name == "exec" {
+            let mut queued = self.0.sessions.unexecuted_commands(session);
+            queued.any(|it| it.spec().name == "select" || self.may_use_read_index(database, it))
+        } else {
+            self.may_use_read_index(database, command)
+        }
+    }
+
+    /// A round trip has shown that the catalog has every change that was acknowledged before this time.
+    #[must_use]
+    pub fn confirmed_ns(self) -> Option<u64> {
+        self.0.shared.catalog_confirmed_ns.max(self.0.shared.catalog_lease.compared_ns)
+    }
+
+    /// [`CatalogCheck::trusts_users`] for a command that needs a round trip.
+    #[must_use]
+    pub fn trusts_users_after_round_trip(self, arrived_ns: u64) -> bool {
+        let lease = &self.0.shared.catalog_lease;
+        self.confirmed_ns() >= Some(arrived_ns)
+            || (lease.is_long_over && arrived_ns < lease.fallback_until_ns)
+    }
+
+    /// [`CatalogCheck::judge`] for such a command. If it must wait, the driver calls [`Node::confirm_catalog`].
+    #[must_use]
+    pub fn judge_after_round_trip(
+        self,
+        session: SessionId,
+        database: u8,
+        command: &Command,
+        arrived_ns: u64,
+    ) -> CatalogVerdict {
+        if self.confirmed_ns() >= Some(arrived_ns) {
+            CatalogVerdict::Run
+        } else if self.0.shared.catalog_lease.is_long_over {
+            self.judge_without_lease(session, database, command, arrived_ns)
+        } else {
+            CatalogVerdict::Wait
+        }
+    }
+
+    /// Whether the command may use a keyspace with `READS read-index`. One without keys, such as `SCAN`, may use any of its database.
+    fn may_use_read_index(self, database: u8, command: &Command) -> bool {
+        if let Some(inner) = once::inner(command) {
+            return self.may_use_read_index(database, &inner);
+        }
+        let catalog = &self.0.shared.catalog;
+        let spec = command.spec();
+        let mut keys = command.keys();
+        let mut is_keyless = true;
+        for key in keys.by_ref().take(KEYS_MAX) {
+            if catalog.keyspace_of(database, key).is_some_and(|it| catalog.has_read_index(it)) {
+                return true;
+            }
+            is_keyless = false;
+        }
+        let uses_data = spec.place() == Place::Partition
+            || spec.is_write()
+            || command.covers_keyspace()
+            || matches!(spec.family(), Family::Scripting | Family::Search);
+        let has_unknown_keys = (is_keyless && uses_data) || keys.next().is_some();
+        let spans_databases = matches!(spec.name, "flushall" | "swapdb" | "move" | "copy");
+        let is_in_database = |group| catalog.database_groups(database).contains(group);
+        spans_databases
+            || (has_unknown_keys
+                && catalog.read_index_keyspaces().any(|it| it.groups.first().is_some_and(is_in_database)))
+    }
+
+    fn judge_without_lease(
+        self,
+        session: SessionId,
+        database: u8,
+        command: &Command,
+        arrived_ns: u64,
+    ) -> CatalogVerdict {
+        let lease = &self.0.shared.catalog_lease;
         let needs_lease = if command.spec().name == "exec" {
             self.0.sessions.unexecuted_commands(session).any(|it| self.needs_lease(session, database, it))
         } else {
@@ -118,10 +227,7 @@ impl CatalogCheck<'_> {
 
     #[cold]
     fn is_exempt(self) -> bool {
-        let shared = &self.0.shared;
-        !shared.catalog.supports(Feature::CatalogLeases)
-            || shared.options.location.is_edge()
-            || shared.catalog.is_edge(self.0.id())
+        is_exempt(&self.0.shared)
     }
 
     /// Whether the command must not run by the last known definitions. One for a partition that is out of reach would wait in the router
@@ -167,6 +273,30 @@ impl CatalogCheck<'_> {
             2 * voters().filter(|placement| is_heard(placement.node)).count() > voters().count()
         })
     }
+}
+
+impl Node {
+    /// Has this batch ask the catalog's leader for a confirmation, unless one is on its way.
+    #[doc(hidden)]
+    pub fn confirm_catalog(&mut self, context: Context, io: &mut dyn NodeIo) {
+        self.with_controller(context, io, |controller, cx| controller.confirm_catalog(cx));
+    }
+}
+
+fn is_exempt(shared: &Shared) -> bool {
+    !shared.catalog.supports(Feature::CatalogLeases)
+        || shared.options.location.is_edge()
+        || shared.catalog.is_edge(shared.options.config.id)
+}
+
+/// The value of [`CatalogCheck::has_round_trips`] for the present catalog. O(keyspaces).
+pub(super) fn has_round_trips(shared: &Shared) -> bool {
+    let is_asked_for = shared.options.config.reads == Reads::ReadIndex
+        || shared.catalog.read_index_keyspaces().next().is_some();
+    is_asked_for
+        && shared.options.read_index_covers_catalog
+        && !is_exempt(shared)
+        && !NodeBug::ReadIndexTrustsCatalogLease.is_planted()
 }
 
 fn may_change_connection(command: &Command) -> bool {

@@ -8,6 +8,7 @@ pub(crate) mod indexes;
 mod inspect;
 mod invariants;
 pub(crate) mod layouts;
+mod leases;
 pub(crate) mod members;
 pub(crate) mod operations;
 pub(crate) mod profile;
@@ -98,8 +99,12 @@ impl Node {
         match event {
             _ if self.shared.fatal.is_some() => {}
             Event::Command { session, seq, command } => self.step_command(session, seq, command, context, io),
-            Event::JobDone(job) => self.finish_job(job, context, io),
+            Event::JobDone(job) => {
+                self.observe_clocks(context);
+                self.finish_job(job, context, io);
+            }
             event => {
+                self.observe_clocks(context);
                 dispatch(event, &mut self.plane, &mut Env { shared: &mut self.shared, io, context });
                 self.settle(context, io);
             }
@@ -123,6 +128,7 @@ impl Node {
                 self.settle(context, io);
             }
         } else if self.shared.fatal.is_none() {
+            self.observe_clocks(context);
             let env = Env { shared: &mut self.shared, io, context };
             self.sessions.command(
                 &mut Services::new(Module::Session, &mut self.plane, env),
@@ -225,6 +231,10 @@ impl Node {
     }
 
     fn keep_time(&mut self, context: Context, io: &mut dyn NodeIo) {
+        self.observe_clocks(context);
+        if self.shared.lease_clock.take_renewal() && self.shared.fatal.is_none() {
+            self.renew_leases(context, io);
+        }
         self.shared.peers.keep_time(&self.shared.catalog, context);
         if self.shared.peers.clock.take_step() {
             self.plane.groups.schedule_flush(&self.shared, &Replica::leads);
@@ -252,6 +262,7 @@ impl Node {
             env.shared.peers.ping_round(version, context, env.io);
         }
         if index != announced_index {
+            env.shared.catalog_lease.has_round_trips = catalog_check::has_round_trips(env.shared);
             env.shared.indexes.account(&env.shared.catalog, &mut env.shared.used_memory);
             env.notify_all(Notice::CatalogChanged);
             env.shared.routes_changed = true;

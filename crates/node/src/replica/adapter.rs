@@ -154,6 +154,17 @@ pub(crate) trait Adapter: Send {
         false
     }
 
+    /// Counts time that the monotonic clock has [missed](crate::env::lease_clock) against the protocol's lease, and against its requests for one.
+    fn shorten_lease(&mut self, _missed_ns: u64) {}
+
+    /// Whether a lease from the catalog could end before its next renewal.
+    fn is_lease_ending(&self, _now_ns: u64) -> bool {
+        false
+    }
+
+    /// Asks the catalog for that lease now.
+    fn renew_lease(&mut self, _fx: &mut Effects<'_>) {}
+
     /// Whether the write at this position may have been discarded by a failover.
     fn has_lost(&self, _term: u64, _index: u64) -> bool {
         false

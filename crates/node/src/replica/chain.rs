@@ -1,8 +1,10 @@
 //! The adapter of chain replication.
 
 use bytes::Bytes;
-use keypact_protocol::{Lsn, NodeId, Protocol, ReadLevel, Recover, Wire};
-use keypact_replication::chain::{Body, Chain, Config, Managed, ManagedConfig, MemberState, Message, Record};
+use keypact_protocol::{Input, Lsn, NodeId, Protocol, ReadLevel, Recover, Wire};
+use keypact_replication::chain::{
+    Body, Chain, Config, Managed, ManagedConfig, MemberState, Message, Record, Timer,
+};
 use keypact_replication::control::Frame;
 
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, View};
@@ -213,6 +215,19 @@ impl Adapter for ChainAdapter {
                 now_ns < member.lease_until_ns() && member.delivered_index() == member.last().index
             }
         }
+    }
+
+    fn shorten_lease(&mut self, missed_ns: u64) {
+        self.host.protocol_mut().shorten_lease(missed_ns);
+    }
+
+    fn is_lease_ending(&self, now_ns: u64) -> bool {
+        self.quiescence.is_lease_ending(self.host.protocol(), now_ns)
+    }
+
+    fn renew_lease(&mut self, fx: &mut Effects<'_>) {
+        self.now_ns = fx.context().now_ns;
+        self.host.input(Input::Timer(Timer::Renew), fx);
     }
 
     fn weigh_state(&mut self, bytes: u64) {

@@ -9,7 +9,7 @@
 use keypact_data::internal::sequence;
 use keypact_data::internal::spill::{TOO_LARGE_FOR_MEMORY, Verdict};
 use keypact_data::{Command, Flags, Partition, once, script};
-use keypact_protocol::{Draft, DraftArena, Refusal, Reply, Request, RequestId};
+use keypact_protocol::{Draft, DraftArena, ReadLevel, Refusal, Reply, Request, RequestId};
 use keypact_resp::Value;
 use keypact_search::is_part;
 
@@ -234,6 +234,10 @@ impl Replica {
         let id = self.requests.insert(Pending::Module { module, tag });
         let request = match entry {
             Some(command) => Request::Propose { id, command },
+            // A confirmation of the catalog then rests on no clock, also if this node was paused.
+            None if self.core.group == crate::CATALOG && env.shared.catalog_lease.has_round_trips => {
+                Request::Read { id, level: ReadLevel::Linearizable }
+            }
             None => Request::Read { id, level: self.core.barrier_level() },
         };
         self.step(Step::Request(request), env);

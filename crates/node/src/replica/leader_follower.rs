@@ -3,10 +3,10 @@
 pub(crate) mod quiescence;
 
 use bytes::Bytes;
-use keypact_protocol::{Lsn, NodeId, Protocol, ReadLevel, Recover, Wire};
+use keypact_protocol::{Input, Lsn, NodeId, Protocol, ReadLevel, Recover, Wire};
 use keypact_replication::control::Frame;
 use keypact_replication::leader_follower::{
-    self, Body, Config, LeaderFollower, Managed, ManagedConfig, Message, Record,
+    self, Body, Config, LeaderFollower, Managed, ManagedConfig, Message, Record, Timer,
 };
 
 use self::quiescence::{Leased, Quiescence, hint};
@@ -193,6 +193,19 @@ impl Adapter for LeaderFollowerAdapter {
                     && member.delivered_index() == member.commit_index()
             }
         }
+    }
+
+    fn shorten_lease(&mut self, missed_ns: u64) {
+        self.host.protocol_mut().shorten_lease(missed_ns);
+    }
+
+    fn is_lease_ending(&self, now_ns: u64) -> bool {
+        self.quiescence.is_lease_ending(self.host.protocol(), now_ns)
+    }
+
+    fn renew_lease(&mut self, fx: &mut Effects<'_>) {
+        self.now_ns = fx.context().now_ns;
+        self.host.input(Input::Timer(Timer::Renew), fx);
     }
 
     fn has_lost(&self, term: u64, index: u64) -> bool {

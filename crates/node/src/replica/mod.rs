@@ -375,6 +375,19 @@ impl Replica {
         result
     }
 
+    /// Whether the replica should not wait for its timers after the monotonic clock has missed time.
+    pub(crate) fn needs_renewal(&self, now_ns: u64) -> bool {
+        self.core.adapter.is_lease_ending(now_ns) || self.staleness.is_bounded()
+    }
+
+    /// Asks for its role's lease, and for proof of its freshness.
+    pub(crate) fn renew_leases(&mut self, env: &mut Env<'_>) {
+        self.staleness.hasten_probe();
+        if self.core.adapter.is_lease_ending(env.now_ns()) {
+            self.drive(env, |adapter, fx| adapter.renew_lease(fx));
+        }
+    }
+
     /// Calls the adapter, and leaves its effects for [`Replica::absorb`].
     #[inline]
     fn call<R>(

@@ -120,8 +120,10 @@ impl Monitor {
             stalled: core.raft().is_some_and(|raft| raft.is_peer_stalled(peer.node)),
         };
         let founding = if core.raft().is_none() && core.group == CATALOG { "etcd" } else { "raft" };
-        let staleness_ns =
-            staleness.age_ns(now_ns).filter(|_| !core.leads()).or_else(|| core.adapter.staleness_ns(now_ns));
+        let staleness_ns = staleness
+            .age_ns(shared, now_ns)
+            .filter(|_| !core.leads())
+            .or_else(|| core.adapter.staleness_ns(now_ns));
         ReplicaReport {
             group: core.group.0,
             keyspace: shared.keyspace_name(core.group).to_owned(),

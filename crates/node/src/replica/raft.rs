@@ -316,6 +316,10 @@ impl Adapter for RaftAdapter {
         }
     }
 
+    fn shorten_lease(&mut self, missed_ns: u64) {
+        self.host.protocol_mut().shorten_lease(missed_ns);
+    }
+
     fn sync_need(&self) -> SyncNeed {
         if self.protocol().log_may_wait() { SyncNeed::Gathering } else { SyncNeed::Now }
     }

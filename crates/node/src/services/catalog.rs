@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::{Module, Notice, Services};
 use crate::Catalog;
 use crate::catalog::CatalogLease;
+use crate::env::lease_clock::LeaseClock;
 use crate::notices::Call;
 
 impl Services<'_> {
@@ -67,6 +68,15 @@ impl Services<'_> {
         let shared = &mut *self.env.shared;
         shared.catalog_confirmed_ns = shared.catalog_confirmed_ns.max(Some(at_ns));
         shared.routes_changed |= is_awaited;
+    }
+
+    pub(crate) fn lease_clock(&self) -> &LeaseClock {
+        &self.env.shared.lease_clock
+    }
+
+    /// The present [lease time](crate::env::lease_clock).
+    pub(crate) fn lease_time_ns(&self) -> u64 {
+        self.lease_clock().lease_time_ns(self.now_ns())
     }
 
     pub(crate) fn catalog_lease(&mut self) -> &mut CatalogLease {

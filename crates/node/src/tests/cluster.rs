@@ -47,6 +47,8 @@ pub(super) struct World {
     /// What the node last said of who belongs to the cluster.
     pub(super) roster: Roster,
     wake_at_ns: Option<u64>,
+    /// How far the node's monotonic clock is behind, because it has stood still.
+    pub(super) missed_ns: u64,
     /// The node's batches so far, and the one after which its invariants are checked next.
     batches: usize,
     next_check: usize,
@@ -90,7 +92,7 @@ impl Outside for World {
     }
 
     fn wake_at(&mut self, at_ns: u64) {
-        self.wake_at_ns = Some(at_ns);
+        self.wake_at_ns = Some(at_ns.saturating_add(self.missed_ns));
     }
 
     fn checkpoint_begin(&mut self, group: GroupId, meta: Bytes) {
@@ -514,6 +516,7 @@ impl Cluster {
         context.wall_ms = context.wall_ms.saturating_add_signed(self.skews_ms.get(&id).copied().unwrap_or(0));
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let world = self.worlds.get_mut(&id).expect("every node has a folder");
+        context.now_ns -= world.missed_ns;
         for input in inputs {
             node.step(input, context, world);
         }

@@ -88,6 +88,12 @@ fn a_run_ends_when_a_clock_advances() {
     let now = cluster.context();
     assert_eq!(read(&mut cluster, leader, 1, "GET brief"), Some(Value::bulk("3")));
     let expired = Context { wall_ms: now.wall_ms + 15, ..now };
+    assert_eq!(
+        read_at(&mut cluster, leader, 1, "GET a", expired),
+        None,
+        "the step must first be charged to the lease"
+    );
+    cluster.nodes.get_mut(&leader).unwrap().observe_clocks(expired);
     assert_eq!(read_at(&mut cluster, leader, 1, "GET brief", expired), None, "it needs a tick");
     assert_eq!(read_at(&mut cluster, leader, 1, "GET a", expired), Some(Value::bulk("1")));
 }

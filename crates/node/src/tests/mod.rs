@@ -44,6 +44,7 @@ mod members;
 mod memory;
 mod new_keyspaces;
 mod overlapping_scripts;
+mod pauses;
 mod payloads;
 mod pipelines;
 mod purge;

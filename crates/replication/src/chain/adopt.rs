@@ -142,7 +142,7 @@ impl Chain {
             self.counters.refused_leases += u64::from(!is_present && self.state == MemberState::Serving);
             return;
         }
-        if sent_ns > now_ns {
+        if sent_ns > now_ns + self.missed_ns {
             self.counters.refused_contradictions += 1;
             return;
         }
@@ -152,7 +152,8 @@ impl Chain {
             // The lease starts when it was requested, because the catalog cannot have granted it earlier. It
             // is shortened by the drift bound, which the catalog also adds to its own wait; either margin
             // alone is sufficient (see `LeaderFollower::on_grant`).
-            self.lease_until_ns = self.lease_until_ns.max(sent_ns + (lease_ns - margin_ns));
+            let until_ns = (sent_ns + (lease_ns - margin_ns)).saturating_sub(self.missed_ns);
+            self.lease_until_ns = self.lease_until_ns.max(until_ns);
         }
     }
 
@@ -165,7 +166,7 @@ impl Chain {
             self.counters.disk_hangs += 1;
             return;
         }
-        let renew = self.message(Body::Renew { life: self.life, sent_ns: now_ns });
+        let renew = self.message(Body::Renew { life: self.life, sent_ns: now_ns + self.missed_ns });
         // Each checkpoint writes the record again, and on a slow disk the lease would expire behind that copy.
         // The original is durable if a layout has named this process.
         let skips_copy = self.disk.slow_wait_ns > 0 && self.epoch > 0;

@@ -183,6 +183,14 @@ impl Managed {
         self.exit == Exit::Staying && self.member.is_head() && self.member.has_lease(now_ns)
     }
 
+    /// Counts time that the monotonic clock has missed against the lease, and against the grants of all earlier
+    /// requests.
+    #[doc(hidden)]
+    pub fn shorten_lease(&mut self, missed_ns: u64) {
+        self.member.missed_ns += missed_ns;
+        self.member.lease_until_ns = self.member.lease_until_ns.saturating_sub(missed_ns);
+    }
+
     /// Whether the member serves, and its timers do nothing but renew its lease.
     #[must_use]
     pub fn only_renews(&self) -> bool {

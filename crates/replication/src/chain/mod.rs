@@ -155,6 +155,9 @@ pub struct Chain {
     gap: bool,
     /// When the lease expires, on this member's clock; 0 if it has none.
     lease_until_ns: u64,
+    /// The time that the monotonic clock has missed. Requests for a lease add it to their time, so that the
+    /// grant of an earlier request is shortened too.
+    missed_ns: u64,
     reads: Reads,
     /// The snapshot being received, if any.
     incoming: Option<Transfer>,
@@ -287,6 +290,7 @@ impl Chain {
             ack_due: false,
             gap: false,
             lease_until_ns: 0,
+            missed_ns: 0,
             reads: Reads::default(),
             incoming: None,
             checkpoint_pending: false,

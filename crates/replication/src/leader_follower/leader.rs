@@ -95,6 +95,13 @@ impl Leader {
         self.lease_until_ns
     }
 
+    /// A lease that was granted never ends at 0, which stands for none.
+    pub(super) fn shorten_lease(&mut self, by_ns: u64) {
+        if self.lease_until_ns > 0 {
+            self.lease_until_ns = self.lease_until_ns.saturating_sub(by_ns).max(1);
+        }
+    }
+
     #[inline]
     pub(super) fn may_append(&self, last_index: u64, now_ns: u64) -> bool {
         now_ns < self.lease_until_ns && last_index < self.allowed
@@ -245,9 +252,10 @@ impl LeaderFollower {
 
     pub(super) fn on_grant(&mut self, sent_ns: u64, lease_ns: u64, allowed: u64, now_ns: u64) {
         let margin_ns = lease_ns / 1_000_000 * self.config.drift_bound_ppm;
+        let arrived_ns = now_ns + self.missed_ns;
         let Some(leader) = &mut self.leading else { return };
         // A grant cannot precede its request, and a leader requests none before its epoch starts.
-        if sent_ns > now_ns || leader.epoch_start.is_none() {
+        if sent_ns > arrived_ns || leader.epoch_start.is_none() {
             self.counters.refused_contradictions += 1;
             return;
         }
@@ -259,8 +267,9 @@ impl LeaderFollower {
         // margin is sufficient: lease · (1 - bound) here ends within one lease there, and one lease here ends
         // within lease · (1 + bound) there. Both are applied so that neither side relies on the other's
         // configuration.
-        let from_ns = if planted(Plant::LeaseFromArrival) { now_ns } else { sent_ns };
-        leader.lease_until_ns = leader.lease_until_ns.max(from_ns + (lease_ns - margin_ns));
+        let from_ns = if planted(Plant::LeaseFromArrival) { arrived_ns } else { sent_ns };
+        let until_ns = (from_ns + (lease_ns - margin_ns)).saturating_sub(self.missed_ns).max(1);
+        leader.lease_until_ns = leader.lease_until_ns.max(until_ns);
         leader.allowed = leader.allowed.max(allowed);
     }
 
@@ -268,8 +277,9 @@ impl LeaderFollower {
         if self.leading.is_some() {
             out.set_timer(Timer::Renew, now_ns + self.config.renew_ns());
             let last = self.tail.last().index;
+            let sent_ns = now_ns + self.missed_ns;
             // Early: the appointment was durable before this member started to lead.
-            out.send_early(super::CATALOG, self.message(Body::Renew { sent_ns: now_ns, last }));
+            out.send_early(super::CATALOG, self.message(Body::Renew { sent_ns, last }));
         }
     }
 

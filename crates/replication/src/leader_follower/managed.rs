@@ -281,6 +281,16 @@ impl Managed {
             && self.isolated_renewals - ISOLATED_RENEWALS >= self.extra_renewals
     }
 
+    /// Counts time that the monotonic clock has missed against the lease, and against the grants of all earlier
+    /// requests.
+    #[doc(hidden)]
+    pub fn shorten_lease(&mut self, missed_ns: u64) {
+        self.member.missed_ns += missed_ns;
+        if let Some(leader) = &mut self.member.leading {
+            leader.shorten_lease(missed_ns);
+        }
+    }
+
     /// Whether this replica leads, and its timers do nothing but renew its lease and the followers' freshness.
     #[must_use]
     pub fn only_renews(&self) -> bool {

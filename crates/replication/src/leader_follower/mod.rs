@@ -144,6 +144,9 @@ pub struct LeaderFollower {
     started_ns: u64,
     /// Every write acknowledged before this local time is applied here; 0 if no such time is known.
     fresh_ns: u64,
+    /// The time that the monotonic clock has missed. Requests for a lease add it to their time, so that the
+    /// grant of an earlier request is shortened too.
+    missed_ns: u64,
     /// The snapshot being received, if any.
     incoming: Option<Incoming>,
     /// Whether the host is writing a checkpoint.

@@ -176,6 +176,7 @@ impl Recover<LeaderFollower> for Recovering {
             epochs: self.epochs,
             started_ns: 0,
             fresh_ns: 0,
+            missed_ns: 0,
             incoming: None,
             checkpoint_pending: false,
             compact_wanted: false,

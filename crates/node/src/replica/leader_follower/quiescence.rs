@@ -103,6 +103,11 @@ impl Quiescence {
         }
     }
 
+    /// Whether the replica needs a lease that could end before its next renewal has been answered.
+    pub(in crate::replica) fn is_lease_ending(&self, protocol: &impl Leased, now_ns: u64) -> bool {
+        self.state != State::Quiesced && protocol.lacks_lease(now_ns + 2 * RENEW_MS * MS)
+    }
+
     fn is_idle(&self, fx: &Effects<'_>) -> bool {
         self.state == State::Awake && self.idle_at.is_some() && may_quiesce(self.active_ns, fx)
     }

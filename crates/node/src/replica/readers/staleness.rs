@@ -1,8 +1,8 @@
 //! Measures how old the data of a reader or follower is, and enforces `MAXSTALENESS`.
 //!
 //! The replica notes the time and probes the leader, which passes a read barrier and names its position. Once the replica has applied
-//! that position, it has every write acknowledged before the noted time. Only its own monotonic clock is involved, so the least
-//! staleness that it can prove is its round trip to the leader.
+//! that position, it has every write acknowledged before the noted time. Only its own [lease time](crate::env::lease_clock) is involved,
+//! so the least staleness that it can prove is its round trip to the leader.
 
 use keypact_data::Command;
 use keypact_protocol::{Bug, NodeId, ReadLevel, Request};
@@ -10,7 +10,7 @@ use keypact_protocol::{Bug, NodeId, ReadLevel, Request};
 use super::{flush_no_later, send};
 use crate::Traffic;
 use crate::catalog::{GroupDescriptor, ReadPolicy, Replication};
-use crate::env::Env;
+use crate::env::{Env, Shared};
 use crate::replica::relocation::Ownership;
 use crate::replica::requests::{Pending, Requests};
 use crate::replica::{Core, Freshness};
@@ -30,7 +30,7 @@ pub(crate) struct Staleness {
     pub(in crate::replica) is_measured: bool,
     bound_ns: Option<u64>,
     may_lose_writes: bool,
-    /// The replica has applied every write that was acknowledged before this time.
+    /// The replica has applied every write that was acknowledged before this lease time.
     fresh_ns: Option<u64>,
     /// The leader's answers, with the times of their probes.
     unapplied: Vec<(u64, Token)>,
@@ -55,8 +55,17 @@ impl Staleness {
         self.fresh_ns = None;
     }
 
-    pub(in crate::replica) fn age_ns(&self, now_ns: u64) -> Option<u64> {
-        self.fresh_ns.map(|fresh_ns| now_ns.saturating_sub(fresh_ns))
+    pub(in crate::replica) fn age_ns(&self, shared: &Shared, now_ns: u64) -> Option<u64> {
+        self.fresh_ns.map(|fresh_ns| shared.lease_clock.lease_time_ns(now_ns).saturating_sub(fresh_ns))
+    }
+
+    pub(in crate::replica) fn is_bounded(&self) -> bool {
+        self.bound_ns.is_some()
+    }
+
+    /// Has the next flush send a probe.
+    pub(in crate::replica) fn hasten_probe(&mut self) {
+        self.probed_ns = 0;
     }
 
     /// Decides whether a stale read would keep to `MAXSTALENESS` now. It must run before a command is admitted.
@@ -64,7 +73,8 @@ impl Staleness {
     pub(in crate::replica) fn check(&mut self, core: &Core, env: &Env<'_>) {
         let Some(bound_ns) = self.bound_ns else { return };
         let drift_ns = (bound_ns / 1_000_000).saturating_mul(env.config().drift_bound_ppm);
-        let is_fresh = self.age_ns(env.now_ns()).is_some_and(|age_ns| age_ns + drift_ns < bound_ns);
+        let is_fresh =
+            self.age_ns(env.shared, env.now_ns()).is_some_and(|age_ns| age_ns + drift_ns < bound_ns);
         // A leader may have been deposed, so it makes every read a strong one.
         self.is_exceeded = core.leads() || !(is_fresh || Bug::StalenessUnchecked.is_planted());
         self.used_ns = env.now_ns();
@@ -124,8 +134,8 @@ impl Staleness {
         if now_ns >= self.probed_ns + interval_ns {
             self.probed_ns = now_ns;
             let is_binding = self.bound_ns.is_some();
-            let probe =
-                ReaderMessage::Probe(Probe { boot_id: env.shared.boot_id, asked_ns: now_ns, is_binding });
+            let asked_ns = env.shared.lease_clock.lease_time_ns(now_ns);
+            let probe = ReaderMessage::Probe(Probe { boot_id: env.shared.boot_id, asked_ns, is_binding });
             send(core.group, leader, Traffic::Control, probe.into(), env);
         }
         flush_no_later(core.group, self.probed_ns + interval_ns, env);

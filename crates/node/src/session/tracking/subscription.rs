@@ -19,6 +19,7 @@ struct Stream {
     /// The sender's number, from its first report.
     serial: Option<u64>,
     next_sequence: u64,
+    /// In [lease time](crate::env::lease_clock), because the clients' caches rest on it.
     heard_ns: u64,
 }
 
@@ -78,7 +79,7 @@ impl Subscription {
     /// Breaks silent streams, and asks every node for a heartbeat or a new stream.
     pub(super) fn renew(&mut self, cx: &mut Services<'_>) {
         let is_silent =
-            |stream: &Stream| stream.serial.is_some() && cx.now_ns() > stream.heard_ns + SILENCE_NS;
+            |stream: &Stream| stream.serial.is_some() && cx.lease_time_ns() > stream.heard_ns + SILENCE_NS;
         let silent = self.streams.iter().filter(|(node, stream)| **node != cx.id() && is_silent(stream));
         for node in silent.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.break_stream(cx, node);
@@ -153,7 +154,7 @@ impl Subscription {
             self.subscribe(cx, from);
             return None;
         }
-        (stream.next_sequence, stream.heard_ns) = (report.sequence + 1, cx.now_ns());
+        (stream.next_sequence, stream.heard_ns) = (report.sequence + 1, cx.lease_time_ns());
         let group = GroupId(report.group);
         match report.event {
             Event::Heartbeat if report.sequence == 0 => self.count_quorum(cx),
