@@ -15,6 +15,7 @@ pub(super) enum Active {
     ClassCut(Cut, Traffic),
     Down(Vec<usize>),
     Stopped { node: usize, asleep: bool },
+    Frozen { node: usize, drift_ppm: i64, wall_stopped_ns: Option<u64> },
     Slow { node: usize },
     SlowDisk { node: usize },
     HungDisk { node: usize, boot: u32 },
@@ -240,6 +241,14 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
             Active::Cut(cut) => self.network.mend(&cut),
             Active::ClassCut(cut, traffic) => self.network.cut_class(&cut, traffic, -1),
             Active::Stopped { node, asleep } => self.change_stopped(node, -1, asleep)?,
+            Active::Frozen { node, drift_ppm, wall_stopped_ns } => {
+                let lost_ms =
+                    wall_stopped_ns.map_or(0, |at_ns| self.now_ns / MILLISECOND_NS - at_ns / MILLISECOND_NS);
+                let clock = &mut self.nodes[node].clock;
+                clock.drift(self.now_ns, drift_ppm);
+                clock.skew_wall(clock.wall_skew_ms() - lost_ms.cast_signed());
+                self.change_stopped(node, -1, false)?;
+            }
             Active::Down(nodes) => nodes.into_iter().for_each(|node| self.restart_at(node, self.now_ns)),
             Active::Slow { node } => self.nodes[node].slow = 1,
             Active::SlowDisk { node } => self.nodes[node].disk_slow = 1,

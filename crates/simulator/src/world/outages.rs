@@ -10,6 +10,9 @@ use crate::{Clients, Disk, DiskDamage, Observer, Process, SECOND_NS, Traffic, Vi
 /// This is longer than any crashed process takes to restart.
 const STANDSTILL_MIN_NS: u64 = 5 * SECOND_NS;
 
+/// The drift of a monotonic clock that stands still. It keeps its readings before and after a pause apart.
+const FROZEN_PPM: i64 = -999_999;
+
 /// What happens to a set of nodes for a while.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,6 +36,10 @@ pub enum Outage {
     Wiped,
     /// They crash and never start again, whatever the length of the outage.
     Lost,
+    /// Their machines are paused, and their monotonic clocks stand still meanwhile. Their inputs queue up.
+    Frozen,
+    /// The same, but their wall clocks stand still too, and are behind from then on.
+    FrozenWithWallClock,
 }
 
 impl Outage {
@@ -77,6 +84,15 @@ impl<P: Process, C: Clients<P>, O: Observer<P>> World<P, C, O> {
                 for node in inside {
                     self.change_stopped(node, 1, asleep)?;
                     faults.push(Active::Stopped { node, asleep });
+                }
+            }
+            Outage::Frozen | Outage::FrozenWithWallClock => {
+                for node in inside {
+                    self.change_stopped(node, 1, false)?;
+                    let clock = &mut self.nodes[node].clock;
+                    let wall_stopped_ns = (outage == Outage::FrozenWithWallClock).then_some(self.now_ns);
+                    faults.push(Active::Frozen { node, drift_ppm: clock.drift_ppm(), wall_stopped_ns });
+                    clock.drift(self.now_ns, FROZEN_PPM);
                 }
             }
             Outage::Reset => cut.into_iter().for_each(|(node, peer)| self.hint(node, peer)),

@@ -35,7 +35,11 @@ pub(in crate::cluster::swarm::themes) struct Check {
 }
 
 impl Check {
-    pub(super) fn new(property: &'static str, command: impl Into<String>, allowed: &'static [i64]) -> Check {
+    pub(in crate::cluster::swarm::themes) fn new(
+        property: &'static str,
+        command: impl Into<String>,
+        allowed: &'static [i64],
+    ) -> Check {
         Check { property, command: command.into(), allowed, is_eventual: false, is_optional: false }
     }
 
