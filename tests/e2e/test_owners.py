@@ -60,6 +60,18 @@ def test_root_is_refused_before_it_writes(node, tmp_path):
     assert_refused(service, "context", "set", "local", *port, env=os.environ | contexts)
 
 
+def test_root_creates_its_own_files_in_the_home_of_a_person(node, tmp_path):
+    (home := tmp_path / "home").mkdir()
+    os.chown(home, 1000, 1000)
+    keypact("init", "--nodes", "127.0.0.1:7001", "--out", home / "cluster")
+    keypact("backup", home / "monday", "--port", node.port)
+    keypact("debug", "bundle", home / "bundle.tar.gz", "--port", node.port)
+    contexts = {"KEYPACT_CONTEXTS_FILE": str(home / ".config/keypact/contexts.toml")}
+    done = keypact("context", "set", "local", "--port", node.port, check=False, env=os.environ | contexts)
+    assert (done.returncode, "belongs to user 1000" in done.stderr) == (2, True), done.stderr
+    assert {path.name for path in home.iterdir()} == {"cluster", "monday", "bundle.tar.gz"}
+
+
 def test_root_adds_no_node_to_the_directory_of_another_user(make_cluster):
     cluster = make_cluster(1)
     give(cluster.directory)

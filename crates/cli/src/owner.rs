@@ -1,46 +1,74 @@
 //! Keeps a command from leaving its own files in another user's directory.
 //!
 //! Keypact's files are private to the user who creates them, so those of root would lock a service out of its data, backups or keys.
-//! A command therefore refuses before it writes. It never changes an owner (`docs/decisions/0149`).
+//! A command therefore refuses before it writes. It never changes an owner (decision 0149).
 
 use std::cmp::Ordering;
 use std::fs::{self, Metadata};
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::process::geteuid;
 
 use crate::failure::Failure;
 
 const ROOT: u32 = 0;
+/// The ids that systems give to people's accounts. Services have lower or higher ones.
+const PEOPLE: Range<u32> = if cfg!(target_os = "macos") { 501..60_000 } else { 1_000..60_000 };
 const GROUP_AND_OTHERS: u32 = 0o077;
 const WRITABLE_BY_OTHERS: u32 = 0o002;
 const STICKY: u32 = 0o1000;
 
-/// Fails if the directory is another user's. One that does not exist yet is judged by that in which it would be created.
+/// Fails if the directory is another user's, or if it does not exist yet and would be created in that of another service.
+///
+/// Root may create one in a person's home or project, where nothing else relies on it.
 pub(crate) fn require_directory(path: &Path) -> Result<(), Failure> {
-    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    // Whatever else is wrong with the path, the write itself reports.
-    let Some((existing, found)) = path.ancestors().find_map(|it| Some((it, fs::metadata(it).ok()?))) else {
-        return Ok(());
-    };
-    let files = if existing == path { private_file_owners(existing) } else { Vec::new() };
-    let directory = Directory { owner: found.uid(), mode: found.mode(), private_file_owners: files };
-    match directory.other_user(geteuid().as_raw()).filter(|_| found.is_dir()) {
-        None => Ok(()),
-        Some(user) => Err(Failure::cannot(format!(
-            "{} belongs to user {user}, who could not use the files of this command, so nothing was written. \
-             Run it as that user, for example with sudo -u '#{user}', or name another directory",
-            existing.display()
-        ))),
+    match Conflict::at(path) {
+        Some(conflict) if !conflict.is_new_entry || !PEOPLE.contains(&conflict.user) => {
+            Err(conflict.refusal())
+        }
+        _ => Ok(()),
     }
+}
+
+/// The same for a directory of settings. Its user relies on it even before it exists.
+pub(crate) fn require_settings_directory(path: &Path) -> Result<(), Failure> {
+    Conflict::at(path).map_or(Ok(()), |conflict| Err(conflict.refusal()))
 }
 
 /// The same for a single file that is written in place, and so keeps its owner if it exists.
 pub(crate) fn require_file(path: &Path) -> Result<(), Failure> {
-    match std::path::absolute(path).ok().as_deref().and_then(Path::parent) {
-        Some(directory) if !path.exists() => require_directory(directory),
-        _ => Ok(()),
+    if path.exists() { Ok(()) } else { require_directory(path) }
+}
+
+/// Another user's directory that a write would change.
+struct Conflict {
+    directory: PathBuf,
+    user: u32,
+    /// The write creates its path somewhere below the directory.
+    is_new_entry: bool,
+}
+
+impl Conflict {
+    /// Whatever else is wrong with the path, the write itself reports.
+    fn at(path: &Path) -> Option<Conflict> {
+        let path = std::path::absolute(path).ok()?;
+        let (existing, found) = path.ancestors().find_map(|it| Some((it, fs::metadata(it).ok()?)))?;
+        let is_new_entry = existing != path;
+        let files = if is_new_entry { Vec::new() } else { private_file_owners(existing) };
+        let directory = Directory { owner: found.uid(), mode: found.mode(), private_file_owners: files };
+        let user = directory.other_user(geteuid().as_raw()).filter(|_| found.is_dir())?;
+        Some(Conflict { directory: existing.to_owned(), user, is_new_entry })
+    }
+
+    fn refusal(self) -> Failure {
+        let Conflict { directory, user, .. } = self;
+        Failure::cannot(format!(
+            "{} belongs to user {user}, who could not use the files of this command, so nothing was written. \
+             Run it as that user, for example with sudo -u '#{user}', or name another directory",
+            directory.display()
+        ))
     }
 }
 

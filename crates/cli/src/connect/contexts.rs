@@ -53,7 +53,7 @@ impl Contexts {
         if path.exists() && !path.is_file() {
             return Err(Failure::cannot(format!("{} is not a regular file", path.display())));
         }
-        owner::require_directory(path.parent().unwrap_or(&path))?;
+        owner::require_settings_directory(path.parent().unwrap_or(&path))?;
         let unwritable = |error| Failure::cannot(format!("cannot write {}: {error}", path.display()));
         let directory = lock(path.parent().unwrap_or(&path)).map_err(unwritable)?;
         let mut contexts = Contexts::load()?;
