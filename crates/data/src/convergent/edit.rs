@@ -1,5 +1,7 @@
 //! Local mutations. An edit changes the store and collects the delta that makes the same change elsewhere.
 
+mod hidden;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -53,6 +55,8 @@ pub struct Settings {
     pub clock_lag_ms: u64,
     /// The reading of a stopwatch from which a time to live counts instead, while the replica's time is unconfirmed.
     pub stopwatch: Option<u64>,
+    /// An injected bug: a write command deletes the expired values of its keys even if it writes nothing.
+    pub deletes_at_a_miss: bool,
 }
 
 /// Who executes a command, and when.
@@ -92,6 +96,7 @@ pub(crate) struct Edit<'a> {
     reset_bytes: usize,
     /// Budgeted for each span of dots.
     removed_bytes: usize,
+    hidden: hidden::Hidden,
 }
 
 impl<'a> Edit<'a> {
@@ -106,6 +111,7 @@ impl<'a> Edit<'a> {
             written_bytes: 0,
             reset_bytes: 0,
             removed_bytes: 0,
+            hidden: hidden::Hidden::default(),
         }
     }
 
@@ -187,6 +193,11 @@ impl<'a> Edit<'a> {
         }
         let dots: DotContext = items.iter().map(|item| item.dot).collect();
         self.store.remove_dots(&dots, usize::MAX);
+        self.record_deletion(items, &dots);
+    }
+
+    /// The part of [`Edit::delete`] that follows once the items have left the store.
+    fn record_deletion(&mut self, items: &[Arc<Item>], dots: &DotContext) {
         self.removed_bytes += REMOVAL_BYTES * dots.span_count();
         self.removed.extend(dots.spans());
         for item in items {
@@ -440,6 +451,21 @@ impl<'a> Edit<'a> {
 }
 
 impl Store {
+    /// The latest deadline that is before this time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_deadline_before(&self, before_ms: u64) -> Option<u64> {
+        let rank = self.items.due(before_ms).checked_sub(1)?;
+        self.items.deadlines().get(rank).map(|entry| entry.order.0)
+    }
+
+    /// Creates an event that changes no key.
+    #[doc(hidden)]
+    pub fn add_empty_event(&mut self, origin: Origin) -> (Dot, Delta) {
+        let mut edit = Edit::new(self, origin);
+        (edit.next_dot(), edit.finish())
+    }
+
     /// Whether [`Store::sweep`] would change anything.
     #[must_use]
     pub fn needs_sweep(&self, before_ms: u64, is_settled: &dyn Fn(ReplicaId) -> bool) -> bool {

@@ -2,6 +2,7 @@
 
 mod alone;
 mod bounds;
+mod expired;
 mod relocation;
 
 use std::collections::BTreeSet;

@@ -21,8 +21,9 @@ use crate::{Command, glob};
 /// `DBSIZE` examines this many passed deadlines, and assumes that each further one hides one key.
 const DEADLINES_EXAMINED: usize = 4_096;
 
-/// Returns whether the key existed.
+/// Returns whether the key existed. An expired value is deleted too, so that no concurrent extension brings it back.
 pub(crate) fn delete(call: &mut Call<'_, '_>, key: &[u8]) -> bool {
+    call.edit.replace_hidden(key);
     let existed = call.edit.delete_key(key);
     if existed {
         call.edit.notify(Class::Generic, "del", key);

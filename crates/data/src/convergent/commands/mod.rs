@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use keypact_resp::{ErrorReply, Value};
 
 use super::edit::Edit;
-use super::item::{Cell, Section};
+use super::item::{Cell, Deadline, Section};
 use super::ranking::Ranking;
 use super::{Delta, Origin, Store};
 use crate::arguments::{SYNTAX, WRONG_TYPE};
@@ -140,7 +140,9 @@ impl Store {
 /// Each step of an edit changes the store and the delta alike, so the replicas still converge if a command panics between two steps.
 fn run(call: &mut Call<'_, '_>) -> Reply {
     let bytes_before = call.edit.delta_bytes();
-    crate::containment::contain(|| run_and_record_access(call)).unwrap_or_else(|panic| {
+    let result = crate::containment::contain(|| run_and_record_access(call));
+    call.edit.end_hiding();
+    result.unwrap_or_else(|panic| {
         if call.edit.delta_bytes() == bytes_before {
             return Err(panic.into());
         }
@@ -182,21 +184,21 @@ fn dispatch(call: &mut Call<'_, '_>) -> Reply {
     }
     if spec.is_write() {
         call.edit.check_deletion(call.command.keys().filter(|key| has_expired(key)))?;
-        expire_keys(call);
+        for_each_expired(call, Edit::hide);
         return handler(call);
     }
     // Another replica may have extended the deadline, so a read hides expired values without deleting them.
     let mut copy = call.edit.store().clone();
     let mut edit = Edit::new(&mut copy, call.edit.origin);
     let mut call = Call { edit: &mut edit, command: call.command, read_bytes: call.read_bytes };
-    expire_keys(&mut call);
+    for_each_expired(&mut call, Edit::expire);
     handler(&mut call)
 }
 
-fn expire_keys(call: &mut Call<'_, '_>) {
+fn for_each_expired<'s>(call: &mut Call<'_, 's>, remove: fn(&mut Edit<'s>, &[u8], &Deadline)) {
     for key in call.command.keys() {
         if let Some(deadline) = call.edit.items().passed_deadline(key, call.now_ms()) {
-            call.edit.expire(key, &deadline);
+            remove(call.edit, key, &deadline);
         }
     }
 }

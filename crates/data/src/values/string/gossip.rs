@@ -98,6 +98,8 @@ fn start_counter(call: &mut Call<'_, '_>, deadline: Option<u64>, returns_old: bo
         return if returns_old { get(call) } else { Ok(Value::Null) };
     }
     call.edit.check_capacity(2 * (key.len() + ITEM_BYTES))?;
+    // A counter that expires at once has still replaced the old value.
+    call.edit.replace_hidden(key);
     if deadline.is_none_or(|at_ms| at_ms >= call.now_ms()) {
         call.edit.change(key, Section::String, "set", |edit| {
             edit.increment(Cell::string(key), 0, None);
@@ -184,6 +186,9 @@ pub(crate) fn getset(call: &mut Call<'_, '_>) -> Reply {
 
 pub(crate) fn getdel(call: &mut Call<'_, '_>) -> Reply {
     let old = get(call)?;
+    if old.is_null() {
+        return Ok(old);
+    }
     keys::del(call).map(|_| old)
 }
 

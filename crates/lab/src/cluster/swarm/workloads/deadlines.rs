@@ -157,8 +157,8 @@ impl Workload for Deadlines {
         client.connect_anywhere(300_000);
         let mut commands = vec![command];
         if is_alone && !stage.has(Feature::Upgrade) {
-            // This changes no deadline, but like any write it deletes a key that the replica takes for expired.
-            commands.insert(0, format!("PEXPIREAT {} 1 GT", self.entries[at].key));
+            // This changes no key that exists, but it replaces one that the replica takes for expired.
+            commands.insert(0, format!("SET {} 0 NX PXAT 1", self.entries[at].key));
         }
         stage.call(client, stage.keyspace(self.entries[at].site).database, at, &commands, 0);
     }
