@@ -132,6 +132,8 @@ bugs! {
     (FlushDropsNewIndex, "flush-drops-new-index", "swarm", "a flush drops an index that was created after it began"),
     (LeasesMissPause, "leases-miss-pause", "swarm", "leases run only by the monotonic clock, although the wall clock shows that the machine was paused"),
     (ReadIndexTrustsCatalogLease, "read-index-trusts-catalog-lease", "swarm", "under `read-index`, users and definitions still rest on the lease on the catalog"),
+    (DigestDatedByArrival, "digest-dated-by-arrival", "swarm", "a late digest counts as proof that its gossip replica has extended no deadline until its arrival"),
+    (MissDeletesExpired, "miss-deletes-expired", "swarm", "a gossip command that writes nothing deletes an expired value, whose deadline another replica has extended"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -211,6 +211,8 @@ features! {
     Cores = 5,
     /// A tool's fence leaves unavailable partitions for later, and the catalog lists them.
     LateFences = 6,
+    /// Gossip replicas log up to when they extend no deadline, and their digests state it.
+    GossipPromises = 6,
 }
 
 impl Feature {

@@ -14,7 +14,7 @@ use keypact_protocol::{
 };
 use keypact_resp::Value;
 
-use super::gossip::GossipAdapter;
+use super::gossip::{GossipAdapter, Statement};
 use crate::api::job::JobId;
 use crate::catalog::GroupDescriptor;
 use crate::env::Shared;
@@ -338,6 +338,8 @@ pub(super) struct Output {
     pub(super) checkpoint: Option<Bytes>,
     /// The replica's last record; kept between steps.
     pub(super) last_lsn: Lsn,
+    /// What a gossip replica adds to its digests; kept between steps.
+    pub(super) statement: Option<Statement>,
 }
 
 impl Output {

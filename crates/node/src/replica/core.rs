@@ -218,7 +218,11 @@ impl Core {
     }
 
     /// The Unix time of a partition's last entry. The catalog has none, because its timestamps are never rebased.
+    /// A gossip replica has that of its promise.
     pub(crate) fn last_logged_ms(&self) -> Option<u64> {
+        if let Some(gossip) = self.adapter.gossip() {
+            return Some(gossip.promised_ms());
+        }
         Some(self.adapter.tail()?.next_stamp_ms(0).saturating_sub(self.partition.clock_offset_ms()?))
     }
 

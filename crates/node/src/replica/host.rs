@@ -36,7 +36,7 @@ pub(crate) trait Hosted: Protocol {
     }
 }
 
-fn encoded(message: &impl Wire) -> Bytes {
+pub(super) fn encoded(message: &impl Wire) -> Bytes {
     let mut bytes = Vec::with_capacity(64);
     message.encode(&mut bytes);
     bytes.into()

@@ -26,6 +26,7 @@ mod followers;
 mod forwarding;
 mod front_steps;
 mod gateways;
+mod gossip_deadlines;
 mod gossip_edges;
 mod gossip_jobs;
 mod groups;

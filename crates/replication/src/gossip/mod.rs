@@ -147,6 +147,8 @@ pub struct Gossip<L: Replicated> {
     clock: HybridClock,
     /// The index of the last logged change.
     index: u64,
+    /// See [`Gossip::promise`].
+    promised_ms: u64,
     /// Changes not yet delivered, because they or an earlier change await acknowledgements.
     held: VecDeque<Held>,
     /// The timeouts of new writes do not begin before this time.
@@ -286,6 +288,21 @@ impl<L: Replicated> Gossip<L> {
         self.config.recent_bytes_max = bytes;
         self.recent.set_limit(bytes);
         self.recent.len_bytes()
+    }
+
+    /// Logs a time up to which the host has promised something to its peers. It replaces the previous one, and survives a restart.
+    #[doc(hidden)]
+    pub fn promise(&mut self, until_ms: u64, out: &mut impl Sink<Self>) {
+        self.promised_ms = until_ms;
+        let stamp = HybridStamp { wall_ms: until_ms, count: 0 };
+        self.append(Record::Applied { index: 0, stamp, parts: 0, delta: Bytes::new() }, 16, out);
+    }
+
+    /// The time of the last [`Gossip::promise`], or 0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn promised_ms(&self) -> u64 {
+        self.promised_ms
     }
 
     /// Whether a streamed repair is being received into a staged copy.
@@ -459,6 +476,7 @@ impl<L: Replicated> Gossip<L> {
             index: self.index,
             held,
             state: Bytes::from(state),
+            promised_ms: self.promised_ms,
         };
         let mut out = Vec::new();
         meta.encode(&mut out);

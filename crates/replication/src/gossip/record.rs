@@ -20,6 +20,7 @@ pub enum Record {
         delta: Bytes,
     },
     /// A delta was applied. If it completes a transfer, the preceding [`Record::Part`]s were applied with it.
+    /// A record with index 0 is no change: its stamp holds a time that the host wants to get back after a restart.
     Applied {
         /// The index of this change. The other parts of a transfer have the indexes directly before it.
         index: u64,
@@ -114,6 +115,8 @@ pub(super) struct Meta {
     pub(super) held: Vec<Bytes>,
     /// The encoded state; empty if it is streamed.
     pub(super) state: Bytes,
+    /// The host's promise. It is not encoded if it is 0, so that a host without promises keeps the released format.
+    pub(super) promised_ms: u64,
 }
 
 impl Wire for Meta {
@@ -130,6 +133,9 @@ impl Wire for Meta {
         varint::put(self.held.len() as u64, out);
         self.held.iter().for_each(|change| put_bytes(change, out));
         put_bytes(&self.state, out);
+        if self.promised_ms > 0 {
+            varint::put(self.promised_ms, out);
+        }
     }
 
     fn decode(mut bytes: Bytes) -> Result<Meta, DecodeError> {
@@ -149,7 +155,8 @@ impl Wire for Meta {
         }
         assert!(held.len() == count, "every element was decoded");
         let state = take_bytes(bytes)?;
+        let promised_ms = if bytes.is_empty() { 0 } else { varint::take(bytes)? };
         end(bytes)?;
-        Ok(Meta { folder, view, replica, serving, stamp, index, held, state })
+        Ok(Meta { folder, view, replica, serving, stamp, index, held, state, promised_ms })
     }
 }

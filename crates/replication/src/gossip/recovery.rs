@@ -52,6 +52,7 @@ impl<L: Replicated> Recovering<L> {
             replica.serving = meta.serving;
             replica.clock = HybridClock::resume(meta.stamp, replica.config.drift_max_ms);
             replica.index = meta.index;
+            replica.promised_ms = meta.promised_ms;
             assert!(meta.held.len() as u64 <= meta.index, "every held change has an index");
             let first = meta.index + 1 - meta.held.len() as u64;
             for (index, change) in (first..).zip(meta.held) {
@@ -169,6 +170,7 @@ fn blank<L: Replicated>(config: Config, seed: u64) -> Gossip<L> {
         version: DotContext::new(),
         clock: HybridClock::new(config.drift_max_ms),
         index: 0,
+        promised_ms: 0,
         held: VecDeque::new(),
         acks_expected_ns: 0,
         ack_delay_ns: 0,
@@ -210,6 +212,7 @@ impl<L: Replicated> Recover<Gossip<L>> for Recovering<L> {
         self.replica.log.last_append = lsn;
         match record {
             Record::Part { delta } => self.parts.push(delta),
+            Record::Applied { index: 0, stamp, .. } => self.replica.promised_ms = stamp.wall_ms,
             Record::Applied { index, stamp, parts, delta } => {
                 return self.applied((index, stamp, parts), delta, lsn);
             }

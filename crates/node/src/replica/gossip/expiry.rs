@@ -1,6 +1,6 @@
 //! When expired keys are deleted.
 //!
-//! A silent peer may have extended a deadline, so deletion normally waits for it. As the node fills up, it waits less:
+//! A peer may have extended a deadline, so deletion waits for the [promises](super::promises) of all. As the node fills up, it waits less:
 //!
 //! | data, of what the node can hold | also deleted |
 //! |---|---|
@@ -10,19 +10,20 @@
 //! An offline edge and the replicas that miss it always delete the first kind. At three quarters the edge deletes
 //! all expired keys that only its own site wrote.
 //!
-//! A core replica is awaited for ten minutes. An edge may be offline for weeks, so only a lack of memory ends the wait for it.
+//! With ample memory the first kind is deleted after ten minutes. For other keys, only a lack of memory ends the wait.
 
 use keypact_crdt::clock::{Dot, DotContext, ReplicaId};
-use keypact_protocol::{Context, NodeId};
+use keypact_protocol::NodeId;
 
 use super::GossipAdapter;
-use super::peers::EXPIRY_GRACE_MS;
 use crate::plant::NodeBug;
 use crate::replica::adapter::Effects;
 use crate::units::MS;
 
-/// When memory is short, the time for which a connected peer's writes are awaited.
-const SHORT_GRACE_MS: u64 = 2_000;
+/// When the node's memory is short, the time for which a connected peer's promise is awaited.
+const SHORT_PATIENCE_MS: u64 = 2_000;
+/// The time for which any peer's is awaited when a keyspace is nearly full, and for which keys that it has not seen are kept.
+const LONG_PATIENCE_MS: u64 = 10 * 60 * 1_000;
 /// A node that has just started does not know yet which peers are silent, and may be far behind them.
 const STARTUP_NS: u64 = 5_000 * MS;
 
@@ -63,17 +64,6 @@ impl Silence {
 }
 
 impl GossipAdapter {
-    /// The clocks by which a peer's digest is recorded. One that may have waited through a pause proves no later time than its predecessor,
-    /// because the peer may have extended a deadline after sending it.
-    pub(super) fn digest_arrival(&self, from: NodeId, fx: &Effects<'_>) -> Context {
-        let own = Context { wall_ms: fx.own_wall_ms, ..fx.context };
-        if fx.shared.peers.backlog.may_have_old_frames(own) {
-            Context { wall_ms: self.peers.synced_ms(from), ..fx.context }
-        } else {
-            fx.context
-        }
-    }
-
     /// Whether this partition has three quarters of its share of the keyspace's `MAXMEMORY`.
     fn fills_keyspace(&self, fx: &Effects<'_>) -> bool {
         fx.shared.keyspace_of_group(fx.group).is_some_and(|keyspace| {
@@ -133,8 +123,10 @@ impl GossipAdapter {
         let others = self.peers.others(&view).map(|row| row.node);
         let silent: Vec<NodeId> =
             others.filter(|node| has_started && !fx.shared.peers.is_alive(*node)).collect();
-        let connected_ms = self.peers.all_synced_ms(&view, &silent, now);
-        self.silence.update(&silent, self.host.protocol().version(), connected_ms, now.wall_ms);
+        let synced_ms = self.peers.all_synced_ms(&view, &silent, now);
+        self.silence.update(&silent, self.host.protocol().version(), synced_ms, now.wall_ms);
+        self.peers.forget_promises_after(now.wall_ms + 2 * fx.shared.options.config.clock_skew_bound_ms);
+        let connected_ms = self.peers.all_promised_ms(&view, &silent, now);
         let is_short = used >= capacity / 4 * 3;
         let is_cut_off = self.peers.is_cut_off(&view, &silent);
         let (ignores_silent, is_offline_edge) = (is_short && !is_cut_off, is_cut_off && self.peers.is_edge());
@@ -143,12 +135,12 @@ impl GossipAdapter {
         }
         // An edge may still be counting, or extending deadlines, under its identity in the previous partitions.
         let is_owed = !fx.shared.catalog.topology().relocations().edges_owing_to(fx.group).is_empty();
-        let horizon_ms = |grace_ms| self.peers.expiry_horizon_ms(&view, grace_ms, now);
+        let horizon_ms = |patience_ms| self.peers.expiry_horizon_ms(&view, patience_ms, now);
         let before_ms = match is_short {
-            true => horizon_ms(SHORT_GRACE_MS).max(if ignores_silent { connected_ms } else { 0 }),
-            false if self.fills_keyspace(fx) => horizon_ms(EXPIRY_GRACE_MS),
+            true => horizon_ms(Some(SHORT_PATIENCE_MS)).max(if ignores_silent { connected_ms } else { 0 }),
+            false if self.fills_keyspace(fx) => horizon_ms(Some(LONG_PATIENCE_MS)),
             false if is_owed => 0,
-            false => horizon_ms(EXPIRY_GRACE_MS).min(self.peers.edges_synced_ms()),
+            false => horizon_ms(None),
         };
         let has_silent = !silent.is_empty();
         let lacks_only_edges = silent.iter().all(|node| fx.shared.catalog.is_edge(*node));
@@ -166,18 +158,24 @@ impl GossipAdapter {
                 |adapter, ((), changed), fx| adapter.continue_sweep(changed, fx),
             );
         }
-        if (used < capacity / 2 && !is_offline_edge && !lacks_only_edges)
-            || !has_silent
-            || !self.store().needs_sweep(connected_ms, &|_| false)
-        {
+        if has_silent {
+            let is_prompt = used >= capacity / 2 || is_offline_edge || lacks_only_edges;
+            let delay_ms = if is_prompt { 0 } else { LONG_PATIENCE_MS };
+            self.sweep_unseen(connected_ms.min(now.wall_ms.saturating_sub(delay_ms)), fx);
+        }
+    }
+
+    /// Does one step of deleting the keys that expired before this time, and that the silent peers have not seen.
+    fn sweep_unseen(&mut self, before_ms: u64, fx: &mut Effects<'_>) {
+        if !self.store().needs_sweep(before_ms, &|_| false) {
             return;
         }
         let (Some(seen), mut cursor) = (self.silence.seen.clone(), self.silence.cursor) else { return };
         self.maintain_store(
-            self.store().sweep_cost_ns(cursor, connected_ms, budget_ns),
+            self.store().sweep_cost_ns(cursor, before_ms, fx.shared.options.inline_budget_ns),
             fx,
             move |store, origin| {
-                let (has_more, delta) = store.sweep_unseen(origin, connected_ms, &seen, &mut cursor);
+                let (has_more, delta) = store.sweep_unseen(origin, before_ms, &seen, &mut cursor);
                 ((has_more, cursor), delta)
             },
             |adapter, ((has_more, cursor), _), fx| {

@@ -10,6 +10,7 @@ mod handover;
 mod links;
 mod memory;
 mod peers;
+mod promises;
 mod recovery;
 mod relocation;
 mod repair;
@@ -24,11 +25,11 @@ use keypact_crdt::clock::{Dot, DotContext};
 use keypact_data::Command;
 use keypact_data::convergent::relocation::{Copier, Relocation};
 use keypact_data::convergent::{CheckpointWriter, Settings, Stopwatches, Store};
-use keypact_protocol::{Input, Lsn, NodeId, RequestId, Wire};
+use keypact_protocol::{Input, Lsn, NodeId, RequestId};
 use keypact_replication::gossip::{Body, Gossip, Message};
 
 use super::adapter::{Adapter, Effects, OwnState, PeerProgress, Step, View};
-use super::host::{Host, Hosted};
+use super::host::{Host, Hosted, encoded};
 use super::leader_follower::quiescence::may_quiesce;
 use crate::api::job::JobId;
 use crate::catalog::{Durability, GroupDescriptor};
@@ -42,6 +43,7 @@ use replies::Replies;
 use state::State;
 
 pub(crate) use handover::HandoverState;
+pub(super) use promises::Statement;
 pub(crate) use recovery::{begin, first_view};
 
 /// A quiesced replica's timers fire at multiples of this, together with those of the node's other groups.
@@ -54,11 +56,20 @@ impl Hosted for Gossip<State> {
             _ => Traffic::Control,
         }
     }
+
+    fn send(to: NodeId, message: Message, fx: &mut Effects<'_>) {
+        let bytes = match (&message.body, fx.output.statement) {
+            (Body::Digest { .. }, Some(statement)) => statement.encode_with(&message),
+            _ => encoded(&message),
+        };
+        fx.send(to, Self::traffic(&message), bytes);
+    }
 }
 
 pub(crate) struct GossipAdapter {
     host: Host<Gossip<State>>,
     peers: Peers,
+    promises: promises::Promises,
     /// The view and the interval of time in which the links were last described.
     links_period: (u64, u64),
     replies: Replies,
@@ -99,6 +110,7 @@ impl GossipAdapter {
     fn new(protocol: Gossip<State>, durable: Lsn) -> GossipAdapter {
         GossipAdapter {
             peers: Peers::new(protocol.config().id),
+            promises: promises::Promises::default(),
             links_period: (0, 0),
             replies: Replies::default(),
             waits_for_sync: true,
@@ -155,18 +167,26 @@ impl GossipAdapter {
         self.host.protocol_mut().maintain(|state| state.0.discard(snapshot));
     }
 
-    fn receive(&mut self, from: NodeId, message: Message, fx: &mut Effects<'_>) {
+    fn receive(
+        &mut self,
+        from: NodeId,
+        message: Message,
+        statement: Option<Statement>,
+        fx: &mut Effects<'_>,
+    ) {
         let protocol = self.host.protocol();
-        let is_member = message.view == protocol.view().number && protocol.view().row(from).is_some();
-        if is_member && let Body::Digest { version, serving, .. } = &message.body {
+        if let Body::Digest { version, serving, .. } = &message.body
+            && message.view == protocol.view().number
+            && let Some(sender) = protocol.view().row(from)
+        {
             if protocol.replica().is_some_and(|own| version.max(own) > protocol.version().max(own)) {
                 return fx.fatal(format!(
                     "node {} has writes that this node made and no longer has; its data directory is an older copy and must be replaced",
                     from.0
                 ));
             }
-            let arrival = self.digest_arrival(from, fx);
-            self.peers.record(from, message.view, *serving, version, protocol.version(), arrival);
+            let claim = self.claim_of(sender, version, statement, fx);
+            self.peers.record(from, message.view, *serving, claim, protocol.version(), fx.context.now_ns);
         }
         // A repair keeps the values that it replaces until it ends. One that must wait for memory is offered again each round.
         let begins_repair =
@@ -185,9 +205,9 @@ impl GossipAdapter {
     fn handle(&mut self, step: Step, fx: &mut Effects<'_>) {
         self.announce_expired(fx);
         if let Step::Message { from, bytes } = &step
-            && let Ok(message) = Message::decode(bytes.clone())
+            && let Ok((message, statement)) = Statement::decode_with(bytes.clone())
         {
-            self.receive(*from, message, fx);
+            self.receive(*from, message, statement, fx);
         } else {
             self.host.step(step, fx);
         }
@@ -203,6 +223,7 @@ impl GossipAdapter {
         if self.follow_switch(fx) {
             self.settle_deadlines(fx);
             self.announce_expired(fx);
+            self.probe_peers(fx);
             self.sweep(fx);
         }
         let protocol = self.host.protocol();
@@ -257,12 +278,14 @@ impl Adapter for GossipAdapter {
                 }
                 let next_round_ns = (now_ns + 1).next_multiple_of(QUIESCED_ROUND_NS);
                 self.quiesced_until_ns = may_quiesce(self.active_ns, fx).then_some(next_round_ns);
+                self.renew_promise(fx);
                 self.do_background_work(fx);
             }
             Step::Order(_) | Step::Unreachable(_) => self.resume(fx),
             _ => {}
         }
         self.follow_links(fx);
+        self.update_statement(fx);
         match step {
             Step::Message { .. } | Step::Order(_) if self.work.is_blocked() => {
                 self.enqueue(work::Input::Step(step), fx)

@@ -10,7 +10,6 @@ use keypact_protocol::{
 };
 use keypact_replication::gossip::{Config, Gossip, Message, Record, Timer, View};
 
-use super::peers::{EXPIRY_GRACE_MS, Peers};
 use super::state::State;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -152,13 +151,21 @@ fn every_state_matches_its_version_and_all_converge() {
 }
 
 #[test]
-fn expiry_waits_for_all_peers_or_for_a_majority_and_the_grace_period() {
-    let (view, mut peers, version) =
-        (View::of_founders(&NODES), Peers::new(NODES[0]), State::default().version());
-    let minute = |minutes: u64| Context { now_ns: minutes * 60_000_000_000, wall_ms: minutes * 60_000 };
-    assert_eq!(peers.expiry_horizon_ms(&view, EXPIRY_GRACE_MS, minute(30)), 0);
-    peers.record(NODES[1], 1, true, &version, &version, minute(30));
-    assert_eq!(peers.expiry_horizon_ms(&view, EXPIRY_GRACE_MS, minute(30)), minute(20).wall_ms);
-    peers.record(NODES[2], 1, true, &version, &version, minute(31));
-    assert_eq!(peers.expiry_horizon_ms(&view, EXPIRY_GRACE_MS, minute(32)), minute(30).wall_ms);
+fn the_last_promise_is_recovered_from_the_log_or_the_checkpoint() {
+    let now = Context::default();
+    let mut member = Member::recover(NODES[0], Io::default(), 1);
+    for (promised_ms, is_compacted) in [(5, false), (9, true), (0, false), (7, true)] {
+        member.write(1, now);
+        member.protocol.promise(promised_ms, &mut member.gate.sink(&mut member.io));
+        member.sync();
+        if is_compacted {
+            member.input(Input::Compact, now);
+            member.sync();
+            assert_eq!(member.io.needed_from, Lsn(member.io.log.len() as u64).next());
+        }
+        let version = member.protocol.version().clone();
+        member = Member::recover(NODES[0], member.io, 1);
+        assert_eq!(member.protocol.promised_ms(), promised_ms);
+        assert_eq!(member.protocol.version(), &version);
+    }
 }

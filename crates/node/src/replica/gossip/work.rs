@@ -18,6 +18,7 @@ use crate::api::job::JobId;
 use crate::catalog::{DEFAULT_KEYSPACE, Feature, Fences};
 use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
+use crate::plant::NodeBug;
 use crate::replica::adapter::{Effects, Step};
 use crate::replica::host::admit_to_disk;
 use crate::replica::loan::overdue_ns;
@@ -58,7 +59,8 @@ pub(super) type Ending = Box<dyn FnOnce(&mut GossipAdapter, Detached<State>, &mu
 pub(super) struct Work {
     /// The job that changes the store, and when it becomes overdue.
     change: Option<(JobId, u64)>,
-    change_began_ns: u64,
+    /// The clocks when that job began.
+    change_began: Context,
     reads: SortedMap<JobId, (RequestId, u64)>,
     queue: VecDeque<Input>,
     queued_bytes: usize,
@@ -67,6 +69,11 @@ pub(super) struct Work {
 impl Work {
     pub(super) fn is_changing(&self) -> bool {
         self.change.is_some()
+    }
+
+    /// The time of the change that a job is making, if there is one.
+    pub(super) fn running_change_ms(&self) -> Option<u64> {
+        self.change.map(|_| self.change_began.wall_ms)
     }
 
     /// Whether an input must queue.
@@ -175,6 +182,7 @@ impl GossipAdapter {
     fn settings(&self, fx: &Effects<'_>) -> Settings {
         let mut settings = self.settings;
         settings.is_version_2 = !fx.shared.catalog.supports(Feature::GossipTypes);
+        settings.deletes_at_a_miss = NodeBug::MissDeletesExpired.is_planted();
         settings.is_restoring = fx.shared.catalog.restores(fx.group);
         if !fx.shared.peers.clock.is_confirmed() {
             // This serves the deadlines that cannot be provisional.
@@ -359,7 +367,7 @@ impl GossipAdapter {
     ) {
         assert!(!self.work.is_changing(), "one job changes the store at a time");
         let mut copy = self.host.protocol_mut().detach();
-        self.work.change_began_ns = fx.context.now_ns;
+        self.work.change_began = fx.context;
         self.work.change = Some(submit(false, cost_ns, fx, move || (change(&mut copy), copy)));
     }
 
@@ -393,7 +401,7 @@ impl GossipAdapter {
         if let Some((id, _)) = self.work.reads.remove(&job) {
             self.replies.answer(id, output.take(), fx);
         } else if let Some((_, overdue_ns)) = self.work.change.take_if(|(running, _)| *running == job) {
-            let taken_ns = fx.context.now_ns.min(overdue_ns) - self.work.change_began_ns;
+            let taken_ns = fx.context.now_ns.min(overdue_ns) - self.work.change_began.now_ns;
             self.host.protocol_mut().expect_acks_at(fx.context.now_ns + PEER_TIME_FACTOR * taken_ns);
             let (ending, copy): (Ending, Detached<State>) = output.take();
             ending(self, copy, fx);
