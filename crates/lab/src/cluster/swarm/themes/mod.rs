@@ -8,6 +8,7 @@ mod builds;
 mod commands;
 mod cores;
 mod flushes;
+mod extensions;
 mod hosts;
 mod last_resort;
 mod lasting;
@@ -64,6 +65,11 @@ const LATER_THEMES: [(&dyn Theme, u32, u64); 5] = [
     (&cores::Cores, 20_000, 21),
     (&flushes::Flushes, 15_000, 156),
     (&pauses::PausedMachines, 15_000, 147),
+const LATER_THEMES: [(&dyn Theme, u32, u64); 4] = [
+    (&builds::SlowBuilds, 40_000, 3_168),
+    (&hosts::SharedHosts, 25_000, 3),
+    (&cores::Cores, 20_000, 21),
+    (&extensions::Extensions, 15_000, 146),
 ];
 
 /// Draws the seed's theme, if it has one. The generator is left as it is.
