@@ -1,8 +1,9 @@
-"""Client p99 during a backup, the lag of a followed one, and the time to restart beside Redis loading an RDB file."""
+"""Client p99 during a backup, the lag and growth of a followed one, and the time to restart beside Redis."""
 
 import argparse
 import csv
 import json
+import random
 import signal
 import statistics
 import subprocess
@@ -11,7 +12,8 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
+from pathlib import Path
 
 from compare import COMMANDS, VALUE, Server, keypact, report
 
@@ -97,6 +99,47 @@ def follow(args: argparse.Namespace, keys: int) -> None:
         print(json.dumps(row) if args.json else ", ".join(f"{name} {figure:,}" for name, figure in row.items()))
 
 
+def copies(args: argparse.Namespace, keys: int) -> None:
+    """What each periodic copy of a gossip keyspace adds to a followed backup, while none or ten of its keys change."""
+
+    def write(server: Server, numbers: Sequence[int]) -> None:
+        lines = "".join(f"SET cart:{number} {random.randbytes(50).hex()}\r\n" for number in numbers)
+        command = ["redis-cli", "-p", str(server.port), "--pipe"]
+        subprocess.run(command, input=lines, text=True, check=True, capture_output=True)
+
+    with keypact(args.keypact, args.port, "") as server, tempfile.TemporaryDirectory() as target:
+        assert server.call("KEYSPACE", "CREATE", "cart", "REPLICATION", "gossip").strip() == "OK"
+        write(server, range(keys))
+        command = [args.keypact, "backup", target, "--follow", "--enable-feed", "--json", "--port", str(server.port)]
+        with subprocess.Popen([*command, "--copy-every", "2s"], stdout=subprocess.PIPE, text=True) as backup:
+            assert backup.stdout
+            events = map(json.loads, backup.stdout)
+            # Also those that are deleted later.
+            sizes: dict[Path, int] = {}
+
+            def await_copy() -> None:
+                now_ms = 1000 * time.time()
+                next(event for event in events if event.get("complete_ms", 0) > now_ms)
+                for path in Path(target).glob("*/copies/*/*"):
+                    with suppress(FileNotFoundError):
+                        sizes[path] = path.stat().st_size
+
+            try:
+                full_bytes = next(events)["stored_bytes"]
+                await_copy()
+                for changed in (0, 10):
+                    before = dict(sizes)
+                    for _ in range(args.rounds):
+                        write(server, random.sample(range(keys), changed))
+                        await_copy()
+                    added = [size for path, size in sizes.items() if path not in before]
+                    row = {"keys": keys, "full_bytes": full_bytes, "changed_keys": changed}
+                    row |= {"bytes_per_copy": sum(added) // args.rounds, "files_per_copy": len(added) / args.rounds}
+                    print(json.dumps(row) if args.json else ", ".join(f"{name} {it:,}" for name, it in row.items()))
+            finally:
+                backup.kill()
+
+
 @contextmanager
 def serving(command: Sequence[str], port: int, keys: int) -> Iterator[tuple[Server, float]]:
     """Starts a server. Yields it, and the milliseconds until it answered with all its keys."""
@@ -138,10 +181,10 @@ def restart(args: argparse.Namespace, keys: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("suite", choices=["latency", "follow", "restart"])
+    parser.add_argument("suite", choices=["latency", "follow", "copies", "restart"])
     parser.add_argument("keypact", help="keypact binary, by absolute path or on PATH")
     parser.add_argument("peer", nargs="?", default="redis-server", help="for restart")
-    parser.add_argument("--keys", type=int, help="default: 1,000,000, or 10,000,000 for restart")
+    parser.add_argument("--keys", type=int, help="default: 1,000,000; 10,000 for copies; 10,000,000 for restart")
     parser.add_argument(
         "--requests", type=int, default=60_000, help="per latency measurement; follow sends 50 times that"
     )
@@ -153,6 +196,8 @@ def main() -> None:
         latency(args, args.keys or 1_000_000)
     elif args.suite == "follow":
         follow(args, args.keys or 1_000_000)
+    elif args.suite == "copies":
+        copies(args, args.keys or 10_000)
     else:
         restart(args, args.keys or 10_000_000)
 

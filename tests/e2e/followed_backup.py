@@ -58,9 +58,9 @@ class Follower:
 
 
 @contextmanager
-def following(node, target, *flags, env=None):
+def following(node, target, *flags, env=None, binary=BINARY):
     """Yields once the backup can restore the present. Kills the command at the end, if it still runs."""
-    command = [BINARY, "backup", target, "--follow", "--json", "--port", node.port, *flags]
+    command = [binary, "backup", target, "--follow", "--json", "--port", node.port, *flags]
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         with (

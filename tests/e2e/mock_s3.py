@@ -66,6 +66,10 @@ class Handler(BaseHTTPRequestHandler):
 
     do_HEAD = do_GET
 
+    def do_DELETE(self):
+        self.bucket.files.pop(self.key(), None)
+        self.answer(204)
+
 
 @contextmanager
 def serving():

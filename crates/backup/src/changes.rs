@@ -12,6 +12,7 @@
 //! it goes on, and each file names the checksum of the one before, so that a reader never combines the files of two writers.
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -22,9 +23,9 @@ use crate::{Error, Location, Reader};
 
 pub(crate) const POSITION: &str = "position.kpf";
 /// A file ends with a whole transaction, which may have 512 MiB in each partition.
-const FILE_BYTES_MAX: usize = isize::MAX as usize;
+pub(crate) const FILE_BYTES_MAX: usize = isize::MAX as usize;
 /// A day has up to 86,400 small files, so S3 is asked for several at a time.
-const READ_AHEAD: u64 = 16;
+pub(crate) const READ_AHEAD: u64 = 16;
 
 /// How far the changes of a backup go.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -111,15 +112,11 @@ impl Appender {
             cursor: cursor.to_owned(),
             complete_ms: complete_ms.max(earlier_ms),
         };
-        let mut rest = serde_json::to_vec(&self.header).expect("all keys are strings");
-        rest.push(b'\n');
-        if !changes.is_empty() {
-            rest.extend(
-                self.encoding.encode(changes).map_err(|error| self.location.failed("encode", error))?,
-            );
-        }
-        let checksum = hex(&Sha256::digest(&rest));
-        let file: Bytes = [checksum.as_bytes(), b"\n", &rest].concat().into();
+        let stored = match changes {
+            [] => Vec::new(),
+            _ => self.encoding.encode(changes).map_err(|error| self.location.failed("encode", error))?,
+        };
+        let (checksum, file) = frame(&self.header, &stored);
         if changes.is_empty() {
             return self.location.write(POSITION, file);
         }
@@ -136,15 +133,31 @@ fn split_line(bytes: &Bytes) -> Option<(Bytes, Bytes)> {
     Some((bytes.slice(..end), bytes.slice(end + 1..)))
 }
 
+/// Returns the checksum, and the file that consists of it, a line of JSON and `stored`.
+pub(crate) fn frame(header: &impl Serialize, stored: &[u8]) -> (String, Bytes) {
+    let mut rest = serde_json::to_vec(header).expect("all keys are strings");
+    rest.push(b'\n');
+    rest.extend_from_slice(stored);
+    let checksum = hex(&Sha256::digest(&rest));
+    let file = [checksum.as_bytes(), b"\n", &rest].concat().into();
+    (checksum, file)
+}
+
+/// The three parts of a file that [`frame`] has made, or what is wrong with it.
+pub(crate) fn unframe<T: DeserializeOwned>(file: &Bytes) -> Result<(Bytes, T, Bytes), &'static str> {
+    let rest = split_line(file).filter(|(checksum, rest)| *checksum == hex(&Sha256::digest(rest)));
+    let (checksum, rest) = rest.ok_or("has a wrong checksum")?;
+    let parsed =
+        split_line(&rest).and_then(|(line, stored)| Some((serde_json::from_slice(&line).ok()?, stored)));
+    let (header, stored) = parsed.ok_or("has a format that this release does not know")?;
+    Ok((checksum, header, stored))
+}
+
 #[doc(hidden)]
 impl Reader {
     fn check(&self, name: &str, file: &Bytes) -> Result<Checked, Error> {
-        let rest = split_line(file).filter(|(checksum, rest)| *checksum == hex(&Sha256::digest(rest)));
-        let (checksum, rest) = rest.ok_or_else(|| self.location.damaged(name, "has a wrong checksum"))?;
-        let parsed =
-            split_line(&rest).and_then(|(line, stored)| Some((serde_json::from_slice(&line).ok()?, stored)));
-        let (header, stored): (Header, _) = parsed
-            .ok_or_else(|| self.location.damaged(name, "has a format that this release does not know"))?;
+        let (checksum, header, stored) =
+            unframe::<Header>(file).map_err(|problem| self.location.damaged(name, problem))?;
         if header.run != self.manifest().run
             || index_of(name).is_some_and(|index| index + 1 != header.position.files)
         {

@@ -26,7 +26,8 @@ pub(crate) fn open(path: &Path, create: bool) -> Opened {
 pub(crate) fn remove_staged_files(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
-        if path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.contains(".kpf#")) {
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        if name.contains(".kpf#") || name.contains(".kpb#") {
             fs::remove_file(path)?;
         }
     }

@@ -5,6 +5,7 @@
 //! encrypted, and further files can add the changes that followed.
 
 mod changes;
+mod differences;
 mod directory;
 mod encoding;
 mod location;
@@ -25,6 +26,7 @@ pub use writer::Writer;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::changes::{Appender, Position};
+    pub use crate::differences::{CopyInfo, CopyWriter, Differences, Reach, StoredCopy};
     pub use crate::encoding::{Encoding, Keys, Protection};
     pub use crate::manifest::FeedStart;
     pub use crate::series::{Series, WriterLock};

@@ -133,6 +133,22 @@ impl Location {
         Location::open(&target, &s3, create)
     }
 
+    /// Opens a subdirectory, if there is one.
+    pub(crate) fn existing_child(&self, name: &str) -> Result<Option<Location>, Error> {
+        let exists = match &self.directory {
+            Some(directory) => {
+                directory.join(name).try_exists().map_err(|error| self.failed("list", error))?
+            }
+            // Listing this location would take a request for each thousand files of changes.
+            None => {
+                let listed = self.block_on(self.store.list_with_delimiter(Some(&self.path(name))));
+                let listed = listed.map_err(|error| self.failed("list", error))?;
+                !(listed.objects.is_empty() && listed.common_prefixes.is_empty())
+            }
+        };
+        exists.then(|| self.child(name, false)).transpose()
+    }
+
     fn path(&self, file: &str) -> Path {
         self.prefix.parts().chain([file.into()]).collect()
     }

@@ -58,6 +58,15 @@ impl Reader {
         Ok(())
     }
 
+    /// Another reader of the same backup, with the same keys. No request is sent.
+    ///
+    /// # Errors
+    /// [`Error::Location`].
+    pub fn reopen(&self) -> Result<Reader, Error> {
+        let location = self.location.child("", false)?;
+        Ok(Reader { location, manifest: self.manifest.clone(), keys: self.keys.clone() })
+    }
+
     /// The directory or URL.
     #[must_use]
     pub fn name(&self) -> &str {

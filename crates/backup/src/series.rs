@@ -9,10 +9,10 @@ use bytes::Bytes;
 
 use crate::changes::POSITION;
 use crate::manifest::{MANIFEST, MANIFEST_BYTES_MAX};
-use crate::{Error, Location, Reader};
+use crate::{Error, Location, Reader, differences};
 
-/// In a full backup's directory, the series of later copies of its keyspaces without a feed.
-const COPIES: &str = "copies";
+/// In a full backup's directory, the later copies of its keyspaces without a feed.
+pub(crate) const COPIES: &str = "copies";
 /// A running writer changes a file every second.
 const WATCH_FOR: Duration = Duration::from_secs(3);
 
@@ -82,6 +82,9 @@ impl Series {
         if location.has(MANIFEST)? {
             location.delete(MANIFEST)?;
         }
+        if let Some(differences) = differences::location_in(&location)? {
+            differences.delete_all()?;
+        }
         if let Some(copies) = Series::copies_in(&location)? {
             copies
                 .numbers()?
@@ -92,15 +95,7 @@ impl Series {
         location.delete_all()
     }
 
-    /// Where the later copies of a full backup's keyspaces without a feed go. Its directory is made.
-    ///
-    /// # Errors
-    /// [`Error::Location`].
-    pub fn copies(&self, number: u64) -> Result<Series, Error> {
-        self.location(number, false)?.child(COPIES, true).map(Series::new)
-    }
-
-    /// Those copies, if any was begun.
+    /// The copies of a full backup's keyspaces without a feed that releases have stored, each like a backup.
     ///
     /// # Errors
     /// [`Error::Location`] or [`Error::Storage`].
@@ -109,8 +104,7 @@ impl Series {
     }
 
     fn copies_in(location: &Location) -> Result<Option<Series>, Error> {
-        let exists = location.entries()?.1.iter().any(|name| name == COPIES);
-        exists.then(|| location.child(COPIES, false).map(Series::new)).transpose()
+        Ok(location.existing_child(COPIES)?.map(Series::new))
     }
 
     /// Makes sure that no other process is writing. S3 has no locks, so there this watches the files for some seconds. Of two writers that

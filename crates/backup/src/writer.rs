@@ -7,6 +7,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 use crate::changes::Appender;
+use crate::differences::CopyWriter;
 use crate::encoding::Encoding;
 use crate::location::Creation;
 use crate::manifest::{FILE_BYTES, FeedStart, MANIFEST, MANIFEST_BYTES_MAX, hex, run_of};
@@ -68,6 +69,12 @@ impl<'a> Writer<'a> {
         let Some(start) = &self.manifest.feed else { return Ok(None) };
         let (location, run) = (self.location.child("", false)?, self.manifest.run.clone());
         Ok(Some(Appender::new(location, self.encoding.clone(), run, start.position())))
+    }
+
+    /// Adds later copies of the keyspaces without a feed.
+    #[doc(hidden)]
+    pub fn copy_writer(&self) -> Result<CopyWriter, Error> {
+        CopyWriter::new(self.location, &self.manifest.run, self.encoding.clone())
     }
 
     /// Appends to the stream.

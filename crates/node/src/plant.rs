@@ -83,6 +83,7 @@ bugs! {
     (SharedReadOvershoots, "shared-read-overshoots", "swarm", "a parked reader of a feed continues after the transaction that has woken it"),
     (RetainedFenceForgotten, "retained-fence-forgotten", "swarm", "a reader of changes on disk takes the fence of a relocation among them for one that it has passed"),
     (BackupEndsEarly, "backup-ends-early", "swarm", "a followed backup stops without reading the feed up to a barrier"),
+    (BackupThinsCopies, "backup-thins-copies", "swarm", "a followed backup deletes periodic copies whatever --keep says, and a restore takes an older one"),
     (BackupOmitsKeyspace, "backup-omits-keyspace", "swarm", "a followed backup goes on although a keyspace was created without a feed, or has lost its feed"),
     (FollowerIgnoresMark, "follower-ignores-mark", "swarm", "a follower applies a write that its leader has refused as too costly"),
     (SlowNodeStaysOut, "slow-node-stays-out", "swarm", "a node that was slow does not return to its chains"),

@@ -101,9 +101,8 @@ impl<'a> Contents<'a> {
         let (survey, is_first) = (pass.survey, pass.first == 0);
         let (layout, mut records) = (Layout::new(&self.backup.manifest().keyspaces), Records::default());
         let sends_rows = is_first && survey.rows.is_none() && survey.only.is_none();
-        let copied = survey.copy.as_ref().map_or(Vec::new(), |copy| names_without_feed(copy.keyspaces()));
-        let is_wanted =
-            |name: &&str| survey.includes(name) && copied.iter().all(|other| other.as_str() != *name);
+        let copied = names_without_feed(&self.backup.manifest().keyspaces);
+        let mut copied_records = 0;
         self.read_files(if is_first { "restoring" } else { "restoring more keys" }, &mut |file| {
             records.read(file, &mut |record| match record {
                 Record::Row { table, key, value } => {
@@ -113,7 +112,14 @@ impl<'a> Contents<'a> {
                     Ok(())
                 }
                 Record::Data(data) => {
-                    let owner = layout.owner(data.database, data.key).filter(is_wanted);
+                    if let Some(copy) = &survey.copy
+                        && let Some(name) = layout.owner_among(&copied, data.database, data.key)
+                    {
+                        let is_sent = is_first && survey.includes(name) && copy.keeps_of_full(copied_records);
+                        copied_records += 1;
+                        return if is_sent { output.put(name, &data) } else { Ok(()) };
+                    }
+                    let owner = layout.owner(data.database, data.key).filter(|name| survey.includes(name));
                     let Some(name) =
                         owner.filter(|name| data.is_token || !survey.flushes.contains_key(*name))
                     else {
@@ -171,18 +177,10 @@ impl<'a> Contents<'a> {
     }
 }
 
-/// Sends the keyspaces without a feed, if a periodic copy has them.
+/// Sends those keys of a periodic copy that are not in the full backup.
 fn send_copy(survey: &Survey, output: &mut Output<'_, '_>) -> Result<(), Error> {
     let Some(copy) = &survey.copy else { return Ok(()) };
-    let (layout, mut records) = (Layout::new(copy.keyspaces()), Records::default());
-    for file in copy.files() {
-        records.read(&file?, &mut |record| {
-            let Record::Data(data) = record else { return Ok(()) };
-            let owner = layout.owner(data.database, data.key).filter(|name| survey.includes(name));
-            owner.map_or(Ok(()), |name| output.put(name, &data))
-        })?;
-    }
-    Ok(())
+    copy.visit(&mut |name, data| if survey.includes(name) { output.put(name, data) } else { Ok(()) })
 }
 
 /// The changed keys whose hashes are in a range.

@@ -7,6 +7,7 @@
 //! 2  a flush     keyspace
 //! 3  keyspaces   all of them with their policies, as in the manifest
 //! 4  rows        all catalog rows, as in the full backup
+//! 5  a mark      none; periodic copies are stored as differences
 //! ```
 
 use bytes::{Buf, BufMut};
@@ -19,6 +20,7 @@ const CHANGE: u8 = 1;
 const FLUSH: u8 = 2;
 const KEYSPACES: u8 = 3;
 const ROWS: u8 = 4;
+const DIFFERENCES: u8 = 5;
 
 pub enum Entry<'a> {
     Change { keyspace: &'a str, operation: &'a [u8], key: &'a [u8], values: &'a [&'a [u8]] },
@@ -57,6 +59,11 @@ pub fn put_rows(time_ms: u64, rows: &[u8], out: &mut Vec<u8>) {
     put(ROWS, time_ms, [rows].into_iter(), out);
 }
 
+/// Releases refuse a backup with this entry. They do not see differences, and would restore older keys instead.
+pub(super) fn put_differences_mark(time_ms: u64, out: &mut Vec<u8>) {
+    put(DIFFERENCES, time_ms, std::iter::empty(), out);
+}
+
 /// Returns the tag and the time.
 fn take<'a>(bytes: &mut &'a [u8], fields: &mut Vec<&'a [u8]>) -> Option<(u8, u64)> {
     let (tag, time_ms) = (bytes.try_get_u8().ok()?, bytes.try_get_u64_le().ok()?);
@@ -89,7 +96,9 @@ pub fn visit(
     let mut fields = Vec::new();
     while !bytes.is_empty() {
         let (tag, time_ms) = take(&mut bytes, &mut fields).ok_or_else(unknown)?;
-        each(time_ms, parse(tag, &fields).ok_or_else(unknown)?)?;
+        if tag != DIFFERENCES {
+            each(time_ms, parse(tag, &fields).ok_or_else(unknown)?)?;
+        }
     }
     Ok(())
 }

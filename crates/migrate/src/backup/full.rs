@@ -107,11 +107,22 @@ pub fn copy(
     keyspaces: &[Keyspace],
     rate: u64,
 ) -> Result<u64, Error> {
+    copy_observed(session, writer, keyspaces, rate, &mut |_| Ok(()))
+}
+
+/// As [`copy`], and also passes each page to `observe`.
+pub(super) fn copy_observed(
+    session: &mut Session,
+    writer: &mut Writer<'_>,
+    keyspaces: &[Keyspace],
+    rate: u64,
+    observe: &mut dyn FnMut(&[u8]) -> Result<(), Error>,
+) -> Result<u64, Error> {
     let mut progress = Progress::keys("backing up", keyspaces.iter().map(|keyspace| keyspace.keys).sum());
     read(session, rate, |keys, bytes| {
         writer.write(bytes)?;
         progress.set(keys);
-        Ok(())
+        observe(bytes)
     })
 }
 

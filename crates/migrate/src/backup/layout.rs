@@ -50,6 +50,11 @@ impl Layout {
         self.database(name).and_then(|database| self.owners.get(&database)).is_some_and(|owner| owner != name)
     }
 
+    /// The owner, if it is one of `names`.
+    pub(super) fn owner_among(&self, names: &[String], database: u8, key: &[u8]) -> Option<&str> {
+        self.owner(database, key).filter(|owner| names.iter().any(|name| name == owner))
+    }
+
     pub fn owner(&self, database: u8, key: &[u8]) -> Option<&str> {
         let prefix =
             key.iter().position(|byte| *byte == b':').and_then(|end| str::from_utf8(&key[..end]).ok());

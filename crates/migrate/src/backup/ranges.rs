@@ -27,6 +27,8 @@ pub struct Candidate {
     pub range: Range,
     /// The number of files of changes, or the damage that hides it and the end of the range.
     pub files: Result<u64, Error>,
+    /// The full backup before it, which may have later copies of the keyspaces without a feed.
+    pub(super) previous: Option<Reader>,
 }
 
 /// The first moment that a full backup can restore.
@@ -46,7 +48,13 @@ impl Candidate {
             backup,
             range: Range { from_ms, to_ms: complete_ms.saturating_sub(1).max(from_ms) },
             files,
+            previous: None,
         })
+    }
+
+    /// `older` has the full backups before this one, newest first.
+    fn after(self, mut older: impl Iterator<Item = Result<Reader, Error>>) -> Candidate {
+        Candidate { previous: older.next().and_then(Result::ok), ..self }
     }
 }
 
@@ -90,15 +98,16 @@ pub fn merge(mut ranges: Vec<Range>) -> Vec<Range> {
 /// The newest full backup that can restore the moment, or the newest of all.
 pub fn choose(backups: Vec<Result<Reader, Error>>, at_ms: Option<u64>) -> Result<Candidate, Failure> {
     let (mut later, mut ranges, mut damage) = (Vec::new(), Vec::new(), None);
-    for backup in backups.into_iter().rev() {
+    let mut backups = backups.into_iter().rev();
+    while let Some(backup) = backups.next() {
         match (backup, at_ms) {
-            (backup, None) => return Ok(Candidate::new(backup?)?),
+            (backup, None) => return Ok(Candidate::new(backup?)?.after(backups)),
             (Err(error), _) => damage = Some(error),
             (Ok(backup), Some(at_ms)) if start_ms(backup.manifest()) > at_ms => later.push(backup),
             (Ok(backup), Some(at_ms)) => {
                 let candidate = Candidate::new(backup)?;
                 if at_ms <= candidate.range.to_ms || candidate.files.is_err() {
-                    return Ok(candidate);
+                    return Ok(candidate.after(backups));
                 }
                 ranges.push(candidate.range);
             }

@@ -36,6 +36,8 @@ pub struct Restore<'a> {
     pub keyspace: Option<&'a str>,
     /// Whether that keyspace may hold keys.
     pub replaces: bool,
+    /// Whether a moment without a periodic copy may get the last one before it.
+    pub allows_stale: bool,
     pub memory_bytes: u64,
     pub allow_no_password: bool,
     pub skip_users: bool,
@@ -55,7 +57,7 @@ impl Restore<'_> {
         candidate.backup.unlock(keys)?;
         // Wrong credentials should not cost a pass over the whole backup.
         (self.connect)(Login::Operator)?.info()?;
-        let survey = Survey::plan(&candidate, self.at_ms, self.keyspace, keys)?;
+        let survey = Survey::plan(&candidate, self.at_ms, self.keyspace, self.allows_stale, keys)?;
         let was_protected = self.requires_password();
         let mut indexes = SavedIndexes::default();
         let users = self.verify(&candidate.backup, survey.as_ref(), &mut indexes)?;

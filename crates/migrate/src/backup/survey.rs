@@ -5,9 +5,10 @@ use std::hash::{BuildHasher, RandomState};
 
 use keypact_backup::Keyspace;
 use keypact_backup::internal::Keys;
+use keypact_node::internal::NodeBug;
 use keypact_node::internal::sorted::SortedMap;
 
-use super::copies::PeriodicCopy;
+use super::copies::{self, Choice, PeriodicCopy};
 use super::entries::{self, Entry};
 use super::layout::{find, has_feed, names_without_feed};
 use super::progress::Progress;
@@ -33,8 +34,8 @@ pub struct Survey {
     pub keyspaces: Vec<Keyspace>,
     /// The catalog rows at the moment, unless they are those of the full backup.
     pub rows: Option<Vec<u8>>,
-    /// Replaces the full backup for the keyspaces without a feed.
-    pub copy: Option<PeriodicCopy>,
+    /// Has the keyspaces without a feed, unless they are as in the full backup.
+    pub(super) copy: Option<PeriodicCopy>,
     pub warnings: Vec<String>,
     /// Hashes of the changed keys. A collision only makes one more key pass through memory.
     touched: HashSet<u64>,
@@ -47,26 +48,64 @@ pub fn describe_copy(keyspace: &str, time_ms: u64) -> String {
     format!("keyspace '{keyspace}' has no feed, so it is restored as it was at {}", time::show(time_ms))
 }
 
+/// Refuses a moment that no copy serves, unless `allows_stale`. Returns the warnings about the choice.
+fn judge_choice(
+    choice: &Choice,
+    names: &[String],
+    at_ms: u64,
+    allows_stale: bool,
+) -> Result<Vec<String>, Failure> {
+    let mut warnings = choice.damage.clone();
+    let Some(moments) = &choice.other_moments else { return Ok(warnings) };
+    let asked = time::show(at_ms);
+    let names = names.join(", ");
+    let copied = time::show(choice.time_ms);
+    if allows_stale || NodeBug::BackupThinsCopies.is_planted() {
+        warnings.push(format!(
+            "the backup has no copy of {names} for {asked}, so the writes since {copied} are missing"
+        ));
+        return Ok(warnings);
+    }
+    let moments: Vec<String> = moments.iter().map(|range| format!("\n  {range}")).collect();
+    let refusal = format!(
+        "the backup cannot restore {asked} for these keyspaces without a feed: {names}. Nothing was restored. \
+         Pass --allow-stale to use their copy of {copied}, or choose a moment near it that has a copy:{}",
+        moments.concat()
+    );
+    Err(match warnings.is_empty() {
+        true => Failure::cannot(refusal),
+        false => Failure::wrong(format!("{}\n{refusal}", warnings.join("\n"))),
+    })
+}
+
 impl Survey {
     /// Plans the restore of a moment or of all changes, and of one keyspace or all. `None` if the full backup is restored as it is.
+    /// With `allows_stale`, a moment without a periodic copy gets the last one before it.
     pub fn plan(
         candidate: &Candidate,
         at_ms: Option<u64>,
         only: Option<&str>,
+        allows_stale: bool,
         keys: &Keys,
     ) -> Result<Option<Survey>, Failure> {
         let manifest = candidate.backup.manifest();
-        let is_restored = |name: &String| only.is_none_or(|only| only == name);
-        let (copy, warnings) = match manifest.feed().is_some()
-            && names_without_feed(&manifest.keyspaces).iter().any(is_restored)
-        {
-            true => PeriodicCopy::choose(&candidate.backup, at_ms, Some(keys))?,
-            false => (None, Vec::new()),
-        };
+        let mut copied = names_without_feed(&manifest.keyspaces);
+        copied.retain(|name| only.is_none_or(|only| only == name));
+        let mut copy = None;
+        let mut copied_ms = candidate.range.from_ms;
+        let mut warnings = Vec::new();
+        if manifest.feed().is_some() && !copied.is_empty() {
+            let choice = copies::choose(candidate, at_ms, keys)?;
+            let wanted_ms = at_ms.unwrap_or(candidate.range.to_ms);
+            // The latest state is the best that there is.
+            warnings = judge_choice(&choice, &copied, wanted_ms, allows_stale || at_ms.is_none())?;
+            copy = choice.copy;
+            copied_ms = choice.time_ms;
+        }
         if matches!(candidate.files, Ok(0)) && only.is_none() && copy.is_none() && warnings.is_empty() {
             return Ok(None);
         }
-        let mut survey = Survey::new(candidate, at_ms, only, copy)?;
+        let mut survey = Survey::new(candidate, at_ms, only, copy, copied_ms)?;
         survey.warnings.extend(warnings);
         if let Some(name) = only.filter(|name| find(&survey.keyspaces, name).is_none()) {
             let names: Vec<&str> = survey.keyspaces.iter().map(|keyspace| keyspace.name.as_str()).collect();
@@ -84,6 +123,7 @@ impl Survey {
         at_ms: Option<u64>,
         only: Option<&str>,
         copy: Option<PeriodicCopy>,
+        copied_ms: u64,
     ) -> Result<Survey, Failure> {
         let base = &candidate.backup.manifest().keyspaces;
         let mut survey = Survey {
@@ -102,9 +142,7 @@ impl Survey {
         };
         survey.read(candidate)?;
         let is_followed = copy.is_some() || !matches!(candidate.files, Ok(0));
-        let (copied, copied_ms) = copy
-            .as_ref()
-            .map_or((&base[..], candidate.range.from_ms), |copy| (copy.keyspaces(), copy.time_ms));
+        let copied = copy.as_ref().map_or(&base[..], PeriodicCopy::keyspaces);
         for old in copied.iter().filter(|old| is_followed && !has_feed(old)) {
             // Its keys may not fit a later policy.
             survey
@@ -133,7 +171,7 @@ impl Survey {
         self.hasher.hash_one(key)
     }
 
-    fn read(&mut self, Candidate { backup, range, files }: &Candidate) -> Result<(), Failure> {
+    fn read(&mut self, Candidate { backup, range, files, .. }: &Candidate) -> Result<(), Failure> {
         let (count, mut covered_ms) = (files.as_ref().ok().copied(), range.from_ms);
         let mut progress =
             count.filter(|count| *count > 0).map(|count| Progress::files("verifying changes", count));

@@ -14,6 +14,11 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long the last copy is tried.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// The time from the start of a copy that took `duration` to that of the next. It is zero if there are no periodic copies.
+pub(crate) fn interval(period: Duration, duration: Duration) -> Duration {
+    if period.is_zero() { period } else { period.max(duration * PERIOD_FACTOR) }
+}
+
 /// When to copy, and what the copies cover. It reads no clock.
 pub(crate) struct Schedule {
     period: Duration,
@@ -58,7 +63,7 @@ impl Schedule {
 
     /// Notes a copy that has succeeded, which may have been part of a copy of all keys.
     pub(crate) fn record(&mut self, began: Instant, duration: Duration) {
-        let due = began.checked_add(self.period.max(duration * PERIOD_FACTOR));
+        let due = began.checked_add(interval(self.period, duration));
         (self.covered, self.due, self.failure) = (Some(began), due.filter(|_| !self.period.is_zero()), None);
     }
 }

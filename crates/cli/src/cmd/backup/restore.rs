@@ -51,10 +51,13 @@ pub(crate) struct Restore {
     /// Delete the keys that the keyspace holds, instead of refusing
     #[arg(long, requires = "keyspace")]
     replace: bool,
+    /// If a keyspace without a feed has no copy for the moment of --at, use its last copy before, instead of refusing
+    #[arg(long, requires = "at")]
+    allow_stale: bool,
     /// Memory for replaying changes; with less, the backup is read more often
     #[arg(long, value_name = "SIZE", default_value = "1gb", value_parser = memory)]
     memory: u64,
-    /// Only verify the backup and show the times that it can restore; no cluster is needed
+    /// Only verify the backup and show the times that it can restore, also for each keyspace; no cluster is needed
     #[arg(long)]
     check: bool,
     /// Delete the keys of an interrupted restore and resume service
@@ -100,6 +103,7 @@ impl Restore {
             at_ms,
             keyspace: self.keyspace.as_deref(),
             replaces: self.replace,
+            allows_stale: self.allow_stale,
             memory_bytes: self.memory,
             allow_no_password: self.allow_no_password,
             skip_users: self.skip_users,

@@ -1,35 +1,25 @@
-//! Adds periodic copies of the keyspaces without a feed to one full backup. `../copies.rs` reads them.
+//! Adds periodic copies of the keyspaces without a feed to one full backup. `../copies` reads them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::BytesMut;
-use keypact_backup::internal::{FeedStart, Series};
-use keypact_backup::{Keyspace, Manifest, Writer};
-use keypact_data::backup::put_database;
+use keypact_backup::{Keyspace, Manifest};
 use keypact_node::backup::FORMAT;
 use keypact_resp::ErrorReply;
 
+use super::comparison::LargeKeys;
+use super::recorder::{Recorder, Times};
 use super::tail::CLOCK_PATIENCE;
 use super::target::{Target, is_other};
-use crate::backup::layout::{Layout, names_without_feed};
-use crate::backup::records::{Record, Records};
+use crate::backup::layout::names_without_feed;
 use crate::backup::session::{self, Error, Session};
-use crate::backup::{copies, full, ranges, time};
+use crate::backup::{full, ranges, time};
 use crate::failure::Failure;
 use crate::feeds::Source;
-use crate::feeds::copier::{Cancellation, Copier};
+use crate::feeds::copier::{self, Cancellation, Copier};
 use crate::host::{Instant, thread};
-use crate::output::note;
 
-/// How many of the newest copies are all kept.
-const KEPT_NEWEST: u64 = 4;
 const CLOCK_POLL: Duration = Duration::from_millis(20);
-
-/// Whether a copy stays once the one with the number `newest` is finished. The older the copies, the further apart are those that stay.
-fn is_kept(number: u64, newest: u64) -> bool {
-    newest - number < KEPT_NEWEST << number.trailing_zeros().min(32)
-}
 
 /// Returns the first reading of the leaders' time that is after `start_ms`, or the latest time read once `patience` has passed.
 ///
@@ -49,8 +39,8 @@ fn await_time_after(
 }
 
 pub(super) struct Copies {
-    /// Of the full backup.
-    number: u64,
+    /// `None` if every keyspace has a feed. Only the thread of the current copy locks it.
+    recorder: Option<Arc<Mutex<Recorder>>>,
     /// The first moment that the full backup can restore.
     start_ms: u64,
     /// The keyspaces without a feed.
@@ -63,7 +53,7 @@ pub(super) struct Copies {
 impl Copies {
     /// The full backup has the writes before `complete_ms`. With `began`, it counts as a copy of that time, and otherwise one is due at once.
     pub(super) fn new(
-        number: u64,
+        recorder: Option<Recorder>,
         full: &Manifest,
         complete_ms: u64,
         began: Option<Instant>,
@@ -72,7 +62,7 @@ impl Copies {
         let mut copier = Copier::new(period);
         began.into_iter().for_each(|began| copier.schedule.record(began, Duration::ZERO));
         Copies {
-            number,
+            recorder: recorder.map(|recorder| Arc::new(Mutex::new(recorder))),
             start_ms: ranges::start_ms(full),
             names: names_without_feed(&full.keyspaces),
             complete_ms,
@@ -90,18 +80,22 @@ impl Copies {
         if let Some(complete_ms) = self.copier.poll() {
             self.complete_ms = complete_ms;
         }
-        if !self.names.is_empty() && self.copier.is_due(stopped) {
+        if let Some(recorder) = &self.recorder
+            && self.copier.is_due(stopped)
+        {
             // The node may answer, and still be cut off from the others.
             if !self.copier.error.is_empty() {
                 source.move_to_next_node();
             }
             let (target, source) = (Arc::clone(target), source.duplicate());
-            let (number, names) = (self.number, self.names.clone());
+            let recorder = Arc::clone(recorder);
+            let names = self.names.clone();
             let (start_ms, previous_ms) = (self.start_ms, self.complete_ms);
             self.copier.start(move |cancellation| {
                 let is_last = target.request.is_made();
+                let mut recorder = recorder.lock().map_err(|_| "an earlier copy has panicked".to_owned())?;
                 Attempt { target, source, names, start_ms, previous_ms, is_last, cancellation }
-                    .run(number)
+                    .run(&mut recorder)
                     .map_err(|failure| failure.text)
             });
         }
@@ -138,7 +132,21 @@ struct Attempt {
 
 impl Attempt {
     /// Returns a time before which the copy has all acknowledged writes.
-    fn run(mut self, full_number: u64) -> Result<u64, Failure> {
+    fn run(mut self, recorder: &mut Recorder) -> Result<u64, Failure> {
+        let began = Instant::now();
+        match self.copy(recorder, LargeKeys::Skip, began)? {
+            Some(complete_ms) => Ok(complete_ms),
+            None => Ok(self.copy(recorder, LargeKeys::Store, began)?.expect("no key was skipped")),
+        }
+    }
+
+    /// `None` if a key that it has skipped has changed.
+    fn copy(
+        &mut self,
+        recorder: &mut Recorder,
+        large_keys: LargeKeys,
+        began: Instant,
+    ) -> Result<Option<u64>, Failure> {
         // A stopped backup must be able to restore the moment that it reports as complete.
         let patience = if self.is_last { CLOCK_PATIENCE } else { Duration::ZERO };
         let complete_ms =
@@ -160,62 +168,24 @@ impl Attempt {
         } else {
             self.leaders_time_ms()?.max(complete_ms)
         };
-        let series = self.target.series.copies(full_number)?;
-        let number = series.numbers()?.last().map_or(1, |last| last + 1);
-        let location = series.location(number, true)?;
-        let mut writer = Writer::encoded(&location, &copies::format(), &self.target.encoding)?;
-        writer.set_created_ms(complete_ms);
-        writer.set_feed(FeedStart {
-            cluster: self.target.cluster.clone(),
-            cursor: String::new(),
-            time_ms,
-            swaps: 0,
-        });
-        if let Err(error) = self.store(&mut session, writer, keyspaces) {
-            series.delete(number).ok();
-            return Err(error.into());
-        }
-        if let Err(error) = thin_out(&series, number)
-            && number == KEPT_NEWEST + 1
-        {
-            note(format!("warning: old copies are left: {error}"));
-        }
-        Ok(complete_ms)
+        let compared = recorder.compare(&keyspaces, large_keys, |take_page| {
+            let keys = full::read(&mut session, self.target.rate, |_, page| {
+                if self.cancellation.is_requested() {
+                    return Err(Error::Refused(ErrorReply::err("the copy was cancelled")));
+                }
+                take_page(page)
+            });
+            keys.map(drop)
+        })?;
+        let Some(compared) = compared else { return Ok(None) };
+        let interval = copier::interval(self.target.copy_every, began.elapsed());
+        recorder.finish(compared, Times { time_ms, complete_ms, interval }, self.is_last)?;
+        Ok(Some(complete_ms))
     }
 
     /// The time that the feeds have reached, which `restore --at` refers to.
     fn leaders_time_ms(&mut self) -> Result<u64, Failure> {
         Ok(self.source.lag("*", "$")?.complete_ms)
-    }
-
-    fn store(
-        &self,
-        session: &mut Session,
-        mut writer: Writer<'_>,
-        keyspaces: Vec<Keyspace>,
-    ) -> Result<(), Error> {
-        let (layout, mut records) = (Layout::new(&keyspaces), Records::default());
-        let is_copied = |name: &str| self.names.iter().any(|other| other == name);
-        let (mut buffer, mut database) = (BytesMut::new(), None);
-        full::read(session, self.target.rate, |_, page| {
-            if self.cancellation.is_requested() {
-                return Err(Error::Refused(ErrorReply::err("the copy was cancelled")));
-            }
-            records.read(page, &mut |record| {
-                if let Record::Data(data) = record
-                    && layout.owner(data.database, data.key).is_some_and(is_copied)
-                {
-                    if database.replace(data.database) != Some(data.database) {
-                        put_database(data.database, &mut buffer);
-                    }
-                    buffer.extend_from_slice(data.bytes);
-                }
-                Ok(())
-            })?;
-            Ok(writer.write(&buffer.split())?)
-        })?;
-        let keys = keyspaces.iter().filter(|each| is_copied(&each.name)).map(|each| each.keys).sum();
-        Ok(writer.finish(keyspaces, keys).map(drop)?)
     }
 }
 
@@ -231,11 +201,6 @@ fn begin(session: &mut Session) -> Result<Vec<Keyspace>, Error> {
     session::keyspaces(&reply?)
 }
 
-fn thin_out(series: &Series, newest: u64) -> Result<(), keypact_backup::Error> {
-    let is_spare = |number: &u64| (1..newest).contains(number) && !is_kept(*number, newest);
-    series.numbers()?.into_iter().filter(is_spare).try_for_each(|number| series.delete(number))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -249,17 +214,5 @@ mod tests {
         };
         assert_eq!(time_ms(Duration::MAX), Some(2_700));
         assert_eq!(time_ms(Duration::ZERO), Some(2_318), "it claims no time that was not read");
-    }
-
-    #[test]
-    fn the_copies_that_stay_are_few_and_cover_every_age() {
-        let kept = |newest| (1..=newest).filter(|number| is_kept(*number, newest)).collect::<Vec<u64>>();
-        assert_eq!(kept(10), [4, 6, 7, 8, 9, 10]);
-        let after_a_day = kept(8_640);
-        assert!(after_a_day.len() < 32, "{after_a_day:?}");
-        assert!(
-            after_a_day.windows(2).all(|pair| pair[1] - pair[0] <= (8_640 - pair[1]).max(1)),
-            "{after_a_day:?}"
-        );
     }
 }

@@ -4,7 +4,9 @@
 //! and the first ends once the new backup is complete. This thread starts and ends them, and the periodic copies of the keyspaces
 //! without a feed.
 
+mod comparison;
 mod copies;
+mod recorder;
 mod report;
 mod tail;
 mod target;
@@ -25,8 +27,8 @@ use super::summary::Summary;
 use crate::failure::Failure;
 use crate::feeds::{FeedOffer, Source, StandingOffer};
 use crate::finish::FinishRequest;
-use crate::host::Instant;
 use crate::host::thread::{self, JoinHandle};
+use crate::host::{self, Instant};
 use crate::output::note;
 use crate::server::Server;
 
@@ -252,9 +254,11 @@ impl Follower<'_> {
     }
 
     fn prune(&mut self) {
-        // The time of the slowest partition keeps the most. Without it, the old backups stay until the next call.
+        // The time of the slowest partition keeps the most, and this host's clock must agree, so that no single clock that is ahead
+        // deletes anything. Without the cluster's time, the old backups stay until the next call.
         let oldest_ms = self.options.keep.and_then(|keep| {
-            Some(self.source.lag("*", "$").ok()?.complete_ms.saturating_sub(keep.as_millis() as u64))
+            let now_ms = self.source.lag("*", "$").ok()?.complete_ms.min(host::wall_ms());
+            Some(now_ms.saturating_sub(keep.as_millis() as u64))
         });
         if let Err(error) = self.target.prune(oldest_ms.unwrap_or(0)) {
             note(format!("warning: old files are left: {error}"));

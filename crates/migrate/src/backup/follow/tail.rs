@@ -332,6 +332,9 @@ impl FeedReader {
             entries::put_keyspaces(time_ms, &keyspaces, &mut self.buffer);
             known.names = keyspaces.iter().map(|keyspace| keyspace.name.clone().into()).collect();
         }
+        if known.rows.is_none() && !keyspaces.iter().all(has_feed) {
+            entries::put_differences_mark(time_ms, &mut self.buffer);
+        }
         if known.rows.as_ref() != Some(rows) {
             entries::put_rows(time_ms, rows, &mut self.buffer);
         }

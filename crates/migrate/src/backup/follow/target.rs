@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keypact_backup::internal::{Encoding, Protection, Series};
-use keypact_backup::{Manifest, Reader, Writer};
+use keypact_backup::internal::{CopyWriter, Encoding, Protection, Series};
+use keypact_backup::{Keyspace, Manifest, Reader, Writer};
 use keypact_node::backup::FORMAT;
 use keypact_resp::ErrorReply;
 
 use super::copies::Copies;
+use super::recorder::{Recorder, Times};
 use super::tail::{StoredCursor, Tail};
+use crate::backup::copies::History;
 use crate::backup::layout::has_feed;
 use crate::backup::ranges::start_ms;
 use crate::backup::session::{Error, Session};
@@ -79,8 +81,8 @@ pub(super) fn is_other(one: &str, other: &str) -> bool {
 }
 
 impl Target {
-    /// The newest finished full backup, with its number. Fails if it is of another cluster.
-    pub(super) fn latest(&self) -> Result<Option<(u64, Reader)>, Failure> {
+    /// The newest finished full backup. Fails if it is of another cluster.
+    pub(super) fn latest(&self) -> Result<Option<Reader>, Failure> {
         for number in self.series.numbers()?.into_iter().rev() {
             let Some(backup) = self.series.open(number)? else { continue };
             if let Some(feed) = backup.manifest().feed().filter(|feed| is_other(&feed.cluster, &self.cluster))
@@ -92,7 +94,7 @@ impl Target {
                     self.cluster
                 )));
             }
-            return Ok(Some((number, backup)));
+            return Ok(Some(backup));
         }
         Ok(None)
     }
@@ -100,7 +102,7 @@ impl Target {
     /// `None`, after saying why, if a new full backup is needed.
     pub(super) fn resume(
         &self,
-        (number, backup): (u64, Reader),
+        backup: Reader,
         protection: &Protection,
         source: Source,
     ) -> Result<Option<Followed>, Failure> {
@@ -109,11 +111,14 @@ impl Target {
         let reason = match (manifest.feed(), encoding, backup.position()) {
             (Some(feed), Some(encoding), Ok(Some(position))) => {
                 note(format!("resuming {name} from {}", time::show(position.complete_ms.max(feed.time_ms))));
+                let has_copies = !manifest.keyspaces.iter().all(has_feed);
+                let writer =
+                    has_copies.then(|| CopyWriter::continuing(&backup, encoding.clone())).transpose()?;
                 let appender = backup.into_appender(encoding, position);
                 let tail =
                     Tail::start(source, appender, manifest.keyspaces.clone(), feed, StoredCursor::default());
                 let copies = Copies::new(
-                    number,
+                    writer.map(Recorder::resuming),
                     &manifest,
                     feed.time_ms.min(manifest.created_ms),
                     None,
@@ -185,17 +190,19 @@ impl Target {
         // A gossip partition's snapshot can be as old as the request for it.
         let complete_ms = start.time_ms.saturating_sub(began.elapsed().as_millis() as u64);
         let tail = Tail::start(source, appender, keyspaces.clone(), &start, stored);
-        let finished = full::copy(&mut session, &mut writer, &keyspaces, self.rate).and_then(|keys| {
-            match claim.make() {
-                true => Ok(writer.finish(keyspaces, keys)?),
+        let times = Times { time_ms: start.time_ms, complete_ms, interval: self.copy_every };
+        let finished =
+            self.copy(&mut session, &mut writer, &keyspaces, times).and_then(|(keys, recorder)| match claim
+                .make()
+            {
+                true => Ok((writer.finish(keyspaces, keys)?, recorder)),
                 false => Err(Error::Refused(ErrorReply::err("the command is ending"))),
-            }
-        });
+            });
         match finished {
-            Ok(manifest) => {
+            Ok((manifest, recorder)) => {
                 // That time precedes the first moment that can be restored, so this cannot serve as the last copy.
                 let copied = Some(began).filter(|_| !self.request.is_made());
-                let copies = Copies::new(number, &manifest, complete_ms, copied, self.copy_every);
+                let copies = Copies::new(recorder, &manifest, complete_ms, copied, self.copy_every);
                 Ok(Followed { manifest, tail, copies, began, is_resumed: false })
             }
             Err(error) => {
@@ -205,25 +212,58 @@ impl Target {
         }
     }
 
+    /// Writes the snapshots. Returns the number of keys, and what records the later copies if a keyspace has no feed.
+    fn copy(
+        &self,
+        session: &mut Session,
+        writer: &mut Writer<'_>,
+        keyspaces: &[Keyspace],
+        times: Times,
+    ) -> Result<(u64, Option<Recorder>), Error> {
+        if keyspaces.iter().all(has_feed) {
+            return Ok((full::copy(session, writer, keyspaces, self.rate)?, None));
+        }
+        let mut keys = 0;
+        let recorder = Recorder::with_full(writer.copy_writer()?, keyspaces, times, |take_page| {
+            keys = full::copy_observed(session, writer, keyspaces, self.rate, take_page)?;
+            Ok(())
+        })?;
+        Ok((keys, Some(recorder)))
+    }
+
     /// Deletes unfinished full backups, and those that no moment from the cluster's time `oldest_ms` on needs. None may be in progress.
     pub(super) fn prune(&self, oldest_ms: u64) -> Result<(), keypact_backup::Error> {
-        let (mut has_newer, mut is_covered) = (false, false);
+        let mut has_newer = false;
+        // The full backup that restores the oldest moment, once it is found.
+        let mut oldest_kept: Option<Manifest> = None;
+        let mut may_lend = true;
         for number in self.series.numbers()?.into_iter().rev().filter(|number| *number > 0) {
-            match self.series.open(number) {
-                Ok(Some(backup)) if is_covered => {
+            match (self.series.open(number), &oldest_kept) {
+                (Ok(Some(backup)), Some(next)) if start_ms(backup.manifest()) <= oldest_ms => {
+                    if std::mem::take(&mut may_lend) && lends_copies(&backup, next, oldest_ms)? {
+                        continue;
+                    }
                     note(format!("deleting {}, which is older than --keep", backup.name()));
                     self.series.delete(number)?;
                 }
-                Ok(Some(backup)) => {
-                    (has_newer, is_covered) = (true, start_ms(backup.manifest()) <= oldest_ms)
+                // After a clock was set back, an earlier full backup can have later moments.
+                (Ok(Some(backup)), _) => {
+                    has_newer = true;
+                    oldest_kept =
+                        (start_ms(backup.manifest()) <= oldest_ms).then(|| backup.manifest().clone());
                 }
                 // An older one may only have lost its manifest.
-                Ok(None) if has_newer && !is_covered => {}
-                Ok(None) => self.series.delete(number)?,
-                Err(keypact_backup::Error::Damaged { .. }) => has_newer = true,
-                Err(error) => return Err(error),
+                (Ok(None), None) if has_newer => {}
+                (Ok(None), _) => self.series.delete(number)?,
+                (Err(keypact_backup::Error::Damaged { .. }), _) => has_newer = true,
+                (Err(error), _) => return Err(error),
             }
         }
         Ok(())
     }
+}
+
+/// Whether a moment of `next` from `oldest_ms` on may need a periodic copy of the full backup before it.
+fn lends_copies(backup: &Reader, next: &Manifest, oldest_ms: u64) -> Result<bool, keypact_backup::Error> {
+    Ok(History::read(backup)?.lends_until_ms(next).is_some_and(|until_ms| oldest_ms <= until_ms))
 }

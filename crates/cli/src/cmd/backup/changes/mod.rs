@@ -151,7 +151,7 @@ struct Scan {
 impl Scan {
     /// Lists a full backup's changes up to `next_ms`, at which the next one starts. Returns the times that it covers.
     fn read(&mut self, candidate: Candidate, next_ms: Option<u64>) -> Result<Range, Stop> {
-        let Candidate { mut backup, mut range, files } = candidate;
+        let Candidate { mut backup, mut range, files, .. } = candidate;
         let Some(last_ms) = self.listing.begin(range, next_ms, &backup.manifest().keyspaces) else {
             return self.print_rest().map(|()| range);
         };

@@ -52,23 +52,31 @@ pub(in crate::cluster::swarm) struct FollowedBackup {
     complete_ms: Option<u64>,
     /// The restore of the last run that has succeeded.
     restored: Contents,
+    /// Whether its restores have the flag `--allow-stale`.
+    pub(super) allows_stale: bool,
 }
 
 impl FollowedBackup {
     pub(in crate::cluster::swarm) fn new() -> FollowedBackup {
-        let files = Arc::new(Series::new(Location::in_memory(await_store).expect("memory can hold files")));
+        FollowedBackup::with_delay(await_store)
+    }
+
+    /// `delay` runs before and after each request to the store.
+    pub(super) fn with_delay(delay: fn()) -> FollowedBackup {
+        let files = Arc::new(Series::new(Location::in_memory(delay).expect("memory can hold files")));
         FollowedBackup {
             files,
             witnesses: Witnesses::default(),
             complete_ms: None,
             restored: Contents::default(),
+            allows_stale: true,
         }
     }
 
     /// The stream that a restore of this moment would load, and its warnings.
     fn read(&self, at_ms: Option<u64>) -> Result<(Vec<u8>, Vec<String>), Failure> {
         let candidate = ranges::choose(ranges::open(self.files.location(0, false)?)?, at_ms)?;
-        let survey = Survey::plan(&candidate, at_ms, None, &Keys::default())?;
+        let survey = Survey::plan(&candidate, at_ms, None, self.allows_stale, &Keys::default())?;
         let restore = Restore { backup: &candidate.backup, survey: survey.as_ref(), memory_bytes: u64::MAX };
         let mut stream = Vec::new();
         restore.send(&Layout::new(restore.keyspaces()), &mut |bytes| {

@@ -154,6 +154,7 @@ impl Drill<'_> {
                 at_ms: None,
                 keyspace: name.as_deref(),
                 replaces,
+                allows_stale: false,
                 memory_bytes: u64::MAX,
                 allow_no_password: false,
                 skip_users: false,
