@@ -38,6 +38,7 @@ pub(super) use self::backup::FollowedBackup;
 pub(super) use self::import::Import;
 pub(super) use self::new_cluster::NewCluster;
 pub(super) use self::operator::Operator;
+pub(super) use self::rehearsal::kept_moments;
 pub(super) use self::standby::Standby;
 
 /// The counters of the situations and checks that the followers must reach.

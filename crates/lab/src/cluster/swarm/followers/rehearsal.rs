@@ -4,6 +4,7 @@
 //! databases, and every key is compared after each round, before a later write or a new copy can hide a difference.
 
 mod indexes;
+pub(in crate::cluster::swarm) mod kept_moments;
 mod refusals;
 
 use std::sync::Arc;

@@ -4,11 +4,12 @@
 
 mod aimed;
 mod availability;
+mod backups;
 mod builds;
 mod commands;
 mod cores;
-mod flushes;
 mod extensions;
+mod flushes;
 mod hosts;
 mod last_resort;
 mod lasting;
@@ -59,17 +60,14 @@ const THEMES: [(&dyn Theme, u64); 8] = [
 /// Any salt would do. This one spares the recorded seeds of the injected bugs that are rarely caught.
 const SALT: u64 = 375_902;
 /// Each of these themes takes so many parts per million of the seeds that are left. It has its own salt, for the same reason.
-const LATER_THEMES: [(&dyn Theme, u32, u64); 5] = [
+const LATER_THEMES: [(&dyn Theme, u32, u64); 7] = [
     (&builds::SlowBuilds, 40_000, 3_168),
     (&hosts::SharedHosts, 25_000, 3),
     (&cores::Cores, 20_000, 21),
     (&flushes::Flushes, 15_000, 156),
     (&pauses::PausedMachines, 15_000, 147),
-const LATER_THEMES: [(&dyn Theme, u32, u64); 4] = [
-    (&builds::SlowBuilds, 40_000, 3_168),
-    (&hosts::SharedHosts, 25_000, 3),
-    (&cores::Cores, 20_000, 21),
     (&extensions::Extensions, 15_000, 146),
+    (&backups::KeptMoments, 15_000, 156),
 ];
 
 /// Draws the seed's theme, if it has one. The generator is left as it is.
