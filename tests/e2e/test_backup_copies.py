@@ -1,7 +1,9 @@
 """The periodic copies in a continuous backup: what they cost, what is kept, and which moments they restore."""
 
 import json
+import os
 import random
+from pathlib import Path
 
 import pytest
 from changing import run
@@ -196,6 +198,16 @@ def test_encrypted_differences_on_s3_are_resumed_and_pruned(node, tmp_path):
             [(_, expected)] = play(node, backup, [["SET g:last 1"]])
             backup.stop()
         assert_restores(expected)
+
+
+@pytest.mark.long
+def test_nothing_is_deleted_while_only_the_clock_of_the_cluster_is_past_keep(node, tmp_path):
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    env = os.environ | {"LD_PRELOAD": str(library), "FAKETIME": "-3h", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    with following(node, tmp_path, "--enable-feed", "--keep", "0", "--full-every", "500ms", env=env) as backup:
+        backup.wait(lambda: len(backup.events("full")) >= 3, "three full backups")
+        backup.stop()
+    assert (tmp_path / "full-000001" / "manifest.json").exists()
 
 
 @pytest.mark.long

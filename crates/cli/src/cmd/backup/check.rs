@@ -102,7 +102,8 @@ impl Findings {
         let to_ms = next_ms.map_or(range.to_ms, |next_ms| range.to_ms.min(next_ms.saturating_sub(1)));
         let lender = self.history.take().filter(|previous| previous.lends_until_ms(manifest).is_some());
         let mut served = history.ranges(Range { to_ms, ..range });
-        served.extend(lender.iter().flat_map(|lender| lender.ranges(Range { to_ms, ..range })));
+        served
+            .extend(lender.iter().flat_map(|lender| lender.lent_ranges(manifest, Range { to_ms, ..range })));
         self.copy_warnings.clear();
         for name in names_without_feed(&manifest.keyspaces) {
             if files > 0 {

@@ -217,8 +217,16 @@ impl History {
 
     /// Copies go on while the next full backup is taken, and they serve that one's first moments too. Returns the last such moment.
     pub fn lends_until_ms(&self, next: &Manifest) -> Option<u64> {
-        let last = self.at(u64::MAX).reach;
-        (last.complete_ms > start_ms(next) && self.subject == subject(next)).then_some(last.until_ms)
+        let last = self.at(u64::MAX);
+        // That nothing follows a release's copy here says nothing about the time of the next full backup.
+        let until_ms = if last.reach.until_ms == u64::MAX { last.time_ms } else { last.reach.until_ms };
+        (until_ms >= start_ms(next) && self.subject == subject(next)).then_some(until_ms)
+    }
+
+    /// The moments in `within` of the next full backup that a copy of this one serves.
+    pub fn lent_ranges(&self, next: &Manifest, within: Range) -> Vec<Range> {
+        let Some(until_ms) = self.lends_until_ms(next) else { return Vec::new() };
+        self.ranges(Range { to_ms: within.to_ms.min(until_ms), ..within })
     }
 }
 

@@ -53,7 +53,7 @@ pub(super) struct Choice {
     pub(super) damage: Vec<String>,
 }
 
-/// The history of the full backup before this one, if its last copies are later than the start of this one.
+/// The history of the full backup before this one, if its copies serve moments of this one.
 fn lender(candidate: &Candidate) -> Result<Option<(&Reader, History)>, Error> {
     let Some(previous) = &candidate.previous else { return Ok(None) };
     let history = History::read(previous)?;
@@ -85,13 +85,13 @@ pub(super) fn choose(candidate: &Candidate, at_ms: Option<u64>, keys: &Keys) -> 
                 // It may be encrypted to other keys.
                 Err(error @ (Error::Key(_) | Error::Damaged { .. })) => {
                     lent.damage.push(format!("a later copy in {} cannot be used: {error}", previous.name()));
-                    lent.copies.clear();
+                    lent.copies.truncate(1);
                 }
                 Err(error) => return Err(error),
             }
             history.damage.append(&mut lent.damage);
         }
-        moments = ranges::merge([moments, lent.ranges(within)].concat());
+        moments = ranges::merge([moments, lent.lent_ranges(candidate.backup.manifest(), within)].concat());
     }
     let other_moments = (!contains(&moments)).then_some(moments);
     Ok(Choice { copy, time_ms, other_moments, damage: history.damage })

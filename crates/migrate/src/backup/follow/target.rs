@@ -191,13 +191,11 @@ impl Target {
         let complete_ms = start.time_ms.saturating_sub(began.elapsed().as_millis() as u64);
         let tail = Tail::start(source, appender, keyspaces.clone(), &start, stored);
         let times = Times { time_ms: start.time_ms, complete_ms, interval: self.copy_every };
-        let finished =
-            self.copy(&mut session, &mut writer, &keyspaces, times).and_then(|(keys, recorder)| match claim
-                .make()
-            {
-                true => Ok((writer.finish(keyspaces, keys)?, recorder)),
-                false => Err(Error::Refused(ErrorReply::err("the command is ending"))),
-            });
+        let copied = self.copy(&mut session, &mut writer, &keyspaces, times);
+        let finished = copied.and_then(|(keys, recorder)| match claim.make() {
+            true => Ok((writer.finish(keyspaces, keys)?, recorder)),
+            false => Err(Error::Refused(ErrorReply::err("the command is ending"))),
+        });
         match finished {
             Ok((manifest, recorder)) => {
                 // That time precedes the first moment that can be restored, so this cannot serve as the last copy.
