@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import time
 from pathlib import Path
 
 import pytest
@@ -198,6 +199,25 @@ def test_encrypted_differences_on_s3_are_resumed_and_pruned(node, tmp_path):
             [(_, expected)] = play(node, backup, [["SET g:last 1"]])
             backup.stop()
         assert_restores(expected)
+
+
+@pytest.mark.long
+def test_a_slow_store_postpones_the_next_copy_without_a_gap(node):
+    class Slow(dict):
+        def __setitem__(self, key, body):
+            if key.endswith("000000001.kpb"):
+                time.sleep(1.5)
+            super().__setitem__(key, body)
+
+    url = "s3://bucket/live"
+    create(node, g="REPLICATION gossip")
+    with serving() as bucket:
+        bucket.files = Slow()
+        with following(node, url, *OFTEN, env=bucket.env) as backup:
+            before = moment()
+            [_, (after, _)] = play(node, backup, [["SET g:k 1"], ["SET g:k 2"]])
+            backup.stop()
+        assert has(keyspace_ranges(url, env=bucket.env)["g"], (before + after) // 2)
 
 
 @pytest.mark.long

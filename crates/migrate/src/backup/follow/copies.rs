@@ -178,8 +178,11 @@ impl Attempt {
             keys.map(drop)
         })?;
         let Some(compared) = compared else { return Ok(None) };
-        let interval = copier::interval(self.target.copy_every, began.elapsed());
-        recorder.finish(compared, Times { time_ms, complete_ms, interval }, self.is_last)?;
+        let copy_every = self.target.copy_every;
+        let times =
+            || Times { time_ms, complete_ms, interval: copier::interval(copy_every, began.elapsed()) };
+        recorder.finish(compared, times(), self.is_last)?;
+        recorder.reschedule(times());
         Ok(Some(complete_ms))
     }
 

@@ -138,6 +138,11 @@ impl Recorder {
         outcome
     }
 
+    /// Corrects the interval of the last copy. The time that its last file took to write also postpones the next copy.
+    pub(super) fn reschedule(&mut self, times: Times) {
+        self.reach = Some(times.reach());
+    }
+
     /// Makes the copy durable. One without any change adds no file, unless it follows a gap or `needs_own_time`.
     pub(super) fn finish(
         &mut self,
