@@ -56,6 +56,41 @@ def test_a_panic_that_leaves_nothing_in_doubt_fails_only_its_command(make_cluste
     wait_for_equal_replicas(node)
 
 
+def test_a_script_that_cannot_be_undone_costs_a_reload_and_no_node(make_cluster, panicking_binary):
+    cluster = make_cluster(binary=panicking_binary)
+    node = cluster.nodes[0]
+    script = "redis.call('incr', 'n'); return redis.call('set', KEYS[1], 'longer')"
+    assert node("SET", "keypactpanicsinedit", "old") == "OK"
+    for each in cluster.nodes:
+        assert is_internal(each("EVAL", script, 1, "keypactpanicsinedit"))
+    assert node("EVAL", script, 1, "keypactpanicsinundo") == "OK"
+    assert node("MGET", "n", "keypactpanicsinedit", "keypactpanicsinundo") == [b"1", b"old", b"longer"]
+    wait_for_equal_replicas(node)
+    assert all(each.process.poll() is None for each in cluster.nodes)
+    assert any("could not be undone" in each.log() for each in cluster.nodes)
+
+
+def test_the_status_names_the_way_past_a_key_whose_expiry_panics(make_cluster, panicking_binary):
+    [node] = make_cluster(1, binary=panicking_binary).nodes
+    assert node("SET", "kept", 1) == "OK"
+    with node.connect() as client:
+        client("MULTI")
+        for key in "a", "b":
+            client("SET", f"{key}-keypactpanicsinexpiry", 1, "PX", 50)
+        assert client("EXEC") == ["OK", "OK"]
+    results = []
+    for _ in range(2):
+        message = condition(node, "partition_stopped")
+        assert "(the expiry of key '" in message
+        command = re.search(r"`keypact (keyspace refuse [^`]*)`", message)[1]
+        results.append(node.cli(*command.split(), check=False))
+        wait_for(lambda message=message: message not in node.cli("status", "--json", check=False).stdout, "a change")
+    first, second = results
+    assert first.returncode == 1 and "has stopped again" in first.stderr and "resumed" not in first.stdout
+    assert second.returncode == 0 and "resumed" in second.stdout
+    assert node("KEYS", "*") == [b"kept"]
+
+
 def test_a_replica_reloads_from_its_checkpoint_and_log_and_tries_again(make_cluster, panicking_binary):
     cluster = make_cluster(binary=panicking_binary, segment_bytes=1 << 20, checkpoint_after_bytes=1 << 20)
     node = cluster.leader()

@@ -34,6 +34,9 @@ impl Partition {
         self.begin_evaluation(0, 0);
         let reply = evaluate_alone(self, command);
         let has_effect = self.end_evaluation().is_some();
+        if self.is_in_doubt() {
+            return false;
+        }
         if reply.is_null() { !has_effect } else { !matches!(reply, Value::Error(_)) }
     }
 

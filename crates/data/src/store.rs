@@ -11,7 +11,9 @@ pub(crate) mod backup;
 mod bucket;
 pub(crate) mod contents;
 pub(crate) mod deadlines;
+mod doubt;
 pub(crate) mod eviction;
+pub(crate) mod expiry;
 pub(crate) mod feed;
 mod fields;
 pub(crate) mod garbage;
@@ -33,6 +35,7 @@ pub(crate) mod walks;
 pub(crate) mod watches;
 
 use std::collections::VecDeque;
+use std::panic::resume_unwind;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -44,6 +47,7 @@ use xxhash_rust::xxh3::xxh3_64_with_secret;
 
 use self::feed::{Cause, Feed, Operation};
 use self::snapshot::records::Records;
+use crate::containment::injected;
 use crate::entry::once::streams::Streams;
 use crate::entry::once::table::Tokens;
 use crate::entry::staged::Staged;
@@ -154,6 +158,8 @@ pub(crate) struct Store {
     /// What the local search indexes have yet to learn.
     pub(crate) trackers: trackers::Trackers,
     journal: Vec<journal::Frame>,
+    /// A panic has left the store in a state that no undo is known to repair. See [`doubt`].
+    pub(crate) is_in_doubt: bool,
     /// The results of this leader's evaluations whose entries are not applied yet, oldest first.
     outcomes: VecDeque<outcome::Outcome>,
     pub(crate) garbage: Garbage,
@@ -219,6 +225,7 @@ impl Store {
             feed: Feed::default(),
             trackers: Default::default(),
             journal: Vec::new(),
+            is_in_doubt: false,
             outcomes: VecDeque::new(),
             garbage: Garbage::default(),
             local: Local::default(),
@@ -318,6 +325,11 @@ impl Store {
 
     /// [`Store::replace`] for a caller that describes the change to the feed. The removal of an expired entry is recorded here.
     pub(crate) fn replace_undescribed(&mut self, at: Location, key: &[u8], new: Option<Slot>) -> bool {
+        self.edit(|store| store.swap_and_report(at, key, new))
+    }
+
+    #[inline(always)]
+    fn swap_and_report(&mut self, at: Location, key: &[u8], new: Option<Slot>) -> bool {
         if let Some(slot) = &new {
             let previous = if self.local.policy.is_lfu() { self.contents.find(at, key) } else { None };
             self.local.touch(slot, previous);
@@ -362,7 +374,8 @@ impl Store {
             return self.garbage.add_clone(new);
         };
         let new = new.in_place_of(current);
-        let old = self.contents.swap(at, &key, Some(new), None).expect("the entry was just found");
+        let old = self.edit(|store| store.contents.swap(at, &key, Some(new), None));
+        let old = old.expect("the entry was just found");
         self.trackers.note(&key, trackers::Note::Moved);
         if !is_load && let Some(copy) = &mut self.walks.copy {
             copy.forget_sent(&key, &mut self.garbage);
@@ -378,12 +391,14 @@ impl Store {
 
     /// Removes a leftover. The key lives on elsewhere, so nothing is announced or counted as expired.
     pub(crate) fn discard(&mut self, at: Location, key: &[u8]) {
-        let Some(old) = self.contents.swap(at, key, None, self.scope.order) else { return };
-        self.local.leftover_count.set(self.local.leftover_count.get().saturating_sub(1));
-        self.local.changes += 1;
-        self.trackers.note(key, trackers::Note::Removed);
-        self.changed = true;
-        self.save(at, key, Some(old));
+        self.edit(|store| {
+            let Some(old) = store.contents.swap(at, key, None, store.scope.order) else { return };
+            store.local.leftover_count.set(store.local.leftover_count.get().saturating_sub(1));
+            store.local.changes += 1;
+            store.trackers.note(key, trackers::Note::Removed);
+            store.changed = true;
+            store.save(at, key, Some(old));
+        });
     }
 
     /// Whether expired keys and fields must stay, because a relocation depends on exactly what is stored.
@@ -400,6 +415,18 @@ impl Store {
         key: &[u8],
         change: impl FnOnce(&mut Slot) -> bool,
     ) -> bool {
+        // A panic in `change` is the command's, and the edit around it is completed.
+        self.edit(|store| store.modify_and_report(at, key, change))
+            .unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    #[inline(always)]
+    fn modify_and_report(
+        &mut self,
+        at: Location,
+        key: &[u8],
+        change: impl FnOnce(&mut Slot) -> bool,
+    ) -> Result<bool, contents::Payload> {
         if self.must_save(at, key) {
             self.save(at, key, self.contents.find(at, key).cloned());
         }
@@ -408,15 +435,19 @@ impl Store {
                 self.local.touch(slot, Some(slot));
                 slot.kind()
             })
-        });
+        })?;
         self.record_for_copy(at, key, true);
-        let Some(kind @ Some(_)) = changed else { return false };
+        let Some(kind @ Some(_)) = changed else { return Ok(false) };
         self.mark_changed(key, kind);
-        true
+        Ok(true)
     }
 
     /// Removes everything. O(buckets): the memory is freed later.
     pub(crate) fn clear(&mut self) {
+        self.edit(Store::replace_contents);
+    }
+
+    fn replace_contents(&mut self) {
         if !self.is_evaluating() {
             self.local.changed_keys.widen(Extent::Flushed);
         }
@@ -504,6 +535,7 @@ impl Store {
         if !self.is_evaluating() {
             return self.walks.iter_mut().filter_map(|walk| walk.wants(at, key)).collect();
         }
+        injected::panic_on_key(key, injected::IN_EDIT);
         let saved = self.journal.last_mut().map(|frame| &mut frame.saved);
         saved.into_iter().filter(|saved| !saved.contains(at.tag, key)).collect()
     }
@@ -542,39 +574,6 @@ impl Store {
             last.insert(at.tag, key, old);
         } else if let Some(old) = old {
             self.garbage.add_slot(old);
-        }
-    }
-
-    /// Removes up to `limit` entries that have expired at `stamp_ms`, by deadline, location and key, and some expired fields.
-    #[inline]
-    pub(crate) fn remove_expired(&mut self, stamp_ms: u64, limit: usize) {
-        self.now_ms = stamp_ms;
-        if !self.watches.0.is_empty()
-            || self.contents.deadlines.len() + self.contents.field_deadlines.len() > 0
-        {
-            self.remove_due(stamp_ms, limit);
-        }
-    }
-
-    #[inline(never)]
-    fn remove_due(&mut self, stamp_ms: u64, limit: usize) {
-        self.changed |= self.watches.remove_one_expired(stamp_ms);
-        if self.is_expiry_paused() {
-            return;
-        }
-        if self.contents.field_deadlines.len() > 0 {
-            self.remove_expired_fields(limit * FIELDS_PER_KEY);
-        }
-        for _ in 0..limit {
-            let Some((deadline, at)) = self.contents.deadlines.first_until(stamp_ms) else { return };
-            let key = crate::containers::join(&[self.contents.expiring(deadline, at).key()]);
-            if self.scope.is_leftover(&key) {
-                self.discard(at, &key);
-            } else if self.transactions.pins(&key) && !Bug::ExpiryIgnoresLocks.is_planted() {
-                return;
-            } else {
-                self.replace(at, &key, None);
-            }
         }
     }
 

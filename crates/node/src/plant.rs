@@ -135,6 +135,7 @@ bugs! {
     (ReadIndexTrustsCatalogLease, "read-index-trusts-catalog-lease", "swarm", "under `read-index`, users and definitions still rest on the lease on the catalog"),
     (DigestDatedByArrival, "digest-dated-by-arrival", "swarm", "a late digest counts as proof that its gossip replica has extended no deadline until its arrival"),
     (MissDeletesExpired, "miss-deletes-expired", "swarm", "a gossip command that writes nothing deletes an expired value, whose deadline another replica has extended"),
+    (FailedUndoIgnored, "failed-undo-ignored", "swarm", "a leader keeps its state although a panic has interrupted an edit of a script, or its undo"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

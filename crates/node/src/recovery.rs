@@ -353,8 +353,10 @@ impl NodeRecovery {
             replica.checkpoints.shrinking.on_stored(stored_bytes);
             groups.insert(replica);
         }
-        for (group, entry) in self.described.refusals() {
-            groups.get_mut(group).into_iter().for_each(|replica| replica.core.refused.push(entry));
+        for (group, refusal) in self.described.refusals() {
+            if let Some(replica) = groups.get_mut(group) {
+                replica.quarantine.on_refused(refusal, &mut replica.core);
+            }
         }
         groups.journal = self.journal;
         let lifecycle = Lifecycle::new(self.manifest, self.described.revision(), &self.orphans);

@@ -17,6 +17,7 @@ pub(crate) mod change;
 mod dry_run;
 mod options;
 mod profile;
+mod refuse;
 pub(crate) mod render;
 mod table_flags;
 
@@ -132,7 +133,7 @@ enum Action {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Skip a write that has stopped a partition, so that the partition serves again
+    /// Get past a write or an expiry that has stopped a partition, and wait until that serves again
     #[command(after_help = "Example:\n  keypact keyspace refuse orders 7-1042")]
     Refuse {
         #[command(flatten)]
@@ -235,11 +236,7 @@ impl Keyspace {
             Action::Merge { keyspace, point, wait } => {
                 keyspace.copying("MERGE", point.into_iter().collect(), "merge", "merged").run(&wait)
             }
-            Action::Refuse { keyspace, entry, force } => {
-                let words: Vec<String> =
-                    [entry].into_iter().chain(force.then(|| "FORCE".to_owned())).collect();
-                keyspace.change("REFUSE", &words, "resumed")
-            }
+            Action::Refuse { keyspace, entry, force } => refuse::run(&keyspace, entry, force),
             Action::Profile(profile) => profile.run(),
             Action::List(target) => show(&target, &["LIST"], render::keyspaces),
             Action::Nodes(target) => show(&target, &["NODES"], render::nodes),

@@ -58,7 +58,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(1730 "keyspace|merge" -3, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in keys moved",
         "Merges the range partitions that meet at a key, or the smallest adjacent pair.", "name [point]", &[], Node),
     row!(3200 "keyspace|refuse" -4, ADMINISTER, NONE &[], Cluster "0.1.0" "O(N) in replicas",
-        "Makes all replicas skip a log entry that has stopped their partition.", "name entry [FORCE]", &[], Node),
+        "Makes all replicas skip a log entry that has stopped their partition.", "name entry [FORCE] [WAIT]", &[], Node),
     row!(700 "cluster" -2, Flags::CONTAINER, NONE &[], Cluster "3.0.0" "as its subcommands",
         "Describes the cluster to Redis Cluster clients.", "", &[], Node),
     row!(701 "cluster|slots" 2, INSPECT, NONE &[], Cluster "3.0.0" "O(N) in partitions",

@@ -23,6 +23,10 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(4083 "panic.at" 3, GROW_FAST, ONE INSERT, Set "0.1.0" "O(log N)",
         "Panics in one process.", "key process-id", &[], Mutate(write_in_process), Cost::Arguments(TREE_WRITE))
         .gossip(set::gossip::sadd, Work::Named),
+    row!(4084 "panic.logged" 3, GROW_FAST, ONE INSERT, Set "0.1.0" "O(log N)",
+        "Panics when it is applied, but not when it is evaluated.", "key member", &[], Mutate(write_when_logged),
+        Cost::Arguments(TREE_WRITE))
+        .gossip(set::gossip::sadd, Work::Named),
 ];
 
 pub(crate) const fn has_row(id: CommandId) -> bool {
@@ -41,6 +45,10 @@ fn write_always(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
 fn write_once(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let is_first = write.index > write.store.local.repeated_index && !write.store.is_evaluating();
     add_and_panic_if(is_first, write, arguments)
+}
+
+fn write_when_logged(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    add_and_panic_if(!write.store.is_evaluating(), write, arguments)
 }
 
 #[allow(clippy::disallowed_methods, reason = "this bug is meant to differ between replicas")]

@@ -8,6 +8,13 @@ use core::sync::atomic::{AtomicBool, Ordering};
 /// The text on which [`panic_on`] panics.
 pub const WORD: &str = "keypactinjectedpanic";
 
+/// An evaluation that writes a key with this suffix panics in the middle of the store's edit, before the undo log has the old value.
+pub const IN_EDIT: &str = "keypactpanicsinedit";
+/// The undo of a key with this suffix panics.
+pub const IN_UNDO: &str = "keypactpanicsinundo";
+/// The expiry of a key with this suffix, or of its fields, panics after their removal.
+pub const IN_EXPIRY: &str = "keypactpanicsinexpiry";
+
 pub(crate) const MESSAGE: &str = "an injected panic";
 
 pub(crate) static ARE_ALLOWED: AtomicBool = AtomicBool::new(cfg!(any(test, feature = "plant")));
@@ -35,6 +42,14 @@ pub fn allow() {
 #[inline(always)]
 pub fn panic_on(text: &[u8]) {
     if text == WORD.as_bytes() && ARE_ALLOWED.load(Ordering::Relaxed) {
+        panic();
+    }
+}
+
+/// Panics if the key has this suffix. Neither a read nor a plain write of a live key comes here.
+#[inline(always)]
+pub(crate) fn panic_on_key(key: &[u8], suffix: &str) {
+    if ARE_ALLOWED.load(Ordering::Relaxed) && key.ends_with(suffix.as_bytes()) {
         panic();
     }
 }

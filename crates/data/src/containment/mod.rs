@@ -131,4 +131,26 @@ mod tests {
         }
         partition.assert_invariants();
     }
+
+    #[test]
+    fn an_interrupted_edit_or_undo_leaves_the_partition_in_doubt() {
+        let command = |text: &str| {
+            crate::Command::from_parts(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap()
+        };
+        for key in [injected::IN_EDIT, injected::IN_UNDO] {
+            // The first replaces an entry, the second edits one in place, and neither changes the number of keys.
+            for write in [format!("SET {key} longer"), format!("PEXPIRE {key} 500"), format!("DEL {key}")] {
+                let mut partition = crate::Partition::new([0; 16]);
+                partition.apply(1, 0, 0, &command(&format!("SET {key} 1")));
+                partition.begin_evaluation(0, 0);
+                assert!(evaluate_alone(&mut partition, &command("SET earlier 1")).is_ok());
+                let reply = evaluate_alone(&mut partition, &command(&write));
+                let has_failed = reply == keypact_resp::Value::Error(Panic::REPLY);
+                assert_eq!(has_failed, key == injected::IN_EDIT, "{write}");
+                let effects = crate::entry::client_writes(partition.end_evaluation().unwrap());
+                assert_eq!(effects.len(), if has_failed { 1 } else { 2 }, "{write}");
+                assert!(partition.is_in_doubt(), "{write}");
+            }
+        }
+    }
 }

@@ -10,6 +10,7 @@ pub mod relocation;
 pub(crate) mod restore;
 pub(crate) mod script;
 pub(crate) mod sequence;
+pub(crate) mod skipped;
 pub(crate) mod staged;
 pub(crate) mod topic;
 pub(crate) mod transaction;
@@ -183,6 +184,9 @@ pub(crate) fn effects(id: [u64; 3], refusals: Option<u64>, writes: &[Bytes]) -> 
 }
 
 pub(crate) fn apply_effects(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
+    if skipped::is_marked(argument(arguments, 1)) {
+        return skipped::apply(write, inner_commands(arguments, can_evaluate)?.into_iter());
+    }
     let [base_index, stamp_ms, seed] = [0, 8, 16].map(|offset| u64_at(argument(arguments, 1), offset));
     if base_index >= write.index || write.store.changed_index > Some(base_index) {
         return Err(STALE);

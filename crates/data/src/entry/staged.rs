@@ -16,7 +16,7 @@ use keypact_protocol::Bug;
 use keypact_resp::{Arguments, Value};
 
 use super::refusals::Replay;
-use super::{MALFORMED, STALE, can_evaluate};
+use super::{MALFORMED, STALE, can_evaluate, skipped};
 use crate::arguments::{Reply, argument};
 use crate::command::Command;
 use crate::command::context::Write;
@@ -133,6 +133,9 @@ pub(crate) fn apply_part(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
 pub(crate) fn apply_all(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let header = argument(arguments, 1);
     let mut staged = write.store.staged.take().filter(|staged| staged.ends_at(header)).ok_or(STALE)?;
+    if skipped::is_marked(header) {
+        return skipped::apply(write, core::iter::from_fn(|| staged.next_write()));
+    }
     let [base_index, stamp_ms, seed] = [0, 8, 16].map(|offset| u64_at(header, offset));
     if base_index >= write.index || write.store.changed_index > Some(base_index) {
         return Err(STALE);

@@ -1,5 +1,8 @@
 //! Trial execution for scripts. The leader runs commands against its own state, undoes them, and proposes the writes
 //! as one entry, which replays them with the same time and seeds. The leader itself may install the evaluated values instead.
+//!
+//! An undo that fails does not unwind. It leaves the partition [in doubt](Partition::is_in_doubt), after which no command is evaluated.
+//! The effects so far remain valid, because they were computed before that.
 
 use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value};
@@ -10,7 +13,7 @@ use crate::command::allowance::Tally;
 use crate::command::context::{View, Write};
 use crate::commands::internal::KEEP_REPLY;
 use crate::containers::tree::runs::access;
-use crate::containment::contain;
+use crate::containment::{Panic, contain};
 use crate::entry;
 
 /// An evaluation in progress, with the effects that it has collected.
@@ -138,6 +141,9 @@ impl Partition {
 
     /// The same for one command of a transaction or script.
     pub(crate) fn evaluate_part(&mut self, command: &Command, tally: &mut Tally) -> Value {
+        if self.store.is_in_doubt {
+            return Panic::REPLY.into();
+        }
         if !entry::can_evaluate(command) {
             // A script whose declared keys have moved away is routed again.
             if !self.store.scope.serves(command) {
@@ -198,9 +204,21 @@ impl Partition {
         evaluation.unencoded.retain(|(position, _)| *position < savepoint.writes);
         evaluation.bytes = savepoint.bytes;
         evaluation.refusals = savepoint.refusals;
-        self.store.undo(savepoint.depth);
-        assert!(self.len() == savepoint.keys, "the undo log restores every key, also after a panic");
+        self.store.end_frames(savepoint.depth, |store| {
+            store.undo(savepoint.depth);
+            assert!(
+                store.contents.len() == savepoint.keys,
+                "the undo log restores every key, also after a panic"
+            );
+        });
         self.store.push_frame(None);
+    }
+
+    /// Whether an evaluation could not be undone. Its caller must check this, and then discard the partition's state.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_in_doubt(&self) -> bool {
+        self.store.is_in_doubt
     }
 
     /// The encoded size of the writes evaluated so far. The caller must keep it below 4 GiB.
@@ -228,11 +246,13 @@ impl Partition {
             refusals,
             ..
         } = self.evaluation.take().expect(NOT_BEGUN);
-        match keeps_outcome && writes.len() > replies.len() && bytes <= part_bytes {
-            true => self.store.undo_and_keep([base_index, stamp_ms, seed], replies),
-            false => self.store.undo(0),
-        }
-        assert!(self.store.tokens.trial.is_empty(), "an evaluation leaves no token behind");
+        self.store.end_frames(0, |store| {
+            match keeps_outcome && writes.len() > replies.len() && bytes <= part_bytes {
+                true => store.undo_and_keep([base_index, stamp_ms, seed], replies),
+                false => store.undo(0),
+            }
+            assert!(store.tokens.trial.is_empty(), "an evaluation leaves no token behind");
+        });
         if bytes > part_bytes {
             let (parts, last) =
                 entry::staged::split([base_index, stamp_ms, seed], refusals, writes, unencoded, part_bytes);

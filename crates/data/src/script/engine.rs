@@ -12,6 +12,7 @@ use super::overlap::{self, Footprint, LogEnd};
 use super::source::Library;
 use super::vm::Vm;
 use crate::acl::{Denial, Origin};
+use crate::containment::{Panic, contain};
 use crate::entry::script::{Call, Digest, Request, is_call, target};
 use crate::entry::{self, once};
 use crate::key_log::KeyLog;
@@ -160,7 +161,7 @@ impl Engine {
     }
 
     /// Evaluates the first request and as many more as fit a batch. Each sees the writes of those before it.
-    /// The partition is unchanged afterwards.
+    /// The partition is unchanged afterwards, unless a bug has left it in doubt.
     pub fn evaluate(
         &mut self,
         partition: &mut Partition,
@@ -198,13 +199,15 @@ impl Engine {
             replies.push(reply);
             let has_written = effects(&host) != before;
             streams.end(host.partition, request, has_written, &replies);
-            if host.bytes() >= BATCH_BYTES || self.budget.now_ns() >= ends_ns {
+            if host.bytes() >= BATCH_BYTES || self.budget.now_ns() >= ends_ns || host.partition.is_in_doubt()
+            {
                 break;
             }
         }
         streams.finish(host.partition, &replies);
         add_optional_records(host.partition, &optional_records, entry_limit);
-        let may_be_followed = host.partition.effects_bytes() > 0 && !streams.has_skipped_reply;
+        let may_be_followed =
+            host.partition.effects_bytes() > 0 && !streams.has_skipped_reply && !host.partition.is_in_doubt();
         let footprint = may_be_followed.then(|| Footprint::of(host.partition)).flatten();
         let log = self.vm.as_deref().map(Vm::take_log).unwrap_or_default();
         let part_bytes = environment.capacity().map_or(usize::MAX, |capacity| capacity.part_bytes);
@@ -248,9 +251,17 @@ impl Engine {
         }
         let (savepoint, records) = (host.partition.savepoint(), optional_records.len());
         let (messages, called, denials) = (host.messages.len(), host.called.len(), host.denials.len());
-        let reply = self.run(request, savepoint, host, optional_records);
+        let reply =
+            contain(|| self.run(request, savepoint, host, optional_records)).unwrap_or_else(|panic| {
+                host.partition.roll_back_to(savepoint);
+                host.messages.truncate(messages);
+                Value::Error(panic.into())
+            });
         self.budget.disarm();
-        let is_postponed = core::mem::take(&mut self.is_request_over_limit) && self.allowance.postpones;
+        // A second attempt would meet the same bug, and cost another reload.
+        let is_final = host.partition.is_in_doubt() && reply == Value::Error(Panic::REPLY);
+        let is_postponed =
+            core::mem::take(&mut self.is_request_over_limit) && self.allowance.postpones && !is_final;
         self.has_timed_out |= is_postponed;
         if host.partition.effects_bytes() <= max_bytes && !is_postponed {
             return Some(reply);
@@ -400,7 +411,7 @@ impl Engine {
         let started_ns = self.budget.now_ns();
         vm.restart(&self.allowance, started_ns);
         // After a panic, the interpreter is dropped, and the error makes the caller undo the script's writes.
-        let result = crate::containment::contain(|| work(&mut vm))?;
+        let result = contain(|| work(&mut vm))?;
         self.busy_ns += self.budget.now_ns().saturating_sub(started_ns);
         let Some(failure) = self.budget.failure() else {
             *self.vm = Some(vm);
@@ -449,7 +460,7 @@ fn add_optional_records(partition: &mut Partition, records: &[Command], entry_li
     }
     for record in records {
         if partition.effects_bytes() + record.encoded_len() <= entry_limit {
-            drop(partition.evaluate(record));
+            drop(evaluate_alone(partition, record));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The key table with the indexes and totals derived from it.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use core::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use keypact_partitioning::range::KeyOrder;
 
@@ -22,6 +23,9 @@ const DEADLINE_BYTES: u64 = 32;
 const PREFIX_CLASSES: usize = 256;
 /// Copying a smaller string or element takes too little time to be worth an estimate.
 pub(crate) const LARGE_ELEMENT_BYTES: usize = 256 * 1024;
+
+/// What a panic unwinds with.
+pub(super) type Payload = Box<dyn Any + Send>;
 
 pub(crate) struct Contents {
     pub(crate) buckets: Vec<Bucket>,
@@ -298,15 +302,15 @@ impl Contents {
         old
     }
 
-    /// Changes an entry in place; `None` if there is none.
+    /// Changes an entry in place; `None` if there is none. If `change` panics, the caller must resume that panic.
     #[inline]
     pub(super) fn modify<T>(
         &mut self,
         at: Location,
         key: &[u8],
         change: impl FnOnce(&mut Slot) -> T,
-    ) -> Option<T> {
-        let slot = self.buckets[usize::from(at.bucket)].find_mut(at.tag, key)?;
+    ) -> Result<Option<T>, Payload> {
+        let Some(slot) = self.buckets[usize::from(at.bucket)].find_mut(at.tag, key) else { return Ok(None) };
         let before = Contribution::of(slot, false, &mut self.residency);
         let result = catch_unwind(AssertUnwindSafe(|| change(slot)));
         if result.is_err() {
@@ -315,7 +319,7 @@ impl Contents {
         }
         let after = Contribution::of(slot, true, &mut self.residency);
         self.account(at, &before, &after);
-        Some(result.unwrap_or_else(|panic| resume_unwind(panic)))
+        result.map(Some)
     }
 
     /// Updates the totals and the deadlines after a change of the entry at `at`.

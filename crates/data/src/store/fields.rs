@@ -2,9 +2,12 @@
 //!
 //! No result depends on when this happens, since commands treat an expired field as missing.
 
+use std::panic::resume_unwind;
+
 use super::slot::{Paged, Slot};
 use super::{FIELDS_PER_KEY, Location, Store};
 use crate::containers::join;
+use crate::containment::injected;
 use crate::events::Class;
 use crate::store::feed::effects::Edit;
 use crate::store::feed::{Cause, Operation};
@@ -37,13 +40,16 @@ impl Store {
                     1
                 }
                 true if self.load_key(&key).is_err() => return,
-                true => {
-                    self.record_expiry(&key, |edit| {
+                true => self.expiring(at, &key, |store| {
+                    store.record_expiry(&key, |edit| {
                         edit.add_many(Operation::DeleteFields, edit.after.expired_fields(now_ms).take(limit))
                     });
-                    self.expire_fields(at, &key, |hash| hash.remove_expired(now_ms, limit))
+                    store.expire_fields(at, &key, |hash| hash.remove_expired(now_ms, limit))
+                }),
+                false => {
+                    self.expire_key(at, &key);
+                    1
                 }
-                false => self.replace(at, &key, None).into(),
             };
             limit = limit.saturating_sub(removed.max(FIELDS_PER_KEY));
         }
@@ -97,6 +103,15 @@ impl Store {
         key: &[u8],
         remove: impl FnOnce(&mut Collection<'static>) -> usize,
     ) -> usize {
+        self.edit(|store| store.remove_and_report_fields(at, key, remove))
+    }
+
+    fn remove_and_report_fields(
+        &mut self,
+        at: Location,
+        key: &[u8],
+        remove: impl FnOnce(&mut Collection<'static>) -> usize,
+    ) -> usize {
         if self.must_save(at, key) {
             self.save(at, key, self.contents.find(at, key).cloned());
         }
@@ -107,15 +122,21 @@ impl Store {
             slot.compact();
             count
         });
-        let (count, watches) = (removed.unwrap_or(0), core::mem::take(&mut self.watches));
+        let count = removed.unwrap_or_else(|panic| resume_unwind(panic)).unwrap_or(0);
+        self.record_for_copy(at, key, true);
+        if self.expires_plainly(at) {
+            self.mark_expired_plainly(key);
+            return count;
+        }
+        let watches = core::mem::take(&mut self.watches);
         self.mark_changed(key, None);
         self.watches = watches;
-        self.record_for_copy(at, key, true);
         self.report_expired_fields(key, count);
         count
     }
 
     fn report_expired_fields(&mut self, key: &[u8], count: usize) {
+        injected::panic_on_key(key, injected::IN_EXPIRY);
         let evaluated = self.journal.last_mut().map(|frame| &mut frame.tally.expired_fields);
         *evaluated.unwrap_or(&mut self.local.expired_fields) += count as u64;
         self.notify(Class::Hash, "hexpired", key);
@@ -123,6 +144,7 @@ impl Store {
 
     /// Counts and announces the removal of an entry that had expired, by its own deadline or by its last field's.
     pub(super) fn report_expired(&mut self, old: &Slot) {
+        injected::panic_on_key(old.key(), injected::IN_EXPIRY);
         if old.deadline().is_some_and(|deadline| deadline <= self.now_ms) {
             *self.journal.last_mut().map_or(&mut self.local.expired, |frame| &mut frame.tally.expired) += 1;
             self.notify(Class::Expired, "expired", old.key());

@@ -9,6 +9,7 @@ use super::walk::Saved;
 use super::watches::Watches;
 use super::{Location, Store};
 use crate::containers::tree::Tree;
+use crate::containment::injected;
 use crate::entry::once::streams::Streams;
 use crate::values::Kind;
 
@@ -66,8 +67,21 @@ impl Store {
         self.undo_into(depth, None);
     }
 
+    /// Ends the frames from `depth` on with `undo`. If that fails, or could not be trusted, the store is in doubt and they are just dropped.
+    #[inline]
+    pub(crate) fn end_frames(&mut self, depth: usize, undo: impl FnOnce(&mut Store)) {
+        self.attempt(undo);
+        if self.is_in_doubt {
+            self.journal.truncate(depth);
+        }
+    }
+
     /// Appends to `kept` what each key had before it was restored: a slot, and whether the key existed.
-    pub(super) fn undo_into(&mut self, depth: usize, mut kept: Option<&mut Vec<(Location, Slot, bool)>>) {
+    pub(super) fn undo_into(&mut self, depth: usize, kept: Option<&mut Vec<(Location, Slot, bool)>>) {
+        self.edit(|store| store.revert_frames(depth, kept));
+    }
+
+    fn revert_frames(&mut self, depth: usize, mut kept: Option<&mut Vec<(Location, Slot, bool)>>) {
         assert!(depth <= self.journal.len(), "a savepoint is not used after an earlier one");
         while self.journal.len() > depth
             && let Some(frame) = self.journal.pop()
@@ -81,6 +95,7 @@ impl Store {
             }
             for (slot, existed) in frame.saved.into_entries() {
                 let key = crate::containers::join(&[slot.key()]);
+                injected::panic_on_key(&key, injected::IN_UNDO);
                 let at = self.locate(&key);
                 match (self.contents.swap(at, &key, existed.then_some(slot), self.scope.order), &mut kept) {
                     (Some(undone), Some(kept)) => kept.push((at, undone, true)),

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use crossbeam_utils::atomic::AtomicCell;
 
 use super::eviction::EvictionPolicy;
+use super::expiry::FailedExpiry;
 use crate::events::{EventClasses, KeyEvent};
 use crate::key_log::ChangedKeys;
 use crate::values::string::sketch::Estimates;
@@ -74,6 +75,10 @@ pub(crate) struct Local {
     pub(crate) leftover_count: Counter,
     /// The last entry that an [injected](crate::containment::injected) panic has struck, or that was replayed.
     pub(crate) repeated_index: u64,
+    /// It is set from the panic until the state is discarded.
+    pub(crate) failed_expiry: Option<Box<FailedExpiry>>,
+    /// The [ranks](super::Location::rank) of the keys that have a [plain expiry](super::expiry).
+    pub(crate) plain_expiries: Vec<u64>,
     /// An empty buffer for encoding replies.
     pub(crate) scratch: Vec<u8>,
     /// The random source of commands, reseeded by every entry.

@@ -13,6 +13,7 @@ use keypact_resp::Value;
 use crate::command::allowance::Tally;
 use crate::command::context::View;
 use crate::containers::packed;
+use crate::containment::Panic;
 use crate::entry::once::{self, Token};
 use crate::entry::transaction::operations::{HEADER_BYTES, replay};
 use crate::entry::transaction::steps::{export_value, put};
@@ -148,7 +149,7 @@ impl Trial {
             .unwrap_or_else(|error| vec![error.into(); commands.len()])
     }
 
-    /// [`Trial::evaluate`] with one error for the whole round if a command panics. The round then has no effects.
+    /// [`Trial::evaluate`] with one error for the whole round if a command or its undo panics. The round then has no effects.
     #[doc(hidden)]
     pub fn try_evaluate(
         &mut self,
@@ -165,7 +166,7 @@ impl Trial {
         });
         let effects = partition.end_evaluation();
         self.close(partition, effects);
-        replies
+        if partition.is_in_doubt() { Err(Panic::REPLY) } else { replies }
     }
 
     /// Repeats the earlier rounds. An evaluation must follow at once, whose end undoes them too.
@@ -173,14 +174,16 @@ impl Trial {
         if !self.rounds.is_empty() {
             partition.store.push_frame(None);
             let index = partition.store.applied_index + 1;
-            self.rounds.iter().for_each(|effects| replay(&mut partition.store, index, effects));
+            partition
+                .store
+                .attempt(|store| self.rounds.iter().for_each(|effects| replay(store, index, effects)));
         }
     }
 
     /// Adds the entry that the evaluation after [`Trial::open`] ended with.
     pub fn close(&mut self, partition: &Partition, effects: Option<Command>) {
         assert!(!partition.store.is_evaluating(), "a round is undone before the next");
-        let Some(effects) = effects else { return };
+        let Some(effects) = effects.filter(|_| !partition.is_in_doubt()) else { return };
         let contents = &partition.store.contents;
         if contents.deadlines.len() + contents.field_deadlines.len() > 0 {
             // A script may have written keys that it did not declare.

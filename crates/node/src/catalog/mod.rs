@@ -72,7 +72,7 @@ pub use policy::{
 pub(crate) use policy::{REPLICAS_MAX, SPLIT_POINT_BYTES_MAX};
 pub use reads::Reads;
 pub(crate) use records::{RecordChange, Table, topic_of};
-pub(crate) use refusals::EntryId;
+pub(crate) use refusals::{EntryId, Refusal, Refusals, Remedy};
 pub(crate) use relocation::{
     Blueprint, Cancellation, Phase, Purpose, Relocation, RelocationStep, Sender, Transition,
 };

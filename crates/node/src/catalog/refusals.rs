@@ -1,6 +1,16 @@
-//! The rows of [`Table::Refusals`]. A row's key is a group and one of its entries, and its value is empty.
+//! The rows of [`Table::Refusals`].
+//!
+//! ```text
+//! remedy             key                      value
+//! Skip               group, entry             empty
+//! SkipWithResends    group, entry             1
+//! ExpirePlainly      group, entry, key        empty
+//! ```
+//! Invariant: a row never changes, because replicas may have skipped its entry already.
 
 use bytes::Bytes;
+use keypact_data::internal::quarantine::{expire_plainly, refusal_of, refusal_with_resends};
+use keypact_data::{Command, Partition};
 use keypact_protocol::{Delivery, GroupId};
 use serde::{Deserialize, Serialize};
 
@@ -24,20 +34,121 @@ impl EntryId {
         EntryId { index: header.index, stamp_ms: header.stamp_ms, seed: header.seed }
     }
 
-    /// The change that refuses the entry.
-    pub(crate) fn refusal(self, group: GroupId) -> RecordChange {
-        let key = postcard::to_allocvec(&(group.0, self)).expect("a vector takes any length");
-        RecordChange::Put { table: Table::Refusals, key: key.into(), value: Bytes::new() }
+    /// For an entry that is no longer in memory.
+    pub(crate) fn unknown_at(index: u64) -> EntryId {
+        EntryId { index, stamp_ms: 0, seed: 0 }
+    }
+}
+
+/// How replicas get past an entry. All but the first need [`Feature::Remedies`](super::Feature::Remedies).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Remedy {
+    /// They apply an error in its place.
+    Skip,
+    /// They also keep that error for the resends of its scripts, and under its `ONCE` tokens.
+    SkipWithResends,
+    /// They apply it, and give the key with this number a plain expiry, now and later.
+    ExpirePlainly(u64),
+}
+
+/// What an operator has decided about an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Refusal {
+    pub(crate) entry: EntryId,
+    pub(crate) remedy: Remedy,
+}
+
+impl Refusal {
+    fn key(self, group: GroupId) -> Bytes {
+        let key = match self.remedy {
+            Remedy::Skip | Remedy::SkipWithResends => postcard::to_allocvec(&(group.0, self.entry)),
+            Remedy::ExpirePlainly(key) => postcard::to_allocvec(&(group.0, self.entry, key)),
+        };
+        key.expect("a vector takes any length").into()
+    }
+
+    /// The change that stores it.
+    pub(crate) fn put(self, group: GroupId) -> RecordChange {
+        let value: &[u8] = if self.remedy == Remedy::SkipWithResends { &[1] } else { &[] };
+        RecordChange::Put { table: Table::Refusals, key: self.key(group), value: Bytes::from_static(value) }
+    }
+
+    /// The condition that no other refusal has taken its row.
+    pub(crate) fn expect_absent(self, group: GroupId) -> RecordChange {
+        RecordChange::ExpectValue { table: Table::Refusals, key: self.key(group), value: None }
+    }
+
+    fn decode(key: &[u8], value: &[u8]) -> Option<(GroupId, Refusal)> {
+        let ((group, entry), rest) = postcard::take_from_bytes(key).ok()?;
+        let remedy = match (rest, value) {
+            ([], []) => Remedy::Skip,
+            ([], _) => Remedy::SkipWithResends,
+            _ => Remedy::ExpirePlainly(postcard::from_bytes(rest).ok()?),
+        };
+        Some((GroupId(group), Refusal { entry, remedy }))
+    }
+
+    /// Whether it addresses a panic in this entry, which was in the expiry of the key with that number if there is one.
+    pub(crate) fn covers(self, entry: EntryId, expiry: Option<u64>) -> bool {
+        match self.remedy {
+            Remedy::Skip | Remedy::SkipWithResends => self.entry == entry && expiry.is_none(),
+            Remedy::ExpirePlainly(key) => expiry == Some(key),
+        }
+    }
+}
+
+/// The refusals of one group.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Refusals(Vec<Refusal>);
+
+impl Refusals {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns whether it is new.
+    pub(crate) fn add(&mut self, refusal: Refusal) -> bool {
+        let is_new = !self.0.contains(&refusal);
+        self.0.extend(is_new.then_some(refusal));
+        is_new
+    }
+
+    pub(crate) fn has_index(&self, index: u64) -> bool {
+        self.0.iter().any(|refusal| refusal.entry.index == index)
+    }
+
+    /// See [`Refusal::covers`].
+    pub(crate) fn covering(&self, entry: EntryId, expiry: Option<u64>) -> Option<Refusal> {
+        self.0.iter().copied().find(|refusal| refusal.covers(entry, expiry))
+    }
+
+    /// What is applied in place of the entry's command, if that is skipped.
+    pub(crate) fn substitute(&self, entry: EntryId, command: &Command) -> Option<Command> {
+        let has_resends = self.covering(entry, None)?.remedy == Remedy::SkipWithResends;
+        Some(if has_resends { refusal_with_resends(command) } else { refusal_of(command) })
+    }
+
+    /// Tells a partition which of its keys have a plain expiry.
+    pub(crate) fn prepare(&self, partition: &mut Partition) {
+        for refusal in &self.0 {
+            if let Remedy::ExpirePlainly(key) = refusal.remedy {
+                expire_plainly(partition, key);
+            }
+        }
     }
 }
 
 impl Catalog {
-    pub(crate) fn refusals(&self) -> impl Iterator<Item = (GroupId, EntryId)> {
-        let rows = self.records(Table::Refusals).filter_map(|(key, _)| postcard::from_bytes(key).ok());
-        rows.map(|(group, entry)| (GroupId(group), entry))
+    pub(crate) fn refusals(&self) -> impl Iterator<Item = (GroupId, Refusal)> {
+        self.records(Table::Refusals).filter_map(|(key, value)| Refusal::decode(key, value))
     }
 
-    pub(crate) fn refused_in(&self, group: GroupId) -> Vec<EntryId> {
-        self.refusals().filter(|(other, _)| *other == group).map(|(_, entry)| entry).collect()
+    pub(crate) fn refused_in(&self, group: GroupId) -> Refusals {
+        Refusals(self.refusals().filter(|(other, _)| *other == group).map(|(_, refusal)| refusal).collect())
     }
 }

@@ -245,12 +245,17 @@ fn a_refusal_keeps_its_released_encoding() {
         command: Bytes::new(),
         request: None,
     };
-    let entry = EntryId::of(&delivery);
+    let refusal = Refusal { entry: EntryId::of(&delivery), remedy: Remedy::Skip };
     let released = [0, 11, 5, 7, 3, 0xe8, 0x07, 9, 0];
-    assert_eq!(postcard::to_allocvec(&entry.refusal(GroupId(7))).unwrap(), released);
+    assert_eq!(postcard::to_allocvec(&refusal.put(GroupId(7))).unwrap(), released);
 
     let change: RecordChange = postcard::from_bytes(&released).unwrap();
     let mut catalog = Catalog::of_nodes(1);
     assert!(catalog.commit(&Update::Records(vec![change]).encode()).is_ok());
-    assert_eq!(catalog.refused_in(GroupId(7)), [entry]);
+    assert_eq!(catalog.refusals().collect::<Vec<_>>(), [(GroupId(7), refusal)]);
+
+    // Replicas may have skipped the entry in the released way, so its row stays.
+    let other = Refusal { remedy: Remedy::SkipWithResends, ..refusal };
+    let changes = vec![other.expect_absent(GroupId(7)), other.put(GroupId(7))];
+    assert!(!catalog.commit(&Update::Records(changes).encode()).is_ok());
 }

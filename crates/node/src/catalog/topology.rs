@@ -280,6 +280,9 @@ impl Topology {
             Change::StartMoves(groups) => groups.into_iter().for_each(|group| self.start_move(group, roster)),
             Change::FinishMove(group, version) => self.finish_move(group, version)?,
             Change::DropLeaving(group, version) => _ = self.drop_leaving(group, version)?,
+            Change::Rebuild(group, node, version) => {
+                self.rebuild(group, node, version, roster).ok_or("the group has changed")?
+            }
             Change::BeginSplit(source, at) => self.begin_split(source, at, roster)?,
             Change::SwitchSplit(target) => self.switch_split(target).ok_or("the split is out of date")?,
             Change::RestartSplit(target) => {
@@ -483,6 +486,22 @@ impl Topology {
         group.replicas = staying.chain(leaving).collect();
         group.readers.retain(|reader| !nodes.contains(&reader.node));
         group.version += 1;
+    }
+
+    /// The copy gets a new generation, as after the loss of its node's disk.
+    fn rebuild(&mut self, id: GroupId, node: NodeId, version: u64, roster: &Roster) -> Option<()> {
+        let group = self.groups.get_mut(&id.0).filter(|group| group.version == version)?;
+        let member = roster.node(node)?;
+        let is_rebuilt = |copy: &&mut Placement| copy.node == node && copy.state != PlacementState::Leaving;
+        match group.replicas.iter_mut().find(is_rebuilt) {
+            Some(replica) => *replica = self.generations.place(id, member, PlacementState::Joining),
+            None => {
+                let reader = group.readers.iter_mut().find(is_rebuilt)?;
+                *reader = self.generations.place(id, member, PlacementState::Active);
+            }
+        }
+        group.version += 1;
+        Some(())
     }
 
     fn finish_move(&mut self, id: GroupId, version: u64) -> Result<(), String> {

@@ -126,6 +126,8 @@ pub(crate) enum Change {
     Epoch(super::NewEpoch),
     /// Begins a further epoch, in which these groups await a late fence. It needs cluster version 6.
     LateFences(super::Destination, #[serde(with = "repr")] Vec<GroupId>),
+    /// Replaces a node's copy of a group by an empty one, if the descriptor still has this version. It needs cluster version 6.
+    Rebuild(#[serde(with = "repr")] GroupId, #[serde(with = "repr")] NodeId, u64),
 }
 
 impl Update {

@@ -213,6 +213,8 @@ features! {
     LateFences = 6,
     /// Gossip replicas log up to when they extend no deadline, and their digests state it.
     GossipPromises = 6,
+    /// Refusals that cover resends or the expiry of a key, and the rebuilding of a stopped replica that cannot reload.
+    Remedies = 6,
 }
 
 impl Feature {

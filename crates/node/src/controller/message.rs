@@ -145,6 +145,18 @@ pub(super) enum Message {
     Comparison(super::renewal::Comparison),
     /// From a node with search indexes to all nodes.
     Builds(crate::peers::builds::BuildReport),
+    /// [`Message::SurveyReplyWithStops`] if the expiry of a key has stopped a replica. Each entry comes with the number of its key.
+    SurveyReplyWithExpiries {
+        id: u64,
+        replicas: Vec<ReplicaStatus>,
+        residency: Vec<(u64, crate::capacity::spills::ResidencyFigures)>,
+        stops: Vec<(crate::replica::quarantine::StoppedEntry, Option<u64>)>,
+    },
+    /// [`Message::StoppedAt`] from a replica that cannot reload. It is answered even if the entry was refused.
+    StrandedAt {
+        group: u64,
+        index: u64,
+    },
 }
 
 impl Message {
@@ -288,6 +300,8 @@ pub(super) enum Request {
     Swap([u8; 2]),
     /// `FOLLOWER FENCE`.
     Fence(NewEpoch),
+    /// Replaces the sender's copy of a group by an empty one, if the group's descriptor still has this version.
+    Rebuild { group: u64, version: u64 },
 }
 
 impl Request {

@@ -21,6 +21,7 @@ pub(crate) mod members;
 mod message;
 mod placement;
 mod reconfigure;
+mod refusals;
 mod region_loss;
 mod relocation;
 mod renewal;
@@ -40,6 +41,7 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use crate::catalog::{Feature, RecordChange, System, Table, Update};
+use crate::replica::quarantine::StoppedEntry;
 use crate::services::{Notice, Outcome, Services};
 use crate::{CATALOG, Member, NodeOptions, Order, OrderRefusal, SessionId};
 use cluster::SlotMap;
@@ -108,6 +110,7 @@ pub(crate) struct Controller {
     renewal: Renewal,
     surveys: Surveys,
     stops: stops::Stops,
+    watches: refusals::Watches,
     builds: builds::BuildReporter,
     drain: swap::Drain,
     copier: Copier,
@@ -133,6 +136,7 @@ impl Controller {
             renewal: Renewal::default(),
             surveys: Surveys::new(seed),
             stops: stops::Stops::default(),
+            watches: refusals::Watches::new(),
             builds: builds::BuildReporter::default(),
             drain: swap::Drain::default(),
             copier: Copier::default(),
@@ -237,7 +241,7 @@ impl Controller {
                 keyspace.map(|keyspace| keyspace.groups.clone()).unwrap_or_default()
             }
             "keyspace|refuse" => {
-                stops::Refusal::parse(cx.catalog(), &command).iter().map(|refusal| refusal.group).collect()
+                refusals::Order::parse(cx.catalog(), &command).iter().map(|order| order.group).collect()
             }
             "keyspace|list" | "keyspace|contract" | "keyspace|help" => Vec::new(),
             name if name.starts_with("cluster|") => Vec::new(),
@@ -289,6 +293,9 @@ impl Controller {
             Notice::Done { tag: members::PROPOSAL_TAG, .. } => self.members.proposal_ended(),
             Notice::Done { tag, outcome, .. } => self.complete(cx, tag, outcome),
             Notice::Reply { tag, value } if Copier::owns_tag(tag) => self.copier.on_reply(cx, tag, &value),
+            Notice::Reply { tag, value } if refusals::Watches::owns_tag(tag) => {
+                self.watches.on_reply(cx, tag, value)
+            }
             Notice::Reply { tag, value } => self.complete(cx, tag, Outcome::Applied(value)),
             _ => {}
         }
@@ -309,7 +316,8 @@ impl Controller {
             self.members.tick(cx, self.uplink.leader().is_some());
             self.reconfiguration.tick(cx).into_iter().for_each(|group| self.uplink.group_changed(group));
             self.horizon.tick(cx);
-            self.stops.tick(cx);
+            self.stops.tick(cx, &mut self.requests);
+            self.watches.tick(cx, &mut self.surveys);
             self.builds.tick(cx);
             self.tick_leader(cx);
         }
@@ -328,25 +336,13 @@ impl Controller {
         }
     }
 
-    fn finish_survey(
-        &mut self,
-        cx: &mut Services<'_>,
-        Query { session, seq, command }: Query,
-        statuses: &Statuses,
-    ) {
-        if command.spec().name != "keyspace|refuse" {
-            let value = answer(cx, &self.copier.board, &command, statuses).unwrap_or_else(reply::refusal);
-            return cx.reply(session, seq, value);
+    fn finish_survey(&mut self, cx: &mut Services<'_>, query: Query, statuses: &Statuses) {
+        if query.command.spec().name == "keyspace|refuse" {
+            self.has_input = true;
+            return self.watches.on_surveyed(cx, query, statuses, &mut self.requests);
         }
-        match stops::Refusal::parse(cx.catalog(), &command)
-            .and_then(|refusal| refusal.decide(cx.catalog(), statuses))
-        {
-            Ok(request) => {
-                self.has_input = true;
-                self.requests.push(cx, Origin::Client(session, seq), request, true);
-            }
-            Err(reason) => cx.reply(session, seq, reply::refusal(reason)),
-        }
+        let value = answer(cx, &self.copier.board, &query.command, statuses).unwrap_or_else(reply::refusal);
+        cx.reply(query.session, query.seq, value);
     }
 
     fn tick_leader(&mut self, cx: &mut Services<'_>) {
@@ -466,8 +462,14 @@ impl Controller {
                 self.surveys.take_reply(from, id, replicas, &residency);
                 self.surveys.take_stops(from, id, stops);
             }
+            Message::SurveyReplyWithExpiries { id, replicas, residency, stops } => {
+                self.surveys.take_reply(from, id, replicas, &residency);
+                let stops = stops.into_iter().map(|(entry, expiry)| StoppedEntry { expiry, ..entry });
+                self.surveys.take_stops(from, id, stops.collect());
+            }
             Message::Builds(report) => builds::take_report(cx, from, report),
             Message::StoppedAt { group, entry } => stops::answer(cx, from, GroupId(group), entry),
+            Message::StrandedAt { group, index } => stops::answer_stranded(cx, from, GroupId(group), index),
             Message::Applied { group, index } => cx.yield_stopped_role(GroupId(group), index, from),
             other => unreachable!("{other:?} is handled by the caller"),
         }

@@ -27,6 +27,8 @@ pub(super) enum Origin {
     Confirmation,
     /// The renewal of the lease on the catalog.
     Lease,
+    /// The stranded replica of this group, which repeats its request until it is dropped.
+    Rebuild(keypact_protocol::GroupId),
 }
 
 impl Origin {
@@ -34,7 +36,7 @@ impl Origin {
         match self {
             Origin::Client(session, seq) => cx.reply(session, seq, value),
             Origin::Module(module, tag) => cx.notify(module, Notice::Reply { tag, value }),
-            Origin::Database(_) | Origin::Confirmation | Origin::Lease => {}
+            Origin::Database(_) | Origin::Confirmation | Origin::Lease | Origin::Rebuild(_) => {}
         }
     }
 }

@@ -1,17 +1,16 @@
 //! The cluster's side of a replica that has [stopped](crate::replica::quarantine) at an entry.
 //!
-//! If another replica has applied the entry, the stopped one leaves its role to it. If none has, `KEYSPACE REFUSE` records in the catalog
-//! that all of them must skip it.
+//! If another replica has applied the entry, the stopped one leaves its role to it. If none has, an operator can [refuse](super::refusals)
+//! the entry. A replica that cannot reload is replaced by an empty one on the same node, which the others then fill.
 //!
-//! Invariant: an entry is never refused if a replica is known to have applied it, because its client may have had a reply.
+//! Invariant: a replica is given up only while the members that have applied its entry can commit without it.
 
-use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 
-use super::info::find_keyspace;
 use super::message::{Message, Request};
-use super::survey::Statuses;
-use crate::catalog::{Catalog, EntryId, Feature, Update, quoted};
+use super::requests::{Origin, Requests};
+use crate::LogLevel;
+use crate::catalog::{EntryId, Feature};
 use crate::inquiry::Retry;
 use crate::services::Services;
 
@@ -24,92 +23,42 @@ pub(super) struct Stops {
 }
 
 impl Stops {
-    pub(super) fn tick(&mut self, cx: &mut Services<'_>) {
+    pub(super) fn tick(&mut self, cx: &mut Services<'_>, requests: &mut Requests) {
         if !cx.catalog().supports(Feature::Refusals) || !self.retry.poll(cx.now_ns(), INTERVAL_NS) {
             return;
         }
         for entry in cx.stopped_entries() {
-            let members =
-                cx.catalog().group(GroupId(entry.group)).into_iter().flat_map(|group| &group.replicas);
-            let others: Vec<NodeId> =
-                members.map(|member| member.node).filter(|node| *node != cx.id()).collect();
-            for node in others {
-                Message::StoppedAt { group: entry.group, entry: entry.id }.send(cx, node);
+            let group = GroupId(entry.group);
+            let Some(descriptor) = cx.catalog().group(group) else { continue };
+            let version = descriptor.version;
+            let members = descriptor.replicas.iter().map(|member| member.node);
+            let others: Vec<NodeId> = members.filter(|node| *node != cx.id()).collect();
+            let is_stranded = cx.catalog().supports(Feature::Remedies) && cx.is_stranded(group);
+            let question = match is_stranded {
+                true => Message::StrandedAt { group: group.0, index: entry.id.index },
+                false => Message::StoppedAt { group: group.0, entry: entry.id },
+            };
+            others.into_iter().for_each(|node| question.send(cx, node));
+            if is_stranded && cx.needs_rebuild(group) && !requests.contains(Origin::Rebuild(group)) {
+                let message =
+                    String::from("the replica cannot reload, and asks to be rebuilt from the others");
+                cx.log(LogLevel::Warn, "replica", Some(group), message);
+                requests.push(cx, Origin::Rebuild(group), Request::Rebuild { group: group.0, version }, true);
             }
         }
     }
 }
 
-/// Tells a stopped replica if the local one has applied its entry, and can take over.
+/// Tells a stopped replica if the local one has applied its entry, and can take over. One that is about to skip it needs no help.
 pub(super) fn answer(cx: &mut Services<'_>, to: NodeId, group: GroupId, entry: EntryId) {
-    let has_passed = cx.view(group).is_some_and(|view| view.applied >= entry.index);
-    if has_passed && cx.lasting_stop(group).is_none() && !cx.catalog().refused_in(group).contains(&entry) {
-        Message::Applied { group: group.0, index: entry.index }.send(cx, to);
+    if cx.catalog().refused_in(group).covering(entry, None).is_none() {
+        answer_stranded(cx, to, group, entry.index);
     }
 }
 
-/// The arguments of `KEYSPACE REFUSE name entry [FORCE]`.
-pub(super) struct Refusal {
-    pub(super) group: GroupId,
-    index: u64,
-    is_forced: bool,
-}
-
-impl Refusal {
-    pub(super) fn parse(catalog: &Catalog, command: &Command) -> Result<Refusal, String> {
-        let words: Vec<&[u8]> = command.arguments().iter().skip(2).collect();
-        let (name, entry, is_forced) = match words[..] {
-            [name, entry] => (name, entry, false),
-            [name, entry, word] if word.eq_ignore_ascii_case(b"FORCE") => (name, entry, true),
-            _ => return Err(String::from("syntax error: only FORCE may follow the entry")),
-        };
-        let keyspace = find_keyspace(catalog, name)?.id;
-        let is_in_keyspace =
-            |group| catalog.group(group).is_some_and(|descriptor| descriptor.keyspace == keyspace);
-        match parse_entry(entry) {
-            Some((group, index)) if is_in_keyspace(group) => Ok(Refusal { group, index, is_forced }),
-            _ => Err(format!(
-                "keyspace {} has no entry {}; `keypact status` names the entry that has stopped a partition",
-                quoted(name),
-                quoted(entry)
-            )),
-        }
+pub(super) fn answer_stranded(cx: &mut Services<'_>, to: NodeId, group: GroupId, index: u64) {
+    let has_passed = cx.view(group).is_some_and(|view| view.applied >= index);
+    if has_passed && cx.lasting_stop(group).is_none() {
+        Message::Applied { group: group.0, index }.send(cx, to);
     }
-
-    /// The request that records the refusal, unless the replicas' states forbid it.
-    pub(super) fn decide(&self, catalog: &Catalog, statuses: &Statuses) -> Result<Request, String> {
-        let copies =
-            || catalog.group(self.group).into_iter().flat_map(|group| group.copies()).map(|copy| copy.node);
-        let stop_at = |node| statuses.stop(self.group, node).filter(|entry| entry.id.index == self.index);
-        let entry = copies().find_map(stop_at).ok_or("no replica has stopped at this entry")?;
-        if !entry.can_be_refused {
-            return Err(String::from(
-                "only a client's write can be refused, and this entry is an internal one",
-            ));
-        }
-        let request = Request::Records(Update::Records(vec![entry.id.refusal(self.group)]).encode());
-        if catalog.refused_in(self.group).contains(&entry.id) {
-            return Ok(request);
-        }
-        let knows_it_applied = |node| {
-            statuses.replica(self.group, node).is_some_and(|status| status.applied >= self.index)
-                || stop_at(node).is_some_and(|entry| entry.is_applied_elsewhere)
-        };
-        if copies().any(knows_it_applied) {
-            return Err(String::from(
-                "a replica has applied this entry; restart or replace the nodes that have stopped",
-            ));
-        }
-        match copies().find(|node| stop_at(*node).is_none_or(|other| other.id != entry.id)) {
-            Some(NodeId(node)) if !self.is_forced => Err(format!(
-                "node {node} has not reported that it has stopped at this entry; wait for it, or add FORCE if it cannot have applied it"
-            )),
-            _ => Ok(request),
-        }
-    }
-}
-
-fn parse_entry(word: &[u8]) -> Option<(GroupId, u64)> {
-    let (group, index) = str::from_utf8(word).ok()?.split_once('-')?;
-    Some((GroupId(group.parse().ok()?), index.parse().ok()?))
 }

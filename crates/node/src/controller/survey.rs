@@ -73,7 +73,7 @@ impl Statuses {
 }
 
 /// A client's command that waits for a survey.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Query {
     pub(super) session: SessionId,
     pub(super) seq: u64,
@@ -182,6 +182,10 @@ fn local_stops(cx: &Services<'_>, groups: &[GroupId]) -> Vec<StoppedEntry> {
 pub(super) fn answer(cx: &mut Services<'_>, to: NodeId, id: u64, groups: &[GroupId]) {
     let (replicas, residency) = (local_statuses(cx, groups), local_residency(cx, groups));
     let stops = local_stops(cx, groups);
+    if stops.iter().any(|entry| entry.expiry.is_some()) && cx.catalog().supports(Feature::Remedies) {
+        let stops = stops.iter().map(|entry| (entry.clone(), entry.expiry)).collect();
+        return Message::SurveyReplyWithExpiries { id, replicas, residency, stops }.send(cx, to);
+    }
     if !stops.is_empty() && cx.catalog().supports(Feature::Refusals) {
         return Message::SurveyReplyWithStops { id, replicas, residency, stops }.send(cx, to);
     }

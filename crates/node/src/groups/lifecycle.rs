@@ -12,7 +12,7 @@ use keypact_protocol::{GroupId, Incarnation, Lsn};
 use super::Groups;
 use super::manifest::{Entry, Manifest};
 use super::purge::Purge;
-use crate::catalog::{CatalogWriter, EntryId, Replication};
+use crate::catalog::{CatalogWriter, Refusal, Replication};
 use crate::env::Env;
 use crate::notices::Notice;
 use crate::replica::adapter::{Setup, Step};
@@ -46,7 +46,7 @@ struct Write {
     manifest: Manifest,
     revision: u64,
     chunks: CatalogWriter,
-    refusals: Vec<(GroupId, EntryId)>,
+    refusals: Vec<(GroupId, Refusal)>,
 }
 
 pub(crate) struct Lifecycle {
@@ -211,7 +211,10 @@ impl Lifecycle {
         self.purge.advance(may_begin, groups, env);
     }
 
-    pub(crate) fn on_log_damaged(&mut self, env: &mut Env<'_>) {
+    pub(crate) fn on_log_damaged(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
+        for group in &env.shared.stopped {
+            groups.get_mut(*group).into_iter().for_each(|replica| replica.quarantine.on_log_damaged());
+        }
         self.purge.on_log_damaged(env);
     }
 
@@ -306,9 +309,9 @@ impl Lifecycle {
             }
         }
         // A replica may skip an entry only now that recovery would skip it too.
-        for (group, entry) in refusals {
+        for (group, refusal) in refusals {
             if let Some(replica) = groups.get_mut(group) {
-                replica.quarantine.on_refused(entry, &mut replica.core);
+                replica.quarantine.on_refused(refusal, &mut replica.core);
             }
         }
     }

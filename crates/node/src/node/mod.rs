@@ -534,7 +534,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
             })
         }
         Event::PurgeBegun(last) => plane.lifecycle.on_purge_begun(last, env),
-        Event::LogDamaged => plane.lifecycle.on_log_damaged(env),
+        Event::LogDamaged => plane.lifecycle.on_log_damaged(&mut plane.groups, env),
         Event::CheckpointDamaged(MANIFEST) => plane.lifecycle.on_manifest_damaged(),
         Event::CheckpointDamaged(group) => _ = plane.with_replica(group, env, Replica::rewrite_checkpoint),
         Event::PurgeFinished => plane.lifecycle.on_purge_finished(env),

@@ -1,4 +1,4 @@
-//! Recovers one partition of a running node, after an entry has panicked in it.
+//! Recovers one partition of a running node, after a panic has left it in doubt.
 //!
 //! A job gives the manifest and that group's share of the data directory to a [`NodeRecovery`], as a start would. It keeps only the
 //! partition, because the replica's protocol is still running.
@@ -24,6 +24,7 @@ const INCOMPLETE: &str = "the checkpoint and the log do not lead to the entry";
 pub(crate) fn start_due(groups: &mut Groups, env: &mut Env<'_>) {
     for group in env.shared.stopped.clone() {
         let replica = groups.get_mut(group).expect("a dropped replica is not stopped");
+        replica.quarantine.follow_version(&env.shared.catalog);
         if replica.quarantine.is_reload_due(&replica.snapshots, env.now_ns()) {
             let stored = env.io.stored_state();
             let options = env.shared.options.clone();

@@ -134,6 +134,14 @@ impl Replica {
         Ok(())
     }
 
+    /// Stops the replica if an evaluation could not be undone. Nothing else may use the partition between an evaluation and this call.
+    #[inline]
+    pub(crate) fn stop_if_in_doubt(&mut self, env: &mut Env<'_>) {
+        if let Some(failure) = Failure::of_evaluation(&mut self.core) {
+            self.stop_at_panic(*failure, env);
+        }
+    }
+
     #[cold]
     fn stop_at_panic(&mut self, failure: Failure, env: &mut Env<'_>) {
         self.quarantine.begin(failure, &mut self.core, &mut self.checkpoints, env);
@@ -182,7 +190,11 @@ impl Replica {
             self.reads.end_listing(id, value, &mut self.requests, env);
         }
         // After a failure, no component may take the placeholder for the state.
-        match matches!(loan.borrower, Borrower::Entries).then(|| entries::take_failure(&mut own)).flatten() {
+        let failure = match loan.borrower {
+            Borrower::Entries => entries::take_failure(&mut own),
+            _ => Failure::of_evaluation(&mut self.core),
+        };
+        match failure {
             Some(failure) => self.stop_at_panic(*failure, env),
             None => self.checkpoints.take_encoded(chunks, &mut self.core, env),
         }

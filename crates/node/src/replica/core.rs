@@ -49,7 +49,7 @@ pub(crate) struct Core {
     /// The replica has [stopped](super::quarantine) at an entry that another has applied. It takes no entries and serves no reads.
     pub(super) is_left_behind: bool,
     /// The entries that are refused by the catalog in the durable manifest, so that recovery refuses them too.
-    pub(crate) refused: Vec<crate::catalog::EntryId>,
+    pub(crate) refused: crate::catalog::Refusals,
 }
 
 impl Core {
@@ -75,7 +75,7 @@ impl Core {
             applied_cost_ns,
             is_bypassed: false,
             is_left_behind: false,
-            refused: Vec::new(),
+            refused: Default::default(),
         }
     }
 

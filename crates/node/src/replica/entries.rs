@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use keypact_data::containment::contain;
-use keypact_data::internal::quarantine::{note_repeated, refusal_of};
+use keypact_data::internal::quarantine::note_repeated;
 use keypact_data::internal::spill::{Needs, unless_read_fails};
 use keypact_data::{Command, Partition, Place, entry};
 use keypact_log::{Entry, Kind};
@@ -17,7 +17,7 @@ use super::checkpoint::Checkpoints;
 use super::loan::{Borrower, Terms};
 use super::quarantine::Failure;
 use super::requests::Requests;
-use crate::catalog::EntryId;
+use crate::catalog::{EntryId, Refusals};
 use crate::env::Env;
 use crate::jobs::Output;
 use crate::units::MS;
@@ -75,7 +75,7 @@ fn delivery_of(entry: &Entry) -> Delivery {
 #[inline(always)]
 pub(super) fn decode(
     delivery: &Delivery,
-    refused: &[EntryId],
+    refused: &Refusals,
     command: &mut Option<Command>,
 ) -> Result<(), String> {
     if delivery.command.is_empty() {
@@ -96,9 +96,10 @@ pub(super) fn decode(
 }
 
 #[cold]
-fn replace_if_refused(delivery: &Delivery, refused: &[EntryId], command: &mut Option<Command>) {
-    if refused.contains(&EntryId::of(delivery)) {
-        *command = command.as_ref().map(refusal_of);
+fn replace_if_refused(delivery: &Delivery, refused: &Refusals, command: &mut Option<Command>) {
+    let substitute = command.as_ref().and_then(|command| refused.substitute(EntryId::of(delivery), command));
+    if substitute.is_some() {
+        *command = substitute;
     }
 }
 
@@ -134,7 +135,7 @@ pub(super) fn apply(
     command: Option<&Command>,
 ) -> Result<Applied, Box<Failure>> {
     contain(|| execute(partition, delivery, command))
-        .map_err(|_| Failure::discard_state(partition, delivery, command))
+        .map_err(|_| Failure::of_entry(partition, delivery, command))
 }
 
 #[inline(always)]
@@ -150,12 +151,13 @@ fn execute(partition: &mut Partition, delivery: &Delivery, command: Option<&Comm
 }
 
 /// Applies an entry during recovery, and returns its estimated cost.
-pub(crate) fn replay(partition: &mut Partition, entry: &Entry, refused: &[EntryId]) -> Result<u64, String> {
+pub(crate) fn replay(partition: &mut Partition, entry: &Entry, refused: &Refusals) -> Result<u64, String> {
     let delivery = &delivery_of(entry);
     let mut command = None;
     decode(delivery, refused, &mut command)?;
     let cost_ns = cost_ns(partition, delivery, command.as_ref());
     note_repeated(partition, delivery.index);
+    refused.prepare(partition);
     unless_read_fails(|| contain(|| execute(partition, delivery, command.as_ref())))
         .ok_or_else(|| partition.storage().spill_failure().unwrap_or_default().to_owned())?
         .map_err(|_| format!("entry {} met a bug", delivery.index))?;
@@ -169,7 +171,7 @@ pub(crate) fn replay(partition: &mut Partition, entry: &Entry, refused: &[EntryI
 fn apply_in_job(
     partition: &mut Partition,
     mut rest: VecDeque<Delivery>,
-    refused: &[EntryId],
+    refused: &Refusals,
 ) -> Result<Progress, Undecodable> {
     let (mut results, mut spent_ns, count) = (Vec::new(), 0u64, rest.len());
     while let Some(delivery) = rest.front().filter(|_| spent_ns < JOB_NS) {

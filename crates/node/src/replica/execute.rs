@@ -172,7 +172,10 @@ impl Replica {
         if !script::is_call(command) || !self.requests.is_idle(origin) {
             return None;
         }
-        self.scripts.evaluate_under_lease(command, &mut self.core, &self.tracking, &self.evictions, env)
+        let ending =
+            self.scripts.evaluate_under_lease(command, &mut self.core, &self.tracking, &self.evictions, env);
+        self.stop_if_in_doubt(env);
+        ending
     }
 
     fn propose_write(&mut self, ticket: Ticket, client: Client, command: &Command, env: &mut Env<'_>) {
@@ -338,6 +341,10 @@ impl Replica {
             Reply::ReadFrom { id, index } if self.reads.can_read_at(index, &self.core) => {
                 self.confirm_read(id, env)
             }
+            // If a script whose undo has failed waited for the reload, a new leader might get it, and have to reload too.
+            Reply::ReadFrom { id, index } if self.is_barrier_of_stopped_scripts(id, index) => {
+                self.confirm_read(id, env)
+            }
             Reply::ReadFrom { id, index } => self.reads.enqueue(index, id),
             Reply::Uncertain { id } => self.fail(id, Some(Ending::Uncertain), env),
             Reply::Refused { id, why } => {
@@ -350,6 +357,13 @@ impl Replica {
                 self.fail(id, ending, env);
             }
         }
+    }
+
+    /// A batch has its replies already, so its barrier needs no partition.
+    fn is_barrier_of_stopped_scripts(&mut self, id: RequestId, index: u64) -> bool {
+        self.quarantine.entry().is_some()
+            && index <= self.core.applied_index()
+            && matches!(self.requests.at(id), Some(Pending::Scripts))
     }
 
     pub(super) fn retry_queued_reads(&mut self, env: &mut Env<'_>) {

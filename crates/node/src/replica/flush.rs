@@ -354,10 +354,10 @@ impl Replica {
         let due = self.scripts.advance(&self.core, env);
         self.do_for_scripts(due, env);
         if !self.scripts.is_idle() {
-            if is_ready(&self.core, &self.reads, env)
-                && self.scripts.evaluate_overlapping(&mut self.core, &self.requests, &self.evictions, env)
-            {
-                self.stage_effects(env);
+            if is_ready(&self.core, &self.reads, env) {
+                let is_staging =
+                    self.scripts.evaluate_overlapping(&mut self.core, &self.requests, &self.evictions, env);
+                self.follow_evaluation(is_staging, env);
             }
             return;
         }
@@ -367,15 +367,17 @@ impl Replica {
         if can_evaluate(&self.core, &self.reads, env)
             && let Some(length) = self.next_batch(env)
             && can_evaluate(&self.core, &self.reads, env)
-            && self.scripts.evaluate(
-                length,
-                &mut self.core,
-                &self.requests,
-                &self.checkpoints,
-                &self.evictions,
-                env,
-            )
         {
+            let Replica { scripts, core, requests, checkpoints, evictions, .. } = self;
+            let is_staging = scripts.evaluate(length, core, requests, checkpoints, evictions, env);
+            self.follow_evaluation(is_staging, env);
+        }
+    }
+
+    /// A batch is valid even if its undo has failed. Its entry is then applied after the reload.
+    fn follow_evaluation(&mut self, is_staging: bool, env: &mut Env<'_>) {
+        self.stop_if_in_doubt(env);
+        if is_staging {
             self.stage_effects(env);
         }
     }

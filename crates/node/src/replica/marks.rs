@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::Core;
 use super::adapter::{PeerProgress, SyncNeed};
 use super::entries::replay;
-use crate::catalog::{Durability, EntryId, Feature};
+use crate::catalog::{Durability, Feature, Refusals};
 use crate::env::{Env, Shared};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::units::MS;
@@ -136,7 +136,7 @@ impl Marks {
         &mut self,
         end_index: u64,
         tail: &Tail,
-        refused: &[EntryId],
+        refused: &Refusals,
         partition: &mut Partition,
         after_entry: &dyn Fn(&mut Partition) -> Result<(), String>,
     ) -> Result<(), String> {

@@ -1,17 +1,20 @@
-//! Stops a replica whose entry has panicked, and brings its state back.
+//! Stops a replica whose entry has panicked, or whose evaluation could not be undone, and brings its state back.
 //!
 //! The entry may be half applied, so the partition's state is discarded. The protocol is not in doubt and keeps running. To the other
 //! components the partition is merely [lent](super::loan), and the entry stays first among the deliveries.
 //!
 //! ```text
 //! panic -> reload up to the entry -> apply it again -> panic -> wait -> refused by an operator -> reload -> skip it
+//! failed undo -> reload
 //! ```
-//! A peer's snapshot also ends the wait.
+//! A peer's snapshot also ends the wait. A replica that cannot reload asks the catalog for a new copy in its place.
 //!
 //! Invariant: no reply, checkpoint or snapshot shows a half-applied entry.
 
 use keypact_data::containment;
-use keypact_data::internal::quarantine::{describe, discard_state, is_from_client};
+use keypact_data::internal::quarantine::{
+    describe, discard_state, is_from_client, note_repeated, take_failed_expiry,
+};
 use keypact_data::{Command, Partition};
 use keypact_log::{Entry, Position};
 use keypact_protocol::{Delivery, GroupId, Lsn, NodeId};
@@ -24,9 +27,10 @@ use super::snapshots::Snapshots;
 use super::{Core, is_resent_write};
 use crate::LogLevel;
 use crate::api::job::JobId;
-use crate::catalog::EntryId;
+use crate::catalog::{Catalog, EntryId, Feature, Refusal, Refusals};
 use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
+use crate::plant::NodeBug;
 use crate::sorted::SortedSet;
 use crate::units::MS;
 
@@ -37,6 +41,8 @@ const DOUBLINGS_MAX: u32 = 8;
 const REPORTED_FAILURES: u32 = 3;
 /// The estimated time to load one byte of a checkpoint.
 const BYTE_NS: u64 = 5;
+/// It precedes the key in the description of a failed expiry.
+const EXPIRY_OF: &str = "the expiry of key ";
 
 /// The entry at which a replica has stopped. Nodes send it to each other.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -50,6 +56,9 @@ pub struct StoppedEntry {
     pub(crate) is_applied_elsewhere: bool,
     /// Why the state before the entry cannot be loaded.
     pub(crate) reload_error: Option<String>,
+    /// The number of the key whose expiry has panicked. The released encoding has no room for it, so a survey sends it beside the entry.
+    #[serde(skip)]
+    pub(crate) expiry: Option<u64>,
 }
 
 impl StoppedEntry {
@@ -57,32 +66,70 @@ impl StoppedEntry {
     pub fn name(&self) -> String {
         format!("{}-{}", self.group, self.id.index)
     }
+
+    /// Whether the expiry of a key has panicked. This is also known of an entry that came without the key's number.
+    pub(crate) fn is_in_expiry(&self) -> bool {
+        self.commands.starts_with(EXPIRY_OF)
+    }
 }
 
-/// An entry that has just panicked.
+/// A panic that has just left the partition in doubt.
 pub(super) struct Failure {
     id: EntryId,
+    cause: Cause,
     commands: String,
-    can_be_refused: bool,
+    /// Its index is that of the state to reload.
     summary: Summary,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    ClientWrite,
+    /// The expiry of the key with this number, which any entry can do on its way.
+    Expiry(u64),
+    InternalEntry,
+    /// The undo of an evaluation after the entry.
+    Evaluation,
+}
+
 impl Failure {
+    /// Discards the state in which the entry has panicked.
     #[cold]
-    pub(super) fn discard_state(
+    pub(super) fn of_entry(
         partition: &mut Partition,
         delivery: &Delivery,
         command: Option<&Command>,
     ) -> Box<Failure> {
+        let (cause, commands) = match (take_failed_expiry(partition), command) {
+            (Some((number, key)), _) => (Cause::Expiry(number), format!("{EXPIRY_OF}{key}")),
+            (None, Some(command)) if is_from_client(command) => (Cause::ClientWrite, describe(command)),
+            (None, Some(command)) => (Cause::InternalEntry, describe(command)),
+            (None, None) => (Cause::InternalEntry, String::from("a tick of the clock")),
+        };
         let mut summary = Summary::of(partition);
         summary.applied_index = delivery.index - 1;
-        discard_state(partition, delivery.index);
-        Box::new(Failure {
-            id: EntryId::of(delivery),
-            commands: command.map_or_else(|| String::from("the expiry of keys"), describe),
-            can_be_refused: command.is_some_and(is_from_client),
+        discard_state(partition, summary.applied_index);
+        note_repeated(partition, delivery.index);
+        Box::new(Failure { id: EntryId::of(delivery), cause, commands, summary })
+    }
+
+    /// Discards the state if an evaluation could not be undone.
+    #[inline]
+    pub(super) fn of_evaluation(core: &mut Core) -> Option<Box<Failure>> {
+        let partition = core.partition.here_mut().filter(|partition| partition.is_in_doubt())?;
+        if NodeBug::FailedUndoIgnored.is_planted() {
+            return None;
+        }
+        let summary = Summary::of(partition);
+        let index = summary.applied_index;
+        discard_state(partition, index);
+        let slot = core.adapter.tail().and_then(|tail| tail.slot(index));
+        Some(Box::new(Failure {
+            id: slot.map_or(EntryId::unknown_at(index), |slot| EntryId::of_logged(&slot.entry)),
+            cause: Cause::Evaluation,
+            commands: String::from("a script or transaction after it"),
             summary,
-        })
+        }))
     }
 }
 
@@ -96,7 +143,7 @@ pub(crate) struct ReloadPlan {
     pub(crate) oldest_lsn: Lsn,
     /// The entries after `base`, which may not be on disk.
     pub(crate) recent: Vec<Entry>,
-    pub(crate) refused: Vec<EntryId>,
+    pub(crate) refused: Refusals,
     /// The index of an unfinished checkpoint, which must be captured again.
     pub(crate) capture_at: Option<u64>,
 }
@@ -113,11 +160,16 @@ enum Phase {
 
 struct Stop {
     entry: StoppedEntry,
+    /// Whether a refusal that the replica has not tried yet could get it past the entry.
+    has_remedy: bool,
+    /// The index of the last entry that was applied.
+    through: u64,
     phase: Phase,
     /// It has the replica's local settings, and is with the job during a reload.
     placeholder: Option<Box<Partition>>,
     capture_at: Option<u64>,
     failed_reloads: u32,
+    is_log_damaged: bool,
     /// The nodes that have reported applying the entry.
     applied_by: SortedSet<NodeId>,
 }
@@ -147,10 +199,10 @@ impl Stop {
         let recent = tail.slots_from(base.index + 1)?.map(|slot| &slot.entry);
         Some(ReloadPlan {
             group: core.group,
-            through: id.index - 1,
+            through: self.through,
             base,
             oldest_lsn: checkpoints.marks.oldest_needed_lsn(core),
-            recent: recent.take_while(|entry| entry.index() < id.index).cloned().collect(),
+            recent: recent.take_while(|entry| entry.index() <= self.through).cloned().collect(),
             refused: core.refused.clone(),
             capture_at: self.capture_at,
         })
@@ -160,7 +212,8 @@ impl Stop {
 #[derive(Default)]
 pub(crate) struct Quarantine {
     stop: Option<Box<Stop>>,
-    last_failed: Option<EntryId>,
+    /// The entry that has panicked last, and the number of refusals at that time.
+    last_failed: Option<(EntryId, usize)>,
 }
 
 impl Quarantine {
@@ -173,29 +226,40 @@ impl Quarantine {
         checkpoints: &mut Checkpoints,
         env: &mut Env<'_>,
     ) {
+        let Failure { id, cause, commands, summary } = failure;
+        let expiry = if let Cause::Expiry(key) = cause { Some(key) } else { None };
         let entry = StoppedEntry {
             group: core.group.0,
-            id: failure.id,
-            commands: failure.commands,
-            can_be_refused: failure.can_be_refused,
+            id,
+            commands,
+            can_be_refused: false,
             is_applied_elsewhere: false,
             reload_error: None,
+            expiry,
         };
-        // The refusal may have arrived while a job had the entry.
-        let is_refused = entry.can_be_refused && core.refused.contains(&entry.id);
-        let is_lasting = self.last_failed.replace(entry.id) == Some(entry.id) && !is_refused;
-        let consequence =
-            if is_lasting { "again; the replica stops" } else { "once; the replica reloads and tries again" };
+        // A refusal earns another attempt, also if it has arrived while a job had the entry.
+        let attempt = (id, core.refused.len());
+        let is_lasting = cause != Cause::Evaluation && self.last_failed.replace(attempt) == Some(attempt);
+        let consequence = match cause {
+            Cause::Evaluation => "and could not be undone; the replica reloads",
+            _ if is_lasting => "again; the replica stops",
+            _ => "once; the replica reloads and tries again",
+        };
         let message = format!("entry {} ({}) met a bug {consequence}", entry.name(), entry.commands);
         env.log(LogLevel::Error, "quarantine", Some(core.group), message);
         self.stop = Some(Box::new(Stop {
             entry,
+            has_remedy: matches!(cause, Cause::ClientWrite | Cause::Expiry(_))
+                && core.refused.covering(id, expiry).is_none(),
+            through: summary.applied_index,
             phase: if is_lasting { Phase::Waiting } else { Phase::Due(0) },
-            placeholder: Some(core.partition.withdraw(failure.summary)),
+            placeholder: Some(core.partition.withdraw(summary)),
             capture_at: checkpoints.lose_capture(),
             failed_reloads: 0,
+            is_log_damaged: false,
             applied_by: SortedSet::new(),
         }));
+        self.follow_version(&env.shared.catalog);
         env.shared.stopped.insert(core.group);
         // The commands of a run assume that the partition stays.
         env.shared.run.end();
@@ -229,17 +293,40 @@ impl Quarantine {
         self.stop.as_ref().is_some_and(|stop| matches!(stop.phase, Phase::Reloading(own) if own == job))
     }
 
+    /// The cluster may be upgraded while the replica is stopped, and only then has a remedy for an expiry.
+    pub(crate) fn follow_version(&mut self, catalog: &Catalog) {
+        if let Some(Stop { entry, has_remedy, .. }) = self.stop.as_deref_mut() {
+            entry.can_be_refused =
+                *has_remedy && (entry.expiry.is_none() || catalog.supports(Feature::Remedies));
+        }
+    }
+
     /// Takes a refusal that the durable manifest has.
-    pub(crate) fn on_refused(&mut self, id: EntryId, core: &mut Core) {
-        if core.refused.contains(&id) {
+    pub(crate) fn on_refused(&mut self, refusal: Refusal, core: &mut Core) {
+        if !core.refused.add(refusal) {
             return;
         }
-        core.refused.push(id);
-        if let Some(stop) =
-            self.stop.as_mut().filter(|stop| stop.entry.id == id && matches!(stop.phase, Phase::Waiting))
+        let refused = core.refused.clone();
+        core.partition.adjust(move |partition| refused.prepare(partition));
+        if let Some(stop) = &mut self.stop
+            && matches!(stop.phase, Phase::Waiting)
+            && refusal.covers(stop.entry.id, stop.entry.expiry)
         {
             stop.phase = Phase::Due(0);
         }
+    }
+
+    pub(crate) fn on_log_damaged(&mut self) {
+        self.stop.iter_mut().for_each(|stop| stop.is_log_damaged = true);
+    }
+
+    /// If the replica is stranded: the nodes that have applied its entry. A stranded replica has no state from which it could replace its
+    /// damaged files, so only a new copy from those nodes helps.
+    pub(crate) fn rescuers(&self) -> Option<&SortedSet<NodeId>> {
+        let stop = self.stop.as_ref()?;
+        let is_stranded = stop.entry.reload_error.is_some()
+            || (stop.is_log_damaged && matches!(stop.phase, Phase::Waiting));
+        is_stranded.then_some(&stop.applied_by)
     }
 
     /// Notes that `node` has applied this index. If this replica has stopped there, it returns the nodes that can elect its successor.
@@ -281,8 +368,8 @@ impl Quarantine {
             Lane::Loans(core.keyspace()),
             cost_ns,
             move || {
-                // Both states may not fit in memory.
-                _ = placeholder.reclaim(usize::MAX);
+                // Both states may not fit in memory. The old one may be so broken that freeing it panics.
+                _ = containment::contain(|| placeholder.reclaim(usize::MAX));
                 let reloaded: Reloaded =
                     containment::contain(|| load(plan)).unwrap_or_else(|_| Err(String::from("it met a bug")));
                 (placeholder, reloaded)

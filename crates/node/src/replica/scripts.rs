@@ -296,6 +296,9 @@ impl Scripts {
                 self.begin_staging(evaluation, core.group, requests, env);
                 return true;
             }
+            if core.partition().is_some_and(|partition| partition.is_in_doubt()) {
+                return false;
+            }
         }
         let commands: Vec<Command> = commands.into_iter().cloned().collect();
         let mut runner = borrow_runner(core, evictions, env);

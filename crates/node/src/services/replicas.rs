@@ -9,6 +9,7 @@ use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
 
 use super::{Notice, Outcome, Services};
 use crate::ReplicaReport;
+use crate::catalog::Placement;
 use crate::replica::adapter::{Step, View};
 use crate::replica::quarantine::StoppedEntry;
 use crate::replica::{self, ChangeFeed, Core, LockQueue, Ownership, Replica};
@@ -69,6 +70,32 @@ impl Services<'_> {
     /// The entry at which the local replica waits for an operator.
     pub(crate) fn lasting_stop(&self, group: GroupId) -> Option<&StoppedEntry> {
         self.local(group)?.quarantine.lasting()
+    }
+
+    /// Whether the local replica has stopped, and its files cannot bring it back.
+    pub(crate) fn is_stranded(&self, group: GroupId) -> bool {
+        self.local(group).is_some_and(|replica| replica.quarantine.rescuers().is_some())
+    }
+
+    /// Whether it is stranded, has no other way back, and its group can do without it until a new copy has caught up.
+    pub(crate) fn needs_rebuild(&self, group: GroupId) -> bool {
+        let Some((replica, descriptor)) = self.local(group).zip(self.catalog().group(group)) else {
+            return false;
+        };
+        let Some(rescuers) = replica.quarantine.rescuers() else { return false };
+        let is_current =
+            |copy: &Placement| copy.node == self.id() && copy.generation == replica.core.generation();
+        descriptor.copies().any(is_current)
+            && !replica.leads()
+            && !replica.snapshots.is_installing()
+            && descriptor.has_quorum_among(&|node| rescuers.contains(&node) && self.is_alive(node))
+    }
+
+    /// Call it after an evaluation on the main thread. See [`Replica::stop_if_in_doubt`].
+    pub(crate) fn stop_if_in_doubt(&mut self, group: GroupId) {
+        if let Some(replica) = self.plane.groups.get_mut(group) {
+            replica.stop_if_in_doubt(&mut self.env);
+        }
     }
 
     /// Has a replica that has stopped at `index` leave its role to a node that has applied it.

@@ -29,6 +29,7 @@ impl LocalWaiters<'_, '_> {
         let has_backlog = replica.has_backlog();
         let Replica { waiters, core, locks, .. } = replica;
         waiters.receive(message, command, core, locks, has_backlog, self.env);
+        replica.stop_if_in_doubt(self.env);
     }
 
     /// The position of a new command, if it can make its first attempt without asking a leader by a message.

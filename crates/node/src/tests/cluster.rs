@@ -10,6 +10,7 @@ use keypact_resp::{Arguments, Value, Version};
 
 use super::sizes::scale;
 use super::wan::Wan;
+use crate::api::stored::StoredState;
 use crate::internal::{FeedFileEvent, FeedFileRequest, Job};
 use crate::{
     DEFAULT, Event, LogEvent, Member, Node, NodeConfig, NodeInput, NodeIo, NodeOptions, NodeRecovery,
@@ -29,6 +30,8 @@ pub(super) struct World {
     pub(super) dropped_before: Lsn,
     /// The last record that the running purge will erase.
     pub(super) purging: Option<u64>,
+    /// A running node cannot read its log until it has purged it.
+    pub(super) is_log_damaged: bool,
     pub(super) checkpoints: BTreeMap<GroupId, Checkpoint>,
     /// The labels and bodies of each feed file. An empty body stands for a damaged one.
     pub(super) feed_files: BTreeMap<u64, Vec<(Bytes, Bytes)>>,
@@ -74,6 +77,31 @@ impl World {
             let keys: usize = node.partitions().map(|(_, partition)| partition.len()).sum();
             self.next_check = self.batches + self.batches / scale(8, 32) + keys / scale(4, 16);
         }
+    }
+}
+
+/// A copy of a node's files, for the job that reloads a replica.
+struct Files {
+    checkpoints: BTreeMap<GroupId, Checkpoint>,
+    /// `None` if it is damaged.
+    log: Option<Vec<(GroupId, Bytes)>>,
+    dropped_before: Lsn,
+}
+
+impl StoredState for Files {
+    fn checkpoint(&self, group: GroupId, visit: &mut dyn FnMut(Bytes)) -> Result<(), String> {
+        if let Some((meta, chunks)) = self.checkpoints.get(&group) {
+            [meta].into_iter().chain(chunks).cloned().for_each(visit);
+        }
+        Ok(())
+    }
+
+    fn records(&self, _: Lsn, visit: &mut dyn FnMut(Lsn, GroupId, Bytes)) -> Result<(), String> {
+        let records = self.log.as_ref().ok_or("the log is damaged")?.iter().zip((1..).map(Lsn));
+        for ((group, body), lsn) in records.filter(|(_, lsn)| *lsn >= self.dropped_before) {
+            visit(lsn, *group, body.clone());
+        }
+        Ok(())
     }
 }
 
@@ -196,7 +224,16 @@ impl NodeIo for World {
         let last = self.purging.take().expect("it has begun");
         assert!(Lsn(last) < self.dropped_before, "no group needs the records");
         self.log[..last as usize].iter_mut().for_each(|(_, record)| record.clear());
+        self.is_log_damaged = false;
         self.answers.push_back(Event::PurgeFinished);
+    }
+
+    fn stored_state(&mut self) -> Option<Box<dyn StoredState>> {
+        Some(Box::new(Files {
+            checkpoints: self.checkpoints.clone(),
+            log: (!self.is_log_damaged).then(|| self.log[..self.durable as usize].to_vec()),
+            dropped_before: self.dropped_before,
+        }))
     }
 
     fn feed_files(&mut self, request: FeedFileRequest) {

@@ -45,6 +45,7 @@ mod members;
 mod memory;
 mod new_keyspaces;
 mod overlapping_scripts;
+mod panics;
 mod pauses;
 mod payloads;
 mod pipelines;

@@ -281,6 +281,7 @@ impl Reservations {
                 Ok(round) => runs::start(cx, (group, owner), round, (!is_inline).then_some(cost_ns)),
                 Err(failure) => Started::Ended(Err(failure)),
             };
+            cx.stop_if_in_doubt(group);
             match started {
                 Started::Ended(result) => self.finish(cx, link, Finished { group, owner, result }),
                 Started::InJob(scripts) => {

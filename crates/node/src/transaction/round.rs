@@ -1,6 +1,7 @@
 //! One round of a transaction at one partition. It owns its inputs, so it runs the same on the main thread and in a job.
 
 use bytes::Bytes;
+use keypact_data::containment::{Panic, contain};
 use keypact_data::script::{self, Evaluation};
 use keypact_data::transaction::Trial;
 use keypact_data::{Command, Partition, entry};
@@ -98,6 +99,10 @@ impl Start {
     }
 }
 
+fn met_bug() -> Response {
+    Response::Refused(Reply(Panic::REPLY.into()))
+}
+
 /// How a round with scripts ended.
 pub(super) enum Scripted {
     Ended(Result<Evaluated, Response>),
@@ -112,7 +117,7 @@ impl Round {
         is_fenced: bool,
         partition: &Partition,
     ) -> Result<Trial, Response> {
-        let trial = start.into_trial(partition, stamp_ms)?;
+        let trial = contain(|| start.into_trial(partition, stamp_ms)).map_err(|_| met_bug())??;
         if trial.is_valid(stamp_ms) && !is_fenced { Ok(trial) } else { Err(Response::Failed) }
     }
 
@@ -151,6 +156,9 @@ impl Round {
         };
         trial.open(partition);
         let mut evaluation = runner.evaluate(partition, self.seed, &mut core::iter::once(call));
+        if partition.is_in_doubt() {
+            return (Scripted::Ended(Err(met_bug())), evaluation);
+        }
         let Some(replies) = evaluation.replies.pop() else {
             trial.close(partition, None);
             return (Scripted::NeedsWorker(Round { start: Start::Later(trial), ..self }), evaluation);

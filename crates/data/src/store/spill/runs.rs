@@ -65,7 +65,7 @@ impl Store {
             copy.forget_sent(key, &mut self.garbage);
         }
         let at = self.hasher.locate(key);
-        self.contents.modify(at, key, |slot| {
+        let sealed = self.contents.modify(at, key, |slot| {
             if let Some(Paged::Collection(collection)) = slot.paged_mut() {
                 collection.seal(
                     bytes.map_or(usize::MAX, |bytes| bytes as usize),
@@ -74,6 +74,9 @@ impl Store {
                 );
             }
         });
+        if let Err(panic) = sealed {
+            std::panic::resume_unwind(panic);
+        }
         self.trackers.note(key, trackers::Note::Moved);
         // An outcome may have a later version of the value, which would bring the pages back.
         self.expire_outcomes(u64::MAX);

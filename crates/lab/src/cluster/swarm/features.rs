@@ -78,7 +78,7 @@ features! {
         Documents "documents" Counted(&["document-found"]),
     ],
     VARIATIONS: [
-        Panics "panics" Counted(&["entry-retried", "entry-refused", "panic-answered"]),
+        Panics "panics" Counted(&["entry-retried", "entry-refused", "panic-answered", "edit-interrupted"]),
         Definitions "definitions" Counted(&["definition-checked"]),
     ],
     OPERATIONS: [

@@ -368,7 +368,10 @@ fn assemble_clients(stage: Stage, theme: Option<&dyn Theme>, random: &mut Random
     add(clients, any(&[Feature::Quotas]).then(|| Quotas::new(stage())));
     add(clients, any(&[Feature::Documents]).then(|| Documents::new(stage(), random)));
     add(clients, (any(&[Feature::Documents]) && !any(&[Feature::Upgrade])).then(|| Revisions::new(stage())));
-    add(clients, (any(&[Feature::Panics]) && !any(&[Feature::Upgrade])).then(|| Panics::new(stage())));
+    add(
+        clients,
+        (any(&[Feature::Panics]) && !any(&[Feature::Upgrade])).then(|| Panics::new(stage(), random)),
+    );
     add(clients, any(&[Feature::Users]).then(|| Revocations::new(stage())));
     add(
         clients,

@@ -19,7 +19,7 @@ use serde::Serialize;
 
 pub use self::transactions::TransactionReport;
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
-use crate::catalog::{Change, EntryId, Feature, GroupDescriptor, PlacementState, Update};
+use crate::catalog::{Change, EntryId, Feature, GroupDescriptor, PlacementState, Refusals, Update};
 use crate::plant::NodeBug;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::{CATALOG, Catalog, Durability, Member, Replication};
@@ -288,7 +288,8 @@ impl Salvage {
 }
 
 impl Log {
-    fn apply(&mut self, group: GroupId, refused: &[EntryId]) -> Result<(), String> {
+    fn apply(&mut self, group: GroupId, refused: &Refusals) -> Result<(), String> {
+        refused.prepare(&mut self.partition);
         let applied = self.partition.applied_index();
         for entry in core::mem::take(&mut self.entries).into_iter().filter(|entry| entry.index() > applied) {
             let (header, bytes) = (entry.header(), payload(&entry));
@@ -298,10 +299,8 @@ impl Log {
             }
             let command =
                 Command::decode(bytes).ok().filter(|command| command.spec().place() == Place::Partition);
-            let mut command = command.ok_or_else(|| undecodable(group, &entry))?;
-            if refused.contains(&EntryId::of_logged(&entry)) {
-                command = keypact_data::internal::quarantine::refusal_of(&command);
-            }
+            let command = command.ok_or_else(|| undecodable(group, &entry))?;
+            let command = refused.substitute(EntryId::of_logged(&entry), &command).unwrap_or(command);
             self.partition.apply(header.index, header.stamp_ms, header.seed, &command);
         }
         Ok(())

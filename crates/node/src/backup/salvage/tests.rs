@@ -9,6 +9,7 @@ use keypact_protocol::{Draft, GroupId};
 
 use super::{Log, transactions};
 use crate::Catalog;
+use crate::catalog::Refusals;
 use crate::sorted::SortedMap;
 
 const WRITERS: [GroupId; 2] = [GroupId(2), GroupId(3)];
@@ -37,7 +38,7 @@ fn log(script: &str) -> Log {
     let mut stamp_ms = 0;
     for (index, word) in (1..).zip(["wait"].into_iter().chain(script.split_whitespace())) {
         if word == "|" {
-            log.apply(WRITERS[0], &[]).expect("valid entries");
+            log.apply(WRITERS[0], &Refusals::default()).expect("valid entries");
             continue;
         }
         stamp_ms += if word == "wait" { 60_000 } else { 1 };
@@ -69,7 +70,9 @@ fn transactions_are_whole_or_reported() {
     for (scripts, keys, outcomes) in rows {
         let mut logs: SortedMap<GroupId, Log> = WRITERS.into_iter().zip(scripts.map(log)).collect();
         let evidence = transactions::cut(&mut logs, &WRITERS.into(), &|_| false);
-        logs.iter_mut().try_for_each(|(group, log)| log.apply(*group, &[])).expect("valid entries");
+        logs.iter_mut()
+            .try_for_each(|(group, log)| log.apply(*group, &Refusals::default()))
+            .expect("valid entries");
         let reports = evidence.settle(&mut logs, &Catalog::default());
         assert_eq!(
             reports.iter().map(|report| report.outcome).collect::<Vec<_>>().join(" "),

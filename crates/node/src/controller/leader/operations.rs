@@ -15,7 +15,7 @@ use super::relocations::Relocations;
 use super::relocations::assessment::{Assessment, Verdict};
 use super::transfers::current_leader;
 use super::{STRAGGLER_NS, Shared};
-use crate::catalog::{Feature, KeyspaceState, Replication, Update};
+use crate::catalog::{Change, Feature, KeyspaceState, Replication, Update};
 use crate::controller::message::{Message, Request};
 use crate::controller::reply::{has_code, refusal};
 use crate::controller::requests::{awaited_progress_ns, uncertain};
@@ -160,6 +160,10 @@ impl Operation {
             Request::System(system) => admin::create_system(cx.catalog(), shared, *system),
             Request::Swap(databases) => Ok(admin::swap(cx.catalog(), *databases)),
             Request::Fence(epoch) => Ok(fencing::decide(cx.catalog(), *epoch)),
+            Request::Rebuild { group, version } => {
+                let change = Change::Rebuild(GroupId(*group), self.from, *version);
+                Ok(Decision { changes: vec![change], ..Decision::reply(Value::ok()) })
+            }
             Request::Confirm => {
                 shared.leases.grant(cx, self.from);
                 self.stage = Stage::Confirming(shared.calls.confirm_leadership(cx));

@@ -1,6 +1,7 @@
 //! Sends commands that panic to the partitions that the other workloads use, and plays the operator who refuses their entries.
 //!
 //! Each write adds a new member to a set before it panics. The other workloads check that the reloads keep their keys too.
+//! In a third of the seeds, scripts panic in the middle of the store's edit or in their undo, so that their leader must reload.
 //!
 //! | property | must hold |
 //! |---|---|
@@ -10,11 +11,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keypact_data::containment::Panic;
+use keypact_data::containment::{Panic, injected};
 use keypact_node::internal::health::stopped_entries;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
-use keypact_simulator::{MILLISECOND_NS, Observer, Outage, Violation};
+use keypact_simulator::{MILLISECOND_NS, Observer, Outage, Random, Violation};
 
 use crate::clients::{self, Answer, WholeNode, Workload, require, unexpected};
 use crate::cluster::ClusterProcess;
@@ -29,11 +30,18 @@ const OPERATOR: usize = 1;
 const LASTING_PANICS_MAX: u32 = 2;
 const RESTART_NS: u64 = 100 * MILLISECOND_NS;
 const SCRIPT: &str = "redis.call('sadd',KEYS[1],'undone');redis.call('panic.write',KEYS[1],'failed')";
+/// Its second key has a suffix that makes the store panic.
+const INTERRUPTED_SCRIPT: &str =
+    "redis.call('sadd',KEYS[1],'undone');redis.call('panic.write',KEYS[2],'failed')";
+const INTERRUPTING_PPM: u32 = 333_000;
+const SALT: u64 = 152;
 
 pub(in crate::cluster::swarm) enum Purpose {
     /// Adds these members, of which the second panics once at each replica.
     Retried(Site, [u64; 2]),
     Failing(Site),
+    /// Fails too, and cannot be undone.
+    Interrupted(Site),
     Check(Site),
     Refusal,
 }
@@ -42,17 +50,20 @@ pub(in crate::cluster::swarm) struct Panics {
     stage: Shared,
     last_member: u64,
     lasting_panics: u32,
+    interrupts_edits: bool,
     acknowledged: BTreeMap<Site, BTreeSet<u64>>,
     /// The sites that were written since their last check.
     unchecked: BTreeSet<Site>,
 }
 
 impl Panics {
-    pub(in crate::cluster::swarm) fn new(stage: Shared) -> Panics {
+    /// The generator is left as it is.
+    pub(in crate::cluster::swarm) fn new(stage: Shared, random: &Random) -> Panics {
         Panics {
             stage,
             last_member: 0,
             lasting_panics: 0,
+            interrupts_edits: Random::new(random.clone().bits() ^ SALT).chance(INTERRUPTING_PPM),
             acknowledged: BTreeMap::new(),
             unchecked: BTreeSet::new(),
         }
@@ -108,6 +119,10 @@ impl Workload for Panics {
             choice if choice == 0 || stage.have_faults_ended || client.is_healed() => {
                 (Purpose::Check(site), vec![format!("SMEMBERS {key}")])
             }
+            choice @ (1 | 2 | 4) if self.interrupts_edits => {
+                let suffix = if choice == 2 { injected::IN_UNDO } else { injected::IN_EDIT };
+                (Purpose::Interrupted(site), vec![format!("EVAL {INTERRUPTED_SCRIPT} 2 {key} {key}{suffix}")])
+            }
             1 => (Purpose::Failing(site), vec![format!("PANIC.READ {key}")]),
             2 => (Purpose::Failing(site), vec![format!("EVAL {SCRIPT} 1 {key}")]),
             3 if self.lasting_panics < LASTING_PANICS_MAX => {
@@ -147,7 +162,10 @@ impl Workload for Panics {
             Purpose::Failing(_) if *answer.last() == Value::Error(Panic::REPLY) => {
                 stage.counters.add("panic-answered", 1)
             }
-            Purpose::Failing(site) => {
+            Purpose::Interrupted(_) if *answer.last() == Value::Error(Panic::REPLY) => {
+                stage.counters.add("edit-interrupted", 1)
+            }
+            Purpose::Failing(site) | Purpose::Interrupted(site) => {
                 if stage.screen(&[site], &mut answer)? {
                     return Err(unexpected(answer.last()));
                 }

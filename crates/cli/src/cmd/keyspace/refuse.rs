@@ -1,0 +1,34 @@
+//! `keypact keyspace refuse`, which reports that a partition has resumed only once that is known.
+
+use std::time::{Duration, Instant};
+
+use super::Named;
+use crate::failure::Failure;
+use crate::output::note;
+
+/// How long the replicas may take to reload.
+const PATIENCE: Duration = Duration::from_secs(30 * 60);
+/// Every error after the refusal itself has succeeded says this.
+const RECORDED: &str = "the refusal is recorded";
+
+pub(super) fn run(keyspace: &Named, entry: String, is_forced: bool) -> Result<(), Failure> {
+    let words: Vec<String> = [entry].into_iter().chain(is_forced.then(|| "FORCE".to_owned())).collect();
+    let waiting = [words.clone(), vec!["WAIT".to_owned()]].concat();
+    let until = Instant::now() + PATIENCE;
+    let mut has_noted = false;
+    loop {
+        let Err(failure) = keyspace.send("REFUSE", &waiting) else { return keyspace.report("resumed") };
+        if failure.text.ends_with("only FORCE may follow the entry") {
+            keyspace.send("REFUSE", &words)?;
+            note("this node's release cannot tell whether the partition has resumed; check `keypact status`");
+            return keyspace.report("unconfirmed");
+        }
+        let Some(start) = failure.text.find(RECORDED) else { return Err(failure) };
+        if !failure.text.starts_with("UNCERTAIN") || Instant::now() >= until {
+            return Err(Failure::wrong(&failure.text[start..]));
+        }
+        if !std::mem::replace(&mut has_noted, true) {
+            note(format!("{RECORDED}; waiting for the replicas to reload"));
+        }
+    }
+}
