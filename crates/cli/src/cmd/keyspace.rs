@@ -133,7 +133,7 @@ enum Action {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Get past a write or an expiry that has stopped a partition, and wait until that serves again
+    /// Get a partition past a write or an expiry that has stopped it, and wait until it serves
     #[command(after_help = "Example:\n  keypact keyspace refuse orders 7-1042")]
     Refuse {
         #[command(flatten)]

@@ -11,7 +11,7 @@ use crate::env::Env;
 use crate::health::{StoppedEntry, stopped_entries};
 use crate::plant::NodeBug;
 use crate::replica::marks::MARKS;
-use crate::{Event, NodeOptions};
+use crate::{DEFAULT, Event, NodeOptions};
 
 const RAFT: &str = "REPLICATION raft";
 const POLICIES: [&str; 3] = [RAFT, "REPLICATION chain", "REPLICATION leader-follower ACKS 1"];
@@ -332,7 +332,24 @@ fn a_failed_expiry_can_be_refused_once_the_cluster_is_upgraded() {
     bench.until_equal();
 }
 
-/// Scenario `swarm` found this with seed 500292 of release 5076ae5.
+/// Scenario `swarm` found this with seed 500292 of release 5076ae5. The members of this group began with other generations than the rest.
+#[test]
+fn a_follower_of_default_that_cannot_reload_from_its_damaged_log_is_rebuilt() {
+    injected::allow();
+    let mut bench = Bench { cluster: Cluster::current(3, small_checkpoints), group: DEFAULT };
+    assert!(bench.call("SET kept 1").is_ok());
+    let damaged = bench.follower();
+    bench.damage_log(damaged);
+    assert_eq!(bench.cluster.call(bench.leader(), 2, "PANIC.ONCE s m"), Value::Integer(1));
+    bench.check_repair(damaged);
+
+    // The new replica has its vote.
+    let is_settled = |node: &crate::Node| !node.catalog().group(DEFAULT).unwrap().is_moving();
+    bench.cluster.until(|cluster| cluster.nodes.values().all(is_settled));
+    bench.cluster.crash(damaged % 3 + 1, true);
+    assert_eq!(bench.cluster.call(damaged, 2, "INCR kept"), Value::Integer(2));
+}
+
 #[test]
 fn a_replica_that_cannot_reload_from_its_damaged_log_is_rebuilt() {
     for policy in POLICIES {

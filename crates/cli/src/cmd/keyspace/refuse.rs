@@ -25,7 +25,7 @@ pub(super) fn run(keyspace: &Named, entry: String, is_forced: bool) -> Result<()
         }
         let Some(start) = failure.text.find(RECORDED) else { return Err(failure) };
         if !failure.text.starts_with("UNCERTAIN") || Instant::now() >= until {
-            return Err(Failure::wrong(&failure.text[start..]));
+            return Err(Failure { text: failure.text[start..].to_owned(), ..failure });
         }
         if !std::mem::replace(&mut has_noted, true) {
             note(format!("{RECORDED}; waiting for the replicas to reload"));
