@@ -67,7 +67,7 @@ const LATER_THEMES: [(&dyn Theme, u32, u64); 7] = [
     (&flushes::Flushes, 15_000, 156),
     (&pauses::PausedMachines, 15_000, 147),
     (&extensions::Extensions, 15_000, 146),
-    (&backups::KeptMoments, 15_000, 156),
+    (&backups::KeptMoments, 15_000, 170),
 ];
 
 /// Draws the seed's theme, if it has one. The generator is left as it is.
