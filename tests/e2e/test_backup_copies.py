@@ -91,6 +91,19 @@ def test_an_unchanged_keyspace_adds_no_file_and_a_change_adds_a_small_one(node, 
     assert state(node) == expected
 
 
+def test_without_periodic_copies_every_moment_gets_the_last_one(node, tmp_path):
+    create(node, g="REPLICATION gossip")
+    run(node, "SET g:k copied")
+    with following(node, tmp_path, "--enable-feed", "--copy-every", "0") as backup:
+        started = now_ms()
+        run(node, "SET g:k later", "SET followed 1")
+        wait_for(lambda: now_ms() > started + 1500, "a copy that was due at once to be outdated")
+        at = moment()
+        backup.stop()
+    restore(node, tmp_path, "--at", at)
+    assert node("MGET", "g:k", "followed") == [b"copied", b"1"]
+
+
 @pytest.mark.long
 def test_a_large_key_is_stored_again_only_if_it_changes(node, tmp_path):
     create(node, g="FEED off")

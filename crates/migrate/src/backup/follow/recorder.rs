@@ -30,12 +30,15 @@ pub(super) struct Times {
     pub(super) time_ms: u64,
     /// It has the writes that were acknowledged before this.
     pub(super) complete_ms: u64,
-    /// After this the next one is due.
+    /// After this the next one is due. It is zero if there are no periodic copies.
     pub(super) interval: Duration,
 }
 
 impl Times {
     fn reach(self) -> Reach {
+        if self.interval.is_zero() {
+            return Reach { complete_ms: self.complete_ms, until_ms: u64::MAX };
+        }
         let interval_ms = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
         let until_ms = self.time_ms.saturating_add(interval_ms).saturating_add(DUE_MARGIN_MS);
         Reach { complete_ms: self.complete_ms, until_ms }
