@@ -79,6 +79,7 @@ fn compare_policies(shape: Shape, metric: &str, dimensions: usize, count: usize,
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the environment chooses only the size of the test")]
 fn every_shape_of_data_has_full_recall() {
     let is_full = std::env::var_os("KEYPACT_FULL_TESTS").is_some_and(|value| value == "1");
     let sizes: &[usize] =
