@@ -341,7 +341,9 @@ impl Store {
         }
         let existed = old.as_ref().is_some_and(|old| old.is_visible(self.now_ms));
         if let Some(old) = old.as_ref().filter(|_| !existed) {
-            self.report_expired(old);
+            if !self.expires_plainly(at) {
+                self.report_expired(old);
+            }
             if !Bug::FeedExpiryUnrecorded.is_planted() {
                 self.with_cause(Cause::Expired, |store| {
                     store.record(|_, out| _ = out.add(Operation::Delete, key))

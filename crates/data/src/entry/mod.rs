@@ -293,7 +293,7 @@ pub(crate) fn apply_evict(write: &mut Write<'_>, arguments: &Arguments) -> Reply
         // The key may have lost its expiry since the leader chose it.
         let spared =
             header.last() == Some(&1) && store.find(key).is_some_and(|slot| slot.deadline().is_none());
-        let evict = |store: &mut Store| store.replace(store.locate(key), key, None);
+        let evict = |store: &mut Store| store.evict_key(key);
         if !spared && store.scope.owns(key) && store.with_cause(Cause::Evicted, evict) {
             store.notify(Class::Evicted, "evicted", key);
             evicted += 1;

@@ -73,15 +73,29 @@ impl Store {
     /// Removes an entry that has expired.
     pub(super) fn expire_key(&mut self, at: Location, key: &[u8]) {
         self.expiring(at, key, |store| match store.expires_plainly(at) {
-            true => store.expire_key_plainly(at, key),
+            true => store.remove_plainly(at, key, Cause::Expired),
             false => _ = store.replace(at, key, None),
         });
     }
 
+    /// Removes a victim of eviction, and returns whether it was visible. A panic here has the same remedy as one in an expiry.
+    pub(crate) fn evict_key(&mut self, key: &[u8]) -> bool {
+        let at = self.locate(key);
+        self.expiring(at, key, |store| {
+            if !store.expires_plainly(at) {
+                return store.replace(at, key, None);
+            }
+            let Some(slot) = store.contents.find(at, key) else { return false };
+            let is_visible = slot.is_visible(store.now_ms);
+            store.remove_plainly(at, key, if is_visible { Cause::Evicted } else { Cause::Expired });
+            is_visible
+        })
+    }
+
     #[cold]
-    fn expire_key_plainly(&mut self, at: Location, key: &[u8]) {
+    fn remove_plainly(&mut self, at: Location, key: &[u8], cause: Cause) {
         let old = self.contents.swap(at, key, None, self.scope.order);
-        self.with_cause(Cause::Expired, |store| store.record(|_, out| _ = out.add(Operation::Delete, key)));
+        self.with_cause(cause, |store| store.record(|_, out| _ = out.add(Operation::Delete, key)));
         self.watches.invalidate(key);
         self.mark_expired_plainly(key);
         self.record_for_copy(at, key, false);

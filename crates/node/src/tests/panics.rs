@@ -316,6 +316,21 @@ fn a_refusal_lets_a_key_expire_whose_expiry_panics() {
 }
 
 #[test]
+fn a_script_can_replace_an_expired_key_whose_expiry_was_refused() {
+    let mut bench = Bench::new(RAFT, |_| ());
+    let limiter =
+        format!("EVAL redis.call('incr',KEYS[1])return(redis.call('pexpire',KEYS[1],100)) 1 app:{IN_EXPIRY}");
+    assert_eq!(bench.call(&limiter), Value::Integer(1));
+    let entry = bench.until_stopped();
+    assert_eq!(bench.refuse(&entry), Value::ok());
+    for _ in 0..5 {
+        assert_eq!(bench.call(&limiter), Value::Integer(1));
+        bench.cluster.advance(110);
+    }
+    bench.check_restarts();
+}
+
+#[test]
 fn a_failed_expiry_can_be_refused_once_the_cluster_is_upgraded() {
     let mut bench = Bench::new(RAFT, |options| (options.format, options.highest_version) = (5, 5));
     assert!(bench.call(&format!("SET app:{IN_EXPIRY} v PX 100")).is_ok());
