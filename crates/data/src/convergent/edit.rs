@@ -13,6 +13,7 @@ use super::delta::item_len;
 use super::item::{Cell, Count, Deadline, Item, NEVER, Payload, Section};
 use super::items::{Entry, Items};
 use super::{Delta, Store};
+use crate::containment::{contain, injected};
 use crate::events::Class;
 use crate::{EventClasses, EvictionPolicy, KeyEvent};
 
@@ -21,6 +22,8 @@ use crate::{EventClasses, EvictionPolicy, KeyEvent};
 const WRITTEN_BYTES_MAX: usize = (16 << 20) + (4 << 10);
 const RESET_BYTES_MAX: usize = 16 << 20;
 const REMOVED_BYTES_MAX: usize = 30 << 20;
+/// A replica deletes no expired key any more once the deletion of so many has panicked.
+const FAILED_DEADLINES_MAX: usize = 256;
 /// So many dots always fit that limit.
 const REMOVALS_MAX: usize = REMOVED_BYTES_MAX / REMOVAL_BYTES;
 /// Budgeted bytes for an item besides its key, field and value.
@@ -448,9 +451,32 @@ impl<'a> Edit<'a> {
         }
         self.replace_deadline(key, None);
     }
+
+    /// Runs a sweep's step for one deadline. A panic costs only the memory of that key.
+    fn enforce(&mut self, deadline: &Item, step: impl FnOnce(&mut Self)) {
+        let outcome = contain(|| {
+            injected::panic_on_key(deadline.key(), injected::IN_EXPIRY);
+            step(self);
+        });
+        if outcome.is_err() {
+            self.store.failed_deadlines.push(deadline.dot);
+        }
+    }
 }
 
 impl Store {
+    fn may_enforce(&self, deadline: &Item) -> bool {
+        self.failed_deadlines.len() < FAILED_DEADLINES_MAX && !self.failed_deadlines.contains(&deadline.dot)
+    }
+
+    /// The earliest deadline before this time that a sweep may enforce.
+    fn next_due(&self, before_ms: u64) -> Option<Arc<Item>> {
+        let deadlines = self.items.deadlines();
+        let first = (0..=self.failed_deadlines.len()).map_while(|rank| deadlines.get(rank));
+        let mut due = first.take_while(|entry| entry.order.0 < before_ms);
+        due.find(|entry| self.may_enforce(&entry.item)).map(|entry| entry.item.clone())
+    }
+
     /// The latest deadline that is before this time.
     #[doc(hidden)]
     #[must_use]
@@ -469,7 +495,7 @@ impl Store {
     /// Whether [`Store::sweep`] would change anything.
     #[must_use]
     pub fn needs_sweep(&self, before_ms: u64, is_settled: &dyn Fn(ReplicaId) -> bool) -> bool {
-        self.items.due(before_ms) > 0 || self.items.unused_reset(is_settled).is_some()
+        self.next_due(before_ms).is_some() || self.items.unused_reset(is_settled).is_some()
     }
 
     /// Removes a bounded number of expired values and unused counter resets.
@@ -480,15 +506,14 @@ impl Store {
     pub fn sweep(&mut self, origin: Origin, before_ms: u64, is_settled: &dyn Fn(ReplicaId) -> bool) -> Delta {
         let mut edit = Edit::new(self, origin);
         while edit.delta_bytes() < SWEEP_ITEMS * REMOVAL_BYTES {
-            if let Some(due) = edit.items().deadlines().get(0).filter(|due| due.order.0 < before_ms) {
-                let item = due.item.clone();
-                match edit.items().deadline(item.key()) {
+            if let Some(item) = edit.store.next_due(before_ms) {
+                edit.enforce(&item, |edit| match edit.items().deadline(item.key()) {
                     Some(deadline) if deadline.at_ms < before_ms => {
                         edit.expire_up_to(item.key(), &deadline, REMOVALS_MAX)
                     }
                     // A concurrent later deadline, or `PERSIST`, has overridden this one.
                     later => edit.replace_deadline(item.key(), later),
-                }
+                });
             } else if let Some(reset) = edit.items().unused_reset(is_settled) {
                 edit.remove(reset);
             } else {
@@ -520,8 +545,11 @@ impl Store {
             let mut items = edit.items().of_key(key, Section::Deadline).inspect(|_| visited += 1);
             let is_unseen = items.all(|item| !seen.contains(item.dot));
             drop(items);
-            if is_unseen && let Some(deadline) = edit.items().passed_deadline(key, before_ms) {
-                edit.expire_up_to(key, &deadline, REMOVALS_MAX);
+            if is_unseen
+                && edit.store.may_enforce(&due.item)
+                && let Some(deadline) = edit.items().passed_deadline(key, before_ms)
+            {
+                edit.enforce(&due.item, |edit| edit.expire_up_to(key, &deadline, REMOVALS_MAX));
             }
         }
         (visited >= SWEEP_ITEMS, edit.finish())

@@ -30,6 +30,8 @@ pub struct Store {
     pub(super) events: Vec<crate::KeyEvent>,
     /// See [`Store::set_merge_clock`].
     pub(super) merge_clock: (crate::EvictionPolicy, u64),
+    /// The deadlines whose enforcement has panicked in this process. Sweeps leave them out, so their keys only stay hidden.
+    pub(super) failed_deadlines: Vec<Dot>,
 }
 
 impl Clone for Store {
@@ -42,6 +44,7 @@ impl Clone for Store {
             discarded: Vec::new(),
             events: Vec::new(),
             merge_clock: self.merge_clock,
+            failed_deadlines: self.failed_deadlines.clone(),
         }
     }
 }

@@ -141,8 +141,7 @@ impl Store {
 fn run(call: &mut Call<'_, '_>) -> Reply {
     let bytes_before = call.edit.delta_bytes();
     let result = crate::containment::contain(|| run_and_record_access(call));
-    call.edit.end_hiding();
-    result.unwrap_or_else(|panic| {
+    call.edit.end_hiding().and(result).unwrap_or_else(|panic| {
         if call.edit.delta_bytes() == bytes_before {
             return Err(panic.into());
         }
@@ -182,6 +181,11 @@ fn dispatch(call: &mut Call<'_, '_>) -> Reply {
     if spec.family() == crate::Family::Internal || !call.command.keys().any(has_expired) {
         return handler(call);
     }
+    if call.edit.hides_large_value_and_nothing_else(call.command.keys(), call.now_ms())
+        && let Some(reply) = try_as_miss(call, handler)
+    {
+        return reply;
+    }
     if spec.is_write() {
         call.edit.check_deletion(call.command.keys().filter(|key| has_expired(key)))?;
         for_each_expired(call, Edit::hide);
@@ -193,6 +197,14 @@ fn dispatch(call: &mut Call<'_, '_>) -> Reply {
     let mut call = Call { edit: &mut edit, command: call.command, read_bytes: call.read_bytes };
     for_each_expired(&mut call, Edit::expire);
     handler(&mut call)
+}
+
+/// Runs a command whose keys all look missing on an empty store, which spares the hiding of their values. Returns `None` if it writes.
+fn try_as_miss(call: &Call<'_, '_>, handler: fn(&mut Call<'_, '_>) -> Reply) -> Option<Reply> {
+    let mut empty = Store::default();
+    let mut edit = Edit::new(&mut empty, call.edit.origin);
+    let reply = handler(&mut Call { edit: &mut edit, command: call.command, read_bytes: call.read_bytes });
+    edit.has_written_nothing().then_some(reply)
 }
 
 fn for_each_expired<'s>(call: &mut Call<'_, 's>, remove: fn(&mut Edit<'s>, &[u8], &Deadline)) {

@@ -93,6 +93,10 @@ fn write_then(call: &mut Call<'_, '_>, destination: &[u8], adjust: fn(&Call<'_, 
     call.edit.check_capacity(values.iter().map(|slot| written_bytes(call, slot)).sum::<Result<_, _>>()?)?;
     call.edit.check_deletion(changed.iter().copied())?;
     changed.iter().for_each(|key| _ = call.edit.delete_key(key));
+    // An empty result deletes the destination, also one that only looks missing.
+    if call.name().ends_with("store") {
+        call.edit.replace_hidden(destination);
+    }
     values.into_iter().for_each(|slot| put(call.edit, slot));
     call.edit.publish(scratch.local.events);
     Ok(reply)

@@ -9,8 +9,12 @@ use std::sync::Arc;
 use keypact_ordering::clock::DotContext;
 
 use super::{Edit, REMOVAL_BYTES};
+use crate::containment::{Panic, contain};
 use crate::convergent::Store;
 use crate::convergent::item::{Cell, Deadline, Item, Section};
+
+/// Taking more items than this out of the store and putting them back costs far more than running a command twice.
+const FEW_ITEMS: usize = 64;
 
 /// The expired values of the running command's keys.
 #[derive(Default)]
@@ -18,6 +22,8 @@ pub(super) struct Hidden {
     values: BTreeMap<Vec<u8>, HiddenValue>,
     /// The number of items that the edit had added before the command.
     added_before: usize,
+    /// Whether the command has asked for any key to be replaced, even one without a value.
+    has_replacement: bool,
 }
 
 struct HiddenValue {
@@ -65,21 +71,43 @@ impl Edit<'_> {
 
     /// Has a hidden value deleted although the command adds nothing to its key.
     pub(crate) fn replace_hidden(&mut self, key: &[u8]) {
+        self.hidden.has_replacement = true;
         if let Some(value) = self.hidden.values.get_mut(key) {
             value.is_replaced = true;
         }
     }
 
+    /// Whether all these keys look missing, and one of them only because a large value has expired.
+    pub(in crate::convergent) fn hides_large_value_and_nothing_else<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k [u8]>,
+        now_ms: u64,
+    ) -> bool {
+        let items = self.items();
+        let mut has_large = false;
+        for key in keys {
+            let deadline = items.passed_deadline(key, now_ms);
+            if !items.values(key).all(|item| deadline.as_ref().is_some_and(|it| it.covers(item))) {
+                return false;
+            }
+            has_large |= items.key_len(key, FEW_ITEMS) > FEW_ITEMS;
+        }
+        has_large
+    }
+
+    /// Whether the edit so far would leave hidden values as they are.
+    pub(in crate::convergent) fn has_written_nothing(&self) -> bool {
+        self.added.is_empty() && !self.hidden.has_replacement
+    }
+
     /// Deletes the hidden values of the keys that the command has written, and puts the others back.
     #[inline]
-    pub(in crate::convergent) fn end_hiding(&mut self) {
-        if !self.hidden.values.is_empty() {
-            self.delete_or_put_back();
-        }
+    pub(in crate::convergent) fn end_hiding(&mut self) -> Result<(), Panic> {
+        if self.hidden.values.is_empty() { Ok(()) } else { contain(|| self.delete_or_put_back()) }
     }
 
     fn delete_or_put_back(&mut self) {
-        let Hidden { mut values, added_before } = std::mem::take(&mut self.hidden);
+        let Hidden { mut values, added_before, .. } = std::mem::take(&mut self.hidden);
         for item in &self.added[added_before..] {
             if let Some(value) = values.get_mut(item.key()) {
                 value.is_replaced = true;

@@ -1,6 +1,7 @@
 //! Write commands that meet an expired value, while another replica has extended its deadline.
 
 use super::{Replicas, parse};
+use crate::containment::injected::IN_EXPIRY;
 
 /// A write that creates `k`, a read of it, and that read's reply.
 const VALUES: [(&str, &str, &str); 7] = [
@@ -58,6 +59,7 @@ fn a_write_or_a_deletion_replaces_an_expired_value() {
         ("smove set k s", "s"),
         ("copy set k", "s"),
         ("del k", ""),
+        ("sinterstore k set none", ""),
         ("unlink l k", ""),
         ("set k v pxat 1", ""),
         ("set k 0 nx pxat 1", ""),
@@ -88,4 +90,46 @@ fn a_miss_changes_nothing_and_wakes_nobody() {
     assert_eq!(*store, before);
     assert!(store.items.changed_keys.take().keys.is_empty());
     assert!(store.items.ready_keys.take().keys.is_empty());
+}
+
+fn large_set() -> String {
+    (0..100).fold("sadd k".to_owned(), |line, member| format!("{line} {member}"))
+}
+
+#[test]
+fn a_miss_does_not_take_a_large_value_out_of_the_store() {
+    for miss in ["spop k", "srem k 1", "lmpop 2 k none left", "expire k 99", "scard k"] {
+        let mut replicas = extended_elsewhere(&large_set(), "persist k");
+        let removed_before = replicas.stores[1].items.removed_bytes;
+        let reply = replicas.run(1, miss);
+        assert_eq!(reply, Replicas::new().run(1, miss), "{miss}");
+        assert_eq!(replicas.stores[1].items.removed_bytes, removed_before, "{miss}");
+        replicas.settle();
+        assert_eq!(replicas.run(1, "scard k"), "100", "{miss}");
+    }
+}
+
+#[test]
+fn a_write_or_a_deletion_replaces_a_large_expired_value() {
+    for (replacement, count) in
+        [("sadd k z", "1"), ("del k", "0"), ("set k v pxat 1", "0"), ("sunionstore k none", "0")]
+    {
+        let mut replicas = extended_elsewhere(&large_set(), "persist k");
+        replicas.run(1, replacement);
+        replicas.settle();
+        assert_eq!(replicas.run(0, "scard k"), count, "{replacement}");
+    }
+}
+
+#[test]
+fn a_sweep_leaves_out_only_the_key_whose_expiry_panics() {
+    let mut replicas = Replicas::new();
+    for line in [&format!("set {IN_EXPIRY} v px 5"), "set other v px 9"] {
+        replicas.run(0, line);
+    }
+    replicas.now_ms += 100;
+    replicas.sweep(0);
+    assert_eq!(replicas.stores[0].key_count(), 1);
+    assert!(!replicas.stores[0].needs_sweep(replicas.now_ms, &|_| true));
+    assert_eq!(replicas.run(0, &format!("exists {IN_EXPIRY} other")), "0");
 }
