@@ -343,7 +343,9 @@ impl Target {
                             unlink(&key, &mut cleanup)
                         }
                         Some(reason) => {
-                            if is_deletable && (is_multipart || concerns_one_key(&reason)) {
+                            // If the source's value cannot be read, the target's may be one that its user has rebuilt.
+                            let is_unread = denies_key(&reason) || Unsupported::of_refusal(&reason).is_some();
+                            if is_deletable && (is_multipart || (concerns_one_key(&reason) && !is_unread)) {
                                 unlink(&key, &mut cleanup);
                             }
                             self.fail_key((batch.database, key), reason, unsupported);

@@ -235,7 +235,7 @@ impl<'a> Scanner<'a> {
     fn finish(&mut self, round: &mut Round<'_>, earlier: Option<Gap>) -> io::Result<()> {
         let gap = self.audit(round)?.or(earlier);
         // No event says that the target has become able to hold them.
-        self.copier.copy(&self.task.left_out_keys(), Urgency::Now)?;
+        self.copier.copy(&self.task.retried_keys(), Urgency::Now)?;
         let has_probe_failed = self.probe(round).is_err();
         let unverified = "the source may not report every change";
         match gap.map(Gap::reason).or((has_probe_failed || !round.is_verified).then_some(unverified)) {

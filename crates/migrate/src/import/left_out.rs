@@ -1,8 +1,8 @@
 //! The keys of a shard that could not be copied, and so make the import incomplete.
 //!
 //! Invariant: a listed key has been deleted at the target, and no command that uses it is replayed. Each such command leads to another
-//! copy instead, and the first that succeeds ends the listing. The stored state has these keys among the dirty ones, so the next run
-//! tries them again.
+//! copy instead, and the first that succeeds ends the listing. The stored state has the [retried](LeftOut::retried) keys among the
+//! dirty ones, so the next run tries them again.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +30,11 @@ impl LeftOut {
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
         self.keys.keys()
+    }
+
+    /// The keys that another try could copy. One of a type that Keypact cannot read never is, and its user may have rebuilt it.
+    pub(super) fn retried(&self) -> impl Iterator<Item = &Key> {
+        self.keys.iter().filter(|(_, cause)| cause.needs_name()).map(|(key, _)| key)
     }
 
     pub(super) fn contains(&self, database: u64, key: &[u8]) -> bool {

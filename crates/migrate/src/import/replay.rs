@@ -322,7 +322,7 @@ impl<'a> Replay<'a> {
         }
         self.stored_counts = (keys.len(), left_out);
         if is_few && !NodeBug::ImportForgetsRefusedKey.is_planted() {
-            keys.extend(self.task.left_out_keys());
+            keys.extend(self.task.retried_keys());
         }
         let bytes: usize = keys.iter().map(|(_, key)| key.len() + DIRTY_KEY_BYTES).sum();
         let fits = is_few && bytes <= MAX_STORED_DIRTY_BYTES;

@@ -162,7 +162,7 @@ impl Journal {
     /// Applies `batch` and stores `state`, both exactly once or neither.
     pub(super) fn commit(&mut self, task: &Task, batch: &Pipeline, state: &mut State) -> io::Result<Outcome> {
         state.count_evictions_if_due(task)?;
-        state.skipped.clone_from(&task.progress().left_out.unlisted);
+        state.skipped = task.progress().left_out.causes().filter(|cause| !cause.needs_name()).collect();
         state.serial += 1;
         state.stored_at = Some(Instant::now());
         let (next, mut may_recreate) = (serde_json::to_vec(state)?, !state.evictable.is_empty());

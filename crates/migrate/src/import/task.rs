@@ -103,6 +103,10 @@ impl Task {
         self.progress().left_out.keys().cloned().collect()
     }
 
+    pub(super) fn retried_keys(&self) -> Vec<Key> {
+        self.progress().left_out.retried().cloned().collect()
+    }
+
     pub(super) fn has_caught_up(&self) -> bool {
         self.request.time().is_some_and(|time| self.progress().has_caught_up_to(time))
     }

@@ -167,7 +167,7 @@ impl Replay<'_> {
     pub(super) fn finish(&mut self) -> Result<bool, Stop> {
         self.check_evictable()?;
         // No write says that the target has become able to hold them.
-        self.task.left_out_keys().into_iter().for_each(|key| _ = self.dirty.mark(&self.layout, key));
+        self.task.retried_keys().into_iter().for_each(|key| _ = self.dirty.mark(&self.layout, key));
         self.copy_unordered(Urgency::Now)?;
         // They stay dirty, since the copies may be ahead of the position.
         let keys: Vec<Key> = self.dirty.ordered().cloned().collect();
