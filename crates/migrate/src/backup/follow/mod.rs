@@ -72,6 +72,8 @@ struct Follower<'a> {
     report: Report,
     current: Option<Followed>,
     next: Option<Next>,
+    /// Deleting a day's files can take minutes, and no periodic copy may wait for that.
+    pruning: Option<JoinHandle<()>>,
     last_number: u64,
     /// The full backups that have begun after the request to finish.
     last_attempts: u32,
@@ -111,6 +113,7 @@ pub fn run(
         report: Report::new(&options.target, options.json),
         current: current.flatten(),
         next: None,
+        pruning: None,
         last_attempts: 0,
         not_before: Instant::now(),
         pause: PAUSE_MIN,
@@ -123,6 +126,9 @@ pub fn run(
         }
     };
     follower.report.forget_copy(&mut follower.source);
+    if let Some(pruning) = follower.pruning {
+        pruning.join().ok();
+    }
     outcome
 }
 
@@ -174,7 +180,12 @@ impl Follower<'_> {
         }
         let every = self.options.full_every;
         let is_old = |current: &Followed| !must_stop && !every.is_zero() && current.age() >= every;
-        let may_start = self.next.is_none() && (must_stop || Instant::now() >= self.not_before);
+        if let Some(pruning) = self.pruning.take_if(|pruning| pruning.is_finished()) {
+            pruning.join().ok();
+        }
+        // Pruning would delete an unfinished full backup.
+        let may_start =
+            self.next.is_none() && self.pruning.is_none() && (must_stop || Instant::now() >= self.not_before);
         if may_start && self.current.as_ref().is_none_or(is_old) {
             self.start_full(must_stop);
         } else if self.next.is_none() && !must_stop && self.offer.is_due() {
@@ -260,9 +271,12 @@ impl Follower<'_> {
             let now_ms = self.source.lag("*", "$").ok()?.complete_ms.min(host::wall_ms());
             Some(now_ms.saturating_sub(keep.as_millis() as u64))
         });
-        if let Err(error) = self.target.prune(oldest_ms.unwrap_or(0)) {
-            note(format!("warning: old files are left: {error}"));
-        }
+        let target = Arc::clone(&self.target);
+        self.pruning = Some(thread::spawn(move || {
+            if let Err(error) = target.prune(oldest_ms.unwrap_or(0)) {
+                note(format!("warning: old files are left: {error}"));
+            }
+        }));
     }
 }
 
