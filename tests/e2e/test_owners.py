@@ -72,6 +72,12 @@ def test_root_creates_its_own_files_in_the_home_of_a_person(node, tmp_path):
     assert {path.name for path in home.iterdir()} == {"cluster", "monday", "bundle.tar.gz"}
 
 
+def test_a_continuous_backup_belongs_to_the_owner_of_its_full_backups(node, tmp_path):
+    (full := tmp_path / "volume/full-000001").mkdir(parents=True)
+    give(full)
+    assert_refused(full.parent, "backup", full.parent, "--follow", "--enable-feed", "--port", node.port)
+
+
 def test_root_adds_no_node_to_the_directory_of_another_user(make_cluster):
     cluster = make_cluster(1)
     give(cluster.directory)

@@ -4,11 +4,12 @@
 //! A command therefore refuses before it writes. It never changes an owner (decision 0149).
 
 use std::cmp::Ordering;
-use std::fs::{self, Metadata};
+use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{StatFs, statfs};
 use rustix::process::geteuid;
 
 use crate::failure::Failure;
@@ -19,6 +20,8 @@ const PEOPLE: Range<u32> = if cfg!(target_os = "macos") { 501..60_000 } else { 1
 const GROUP_AND_OTHERS: u32 = 0o077;
 const WRITABLE_BY_OTHERS: u32 = 0o002;
 const STICKY: u32 = 0o1000;
+/// Linux's numbers for NFS, CIFS, SMB2, FUSE and 9p.
+const MAPPING_FILE_SYSTEMS: [i128; 5] = [0x6969, 0xFF53_4D42, 0xFE53_4D42, 0x6573_5546, 0x0102_1997];
 
 /// Fails if the directory is another user's, or if it does not exist yet and would be created in that of another service.
 ///
@@ -59,6 +62,9 @@ impl Conflict {
         let files = if is_new_entry { Vec::new() } else { private_file_owners(existing) };
         let directory = Directory { owner: found.uid(), mode: found.mode(), private_file_owners: files };
         let user = directory.other_user(geteuid().as_raw()).filter(|_| found.is_dir())?;
+        if assigns_files_to(existing, user) {
+            return None;
+        }
         Some(Conflict { directory: existing.to_owned(), user, is_new_entry })
     }
 
@@ -72,11 +78,29 @@ impl Conflict {
     }
 }
 
-/// Symbolic links are not followed.
+/// A continuous backup has all its files in subdirectories, so those count too. Symbolic links are not followed.
 fn private_file_owners(directory: &Path) -> Vec<u32> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let is_private = |found: &Metadata| found.is_file() && found.mode() & GROUP_AND_OTHERS == 0;
-    entries.filter_map(|entry| entry.metadata().ok()).filter(is_private).map(|found| found.uid()).collect()
+    let owner = |entry: fs::DirEntry| {
+        let found = entry.metadata().ok()?;
+        let is_backup = found.is_dir() && entry.file_name().as_encoded_bytes().starts_with(b"full-");
+        let is_private = found.is_file() && found.mode() & GROUP_AND_OTHERS == 0;
+        (is_backup || is_private).then(|| found.uid())
+    };
+    fs::read_dir(directory).into_iter().flatten().flatten().filter_map(owner).collect()
+}
+
+/// Whether the file system gives this process's files to `user` anyway, as NFS does with `root_squash`.
+fn assigns_files_to(directory: &Path, user: u32) -> bool {
+    let may_map = |found: StatFs| MAPPING_FILE_SYSTEMS.contains(&i128::from(found.f_type));
+    if !statfs(directory).is_ok_and(may_map) {
+        return false;
+    }
+    let probe = directory.join(format!(".keypact-owner-{}", std::process::id()));
+    let Ok(file) = fs::File::create_new(&probe) else { return false };
+    let is_assigned = file.metadata().is_ok_and(|found| found.uid() == user);
+    drop(file);
+    fs::remove_file(&probe).ok();
+    is_assigned
 }
 
 struct Directory {
