@@ -207,7 +207,14 @@ impl CatalogGate {
             access.confirm_account(host, id);
         }
         if login == Some(Login::Denied) {
-            return match Certainty::of(&host.node, &access.users, at_ns) {
+            // The lease may be from before a pause, so it cannot stand in for a round trip that never came.
+            let lacks_round_trip =
+                arrival.needs_round_trip && CatalogCheck(&host.node).confirmed_ns() < Some(at_ns);
+            let certainty = match Certainty::of(&host.node, &access.users, at_ns) {
+                Certainty::Final if lacks_round_trip => Certainty::Awaited,
+                certainty => certainty,
+            };
+            return match certainty {
                 Certainty::Final => Passage::Run,
                 Certainty::Awaited if !self.is_overdue(host, arrival) => Passage::Wait,
                 Certainty::Awaited | Certainty::Lacking => {

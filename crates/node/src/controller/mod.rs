@@ -200,6 +200,7 @@ impl Controller {
 
     /// Finds out whether the local catalog is current, unless a check is in progress.
     pub(crate) fn confirm_catalog(&mut self, cx: &mut Services<'_>) {
+        self.has_input |= self.renewal.hasten_comparison(cx);
         if !self.requests.contains(Origin::Confirmation) {
             self.has_input = true;
             self.requests.push(cx, Origin::Confirmation, Request::Confirm, true);

@@ -62,6 +62,8 @@ impl Position {
 pub(super) struct Renewal {
     confirmation: Retry,
     comparison: Retry,
+    /// Until this time it compares catalogs although its lease is fresh, because commands wait for that.
+    comparing_until_ns: u64,
     fetch: Retry,
     /// The applied index at the last fetch.
     fetched_index: u64,
@@ -92,6 +94,17 @@ impl Renewal {
     /// Makes the next request for a confirmation due at once.
     pub(super) fn hasten(&mut self) {
         self.confirmation = Retry::default();
+    }
+
+    /// While an external store confirms nothing, a waiting command needs the witnesses' answers at once. Returns whether that is so.
+    pub(super) fn hasten_comparison(&mut self, cx: &Services<'_>) -> bool {
+        let is_silent = cx.options().external_catalog
+            && cx.catalog_confirmed_ns().is_none_or(|at_ns| at_ns + SETTLING_NS / 2 < cx.now_ns());
+        if is_silent {
+            self.comparison = Retry::default();
+            self.comparing_until_ns = cx.now_ns() + SETTLING_NS;
+        }
+        is_silent
     }
 
     pub(super) fn receive(&mut self, cx: &mut Services<'_>, from: NodeId, comparison: Comparison) {
@@ -131,7 +144,7 @@ impl Renewal {
                 if self.is_cut_off { now_ns.min(self.running_since_ns + stalled_ns) } else { now_ns };
         }
         self.running_until_ns = now_ns + lease_ns / 2;
-        if cx.catalog_lease().until_ns < self.running_until_ns {
+        if cx.catalog_lease().until_ns < self.running_until_ns || now_ns < self.comparing_until_ns {
             self.compare(cx, lease_ns);
             self.catch_up(cx, knows_leader);
         } else {

@@ -182,6 +182,12 @@ impl CatalogCheck<'_> {
             return self.may_use_read_index(database, &inner);
         }
         let catalog = &self.0.shared.catalog;
+        if let Some(names) = command.named_keyspaces() {
+            let has_read_index = |name: &[u8]| {
+                name == b"*" || catalog.keyspace_named(name).is_some_and(|it| catalog.has_read_index(it))
+            };
+            return names.split(|byte| *byte == b',').any(has_read_index);
+        }
         let spec = command.spec();
         let mut keys = command.keys();
         let mut is_keyless = true;
