@@ -57,6 +57,8 @@ pub(crate) enum Lane {
     Queries(KeyspaceId),
     /// Compilation of scripts and libraries.
     Compilation,
+    /// Read-only scripts in databases that have no keyspace.
+    UnusedDatabases,
     /// Encoding, decoding, dividing and merging of large commands and replies.
     Payloads,
     Freeing,
@@ -78,6 +80,7 @@ impl Lane {
             | Lane::Indexes(_)
             | Lane::Queries(_)
             | Lane::Compilation
+            | Lane::UnusedDatabases
             | Lane::Payloads
             | Lane::Freeing => None,
         }

@@ -23,8 +23,8 @@ impl Connection {
             .borrow_runner(DEFAULT, context.wall_ms, false, catalog, options, memory.budget())
             .in_unused_database(database);
         interpreters.prepare_for_worker(&mut runner, &call, context.now_ns);
-        // That lane also has the other Lua code that runs without a partition.
-        self.submit(Lane::Compilation, MS, scope, move || {
+        // These may run for long, so compilations must not queue behind them.
+        self.submit(Lane::UnusedDatabases, MS, scope, move || {
             let evaluation =
                 runner.evaluate(&mut Partition::new([0; 16]), seed, &mut core::iter::once(&call));
             Outcome::Evaluated(evaluation, runner)
