@@ -116,6 +116,25 @@ def test_a_user_that_was_deleted_during_a_pause_cannot_write(make_machines, wall
     wait_for(lambda: victim("GET", "a:k") == b"before", "a read of the unchanged key")
 
 
+@long
+def test_a_user_that_was_deleted_during_a_pause_cannot_read_a_feed(make_machines):
+    machines = make_machines()
+    victim = machines.cluster.leader("catalog")
+    assert victim("KEYSPACE", "CREATE", "a", "READS", "read-index", "FEED", "1mb") == "OK"
+    insist(victim, "ACL", "SETUSER", "clerk", "on", ">secret", "~a:*", "+@all")
+    with victim.connect() as client:
+        assert client("AUTH", "clerk", "secret") == "OK"
+        wait_for(lambda: client("SET", "a:k", "before") == "OK", "a write")
+        assert "before" in str(client("FEED", "SCAN", "a", "0"))
+        with machines.paused(victim, True) as other:
+            insist(other, "ACL", "DELUSER", "clerk")
+            insist(other, "SET", "a:k", "after")
+            client.send("FEED", "SCAN", "a", "0")
+        with pytest.raises(ConnectionError):
+            assert client.read().startswith("CLUSTERDOWN")
+            wait_for(lambda: client("PING") is None, "the end of the connection")
+
+
 @pytest.mark.parametrize(
     ("wall_clock_stops", "reads"), [pytest.param(False, "lease", marks=long), (True, "read-index")]
 )

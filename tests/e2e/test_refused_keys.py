@@ -125,6 +125,23 @@ def test_a_name_has_a_lower_limit_than_a_value(node, start_source, follow):
     assert follower.finish()["complete"]
 
 
+def test_a_single_copy_keeps_the_keys_that_it_may_not_read(node, start_source):
+    run(source := start_source(), "MSET ours new theirs stale", "ACL SETUSER copier on >secret +@all ~ours")
+    run(node, "SET theirs live")
+    done = node.cli("import", "--replace", f"redis://copier:secret@{source.address}", check=False)
+    assert (done.returncode, node("MGET", "ours", "theirs")) == (1, [b"new", b"live"])
+
+
+def test_a_filter_that_was_rebuilt_outlasts_a_copy_that_cannot_read_it(node, tmp_path):
+    bloom_module = (0x3016E5A289BEF804).to_bytes(8, "big")
+    (path := tmp_path / "dump.rdb").write_bytes(
+        b"REDIS0012\x07\x04seen\x81" + bloom_module + b"\x02\x01\x00\xff" + bytes(8)
+    )
+    run(node, "BF.ADD seen x")
+    node.cli("import", "--replace", "--allow-missing", "bloom", path)
+    assert node("BF.EXISTS", "seen", "x") == 1
+
+
 def test_a_single_copy_leaves_no_earlier_value(small, start_source, tmp_path):
     write_refused_keys(source := start_source())
     run(source, "SET fine 1", "SAVE")

@@ -87,9 +87,12 @@ def test_a_password_that_a_server_repeats_is_hidden(output, server, tmp_path):
     assert all("'***'" in text for text in repeated), repeated
 
 
-def test_a_secret_in_the_place_of_its_file_is_hidden(output):
+def test_a_secret_in_the_place_of_its_file_is_hidden(output, tmp_path):
     key = "-----BEGIN PRIVATE KEY-----\nZq1Zq2Zq3//Zq4Zq5Zq6\n-----END PRIVATE KEY-----"
     output("status", "--password-file", "Zq1-Zq2-Zq3")
+    assert "cannot read" in output(
+        "serve", "--dir", tmp_path / "data", "--bootstrap", KEYPACT_PASSWORD_FILE="Zq1-Zq2-Zq3"
+    )
     output("status", "--cacert", f"x{key}")
     output("serve", "--dir", "new", KEYPACT_PASSWORD_FILE=key)
     output("restore", "--check", ".", "--identity", "AGE-SECRET-KEY-1ZQ1ZQ2")
