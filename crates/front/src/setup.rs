@@ -19,8 +19,6 @@ pub struct Options {
     pub password: Option<String>,
     /// The password of the user [`OPERATOR`](crate::users::OPERATOR).
     pub operator_password: Option<String>,
-    /// The driver starts all founders together, so an empty catalog means that there are no users. Only the simulator can promise that.
-    pub founders_start_together: bool,
     /// Answers the nodes that ask to join. Without it, they are refused.
     pub joining: Option<Rc<dyn Joining>>,
     pub limits: Limits,

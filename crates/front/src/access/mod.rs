@@ -47,8 +47,6 @@ pub struct Access {
     seen_revision: u64,
     /// The revision of the last `SWAPDB` at that time.
     seen_swap: u64,
-    /// See [`Options::founders_start_together`].
-    trusts_empty_catalog: bool,
     pub(crate) log: Log,
     pub exposure: Exposure,
     platform: Rc<dyn Platform>,
@@ -57,14 +55,12 @@ pub struct Access {
 impl Access {
     pub(crate) fn new(options: &Options, node: &Node, platform: Rc<dyn Platform>) -> Access {
         let initial = Users::new(options.password.as_deref(), options.operator_password.clone());
-        let trusts_empty_catalog = options.founders_start_together;
         Access {
-            users: Arc::new(initial.reloaded(node, knowledge_of(node, trusts_empty_catalog))),
+            users: Arc::new(initial.reloaded(node, knowledge_of(node))),
             sentinel_users: Users::new(options.sentinel.password.as_deref(), None),
             seen_index: 0,
             seen_revision: node.users_revision(),
             seen_swap: node.catalog().swap_revision(),
-            trusts_empty_catalog,
             log: Log::new(),
             exposure: Exposure::default(),
             platform,
@@ -230,8 +226,7 @@ impl Access {
             return false;
         }
         let were_unknown = self.users.knowledge != Knowledge::Known;
-        let knowledge =
-            if were_unknown { knowledge_of(&host.node, self.trusts_empty_catalog) } else { Knowledge::Known };
+        let knowledge = if were_unknown { knowledge_of(&host.node) } else { Knowledge::Known };
         let revision = host.node.users_revision();
         let has_changed = std::mem::replace(&mut self.seen_revision, revision) != revision;
         let swap = host.node.catalog().swap_revision();
@@ -317,13 +312,13 @@ impl Access {
     }
 }
 
-fn knowledge_of(node: &Node, trusts_empty_catalog: bool) -> Knowledge {
+fn knowledge_of(node: &Node) -> Knowledge {
     let config = node.config();
     let roster = node.catalog().roster();
     let is_listed = roster.node(config.id).is_some_and(|member| member.incarnation >= config.incarnation.0);
     if !config.founder && !is_listed && !roster.is_gone(config.id, config.incarnation) {
         Knowledge::Joining
-    } else if CatalogCheck(node).is_unfounded() && !trusts_empty_catalog {
+    } else if CatalogCheck(node).is_unfounded() {
         Knowledge::Unfounded
     } else {
         Knowledge::Known

@@ -113,11 +113,7 @@ pub(crate) struct ClusterScenario;
 /// Nodes with the default settings and small log segments.
 fn assemble<C>(swarm: Swarm, clients: C) -> Setup<ClusterProcess, C, ClusterWatch> {
     let wal = WalOptions { segment_bytes: 128 << 10, ..WalOptions::default() };
-    let config = |id| {
-        let mut options = NodeOptions::new(NodeConfig::new(NodeId(id), members(swarm.nodes)));
-        options.read_index_covers_catalog = false;
-        (options, wal)
-    };
+    let config = |id| (NodeOptions::new(NodeConfig::new(NodeId(id), members(swarm.nodes))), wal);
     let configs = (1..=swarm.nodes as u64).map(config).collect();
     let disks = (0..swarm.nodes).map(|_| NodeDisk::current()).collect();
     Setup { swarm, configs, disks, clients, observer: ClusterWatch::default() }

@@ -189,7 +189,6 @@ impl Process for NodeProcess {
     ) -> Result<Self, StartRefused> {
         assert!(config.node.id == id, "a node starts with its own configuration");
         let mut options = NodeOptions::new(config.node.clone());
-        options.read_index_covers_catalog = false;
         options.log_limit_bytes = config.log_long_bytes;
         // Short enough that groups quiesce between operations.
         options.quiesce_after_ms = config.node.election_timeout_ms / 2;

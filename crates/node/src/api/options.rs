@@ -86,9 +86,6 @@ pub struct NodeOptions {
     /// How long a `FEED SCAN` lasts without a call. It keeps retired groups meanwhile, so the simulator shortens it.
     #[doc(hidden)]
     pub scan_lease_ns: u64,
-    /// Whether `read-index` also confirms the catalog. Only simulations turn it off, so that their recorded seeds keep their course.
-    #[doc(hidden)]
-    pub read_index_covers_catalog: bool,
     /// The disk space for changes that have left a feed's memory before a named reader has read them; 0 keeps none.
     #[doc(hidden)]
     pub feed_disk_bytes: u64,
@@ -160,7 +157,6 @@ impl NodeOptions {
             copy_pause_ns: 0,
             background_cost_factor: 1,
             scan_lease_ns: 60_000_000_000,
-            read_index_covers_catalog: true,
             feed_disk_bytes: 0,
             spill_area: None,
             large_value_bytes: 0,

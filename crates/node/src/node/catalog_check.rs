@@ -299,10 +299,7 @@ fn is_exempt(shared: &Shared) -> bool {
 pub(super) fn has_round_trips(shared: &Shared) -> bool {
     let is_asked_for = shared.options.config.reads == Reads::ReadIndex
         || shared.catalog.read_index_keyspaces().next().is_some();
-    is_asked_for
-        && shared.options.read_index_covers_catalog
-        && !is_exempt(shared)
-        && !NodeBug::ReadIndexTrustsCatalogLease.is_planted()
+    is_asked_for && !is_exempt(shared) && !NodeBug::ReadIndexTrustsCatalogLease.is_planted()
 }
 
 fn may_change_connection(command: &Command) -> bool {

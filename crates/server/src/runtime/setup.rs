@@ -27,7 +27,6 @@ impl Setup {
             cluster_id: identity.cluster_id,
             password: settings.password,
             operator_password: identity.operator_password(),
-            founders_start_together: false,
             joining: Some(self.clone()),
             limits: keypact_front::connection::limits::Limits {
                 in_flight: limits.in_flight,

@@ -54,7 +54,6 @@ pub(super) fn draw_options(node: &Node, random: &mut Random) -> Options {
         cluster_id: [1; 16],
         password: None,
         operator_password: Some("operator-secret".to_owned()),
-        founders_start_together: true,
         joining: None,
         limits: Limits {
             in_flight: if random.chance(100_000) { 4 } else { 1_024 },

@@ -135,9 +135,6 @@ impl Theme for PausedMachines {
 
     fn configure(&self, setup: &mut SwarmSetup, _: &mut Random) {
         StandingFault::configure(setup);
-        for (options, _) in &mut setup.configs {
-            options.read_index_covers_catalog = true;
-        }
     }
 
     fn counters(&self) -> Vec<&'static str> {
