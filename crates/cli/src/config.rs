@@ -414,9 +414,8 @@ pub(crate) fn read_secret(
         (Some(value), None) => (value.clone(), format!("{key} (or KEYPACT_{})", key.to_ascii_uppercase())),
         (None, Some(file)) => {
             let path = resolve(base, file);
-            // A secret is easily given to the setting for its file.
             let given = file.to_string_lossy();
-            if !given.contains('.') && !given.starts_with('/') && !path.exists() {
+            if crate::invocation::is_no_file(&given, base) {
                 keypact_migrate::secrets::learn(key, &given);
             }
             let text = text::read(&path).map_err(|error| format!("cannot read the {key} file: {error}"))?;

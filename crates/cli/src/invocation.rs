@@ -21,12 +21,10 @@ struct Word<'a> {
 }
 
 impl Word<'_> {
-    /// A secret is easily given to the flag for its file.
     fn is_secret(&self) -> bool {
-        let is_no_file =
-            || !self.value.contains('.') && !self.value.starts_with('/') && !Path::new(self.value).exists();
         secrets::is_secret_name(self.flag)
-            || (self.flag.strip_suffix("-file").is_some_and(secrets::is_secret_name) && is_no_file())
+            || (self.flag.strip_suffix("-file").is_some_and(secrets::is_secret_name)
+                && is_no_file(self.value, Path::new("")))
     }
 
     fn masked(&self) -> String {
@@ -36,6 +34,11 @@ impl Word<'_> {
             value => format!("{}{}", self.head, secrets::masked(value)),
         }
     }
+}
+
+/// Whether a value names no file, even relative to `base`. A secret is easily given to the flag, variable or setting for its file.
+pub(crate) fn is_no_file(value: &str, base: &Path) -> bool {
+    !value.contains('.') && !value.starts_with('/') && !base.join(value).exists()
 }
 
 /// This does not use the definition of the command line, because it must also divide one that is wrong.
@@ -73,7 +76,9 @@ fn learn_environment() {
     for (name, value) in env::vars_os() {
         let name = name.to_string_lossy().to_ascii_uppercase();
         if name.ends_with("_PROXY") || VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
-            secrets::learn(&name, &value.to_string_lossy());
+            let value = value.to_string_lossy();
+            let of_content = name.strip_suffix("_FILE").filter(|_| is_no_file(&value, Path::new("")));
+            secrets::learn(of_content.unwrap_or(&name), &value);
         }
     }
 }
