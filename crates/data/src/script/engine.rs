@@ -25,6 +25,13 @@ const BATCH_NS: u64 = 3_000_000;
 const BATCH_BYTES: usize = 256 << 10;
 const MALFORMED: ErrorReply = ErrorReply::fixed("ERR", "malformed script call");
 
+/// The keys that the evaluation has used, if a further one may start before its entry is applied.
+fn footprint_to_follow(partition: &Partition, streams: &Batch) -> Option<Footprint> {
+    let may_be_followed =
+        partition.effects_bytes() > 0 && !streams.has_skipped_reply && !partition.is_in_doubt();
+    may_be_followed.then(|| Footprint::of(partition)).flatten()
+}
+
 /// How much the batch has written and published so far.
 fn effects(host: &Host<'_>) -> (usize, usize) {
     (host.partition.effects_bytes(), host.messages.len())
@@ -206,9 +213,7 @@ impl Engine {
         }
         streams.finish(host.partition, &replies);
         add_optional_records(host.partition, &optional_records, entry_limit);
-        let may_be_followed =
-            host.partition.effects_bytes() > 0 && !streams.has_skipped_reply && !host.partition.is_in_doubt();
-        let footprint = may_be_followed.then(|| Footprint::of(host.partition)).flatten();
+        let footprint = footprint_to_follow(host.partition, &streams);
         let log = self.vm.as_deref().map(Vm::take_log).unwrap_or_default();
         let part_bytes = environment.capacity().map_or(usize::MAX, |capacity| capacity.part_bytes);
         let (parts, entry) = host.partition.end_evaluation_in_parts(part_bytes);

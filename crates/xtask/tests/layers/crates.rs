@@ -26,7 +26,7 @@ const SEARCH: Crate = Crate {
     name: "search",
     layers: &[
         Layer::new("base", "account chinese expression format rows shape source text vector words"),
-        Layer::new("index", "alteration definition index index_filter reader"),
+        Layer::new("index", "access alteration definition index index_filter reader"),
         Layer::new("queries", "aggregate content highlight hits hybrid info query request tag_values"),
         Layer::new("partitions", "gather page part"),
     ],

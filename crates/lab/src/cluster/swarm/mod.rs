@@ -356,12 +356,7 @@ fn assemble_clients(stage: Stage, theme: Option<&dyn Theme>, random: &mut Random
     let standing_faults = StandingFault::of_variations(&shared.borrow(), random);
     add(clients, Probes::new(stage(), standing_faults));
     add(clients, any(&[Feature::SlowNode]).then(|| SlowNode::new(stage())));
-    add(
-        clients,
-        any(&[Feature::FollowedBackup]).then(|| Operator::new(stage(), FollowedBackup::new(), random)),
-    );
-    add(clients, any(&[Feature::Standby]).then(|| Operator::new(stage(), Standby::new(random), random)));
-    add(clients, any(&[Feature::Import]).then(|| Operator::new(stage(), Import::new(random), random)));
+    add_continuous_copies(clients, &shared, random);
     add(clients, any(&[Feature::Filters]).then(|| Filters::new(stage())));
     add(clients, any(&[Feature::Announcements]).then(|| Announcements::new(stage())));
     add(clients, any(&[Feature::Resends]).then(|| Resends::new(stage())));
@@ -392,6 +387,14 @@ fn assemble_clients(stage: Stage, theme: Option<&dyn Theme>, random: &mut Random
         theme.add_clients(clients, &shared, random);
     }
     mix
+}
+
+fn add_continuous_copies(clients: &mut SwarmClients, shared: &Shared, random: &mut Random) {
+    let has = |feature| shared.borrow().features.contains(&feature);
+    let stage = || Shared::clone(shared);
+    add(clients, has(Feature::FollowedBackup).then(|| Operator::new(stage(), FollowedBackup::new(), random)));
+    add(clients, has(Feature::Standby).then(|| Operator::new(stage(), Standby::new(random), random)));
+    add(clients, has(Feature::Import).then(|| Operator::new(stage(), Import::new(random), random)));
 }
 
 /// Gives every machine a front end, one the wrong clock, and now and then one a full disk.
