@@ -3,6 +3,7 @@
 
 use keypact_checker::DeliveryOrder;
 use keypact_node::Node;
+use keypact_node::internal::CatalogCheck;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{Counters, SECOND_NS, Violation};
@@ -127,6 +128,12 @@ impl TopicWorkload {
             // A planned stop gives up on the commands that outlast `drain_ms`, and closes the connection.
             Awaited::Confirmation(_) | Awaited::Token(_)
                 if Exemption::StoppedNode.applies(clients::is_cut_short(value)) =>
+            {
+                return Some(false);
+            }
+            // A node that knows its catalog to be out of date refuses every command.
+            Awaited::Confirmation(_) | Awaited::Token(_)
+                if Exemption::Refused.applies(*value == Value::Error(CatalogCheck::REFUSAL)) =>
             {
                 return Some(false);
             }

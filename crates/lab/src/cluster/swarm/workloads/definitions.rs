@@ -166,7 +166,9 @@ impl Workload for Definitions {
         } else if let Some(round) = self.defined.take() {
             // A gateway is the last node, and the one for which changes wait least.
             let victim = NodeId(client.random.between(1, self.nodes + 2).min(self.nodes));
-            if client.node() != Some(victim) && !client.is_healed() && client.random.chance(500_000) {
+            // The clients count as healed only once all changes of keyspaces have ended, which further cuts could prevent.
+            let may_cut = !self.stage.borrow().have_faults_ended;
+            if client.node() != Some(victim) && may_cut && client.random.chance(500_000) {
                 client.controls.outage_at(client.now_ns, Outage::CutOff, vec![victim], CUT_OFF_NS);
             }
             round.send(client, Step::Change);
