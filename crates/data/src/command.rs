@@ -294,10 +294,22 @@ impl Command {
 
     /// The first fixed-position key of an encoded command, read from its bytes alone; `None` if it has none, or is none. O(1).
     pub fn first_key(encoded: &[u8]) -> Option<&[u8]> {
-        let mut header = encoded.get(..HEADER_BYTES)?;
-        let spec = table::by_id(CommandId(header.get_u16_le() & ID_MASK))?;
-        let count = (header.get_u32_le() & COUNT_MASK) as usize;
-        let index = usize::try_from(spec.first_key).ok().filter(|index| (1..=count).contains(index))?;
+        let spec = table::by_id(Command::encoded_id(encoded)?)?;
+        Command::encoded_argument(encoded, usize::try_from(spec.first_key).ok()?)
+    }
+
+    #[inline(always)]
+    pub(crate) fn encoded_id(encoded: &[u8]) -> Option<CommandId> {
+        Some(CommandId(encoded.get(..HEADER_BYTES)?.get_u16_le() & ID_MASK))
+    }
+
+    /// An argument of an encoded command, other than its name. O(1).
+    #[inline(always)]
+    pub(crate) fn encoded_argument(encoded: &[u8], index: usize) -> Option<&[u8]> {
+        let count = (encoded.get(2..HEADER_BYTES)?.get_u32_le() & COUNT_MASK) as usize;
+        if !(1..=count).contains(&index) {
+            return None;
+        }
         let start = HEADER_BYTES.checked_add(count.checked_mul(4)?)?;
         let ends = encoded.get(HEADER_BYTES..start)?;
         let end_of = |argument: usize| match argument {

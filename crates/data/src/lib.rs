@@ -16,6 +16,7 @@
 #![allow(clippy::disallowed_macros, reason = "`containment` keeps flags for each thread")]
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
+mod account;
 pub mod acl;
 mod arguments;
 pub mod backup;
@@ -78,8 +79,10 @@ pub mod internal {
     pub use crate::command::cost::{CostClass, cost_class};
     pub use crate::command::large::takes_large_values;
     pub use crate::demand::{Changes, Demand, Supplier, Supply, Wanted};
+    pub use crate::entry::refusals::stated_bytes;
     pub use crate::entry::script::{Program, is_read_only_call, program, transaction_covers_keyspace};
     pub use crate::entry::transaction::staged::{STAGED_BYTES_MAX, Staging};
+    pub use crate::entry::whole::whole_batch;
     pub use crate::key_log::{ChangedKeys, Extent, KeyLog};
     pub use crate::limits::PLAIN_VALUE_BYTES;
     pub use crate::partition::borrowed::ReadReply;
@@ -94,6 +97,10 @@ pub mod internal {
     pub use crate::table::across::Across;
     pub use crate::table::owner::Owner;
     pub use crate::values::rdb::format::FileFormat;
+
+    pub mod account {
+        pub use crate::account::{Account, Purpose, Reservation, Shortage, meter, refusal};
+    }
 
     pub mod provisional {
         pub use crate::store::provisional::{LEAP_MS, ProvisionalTime, begin, end};
@@ -154,12 +161,12 @@ pub mod internal {
     }
 
     pub mod spill {
-        pub use crate::containers::tree::runs::access::{TOO_LARGE_FOR_MEMORY, unless_read_fails};
+        pub use crate::containers::tree::runs::access::unless_read_fails;
         pub use crate::disk::{
             Block, BlockStream, BlockUse, PinnedBlock, SpillArea, SpillCounts, SpillDisk, Spool,
         };
         pub use crate::store::EmptyTable;
-        pub use crate::store::spill::{Load, Loaded, Needs, Occupancy, PinnedFiles, Spill, Spilled, Verdict};
+        pub use crate::store::spill::{Load, Loaded, Needs, Occupancy, PinnedFiles, Spill, Spilled};
     }
 
     pub mod values {

@@ -17,6 +17,7 @@ pub(crate) mod expiry;
 pub(crate) mod feed;
 mod fields;
 pub(crate) mod garbage;
+mod growth;
 pub(crate) mod image;
 mod journal;
 pub(crate) mod listing;
@@ -47,6 +48,7 @@ use xxhash_rust::xxh3::xxh3_64_with_secret;
 
 use self::feed::{Cause, Feed, Operation};
 use self::snapshot::records::Records;
+use crate::account::meter;
 use crate::containment::injected;
 use crate::entry::once::streams::Streams;
 use crate::entry::once::table::Tokens;
@@ -164,6 +166,8 @@ pub(crate) struct Store {
     outcomes: VecDeque<outcome::Outcome>,
     pub(crate) garbage: Garbage,
     pub(crate) local: Local,
+    /// What a metered evaluation has brought into memory.
+    pub(crate) growth: growth::Growth,
     /// It is present if values may be on disk.
     pub(crate) spill: Option<Box<crate::store::spill::files::Files>>,
 }
@@ -174,12 +178,12 @@ impl Store {
     }
 
     /// Returns a function that builds an empty store which owns every key, and otherwise answers reads as this one does now.
-    pub(crate) fn empty_copier(&self) -> impl FnOnce(EmptyTable) -> Store + Send + use<> {
+    pub(crate) fn empty_copier(&self) -> impl Fn(EmptyTable) -> Store + Send + use<> {
         let (&Store { hash_key, limits, clock_offset_ms, .. }, hasher) = (self, self.hasher.clone());
         let (policy, access_ms, random) =
             (self.local.policy, self.local.access_ms.get(), self.local.random.get());
         move |EmptyTable(contents)| {
-            let mut copy = Store::with_hasher(hash_key, hasher, limits, contents.unwrap_or_default());
+            let mut copy = Store::with_hasher(hash_key, hasher.clone(), limits, contents.unwrap_or_default());
             (copy.clock_offset_ms, copy.local.policy) = (clock_offset_ms, policy);
             copy.local.access_ms.set(access_ms);
             copy.local.random.set(random);
@@ -229,6 +233,7 @@ impl Store {
             outcomes: VecDeque::new(),
             garbage: Garbage::default(),
             local: Local::default(),
+            growth: growth::Growth::default(),
             spill: None,
         }
     }
@@ -572,6 +577,11 @@ impl Store {
     #[inline(never)]
     fn offer_to_savers(&mut self, at: Location, key: &[u8], old: Option<Slot>) {
         if let Some((last, others)) = self.savers(at, key).split_last_mut() {
+            if meter::is_in_command() {
+                // A paged value counts only as far as its pages are copied.
+                let whole = old.as_ref().filter(|slot| slot.paged().is_none() && !slot.is_cold());
+                meter::retain(whole.map_or(0, |slot| slot.value_bytes() as usize));
+            }
             others.iter_mut().for_each(|saved| saved.insert(at.tag, key, old.clone()));
             last.insert(at.tag, key, old);
         } else if let Some(old) = old {

@@ -2,8 +2,9 @@
 //!
 //! A turn may spend [`NodeOptions::inline_budget_ns`] on work that is not trivial. What does not fit becomes a job. Jobs wait in lanes,
 //! and the lane with the fewest running jobs goes next. A lane's first job does not wait for the other lanes, so slow work in one keyspace
-//! cannot delay another.
+//! cannot delay another. A job that runs a request first waits in the [`MemoryQueue`], if it needs much memory.
 
+mod memory_queue;
 mod reply_memory;
 
 use core::any::Any;
@@ -11,9 +12,12 @@ use core::fmt;
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
 
+use keypact_data::internal::account::Account;
 use keypact_data::internal::spill::unless_read_fails;
 use keypact_protocol::GroupId;
 
+use self::memory_queue::MemoryQueue;
+pub(crate) use self::memory_queue::{AccountReport, Claim};
 pub(crate) use self::reply_memory::ReplyMemory;
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
@@ -31,7 +35,7 @@ const TRIVIAL_DIVISOR: u64 = 40;
 pub(crate) enum Owner {
     Nobody,
     Replica(GroupId),
-    /// A replica, for a read or write of its spill files. That does not count as progress of its commands.
+    /// A replica, for a read or write of its spill files.
     SpillFiles(GroupId),
     /// The module gets `Notice::JobDone` with this tag.
     Module(Module, u64),
@@ -42,6 +46,12 @@ pub(crate) enum Owner {
     FrameEncoder,
     FrameDecoder,
     RetiredTables,
+}
+
+impl Owner {
+    fn group(self) -> Option<GroupId> {
+        if let Owner::Replica(group) | Owner::SpillFiles(group) = self { Some(group) } else { None }
+    }
 }
 
 /// Jobs of one lane start in order.
@@ -70,6 +80,16 @@ pub(crate) enum Lane {
 }
 
 impl Lane {
+    fn keyspace(self) -> Option<KeyspaceId> {
+        match self {
+            Lane::Loans(keyspace)
+            | Lane::Reads(keyspace)
+            | Lane::Indexes(keyspace)
+            | Lane::Queries(keyspace) => Some(keyspace),
+            _ => None,
+        }
+    }
+
     /// How many of its jobs may run, if they mostly wait for the disk. Such jobs do not count as workers.
     fn disk_depth(self) -> Option<usize> {
         match self {
@@ -103,6 +123,12 @@ impl Output {
 
     fn put<T: Send + 'static>(&self, value: T) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(value));
+    }
+
+    /// Takes the result if it has this type.
+    fn take_if<T: 'static>(&self) -> Option<T> {
+        let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        slot.take_if(|value| value.is::<T>())?.downcast().ok().map(|value| *value)
     }
 
     /// `T` is the type that the job's closure returned.
@@ -167,11 +193,13 @@ pub(crate) struct Jobs {
     running: usize,
     started: u64,
     last_id: u64,
+    memory: MemoryQueue,
     pub(crate) replies: ReplyMemory,
 }
 
 impl Jobs {
     pub(crate) fn new(options: &NodeOptions) -> Jobs {
+        let memory = MemoryQueue::default();
         Jobs {
             workers: options.workers.clamp(1, JOBS_MAX),
             budget_ns: options.inline_budget_ns,
@@ -181,7 +209,8 @@ impl Jobs {
             running: 0,
             started: 0,
             last_id: 0,
-            replies: ReplyMemory::default(),
+            replies: ReplyMemory::new(&memory.account),
+            memory,
         }
     }
 
@@ -234,13 +263,55 @@ impl Jobs {
         cost_ns: u64,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> JobId {
-        self.last_id += 1;
-        let (id, output) = (JobId(self.last_id), Output::default());
-        self.entries.insert(id, Entry { owner, lane, output: output.clone() });
+        let (id, output) = self.add_entry(owner, lane);
         // After a failed read of a spill file, the node takes no job's result.
         let work = Box::new(move || _ = unless_read_fails(|| output.put(work())));
         self.lanes.entry(lane).or_default().waiting.push_back(Job { id, cost_ns, work });
         id
+    }
+
+    /// Queues a job that runs under a [meter](keypact_data::internal::account::meter), once its claim is free.
+    ///
+    /// `attempt` returns `None` if it has lacked memory that others hold. It must then have had no effect, and is called again later.
+    pub(crate) fn submit_metered<T: Send + 'static>(
+        &mut self,
+        owner: Owner,
+        lane: Lane,
+        cost_ns: u64,
+        claim: Claim,
+        mut attempt: impl FnMut() -> Option<T> + Send + 'static,
+    ) -> JobId {
+        let (id, output) = self.add_entry(owner, lane);
+        let result = output.clone();
+        let attempt = Box::new(move || attempt().map(|value| result.put(value)).is_some());
+        if let Some(job) = self.memory.add(id, (lane, cost_ns), claim, output, attempt) {
+            self.lanes.entry(lane).or_default().waiting.push_back(job);
+        }
+        id
+    }
+
+    fn add_entry(&mut self, owner: Owner, lane: Lane) -> (JobId, Output) {
+        self.last_id += 1;
+        let (id, output) = (JobId(self.last_id), Output::default());
+        self.entries.insert(id, Entry { owner, lane, output: output.clone() });
+        (id, output)
+    }
+
+    /// The memory of the node's requests.
+    #[inline]
+    pub(crate) fn account(&self) -> &Account {
+        &self.memory.account
+    }
+
+    /// Moves the jobs whose memory is free now to their lanes.
+    #[inline]
+    pub(crate) fn admit_waiters(&mut self, now_ns: u64) {
+        while let Some((lane, job)) = self.memory.admit_next(now_ns) {
+            // It holds memory, so it goes before the younger jobs of its lane.
+            let waiting = &mut self.lanes.entry(lane).or_default().waiting;
+            let position = waiting.partition_point(|other| other.id < job.id);
+            waiting.insert(position, job);
+        }
     }
 
     /// Frees something large on a worker.
@@ -268,21 +339,26 @@ impl Jobs {
         (self.running, self.started) = (self.running + 1, self.started + 1);
         (queue.running, queue.served) = (queue.running + 1, self.started);
         let job = queue.waiting.remove(position)?;
+        self.memory.on_started(job.id);
         if let bytes @ 1.. = ReplyMemory::expected_bytes(job.cost_ns) {
             queue.replies.push((job.id, bytes));
         }
         Some(job)
     }
 
-    /// Ends a job that has run.
+    /// Ends a job that has run. If it must run again, nobody gets a result yet.
     pub(crate) fn finish(&mut self, id: JobId) -> (Owner, Output) {
-        let Entry { owner, lane, output } = self.entries.remove(&id).expect("a job finishes once");
+        let lane = self.entries.get(&id).expect("a job finishes once").lane;
         let queue = self.lanes.get_mut(&lane).expect("a running job has a lane");
         queue.replies.retain(|(job, _)| *job != id);
         (queue.running, self.running) = (queue.running - 1, self.running - 1);
         if queue.running == 0 && queue.waiting.is_empty() {
             self.lanes.remove(&lane);
         }
+        if !self.memory.on_finished(id) {
+            return (Owner::Nobody, Output::default());
+        }
+        let Entry { owner, output, .. } = self.entries.remove(&id).expect("it was just found");
         assert!(self.running <= self.entries.len(), "each running job has an entry");
         (owner, output)
     }
@@ -295,9 +371,16 @@ impl Jobs {
 
     /// The group of each waiting or running job that belongs to a replica.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = GroupId> {
-        self.entries
-            .values()
-            .filter_map(|entry| if let Owner::Replica(group) = entry.owner { Some(group) } else { None })
+        self.entries.values().filter_map(|entry| entry.owner.group())
+    }
+
+    /// The jobs of replicas that wait for memory.
+    pub(crate) fn awaiting_memory(&self) -> impl Iterator<Item = (GroupId, JobId)> {
+        self.memory.waiters().filter_map(|id| Some((self.entries[&id].owner.group()?, id)))
+    }
+
+    pub(crate) fn account_report(&self) -> AccountReport {
+        self.memory.report()
     }
 
     pub(crate) fn report(&self) -> JobReport {

@@ -4,6 +4,9 @@
 //! handler gets an [`Allowance`], and asks that before each step that multiplies its input. The commands of one transaction or script
 //! share the limits through a [`Tally`].
 //!
+//! These limits are cautious, because they cannot know the node. They apply on the main thread and to the writes that a leader logs as
+//! they are. A request that may be large runs under a [meter] instead, to which its allowance passes the charges.
+//!
 //! Invariant: a refusal depends only on the request and on the values of its keys, so all replicas agree on it. Time is counted, never
 //! measured, and no figure here or in a handler's charge may change after a release.
 //!
@@ -16,16 +19,22 @@ use keypact_resp::{ErrorReply, Value};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::context::{View, Write};
-use super::copies::{Copies, destination, repeats_long_key};
+use super::copies::{Copies, destination, recorded_bytes, repeats_long_key};
 use super::replies::Replies;
+use crate::account::meter::{self, Limits};
+use crate::account::refusal::TOO_LARGE;
 use crate::store::slot::Slot;
 use crate::values::Kind;
 use crate::{Command, Family, Flags};
 
 /// A node holds a new value or a reply up to this many times while it builds, records and sends it.
 pub(crate) const COPIES: usize = 4;
+/// Two of those exist while it is built. A meter counts the others when they are made.
+const BUILT_COPIES: usize = 2;
 /// The time that the commands of a request share.
 pub(crate) const SHARED_NS: usize = 400_000_000;
+/// The same under a meter, where only the request's partition waits for it.
+const METERED_NS: usize = 10_000_000_000;
 /// What each command may take on its own, so that small ones succeed in any number.
 const OWN_NS: usize = 100_000;
 const OWN_WORKING_BYTES: usize = 1 << 20;
@@ -36,12 +45,10 @@ const NS_PER_BYTE: usize = 32;
 const NS_PER_KNOWN_BYTE: usize = 4;
 const NS_PER_REPEATED_ITEM: usize = 200;
 
-const TOO_SLOW: ErrorReply =
+pub(crate) const TOO_SLOW: ErrorReply =
     ErrorReply::fixed("ERR", "the command would take too long; simplify it, or do less in one request");
-pub(crate) const NO_HEADROOM: ErrorReply = ErrorReply::fixed(
-    "OOM",
-    "the command needs more memory than the node can spare; do less in one request, or raise 'maxmemory'",
-);
+/// Gossip commands refuse with the same words.
+pub(crate) const NO_HEADROOM: ErrorReply = TOO_LARGE;
 
 /// What is left for one command.
 pub(crate) struct Balance {
@@ -52,11 +59,19 @@ pub(crate) struct Balance {
     copied_bytes: Cell<usize>,
     /// Whether the feed has recorded too many copies for the request.
     refuses_copies: bool,
+    /// Whether the job's meter decides about memory.
+    is_metered: bool,
 }
 
 impl Balance {
     pub(crate) fn new(bytes: usize, ns: usize) -> Balance {
-        Balance { bytes: bytes.into(), ns: Some(ns).into(), copied_bytes: 0.into(), refuses_copies: false }
+        Balance {
+            bytes: bytes.into(),
+            ns: Some(ns).into(),
+            copied_bytes: 0.into(),
+            refuses_copies: false,
+            is_metered: false,
+        }
     }
 
     pub(crate) fn allowance(&self) -> Allowance<'_> {
@@ -76,18 +91,27 @@ impl Allowance<'_> {
         self.0.is_some()
     }
 
+    fn is_metered(self) -> bool {
+        self.0.is_some_and(|balance| balance.is_metered)
+    }
+
     pub(crate) fn bytes_left(self) -> usize {
+        if self.is_metered() {
+            return meter::left_bytes();
+        }
         self.0.map_or(usize::MAX, |balance| balance.bytes.get())
     }
 
     /// Fails unless this much memory is left.
     pub(crate) fn require_bytes(self, bytes: usize) -> Result<(), ErrorReply> {
-        if bytes > self.bytes_left() { Err(NO_HEADROOM) } else { Ok(()) }
+        meter::require(bytes);
+        if !self.is_metered() && bytes > self.bytes_left() { Err(TOO_LARGE) } else { Ok(()) }
     }
 
     /// The same for memory that stays in use until the command ends.
     pub(crate) fn spend_bytes(self, bytes: usize) -> Result<(), ErrorReply> {
         self.require_bytes(bytes)?;
+        meter::charge(bytes);
         if let Some(balance) = self.0 {
             balance.bytes.update(|left| left - bytes);
         }
@@ -98,9 +122,9 @@ impl Allowance<'_> {
     pub(crate) fn spend_on_copies(self, bytes: usize) -> Result<(), ErrorReply> {
         let Some(balance) = self.0 else { return Ok(()) };
         if balance.refuses_copies && bytes > OWN_RESULT_BYTES {
-            return Err(NO_HEADROOM);
+            return Err(TOO_LARGE);
         }
-        self.spend_bytes(bytes * COPIES)?;
+        self.spend_bytes(bytes * if balance.is_metered { BUILT_COPIES } else { COPIES })?;
         balance.copied_bytes.update(|copied| copied + bytes);
         Ok(())
     }
@@ -118,7 +142,7 @@ impl Allowance<'_> {
 #[derive(Default)]
 pub(crate) struct Tally {
     /// Of the limit on all their replies.
-    pub(super) reply_bytes: u64,
+    pub(crate) reply_bytes: u64,
     marked: Option<Box<Usage>>,
 }
 
@@ -215,6 +239,36 @@ struct Usage {
 
 impl Usage {
     fn execute(&mut self, context: &mut dyn Context, command: &Command) -> Value {
+        match meter::limits() {
+            Limits::Marked => self.execute_within_headroom(context, command),
+            Limits::Metered => self.execute_metered(context, command),
+            Limits::Accepted => {
+                context.execute_within(Balance::new(usize::MAX, usize::MAX).allowance(), command)
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn execute_metered(&mut self, context: &mut dyn Context, command: &Command) -> Value {
+        let argument_ns = argument_bytes(command) * NS_PER_BYTE;
+        let own_ns = OWN_NS + argument_ns + self.documents_ns(&context.state(), command);
+        let all_ns = own_ns + (METERED_NS - self.shared_ns);
+        let Some(ns) = all_ns.checked_sub(repeated_sources_ns(&context.state(), command)) else {
+            return TOO_SLOW.into();
+        };
+        let balance = Balance { is_metered: true, ..Balance::new(usize::MAX, ns) };
+        let reply = context.execute_within(balance.allowance(), command);
+        let left_ns = balance.ns.get();
+        self.shared_ns += (all_ns - left_ns.unwrap_or(0)).saturating_sub(own_ns);
+        if command.spec().is_write() && context.state().store.has_feed() {
+            // An evaluation records nothing, but its entry will.
+            meter::retain(balance.copied_bytes.get() + recorded_bytes(&context.state(), command));
+            meter::require(0);
+        }
+        if left_ns.is_none() && !command.spec().is_write() { TOO_SLOW.into() } else { reply }
+    }
+
+    fn execute_within_headroom(&mut self, context: &mut dyn Context, command: &Command) -> Value {
         let spec = command.spec();
         let argument_bytes = argument_bytes(command);
         let before_bytes = context.state().store.contents.memory_bytes() as usize;
@@ -222,13 +276,13 @@ impl Usage {
         let net_bytes = before_bytes.saturating_sub(*self.first_memory_bytes.get_or_insert(before_bytes));
         let left_bytes = command.headroom_bytes().saturating_sub(self.added_bytes.min(net_bytes));
         if left_bytes == 0 && spec.flags.contains(Flags::DENYOOM) {
-            return NO_HEADROOM.into();
+            return TOO_LARGE.into();
         }
         let has_feed = context.state().store.has_feed() && !self.ignores_feed;
         let copies_again = has_feed && destination(command).is_some() && self.recorded.note_keys(command);
         let refuses_copies = has_feed && self.recorded.exceed(command.headroom_bytes());
         if (copies_again && refuses_copies) || (has_feed && repeats_long_key(&context.state(), command)) {
-            return NO_HEADROOM.into();
+            return TOO_LARGE.into();
         }
         let own_ns = OWN_NS + argument_bytes * NS_PER_BYTE + self.documents_ns(&context.state(), command);
         let all_ns = own_ns + (SHARED_NS - self.shared_ns);

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value};
 
 use super::allowance::{self, Allowance, Tally};
+use crate::account::meter;
 use crate::arguments::WRONG_TYPE;
 use crate::command::Command;
 use crate::containers::text::{PAGE_BYTES, PagedText, Text};
@@ -14,6 +15,7 @@ use crate::events::Class;
 use crate::store::Store;
 use crate::store::feed::effects::Edit;
 use crate::store::slot::{Paged, Slot};
+use crate::store::spill::touch_reach;
 use crate::table::{self, Handler};
 use crate::values::Kind;
 use crate::values::collection::Collection;
@@ -21,6 +23,10 @@ use crate::values::collection::Collection;
 /// The most that one reply may copy out of the store, counting `ELEMENT_BYTES` more per element.
 pub const MAX_REPLY_BYTES: u64 = 512 * 1024 * 1024;
 pub(crate) const ELEMENT_BYTES: u64 = 48;
+/// A reply exists this many times while it is encoded.
+pub(crate) const REPLY_COPIES: usize = 2;
+/// The meter is charged whenever a reply passes a multiple of this size.
+const REPLY_STEP_BYTES: u64 = 16 << 10;
 
 /// The reply in place of one that exceeds [`MAX_REPLY_BYTES`].
 pub const REPLY_TOO_LARGE: ErrorReply =
@@ -59,6 +65,14 @@ pub(crate) fn counted_bytes(reply: &Value) -> u64 {
         _ => 0,
     };
     ELEMENT_BYTES + content
+}
+
+#[cold]
+fn charge_reply_steps(total_bytes: u64, added_bytes: u64) {
+    if total_bytes <= MAX_REPLY_BYTES {
+        let steps = total_bytes / REPLY_STEP_BYTES - (total_bytes - added_bytes) / REPLY_STEP_BYTES;
+        meter::charge(REPLY_COPIES * (steps * REPLY_STEP_BYTES) as usize);
+    }
 }
 
 impl Store {
@@ -217,7 +231,12 @@ impl<'a> View<'a> {
 
     /// Counts one element towards the reply limit. Past the limit, a read's reply is replaced by an error.
     pub(crate) fn charge(&self, bytes: usize) -> bool {
-        self.store.local.reply_bytes.add(bytes as u64 + ELEMENT_BYTES) <= MAX_REPLY_BYTES
+        let added_bytes = bytes as u64 + ELEMENT_BYTES;
+        let total_bytes = self.store.local.reply_bytes.add(added_bytes);
+        if total_bytes % REPLY_STEP_BYTES < added_bytes {
+            charge_reply_steps(total_bytes, added_bytes);
+        }
+        total_bytes <= MAX_REPLY_BYTES
     }
 
     /// Copies an element into the reply. A write must call [`View::check_reply_size`] first.
@@ -228,16 +247,25 @@ impl<'a> View<'a> {
     /// A whole string in a read's reply.
     #[inline]
     pub(crate) fn value(&self, slot: Option<&Slot>) -> Value {
-        // The longest string fits a reply of its own.
-        match slot
-            .filter(|slot| self.charge(slot.text().len().min((MAX_REPLY_BYTES - ELEMENT_BYTES) as usize)))
-        {
-            Some(slot) if slot.is_small() => {
+        match slot {
+            Some(slot) if !slot.is_small() => self.large_value(slot),
+            Some(slot) if self.charge(slot.inline_value().len()) => {
                 Value::Bulk(self.store.local.reply_buffer.copy(slot.inline_value()))
             }
-            Some(slot) => Value::Bulk(slot.value()),
-            None => Value::Null,
+            _ => Value::Null,
         }
+    }
+
+    fn large_value(&self, slot: &Slot) -> Value {
+        // The longest string fits a reply of its own.
+        let bytes = (slot.text().len() as u64 + ELEMENT_BYTES).min(MAX_REPLY_BYTES);
+        if self.store.local.reply_bytes.add(bytes) > MAX_REPLY_BYTES {
+            return Value::Null;
+        }
+        // The reply shares a string that is not in pages, so only its encoding takes memory.
+        let copies = if slot.paged().is_some() { REPLY_COPIES } else { 1 };
+        meter::charge(copies * bytes as usize);
+        Value::Bulk(slot.value())
     }
 
     pub(crate) fn unix_ms(&self, stamp_ms: u64) -> u64 {
@@ -305,6 +333,10 @@ impl<'a> Write<'a> {
 
     #[inline(never)]
     fn load_and_execute(&mut self, command: &Command) -> Value {
+        if meter::is_in_command() && self.store.has_feed() && command.carried().is_none() {
+            // An evaluation records nothing, so only the reach shows what the feed will need of the runs.
+            touch_reach(command, command.keys().filter_map(|key| self.store.find(key)), true);
+        }
         match self.store.load_for(command) {
             Ok(stubs) => {
                 let reply = self.execute_in_memory(command);
@@ -330,7 +362,26 @@ impl<'a> Write<'a> {
     }
 
     /// Executes one of several commands that share the limits.
+    #[inline]
     pub(crate) fn execute_part(&mut self, command: &Command, tally: &mut Tally) -> Value {
+        if meter::is_in_command() {
+            self.execute_metered(command, tally)
+        } else {
+            self.execute_counted(command, tally)
+        }
+    }
+
+    #[inline(never)]
+    fn execute_metered(&mut self, command: &Command, tally: &mut Tally) -> Value {
+        self.store.charge_growth();
+        let execute = || match command.spec().is_write() {
+            true => self.execute_counted(command, tally),
+            false => meter::retaining_nothing(|| self.execute_counted(command, tally)),
+        };
+        meter::part_of_command(execute, |reply| REPLY_COPIES * counted_bytes(reply) as usize)
+    }
+
+    fn execute_counted(&mut self, command: &Command, tally: &mut Tally) -> Value {
         self.store.local.reply_bytes.set(tally.reply_bytes);
         let reply =
             if self.needs_allowance(command) { tally.execute(self, command) } else { self.dispatch(command) };

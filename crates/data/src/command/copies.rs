@@ -11,6 +11,7 @@ use super::allowance::{COPIES, find, own_result_bytes};
 use super::context::View;
 use crate::entry::once;
 use crate::store::feed::effects::CHUNK_ITEMS;
+use crate::store::feed::record::RECORD_BYTES_MAX;
 use crate::store::slot::Slot;
 use crate::table::across::Across;
 use crate::table::keys::Movable;
@@ -20,7 +21,7 @@ use crate::{Command, Family};
 /// A transaction may build several large values under temporary names, and then rename them.
 const FREE_COPIES: u32 = 2;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Copies {
     /// By the hash of each key, how often its data has been copied.
     counts: BTreeMap<u128, u32>,
@@ -48,6 +49,10 @@ impl Copies {
         self.repeated_bytes += bytes.saturating_sub(own_result_bytes(command));
     }
 
+    pub(crate) fn repeated_bytes(&self) -> usize {
+        self.repeated_bytes
+    }
+
     /// Whether further repetitions must be refused.
     pub(crate) fn exceed(&self, headroom_bytes: usize) -> bool {
         self.repeated_bytes > headroom_bytes / COPIES
@@ -56,6 +61,18 @@ impl Copies {
 
 /// Whether a feed would need too much memory for the command's key, which it records with each change.
 pub(super) fn repeats_long_key(view: &View<'_>, command: &Command) -> bool {
+    long_key_bytes(view, command) > command.headroom_bytes() / COPIES
+}
+
+/// About what a feed holds for a command that has run, beyond its arguments. It keeps no record that is too long.
+pub(super) fn recorded_bytes(view: &View<'_>, command: &Command) -> usize {
+    let replaced = destination(command).and_then(|key| find(view, key));
+    let bytes = replaced.map_or(0, Slot::payload_bytes) as usize;
+    let value_bytes = if bytes <= RECORD_BYTES_MAX { bytes } else { 0 };
+    value_bytes + long_key_bytes(view, command).min(RECORD_BYTES_MAX)
+}
+
+fn long_key_bytes(view: &View<'_>, command: &Command) -> usize {
     const ORDINARY_KEY_BYTES: usize = 256;
     const BYTES_PER_CHANGE: usize = 4 << 10;
     const WORDS_PER_BIT_FIELD: usize = 4;
@@ -65,7 +82,7 @@ pub(super) fn repeats_long_key(view: &View<'_>, command: &Command) -> bool {
         Kind::String => 1,
         _ => slot.item_count() / CHUNK_ITEMS + slot.value_bytes() as usize / BYTES_PER_CHANGE,
     };
-    let bytes = match destination(command) {
+    match destination(command) {
         Some(key) if key.len() > ORDINARY_KEY_BYTES => {
             let changes: usize = command.keys().filter_map(|key| find(view, key)).map(changes_of).sum();
             changes.saturating_mul(key.len() - ORDINARY_KEY_BYTES)
@@ -74,8 +91,7 @@ pub(super) fn repeats_long_key(view: &View<'_>, command: &Command) -> bool {
             command.arguments().len() / WORDS_PER_BIT_FIELD * command.keys().map(<[u8]>::len).sum::<usize>()
         }
         _ => 0,
-    };
-    bytes > command.headroom_bytes() / COPIES
+    }
 }
 
 /// The key that a command replaces with a value made from its other keys.

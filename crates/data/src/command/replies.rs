@@ -8,8 +8,9 @@ use keypact_resp::Value;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::allowance::{COPIES, Context, NO_HEADROOM, find};
+use super::allowance::{COPIES, Context, find};
 use super::context::{MAX_REPLY_BYTES, REPLY_TOO_LARGE, View, counted_bytes};
+use crate::account::refusal::TOO_LARGE;
 use crate::commands::txn::PROBE;
 use crate::entry::once;
 use crate::store::slot::Slot;
@@ -74,7 +75,7 @@ impl Replies {
                 self.add_keys(&context.state(), command);
                 self.used_bytes += (bytes - own_bytes as u64).min(left_bytes);
             }
-            return reply.unwrap_or(NO_HEADROOM.into());
+            return reply.unwrap_or(TOO_LARGE.into());
         }
     }
 
@@ -90,7 +91,7 @@ impl Replies {
         // Other replicas may repeat the write alone, so it must not depend on the values that earlier commands have named.
         let left_bytes = self.left_bytes(command).min(limit_alone(&context.state(), command));
         let (reply, bytes) = run_within(left_bytes + own_bytes as u64, context, attempt);
-        let reply = reply.unwrap_or(NO_HEADROOM.into());
+        let reply = reply.unwrap_or(TOO_LARGE.into());
         self.used_bytes += bytes.max(counted_bytes(&reply)).saturating_sub(own_bytes as u64).min(left_bytes);
         reply
     }
@@ -119,7 +120,7 @@ impl Replies {
     }
 }
 
-fn repetition_bytes(command: &Command) -> u64 {
+pub(crate) fn repetition_bytes(command: &Command) -> u64 {
     (command.headroom_bytes() / COPIES) as u64
 }
 

@@ -107,6 +107,7 @@ impl Command {
     /// The cluster version that the command needs, with its options and the commands that it carries. Decodes all of those.
     pub fn required_version(&self) -> u32 {
         let of_marks = match self.marks.has(Mark::Revised) {
+            _ if entry::whole::is_whole_batch(self) => entry::refusals::METERED_VERSION,
             _ if self.is_version_5() => HEADROOM_VERSION,
             _ if self.sequence.is_some() || (self.last_mark && self.spec.is_write()) => EXTENDED_VERSION,
             true => REVISED_VERSION,

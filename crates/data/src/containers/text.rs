@@ -25,7 +25,12 @@ impl PagedText {
         self.len = self.len.max(offset + bytes.len());
         self.pages.resize_with(self.len.div_ceil(PAGE_BYTES), Arc::default);
         while !bytes.is_empty() {
-            let (page, start) = (Arc::make_mut(&mut self.pages[offset / PAGE_BYTES]), offset % PAGE_BYTES);
+            let page = &mut self.pages[offset / PAGE_BYTES];
+            if Arc::strong_count(page) > 1 {
+                crate::account::meter::retain(page.len());
+            }
+            let page = Arc::make_mut(page);
+            let start = offset % PAGE_BYTES;
             let (part, rest) = bytes.split_at(bytes.len().min(PAGE_BYTES - start));
             let end = start + part.len();
             if page.len() < end {

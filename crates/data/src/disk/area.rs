@@ -51,7 +51,6 @@ struct Shared {
     counters: Counters,
     pool: Pool,
     cache: Cache,
-    command_bytes_max: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -79,7 +78,6 @@ impl SpillArea {
             counters: Counters::default(),
             pool: Pool::default(),
             cache: Cache::default(),
-            command_bytes_max: AtomicU64::new(u64::MAX),
         }))
     }
 
@@ -115,15 +113,6 @@ impl SpillArea {
     /// Sets how large that cache may be, and evicts the excess. The limit is 0 at first.
     pub fn limit_cache(&self, bytes: u64) {
         self.0.cache.set_limit(bytes);
-    }
-
-    /// Sets how much of the collections on disk a command may hold at a time. There is no limit at first.
-    pub fn limit_commands(&self, bytes: u64) {
-        self.0.command_bytes_max.store(bytes, Relaxed);
-    }
-
-    pub(crate) fn command_bytes_max(&self) -> u64 {
-        self.0.command_bytes_max.load(Relaxed)
     }
 
     pub(crate) fn value_bytes_min(&self) -> u64 {

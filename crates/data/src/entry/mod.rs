@@ -14,6 +14,7 @@ pub(crate) mod skipped;
 pub(crate) mod staged;
 pub(crate) mod topic;
 pub(crate) mod transaction;
+pub(crate) mod whole;
 
 use bytes::Bytes;
 use keypact_resp::{Arguments, ErrorReply, Value};
@@ -33,7 +34,7 @@ use crate::store::watches::MAX_WATCH_BYTES;
 use crate::table::keys::Movable;
 use crate::table::{CommandId, Family, Flags, Place};
 pub use range::{export, import, import_part, set_range, split_point, trim};
-use refusals::Replay;
+use refusals::{Replay, Report};
 
 const STALE: ErrorReply = ErrorReply::fixed("STALE", "data changed after the script was evaluated");
 
@@ -84,12 +85,16 @@ fn inner_commands(arguments: &Arguments, allowed: fn(&Command) -> bool) -> Resul
 /// `EXEC`: runs partition commands atomically and replies with an array of their replies. With a `watch`, it ends that
 /// registration, and replies with a null array instead if the registration was no longer valid.
 pub fn batch(watch: Option<u128>, commands: &[Command]) -> Command {
+    batch_with_header(watch.map(u128::to_be_bytes).as_slice().as_flattened(), commands)
+}
+
+fn batch_with_header(header: &[u8], commands: &[Command]) -> Command {
     let grows = commands.iter().any(|command| command.spec().flags.contains(Flags::DENYOOM));
     let mut keys: Vec<&[u8]> = commands.iter().flat_map(Command::keys).collect();
     keys.dedup();
     let encoded: Vec<Bytes> = commands.iter().map(Command::to_bytes).collect();
     let id = if grows { GROWING_BATCH } else { BATCH };
-    envelope(id, watch.map(u128::to_be_bytes).as_slice().as_flattened(), &keys, &encoded)
+    envelope(id, header, &keys, &encoded)
 }
 
 /// The inverse of [`batch`]; `None` for any other command.
@@ -127,6 +132,9 @@ pub(crate) fn apply_batch(write: &mut Write<'_>, arguments: &Arguments) -> Reply
         if !valid {
             return Ok(Value::NullArray);
         }
+    }
+    if whole::is_flagged(argument(arguments, 1)) {
+        whole::check(write, &commands)?;
     }
     let mut tally = Tally::default();
     Ok(Value::Array(commands.iter().map(|command| write.execute_part(command, &mut tally)).collect()))
@@ -176,10 +184,9 @@ pub(crate) fn apply_unwatch(write: &mut Write<'_>, arguments: &Arguments) -> Rep
     Ok(Value::ok())
 }
 
-/// The writes of an evaluation. `id` has the index at which it began, its stamp and its seed. See [`refusals`] for the count.
-pub(crate) fn effects(id: [u64; 3], refusals: Option<u64>, writes: &[Bytes]) -> Command {
-    let refusals = refusals.map(u64::to_be_bytes);
-    let header = join(&[id.map(u64::to_be_bytes).as_flattened(), refusals.as_slice().as_flattened()]);
+/// The writes of an evaluation. `id` has the index at which it began, its stamp and its seed.
+pub(crate) fn effects(id: [u64; 3], report: Report, writes: &[Bytes]) -> Command {
+    let header = join(&[id.map(u64::to_be_bytes).as_flattened(), &report.encode()]);
     envelope(EFFECTS, &header, &[], writes)
 }
 

@@ -4,23 +4,63 @@
 //! the header of the effects ends with the number of refusals that the evaluation has seen, as a `u64`. A replay that sees more would
 //! lose an acknowledged write, so it panics, which [stops the replica](crate::containment). Effects without the number replay as they
 //! first ran.
+//!
+//! From version 6 on, a [metered](meter) evaluation adds the most memory that its commands have held, as another `u64`. A replica reserves
+//! that much, and repeats the writes without the limits of their marks.
 
 use keypact_resp::{ErrorReply, Value};
 
+use super::staged::ID_BYTES;
 use super::{is_batch, is_wrong_partition, once, unpack_batch};
+use crate::account::meter::{self, Limits};
 use crate::command::Command;
 use crate::command::context::Write;
 use crate::commands::feed::BOUNDARY;
-use crate::commands::internal::{KEEP_READS, KEEP_REPLY};
+use crate::commands::internal::{EFFECTS, KEEP_READS, KEEP_REPLY, STAGED_EFFECTS};
 use crate::containers::tail;
 use crate::store::spill::UNREADABLE;
 
 /// The cluster version from which effects state their refusals.
 pub(crate) const CHECKED_VERSION: u32 = 5;
+/// The cluster version from which they may state their memory, and transactions are refused as a whole.
+pub(crate) const METERED_VERSION: u32 = 6;
+
+/// What the header of effects says about their evaluation.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Report {
+    pub(crate) refusals: Option<u64>,
+    /// It is stated only together with `refusals`.
+    pub(crate) peak_bytes: Option<u64>,
+}
+
+impl Report {
+    pub(super) fn encode(self) -> Vec<u8> {
+        let peak_bytes = self.refusals.and(self.peak_bytes);
+        self.refusals.into_iter().chain(peak_bytes).flat_map(u64::to_be_bytes).collect()
+    }
+
+    /// Reads the end of a header, from `offset` on.
+    pub(super) fn decode(header: &[u8], offset: usize) -> Report {
+        let number = |at| tail(header, at).first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
+        Report { refusals: number(offset), peak_bytes: number(offset + size_of::<u64>()) }
+    }
+}
+
+/// The memory that an encoded entry states for its replay; 0 unless it has the effects of a metered evaluation. O(1).
+#[inline]
+pub fn stated_bytes(encoded: &[u8]) -> usize {
+    let offset = match Command::encoded_id(encoded) {
+        Some(EFFECTS) => ID_BYTES,
+        Some(STAGED_EFFECTS) => ID_BYTES + size_of::<u64>(),
+        _ => return 0,
+    };
+    let header = Command::encoded_argument(encoded, 1).unwrap_or_default();
+    Report::decode(header, offset).peak_bytes.map_or(0, |bytes| bytes as usize)
+}
 
 /// Passes each error of the command, or of its transaction's commands, to `visit` with the command that got it.
 #[inline]
-fn for_each_error(command: &Command, reply: &Value, visit: &mut dyn FnMut(&Command, &ErrorReply)) {
+pub(crate) fn for_each_error(command: &Command, reply: &Value, visit: &mut dyn FnMut(&Command, &ErrorReply)) {
     match reply {
         Value::Error(error) => visit(command, error),
         Value::Array(replies) if is_batch(command) || once::is_wrapped(command) => {
@@ -59,19 +99,26 @@ pub(crate) fn count(command: &Command, reply: &Value) -> u64 {
 pub(super) struct Replay {
     /// How many more may be refused. `None` if that is not checked.
     refusals_left: Option<u64>,
+    is_accepted: bool,
 }
 
 impl Replay {
     /// The number of refusals is at `offset` in the header, if that is so long.
     pub(super) fn new(write: &Write<'_>, header: &[u8], offset: usize) -> Replay {
-        let refusals = tail(header, offset).first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
+        let Report { refusals, peak_bytes } = Report::decode(header, offset);
         // A transaction repeats its earlier rounds inside an evaluation, and may yet be aborted. Its commit checks them.
-        Replay { refusals_left: refusals.filter(|_| !write.store.is_evaluating()) }
+        Replay {
+            refusals_left: refusals.filter(|_| !write.store.is_evaluating()),
+            is_accepted: peak_bytes.is_some(),
+        }
     }
 
     #[inline]
     pub(super) fn repeat(&mut self, write: &mut Write<'_>, command: &Command) {
-        let reply = write.repeat(command);
+        let reply = match self.is_accepted {
+            true => meter::with_limits(Limits::Accepted, || write.repeat(command)),
+            false => write.repeat(command),
+        };
         // An evaluation adds these without executing them, also for requests that a relocation's fence has turned away.
         if is_wrong_partition(&reply) && matches!(command.id(), KEEP_REPLY | KEEP_READS | BOUNDARY) {
             return;
@@ -122,7 +169,7 @@ mod tests {
         [usize::MAX, 4].map(|part_bytes| {
             let [mut leader, mut follower] = values.map(partition_with);
             leader.begin_evaluation(10, 7);
-            leader.evaluation().check_replay(is_checked);
+            leader.evaluation().follow_version(if is_checked { CHECKED_VERSION } else { 1 });
             leader.evaluate(&command("set first 1"));
             leader.evaluate(write);
             let (parts, last) = leader.end_evaluation_in_parts(part_bytes);

@@ -8,6 +8,7 @@
 
 use keypact_resp::{Value, binary};
 
+use super::refusals::Report;
 use super::{effects, once};
 use crate::arguments::Reply;
 use crate::command::Command;
@@ -16,7 +17,7 @@ use crate::commands::internal::{EFFECTS, KEEP_REPLY, ONCE_RECORD, STAGED_EFFECTS
 use crate::containment::Panic;
 
 const MARK: &[u8] = b"skipped";
-/// No header of logged effects is longer.
+/// A header of logged effects consists of numbers of eight bytes, so none ends where the mark does.
 const MARK_OFFSET: usize = 40;
 
 /// `None` if the entry's trailer is all that its resends go by.
@@ -26,7 +27,7 @@ pub(crate) fn substitute(entry: &Command) -> Option<Command> {
     }
     let (token, write) = once::unwrap(entry)?;
     let record = once::record_call(0, &token, &write, &Value::ok());
-    let mut substitute = marked(&effects([0; 3], None, &[record.to_bytes()]));
+    let mut substitute = marked(&effects([0; 3], Report::default(), &[record.to_bytes()]));
     substitute.sequence = entry.sequence;
     Some(substitute)
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! stream   for each write: length u32, the encoded command
 //! part     evaluation id, offset u64 | a piece of the stream, cut anywhere
-//! commit   evaluation id, stream length u64, from cluster version 5 on the number of refusals u64
+//! commit   evaluation id, stream length u64, the report of the evaluation
 //! id       base index u64, stamp u64, seed u64
 //! ```
 //! Staging changes no key and does not advance the partition's time, so the effects find the state that they were evaluated against.
@@ -15,7 +15,7 @@ use bytes::{Buf, Bytes};
 use keypact_protocol::Bug;
 use keypact_resp::{Arguments, Value};
 
-use super::refusals::Replay;
+use super::refusals::{Replay, Report};
 use super::{MALFORMED, STALE, can_evaluate, skipped};
 use crate::arguments::{Reply, argument};
 use crate::command::Command;
@@ -77,7 +77,7 @@ impl Staged {
 /// the place of the write at its position.
 pub(crate) fn split(
     id: [u64; 3],
-    refusals: Option<u64>,
+    report: Report,
     writes: Vec<Bytes>,
     unencoded: Vec<(usize, Command)>,
     part_bytes: usize,
@@ -114,7 +114,7 @@ pub(crate) fn split(
     if !piece.is_empty() {
         close(&mut piece);
     }
-    let commit = join(&[&header(offset), refusals.map(u64::to_be_bytes).as_slice().as_flattened()]);
+    let commit = join(&[&header(offset), &report.encode()]);
     (parts, Command::internal(STAGED_EFFECTS, &[&commit]))
 }
 
@@ -211,8 +211,14 @@ mod tests {
     #[test]
     fn nothing_is_applied_if_a_part_is_missing_repeated_or_interrupted() {
         let (_, parts, last) = evaluated(40);
-        let foreign =
-            split([1, 10, 8], None, vec![command("set k 0123456789").to_bytes(); 9], Vec::new(), 40).0;
+        let foreign = split(
+            [1, 10, 8],
+            Report::default(),
+            vec![command("set k 0123456789").to_bytes(); 9],
+            Vec::new(),
+            40,
+        )
+        .0;
         let (read, rest) = (command("del absent"), &parts[2..]);
         let cases: [&[&Command]; 4] = [
             &[&parts[0]],

@@ -1,12 +1,12 @@
 //! A private copy of the keys that a read names, so that a worker can answer it while the partition stays in use.
 
-use keypact_resp::{ErrorReply, Value};
+use keypact_resp::Value;
 
 use super::Partition;
 use crate::Command;
+use crate::account::meter;
 use crate::command::context::View;
-use crate::disk::ReadFailed;
-use crate::store::spill::Loaded;
+use crate::store::spill::{Load, Loaded};
 use crate::store::{EmptyTable, Store};
 use crate::table::Handler;
 
@@ -25,7 +25,7 @@ impl Detached {
         partition: &Partition,
         wall_ms: u64,
         command: &Command,
-    ) -> Option<impl FnOnce(EmptyTable) -> Detached + Send + use<>> {
+    ) -> Option<impl Fn(EmptyTable) -> Detached + Send + use<>> {
         let spec = command.spec();
         let reads_named_keys = matches!(spec.handler, Handler::Read(_)) && spec.has_keys();
         if !reads_named_keys
@@ -64,16 +64,17 @@ impl Detached {
 
     /// Answers the read, whose values must be in memory.
     pub fn read(&self, wall_ms: u64, command: &Command) -> Value {
-        self.store.read(wall_ms, command)
+        self.store.read_within_memory(|| self.store.read(wall_ms, command))
     }
 
-    /// Answers the read with the values that were loaded for it. It blocks if it meets runs on disk.
-    pub fn read_with(&mut self, loaded: &Loaded, wall_ms: u64, command: &Command) -> Value {
-        self.store.install(loaded.values.iter().cloned());
-        match self.store.cold_values_of(command).next() {
-            Some(_) => ErrorReply::from(ReadFailed).into(),
-            None => self.store.read_within_memory(wall_ms, command),
-        }
+    /// Reads the command's values and runs from disk, and answers it. Returns the values too. It blocks.
+    pub fn load_and_read(&mut self, load: &Load, wall_ms: u64, command: &Command) -> (Value, Loaded) {
+        let answer = meter::command(|| {
+            let loaded = load.read()?;
+            self.store.install(loaded.values.iter().cloned());
+            Ok((self.read(wall_ms, command), loaded))
+        });
+        answer.flatten().unwrap_or_else(|error| (error.into(), Loaded::default()))
     }
 
     /// Ends the copy that was made for `command`.

@@ -8,13 +8,15 @@ use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value};
 
 use super::Partition;
+use crate::account::meter::{self, Limits, Part};
+use crate::account::refusal;
 use crate::command::Command;
 use crate::command::allowance::Tally;
 use crate::command::context::{View, Write};
-use crate::commands::internal::KEEP_REPLY;
-use crate::containers::tree::runs::access;
+use crate::commands::internal::{KEEP_REPLY, ONCE_RECORD};
 use crate::containment::{Panic, contain};
 use crate::entry;
+use crate::entry::refusals::{CHECKED_VERSION, METERED_VERSION, Report};
 
 /// An evaluation in progress, with the effects that it has collected.
 pub struct Evaluation {
@@ -37,6 +39,8 @@ pub struct Evaluation {
     replies: Vec<usize>,
     /// The number of [refusals](entry::refusals) among `writes`, if the entry is to state it.
     refusals: Option<u64>,
+    /// The limits of its writes, if it runs under a meter.
+    limits: Option<Limits>,
 }
 
 impl Evaluation {
@@ -59,9 +63,18 @@ impl Evaluation {
         self.keeps_outcome = true;
     }
 
-    /// Declares whether the entry of the evaluation, which has just begun, states its refusals.
-    pub(crate) fn check_replay(&mut self, is_checked: bool) {
-        self.refusals = is_checked.then_some(0);
+    /// Declares the cluster's version, which decides what the entry of the evaluation can state. That has just begun.
+    pub(crate) fn follow_version(&mut self, cluster_version: u32) {
+        self.refusals = (cluster_version >= CHECKED_VERSION).then_some(0);
+        if cluster_version >= METERED_VERSION {
+            self.limits = self.limits.and(Some(Limits::Metered));
+        }
+    }
+
+    /// Charges the meter for the effects, which exist twice while their entry is built, and for so much other output.
+    pub(crate) fn charge_output(&self, other_bytes: usize) -> Result<(), ErrorReply> {
+        let fits = self.limits.is_none() || meter::hold(Part::Output, 2 * (self.bytes + other_bytes));
+        if fits { Ok(()) } else { Err(refusal::TOO_LARGE) }
     }
 
     /// Appends an entry to the effects, without executing it.
@@ -111,6 +124,10 @@ impl Partition {
     pub fn begin_evaluation(&mut self, stamp_ms: u64, seed: u64) {
         assert!(self.evaluation.is_none(), "one evaluation at a time");
         let stamp_ms = stamp_ms.max(self.store.applied_stamp_ms).max(self.store.target.floor_ms);
+        let is_metered = meter::is_running();
+        if is_metered {
+            self.store.begin_growth();
+        }
         self.evaluation = Some(Evaluation {
             base_index: self.store.applied_index,
             stamp_ms,
@@ -123,6 +140,7 @@ impl Partition {
             keeps_outcome: false,
             replies: Vec::new(),
             refusals: None,
+            limits: is_metered.then_some(Limits::Marked),
         });
         self.store.push_frame(None);
     }
@@ -139,7 +157,7 @@ impl Partition {
         self.evaluate_part(command, &mut Tally::default())
     }
 
-    /// The same for one command of a transaction or script.
+    /// The same for one command of a transaction or script. After a [refusal], the caller must roll the whole request back.
     pub(crate) fn evaluate_part(&mut self, command: &Command, tally: &mut Tally) -> Value {
         if self.store.is_in_doubt {
             return Panic::REPLY.into();
@@ -163,9 +181,12 @@ impl Partition {
         self.store.changed = false;
         let index = self.store.applied_index;
         let mut write = Write::new(&mut self.store, index, stamp_ms, seed);
-        let reply = match write.store.has_cold() {
-            true => execute_within_memory(&mut write, command, tally),
-            false => write.execute_part(command, tally),
+        let reply = match evaluation.limits {
+            // A token's record follows a request that has been accepted, so nothing may refuse it.
+            Some(limits) if command.id() != ONCE_RECORD => {
+                execute_metered(&mut write, command, tally, limits)
+            }
+            _ => write.execute_part(command, tally),
         };
         if let Some(refusals) = evaluation.refusals.as_mut().filter(|_| self.store.changed) {
             *refusals += entry::refusals::count(command, &reply);
@@ -244,6 +265,7 @@ impl Partition {
             keeps_outcome,
             replies,
             refusals,
+            limits,
             ..
         } = self.evaluation.take().expect(NOT_BEGUN);
         self.store.end_frames(0, |store| {
@@ -253,46 +275,63 @@ impl Partition {
             }
             assert!(store.tokens.trial.is_empty(), "an evaluation leaves no token behind");
         });
+        if limits.is_some() {
+            self.store.end_growth(!writes.is_empty());
+        }
+        let peak_bytes = (limits == Some(Limits::Metered)).then(|| meter::peak_bytes() as u64);
+        let report = Report { refusals, peak_bytes };
         if bytes > part_bytes {
             let (parts, last) =
-                entry::staged::split([base_index, stamp_ms, seed], refusals, writes, unencoded, part_bytes);
+                entry::staged::split([base_index, stamp_ms, seed], report, writes, unencoded, part_bytes);
             return (parts, Some(last));
         }
         for (position, command) in &unencoded {
             writes[*position] = command.to_bytes();
         }
         let is_needed = met_deadline || !writes.is_empty();
-        (Vec::new(), is_needed.then(|| entry::effects([base_index, stamp_ms, seed], refusals, &writes)))
+        (Vec::new(), is_needed.then(|| entry::effects([base_index, stamp_ms, seed], report, &writes)))
     }
 }
 
-/// Refuses a command that needs too much of the collections on disk. Only the leader evaluates, so that can depend on its memory.
 #[inline(never)]
-fn execute_within_memory(write: &mut Write<'_>, command: &Command, tally: &mut Tally) -> Value {
-    if !command.spec().is_write() {
-        let reply = access::meter(|| write.execute_part(command, tally));
-        return reply.unwrap_or_else(|too_large| write.store.refuse_read(too_large));
-    }
-    // A write cannot be ended halfway.
-    match write.store.storage().needs(command).check_memory(command) {
-        Ok(()) => write.execute_part(command, tally),
-        Err(too_large) => ErrorReply::from(too_large).into(),
-    }
-}
-
-/// Runs a part of the evaluation, and undoes it if it panics.
-pub(crate) fn undo_on_panic<T>(
-    partition: &mut Partition,
-    work: impl FnOnce(&mut Partition) -> T,
-) -> Result<T, ErrorReply> {
-    let savepoint = partition.savepoint();
-    contain(|| work(partition)).map_err(|panic| {
-        partition.roll_back_to(savepoint);
-        panic.into()
+fn execute_metered(write: &mut Write<'_>, command: &Command, tally: &mut Tally, limits: Limits) -> Value {
+    // No replica repeats a read.
+    let limits = if command.spec().is_write() { limits } else { Limits::Metered };
+    meter::command_with(limits, || write.execute_part(command, tally)).unwrap_or_else(|refusal| {
+        write.store.local.no_touch.set(0);
+        refusal.into()
     })
 }
 
-/// [`Partition::evaluate`] for a command that is a request of its own, and so fails alone if it panics.
+/// Runs a part of the evaluation, and undoes it if it fails or panics.
+pub(crate) fn undo_on_failure<T>(
+    partition: &mut Partition,
+    work: impl FnOnce(&mut Partition) -> Result<T, ErrorReply>,
+) -> Result<T, ErrorReply> {
+    let savepoint = partition.savepoint();
+    let result = contain(|| work(partition)).unwrap_or_else(|panic| Err(panic.into()));
+    result.inspect_err(|_| partition.roll_back_to(savepoint))
+}
+
+/// Evaluates one command of a request without scripts, whose replies so far have `tally.reply_bytes`.
+///
+/// # Errors
+/// If the command is refused for resources. The caller must then undo the request.
+pub(crate) fn evaluate_or_refuse(
+    partition: &mut Partition,
+    command: &Command,
+    tally: &mut Tally,
+) -> Result<Value, ErrorReply> {
+    let reply = partition.evaluate_part(command, tally);
+    if let Some(refusal) = refusal::find(command, &reply) {
+        return Err(refusal);
+    }
+    partition.evaluation().charge_output(tally.reply_bytes as usize)?;
+    Ok(reply)
+}
+
+/// [`Partition::evaluate`] for a command that is a request of its own, and so fails alone if it panics or is refused for resources.
 pub(crate) fn evaluate_alone(partition: &mut Partition, command: &Command) -> Value {
-    undo_on_panic(partition, |partition| partition.evaluate(command)).unwrap_or_else(Value::Error)
+    let evaluate = |partition: &mut _| evaluate_or_refuse(partition, command, &mut Tally::default());
+    undo_on_failure(partition, evaluate).unwrap_or_else(Value::Error)
 }

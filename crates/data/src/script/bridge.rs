@@ -13,7 +13,7 @@ use core::sync::atomic::Ordering::Relaxed;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
-use keypact_resp::{Arguments, Bulks, DoubleText, ErrorReply, Value as Reply};
+use keypact_resp::{Arguments, Bulks, DoubleText, Value as Reply};
 use mlua::{Lua, Table, ffi};
 
 use super::convert::format_number;
@@ -27,6 +27,8 @@ const CHECK_ONLY: u8 = 0;
 /// Converting this little is not worth reading the clock for: every `redis.call` ends with a check.
 const UNCHECKED_ITEMS: c_int = 32;
 const UNCHECKED_BYTES: usize = 4096;
+/// About what the interpreter adds to a string in a table.
+const STRING_OVERHEAD_BYTES: usize = 64;
 /// The longest text of a number among a command's arguments.
 const NUMBER_BYTES: usize = 32;
 
@@ -111,16 +113,16 @@ unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
         let stack = Stack::new(state);
         (stack, stack.running(), ffi::lua_tonumber(state, 1) as u8)
     };
-    let (arguments, resp3) = (stack.arguments_from(2, running.host), protocol == 3);
+    let (arguments, resp3) = (stack.arguments_from(2), protocol == 3);
     let result = catch_unwind(AssertUnwindSafe(|| match protocol {
-        CHECK_ONLY => running.host.check_permission(arguments?, &running.caller),
-        _ => running.host.call(arguments?, resp3, &mut running.caller),
+        CHECK_ONLY => running.host.check_permission(arguments, &running.caller),
+        _ => running.host.call(arguments, resp3, &mut running.caller),
     }));
     let reply = result.map(|reply| reply.unwrap_or_else(Reply::Error)).unwrap_or_else(|panic| {
         running.panic = Some(panic);
         stack.stop(Exceeded::Killed)
     });
-    stack.stop_unless(running.host.check());
+    stack.stop_unless(running.host.check(&reply));
     stack.push_reply(&reply, resp3);
     stack.push_boolean(matches!(reply, Reply::Error(_)));
     2
@@ -131,6 +133,10 @@ unsafe extern "C-unwind" fn inputs(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: as in `call`.
     let (stack, running) = unsafe { (Stack::new(state), Stack::new(state).running()) };
     for texts in [&running.call.keys, &running.call.arguments] {
+        if stack.bridge.budget.is_metered() {
+            let bytes = texts.iter().map(|text| text.len() + STRING_OVERHEAD_BYTES).sum();
+            stack.stop_unless(stack.bridge.budget.follow_heap(bytes));
+        }
         stack.push_list(texts.iter(), |text| stack.push_string(text));
     }
     2
@@ -186,7 +192,7 @@ impl<'a> Stack<'a> {
     }
 
     /// The callback's arguments from position `first` on; `None` if one is neither a string nor a number.
-    fn arguments_from(self, first: c_int, host: &Host<'_>) -> Result<Option<Arguments>, ErrorReply> {
+    fn arguments_from(self, first: c_int) -> Option<Arguments> {
         let (mut buffer, mut spans) = (Vec::with_capacity(128), smallvec::SmallVec::new());
         // SAFETY: the positions are on the stack, which keeps their strings alive while they are copied.
         unsafe {
@@ -196,14 +202,14 @@ impl<'a> Stack<'a> {
                     ffi::LUA_TSTRING => {
                         let text = ffi::lua_tolstring(self.state, position, &raw mut length);
                         if start + length > buffer.capacity().max(UNCHECKED_BYTES) {
-                            self.reserve_arguments(&mut buffer, position, host)?;
+                            self.reserve_arguments(&mut buffer, position);
                         }
                         buffer.extend_from_slice(core::slice::from_raw_parts(text.cast(), length));
                     }
                     ffi::LUA_TNUMBER => {
                         format_number(ffi::lua_tonumber(self.state, position), 17, &mut buffer)
                     }
-                    _ => return Ok(None),
+                    _ => return None,
                 }
                 if buffer.len() > UNCHECKED_BYTES {
                     self.stop_unless(self.bridge.budget.check_output(buffer.len()));
@@ -211,18 +217,13 @@ impl<'a> Stack<'a> {
                 spans.push((start as u32, (buffer.len() - start) as u32));
             }
         }
-        Ok(Some(Arguments { buffer: buffer.into(), spans }))
+        Some(Arguments { buffer: buffer.into(), spans })
     }
 
     /// Allocates for all arguments from position `first` on, after checking their size. One string can be passed thousands of times, so
     /// the limit on the heap does not bound them.
     #[cold]
-    fn reserve_arguments(
-        self,
-        buffer: &mut Vec<u8>,
-        first: c_int,
-        host: &Host<'_>,
-    ) -> Result<(), ErrorReply> {
+    fn reserve_arguments(self, buffer: &mut Vec<u8>, first: c_int) {
         // SAFETY: the positions are on the stack.
         let more: usize = unsafe {
             let length = |position| match ffi::lua_type(self.state, position) {
@@ -231,14 +232,8 @@ impl<'a> Stack<'a> {
             };
             (first..=ffi::lua_gettop(self.state)).map(length).sum()
         };
-        let (bytes, limit_bytes) = (buffer.len() + more, host.environment.argument_bytes());
-        self.stop_unless(self.bridge.budget.check_output(host.bytes() + bytes));
-        if bytes > limit_bytes {
-            let message = format!("a script may pass {} MiB to one command on this node", limit_bytes >> 20);
-            return Err(ErrorReply::new("OOM", message));
-        }
+        self.stop_unless(self.bridge.budget.check_output(buffer.len() + more));
         buffer.reserve_exact(more);
-        Ok(())
     }
 
     fn push_nil(self) {

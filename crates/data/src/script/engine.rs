@@ -11,6 +11,7 @@ use super::limits::{Allowance, Budget, Exceeded, KillSwitch, Limits};
 use super::overlap::{self, Footprint, LogEnd};
 use super::source::Library;
 use super::vm::Vm;
+use crate::account::{meter, refusal};
 use crate::acl::{Denial, Origin};
 use crate::containment::{Panic, contain};
 use crate::entry::script::{Call, Digest, Request, is_call, target};
@@ -42,7 +43,7 @@ fn begin(partition: &mut Partition, environment: &dyn Environment, stamp_ms: u64
     let end = environment.log_end();
     let stamp_ms = stamp_ms.max(partition.applied_stamp_ms()).max(end.map_or(0, |end| end.stamp_ms));
     partition.begin_evaluation(stamp_ms, seed);
-    partition.evaluation().check_replay(environment.cluster_version() >= entry::refusals::CHECKED_VERSION);
+    partition.evaluation().follow_version(environment.cluster_version());
     if environment.keeps_outcome() {
         partition.evaluation().keep_outcome();
     }
@@ -198,6 +199,7 @@ impl Engine {
             }
             let before = effects(&host);
             let Some(reply) = self.run_if_fits(request, max_bytes, &mut host, &mut optional_records) else {
+                meter::forgive();
                 break;
             };
             if host.messages.len() > before.1 {
@@ -206,8 +208,7 @@ impl Engine {
             replies.push(reply);
             let has_written = effects(&host) != before;
             streams.end(host.partition, request, has_written, &replies);
-            if host.bytes() >= BATCH_BYTES || self.budget.now_ns() >= ends_ns || host.partition.is_in_doubt()
-            {
+            if self.is_batch_over(&host, ends_ns) {
                 break;
             }
         }
@@ -217,9 +218,10 @@ impl Engine {
         let log = self.vm.as_deref().map(Vm::take_log).unwrap_or_default();
         let part_bytes = environment.capacity().map_or(usize::MAX, |capacity| capacity.part_bytes);
         let (parts, entry) = host.partition.end_evaluation_in_parts(part_bytes);
-        if !self.allowance.is_brief() {
+        if !self.allowance.is_brief() || meter::is_running() {
             // A brief attempt would have to leave this to a second one.
             self.vm.take_if(|vm| vm.is_full());
+            self.vm.iter_mut().for_each(|vm| vm.shrink());
         }
         Evaluation {
             replies,
@@ -237,6 +239,15 @@ impl Engine {
         }
     }
 
+    /// Whether the batch takes no further request, after one that has got its reply.
+    #[inline]
+    fn is_batch_over(&self, host: &Host<'_>, ends_ns: u64) -> bool {
+        host.bytes() >= BATCH_BYTES
+            || self.budget.now_ns() >= ends_ns
+            || host.partition.is_in_doubt()
+            || (!self.allowance.is_brief() && meter::shortage().is_some())
+    }
+
     /// Evaluates a request. Returns `None`, and leaves no trace of it, if the batch's writes would exceed `max_bytes`
     /// or if it needs a second attempt.
     fn run_if_fits(
@@ -251,8 +262,10 @@ impl Engine {
             self.budget.disarm();
             let fits = host.partition.effects_bytes() + request.encoded_len() <= max_bytes;
             let is_long = !self.allowance.admits(|| host.partition.estimates().inline_cost_ns(request));
-            self.has_timed_out |= is_long;
-            return (fits && !is_long).then(|| evaluate_alone(host.partition, request));
+            let reply = (fits && !is_long).then(|| evaluate_alone(host.partition, request));
+            let is_postponed = self.allowance.postpones && reply.as_ref().is_some_and(refusal::is_refusal);
+            self.has_timed_out |= is_long || is_postponed;
+            return reply.filter(|_| !is_postponed);
         }
         let (savepoint, records) = (host.partition.savepoint(), optional_records.len());
         let (messages, called, denials) = (host.messages.len(), host.called.len(), host.denials.len());
@@ -378,8 +391,9 @@ impl Engine {
         let (earlier_bytes, write_bytes) = (host.partition.effects_bytes(), self.allowance.write_bytes);
         host.max_effects_bytes = earlier_bytes.saturating_add(write_bytes);
         host.tally = Default::default();
+        host.refusal = None;
         let result = self.limited(|vm| match Request::parse(request).ok_or(MALFORMED)? {
-            Request::Call(call) => vm.call(&call, host),
+            Request::Call(call) => run_script(vm, host, &call),
             Request::Transaction { watch, commands } => run_transaction(vm, host, watch, &commands),
         });
         let too_large = (host.partition.effects_bytes() > host.max_effects_bytes).then(|| {
@@ -416,7 +430,11 @@ impl Engine {
         let started_ns = self.budget.now_ns();
         vm.restart(&self.allowance, started_ns);
         // After a panic, the interpreter is dropped, and the error makes the caller undo the script's writes.
-        let result = contain(|| work(&mut vm))?;
+        let result = contain(|| work(&mut vm));
+        if self.budget.is_metered() {
+            self.budget.end_metering();
+        }
+        let result = result?;
         self.busy_ns += self.budget.now_ns().saturating_sub(started_ns);
         let Some(failure) = self.budget.failure() else {
             *self.vm = Some(vm);
@@ -428,6 +446,16 @@ impl Engine {
     }
 }
 
+/// A script that a refusal has ended sends none of its messages.
+#[inline]
+fn run_script(vm: &mut Vm, host: &mut Host<'_>, call: &Call<'_>) -> Result<Value, ErrorReply> {
+    match (vm.call(call, host)?, &host.refusal) {
+        (Value::Error(error), Some(refusal)) if error.code == refusal.code => Err(error),
+        (reply, _) => Ok(reply),
+    }
+}
+
+/// A refusal for resources discards the whole transaction, even if a script has caught it.
 fn run_transaction(
     vm: &mut Vm,
     host: &mut Host<'_>,
@@ -451,7 +479,10 @@ fn run_transaction(
         } else {
             host.evaluate_queued(command)
         });
-        if host.check().is_err() {
+        if let Some(refusal) = host.refusal.take() {
+            return Err(refusal);
+        }
+        if host.check(&Value::Null).is_err() {
             break;
         }
     }

@@ -6,8 +6,11 @@ use super::limits::{Budget, Capacity, Exceeded};
 use super::overlap::{LogEnd, keeps_to_its_keys};
 use super::source::ScriptFlags;
 use super::wait::{WAIT_VERSION, wait};
+use crate::account::meter::{self, Part};
+use crate::account::refusal;
 use crate::acl::{DISK_FULL, DatabaseSet, Denial, Origin, Restrictions};
 use crate::command::allowance::Tally;
+use crate::command::context::counted_bytes;
 use crate::command::revision::{HEADROOM_VERSION, REVISED_VERSION};
 use crate::entry::script::Call;
 use crate::key_log::KeyLog;
@@ -88,12 +91,6 @@ pub trait Environment {
         None
     }
 
-    /// The most bytes that a script may pass to one command.
-    #[doc(hidden)]
-    fn argument_bytes(&self) -> usize {
-        usize::MAX
-    }
-
     /// The memory that a script's commands may take beyond the size of their arguments and their data.
     #[doc(hidden)]
     fn headroom_bytes(&self) -> usize {
@@ -170,6 +167,8 @@ pub(super) struct Host<'a> {
     pub(super) has_left_keys: bool,
     /// Why the current request must be discarded.
     pub(super) violation: Option<ErrorReply>,
+    /// A full disk or `maxmemory` has refused one of its commands. As in Redis, a script can catch that.
+    pub(super) refusal: Option<ErrorReply>,
 }
 
 /// The state of one running script.
@@ -206,6 +205,7 @@ impl<'a> Host<'a> {
             has_called_write: false,
             has_left_keys: false,
             violation: None,
+            refusal: None,
         }
     }
 
@@ -213,15 +213,34 @@ impl<'a> Host<'a> {
         self.partition.effects_bytes() + self.output_bytes
     }
 
-    /// Checks the limits after a command.
-    pub(super) fn check(&self) -> mlua::Result<()> {
+    /// Checks the limits after a command. A script is about to get its reply.
+    #[inline]
+    pub(super) fn check(&mut self, reply: &Value) -> mlua::Result<()> {
         let is_too_large = self.partition.effects_bytes() > self.max_effects_bytes;
-        self.budget.check_output(if is_too_large { usize::MAX } else { self.bytes() })
+        self.budget.check_size(if is_too_large { usize::MAX } else { self.bytes() })?;
+        if self.budget.is_metered() { self.check_memory(counted_bytes(reply) as usize) } else { Ok(()) }
+    }
+
+    #[inline(never)]
+    fn check_memory(&mut self, reply_bytes: usize) -> mlua::Result<()> {
+        let output_bytes = self.output_bytes + self.tally.reply_bytes as usize;
+        // The reply replaces the command's arguments, until the interpreter has its copy.
+        let fits = meter::hold(Part::Buffer, reply_bytes);
+        if !fits || self.partition.evaluation().charge_output(output_bytes).is_err() {
+            return Err(self.budget.exceed(Exceeded::Resources));
+        }
+        self.budget.follow_heap(reply_bytes + reply_bytes / 2)
+    }
+
+    /// Notes that a full disk or `maxmemory` refuses a command, and returns that error.
+    #[cold]
+    fn refuse(&mut self, error: ErrorReply) -> ErrorReply {
+        self.refusal.insert(error).clone()
     }
 
     /// A script with flags is admitted or refused as a whole; one without is checked command by command.
     pub(super) fn admit<'c>(
-        &self,
+        &mut self,
         flags: Option<ScriptFlags>,
         call: &'c Call<'_>,
     ) -> Result<Caller<'c>, ErrorReply> {
@@ -233,7 +252,7 @@ impl<'a> Host<'a> {
                 return Err(ErrorReply::err("Can not execute a script with write flag using *_ro command."));
             }
             Some(flags) if has_memory || flags.allows_oom() => (true, true),
-            Some(_) => return Err(OUT_OF_MEMORY),
+            Some(_) => return Err(self.refuse(OUT_OF_MEMORY)),
         };
         let restrictions = (!call.user.is_empty()).then(|| Box::new(Restrictions::decode(call.user)));
         let declared = Declared::new(call.keys);
@@ -262,7 +281,7 @@ impl<'a> Host<'a> {
             return Err(ErrorReply::err("Write commands are not allowed from read-only scripts."));
         }
         if !caller.may_grow && spec.flags.contains(Flags::DENYOOM) {
-            return Err(OUT_OF_MEMORY);
+            return Err(self.refuse(OUT_OF_MEMORY));
         }
         // As in Redis, a script that has written is not stopped halfway for lack of memory.
         caller.may_grow |= spec.is_write();
@@ -351,7 +370,7 @@ impl<'a> Host<'a> {
         command: &Command,
     ) -> Result<(), ErrorReply> {
         match restrictions.permissions.check_in(DatabaseSet::of(database), command, b"") {
-            Ok(()) if restrictions.is_disk_full && command.spec().is_write() => Err(DISK_FULL),
+            Ok(()) if restrictions.is_disk_full && command.spec().is_write() => Err(self.refuse(DISK_FULL)),
             Ok(()) => Ok(()),
             Err(denial) => {
                 let error = denial.script_error();
@@ -391,10 +410,15 @@ impl<'a> Host<'a> {
         let mut run = |tally: &mut Tally| self.partition.evaluate_part(command, tally);
         let reply = is_local
             .then(|| if is_queued { run(&mut self.tally) } else { self.tally.for_call(command, run) });
-        reply.filter(|reply| !entry::is_wrong_partition(reply)).unwrap_or_else(|| {
-            self.violation = Some(OTHER_PARTITION);
-            OTHER_PARTITION.into()
-        })
+        let Some(reply) = reply.filter(|reply| !entry::is_wrong_partition(reply)) else {
+            return self.violation.insert(OTHER_PARTITION).clone().into();
+        };
+        if let Some(refusal) = refusal::find(command, &reply) {
+            // The command may be half done, so the script must not continue.
+            self.violation = Some(refusal);
+            self.budget.exceed(Exceeded::Resources);
+        }
+        reply
     }
 
     fn answer(&mut self, command: Command, caller: &mut Caller<'_>) -> Result<Value, ErrorReply> {

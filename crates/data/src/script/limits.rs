@@ -7,6 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize};
 use keypact_resp::ErrorReply;
 
 use super::host::{Attempt, Environment};
+use crate::account::meter::{self, Part};
+use crate::account::refusal::TOO_LARGE;
+use crate::disk::lock::{Lock, lock};
 
 /// Longest script or library. Compilation cannot be interrupted.
 pub(super) const MAX_SOURCE_BYTES: usize = 1 << 20;
@@ -24,6 +27,8 @@ pub const COMPILE_NS_PER_BYTE: u64 = 250;
 const STEP_NS: u64 = 100;
 /// The clock is read at every so many checks.
 const CHECKS_PER_READING: u64 = 8;
+/// The same for the size of a metered heap.
+const CHECKS_PER_HEAP_READING: u64 = 8 * CHECKS_PER_READING;
 /// A step that is expected to take less than this is not worth reading the clock for.
 const SHORT_STEP_NS: u64 = 50_000;
 /// An error within this distance of the heap's limit is taken for a failed allocation.
@@ -156,6 +161,8 @@ pub(super) enum Exceeded {
     Memory = 2,
     Output = 3,
     Killed = 4,
+    /// A command was refused for resources, or the account lacks memory for anything but the heap.
+    Resources = 5,
 }
 
 /// States of [`Budget::kill_switch`].
@@ -193,6 +200,17 @@ pub(super) struct Budget {
     longest_gap_ns: AtomicU64,
     exceeded: AtomicU8,
     kill_switch: AtomicU8,
+    /// It is set while the limit of the heap follows the job's reservation.
+    metered_heap: Lock<Option<MeteredHeap>>,
+    is_metered: AtomicBool,
+}
+
+/// An interpreter whose heap is charged to the job's meter.
+struct MeteredHeap {
+    lua: mlua::WeakLua,
+    /// Its size when the request began.
+    first_bytes: usize,
+    bytes_max: usize,
 }
 
 impl Budget {
@@ -213,6 +231,52 @@ impl Budget {
         self.checked_ns.store(now_ns, Relaxed);
         self.longest_gap_ns.store(0, Relaxed);
         self.exceeded.store(0, Relaxed);
+        self.is_metered.store(false, Relaxed);
+    }
+
+    /// Charges the heap of the request that has just begun to the job's meter.
+    pub(super) fn meter_heap(&self, lua: &mlua::Lua) {
+        let bytes_max = self.heap_bytes.load(Relaxed);
+        *lock(&self.metered_heap) =
+            Some(MeteredHeap { lua: lua.weak(), first_bytes: lua.used_memory(), bytes_max });
+        self.is_metered.store(true, Relaxed);
+        // A failure is recorded, and ends the script at its first check.
+        _ = self.follow_heap(0);
+    }
+
+    #[inline]
+    pub(super) fn is_metered(&self) -> bool {
+        self.is_metered.load(Relaxed)
+    }
+
+    /// Charges the meter for the heap, and lets that grow into what is reserved. The script is about to allocate `expected_bytes`.
+    ///
+    /// The interpreter cannot ask for memory, so the reservation stays ahead by as much as the heap has grown. If the script allocates
+    /// more than that at once, it is undone and runs again with a larger reservation.
+    #[inline(never)]
+    pub(super) fn follow_heap(&self, expected_bytes: usize) -> mlua::Result<()> {
+        let heap = lock(&self.metered_heap);
+        let Some((heap, lua)) = heap.as_ref().and_then(|heap| Some((heap, heap.lua.try_upgrade()?))) else {
+            return Ok(());
+        };
+        let used_bytes = lua.used_memory();
+        let grown_bytes = used_bytes.saturating_sub(heap.first_bytes + BRIEF_BYTES);
+        if !meter::hold(Part::Heap, grown_bytes) {
+            return Err(self.exceed(Exceeded::Memory));
+        }
+        let spare_bytes = meter::reserve_spare(grown_bytes + expected_bytes).unwrap_or(usize::MAX);
+        let limit_bytes = (used_bytes + BRIEF_BYTES).saturating_add(spare_bytes).min(heap.bytes_max);
+        self.heap_bytes.store(limit_bytes, Relaxed);
+        lua.set_memory_limit(limit_bytes).map(drop)
+    }
+
+    /// Tells the meter if the script has failed because its heap has met the end of the reservation.
+    pub(super) fn end_metering(&self) {
+        let Some(heap) = lock(&self.metered_heap).take() else { return };
+        let limit_bytes = self.heap_bytes.swap(heap.bytes_max, Relaxed);
+        if self.exceeded.load(Relaxed) == Exceeded::Memory as u8 && limit_bytes < heap.bytes_max {
+            meter::exhaust();
+        }
     }
 
     #[inline]
@@ -241,6 +305,9 @@ impl Budget {
         let used_ns = now_ns.saturating_sub(self.started_ns.load(Relaxed) + excused_ns);
         if self.exceeded.load(Relaxed) != 0 || used_ns >= self.time_ns.load(Relaxed) {
             return Err(self.exceed(Exceeded::Time));
+        }
+        if self.is_metered() && self.checks.load(Relaxed).is_multiple_of(CHECKS_PER_HEAP_READING) {
+            return self.follow_heap(0);
         }
         Ok(())
     }
@@ -272,14 +339,24 @@ impl Budget {
         }
     }
 
-    /// Checks the time, and the size of something that is built outside the interpreter's heap.
+    /// Checks the time, and the size of the output.
     #[inline]
-    pub(super) fn check_output(&self, bytes: usize) -> mlua::Result<()> {
+    pub(super) fn check_size(&self, bytes: usize) -> mlua::Result<()> {
         if bytes > self.output_bytes.load(Relaxed) {
             Err(self.exceed(Exceeded::Output))
         } else {
             self.check()
         }
+    }
+
+    /// The same for something that is being built outside the interpreter's heap, which a meter is charged for.
+    #[inline]
+    pub(super) fn check_output(&self, bytes: usize) -> mlua::Result<()> {
+        self.check_size(bytes)?;
+        if bytes > BRIEF_BYTES && self.is_metered() && !meter::hold(Part::Buffer, bytes) {
+            return Err(self.exceed(Exceeded::Resources));
+        }
+        Ok(())
     }
 
     /// Stops the script. The first limit is the one reported.
@@ -296,8 +373,11 @@ impl Budget {
 
     /// From now on a kill comes too late. Returns the client's error if one came in time.
     pub(super) fn disarm(&self) -> Option<ErrorReply> {
-        let is_killed =
-            self.kill_switch.load(Relaxed) != DISARMED && self.kill_switch.swap(DISARMED, SeqCst) == KILLED;
+        // A request that waits for memory will run again, and can be killed until then.
+        if self.kill_switch.load(Relaxed) == DISARMED || meter::is_contended() {
+            return None;
+        }
+        let is_killed = self.kill_switch.swap(DISARMED, SeqCst) == KILLED;
         is_killed.then_some(KILLED_REPLY)
     }
 
@@ -317,7 +397,8 @@ impl Budget {
             1 => format!("time limit of {} ms", self.time_ns.load(Relaxed) / MS),
             2 => format!("memory limit of {} MiB", self.heap_bytes.load(Relaxed) >> 20),
             3 => format!("output limit of {} MiB", self.output_bytes.load(Relaxed) >> 20),
-            _ => return KILLED_REPLY,
+            4 => return KILLED_REPLY,
+            _ => return TOO_LARGE,
         };
         ErrorReply::err(format!("Script exceeded the {limit}; none of its writes were applied"))
     }

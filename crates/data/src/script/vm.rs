@@ -17,11 +17,14 @@ use super::limits::{
 };
 use super::source::{self, FunctionInfo, Library, ScriptFlags};
 use super::{bit, concat, json, msgpack, structs};
+use crate::account::meter;
 use crate::entry::script::{Call, Digest};
 use crate::sort::CompactSort;
 
 /// Compiled scripts and functions that are kept. Every call carries its source, so the cache can be dropped.
 const MAX_COMPILED: usize = 10_000;
+/// What an idle interpreter may keep beyond its code.
+const IDLE_GARBAGE_BYTES_MAX: usize = 4 << 20;
 /// Lines of `redis.log` per batch, and bytes per line.
 const MAX_LOG_LINES: usize = 16;
 const MAX_LOG_BYTES: usize = 1024;
@@ -58,6 +61,8 @@ pub(super) struct Vm {
     tags: Vec<LuaString>,
     budget: Arc<Budget>,
     bridge: Arc<Bridge>,
+    /// The size of the heap when it was last shrunk.
+    live_bytes: usize,
     lua: Lua,
 }
 
@@ -79,6 +84,7 @@ impl Vm {
             tags,
             budget,
             bridge,
+            live_bytes: 0,
             lua,
         })
     }
@@ -99,6 +105,17 @@ impl Vm {
         self.lua
             .set_memory_limit(allowance.heap_bytes(used_bytes))
             .expect("the interpreter uses our allocator");
+        if !allowance.is_brief() && meter::is_running() {
+            self.budget.meter_heap(&self.lua);
+        }
+    }
+
+    /// Frees the garbage of a long script, which no reservation covers once its job has ended.
+    pub(super) fn shrink(&mut self) {
+        if self.lua.used_memory() > self.live_bytes + IDLE_GARBAGE_BYTES_MAX {
+            self.lua.gc_collect().ok();
+            self.live_bytes = self.lua.used_memory();
+        }
     }
 
     pub(super) fn has_compiled(&self, digest: &Digest) -> bool {

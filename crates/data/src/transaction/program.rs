@@ -12,7 +12,9 @@ use keypact_resp::{ErrorReply, Value};
 use super::Request;
 use super::statement::Statement;
 use crate::Command;
-use crate::command::allowance::NO_HEADROOM;
+use crate::account::meter::{self, Limits};
+use crate::account::refusal::{self, TOO_LARGE};
+use crate::command::allowance::COPIES;
 use crate::command::context::counted_bytes;
 use crate::command::copies::Copies;
 
@@ -30,7 +32,7 @@ pub trait Layout {
 }
 
 /// One attempt at a request.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Program {
     remaining: VecDeque<Statement>,
     /// The statements of the current round, each with its number of steps.
@@ -42,6 +44,7 @@ pub struct Program {
     /// The values that the statements have sent from one partition to another.
     copies: Copies,
     headroom_bytes: usize,
+    refusal: Option<ErrorReply>,
 }
 
 impl Program {
@@ -100,14 +103,21 @@ impl Program {
                 let bytes: usize = steps.iter().map(|(_, step)| step.encoded_len()).sum();
                 self.copies.add_repetition(statement.command(), bytes.max(counted_bytes(&reply) as usize));
             }
+            if let Value::Error(error) = &reply
+                && refusal::is_for_resources(error)
+            {
+                self.refusal.get_or_insert_with(|| error.clone());
+            }
             self.replies.push(reply);
         }
         self.follow_ups = steps.len();
         while let Some(mut statement) = self.remaining.pop_front() {
             statement.is_repetition =
                 !self.is_single && statement.has_follow_ups() && self.copies.note_keys(statement.command());
-            if statement.is_repetition && self.copies.exceed(self.headroom_bytes) {
-                statement.refuse(NO_HEADROOM);
+            if meter::limits() == Limits::Metered {
+                meter::require(COPIES * self.copies.repeated_bytes());
+            } else if statement.is_repetition && self.copies.exceed(self.headroom_bytes) {
+                statement.refuse(TOO_LARGE);
             }
             let (before, ends_round) = (steps.len(), statement.has_follow_ups());
             statement.begin(&mut steps);
@@ -118,6 +128,18 @@ impl Program {
         }
         // Statements with bad arguments have no steps.
         if steps.is_empty() && !self.running.is_empty() { self.advance(Vec::new()) } else { steps }
+    }
+
+    /// Whether [`Program::advance`] may need far more memory than the replies of the last round have.
+    #[doc(hidden)]
+    pub fn may_multiply(&self) -> bool {
+        self.running.iter().any(|(statement, _)| statement.computes() || statement.has_follow_ups())
+    }
+
+    /// The first refusal for resources among the replies. The caller must then abort the transaction, and reply with that error.
+    #[doc(hidden)]
+    pub fn refusal(&self) -> Option<&ErrorReply> {
+        self.refusal.as_ref()
     }
 
     /// The client's reply, once it is known. The last round may still be running.

@@ -7,6 +7,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 
 use super::program::{Layout, Step};
+use crate::account::meter;
 use crate::arguments::argument;
 use crate::commands::blocking;
 use crate::commands::reply::{ScoreFormat, array};
@@ -33,7 +34,7 @@ const SAME_OBJECT: ErrorReply = ErrorReply::fixed("ERR", "source and destination
 const REPEATED_STREAM: ErrorReply =
     ErrorReply::fixed("ERR", "XREADGROUP across partitions can name a stream at most twice");
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Method {
     /// All keys are in this partition.
     Whole(GroupId),
@@ -63,7 +64,7 @@ enum Method {
     Gather,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Statement {
     command: Command,
     /// The argument index and group of each key. `MOVE` has its key twice.
@@ -554,6 +555,9 @@ impl Statement {
         // Its time stays at zero, so nothing expires.
         let mut scratch = Partition::new([0; 16]);
         for (nth, value) in self.sources().zip(values) {
+            // The value is copied into a command, and then into the partition.
+            let bytes = value.as_bytes().map_or(0, <[u8]>::len);
+            meter::charge(2 * bytes);
             scratch.initialize(&put(self.key(nth), value, ""));
         }
         scratch.set_notifications(EventClasses::parse(b"EA").unwrap_or_default());

@@ -15,9 +15,10 @@ use crate::command::context::View;
 use crate::containers::packed;
 use crate::containment::Panic;
 use crate::entry::once::{self, Token};
+use crate::entry::refusals::{CHECKED_VERSION, Report};
 use crate::entry::transaction::operations::{HEADER_BYTES, replay};
 use crate::entry::transaction::steps::{export_value, put};
-use crate::partition::evaluation::undo_on_panic;
+use crate::partition::evaluation::{evaluate_or_refuse, undo_on_failure};
 use crate::store::spill::Needs;
 use crate::{Command, Partition, entry};
 
@@ -37,8 +38,8 @@ pub struct Trial {
     preserved: BTreeSet<Bytes>,
     /// Effects that only record the commit, and so do not count as writes.
     marker: Option<Box<Command>>,
-    /// Whether its effects state their [refusals](entry::refusals).
-    is_checked: bool,
+    /// It decides what the effects state about their [evaluation](entry::refusals).
+    cluster_version: u32,
 }
 
 impl Trial {
@@ -52,7 +53,7 @@ impl Trial {
             valid_until_ms: u64::MAX,
             preserved: BTreeSet::new(),
             marker: None,
-            is_checked: false,
+            cluster_version: 0,
         };
         locks.iter().for_each(|lock| trial.depend_on(partition, &lock.key));
         trial
@@ -64,11 +65,11 @@ impl Trial {
         Trial::new(partition, stamp_ms, &[]).preserving(partition, locks)
     }
 
-    /// Makes a new trial state its refusals, if every member of the cluster supports that.
+    /// Lets a new trial use what every member of the cluster supports.
     #[doc(hidden)]
     #[must_use]
-    pub fn checked(self, is_checked: bool) -> Trial {
-        Trial { is_checked, ..self }
+    pub fn at_version(self, cluster_version: u32) -> Trial {
+        Trial { cluster_version, ..self }
     }
 
     /// Turns a new trial without locks into one that is [`Trial::tolerating_expiry`].
@@ -109,7 +110,8 @@ impl Trial {
 
     /// The entry for writes of the trial itself, none of which may be refused.
     fn effects(&self, base_index: u64, writes: &[Bytes]) -> Command {
-        entry::effects([base_index, self.stamp_ms, 0], self.is_checked.then_some(0), writes)
+        let refusals = (self.cluster_version >= CHECKED_VERSION).then_some(0);
+        entry::effects([base_index, self.stamp_ms, 0], Report { refusals, peak_bytes: None }, writes)
     }
 
     fn depend_on(&mut self, partition: &Partition, key: &[u8]) {
@@ -149,7 +151,8 @@ impl Trial {
             .unwrap_or_else(|error| vec![error.into(); commands.len()])
     }
 
-    /// [`Trial::evaluate`] with one error for the whole round if a command or its undo panics. The round then has no effects.
+    /// [`Trial::evaluate`] with one error for the whole round if a command is refused for resources, or it or its undo panics. The
+    /// round then has no effects.
     #[doc(hidden)]
     pub fn try_evaluate(
         &mut self,
@@ -159,10 +162,10 @@ impl Trial {
     ) -> Result<Vec<Value>, keypact_resp::ErrorReply> {
         self.open(partition);
         partition.begin_evaluation(self.stamp_ms, seed);
-        partition.evaluation().check_replay(self.is_checked);
+        partition.evaluation().follow_version(self.cluster_version);
         let mut tally = Tally::default();
-        let replies = undo_on_panic(partition, |partition| {
-            commands.iter().map(|command| partition.evaluate_part(command, &mut tally)).collect()
+        let replies = undo_on_failure(partition, |partition| {
+            commands.iter().map(|command| evaluate_or_refuse(partition, command, &mut tally)).collect()
         });
         let effects = partition.end_evaluation();
         self.close(partition, effects);

@@ -97,6 +97,7 @@ impl Intake {
         // The tracking table keeps to an eighth of the budget by itself, a little later if that has just shrunk.
         let tracking_bytes = host.node.tracking_bytes().min(size(budget.total / 8));
         self.pressure.relieve(host, &self.claims, size(budget.total / 2) - tracking_bytes, share / 2);
+        host.node.set_client_bytes(host.world.clients.used_bytes() + tracking_bytes);
     }
 
     /// When a batch is needed for the clients that wait for memory.

@@ -98,6 +98,9 @@ pub struct NodeOptions {
     /// For tests: replaces each of the limits on the memory for feeds, for the old values of copies, and for entries during recovery.
     #[doc(hidden)]
     pub resident_buffer_bytes: Option<u64>,
+    /// For tests: replaces what one request, and what all requests together, may take of the memory budget.
+    #[doc(hidden)]
+    pub request_memory_bytes: Option<u64>,
     /// The size of the chunks of a partition's checkpoint. The simulator lowers it to give a few keys as many chunks as many would have.
     #[doc(hidden)]
     pub checkpoint_chunk_bytes: usize,
@@ -165,6 +168,7 @@ impl NodeOptions {
             checkpoint_chunk_bytes: keypact_data::MAX_CHUNK_BYTES,
             resident_value_bytes: None,
             resident_buffer_bytes: None,
+            request_memory_bytes: None,
         }
     }
 

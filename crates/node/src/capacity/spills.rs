@@ -89,7 +89,6 @@ impl Spills {
         let left_bytes = (limit_bytes / 8 * 7).saturating_sub(*used_bytes - self.spillable_bytes);
         let allowed_bytes = options.resident_value_bytes.unwrap_or(left_bytes.max(limit_bytes / 16));
         let value_bytes = self.spillable_bytes - self.cache_bytes;
-        area.limit_commands(budget.collection_bytes());
         area.limit_cache(match options.resident_value_bytes {
             Some(bytes) => bytes.saturating_mul(TEST_CACHE_FACTOR),
             None => allowed_bytes.saturating_sub(value_bytes) + CACHE_BYTES_MIN.min(limit_bytes / 16),

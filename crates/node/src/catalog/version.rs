@@ -215,6 +215,8 @@ features! {
     GossipPromises = 6,
     /// Refusals that cover resends or the expiry of a key, and the rebuilding of a stopped replica that cannot reload.
     Remedies = 6,
+    /// Effects that state their memory and are repeated without limits, and transactions that every replica refuses as a whole.
+    MeteredRequests = 6,
 }
 
 impl Feature {

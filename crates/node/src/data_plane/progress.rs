@@ -10,6 +10,12 @@ use crate::wire::{Frame, Signal};
 impl DataPlane {
     /// O(jobs + working groups · nodes). Rounds stop when no group is working.
     pub(crate) fn progress_round(&mut self, env: &mut Env<'_>) {
+        let awaiting_memory: Vec<_> = env.shared.jobs.awaiting_memory().collect();
+        for &(group, job) in &awaiting_memory {
+            if let Some(replica) = self.groups.get_mut(group) {
+                replica.core.partition.excuse_wait(job, group, env);
+            }
+        }
         let (now_ns, shared) = (env.now_ns(), &mut *env.shared);
         let (mut causes, commits) = shared.progress.begin_round();
         let is_working =
@@ -20,6 +26,7 @@ impl DataPlane {
         };
         let candidates = shared.jobs.replicas().chain(commits.keys().copied().filter(is_gossip));
         causes.extend(candidates.filter(is_working).map(|group| (group, Cause::Jobs)));
+        causes.extend(awaiting_memory.into_iter().map(|(group, _)| (group, Cause::Jobs)));
         if !causes.is_empty() {
             shared.schedule_progress_round(now_ns);
         }

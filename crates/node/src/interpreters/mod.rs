@@ -7,6 +7,7 @@ mod scope;
 
 use std::sync::Arc;
 
+use keypact_data::internal::account::{Account, meter};
 use keypact_data::internal::{Capacity, KillSwitch, LogEnd, Program, program};
 use keypact_data::script::{Attempt, Called, Engine, Evaluation};
 use keypact_data::{Command, Partition};
@@ -26,8 +27,8 @@ use crate::{Catalog, NodeOptions};
 /// The most that one script may write, counting each command's name and lengths.
 const WRITE_BYTES_MAX: usize = 768 << 20;
 const HEAP_BYTES_MAX: usize = 2 << 30;
-/// Both are also at most this fraction of the process's memory: the writes exist as data, as entries and as staged parts at once.
-const MEMORY_DIVISOR: u64 = 4;
+/// An interpreter needs this much for itself, also where a test has made the account tiny.
+const HEAP_BYTES_MIN: usize = 16 << 20;
 /// How long a script may run on a worker behind another one, before it is left for a job of its own.
 const BRIEF_ON_WORKER_NS: u64 = 2 * MS;
 
@@ -67,6 +68,19 @@ impl Runner {
             script_messages::attach(&mut evaluation);
         }
         evaluation
+    }
+
+    /// The work of a metered job that evaluates these requests. It returns the runner too, unless it must be repeated.
+    pub(crate) fn into_attempt(
+        self,
+        seed: u64,
+        requests: Vec<Command>,
+    ) -> impl FnMut(&mut Partition) -> Option<(Evaluation, Runner)> + Send {
+        let mut runner = Some(self);
+        move |partition| {
+            let evaluation = runner.as_mut()?.evaluate(partition, seed, &mut requests.iter());
+            runner.take_if(|_| !meter::is_contended()).map(|runner| (evaluation, runner))
+        }
     }
 
     /// Has the partition keep the evaluated values, because the batch's entry will be proposed as it is. Its replies then go
@@ -175,7 +189,7 @@ impl Interpreters {
         is_out_of_memory: bool,
         catalog: &Catalog,
         options: &NodeOptions,
-        budget: &Budget,
+        (budget, account): (&Budget, &Account),
     ) -> Runner {
         let engine = self.borrow_engine(options);
         let revision = catalog.table_revision(Table::Topics);
@@ -183,9 +197,6 @@ impl Interpreters {
             let names = catalog.records(Table::Topics).map(|(name, _)| bytes::Bytes::copy_from_slice(name));
             self.topics = (Arc::new(names.collect()), revision);
         }
-        let share = Some(options.memory_limit_bytes / MEMORY_DIVISOR).filter(|share| *share > 0);
-        let share = share.and_then(|share| usize::try_from(share).ok()).unwrap_or(usize::MAX);
-        let share = if options.maxmemory_bytes > 0 { share.min(budget.connection_bytes()) } else { share };
         let keyspace = catalog.group(group).and_then(|descriptor| catalog.keyspace(descriptor.keyspace));
         let mut scope = Scope {
             routes: catalog.routes(),
@@ -201,11 +212,10 @@ impl Interpreters {
             value_limit_bytes: options.config.value_limit_bytes,
             capacity: Capacity {
                 brief_ns: options.inline_budget_ns,
-                heap_bytes: HEAP_BYTES_MAX.min(share),
-                write_bytes: WRITE_BYTES_MAX.min(share).max(options.config.value_limit_bytes),
+                heap_bytes: HEAP_BYTES_MAX.min(account.request_bytes_max().max(HEAP_BYTES_MIN)),
+                write_bytes: WRITE_BYTES_MAX,
                 part_bytes: options.entry_part_bytes.clamp(1, options.config.value_limit_bytes),
             },
-            argument_bytes: budget.connection_bytes(),
             headroom_bytes: budget.headroom_bytes(),
             allows_large_values: options.allows_large_values(catalog),
             is_out_of_memory,

@@ -63,7 +63,6 @@ pub(super) struct Scope {
     pub(super) value_limit_bytes: usize,
     pub(super) allows_large_values: bool,
     pub(super) capacity: Capacity,
-    pub(super) argument_bytes: usize,
     pub(super) headroom_bytes: usize,
     pub(super) is_out_of_memory: bool,
     pub(super) is_monitored: bool,
@@ -129,10 +128,6 @@ impl Environment for Scope {
 
     fn headroom_bytes(&self) -> usize {
         self.headroom_bytes
-    }
-
-    fn argument_bytes(&self) -> usize {
-        self.argument_bytes
     }
 
     fn log_end(&self) -> Option<LogEnd> {

@@ -55,7 +55,7 @@ impl Budget {
         }
     }
 
-    /// What one connection may hold in the node, and what a script may pass to one command.
+    /// What one connection may hold in the node.
     pub(crate) fn connection_bytes(&self) -> usize {
         usize::try_from((self.total / 4).max(CONNECTION_BYTES_MIN)).unwrap_or(usize::MAX)
     }
@@ -65,9 +65,9 @@ impl Budget {
         (self.total / 4).max(32 * MIB)
     }
 
-    /// What one command may hold of the collections on disk. Its reply takes as much again, and so does the encoding of that.
-    pub(crate) fn collection_bytes(&self) -> u64 {
-        (self.data / 4).max(32 * MIB)
+    /// What one request may take when it is alone. The rest is for checkpoints, spills and short logs, without which nothing moves on.
+    pub(crate) fn request_bytes(&self, token_bytes: u64) -> u64 {
+        (self.total / 16 * 13).saturating_sub(token_bytes).max(CONNECTION_BYTES_MIN)
     }
 
     /// What all queries together may hold.
@@ -90,7 +90,7 @@ impl Budget {
         (self.data / 8).max(24 * MIB)
     }
 
-    /// What one command, transaction or script may take beyond the size of its arguments and its data.
+    /// What a request that runs without a meter may take beyond the size of its arguments and its data.
     pub(crate) fn headroom_bytes(&self) -> usize {
         usize::try_from((self.total / 2).max(CONNECTION_BYTES_MIN)).unwrap_or(usize::MAX)
     }

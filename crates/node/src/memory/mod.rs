@@ -10,6 +10,7 @@ mod pacer;
 pub use budget::Budget;
 pub(crate) use pacer::Pacer;
 
+use keypact_data::internal::account::Account;
 use keypact_data::internal::spill::BlockUse;
 
 use self::blocks::Blocks;
@@ -112,6 +113,8 @@ pub(crate) struct Memory {
     pub(crate) is_retention_behind: bool,
     /// The old values that backups of gossip partitions keep.
     pub(crate) gossip_export_bytes: u64,
+    /// What the connections hold, as the driver has last reported.
+    pub(crate) client_bytes: u64,
     /// The data of the gossip replicas whose repairs began since the last flush, and are not in `usage` yet.
     admitted_bytes: u64,
     pub(crate) forced_checkpoints: u64,
@@ -129,6 +132,7 @@ impl Memory {
             retention_bytes: 0,
             is_retention_behind: false,
             gossip_export_bytes: 0,
+            client_bytes: 0,
             admitted_bytes: 0,
             forced_checkpoints: 0,
             reloads: 0,
@@ -160,6 +164,24 @@ impl Memory {
         }
         let done = old.work.saturating_sub(new.work);
         self.pacer.update(self.log_limit(), self.usage.charged, self.usage.work, done);
+    }
+
+    /// Gives the requests what everything else leaves of the budget. The node holds `data_bytes`, which may exceed their limit.
+    #[inline]
+    pub(crate) fn limit_account(&self, account: &Account, options: &NodeOptions, data_bytes: u64) {
+        let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        if let Some(bytes) = options.request_memory_bytes {
+            return account.set_limits(size(bytes), size(bytes));
+        }
+        let Usage { resident, replaced, duplicated, tokens, .. } = self.usage;
+        let replicas_bytes = resident + replaced + duplicated + tokens + self.old_value_bytes();
+        let feed_bytes = self.blocks.resident_bytes() + self.fixed_feed_bytes();
+        let excess_data_bytes = data_bytes.saturating_sub(self.budget.data);
+        let other_bytes = replicas_bytes + feed_bytes + self.client_bytes + excess_data_bytes;
+        let request_bytes = self.budget.request_bytes(tokens);
+        // Requests of moderate size go on while the logs are at their limit.
+        let capacity_bytes = self.budget.total.saturating_sub(other_bytes).max(request_bytes / 4);
+        account.set_limits(size(request_bytes), size(capacity_bytes));
     }
 
     #[inline]

@@ -187,7 +187,11 @@ impl Node {
                 &mut Env { shared: &mut self.shared, io, context },
             );
         }
-        while let Some(job) = self.shared.jobs.start_next() {
+        loop {
+            let Shared { jobs, memory, options, used_memory, .. } = &mut self.shared;
+            memory.limit_account(jobs.account(), options, *used_memory);
+            jobs.admit_waiters(context.now_ns);
+            let Some(job) = jobs.start_next() else { return };
             if let Some(job) = io.spawn(job) {
                 self.finish_job(job.run(), context, io);
             }

@@ -39,6 +39,13 @@ impl Node {
         self.shared.jobs.replies.set_congested(is_congested);
     }
 
+    /// Reports what the connections hold, which requests then cannot take.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_client_bytes(&mut self, bytes: usize) {
+        self.shared.memory.client_bytes = bytes as u64;
+    }
+
     /// Reports a measurement of the data directory's file system. It takes effect with the next batch.
     pub fn set_disk_space(&mut self, space: DiskSpace, available_bytes: u64) {
         self.shared.disks.set_own(space, available_bytes);

@@ -101,7 +101,11 @@ impl Replicas<'_> {
         let group = command.keys().next().and_then(|key| self.shared.catalog.resolve(database, key));
         let partition = group.and_then(|group| self.plane.groups.get(group)?.partition());
         let cost_ns = partition.map_or(0, |partition| {
-            partition.estimates().cost_ns(command) + partition.storage().needs(command).bytes()
+            let estimates = partition.estimates();
+            let shared_bytes =
+                if command.sole_key().is_some() { 0 } else { estimates.named_string_bytes(command) };
+            estimates.cost_ns(command)
+                + partition.storage().needs(command).bytes().max(shared_bytes as u64 / 2)
         });
         crate::jobs::ReplyMemory::expected_bytes(cost_ns)
     }

@@ -11,6 +11,7 @@ use keypact_search::is_part;
 
 use super::eviction::awaits_growth;
 use super::requests::Origin;
+use super::scripts::may_exceed_limits;
 use super::searches::can_ask_leader;
 use super::waiters::{Client, Turn};
 use super::{Freshness, Replica};
@@ -136,8 +137,6 @@ reasons! {
     Staging { stage: Access, reads: Never, writes: Never },
     /// A job has the partition, the replica has stopped, or the group uses gossip.
     NoPartition { stage: Access, reads: PerCommand, writes: PerRun },
-    /// A large collection on disk is on its way to another key.
-    Rename { stage: Access, reads: Never, writes: PerRun },
     /// Values may have to be loaded first. The short path has the exact test, `ColdValue`.
     DiskKeyspace { stage: Access, reads: Never, writes: Never },
     /// Transactions have locks, or may have some that a new leader does not know yet.
@@ -150,6 +149,8 @@ reasons! {
     ClaimedPrefix { stage: Execution, reads: PerCommand, writes: PerCommand },
     /// A value is on disk, so a job must run the command.
     ColdValue { stage: Execution, reads: PerCommand, writes: PerCommand },
+    /// The write may need much memory, so it is evaluated under a meter first.
+    LargeWrite { stage: Execution, reads: Never, writes: PerCommand },
     /// The change feed's setting must enter the log first.
     FeedSetting { stage: Execution, reads: Never, writes: PerRun },
     /// The partition's time must become provisional first.
@@ -178,7 +179,6 @@ impl Reason {
             Reason::Throttled => ownership.slows_writes(context.now_ns),
             Reason::Staging => replica.scripts.is_staging(),
             Reason::NoPartition => core.partition().is_none(),
-            Reason::Rename => replica.renames.is_in_flight(),
             Reason::DiskKeyspace => replica.residency.is_on_disk(),
             Reason::Locks => replica.locks.is_recovering() || replica.locks.has_locks(core),
             Reason::BlockedClients => replica.waiters.has_any(),
@@ -187,6 +187,7 @@ impl Reason {
             Reason::ColdValue => {
                 core.partition().is_some_and(|partition| partition.storage().needs_disk(command))
             }
+            Reason::LargeWrite => command.is_version_5() && may_exceed_limits(command, core, shared),
             Reason::FeedSetting => replica.change_feed.owes_setting(core),
             Reason::UnconfirmedTime => core.owes_provisional_time(shared),
             Reason::QueuedScripts => replica.scripts.is_holding(),
@@ -302,7 +303,6 @@ impl Replica {
                 !needs_tick
             }
             Reason::NoPartition => !core.partition.waits_for_return(origin),
-            Reason::Rename => self.renames.admits(origin, head.is_write),
             Reason::DiskKeyspace => self.misses.admits(origin, command, core, env),
             Reason::Locks => self.locks.admits(origin, command, freshness, core, &self.staleness, env),
             Reason::BlockedClients => {
@@ -318,6 +318,7 @@ impl Replica {
             | Reason::OutOfMemory
             | Reason::ClaimedPrefix
             | Reason::ColdValue
+            | Reason::LargeWrite
             | Reason::FeedSetting
             | Reason::UnconfirmedTime
             | Reason::QueuedScripts => unreachable!("no stream waits at the replica in this reason's stage"),

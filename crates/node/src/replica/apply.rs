@@ -5,6 +5,7 @@
 //!
 //! Invariant: an entry is applied only after the reads that must see the state before it, and after the checkpoint that ends before it.
 
+use keypact_data::internal::account::Purpose;
 use keypact_data::{Command, Partition};
 use keypact_protocol::Bug;
 
@@ -156,15 +157,17 @@ impl Replica {
         self.call(env, |_, fx| fx.fatal(message));
     }
 
-    /// Lends the partition for a module, which gets the result as [`Notice::JobDone`], or [`Notice::Leadership`] if the replica is dropped.
+    /// Lends the partition for a module's metered evaluation. The module gets the result as [`Notice::JobDone`], or [`Notice::Leadership`] if the replica is dropped.
     pub(crate) fn lend_for<T: Send + 'static>(
         &mut self,
         (module, tag): (Module, u64),
         cost_ns: u64,
+        known_bytes: usize,
         env: &mut Env<'_>,
-        work: impl FnOnce(&mut Partition) -> T + Send + 'static,
+        attempt: impl FnMut(&mut Partition) -> Option<T> + Send + 'static,
     ) {
-        self.core.lend(Terms::new(Borrower::Module(module, tag), cost_ns, &self.checkpoints, env), env, work);
+        let terms = Terms::new(Borrower::Module(module, tag), cost_ns, &self.checkpoints, env);
+        self.core.lend_for_attempts(terms.metered(Purpose::Evaluations, known_bytes), env, attempt);
     }
 
     /// Takes the result of a job. It may be one of an earlier replica of the group.

@@ -123,8 +123,19 @@ impl Core {
         env: &mut Env<'_>,
         work: impl FnOnce(&mut Partition) -> T + Send + 'static,
     ) -> JobId {
+        let mut work = Some(work);
+        self.lend_for_attempts(terms, env, move |partition| work.take().map(|work| work(partition)))
+    }
+
+    /// The same for work that returns `None` if it has lacked memory, and must then be repeated.
+    pub(super) fn lend_for_attempts<T: Send + 'static>(
+        &mut self,
+        terms: Terms,
+        env: &mut Env<'_>,
+        attempt: impl FnMut(&mut Partition) -> Option<T> + Send + 'static,
+    ) -> JobId {
         let keyspace = self.keyspace();
-        self.partition.lend(self.group, keyspace, terms, env, work)
+        self.partition.lend(self.group, keyspace, terms, env, attempt)
     }
 }
 

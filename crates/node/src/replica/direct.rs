@@ -4,9 +4,10 @@
 //! [`Clearance`] from the protocol, which they share until the run ends or the replica takes a write.
 
 use keypact_data::internal::ReadReply;
-use keypact_data::{Command, Partition, entry};
+use keypact_data::{Command, Partition};
 
 use super::admission::{Candidate, Reason, Test};
+use super::reads::needs_general_path;
 use super::requests::Origin;
 use super::{Freshness, Replica};
 use crate::SessionId;
@@ -54,7 +55,7 @@ impl Replica {
             return None;
         }
         let reply = partition.read_borrowed(clearance.wall_ms, read.command);
-        if matches!(&reply, ReadReply::Value(value) if entry::is_wrong_partition(value)) {
+        if matches!(&reply, ReadReply::Value(value) if needs_general_path(value)) {
             return None;
         }
         shared.counters.reads_answered += 1;

@@ -5,8 +5,10 @@
 use std::collections::VecDeque;
 
 use keypact_data::containment::contain;
+use keypact_data::internal::account::Purpose;
 use keypact_data::internal::quarantine::note_repeated;
 use keypact_data::internal::spill::{Needs, unless_read_fails};
+use keypact_data::internal::stated_bytes;
 use keypact_data::{Command, Partition, Place, entry};
 use keypact_log::{Entry, Kind};
 use keypact_protocol::{Bug, Delivery, RequestId};
@@ -172,6 +174,7 @@ fn apply_in_job(
     partition: &mut Partition,
     mut rest: VecDeque<Delivery>,
     refused: &Refusals,
+    small_bytes: usize,
 ) -> Result<Progress, Undecodable> {
     let (mut results, mut spent_ns, count) = (Vec::new(), 0u64, rest.len());
     while let Some(delivery) = rest.front().filter(|_| spent_ns < JOB_NS) {
@@ -186,6 +189,10 @@ fn apply_in_job(
             && partition.storage().has_cold_values()
             && needs(partition, delivery, command.as_ref()).bytes() > 0
         {
+            break;
+        }
+        // The job's reservation is for its first entry.
+        if rest.len() < count && stated_bytes(&delivery.command) > small_bytes {
             break;
         }
         spent_ns = spent_ns.saturating_add(cost_ns(partition, delivery, command.as_ref()));
@@ -217,11 +224,17 @@ pub(super) fn lend(
         _ => decode(first, &core.refused, &mut command)
             .map_or(0, |()| cost_ns(partition, first, command.as_ref())),
     };
+    let bytes = match &command {
+        Some(command) => partition.storage().needs(command).bytes() as usize,
+        None => first.command.len(),
+    };
+    let bytes = bytes.max(stated_bytes(&first.command));
     let count = count_for_job(&core.output.deliveries, requests, checkpoints.requested_index());
     let entries: VecDeque<Delivery> = core.output.deliveries.drain(..count).collect();
-    let terms = Terms::new(Borrower::Entries, estimate_ns, checkpoints, env);
+    let terms = Terms::new(Borrower::Entries, estimate_ns, checkpoints, env).metered(Purpose::Entries, bytes);
     let refused = core.refused.clone();
-    core.lend(terms, env, move |partition| apply_in_job(partition, entries, &refused));
+    let small_bytes = env.shared.jobs.account().small_bytes();
+    core.lend(terms, env, move |partition| apply_in_job(partition, entries, &refused, small_bytes));
     true
 }
 

@@ -7,7 +7,6 @@
 //! Invariant: a write is reported as applied only after its entry was delivered, and as not applied only if it had no effect.
 
 use keypact_data::internal::sequence;
-use keypact_data::internal::spill::{TOO_LARGE_FOR_MEMORY, Verdict};
 use keypact_data::{Command, Flags, Partition, once, script};
 use keypact_protocol::{Draft, DraftArena, ReadLevel, Refusal, Reply, Request, RequestId};
 use keypact_resp::Value;
@@ -102,7 +101,9 @@ impl Replica {
         if let Some(ending) = self.end_without_entry(ticket.origin, write, env) {
             return env.shared.completions.push_back(Completion { group, ticket, ending });
         }
-        if has_log && !Reason::QueuedScripts.applies(self, write, env.shared) && !is_evaluated(&command, env)
+        if has_log
+            && !Reason::QueuedScripts.applies(self, write, env.shared)
+            && !is_evaluated(&command, &self.core, env)
         {
             return self.propose_write(ticket, client, &command, env);
         }
@@ -142,13 +143,6 @@ impl Replica {
         let command = write.command;
         let is_repeat =
             |partition: &Partition| partition.is_repeat(command, self.core.context(env.context).wall_ms);
-        match self.misses.verdict(origin) {
-            Verdict::TooLarge if !self.core.partition().is_some_and(is_repeat) => {
-                return Some(Ending::Reply(refusal_as_too_large(command), None));
-            }
-            Verdict::SharesRuns => self.renames.begin(origin),
-            Verdict::TooLarge | Verdict::Fits => {}
-        }
         if Reason::OutOfMemory.applies(self, write, env.shared)
             && command.spec().flags.contains(Flags::DENYOOM)
             && !self.core.partition().is_some_and(is_repeat)
@@ -437,19 +431,6 @@ impl Replica {
 #[inline]
 pub(crate) fn is_resent_write(command: &Command) -> bool {
     command.sequence().is_some_and(|sequence| sequence.is_resend()) && command.spec().is_write()
-}
-
-/// The reply to a write that needs too much of a collection on disk. Only an entry could tell whether an earlier copy was applied.
-#[cold]
-fn refusal_as_too_large(command: &Command) -> Value {
-    if !is_resent_write(command) {
-        return TOO_LARGE_FOR_MEMORY.into();
-    }
-    Value::error(
-        "UNCERTAIN",
-        "the command had to be sent again, and now needs more of a collection on disk than fits in memory; \
-         it may or may not have been applied; read before you try again",
-    )
 }
 
 /// Encodes a command as the payload of an entry.

@@ -155,12 +155,11 @@ impl Replica {
         monitor::log_election(before, &self.core, env);
     }
 
-    /// Continues the blocked clients, and the commands behind locks, a fence or a rename. Returns whether a stream was resumed.
+    /// Continues the blocked clients, and the commands behind locks or a fence. Returns whether a stream was resumed.
     fn resume_waiting(&mut self, env: &mut Env<'_>) -> bool {
         self.waiters.serve(&mut self.core, env);
         self.locks.advance(&self.core, self.scripts.held_writes(), env)
             | self.ownership.advance(&self.core, self.reads.has_listings(), env)
-            | self.renames.advance(self.core.group, &mut self.requests, env)
     }
 
     #[inline(never)]

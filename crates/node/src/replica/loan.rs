@@ -5,6 +5,7 @@
 //!
 //! Invariant: lending changes no result. It only delays.
 
+use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::Occupancy;
 use keypact_data::{ListingId, Partition, Statistics};
 use keypact_protocol::GroupId;
@@ -19,7 +20,7 @@ use crate::api::job::JobId;
 use crate::catalog::KeyspaceId;
 use crate::env::Env;
 use crate::interpreters::RunId;
-use crate::jobs::{Lane, Output, Owner};
+use crate::jobs::{Claim, Lane, Output, Owner};
 use crate::notices::{Call, Module, Notice};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::units::MS;
@@ -58,11 +59,17 @@ pub(super) struct Terms {
     cost_ns: u64,
     /// The job encodes this many chunks of a checkpoint before its own work.
     chunk_count: usize,
+    claim: Option<Claim>,
 }
 
 impl Terms {
     pub(super) fn new(borrower: Borrower, cost_ns: u64, checkpoints: &Checkpoints, env: &Env<'_>) -> Terms {
-        Terms { borrower, cost_ns, chunk_count: checkpoints.chunks_to_encode(cost_ns, env) }
+        Terms { borrower, cost_ns, chunk_count: checkpoints.chunks_to_encode(cost_ns, env), claim: None }
+    }
+
+    /// Has the job run under a meter, once so much memory is free.
+    pub(super) fn metered(self, purpose: Purpose, bytes: usize) -> Terms {
+        Terms { claim: Some(Claim { purpose, bytes }), ..self }
     }
 }
 
@@ -119,6 +126,8 @@ pub(crate) struct Loan {
     pub(super) borrower: Borrower,
     summary: Summary,
     overdue_ns: u64,
+    /// How long the job may take.
+    allowed_ns: u64,
     /// Whether the job was overdue, so that the replica gave up leading.
     pub(super) is_reported: bool,
     /// The streams that wait for the partition.
@@ -134,6 +143,7 @@ impl Loan {
             borrower,
             summary,
             overdue_ns,
+            allowed_ns: 0,
             is_reported: false,
             streams: Origins::default(),
             adjustments: Vec::new(),
@@ -231,35 +241,61 @@ impl Holding {
         matches!(self, Holding::Lent(loan) if loan.job == Some(job))
     }
 
-    /// Runs `work` on a worker. The partition must be here.
+    /// Runs `attempt` on a worker. The partition must be here. A [metered](Terms::metered) attempt that has lacked memory returns `None`,
+    /// and is repeated.
     pub(super) fn lend<T: Send + 'static>(
         &mut self,
         group: GroupId,
         keyspace: KeyspaceId,
-        Terms { borrower, cost_ns, chunk_count }: Terms,
+        Terms { borrower, cost_ns, chunk_count, claim }: Terms,
         env: &mut Env<'_>,
-        work: impl FnOnce(&mut Partition) -> T + Send + 'static,
+        mut attempt: impl FnMut(&mut Partition) -> Option<T> + Send + 'static,
     ) -> JobId {
-        let mut partition = self.take().expect("only a partition that is here can be lent");
-        let (summary, overdue_ns) = (Summary::of(&partition), overdue_ns(cost_ns, env));
+        let partition = self.take().expect("only a partition that is here can be lent");
+        let summary = Summary::of(&partition);
         let chunk_bytes = env.shared.options.checkpoint_chunk_bytes.min(crate::budgets::CHUNK_BYTES);
-        let job = env.shared.jobs.submit(Owner::Replica(group), Lane::Loans(keyspace), cost_ns, move || {
-            let chunks = encode_ahead(&mut partition, chunk_count, chunk_bytes);
-            let listings = catch_up_on_background_work(&mut partition);
-            let own = Output::of(work(&mut partition));
-            (partition, Results { own, listings, chunks })
-        });
-        *self = Holding::Lent(Loan::new(Some(job), borrower, summary, overdue_ns));
-        env.shared.timers.set(TimerKey::Replica(group, ReplicaTimer::Loan), overdue_ns);
+        let mut lent = Some(partition);
+        let mut background = None;
+        let mut work = move || {
+            let partition = lent.as_mut().expect("a job ends once");
+            background.get_or_insert_with(|| {
+                let chunks = encode_ahead(partition, chunk_count, chunk_bytes);
+                (chunks, catch_up_on_background_work(partition))
+            });
+            let own = Output::of(attempt(partition)?);
+            let (chunks, listings) = background.take()?;
+            Some((lent.take()?, Results { own, listings, chunks }))
+        };
+        let (owner, lane, jobs) = (Owner::Replica(group), Lane::Loans(keyspace), &mut env.shared.jobs);
+        let job = match claim {
+            Some(claim) => jobs.submit_metered(owner, lane, cost_ns, claim, work),
+            None => {
+                jobs.submit(owner, lane, cost_ns, move || work().expect("only a metered job is repeated"))
+            }
+        };
+        *self = Holding::Lent(Loan::new(Some(job), borrower, summary, 0));
+        self.allow(overdue_ns(cost_ns, env) - env.now_ns(), group, env);
         job
+    }
+
+    /// Gives the job that has the partition so much more time, and counts all of its time from now.
+    fn allow(&mut self, more_ns: u64, group: GroupId, env: &mut Env<'_>) {
+        let Holding::Lent(loan) = self else { unreachable!("the caller found it lent") };
+        loan.allowed_ns = loan.allowed_ns.saturating_add(more_ns);
+        loan.overdue_ns = env.now_ns().saturating_add(loan.allowed_ns);
+        env.shared.timers.set(TimerKey::Replica(group, ReplicaTimer::Loan), loan.overdue_ns);
     }
 
     /// Extends the loan that has just begun, because its job runs a script, which may use its whole time limit.
     pub(crate) fn allow_for_script(&mut self, group: GroupId, env: &mut Env<'_>) {
-        let Holding::Lent(loan) = self else { unreachable!("it was just lent") };
-        let limit_ns = env.shared.options.script_limits.time_ms().saturating_mul(MS);
-        loan.overdue_ns = loan.overdue_ns.saturating_add(limit_ns);
-        env.shared.timers.set(TimerKey::Replica(group, ReplicaTimer::Loan), loan.overdue_ns);
+        self.allow(env.shared.options.script_limits.time_ms().saturating_mul(MS), group, env);
+    }
+
+    /// Keeps a job from becoming overdue while it waits for memory.
+    pub(crate) fn excuse_wait(&mut self, job: JobId, group: GroupId, env: &mut Env<'_>) {
+        if self.is_lent_to(job) && !self.is_overdue(env.now_ns()) {
+            self.allow(0, group, env);
+        }
     }
 
     /// Takes the partition back from the output of the job that has it.

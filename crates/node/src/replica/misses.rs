@@ -10,10 +10,12 @@
 //! Each of them waits once. If a value is missing after that, or could not be predicted, the command runs in a job that borrows the
 //! partition and reads the disk itself. So a command makes progress however little memory there is.
 //!
-//! The load for a stream also finds out whether its write needs more of a collection on disk than fits in memory. Such a write is refused.
+//! Nothing waits for a large load. Its values would count as data, and so might leave again before their command runs. That command's
+//! job reads them into its own reservation instead.
 
 use keypact_data::Command;
-use keypact_data::internal::spill::{Load, Loaded, Needs, Verdict};
+use keypact_data::internal::account::Purpose;
+use keypact_data::internal::spill::{Load, Loaded, Needs};
 use keypact_protocol::GroupId;
 
 use super::loan::overdue_ns;
@@ -22,14 +24,15 @@ use super::{Core, entries};
 use crate::api::job::JobId;
 use crate::completion::Resume;
 use crate::env::Env;
-use crate::jobs::{Lane, Output, Owner};
+use crate::jobs::{Claim, Lane, Output, Owner};
 use crate::notices::Notice;
 use crate::sorted::SortedMap;
 use crate::table::Table;
-use crate::units::MS;
 
 /// A read with more arguments is not answered on clones.
 const DETACHED_ARGUMENTS_MAX: usize = 512;
+/// A larger load is left to the job that runs its command.
+pub(super) const LOAD_BYTES_MAX: u64 = 8 << 20;
 /// The jobs among which one load is divided.
 const JOBS_PER_LOAD: usize = 8;
 /// The values of this many entries are read together, up to about this size.
@@ -46,7 +49,6 @@ enum Waiter {
 
 struct Wait {
     jobs: usize,
-    verdict: Verdict,
     began_ns: u64,
     overdue_ns: u64,
 }
@@ -70,10 +72,8 @@ impl MissTally {
 pub(crate) struct Misses {
     jobs: SortedMap<JobId, Waiter>,
     waits: Table<Waiter, Wait>,
-    /// The streams whose loads have ended in this batch, each with the verdict on its command.
-    served: Vec<(Origin, Verdict)>,
-    /// The same for the stream whose command was admitted last, if that has waited.
-    admitted: Option<(Origin, Verdict)>,
+    /// The streams whose loads have ended in this batch.
+    served: Vec<Origin>,
     /// The last entry that has waited for a load.
     served_index: u64,
     module_loads: u64,
@@ -81,21 +81,27 @@ pub(crate) struct Misses {
 }
 
 impl Misses {
-    /// Returns false if there is nothing to load.
+    /// Returns false if there is nothing to load, or too much.
     fn start(&mut self, waiter: Waiter, load: Load, core: &mut Core, env: &mut Env<'_>) -> bool {
-        let mut wait = Wait {
-            jobs: 0,
-            verdict: Verdict::Fits,
-            began_ns: env.now_ns(),
-            overdue_ns: overdue_ns(load.cost_ns(), env),
-        };
+        if load.bytes() > LOAD_BYTES_MAX {
+            return false;
+        }
+        let mut wait = Wait { jobs: 0, began_ns: env.now_ns(), overdue_ns: overdue_ns(load.cost_ns(), env) };
         // A restart reads the same values when it applies the entries.
         core.applied_cost_ns = core.applied_cost_ns.wrapping_add(load.cost_ns());
         for part in load.split(JOBS_PER_LOAD) {
-            // Long work needs a core and much memory, and must not hold up the misses of other keyspaces.
-            let lane = if part.work_ns() < MS { Lane::Misses } else { Lane::Reads(core.keyspace()) };
-            let job =
-                env.shared.jobs.submit(Owner::SpillFiles(core.group), lane, part.cost_ns(), || part.run());
+            let claim = Claim { purpose: Purpose::Loads, bytes: part.bytes() as usize };
+            let cost_ns = part.cost_ns();
+            // A load that lacks memory is not repeated, because its command can read the values by itself.
+            let mut part = Some(part);
+            let run = move || part.take().map(Load::run);
+            let job = env.shared.jobs.submit_metered(
+                Owner::SpillFiles(core.group),
+                Lane::Misses,
+                cost_ns,
+                claim,
+                run,
+            );
             self.jobs.insert(job, waiter);
             wait.jobs += 1;
         }
@@ -114,21 +120,14 @@ impl Misses {
         if self.waits.contains_key(&Waiter::Stream(origin)) {
             return false;
         }
-        self.admitted = self.served.extract_if(.., |(other, _)| *other == origin).last();
-        let has_waited = self.admitted.is_some();
+        let has_waited = self.served.extract_if(.., |other| *other == origin).count() > 0;
         let is_detached = !command.spec().is_write() && command.arguments().len() <= DETACHED_ARGUMENTS_MAX;
         let needs = core
             .partition()
             .filter(|_| !has_waited && !is_detached)
             .map(|partition| partition.storage().needs(command));
-        let load = needs.filter(|needs| !needs.is_empty()).map(|needs| needs.into_checking_load(command));
+        let load = needs.filter(|needs| !needs.is_empty()).map(Needs::into_load);
         load.is_none_or(|load| !self.start(Waiter::Stream(origin), load, core, env))
-    }
-
-    /// The verdict on the stream's command, which has just been admitted.
-    #[inline]
-    pub(super) fn verdict(&self, origin: Origin) -> Verdict {
-        self.admitted.filter(|(other, _)| *other == origin).map_or(Verdict::Fits, |(_, verdict)| verdict)
     }
 
     /// Starts a load for a module, and returns its number. [`Notice::Returned`] follows its end.
@@ -183,7 +182,6 @@ impl Misses {
         let (waiter, loaded) =
             (self.jobs.remove(&job).expect("the caller has checked"), output.take::<Loaded>());
         let wait = self.waits.get_mut(&waiter).expect("a wait lasts as long as its jobs");
-        wait.verdict = wait.verdict.max(loaded.verdict());
         core.partition.adjust(|partition| partition.spiller().install(loaded));
         wait.jobs -= 1;
         if wait.jobs == 0 {
@@ -195,10 +193,12 @@ impl Misses {
     }
 
     fn end(&mut self, waiter: Waiter, group: GroupId, env: &mut Env<'_>) {
-        let Some(wait) = self.waits.remove(&waiter) else { return };
+        if self.waits.remove(&waiter).is_none() {
+            return;
+        }
         match waiter {
             Waiter::Stream(origin) => {
-                self.served.push((origin, wait.verdict));
+                self.served.push(origin);
                 env.shared.resumes.push_back(Resume::Stream(group, origin));
             }
             Waiter::Module(_) => env.notify_all(Notice::Returned { group }),
@@ -208,7 +208,6 @@ impl Misses {
 
     pub(super) fn end_batch(&mut self) {
         self.served.clear();
-        self.admitted = None;
     }
 
     pub(super) fn stop(&mut self, group: GroupId, env: &mut Env<'_>) {

@@ -58,7 +58,6 @@ mod reads;
 mod redundant;
 mod reload;
 mod relocation;
-mod renames;
 pub(crate) mod replay;
 mod reply_expiry;
 pub(crate) mod requests;
@@ -180,7 +179,6 @@ pub(crate) struct Replica {
     pub(crate) evictions: Evictions,
     pub(crate) residency: residency::Residency,
     pub(crate) misses: misses::Misses,
-    renames: renames::Renames,
     pub(crate) maintenance: Maintenance,
     shipping: Shipping,
     pub(crate) staleness: Staleness,
@@ -221,7 +219,6 @@ impl Replica {
             evictions: Evictions::new(group),
             residency: residency::Residency::default(),
             misses: misses::Misses::default(),
-            renames: renames::Renames::default(),
             maintenance: Maintenance::default(),
             shipping: Shipping::default(),
             staleness: Staleness::default(),
@@ -276,7 +273,6 @@ impl Replica {
         self.evictions.release(env.shared);
         self.residency.stop(group, env);
         self.misses.stop(group, env);
-        self.renames.resume_waiters(group, env);
         for timer in [Protocol, Adapter, Expiry, Background, Loan, Waiters, Hold, Readers] {
             env.shared.timers.cancel(TimerKey::Replica(group, timer));
         }

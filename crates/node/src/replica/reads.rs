@@ -15,6 +15,7 @@
 use std::collections::VecDeque;
 
 use keypact_data::internal::Detached;
+use keypact_data::internal::account::{Purpose, meter, refusal};
 use keypact_data::internal::spill::{EmptyTable, Loaded};
 use keypact_data::{Command, ListingId, entry, is_listing};
 use keypact_protocol::{Bug, Context, RequestId};
@@ -31,7 +32,7 @@ use super::requests::{Ending, Read, Requests, Ticket};
 use super::searches::Searches;
 use crate::api::job::JobId;
 use crate::env::Env;
-use crate::jobs::{Lane, Output, Owner};
+use crate::jobs::{Claim, Lane, Output, Owner};
 use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::Token;
@@ -100,6 +101,12 @@ pub(super) fn ending_of(command: Command, value: Value) -> Ending {
         true => Ending::WrongPartition(Box::new(command)),
         false => Ending::Reply(value, None),
     }
+}
+
+/// Whether a read that was tried at once must be routed again, or run in a job, which has wider limits.
+#[inline]
+pub(super) fn needs_general_path(reply: &Value) -> bool {
+    matches!(reply, Value::Error(_)) && (entry::is_wrong_partition(reply) || refusal::is_refusal(reply))
 }
 
 /// Whether a read may run in several steps, as a listing or a part of a query does.
@@ -171,7 +178,7 @@ impl Reads {
             return None;
         }
         let value = partition.read(clearance.wall_ms, command);
-        if entry::is_wrong_partition(&value) {
+        if needs_general_path(&value) {
             return None;
         }
         env.shared.counters.reads_answered += 1;
@@ -241,31 +248,54 @@ impl Reads {
         let (cost_ns, needs_disk) =
             (partition.estimates().cost_ns(&command), partition.storage().needs_disk(&command));
         if !needs_disk && env.shared.jobs.admit_read(cost_ns) {
-            env.shared.counters.reads_answered += 1;
             let value = partition.read(wall_ms, &command);
-            return requests.complete(ticket, ending_of(command, value), env);
+            if !refusal::is_refusal(&value) {
+                env.shared.counters.reads_answered += 1;
+                return requests.complete(ticket, ending_of(command, value), env);
+            }
         }
+        self.answer_on_clones((ticket, command), cost_ns, needs_disk, core, env);
+    }
+
+    /// Starts the job for a read, or has it wait for a loan if it needs the whole partition.
+    fn answer_on_clones(
+        &mut self,
+        (ticket, command): Read,
+        cost_ns: u64,
+        needs_disk: bool,
+        core: &Core,
+        env: &mut Env<'_>,
+    ) {
+        let wall_ms = core.context(env.context).wall_ms;
+        let partition = core.partition().expect("the caller has it");
         // The load comes first, so that its values have the access times from before this read.
         let load = needs_disk.then(|| partition.storage().needs(&command).into_load_of_values());
         let Some(clones) = Detached::prepare(partition, wall_ms, &command) else {
             return self.due.push_back((ticket, command));
         };
-        let is_miss = cost_ns < MS && load.as_ref().is_some_and(|load| load.bytes() <= MISS_BYTES_MAX);
+        let load_bytes = load.as_ref().map(|load| load.bytes());
+        let is_miss = cost_ns < MS && load_bytes.is_some_and(|bytes| bytes <= MISS_BYTES_MAX);
         let lane = if is_miss { Lane::Misses } else { Lane::Reads(core.keyspace()) };
-        let (cost_ns, now_ns) = (cost_ns + load.as_ref().map_or(0, |load| load.cost_ns()), env.now_ns());
-        let table = env.shared.spills.take_table();
-        let job = env.shared.jobs.submit(Owner::Replica(core.group), lane, cost_ns, move || {
-            let (loaded, mut clones) = (load.map(|load| (load.run(), now_ns)), clones(table));
-            let value = match &loaded {
-                Some((loaded, _)) => clones.read_with(loaded, wall_ms, &command),
-                None => clones.read(wall_ms, &command),
+        let cost_ns = cost_ns + load.as_ref().map_or(0, |load| load.cost_ns());
+        let claim = Claim { purpose: Purpose::Reads, bytes: load_bytes.unwrap_or(0) as usize };
+        let began_ns = env.now_ns();
+        let mut table = env.shared.spills.take_table();
+        let attempt = move || {
+            let mut clones = clones(core::mem::take(&mut table));
+            let (value, loaded) = match &load {
+                Some(load) => {
+                    let (value, loaded) = clones.load_and_read(load, wall_ms, &command);
+                    (value, Some((loaded, began_ns)))
+                }
+                None => (clones.read(wall_ms, &command), None),
             };
-            DetachedResult {
+            (!meter::is_contended()).then(|| DetachedResult {
                 table: clones.into_empty_table(&command),
-                ending: ending_of(command, value),
+                ending: ending_of(command.clone(), value),
                 loaded,
-            }
-        });
+            })
+        };
+        let job = env.shared.jobs.submit_metered(Owner::Replica(core.group), lane, cost_ns, claim, attempt);
         self.running.insert(job, (ticket, overdue_ns(cost_ns, env)));
     }
 
@@ -287,10 +317,10 @@ impl Reads {
         let Some((ticket, command)) = self.due.pop_front() else { return false };
         let wall_ms = core.context(env.context).wall_ms;
         let cost_ns = core.partition().map_or(0, |partition| partition.estimates().cost_ns(&command));
-        let terms = Terms::new(Borrower::Read(ticket), cost_ns, checkpoints, env);
-        let job = core.lend(terms, env, move |partition| {
+        let terms = Terms::new(Borrower::Read(ticket), cost_ns, checkpoints, env).metered(Purpose::Reads, 0);
+        let job = core.lend_for_attempts(terms, env, move |partition| {
             let value = partition.spiller().load_and_read(wall_ms, &command);
-            ending_of(command, value)
+            (!meter::is_contended()).then(|| ending_of(command.clone(), value))
         });
         self.running.insert(job, (ticket, 0));
         true

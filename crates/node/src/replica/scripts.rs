@@ -11,19 +11,22 @@
 //! Invariant: nothing that a batch did is visible, to any client, before its last entry is applied or its read barrier has passed.
 
 mod batch;
+mod eligibility;
 mod lease;
 mod overlap;
 
 use std::collections::VecDeque;
 
 use keypact_data::internal::LogEnd;
-use keypact_data::script::{self, Evaluation};
+use keypact_data::internal::account::{Purpose, Reservation};
+use keypact_data::script::Evaluation;
 use keypact_data::{Command, entry};
 use keypact_protocol::{GroupId, Request, RequestId};
 use keypact_resp::Value;
 
 pub(super) use self::batch::Answer;
 use self::batch::{Batch, Commit};
+pub(super) use self::eligibility::{is_evaluated, may_exceed_limits};
 use super::checkpoint::Checkpoints;
 use super::eviction::Evictions;
 use super::loan::{Borrower, Terms};
@@ -62,6 +65,8 @@ pub(super) struct Staging {
     parts: VecDeque<Command>,
     /// When the log last took a part.
     progress_ns: u64,
+    /// The memory of the parts.
+    reservation: Option<Reservation>,
 }
 
 impl Staging {
@@ -252,13 +257,8 @@ impl Scripts {
         };
         let can_join =
             |(_, read): &Read| entry::can_evaluate(read) && !read.covers_keyspace() && is_short(read);
-        // A script may have renamed a collection on disk since the write was admitted. An evaluation checks again that it fits in memory.
-        let is_unchecked = |command: &Command| {
-            core.partition().is_some_and(|partition| partition.storage().needs_rehearsal(command))
-                && entry::can_evaluate(command)
-        };
         for (id, command) in self.held.range(self.committing_count()..) {
-            let must_be_evaluated = is_evaluated(command, env) || is_unchecked(command);
+            let must_be_evaluated = is_evaluated(command, core, env);
             let joins = must_be_evaluated || (entry::can_evaluate(command) && is_short(command));
             if !joins {
                 break;
@@ -304,8 +304,13 @@ impl Scripts {
         let mut runner = borrow_runner(core, evictions, env);
         runner.keep_outcome();
         let run = env.shared.interpreters.prepare_for_worker(&mut runner, &commands[0], env.context.now_ns);
-        let work = move |partition: &mut _| (runner.evaluate(partition, seed, &mut commands.iter()), runner);
-        core.lend(Terms::new(Borrower::Scripts(run), MS, checkpoints, env), env, work);
+        let cost_ns = core.partition().map_or(0, |partition| partition.estimates().cost_ns(&commands[0]));
+        let terms = Terms::new(Borrower::Scripts(run), cost_ns.max(MS), checkpoints, env);
+        core.lend_for_attempts(
+            terms.metered(Purpose::Evaluations, 0),
+            env,
+            runner.into_attempt(seed, commands),
+        );
         core.partition.allow_for_script(core.group, env);
         self.phase = Phase::Evaluating { run, report_ns: Some(env.now_ns() + SLOW_NS) };
         self.report_slow_script(core.group, env);
@@ -361,7 +366,13 @@ impl Scripts {
         let first = self.committing_count();
         report_script_reads(reads, |place| self.client_at(&batch, first, place, requests), group, env);
         self.batch = Some(batch);
-        self.phase = Phase::Staging(Staging { parts, progress_ns: env.now_ns() });
+        let reservation = (!parts.is_empty()).then(|| {
+            env.shared
+                .jobs
+                .account()
+                .occupy(Purpose::Evaluations, parts.iter().map(Command::encoded_len).sum())
+        });
+        self.phase = Phase::Staging(Staging { parts, progress_ns: env.now_ns(), reservation });
     }
 
     /// Takes the parts out while one is proposed. [`Scripts::continue_staging`] or [`Scripts::commit`] must follow.
@@ -394,7 +405,9 @@ impl Scripts {
         self.sliced_ns = env.now_ns();
         flush_no_later(group, env.now_ns() + SLICE_GAP_NS, env);
         if is_logged {
-            staging.parts.pop_front();
+            if let Some((part, reservation)) = staging.parts.pop_front().zip(staging.reservation.as_ref()) {
+                reservation.set(reservation.bytes() - part.encoded_len());
+            }
             staging.progress_ns = env.now_ns();
         }
     }
@@ -556,8 +569,15 @@ fn reads_behind(id: RequestId, requests: &Requests) -> &[Read] {
 pub(crate) fn borrow_runner(core: &Core, evictions: &Evictions, env: &mut Env<'_>) -> Runner {
     let (stamp_ms, is_out_of_memory) =
         (core.context(env.context).wall_ms, evictions.is_out_of_memory(env.shared));
-    let Shared { interpreters, catalog, options, memory, .. } = &mut *env.shared;
-    interpreters.borrow_runner(core.group, stamp_ms, is_out_of_memory, catalog, options, memory.budget())
+    let Shared { interpreters, catalog, options, memory, jobs, .. } = &mut *env.shared;
+    interpreters.borrow_runner(
+        core.group,
+        stamp_ms,
+        is_out_of_memory,
+        catalog,
+        options,
+        (memory.budget(), jobs.account()),
+    )
 }
 
 /// Whether a batch may begin, because the partition is here and has applied the whole log.
@@ -579,16 +599,6 @@ fn is_settled(core: &Core) -> bool {
 
 fn flush_no_later(group: GroupId, at_ns: u64, env: &mut Env<'_>) {
     env.shared.timers.set_no_later(TimerKey::Replica(group, ReplicaTimer::Background), at_ns);
-}
-
-/// Whether the leader logs the command's effects instead of the command. Only effects can span several entries.
-#[inline]
-pub(super) fn is_evaluated(command: &Command, env: &Env<'_>) -> bool {
-    let entry_bytes = env.config().entry_limit_bytes().min(env.shared.options.staging_above_bytes);
-    script::is_call(command)
-        || (command.needs_staging(entry_bytes)
-            && (command.is_revised_restore()
-                || env.shared.catalog.supports(crate::catalog::Feature::LargeValues)))
 }
 
 fn uncertain() -> Value {

@@ -4,7 +4,7 @@ use keypact_data::Partition;
 use keypact_protocol::GroupId;
 
 use super::Services;
-use crate::jobs::{Jobs, Lane, Owner};
+use crate::jobs::{Claim, Jobs, Lane, Owner};
 use crate::notices::Notice;
 use crate::replica::{Replica, loan};
 
@@ -23,6 +23,18 @@ impl Services<'_> {
         work: impl FnOnce() -> T + Send + 'static,
     ) {
         self.env.shared.jobs.submit(Owner::Module(self.module, tag), lane, cost_ns, work);
+    }
+
+    /// The same for work that needs a [reservation](Jobs::submit_metered).
+    pub(crate) fn submit_metered_job<T: Send + 'static>(
+        &mut self,
+        tag: u64,
+        lane: Lane,
+        cost_ns: u64,
+        claim: Claim,
+        attempt: impl FnMut() -> Option<T> + Send + 'static,
+    ) {
+        self.env.shared.jobs.submit_metered(Owner::Module(self.module, tag), lane, cost_ns, claim, attempt);
     }
 
     /// Whether a job has the group's partition. [`Notice::Returned`] follows, unless the replica is dropped.
@@ -68,15 +80,16 @@ impl Services<'_> {
         self.plane.groups.get(group).is_some_and(|replica| replica.misses.is_loading(load))
     }
 
-    /// Runs `work` with a partition that is here, on a worker. Its result comes as [`Notice::JobDone`], unless the replica is dropped.
+    /// Runs a [metered](Jobs::submit_metered) evaluation with a partition that is here. Its result comes as [`Notice::JobDone`], unless the replica is dropped.
     pub(crate) fn lend<T: Send + 'static>(
         &mut self,
         group: GroupId,
         tag: u64,
         cost_ns: u64,
-        work: impl FnOnce(&mut Partition) -> T + Send + 'static,
+        known_bytes: usize,
+        attempt: impl FnMut(&mut Partition) -> Option<T> + Send + 'static,
     ) {
         let replica = self.plane.groups.get_mut(group).expect("the caller has seen its partition");
-        replica.lend_for((self.module, tag), cost_ns, &mut self.env, work);
+        replica.lend_for((self.module, tag), cost_ns, known_bytes, &mut self.env, attempt);
     }
 }

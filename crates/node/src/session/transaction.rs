@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use keypact_data::internal::whole_batch;
 use keypact_data::script::{Call, Digest};
 use keypact_data::transaction::{Request, Watch, names_database};
 use keypact_data::{Command, Flags, Place, entry, once, script};
@@ -14,6 +15,7 @@ use super::publications::{is_publish, is_silent};
 use super::reply_limit::ReplyLimit;
 use super::scripts::{self, Scripts};
 use super::selected_database;
+use crate::catalog::Feature;
 use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
 use crate::sorted::SortedSet;
@@ -78,6 +80,8 @@ pub(super) struct Draft {
     /// Whether it is known to span partitions. Otherwise the router may still find that it does.
     pub(super) is_across: bool,
     pub(super) bytes: usize,
+    /// Whether every replica can refuse the entry as a whole.
+    is_whole: bool,
 }
 
 impl Plan {
@@ -99,14 +103,18 @@ impl Draft {
 
     /// It takes time in proportion to the commands' size.
     pub(super) fn into_entry(self) -> Command {
-        let Draft { commands, databases, token, watches, is_across, .. } = self;
+        let Draft { commands, databases, token, watches, is_across, is_whole, .. } = self;
         if is_across {
             let mut request = Request::default();
             request.commands.extend(databases.into_iter().zip(commands));
             (request.token, request.watches) = (token, watches);
             return request.to_command();
         }
-        let build = if commands.iter().any(script::is_call) { script::transaction } else { entry::batch };
+        let build = match commands.iter().any(script::is_call) {
+            true => script::transaction,
+            false if is_whole => whole_batch,
+            false => entry::batch,
+        };
         let entry = build(watches.first().map(|watch| watch.id), &commands);
         token.map(|token| once::wrap(&token, &entry)).unwrap_or(entry)
     }
@@ -339,7 +347,8 @@ impl Transaction {
         let capture = is_across || sources.len() > commands.len();
         let database = databases.first().copied().or(watches.first().map(|watch| watch.database));
         let entry = database.map(|database| {
-            let draft = Draft { commands, databases, token, watches, is_across, bytes };
+            let is_whole = cx.catalog().supports(Feature::MeteredRequests);
+            let draft = Draft { commands, databases, token, watches, is_across, bytes, is_whole };
             let group = draft.watched_group(cx, database);
             (draft, Routing { database, group, capture })
         });

@@ -9,6 +9,7 @@
 
 use bytes::Bytes;
 use keypact_data::Command;
+use keypact_data::internal::account::Purpose;
 use keypact_data::transaction::{Program, Request, Step};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
@@ -22,7 +23,7 @@ use super::message::{AttemptId, Call, Claim, Message, Replies, Reply, Response};
 use super::plan::Plan;
 use super::tag;
 use crate::catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceId};
-use crate::jobs::Lane;
+use crate::jobs::{self, Lane};
 use crate::progress::Times;
 use crate::services::{Module, Notice, Services};
 use crate::sorted::{SortedMap, SortedSet};
@@ -250,7 +251,9 @@ impl Attempt {
         }
         let descriptor = self.parts.keys().next().and_then(|group| cx.catalog().group(*group));
         let lane = Lane::Reads(descriptor.map_or(DEFAULT_KEYSPACE, |descriptor| descriptor.keyspace));
-        cx.submit_job(tag::COMPUTATION, lane, cost_ns, move || (id, computation.run()));
+        let mut attempt = computation.into_attempt();
+        let claim = jobs::Claim { purpose: Purpose::Evaluations, bytes: 0 };
+        cx.submit_metered_job(tag::COMPUTATION, lane, cost_ns, claim, move || Some((id, attempt()?)));
         (self.awaited, self.computing_until_ns) = (1, Some(cx.overdue_ns(cost_ns)));
         None
     }
@@ -258,7 +261,10 @@ impl Attempt {
     /// Takes the result of the computation between two rounds.
     pub(super) fn accept(&mut self, computed: Option<Computed>) -> Option<Ending> {
         assert!(self.parts.values().all(|part| !part.is_awaited), "a computation lies between two rounds");
-        let Some(Computed { program, steps, reply }) = computed else { return Some(Ending::Failed) };
+        let Some(Computed { program, steps, reply, refusal }) = computed else { return Some(Ending::Failed) };
+        if let Some(refusal) = refusal {
+            return Some(Ending::Aborted(refusal.into()));
+        }
         (self.program, self.reply, self.awaited, self.computing_until_ns) = (program, reply, 0, None);
         self.assign(steps);
         None

@@ -3,10 +3,11 @@
 //! It owns its inputs, so it runs the same on the main thread and in a job.
 
 use bytes::Bytes;
+use keypact_data::internal::account::meter;
 use keypact_data::once::{self, Token};
 use keypact_data::transaction::{Program, Step};
 use keypact_protocol::GroupId;
-use keypact_resp::Value;
+use keypact_resp::{ErrorReply, Value};
 
 use super::message::Replies;
 use crate::sorted::SortedMap;
@@ -17,12 +18,14 @@ const CODEC_NS_PER_BYTE: u64 = 2;
 const ELEMENT_BYTES: usize = 16;
 
 /// Where the client's reply is stored under its token.
+#[derive(Clone)]
 pub(super) struct TokenRecord {
     pub(super) token: Token,
     pub(super) keys: Vec<(GroupId, Bytes)>,
     pub(super) room_bytes: usize,
 }
 
+#[derive(Clone)]
 pub(super) struct Computation {
     pub(super) program: Program,
     /// The group of each step of the last round.
@@ -36,6 +39,8 @@ pub(super) struct Computed {
     pub(super) steps: Vec<Step>,
     /// The client's reply, once it is known.
     pub(super) reply: Option<Value>,
+    /// A command was refused for resources, so the transaction ends with this error and applies nothing.
+    pub(super) refusal: Option<ErrorReply>,
 }
 
 /// O(1), so nested elements count by their number only.
@@ -79,6 +84,25 @@ impl Computation {
                 keys.iter().map(|(group, key)| (*group, once::record(room_bytes, &token, key, reply))),
             );
         }
-        Some(Computed { program, steps, reply })
+        Some(Computed { refusal: program.refusal().cloned(), program, steps, reply })
+    }
+
+    /// The work of a metered job. Only a computation that may multiply its input has to be undone, and so needs a copy of that.
+    pub(super) fn into_attempt(self) -> impl FnMut() -> Option<Option<Computed>> + Send {
+        let mut computation = Some(self);
+        move || {
+            let Some(kept) = computation.as_ref().filter(|it| it.program.may_multiply()) else {
+                return computation.take().map(Computation::run);
+            };
+            let computed = meter::command(|| kept.clone().run()).unwrap_or_else(|refusal| {
+                Some(Computed {
+                    program: Program::default(),
+                    steps: Vec::new(),
+                    reply: None,
+                    refusal: Some(refusal),
+                })
+            });
+            (!meter::is_contended()).then_some(computed)
+        }
     }
 }

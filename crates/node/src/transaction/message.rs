@@ -258,7 +258,7 @@ impl Repr for Reply {
 
 /// The replies of one round at one partition, as an array. They are encoded and decoded with the work before and after them, which
 /// may be a job.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Replies {
     Decoded(Value),
     Encoded(Bytes),

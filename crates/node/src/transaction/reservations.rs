@@ -90,11 +90,10 @@ impl Reservation {
                     return Err(Response::Failed);
                 }
                 let tolerates_expiry = self.id.attempt >= TOLERANT_ATTEMPT;
-                let checks_effects = cx.catalog().supports(crate::catalog::Feature::CheckedEffects);
                 Start::First {
                     claim,
                     tolerates_expiry,
-                    checks_effects,
+                    cluster_version: cx.catalog().version(),
                     is_out_of_memory: cx.is_out_of_memory(group),
                 }
             }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use keypact_data::containment::{Panic, contain};
+use keypact_data::internal::account::{meter, refusal};
 use keypact_data::script::{self, Evaluation};
 use keypact_data::transaction::Trial;
 use keypact_data::{Command, Partition, entry};
@@ -17,7 +18,7 @@ const KEY_NS: u64 = 200;
 
 /// What a round builds on.
 pub(super) enum Start {
-    First { claim: Box<Claim>, tolerates_expiry: bool, is_out_of_memory: bool, checks_effects: bool },
+    First { claim: Box<Claim>, tolerates_expiry: bool, is_out_of_memory: bool, cluster_version: u32 },
     Later(Trial),
 }
 
@@ -68,16 +69,16 @@ pub(super) fn cost_ns(partition: &Partition, claim: Option<&Claim>, commands: &[
 impl Start {
     /// Before the first round, checks the claim.
     fn into_trial(self, partition: &Partition, stamp_ms: u64) -> Result<Trial, Response> {
-        let (claim, tolerates_expiry, is_out_of_memory, checks_effects) = match self {
-            Start::First { claim, tolerates_expiry, is_out_of_memory, checks_effects } => {
-                (claim, tolerates_expiry, is_out_of_memory, checks_effects)
+        let (claim, tolerates_expiry, is_out_of_memory, cluster_version) = match self {
+            Start::First { claim, tolerates_expiry, is_out_of_memory, cluster_version } => {
+                (claim, tolerates_expiry, is_out_of_memory, cluster_version)
             }
             Start::Later(trial) => return Ok(trial),
         };
         if !claim.keys.iter().all(|lock| partition.owns(&lock.key)) {
             return Err(Response::Failed);
         }
-        let new = |locks| Trial::new(partition, stamp_ms, locks).checked(checks_effects);
+        let new = |locks| Trial::new(partition, stamp_ms, locks).at_version(cluster_version);
         let mut trial =
             if tolerates_expiry { new(&[]).preserving(partition, &claim.keys) } else { new(&claim.keys) };
         match &claim.token {
@@ -103,11 +104,11 @@ fn met_bug() -> Response {
     Response::Refused(Reply(Panic::REPLY.into()))
 }
 
-/// How a round with scripts ended.
-pub(super) enum Scripted {
+/// How an attempt at a round ended.
+pub(super) enum Ran {
     Ended(Result<Evaluated, Response>),
-    /// It takes too long for the main thread, and has changed nothing.
-    NeedsWorker(Round),
+    /// It has changed nothing. It needs a job if it ran on the main thread, and otherwise memory that others hold.
+    Undone(Round),
 }
 
 impl Round {
@@ -131,11 +132,22 @@ impl Round {
     }
 
     /// Evaluates commands without scripts. An error ends the reservation.
-    pub(super) fn run(self, partition: &mut Partition) -> Result<Evaluated, Response> {
-        let mut trial = Round::into_trial(self.start, self.stamp_ms, self.is_fenced, partition)?;
+    pub(super) fn run(self, partition: &mut Partition, is_in_job: bool) -> Ran {
+        let mut trial = match Round::into_trial(self.start, self.stamp_ms, self.is_fenced, partition) {
+            Ok(trial) => trial,
+            Err(failure) => return Ran::Ended(Err(failure)),
+        };
         let replies =
             trial.try_evaluate(partition, self.seed, &self.commands).map_or_else(Value::Error, Value::Array);
-        Evaluated::new(trial, replies, Vec::new(), self.encoding)
+        if refusal::is_refusal(&replies) && (!is_in_job || meter::is_contended()) {
+            return Ran::Undone(Round { start: Start::Later(trial), ..self });
+        }
+        Ran::Ended(Evaluated::new(trial, replies, Vec::new(), self.encoding))
+    }
+
+    /// About the memory for the writes of the earlier rounds, which this one repeats.
+    pub(super) fn repeated_bytes(&self) -> usize {
+        if let Start::Later(trial) = &self.start { 2 * trial.bytes() } else { 0 }
     }
 
     /// Evaluates [`Round::script_call`]. Returns the rest of the evaluation too, which goes back with the runner.
@@ -144,12 +156,12 @@ impl Round {
         call: &Command,
         runner: &mut Runner,
         partition: &mut Partition,
-    ) -> (Scripted, Evaluation) {
+    ) -> (Ran, Evaluation) {
         let mut trial = match Round::into_trial(self.start, self.stamp_ms, self.is_fenced, partition) {
             Ok(trial) => trial,
             Err(failure) => {
                 return (
-                    Scripted::Ended(Err(failure)),
+                    Ran::Ended(Err(failure)),
                     runner.evaluate(partition, self.seed, &mut core::iter::empty()),
                 );
             }
@@ -157,15 +169,15 @@ impl Round {
         trial.open(partition);
         let mut evaluation = runner.evaluate(partition, self.seed, &mut core::iter::once(call));
         if partition.is_in_doubt() {
-            return (Scripted::Ended(Err(met_bug())), evaluation);
+            return (Ran::Ended(Err(met_bug())), evaluation);
         }
-        let Some(replies) = evaluation.replies.pop() else {
+        let Some(replies) = evaluation.replies.pop().filter(|_| !meter::is_contended()) else {
             trial.close(partition, None);
-            return (Scripted::NeedsWorker(Round { start: Start::Later(trial), ..self }), evaluation);
+            return (Ran::Undone(Round { start: Start::Later(trial), ..self }), evaluation);
         };
         trial.close(partition, evaluation.entry.take());
         let messages = core::mem::take(&mut evaluation.messages);
-        (Scripted::Ended(Evaluated::new(trial, replies, messages, self.encoding)), evaluation)
+        (Ran::Ended(Evaluated::new(trial, replies, messages, self.encoding)), evaluation)
     }
 }
 

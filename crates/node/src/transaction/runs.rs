@@ -1,12 +1,12 @@
 //! Runs a round on the main thread if it is short, and otherwise in a job that borrows the partition.
 
 use keypact_coordination::two_phase_commit::TransactionId;
-use keypact_data::Partition;
 use keypact_data::script::Evaluation;
+use keypact_data::{Command, Partition};
 use keypact_protocol::GroupId;
 
 use super::message::Response;
-use super::round::{Evaluated, Round, Scripted};
+use super::round::{Evaluated, Ran, Round};
 use super::tag;
 use crate::interpreters::{RunId, Runner};
 use crate::jobs::Output;
@@ -34,40 +34,62 @@ fn partition<'a>(cx: &'a mut Services<'_>, group: GroupId) -> &'a mut Partition 
         .expect("a round starts while the partition is here")
 }
 
-/// `long_ns` is the round's estimated cost if that rules out the main thread. Scripts have no estimate, so they are tried briefly first.
+/// `long_ns` is the round's estimated cost if that rules out the main thread. Any other round is tried there first.
 pub(super) fn start(
     cx: &mut Services<'_>,
     (group, owner): (GroupId, TransactionId),
     mut round: Round,
     long_ns: Option<u64>,
 ) -> Started {
-    if !round.has_scripts() {
-        let Some(cost_ns) = long_ns else { return Started::Ended(round.run(partition(cx, group))) };
-        cx.lend(group, tag::ROUND, cost_ns, move |partition| -> JobResult {
-            (Finished { group, owner, result: round.run(partition) }, None)
-        });
-        return Started::InJob(None);
-    }
-    let call = round.script_call();
-    if long_ns.is_none() && cx.jobs().has_time_left() {
-        let Some(mut runner) = cx.script_runner(group) else { return Started::Ended(Err(Response::Failed)) };
-        let (scripted, mut evaluation) = round.run_scripts(&call, &mut runner, partition(cx, group));
-        cx.return_runner(runner, &mut evaluation);
-        match scripted {
-            Scripted::Ended(result) => return Started::Ended(result),
-            Scripted::NeedsWorker(unchanged) => round = unchanged,
+    let call = round.has_scripts().then(|| round.script_call());
+    if long_ns.is_none() && (call.is_none() || cx.jobs().has_time_left()) {
+        match run_briefly(cx, group, round, call.as_ref()) {
+            Ran::Ended(result) => return Started::Ended(result),
+            Ran::Undone(unchanged) => round = unchanged,
         }
     }
-    let Some(mut runner) = cx.script_runner(group) else { return Started::Ended(Err(Response::Failed)) };
-    let now_ns = cx.now_ns();
-    let run = cx.interpreters_mut().prepare_for_worker(&mut runner, &call, now_ns);
-    cx.lend(group, tag::ROUND, long_ns.unwrap_or(MS), move |partition| -> JobResult {
-        let (scripted, evaluation) = round.run_scripts(&call, &mut runner, partition);
-        let Scripted::Ended(result) = scripted else { unreachable!("a worker answers its first request") };
-        (Finished { group, owner, result }, Some((runner, evaluation)))
+    let mut scripts = None;
+    let mut run = None;
+    if let Some(call) = call {
+        let Some(mut runner) = cx.script_runner(group) else { return Started::Ended(Err(Response::Failed)) };
+        let now_ns = cx.now_ns();
+        run = Some(cx.interpreters_mut().prepare_for_worker(&mut runner, &call, now_ns));
+        scripts = Some((call, runner));
+    }
+    let known_bytes = round.repeated_bytes();
+    let mut next = Some(round);
+    cx.lend(group, tag::ROUND, long_ns.unwrap_or(MS), known_bytes, move |partition| -> Option<JobResult> {
+        let round = next.take().expect("a round is repeated only after it was undone");
+        let (ran, evaluation) = match &mut scripts {
+            Some((call, runner)) => {
+                let (ran, evaluation) = round.run_scripts(call, runner, partition);
+                (ran, Some(evaluation))
+            }
+            None => (round.run(partition, true), None),
+        };
+        match ran {
+            Ran::Ended(result) => {
+                let runner = scripts.take().map(|(_, runner)| runner);
+                Some((Finished { group, owner, result }, runner.zip(evaluation)))
+            }
+            Ran::Undone(unchanged) => {
+                next = Some(unchanged);
+                None
+            }
+        }
     });
-    cx.allow_for_script(group);
-    Started::InJob(Some(run))
+    if run.is_some() {
+        cx.allow_for_script(group);
+    }
+    Started::InJob(run)
+}
+
+fn run_briefly(cx: &mut Services<'_>, group: GroupId, round: Round, call: Option<&Command>) -> Ran {
+    let Some(call) = call else { return round.run(partition(cx, group), false) };
+    let Some(mut runner) = cx.script_runner(group) else { return Ran::Ended(Err(Response::Failed)) };
+    let (ran, mut evaluation) = round.run_scripts(call, &mut runner, partition(cx, group));
+    cx.return_runner(runner, &mut evaluation);
+    ran
 }
 
 /// Takes the output of a job from [`start`].

@@ -1,4 +1,4 @@
-//! Estimates what a write may add to the data beyond its arguments, so that a leader can limit the sum over its writes in flight.
+//! Estimates the memory of a command: what a write may add to the data beyond its arguments, and how large a reply may be.
 
 use crate::Command;
 use crate::arguments::non_negative;
@@ -14,6 +14,10 @@ const UNSEEN_SOURCE_BYTES: usize = 256 << 10;
 /// The blocks that an item allocates in an empty Bloom filter with a low error rate.
 const FILTER_ITEM_BYTES: usize = 1 << 10;
 const COMPRESSION_MAX: usize = 88;
+/// No command takes memory faster than this, as the limits count it.
+const WORKING_BYTES_PER_NS: usize = 4;
+/// Looking at more commands of a transaction would hold up the main thread.
+const INSPECTED_PARTS_MAX: usize = 1_024;
 
 impl Command {
     /// Whether [`Estimates::growth_bytes`] can be more than 0.
@@ -66,5 +70,33 @@ impl Estimates<'_> {
         let marked =
             inspected.filter(|at| is_once || Command::is_encoded_version_5(argument(arguments, *at)));
         marked.flat_map(|at| Command::decode(arguments.slice(at))).map(|part| self.growth_bytes(&part)).sum()
+    }
+
+    /// The size of the strings that a command names, with repetitions. A reply shares those, so its estimated time does not show them.
+    pub fn named_string_bytes(&self, command: &Command) -> usize {
+        let strings = command.keys().filter_map(|key| self.store.find(key)).filter(|slot| slot.is_string());
+        strings.map(|slot| slot.value_bytes() as usize).sum()
+    }
+
+    /// About the most memory that a client's write or transaction takes beyond its arguments, as far as its commands have
+    /// [limits](crate::command::allowance) that a job could lift. Replicas need not agree on it.
+    pub fn limited_bytes(&self, command: &Command) -> usize {
+        let Some(parts) = command.carried() else {
+            if !command.is_version_5() {
+                return 0;
+            }
+            let reply_bytes = if command.returns_values() { self.named_string_bytes(command) } else { 0 };
+            let working_bytes = (self.cost_ns(command) as usize).saturating_mul(WORKING_BYTES_PER_NS);
+            return working_bytes.saturating_add(reply_bytes).saturating_add(self.growth_bytes(command));
+        };
+        if parts.len() > INSPECTED_PARTS_MAX {
+            let is_marked = |at| Command::is_encoded_version_5(argument(command.arguments(), at));
+            return if parts.into_iter().any(is_marked) { usize::MAX } else { 0 };
+        }
+        let is_once = crate::entry::once::is_wrapped(command);
+        let marked =
+            parts.filter(|at| is_once || Command::is_encoded_version_5(argument(command.arguments(), *at)));
+        let decoded = marked.flat_map(|at| Command::decode(command.arguments().slice(at)));
+        decoded.map(|part| self.limited_bytes(&part)).fold(0, usize::saturating_add)
     }
 }

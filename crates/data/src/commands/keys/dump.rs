@@ -57,8 +57,10 @@ pub(super) fn restore(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         .ok_or(error("DUMP payload version or checksum are wrong"))?;
     let payload_bytes = argument(arguments, 3).len();
     let spare_bytes = USUAL_EXPANSION * payload_bytes + write.allowance.bytes_left() / COPIES;
+    // The size of the value is known only once it is built.
+    crate::account::meter::require_up_to(spare_bytes.min(HIGH_EXPANSION * payload_bytes));
     let failure = match spare_bytes < payload.max_bytes.min(HIGH_EXPANSION * payload_bytes) {
-        true => error("Bad data format, or the value needs more memory than the node can spare"),
+        true => crate::account::refusal::TOO_EXPANDED,
         false => error("Bad data format"),
     };
     payload.max_bytes = payload.max_bytes.min(spare_bytes);

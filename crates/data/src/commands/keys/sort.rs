@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::*;
+use crate::account::meter;
 use crate::command::context::{ELEMENT_BYTES, REPLY_TOO_LARGE};
 use crate::containers::{join, packed};
 use crate::float;
@@ -11,6 +12,8 @@ use crate::float;
 const LOOKUP_NS: usize = 100;
 /// This many short patterns take about as long as sorting, and are not charged.
 const FREE_LOOKUPS: usize = 16;
+/// A sort with a `LIMIT` gathers at least this many elements before it drops those that come too late.
+const HELD_ELEMENTS_MIN: usize = 1_024;
 
 #[derive(Default)]
 struct Options<'a> {
@@ -84,27 +87,42 @@ fn look_up<'a>(view: &View<'a>, pattern: &[u8], element: &'a [u8]) -> Result<Fou
     if view.charge(found.as_ref().map_or(0, |value| value.len())) { Ok(found) } else { Err(REPLY_TOO_LARGE) }
 }
 
+/// An element with its numeric or alphabetic weight.
+type Weighted<'a> = (f64, Found<'a>, &'a [u8]);
+
+/// The first `count` elements in the order that the options ask for. It holds about twice that many at a time.
 fn sorted<'a>(
     view: &View<'a>,
-    elements: Vec<&'a [u8]>,
+    elements: impl Iterator<Item = &'a [u8]>,
+    count: usize,
     options: &Options<'_>,
 ) -> Result<Vec<&'a [u8]>, ErrorReply> {
     const NOT_NUMERIC: ErrorReply = error("One or more scores can't be converted into double");
-    let mut weighted = Vec::with_capacity(elements.len());
+    // The sort is stable, so elements of equal weight keep their order however often it runs.
+    let keep_first = |weighted: &mut Vec<Weighted<'a>>| {
+        weighted.sort_by(|a, b| {
+            let order =
+                if options.alphabetic { a.1.cmp(&b.1) } else { a.0.total_cmp(&b.0).then(a.2.cmp(b.2)) };
+            if options.descending { order.reverse() } else { order }
+        });
+        weighted.truncate(count);
+    };
+    let held_max = count.saturating_mul(2).max(HELD_ELEMENTS_MIN);
+    let mut weighted = Vec::new();
     for element in elements {
-        weighted.push(
-            match options.by.map_or(Ok(Some(element.into())), |pattern| look_up(view, pattern, element))? {
-                Some(text) if !options.alphabetic => {
-                    (float::parse_lenient(&text).ok_or(NOT_NUMERIC)? + 0.0, None, element)
-                }
-                text => (0.0, text, element),
-            },
-        );
+        let weight =
+            options.by.map_or(Ok(Some(element.into())), |pattern| look_up(view, pattern, element))?;
+        weighted.push(match weight {
+            Some(text) if !options.alphabetic => {
+                (float::parse_lenient(&text).ok_or(NOT_NUMERIC)? + 0.0, None, element)
+            }
+            text => (0.0, text, element),
+        });
+        if weighted.len() == held_max {
+            keep_first(&mut weighted);
+        }
     }
-    weighted.sort_by(|a, b| {
-        let order = if options.alphabetic { a.1.cmp(&b.1) } else { a.0.total_cmp(&b.0).then(a.2.cmp(b.2)) };
-        if options.descending { order.reverse() } else { order }
-    });
+    keep_first(&mut weighted);
     Ok(weighted.into_iter().map(|(.., element)| element).collect())
 }
 
@@ -116,12 +134,13 @@ fn run(
 ) -> Result<(), ErrorReply> {
     let Some(source) = view.slot(key).map(Slot::collection) else { return Ok(()) };
     let (all, reverse) = (0..source.len(), options.unsorted && options.descending);
-    let mut elements: Vec<&[u8]> = match source.kind() {
-        Kind::List => source.range(all, reverse).map(|(element, _)| element).collect(),
-        Kind::SortedSet => source.scored(all, reverse).map(|(member, _)| member).collect(),
-        Kind::Set => source.fields().map(|(member, _)| member).collect(),
+    let elements: Box<dyn Iterator<Item = &[u8]>> = match source.kind() {
+        Kind::List => Box::new(source.range(all, reverse).map(|(element, _)| element)),
+        Kind::SortedSet => Box::new(source.scored(all, reverse).map(|(member, _)| member)),
+        Kind::Set => Box::new(source.fields().map(|(member, _)| member)),
         _ => return Err(WRONG_TYPE),
     };
+    let count = options.offset.saturating_add(options.count.unwrap_or(usize::MAX)).min(source.len());
     let stored_bytes = source.memory_bytes() / source.len().max(1);
     let charge = |patterns: &[&[u8]], count: usize| {
         let each_ns: usize =
@@ -129,14 +148,23 @@ fn run(
         view.allowance
             .spend_ns(count.saturating_mul(each_ns.saturating_sub(FREE_LOOKUPS * (LOOKUP_NS + stored_bytes))))
     };
-    if !options.unsorted {
-        charge(options.by.as_slice(), elements.len())?;
-        elements = sorted(view, elements, options)?;
+    let first = if !options.unsorted {
+        charge(options.by.as_slice(), source.len())?;
+        // The stable sort needs half as much again.
+        meter::charge((2 * count).min(source.len()) * size_of::<Weighted<'_>>() * 3 / 2);
+        sorted(view, elements, count, options)?
     } else if source.kind() == Kind::Set {
+        meter::charge(source.len() * size_of::<&[u8]>());
+        let mut members = Vec::with_capacity(source.len());
+        members.extend(elements);
         // Redis does this in scripts and with `STORE`; elsewhere it promises no order.
-        elements.sort_unstable_by(|a, b| if reverse { b.cmp(a) } else { a.cmp(b) });
-    }
-    let selected = elements.into_iter().skip(options.offset).take(options.count.unwrap_or(usize::MAX));
+        members.sort_unstable_by(|a, b| if reverse { b.cmp(a) } else { a.cmp(b) });
+        members
+    } else {
+        meter::charge(count * size_of::<&[u8]>());
+        elements.take(count).collect()
+    };
+    let selected = first.into_iter().take(count).skip(options.offset);
     if !view.reply_fits((selected.len() as u64).saturating_mul(options.get.len() as u64 * ELEMENT_BYTES)) {
         return Err(REPLY_TOO_LARGE);
     }

@@ -1,6 +1,7 @@
 //! A leaf holds packed items, and the offset at which each starts.
 
 use super::*;
+use crate::account::meter;
 
 /// A leaf's buffer grows in steps of this size, which bounds its unused space.
 const GROWTH_BYTES: usize = 256;
@@ -12,10 +13,18 @@ const CACHE_LINE_BYTES: usize = 64;
 /// How much of a leaf a search loads on each side of its guess.
 const PREFETCH_BYTES: usize = 4 * CACHE_LINE_BYTES;
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Leaf {
     pub(super) data: Vec<u8>,
     pub(super) starts: Vec<u16>,
+}
+
+impl Clone for Leaf {
+    /// A leaf is copied when a write finds it shared, as with an undo log.
+    fn clone(&self) -> Leaf {
+        meter::retain(self.data.len() + size_of_val(&self.starts[..]));
+        Leaf { data: self.data.clone(), starts: self.starts.clone() }
+    }
 }
 
 impl Leaf {

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use keypact_protocol::Bug;
 use keypact_resp::{ErrorReply, Value};
 
-use super::rehearsal::{Rehearsal, Verdict};
+use super::rehearsal::Rehearsal;
 use super::write::{CHECKSUM_BYTES, checksum};
 use crate::Command;
-use crate::containers::tree::runs::{HeldRun, Run, access};
+use crate::account::meter;
+use crate::containers::tree::runs::{HeldRun, Run};
 use crate::disk::area::{File, ReadFailed};
 use crate::store::eviction::age_ms;
 use crate::store::slot::Slot;
@@ -44,8 +45,6 @@ pub struct Load {
     pub(super) runs: Vec<Arc<Run>>,
     /// They read the runs that commands need into the cache.
     pub(super) rehearsals: Vec<Rehearsal>,
-    /// The estimated time of those that execute their commands.
-    pub(super) work_ns: u64,
     /// It is set if the values are for a walk, and not for the table.
     pub(super) id: Option<u64>,
 }
@@ -56,14 +55,6 @@ pub struct Loaded {
     pub(crate) values: Vec<(Position, Slot)>,
     pub(super) runs: Vec<HeldRun>,
     id: Option<u64>,
-    verdict: Verdict,
-}
-
-impl Loaded {
-    /// Whether the write that it was for may enter the log.
-    pub fn verdict(&self) -> Verdict {
-        self.verdict
-    }
 }
 
 impl Load {
@@ -99,12 +90,7 @@ impl Load {
 
     /// The estimated time.
     pub fn cost_ns(&self) -> u64 {
-        (self.stubs.len() + self.rehearsals.len()) as u64 * READ_NS + 2 * self.bytes() + self.work_ns
-    }
-
-    /// The part of that time which goes to executing commands.
-    pub fn work_ns(&self) -> u64 {
-        self.work_ns
+        (self.stubs.len() + self.rehearsals.len()) as u64 * READ_NS + 2 * self.bytes()
     }
 
     /// Divides it into at most `count` loads, which can wait for the disk at the same time.
@@ -115,19 +101,22 @@ impl Load {
         core::iter::from_fn(move || {
             let stubs = self.stubs.split_off(self.stubs.len().saturating_sub(each));
             let rehearsals = self.rehearsals.split_off(self.rehearsals.len().saturating_sub(rehearsals_each));
-            let work_ns = core::mem::take(&mut self.work_ns);
-            Some(Load { stubs, rehearsals, work_ns, ..Load::default() }).filter(|part| !part.is_empty())
+            Some(Load { stubs, rehearsals, ..Load::default() }).filter(|part| !part.is_empty())
         })
     }
 
     /// Reads the values and the runs. It blocks.
     pub fn run(mut self) -> Loaded {
         let runs = self.runs.iter().map(|run| run.hold()).collect();
-        let verdict = self.rehearsals.drain(..).map(Rehearsal::run).max().unwrap_or_default();
-        self.read().map_or_else(|_| Loaded::default(), |loaded| Loaded { runs, verdict, ..loaded })
+        self.rehearsals.drain(..).for_each(Rehearsal::run);
+        self.read().map_or_else(|_| Loaded::default(), |loaded| Loaded { runs, ..loaded })
     }
 
-    pub(super) fn read(self) -> Result<Loaded, ReadFailed> {
+    /// Reads the values, and charges the running command for them. It blocks.
+    pub(crate) fn read(&self) -> Result<Loaded, ReadFailed> {
+        meter::charge(self.value_bytes() as usize);
+        // The image of a value exists beside it while it is decoded.
+        meter::require_up_to(self.stubs.iter().map(|(at, ..)| at.length as usize).max().unwrap_or(0));
         let mut values = Vec::with_capacity(self.stubs.len());
         let mut buffer = Vec::new();
         let is_near = |a: &Position, b: &Position| {
@@ -198,7 +187,12 @@ impl Store {
     #[inline]
     pub(crate) fn read_through<'a>(&self, slot: &'a Slot) -> Result<Cow<'a, Slot>, ReadFailed> {
         match slot.is_cold() {
-            true => Ok(Cow::Owned(self.load_of([slot.clone()]).read()?.values.remove(0).1)),
+            true => {
+                let (_, value) = self.load_of([slot.clone()]).read()?.values.remove(0);
+                // Callers keep only one such value at a time.
+                meter::refund(value.value_bytes() as usize);
+                Ok(Cow::Owned(value))
+            }
             false => Ok(Cow::Borrowed(slot)),
         }
     }
@@ -230,6 +224,9 @@ impl Store {
         if !stubs.is_empty() {
             self.load_now(&stubs)?;
         }
+        if meter::is_in_command() && self.is_evaluating() {
+            return Ok(self.keep_loaded(stubs, command.spec().is_write()));
+        }
         if command.spec().is_write()
             || self.spill.as_ref().is_some_and(|files| files.blocking_reads.1 <= KEPT_BYTES_MAX)
         {
@@ -238,15 +235,12 @@ impl Store {
         Ok(stubs)
     }
 
-    /// [`Store::read`] for a command that may read runs. It blocks.
-    pub(crate) fn read_within_memory(&self, wall_ms: u64, command: &Command) -> Value {
-        access::meter(|| self.read(wall_ms, command)).unwrap_or_else(|too_large| self.refuse_read(too_large))
-    }
-
-    /// Returns the reply to a read that its meter has ended.
-    pub(crate) fn refuse_read(&self, too_large: access::TooLarge) -> Value {
-        self.local.no_touch.set(0);
-        ErrorReply::from(too_large).into()
+    /// Runs a read of this store as a [command of the job's meter](meter::command).
+    pub(crate) fn read_within_memory(&self, read: impl FnOnce() -> Value) -> Value {
+        meter::command(read).unwrap_or_else(|refusal| {
+            self.local.no_touch.set(0);
+            refusal.into()
+        })
     }
 
     pub(crate) fn unload(&mut self, stubs: Vec<Slot>) {
@@ -280,14 +274,14 @@ impl Spiller<'_> {
 
     /// [`crate::Partition::read`] for a command whose values may be on disk. It blocks.
     pub fn load_and_read(&mut self, wall_ms: u64, command: &Command) -> Value {
-        match self.store.load_for(command) {
-            Ok(stubs) => {
-                let reply = self.store.read_within_memory(wall_ms, command);
-                self.store.unload(stubs);
-                reply
-            }
-            Err(failure) => ErrorReply::from(failure).into(),
-        }
+        let store = &mut *self.store;
+        let mut stubs = Vec::new();
+        let reply = meter::command(|| {
+            stubs = store.load_for(command)?;
+            Ok(store.read_within_memory(|| store.read(wall_ms, command)))
+        });
+        store.unload(stubs);
+        reply.flatten().unwrap_or_else(Value::Error)
     }
 
     /// The estimated time for which commands have waited for the disk since the last call.

@@ -33,7 +33,7 @@ use self::files::Files;
 pub(crate) use self::load::UNREADABLE;
 pub use self::load::{Load, Loaded, PinnedFiles};
 pub use self::needs::Needs;
-pub use self::rehearsal::Verdict;
+pub(crate) use self::rehearsal::touch_reach;
 pub(crate) use self::sweep::Arrivals;
 pub use self::write::{Spill, Spilled};
 use crate::containers::tree::runs::RunFiles;

@@ -5,13 +5,11 @@ use smallvec::SmallVec;
 
 use super::load::{Load, MISSED_RUN_BYTES};
 use super::probe::{Outlook, probe};
-use super::rehearsal::{Rehearsal, Verdict};
+use super::rehearsal::Rehearsal;
 use crate::Command;
-use crate::command::cost::Estimates;
 use crate::command::cost::entries::{MAX_DEPTH, visit_work};
 use crate::commands::internal::{EXPORT, IMPORT, KEEP_READS, STAGED_EFFECTS, WATCH};
 use crate::commands::{backup, feed, relocation, txn};
-use crate::containers::tree::runs::access::TooLarge;
 use crate::entry::apply::EXPIRED_PER_SKIP;
 use crate::entry::sequence::{self, Sequence};
 use crate::entry::transaction;
@@ -102,29 +100,9 @@ impl<'a> Needs<'a> {
         Needs { missing: Vec::new(), ..self }.into_load()
     }
 
-    /// The same for a write that is not in the log yet, and is the only command that was added. Its result also says whether the write
-    /// [fits in memory](super::Loaded::verdict).
-    pub fn into_checking_load(self, write: &Command) -> Load {
-        let Some(rehearsal) = self.checking_rehearsal(write) else { return self.into_load() };
-        let work_ns = Estimates { store: self.store }.cost_ns(write);
-        let mut load = self.into_load_of_values();
-        load.rehearsals.push(rehearsal);
-        load.work_ns = work_ns;
-        load
-    }
-
-    /// Checks that at once. It blocks unless the write can run without the disk.
-    pub(crate) fn check_memory(self, write: &Command) -> Result<(), TooLarge> {
-        match self.checking_rehearsal(write).map(Rehearsal::run) {
-            Some(Verdict::TooLarge) => Err(TooLarge),
-            _ => Ok(()),
-        }
-    }
-
-    /// The rehearsal of the whole write, unless that is known to need few runs.
-    fn checking_rehearsal(&self, write: &Command) -> Option<Rehearsal> {
-        let is_unknown = self.is_unbounded || self.arguments > ARGUMENTS_MAX;
-        is_unknown.then(|| Rehearsal::new(self.store, write.clone()))?
+    /// Whether the commands may use any number of runs or values, so that only running them shows how much memory they need.
+    pub fn is_unbounded(&self) -> bool {
+        self.is_unbounded || self.arguments > ARGUMENTS_MAX
     }
 
     fn extend(&mut self, stubs: impl IntoIterator<Item = &'a Slot>) {
@@ -276,12 +254,6 @@ impl<'a> Storage<'a> {
     pub fn needs_disk(&self, command: &Command) -> bool {
         (self.store.has_cold() && !self.needs(command).is_empty())
             || (command.id() == feed::EXPORT && self.store.feed.may_be_on_disk())
-    }
-
-    /// Whether only a rehearsal could show that the write fits in memory.
-    #[inline(always)]
-    pub fn needs_rehearsal(&self, write: &Command) -> bool {
-        self.store.has_cold() && self.needs(write).checking_rehearsal(write).is_some()
     }
 
     /// The values on disk that the command will use.

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use self::Operation::{Difference, Intersection, Union};
 use super::gossip;
+use crate::account::meter;
 use crate::command::reach;
 use crate::convergent::commands::{collections, scratch};
 use crate::sort::CompactSort;
@@ -215,9 +216,18 @@ fn common<'s>(sets: &'s mut [Collection<'_>]) -> impl Iterator<Item = &'s [u8]> 
     members.filter(move |member| others.iter_mut().all(|other| other.find(member).is_some()))
 }
 
+/// What a member takes while it waits to be added to a result, or is remembered in a search tree.
+const LISTED_MEMBER_BYTES: usize = 48;
+
 fn add_all<'m>(set: &mut Collection<'_>, members: impl Iterator<Item = &'m [u8]>) {
-    let members: Vec<&[u8]> = members.collect();
+    let members: Vec<&[u8]> = members.inspect(|_| meter::charge(LISTED_MEMBER_BYTES)).collect();
+    if meter::is_in_command() {
+        meter::require(members.iter().map(|member| member.len()).sum());
+    }
+    let earlier_bytes = set.memory_bytes();
     set.set_fields(members.len(), |index| (members[index], &[]));
+    meter::refund(members.len() * LISTED_MEMBER_BYTES);
+    meter::charge(set.memory_bytes().saturating_sub(earlier_bytes));
 }
 
 /// Visits the members of `set`, unless `other` is much smaller.
@@ -287,6 +297,7 @@ fn sunioncard(view: &View<'_>, arguments: &Arguments) -> Reply {
     let (mut finder, mut seen) = (largest.finder(), BTreeSet::new());
     let members = others.iter().flat_map(|set| set.fields()).map(|(member, _)| member);
     let further = members.filter(|member| finder.find(member).is_none() && seen.insert(*member));
+    let further = further.inspect(|_| meter::charge(LISTED_MEMBER_BYTES));
     Ok(number(largest.len().min(limit) + further.take(limit.saturating_sub(largest.len())).count()))
 }
 

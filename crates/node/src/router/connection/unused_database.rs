@@ -1,5 +1,6 @@
 //! Runs a read-only script for a database that has no keyspace. There is no partition to send it to, and a read must not create one.
 
+use keypact_data::internal::account::Purpose;
 use keypact_data::script::Evaluation;
 use keypact_data::{Command, Partition};
 use keypact_resp::Value;
@@ -9,7 +10,7 @@ use super::{Barrier, Connection};
 use crate::DEFAULT;
 use crate::env::{Env, Shared};
 use crate::interpreters::Runner;
-use crate::jobs::Lane;
+use crate::jobs::{Claim, Lane, Owner};
 use crate::router::Scope;
 use crate::units::MS;
 
@@ -17,18 +18,29 @@ impl Connection {
     /// A worker evaluates the call on an empty partition.
     pub(super) fn begin_script(&mut self, call: Command, database: u8, scope: &mut Scope<'_, '_>) -> Barrier {
         let context = scope.env.context;
-        let Shared { interpreters, catalog, options, memory, boot_id, .. } = &mut *scope.env.shared;
+        let Shared { interpreters, catalog, options, memory, jobs, boot_id, .. } = &mut *scope.env.shared;
         let seed = interpreters.draw_seed(*boot_id);
         let mut runner = interpreters
-            .borrow_runner(DEFAULT, context.wall_ms, false, catalog, options, memory.budget())
+            .borrow_runner(
+                DEFAULT,
+                context.wall_ms,
+                false,
+                catalog,
+                options,
+                (memory.budget(), jobs.account()),
+            )
             .in_unused_database(database);
         interpreters.prepare_for_worker(&mut runner, &call, context.now_ns);
+        let mut evaluate = runner.into_attempt(seed, vec![call]);
+        let attempt = move || {
+            let (evaluation, runner) = evaluate(&mut Partition::new([0; 16]))?;
+            Some(Outcome::Evaluated(evaluation, runner))
+        };
+        let claim = Claim { purpose: Purpose::Evaluations, bytes: 0 };
+        assert!(self.job.is_none(), "a connection has one job at a time");
         // These may run for long, so compilations must not queue behind them.
-        self.submit(Lane::UnusedDatabases, MS, scope, move || {
-            let evaluation =
-                runner.evaluate(&mut Partition::new([0; 16]), seed, &mut core::iter::once(&call));
-            Outcome::Evaluated(evaluation, runner)
-        });
+        let owner = Owner::Connection(self.queue.session);
+        self.job = Some(jobs.submit_metered(owner, Lane::UnusedDatabases, MS, claim, attempt));
         Barrier::Script
     }
 

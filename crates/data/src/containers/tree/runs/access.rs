@@ -8,8 +8,7 @@
 //! | [`estimate`] | counts as having no items |
 //! | [`note_miss`] | counts as having no items, and is reported afterwards |
 //! | [`probe`], [`step_walk`] | ends the work with a [`Miss`] |
-//! | [`meter`] | is read, until the work holds more than a command may |
-//! | any other | is read |
+//! | any other | is read, and charged to the job's [meter](crate::account::meter) |
 
 #![allow(clippy::disallowed_types, reason = "the mode lasts only for a call, and belongs to its thread")]
 
@@ -18,19 +17,13 @@ use core::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
-use keypact_resp::ErrorReply;
-
 use super::Run;
 use crate::containment::Interruption;
-use crate::disk::{ReadFailed, SpillArea};
+use crate::disk::ReadFailed;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mode {
-    /// All replicas must get the same result from an entry, so nothing local may end it.
-    Unlimited,
-    Metered {
-        held_bytes: u64,
-    },
+    Reading,
     Probing,
     Walking,
     Estimating {
@@ -40,7 +33,7 @@ pub(super) enum Mode {
 }
 
 thread_local! {
-    static MODE: Cell<Mode> = const { Cell::new(Mode::Unlimited) };
+    static MODE: Cell<Mode> = const { Cell::new(Mode::Reading) };
 }
 
 /// Some work needed a run that is on disk. That one comes first, and is followed by those that a walk will need next.
@@ -49,22 +42,6 @@ pub(crate) struct Miss(pub(crate) Vec<Arc<Run>>);
 impl Miss {
     pub(crate) fn first_id(&self) -> u64 {
         self.0[0].id()
-    }
-}
-
-/// Some work needed more of its collections at a time than a command may hold.
-#[derive(Debug)]
-pub(crate) struct TooLarge;
-
-/// The reply to a command that would hold too much of the collections on disk.
-pub const TOO_LARGE_FOR_MEMORY: ErrorReply = ErrorReply::fixed(
-    "OOM",
-    "the command needs more of a collection on disk than fits in memory; use a range, COUNT or a scan, or raise 'maxmemory'",
-);
-
-impl From<TooLarge> for ErrorReply {
-    fn from(_: TooLarge) -> ErrorReply {
-        TOO_LARGE_FOR_MEMORY
     }
 }
 
@@ -115,11 +92,6 @@ pub(crate) fn step_walk<T>(work: impl FnOnce() -> T) -> Result<T, Miss> {
     run_in(Mode::Walking, work)
 }
 
-/// Runs a command whose result no other replica computes. It blocks.
-pub(crate) fn meter<T>(work: impl FnOnce() -> T) -> Result<T, TooLarge> {
-    run_in(Mode::Metered { held_bytes: 0 }, work)
-}
-
 /// Runs work that may read runs from disk. Returns `None` if a read has failed, which sets [`SpillArea::failure`]. The caller must then
 /// discard everything that `work` could change.
 pub fn unless_read_fails<T>(work: impl FnOnce() -> T) -> Option<T> {
@@ -128,7 +100,7 @@ pub fn unless_read_fails<T>(work: impl FnOnce() -> T) -> Option<T> {
 
 /// Whether the thread may wait for the disk.
 pub(crate) fn may_block() -> bool {
-    matches!(mode(), Mode::Unlimited | Mode::Metered { .. })
+    mode() == Mode::Reading
 }
 
 /// An estimate goes on without the run.
@@ -145,20 +117,4 @@ pub(super) fn miss(run: &Arc<Run>, mut following: Vec<Arc<Run>>) -> ! {
 
 pub(super) fn fail_read() -> ! {
     interrupt(ReadFailed)
-}
-
-/// Notes that the work holds so much more. It ends metered work that then exceeds the area's limit.
-pub(crate) fn charge(bytes: u64, area: &SpillArea) {
-    if let Mode::Metered { held_bytes } = mode() {
-        if held_bytes + bytes > area.command_bytes_max() {
-            interrupt(TooLarge);
-        }
-        MODE.set(Mode::Metered { held_bytes: held_bytes + bytes });
-    }
-}
-
-pub(super) fn refund(bytes: u64) {
-    if let Mode::Metered { held_bytes } = mode() {
-        MODE.set(Mode::Metered { held_bytes: held_bytes.saturating_sub(bytes) });
-    }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::pins::Target;
 use super::{FIRST_KEY_BYTES_MAX, Pins, Run, access};
+use crate::account::meter;
 use crate::containers::tree::leaf::Leaf;
 use crate::containers::tree::{Node, Subtree, Tree, child_at, child_of, prefix};
 
@@ -190,19 +191,15 @@ impl Tree {
 
     /// Ends metered work that cannot hold a copy of all runs.
     pub(crate) fn charge_for_copy(&self) {
-        if let Some(run) = self.any_run() {
-            access::charge(self.sealed_memory_bytes() as u64, run.files.area());
-        }
+        meter::charge(self.sealed_memory_bytes());
     }
 
     /// Ends metered work at once if it could not hold the items at `ranks`. It reads no run.
     #[cold]
     pub(crate) fn require_room_for(&self, ranks: Range<usize>) {
-        let Some((root, run)) = self.root.as_ref().zip(self.any_run()) else { return };
+        let Some(root) = &self.root else { return };
         let bytes = self.bytes_before(ranks.end).saturating_sub(self.bytes_before(ranks.start));
-        let sealed_bytes_min = bytes.saturating_sub(root.bytes - root.sealed_bytes) as u64;
-        access::charge(sealed_bytes_min, run.files.area());
-        access::refund(sealed_bytes_min);
+        meter::require(bytes.saturating_sub(root.bytes - root.sealed_bytes));
     }
 
     /// The first run.

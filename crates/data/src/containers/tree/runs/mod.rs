@@ -150,17 +150,17 @@ impl Run {
             }
             Mode::Probing => access::miss(self, Vec::new()),
             Mode::Walking => access::miss(self, following()),
-            mode @ (Mode::Unlimited | Mode::Metered { .. }) => Some(self.read(Some(mode))),
+            Mode::Reading => Some(self.read(true)),
         })
     }
 
     /// Reads its pages for a walk, which must not displace those that commands use. It blocks.
     pub(crate) fn hold(&self) -> HeldRun {
-        HeldRun { _pages: self.read(None) }
+        HeldRun { _pages: self.read(false) }
     }
 
-    /// Reads its pages unless another thread just has, and caches them if they are for a command in this mode. It blocks.
-    fn read(&self, command_mode: Option<Mode>) -> Arc<Node> {
+    /// Reads its pages unless another thread just has, and caches them if they are for a command. It blocks.
+    fn read(&self, is_for_command: bool) -> Arc<Node> {
         let _reading = lock(&self.reading);
         let address = {
             let state = lock(&self.state);
@@ -174,9 +174,10 @@ impl Run {
         let pages = Arc::new(encoding::decode(&bytes));
         let area = self.files.area();
         let mut ticket = Ticket::default();
-        if let Some(mode) = command_mode {
+        if is_for_command {
             area.count_misses(1);
-            if mode == Mode::Unlimited {
+            // Only the reads of entries are repeated by a restart.
+            if !crate::account::meter::is_in_command() {
                 self.files.count_blocking_read(bytes.len() as u64);
             }
             ticket = area.cache().insert(pages.clone(), self.memory_bytes);

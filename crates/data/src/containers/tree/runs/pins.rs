@@ -10,7 +10,8 @@ use std::sync::{Arc, OnceLock};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Run, access};
+use super::Run;
+use crate::account::meter;
 use crate::containers::tree::leaf::Leaf;
 use crate::containers::tree::{Node, Subtree};
 use crate::disk::lock::{Lock, lock};
@@ -45,7 +46,7 @@ struct State {
 
 impl Drop for State {
     fn drop(&mut self) {
-        access::refund(*self.pinned_bytes.get_mut());
+        meter::refund(*self.pinned_bytes.get_mut() as usize);
     }
 }
 
@@ -103,7 +104,7 @@ impl Pins {
             let pin = cell.get_or_init(|| {
                 let leaf = make.take().expect("the search ends at a new pin")();
                 let bytes = leaf.bytes as u64 + PIN_BYTES;
-                access::charge(bytes, run.files.area());
+                meter::charge(bytes as usize);
                 state.pinned_bytes.fetch_add(bytes, Relaxed);
                 Box::new(Pin { key, leaf: leaf.node, children: Default::default() })
             });
@@ -119,7 +120,7 @@ impl Pins {
     pub(super) fn unpin(&mut self) {
         if let Some(state) = self.0.get_mut() {
             state.trie.take();
-            access::refund(core::mem::take(state.pinned_bytes.get_mut()));
+            meter::refund(core::mem::take(state.pinned_bytes.get_mut()) as usize);
         }
     }
 

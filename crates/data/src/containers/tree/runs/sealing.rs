@@ -6,6 +6,7 @@ use core::ops::Range;
 use std::sync::Arc;
 
 use super::{Run, RunFiles, access};
+use crate::account::meter;
 use crate::containers::Item;
 use crate::containers::tree::leaf::Leaf;
 use crate::containers::tree::{MAX_CHILDREN, Node, PAGE_BYTES, Subtree, Tree, child_at};
@@ -223,6 +224,7 @@ impl Tree {
             self.seal(Part::All, bytes as usize, usage, &files);
             // After a failure the runs stay in memory, and the node reports that of its next write.
             let _ = files.write();
+            meter::release(bytes as usize);
         }
     }
 

@@ -1,6 +1,7 @@
 //! These commands compute unions, intersections and differences of sorted sets. A plain set is an input whose scores are all 1.
 
 use super::*;
+use crate::account::meter;
 use crate::sort::CompactSort;
 use crate::values::collection::map::hash_of;
 use crate::values::set::commands::{Operation, common_ns, input_sizes, parse_limit};
@@ -42,6 +43,9 @@ impl Input<'_> {
 fn defined(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
+
+/// What a member of a result takes while the result is sorted.
+const MEMBER_BYTES: usize = 48;
 
 type Aggregate = fn(f64, f64) -> f64;
 
@@ -114,7 +118,9 @@ fn common<'i>(inputs: &'i [Input<'_>], aggregate: Aggregate) -> impl Iterator<It
 fn union<'i>(inputs: &'i [Input<'_>], aggregate: Aggregate) -> Vec<(u32, &'i [u8], f64)> {
     let (mut all, mut merged) = (Vec::new(), 0);
     for (index, input) in inputs.iter().enumerate() {
-        all.reserve(input.set.len());
+        // The stable sort needs half as much again.
+        meter::require((all.len() + input.set.len()) * size_of::<(u32, &[u8], f64)>() * 3 / 2);
+        all.reserve_exact(input.set.len());
         all.extend(input.members().map(|(member, score)| (hash_of(member), member, score)));
         // Merging whenever the length has doubled bounds the memory if inputs overlap.
         if all.len() > 2 * merged || index + 1 == inputs.len() {
@@ -163,11 +169,14 @@ fn compute<'i>(inputs: &'i mut [Input<'_>], operation: Operation, aggregate: Agg
         // The smallest input comes first, which is also the order in which Redis rounds sums.
         inputs.compact_sort_by_key(|input| input.set.len());
     }
-    match operation {
+    let charge = |_: &Scored<'_>| meter::charge(MEMBER_BYTES);
+    let members: Vec<Scored<'i>> = match operation {
         Union => union(inputs, aggregate).into_iter().map(|(_, member, score)| (member, score)).collect(),
-        Intersection => common(inputs, aggregate).collect(),
+        Intersection => return common(inputs, aggregate).inspect(charge).collect(),
         Difference => difference(inputs, aggregate),
-    }
+    };
+    meter::charge(members.len() * MEMBER_BYTES);
+    members
 }
 
 pub(super) fn list(view: &View<'_>, arguments: &Arguments, operation: Operation, name: &str) -> Reply {
@@ -188,7 +197,12 @@ pub(super) fn store(
     let mut words = Words::new(arguments, 2);
     let mut inputs = inputs(&write.view(), &mut words, name)?;
     let (aggregate, _) = parse_options(words, &mut inputs, operation, true, write.revised)?;
-    let result = Collection::of_members(compute(&mut inputs, operation, aggregate));
+    let members = compute(&mut inputs, operation, aggregate);
+    if meter::is_in_command() {
+        // A sorted set holds each member by score and by name.
+        meter::charge(members.iter().map(|(member, _)| 2 * member.len() + MEMBER_BYTES).sum());
+    }
+    let result = Collection::of_members(members);
     drop(inputs);
     Ok(write.store_result(argument(arguments, 1), name, result))
 }

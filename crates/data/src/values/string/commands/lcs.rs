@@ -56,6 +56,7 @@ pub(super) fn lcs(view: &View<'_>, arguments: &Arguments) -> Reply {
         "Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
     )?;
     view.allowance.spend_ns(2 * a.len() * b.len())?;
+    crate::account::meter::charge(a.len() * b.len() / 8 + a.len() + 3 * b.len());
     let a = a.whole();
     let found = align(&a, &b.whole());
     if only_len {

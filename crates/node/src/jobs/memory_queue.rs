@@ -1,0 +1,214 @@
+//! Gives jobs their reservations of the node's [account](keypact_data::internal::account), in order of arrival.
+//!
+//! A job that needs little starts at once. Any other waits here until what it is known to need is free. If it then needs more than it can
+//! get, it is undone, returns all of its memory, and waits again in its old place for a larger reservation. It ends after a few attempts,
+//! because the largest reservation is all that one request may have.
+
+use std::sync::Arc;
+
+use keypact_data::internal::account::{Account, Purpose, Reservation, Shortage, meter};
+use keypact_data::internal::spill::unless_read_fails;
+
+use super::{Lane, Output};
+use crate::api::job::{Job, JobId};
+use crate::catalog::KeyspaceId;
+use crate::sorted::SortedMap;
+use crate::units::MS;
+
+/// A job that was undone asks for this multiple of the memory that it lacked.
+const RETRY_FACTOR: usize = 4;
+/// How long the oldest job waits for memory that no running job holds. Logs, replies and values on their way to disk usually leave
+/// sooner, but some of them may be waiting for that very job.
+const PATIENCE_NS: u64 = 3_000 * MS;
+
+/// What a job is known to need when it starts.
+#[derive(Clone, Copy)]
+pub(crate) struct Claim {
+    pub(crate) purpose: Purpose,
+    pub(crate) bytes: usize,
+}
+
+/// Runs a job's work once. It returns false if that has [lacked memory](meter::is_contended), and so has had no effect.
+pub(super) type Attempt = Box<dyn FnMut() -> bool + Send>;
+
+/// The output of a job that must run again.
+struct Undone {
+    attempt: Attempt,
+    needed_bytes: usize,
+}
+
+/// A job that has or awaits a reservation.
+struct Member {
+    reservation: Arc<Reservation>,
+    lane: Lane,
+    cost_ns: u64,
+    output: Output,
+    is_running: bool,
+}
+
+struct Waiter {
+    attempt: Attempt,
+    /// It cannot succeed with less than the first, and is given the second if that is free.
+    needed_bytes: usize,
+    wanted_bytes: usize,
+}
+
+/// A job in [`AccountReport`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Holder {
+    pub(crate) purpose: Purpose,
+    pub(crate) keyspace: Option<KeyspaceId>,
+    /// What it holds, or what it waits for.
+    pub(crate) bytes: usize,
+}
+
+/// What has happened to jobs since the node started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Counts {
+    /// Times that a job could not start at once.
+    pub(crate) waits: u64,
+    /// Times that a job was undone.
+    pub(crate) retries: u64,
+}
+
+/// The jobs that hold memory or wait for it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AccountReport {
+    pub(crate) holders: Vec<Holder>,
+    /// The oldest is first.
+    pub(crate) waiters: Vec<Holder>,
+    pub(crate) counts: Counts,
+}
+
+#[derive(Default)]
+pub(super) struct MemoryQueue {
+    pub(super) account: Account,
+    members: SortedMap<JobId, Member>,
+    waiters: SortedMap<JobId, Waiter>,
+    /// Since when the oldest waiter has lacked memory although no running job held any.
+    stalled_since_ns: Option<u64>,
+    counts: Counts,
+}
+
+impl MemoryQueue {
+    /// Returns the job if it need not wait.
+    pub(super) fn add(
+        &mut self,
+        id: JobId,
+        (lane, cost_ns): (Lane, u64),
+        claim: Claim,
+        output: Output,
+        attempt: Attempt,
+    ) -> Option<Job> {
+        let reservation = Arc::new(self.account.open(claim.purpose));
+        // A request that cannot fit needs no memory to be refused. Only a committed entry must run whatever it needs.
+        let is_hopeless = claim.bytes > self.account.request_bytes_max() && claim.purpose != Purpose::Entries;
+        let is_small = claim.bytes <= self.account.small_bytes();
+        let is_first = self.waiters.is_empty();
+        let may_start = is_small || is_hopeless || (is_first && reservation.grow_to(claim.bytes).is_ok());
+        self.members.insert(id, Member { reservation, lane, cost_ns, output, is_running: false });
+        if may_start {
+            return Some(self.job(id, attempt, is_first));
+        }
+        self.enqueue(id, Waiter { attempt, needed_bytes: claim.bytes, wanted_bytes: claim.bytes });
+        None
+    }
+
+    fn enqueue(&mut self, id: JobId, waiter: Waiter) {
+        assert!(self.members[&id].reservation.bytes() == 0, "nobody waits for memory while holding some");
+        self.counts.waits += 1;
+        self.waiters.insert(id, waiter);
+    }
+
+    fn job(&self, id: JobId, mut attempt: Attempt, may_grow: bool) -> Job {
+        let Member { reservation, cost_ns, output, .. } = &self.members[&id];
+        let (reservation, output) = (Arc::clone(reservation), output.clone());
+        let work = move || {
+            // After a failed read of a spill file, the node takes no job's result.
+            let (has_ended, shortage) =
+                meter::run(&reservation, may_grow, || unless_read_fails(&mut attempt));
+            if has_ended == Some(false) {
+                let Some(Shortage::Contended { needed_bytes }) = shortage else {
+                    unreachable!("a job is undone only if others hold its memory");
+                };
+                output.put(Undone { attempt, needed_bytes });
+            }
+        };
+        Job { id, cost_ns: *cost_ns, work: Box::new(work) }
+    }
+
+    /// Gives the oldest waiter its reservation, if that is possible now.
+    #[inline]
+    pub(super) fn admit_next(&mut self, now_ns: u64) -> Option<(Lane, Job)> {
+        let (&id, waiter) = self.waiters.first_key_value()?;
+        let (needed_bytes, wanted_bytes) = (waiter.needed_bytes, waiter.wanted_bytes);
+        let bytes = self.grant(needed_bytes, wanted_bytes, now_ns)?;
+        self.stalled_since_ns = None;
+        let waiter = self.waiters.remove(&id)?;
+        let member = &self.members[&id];
+        member.reservation.set(bytes);
+        Some((member.lane, self.job(id, waiter.attempt, true)))
+    }
+
+    /// The size of the oldest waiter's reservation, unless it must go on waiting.
+    fn grant(&mut self, needed_bytes: usize, wanted_bytes: usize, now_ns: u64) -> Option<usize> {
+        let request_bytes_max = self.account.request_bytes_max();
+        let wanted_bytes = wanted_bytes.min(request_bytes_max);
+        let free_bytes = self.account.free_bytes();
+        if wanted_bytes <= free_bytes {
+            return Some(wanted_bytes);
+        }
+        let holders = || self.members.values().filter(|member| member.reservation.bytes() > 0);
+        if holders().next().is_none() && needed_bytes <= free_bytes {
+            return Some(free_bytes);
+        }
+        if holders().any(|member| member.is_running) {
+            self.stalled_since_ns = None;
+            return None;
+        }
+        let since_ns = *self.stalled_since_ns.get_or_insert(now_ns);
+        (now_ns >= since_ns + PATIENCE_NS).then_some(request_bytes_max)
+    }
+
+    #[inline]
+    pub(super) fn on_started(&mut self, id: JobId) {
+        if let Some(member) = self.members.get_mut(&id) {
+            member.is_running = true;
+        }
+    }
+
+    /// Releases the reservation of a job that has run. Returns whether the job has ended, and does not wait for another attempt.
+    pub(super) fn on_finished(&mut self, id: JobId) -> bool {
+        let Some(member) = self.members.get_mut(&id) else { return true };
+        member.reservation.set(0);
+        member.is_running = false;
+        let Some(Undone { attempt, needed_bytes }) = member.output.take_if() else {
+            self.members.remove(&id);
+            return true;
+        };
+        self.counts.retries += 1;
+        let wanted_bytes = needed_bytes.saturating_mul(RETRY_FACTOR);
+        self.enqueue(id, Waiter { attempt, needed_bytes, wanted_bytes });
+        false
+    }
+
+    pub(super) fn waiters(&self) -> impl Iterator<Item = JobId> {
+        self.waiters.keys().copied()
+    }
+
+    pub(super) fn report(&self) -> AccountReport {
+        let holder = |member: &Member, bytes| Holder {
+            purpose: member.reservation.purpose(),
+            keyspace: member.lane.keyspace(),
+            bytes,
+        };
+        let holders = self.members.values().map(|member| holder(member, member.reservation.bytes()));
+        let wanted_bytes = |waiter: &Waiter| waiter.wanted_bytes.min(self.account.request_bytes_max());
+        let waiters = self.waiters.iter().map(|(id, waiter)| holder(&self.members[id], wanted_bytes(waiter)));
+        AccountReport {
+            holders: holders.filter(|holder| holder.bytes > 0).collect(),
+            waiters: waiters.collect(),
+            counts: self.counts,
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Decides which writes a leader evaluates before it logs them.
+//!
+//! No replica may refuse a committed entry for reasons of its own. So a write that may need much memory first runs under the leader's
+//! meter, where it can wait or be refused as a whole.
+
+use keypact_data::{Command, entry, script};
+
+use crate::catalog::Feature;
+use crate::env::{Env, Shared};
+use crate::replica::Core;
+use crate::replica::misses::LOAD_BYTES_MAX;
+
+/// A write that is estimated to take less stays within the limits of the version 5 mark, whose least headroom is four times this.
+const UNMETERED_BYTES_MAX: usize = 16 << 20;
+
+/// Whether the leader logs the command's effects instead of the command.
+#[inline]
+pub(in crate::replica) fn is_evaluated(command: &Command, core: &Core, env: &Env<'_>) -> bool {
+    script::is_call(command)
+        || needs_staging(command, env)
+        || ((may_exceed_limits(command, core, env.shared) || may_load_much(command, core))
+            && entry::can_evaluate(command))
+}
+
+/// Only effects can span several entries.
+#[inline]
+fn needs_staging(command: &Command, env: &Env<'_>) -> bool {
+    let entry_bytes = env.config().entry_limit_bytes().min(env.shared.options.staging_above_bytes);
+    command.needs_staging(entry_bytes)
+        && (command.is_revised_restore() || env.shared.catalog.supports(Feature::LargeValues))
+}
+
+/// Whether the write may multiply its input, or return a large reply.
+#[inline(never)]
+pub(in crate::replica) fn may_exceed_limits(write: &Command, core: &Core, shared: &Shared) -> bool {
+    let bytes_max = UNMETERED_BYTES_MAX.min(shared.jobs.account().request_bytes_max() / 4);
+    core.partition().is_some_and(|partition| partition.estimates().limited_bytes(write) > bytes_max)
+}
+
+/// Whether it may need much of what is on disk. That includes a `RENAME` of such data, so later writes wait until they can be judged.
+#[inline]
+fn may_load_much(write: &Command, core: &Core) -> bool {
+    let storage = core.partition().map(|partition| partition.storage());
+    let needs = storage.filter(|storage| storage.has_cold_values()).map(|storage| storage.needs(write));
+    needs.is_some_and(|needs| needs.is_unbounded() || needs.bytes() > LOAD_BYTES_MAX)
+}
