@@ -1,6 +1,7 @@
 //! The crate's integration tests, in one binary.
 #![allow(clippy::disallowed_macros, reason = "allocations are counted per thread")]
 
+mod account;
 mod allocations;
 mod allowance;
 mod bloom;

@@ -1,11 +1,12 @@
 //! A collection whose runs are on disk behaves as one in memory, and a command reads only the runs that it uses.
 
 use keypact_data::internal::feed::{self, Setting};
-use keypact_data::internal::spill::{Needs, SpillArea, Verdict, unless_read_fails};
+use keypact_data::internal::spill::{Needs, SpillArea, unless_read_fails};
 use keypact_data::internal::{Supplier, Wanted};
 use keypact_data::relocation::{Format, Selector};
-use keypact_data::{Loader, entry};
+use keypact_data::{Command, Loader, entry};
 
+use crate::account::{evaluate, metered};
 use crate::feed::{AMPLE_BYTES, records_from, with_feed};
 use crate::replica::{Replica, command, parse, restore};
 use crate::spill::{Disk, next_chunk, spill_all};
@@ -53,13 +54,20 @@ fn run_counting(replica: &mut Replica, area: &SpillArea, line: &str) -> (String,
     (reply, area.counts().read_bytes - before)
 }
 
-/// The verdict on a write, or on a transaction of several commands.
-fn verdict(replica: &Replica, lines: &[&str]) -> Verdict {
-    let write = match &lines.iter().map(|line| command(line)).collect::<Vec<_>>()[..] {
+/// Whether a write, or a transaction of several commands, can be evaluated within so much memory.
+fn fits(replica: &mut Replica, request_bytes: usize, lines: &[&str]) -> bool {
+    let write = match &lines.iter().map(|line| as_marked(line)).collect::<Vec<_>>()[..] {
         [write] => write.clone(),
         commands => entry::batch(None, commands),
     };
-    replica.partition.storage().needs(&write).into_checking_load(&write).run().verdict()
+    evaluate(replica, request_bytes, &[write]).is_ok()
+}
+
+/// The command as a node sends it.
+fn as_marked(line: &str) -> Command {
+    let mut command = command(line);
+    command.mark_version_5(command.is_changed_in_version_5().then_some(64 << 20));
+    command
 }
 
 #[test]
@@ -83,8 +91,7 @@ fn random_commands_have_the_same_results_and_read_only_when_that_was_predicted()
             plain.now_ms += [1, 1, 1, 900][workload.below(4)];
             cold.now_ms = plain.now_ms;
             if workload.below(2) == 0 {
-                let loaded = cold.partition.storage().needs(&command).into_checking_load(&command).run();
-                assert_ne!(loaded.verdict(), Verdict::TooLarge, "seed {seed}: {words:?}");
+                let loaded = cold.partition.storage().needs(&command).into_load().run();
                 cold.partition.spiller().install(loaded);
             }
             let before = area.counts().read_bytes;
@@ -156,51 +163,51 @@ fn a_command_reads_only_the_part_that_it_uses() {
 #[test]
 fn a_command_that_needs_too_much_is_refused_early() {
     let (mut replica, area, _) = with_large_collections();
-    area.limit_commands(512 << 10);
+    let limit_bytes = 512 << 10;
     for line in
         ["LRANGE list0 0 -1", "HGETALL hash0", "SMEMBERS set0", "ZRANGE zset0 0 -1", "XRANGE stream0 - +"]
     {
-        let (reply, read_bytes) = run_counting(&mut replica, &area, line);
+        let ((reply, read_bytes), _) = metered(limit_bytes, || run_counting(&mut replica, &area, line));
         assert!(reply.contains("OOM the command needs more") && read_bytes < 1 << 20, "{line}: {read_bytes}");
     }
     for line in ["LPOP list0 30000", "SINTERSTORE other set0 set0", "ZRANGESTORE other zset0 0 -1"] {
-        assert_eq!(verdict(&replica, &[line]), Verdict::TooLarge, "{line}");
+        assert!(!fits(&mut replica, limit_bytes, &[line]), "{line}");
     }
     for line in ["LPOP list0 100", "LREM list0 0 absent", "LTRIM list0 0 0", "ZREMRANGEBYRANK zset0 5 -5"] {
-        assert_eq!(verdict(&replica, &[line]), Verdict::Fits, "{line}");
+        assert!(fits(&mut replica, limit_bytes, &[line]), "{line}");
     }
-    assert_eq!(run_counting(&mut replica, &area, "LPOS list0 absent").0, replica.run("GET absent"));
+    let ((reply, _), _) = metered(limit_bytes, || run_counting(&mut replica, &area, "LPOS list0 absent"));
+    assert_eq!(reply, replica.run("GET absent"));
 }
 
 #[test]
 fn the_commands_of_a_transaction_are_checked_in_order_and_together() {
-    let (replica, area, _) = with_large_collections();
-    area.limit_commands(2 << 20);
-    assert_eq!(verdict(&replica, &["RENAME list0 new"]), Verdict::SharesRuns);
-    assert_eq!(verdict(&replica, &["RENAME list0 new", "LRANGE new 0 9"]), Verdict::SharesRuns);
-    assert_eq!(verdict(&replica, &["RENAME list0 new", "LRANGE new 0 -1", "DEL new"]), Verdict::TooLarge);
-    assert_eq!(verdict(&replica, &["LRANGE list0 0 4999", "LTRIM list0 5000 -1"]), Verdict::Fits);
-    assert_eq!(verdict(&replica, &["LPOP list0 12000"]), Verdict::Fits);
-    assert_eq!(verdict(&replica, &["LPOP list0 12000"; 2]), Verdict::TooLarge);
-    // The main thread does not look at so many commands.
+    let (mut replica, ..) = with_large_collections();
+    let limit_bytes = 5 << 20;
+    assert!(fits(&mut replica, limit_bytes, &["RENAME list0 new"]));
+    assert!(fits(&mut replica, limit_bytes, &["RENAME list0 new", "LRANGE new 0 9"]));
+    assert!(!fits(&mut replica, limit_bytes, &["RENAME list0 new", "LRANGE new 0 -1", "DEL new"]));
+    assert!(fits(&mut replica, limit_bytes, &["LRANGE list0 0 4999", "LTRIM list0 5000 -1"]));
+    assert!(fits(&mut replica, limit_bytes, &["LPOP list0 12000"]));
+    assert!(!fits(&mut replica, limit_bytes, &["LPOP list0 12000"; 2]));
     let mut many = vec!["MSET a 1 b 2"; 5_000];
     many.push("LRANGE list0 0 -1");
-    assert_eq!(verdict(&replica, &many), Verdict::TooLarge);
+    assert!(!fits(&mut replica, limit_bytes, &many));
 }
 
 #[test]
 fn what_a_feed_would_record_counts_towards_the_limit() {
-    let (mut replica, area, _) = with_large_collections();
-    area.limit_commands(512 << 10);
+    let (mut replica, ..) = with_large_collections();
+    let limit_bytes = 2_500 << 10;
     assert!(replica.apply(&feed::configure(Setting { version: 1, limit_bytes: AMPLE_BYTES })).is_ok());
     for lines in [
         &["ZREMRANGEBYSCORE zset0 -inf +inf"][..],
         &["SET a 1", "ZREMRANGEBYRANK zset0 0 -2"],
         &["RENAME set0 new"],
     ] {
-        assert_eq!(verdict(&replica, lines), Verdict::TooLarge, "{lines:?}");
+        assert!(!fits(&mut replica, limit_bytes, lines), "{lines:?}");
     }
-    assert_eq!(verdict(&replica, &["ZREMRANGEBYRANK zset0 0 999"]), Verdict::Fits);
+    assert!(fits(&mut replica, limit_bytes, &["ZREMRANGEBYRANK zset0 0 999"]));
 }
 
 /// The main thread asks this for blocked clients. Seeds 1221 and 1229 of `swarm` found that it read the disk.

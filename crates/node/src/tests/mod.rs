@@ -1,5 +1,6 @@
 //! Stories of one to three nodes on a small deterministic driver ([`cluster`]): no time passes and no message arrives but as a story says.
 
+mod account;
 mod background;
 mod backups;
 mod batches;

@@ -84,7 +84,23 @@ fn look_up<'a>(view: &View<'a>, pattern: &[u8], element: &'a [u8]) -> Result<Fou
             })
         }
     };
-    if view.charge(found.as_ref().map_or(0, |value| value.len())) { Ok(found) } else { Err(REPLY_TOO_LARGE) }
+    Ok(found)
+}
+
+fn length(found: &Found<'_>) -> usize {
+    found.as_ref().map_or(0, |value| value.len())
+}
+
+/// The same for a weight. Weights count towards the limit of the reply, but most are dropped at once, so they are not charged as one.
+fn look_up_weight<'a>(view: &View<'a>, pattern: &[u8], element: &'a [u8]) -> Result<Found<'a>, ErrorReply> {
+    let found = look_up(view, pattern, element)?;
+    view.store.local.reply_bytes.add(length(&found) as u64 + ELEMENT_BYTES);
+    if view.reply_fits(0) { Ok(found) } else { Err(REPLY_TOO_LARGE) }
+}
+
+/// The memory of a weight that was copied.
+fn copied_bytes(weight: &Found<'_>) -> usize {
+    if matches!(weight, Some(Cow::Owned(_))) { length(weight) } else { 0 }
 }
 
 /// An element with its numeric or alphabetic weight.
@@ -105,18 +121,22 @@ fn sorted<'a>(
                 if options.alphabetic { a.1.cmp(&b.1) } else { a.0.total_cmp(&b.0).then(a.2.cmp(b.2)) };
             if options.descending { order.reverse() } else { order }
         });
-        weighted.truncate(count);
+        let dropped = weighted.drain(count.min(weighted.len())..);
+        meter::refund(dropped.map(|(_, weight, _)| copied_bytes(&weight)).sum());
     };
     let held_max = count.saturating_mul(2).max(HELD_ELEMENTS_MIN);
     let mut weighted = Vec::new();
     for element in elements {
         let weight =
-            options.by.map_or(Ok(Some(element.into())), |pattern| look_up(view, pattern, element))?;
+            options.by.map_or(Ok(Some(element.into())), |pattern| look_up_weight(view, pattern, element))?;
         weighted.push(match weight {
             Some(text) if !options.alphabetic => {
                 (float::parse_lenient(&text).ok_or(NOT_NUMERIC)? + 0.0, None, element)
             }
-            text => (0.0, text, element),
+            text => {
+                meter::charge(copied_bytes(&text));
+                (0.0, text, element)
+            }
         });
         if weighted.len() == held_max {
             keep_first(&mut weighted);
@@ -171,7 +191,11 @@ fn run(
     charge(&options.get, selected.len())?;
     for element in selected {
         for pattern in &options.get {
-            emit(look_up(view, pattern, element)?.as_deref());
+            let found = look_up(view, pattern, element)?;
+            if !view.charge(length(&found)) {
+                return Err(REPLY_TOO_LARGE);
+            }
+            emit(found.as_deref());
         }
     }
     Ok(())

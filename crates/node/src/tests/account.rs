@@ -1,0 +1,119 @@
+//! Requests share one account of memory: each is served whole, waits, or changes nothing.
+
+use keypact_data::internal::account::Purpose;
+use keypact_protocol::{GroupId, NodeId};
+use keypact_resp::Value;
+
+use super::cluster::{Cluster, members};
+use crate::api::job::{Job, JobId};
+use crate::catalog::KeyspaceId;
+use crate::jobs::{Claim, Jobs, Lane, Owner};
+use crate::units::MS;
+use crate::{NodeConfig, NodeOptions};
+
+const MIB: usize = 1 << 20;
+
+fn jobs() -> Jobs {
+    let jobs = Jobs::new(&NodeOptions::new(NodeConfig::new(NodeId(1), members(1))));
+    jobs.account().set_limits(100 * MIB, 100 * MIB);
+    jobs
+}
+
+/// Each job has a keyspace of its own, so none waits for a worker.
+fn submit(jobs: &mut Jobs, keyspace: u32, bytes: usize) -> JobId {
+    let claim = Claim { purpose: Purpose::Reads, bytes };
+    jobs.submit_metered(Owner::Replica(GroupId(9)), Lane::Reads(KeyspaceId(keyspace)), 1, claim, || Some(()))
+}
+
+fn start_all(jobs: &mut Jobs, now_ms: u64) -> Vec<Job> {
+    jobs.admit_waiters(now_ms * MS);
+    core::iter::from_fn(|| jobs.start_next()).collect()
+}
+
+fn ids(running: &[Job]) -> Vec<JobId> {
+    running.iter().map(|job| job.id).collect()
+}
+
+#[test]
+fn large_jobs_start_in_order_of_arrival_and_small_ones_at_once() {
+    let mut jobs = jobs();
+    let [first, second, third, small] = [(1, 60 * MIB), (2, 60 * MIB), (3, 10 * MIB), (4, 1_000)]
+        .map(|(at, bytes)| submit(&mut jobs, at, bytes));
+    let running = start_all(&mut jobs, 0);
+    assert_eq!(ids(&running), [first, small]);
+    assert!(start_all(&mut jobs, 60_000).is_empty(), "nobody overtakes while a job holds the memory");
+    running.into_iter().for_each(|job| _ = jobs.finish(job.run()));
+    let running = start_all(&mut jobs, 60_000);
+    assert_eq!(ids(&running), [second, third]);
+    running.into_iter().for_each(|job| _ = jobs.finish(job.run()));
+    assert!(jobs.is_idle() && jobs.account().used_bytes() == 0);
+}
+
+#[test]
+fn memory_that_no_job_holds_delays_a_job_but_cannot_stop_it() {
+    let mut jobs = jobs();
+    let _unsent = jobs.account().occupy(Purpose::Replies, 90 * MIB);
+    let job = submit(&mut jobs, 1, 60 * MIB);
+    assert!(start_all(&mut jobs, 0).is_empty() && start_all(&mut jobs, 2_000).is_empty());
+    assert_eq!(ids(&start_all(&mut jobs, 3_000)), [job]);
+}
+
+/// Three nodes whose requests may take 8 MiB. Keyspace `a` has a text of 100 KB, and `b` is empty.
+fn cluster() -> Cluster {
+    let mut cluster = Cluster::current(3, |options| options.request_memory_bytes = Some(8 << 20));
+    assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a"), Value::ok());
+    assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE b"), Value::ok());
+    assert_eq!(cluster.call(1, 1, &format!("SET a:text {}", "x".repeat(100_000))), Value::ok());
+    cluster
+}
+
+/// A transaction that increments `a:n` and the other counter, with the commands between them.
+fn transfer(cluster: &mut Cluster, other: &str, commands: &[String]) -> Value {
+    assert_eq!(cluster.call(2, 1, "MULTI"), Value::ok());
+    let counters = ["a:n", other].map(|key| format!("INCR {key}"));
+    for line in counters[..1].iter().chain(commands).chain(&counters[1..]) {
+        assert_eq!(cluster.call(2, 1, line), Value::Simple("QUEUED"));
+    }
+    cluster.call(2, 1, "EXEC")
+}
+
+fn copies(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("COPY a:text a:copy{number} REPLACE")).collect()
+}
+
+#[test]
+fn a_transaction_that_does_not_fit_applies_nothing() {
+    let script = "EVAL return#redis.call('SRANDMEMBER',KEYS[1],-200000) 1 a:set".to_owned();
+    let reads = vec!["GET a:text".to_owned(); 200];
+    for other in ["a:m", "b:m"] {
+        for commands in [copies(200), reads.clone(), vec![script.clone()]] {
+            let mut cluster = cluster();
+            assert_eq!(cluster.call(1, 1, "SADD a:set 1"), Value::Integer(1));
+            let reply = transfer(&mut cluster, other, &commands);
+            assert!(crate::errors::has_code(&reply, "OOM"), "{}: {:.200}", commands[0], format!("{reply:?}"));
+            assert_eq!(cluster.call(1, 1, &format!("EXISTS a:n a:copy0 {other}")), Value::Integer(0));
+            assert!(matches!(transfer(&mut cluster, other, &copies(40)), Value::Array(_)));
+            assert_eq!(cluster.call(1, 1, &format!("EXISTS a:n a:copy39 {other}")), Value::Integer(3));
+            assert!(cluster.nodes.values().all(|node| node.shared.jobs.account().used_bytes() == 0));
+        }
+    }
+}
+
+#[test]
+fn a_request_waits_for_memory_that_others_hold_and_then_runs_once() {
+    let mut cluster = cluster();
+    let account = |id| cluster.nodes[&id].shared.jobs.account().clone();
+    let held = [1, 2, 3].map(|id| account(id).occupy(Purpose::Queries, 7 * MIB));
+    let asked = cluster.ask(1, 2, "EVAL return{redis.call('INCR',KEYS[1]),#string.rep('x',3000000)} 1 a:n");
+    cluster.advance(2_000);
+    assert!(cluster.answer(asked).is_none());
+    assert_eq!(cluster.call(2, 3, "INCR b:n"), Value::Integer(1));
+    drop(held);
+    cluster.until_told(&[asked]);
+    assert_eq!(
+        cluster.answer(asked),
+        Some(&Value::Array(vec![Value::Integer(1), Value::Integer(3_000_000)]))
+    );
+    let retries = cluster.nodes.values().map(|node| node.shared.jobs.account_report().counts.retries);
+    assert!(retries.sum::<u64>() > 0);
+}
