@@ -155,8 +155,11 @@ impl MemoryQueue {
         let request_bytes_max = self.account.request_bytes_max();
         let wanted_bytes = wanted_bytes.min(request_bytes_max);
         let free_bytes = self.account.free_bytes();
-        if wanted_bytes <= free_bytes {
-            return Some(wanted_bytes);
+        // A job that wants nearly everything should not have to outwait each long script that holds a little.
+        let sufficient_bytes =
+            needed_bytes.max(wanted_bytes.min(request_bytes_max / 8 * 7)).min(wanted_bytes);
+        if sufficient_bytes <= free_bytes {
+            return Some(wanted_bytes.min(free_bytes));
         }
         let holders = || self.members.values().filter(|member| member.reservation.bytes() > 0);
         if holders().next().is_none() && needed_bytes <= free_bytes {

@@ -65,7 +65,7 @@ impl Budget {
         (self.total / 4).max(32 * MIB)
     }
 
-    /// What one request may take when it is alone. The rest is for checkpoints, spills and short logs, without which nothing moves on.
+    /// What requests may take, alone or together. The rest is for checkpoints, spills and short logs, without which nothing moves on.
     pub(crate) fn request_bytes(&self, token_bytes: u64) -> u64 {
         (self.total / 16 * 13).saturating_sub(token_bytes).max(CONNECTION_BYTES_MIN)
     }

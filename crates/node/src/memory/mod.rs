@@ -180,7 +180,8 @@ impl Memory {
         let other_bytes = replicas_bytes + feed_bytes + self.client_bytes + excess_data_bytes;
         let request_bytes = self.budget.request_bytes(tokens);
         // Requests of moderate size go on while the logs are at their limit.
-        let capacity_bytes = self.budget.total.saturating_sub(other_bytes).max(request_bytes / 4);
+        let capacity_bytes =
+            self.budget.total.saturating_sub(other_bytes).clamp(request_bytes / 4, request_bytes);
         account.set_limits(size(request_bytes), size(capacity_bytes));
     }
 
