@@ -29,6 +29,8 @@ use crate::{NodeOptions, SessionId};
 pub const JOBS_MAX: usize = 64;
 /// Work below this fraction of the budget is trivial: handing it over would cost as much as doing it.
 const TRIVIAL_DIVISOR: u64 = 40;
+/// A request that is estimated to take less stays within the limits of the version 5 mark, whose least headroom is four times this.
+const UNMETERED_BYTES_MAX: usize = 16 << 20;
 
 /// Who receives a job's result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -301,6 +303,12 @@ impl Jobs {
     #[inline]
     pub(crate) fn account(&self) -> &Account {
         &self.memory.account
+    }
+
+    /// The estimate from which a write or a round of a transaction must run under a meter.
+    #[inline]
+    pub(crate) fn unmetered_bytes_max(&self) -> usize {
+        UNMETERED_BYTES_MAX.min(self.account().request_bytes_max() / 4)
     }
 
     /// Moves the jobs whose memory is free now to their lanes.

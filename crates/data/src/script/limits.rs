@@ -400,7 +400,10 @@ impl Budget {
             4 => return KILLED_REPLY,
             _ => return TOO_LARGE,
         };
-        ErrorReply::err(format!("Script exceeded the {limit}; none of its writes were applied"))
+        // Under a meter, the limits on the heap and the output are what the node can spare.
+        let is_for_memory = self.is_metered() && self.exceeded.load(Relaxed) != Exceeded::Time as u8;
+        let code = if is_for_memory { "OOM" } else { "ERR" };
+        ErrorReply::new(code, format!("Script exceeded the {limit}; none of its writes were applied"))
     }
 }
 

@@ -103,7 +103,7 @@ fn a_transaction_that_does_not_fit_applies_nothing() {
 fn a_request_waits_for_memory_that_others_hold_and_then_runs_once() {
     let mut cluster = cluster();
     let account = |id| cluster.nodes[&id].shared.jobs.account().clone();
-    let held = [1, 2, 3].map(|id| account(id).occupy(Purpose::Queries, 7 * MIB));
+    let held = [1, 2, 3].map(|id| account(id).occupy(Purpose::Queries, 8 * MIB));
     let asked = cluster.ask(1, 2, "EVAL return{redis.call('INCR',KEYS[1]),#string.rep('x',3000000)} 1 a:n");
     cluster.advance(2_000);
     assert!(cluster.answer(asked).is_none());

@@ -81,7 +81,7 @@ fn the_tracking_table_keeps_to_its_share() {
 }
 
 #[test]
-fn a_script_cannot_pass_more_to_a_command_than_a_connection_may_hold() {
+fn the_arguments_of_a_script_count_towards_the_memory_of_its_request() {
     let mut cluster = small_node();
     let mut exists = |count: usize| {
         let source = format!("local\ts=('x'):rep(2^20)return(redis.call('exists'{}))", ",s".repeat(count));

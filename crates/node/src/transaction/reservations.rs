@@ -268,7 +268,9 @@ impl Reservations {
             drop(needs);
             let own_ns = round::cost_ns(partition, reservation.claim.as_deref(), &reservation.commands);
             let cost_ns = own_ns.saturating_add(reservation.spent_ns);
-            let is_inline = is_in_memory && cx.jobs().admit_inline(cost_ns);
+            let bytes = round::limited_bytes(partition, &reservation.commands);
+            let is_small = is_in_memory && bytes <= cx.jobs().unmetered_bytes_max();
+            let is_inline = is_small && cx.jobs().admit_inline(cost_ns);
             let may_lend = !is_inline || reservation.commands.iter().any(keypact_data::script::is_call);
             if may_lend && self.owes_turn && cx.has_backlog(group) {
                 return self.to_evaluate.push_front(owner);

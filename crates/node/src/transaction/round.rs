@@ -66,6 +66,12 @@ pub(super) fn cost_ns(partition: &Partition, claim: Option<&Claim>, commands: &[
         .fold(keys_ns, u64::saturating_add)
 }
 
+/// The estimated memory for the commands that may multiply their input, or return large values.
+pub(super) fn limited_bytes(partition: &Partition, commands: &[Command]) -> usize {
+    let marked = commands.iter().filter(|command| command.is_version_5());
+    marked.map(|command| partition.estimates().limited_bytes(command)).fold(0, usize::saturating_add)
+}
+
 impl Start {
     /// Before the first round, checks the claim.
     fn into_trial(self, partition: &Partition, stamp_ms: u64) -> Result<Trial, Response> {

@@ -10,9 +10,6 @@ use crate::env::{Env, Shared};
 use crate::replica::Core;
 use crate::replica::misses::LOAD_BYTES_MAX;
 
-/// A write that is estimated to take less stays within the limits of the version 5 mark, whose least headroom is four times this.
-const UNMETERED_BYTES_MAX: usize = 16 << 20;
-
 /// Whether the leader logs the command's effects instead of the command.
 #[inline]
 pub(in crate::replica) fn is_evaluated(command: &Command, core: &Core, env: &Env<'_>) -> bool {
@@ -33,7 +30,7 @@ fn needs_staging(command: &Command, env: &Env<'_>) -> bool {
 /// Whether the write may multiply its input, or return a large reply.
 #[inline(never)]
 pub(in crate::replica) fn may_exceed_limits(write: &Command, core: &Core, shared: &Shared) -> bool {
-    let bytes_max = UNMETERED_BYTES_MAX.min(shared.jobs.account().request_bytes_max() / 4);
+    let bytes_max = shared.jobs.unmetered_bytes_max();
     core.partition().is_some_and(|partition| partition.estimates().limited_bytes(write) > bytes_max)
 }
 
