@@ -7,9 +7,10 @@ use keypact_data::Command;
 use keypact_data::containment::contain;
 use keypact_data::internal::handlers::*;
 
-use crate::aggregate::cursor::{Cursor, Reading};
+use crate::aggregate;
+use crate::aggregate::cursor::{Contents, Cursor, Reading};
+use crate::aggregate::deferral::{Choice, Merged};
 use crate::aggregate::ranking::Ranking;
-use crate::aggregate::{self, Aggregation};
 use crate::definition::Definition;
 use crate::format::Format;
 use crate::hits::{FIELDS, Search};
@@ -21,6 +22,8 @@ use crate::{Account, QueryMemory, info, rows, tag_values};
 
 /// How often the matches are ranked again, because documents of the page changed before they were fetched.
 const RETRIES_MAX: u8 = 3;
+/// The most that all partitions together are sent of an aggregate's chosen keys. Beyond that, complete rows cost less.
+const CHOICE_BYTES_MAX: usize = 64 << 20;
 
 /// What the caller must do next.
 pub enum Next {
@@ -36,6 +39,7 @@ enum Awaited {
     Statistics(Request),
     Rows(Request),
     Fields(Search, Page),
+    ChosenRows(Request, Choice),
     /// The read of a cursor has yet to ask anything.
     Resumption(Reading),
     CursorRows(Reading),
@@ -54,7 +58,8 @@ pub struct Gather {
     /// It covers the parsed query and the merging. The caller accounts for the answers that it passes in.
     account: Account,
     /// See [`Gather::fetching_beyond`].
-    allowance_bytes: Option<usize>,
+    allowance_bytes: usize,
+    format: Format,
     /// The encoded sums of the partitions' statistics.
     statistics: Vec<u8>,
     timeout_ms: u64,
@@ -89,7 +94,8 @@ impl Gather {
             definition,
             awaited: None,
             account: QueryMemory::default().account(),
-            allowance_bytes: None,
+            allowance_bytes: usize::MAX,
+            format: Format::Version4,
             statistics: Vec::new(),
             timeout_ms: 0,
             retries: 0,
@@ -105,7 +111,13 @@ impl Gather {
     /// Lets all partitions together send about so many bytes of fields before the page is known, which saves a round for most first pages.
     /// The rest of the page is fetched afterwards. With `None`, as cluster version 4 requires, they send the fields of all candidates.
     pub fn fetching_beyond(self, allowance_bytes: Option<usize>) -> Gather {
-        Gather { allowance_bytes, ..self }
+        let Some(allowance_bytes) = allowance_bytes else { return self };
+        Gather { allowance_bytes, format: self.format.max(Format::Version5), ..self }
+    }
+
+    /// Lets aggregates keep only what their results need. That requires cluster version 6.
+    pub fn with_compact_aggregates(self, is_supported: bool) -> Gather {
+        if is_supported { Gather { format: Format::Version6, ..self } } else { self }
     }
 
     /// Makes it the `FT.CURSOR READ` of this cursor.
@@ -123,10 +135,11 @@ impl Gather {
     pub fn extra_cost_ns(&self) -> u64 {
         const LONG_NS: u64 = 5_000_000;
         match &self.awaited {
-            Some(Awaited::Rows(Request::Aggregation(aggregation))) if aggregation.may_merge_for_long() => {
-                LONG_NS
-            }
-            Some(Awaited::Rows(Request::Hybrid(hybrid))) if !hybrid.pipeline.only_arranges() => LONG_NS,
+            Some(Awaited::Rows(request) | Awaited::ChosenRows(request, _)) => match request {
+                Request::Aggregation(aggregation) if aggregation.may_merge_for_long() => LONG_NS,
+                Request::Hybrid(hybrid) if !hybrid.pipeline.only_arranges() => LONG_NS,
+                _ => 0,
+            },
             Some(Awaited::Resumption(reading) | Awaited::CursorRows(reading)) => reading.cost_ns() as u64,
             _ => 0,
         }
@@ -154,9 +167,8 @@ impl Gather {
         let resp3 = command.is_resp3();
         let awaited = match self.awaited.take() {
             None if explain::is_asked_by(command) => {
-                let format = Format::of_allowance(self.allowance_bytes);
-                format.require_version_5("FT.EXPLAIN")?;
-                let request = Request::parse(command, &self.definition, format, &self.account)?;
+                self.format.require_version_5("FT.EXPLAIN")?;
+                let request = Request::parse(command, &self.definition, self.format, &self.account)?;
                 return explain::reply(command, request.query(), &self.definition, &self.account)
                     .map(Next::Done);
             }
@@ -187,16 +199,20 @@ impl Gather {
                 self.retries += 1;
                 Awaited::Rows(Request::Search(search))
             }
-            Some(Awaited::Rows(Request::Aggregation(aggregation))) => {
-                return self.merge_aggregate(&aggregation, command, answers);
+            Some(Awaited::Rows(request)) => return self.merge_rows(request, command, answers, partitions),
+            Some(Awaited::ChosenRows(request, choice)) => {
+                let merged = request.deferral().ok_or(MALFORMED)?.finish(&choice, answers, &self.account)?;
+                if let Some(merged) = merged {
+                    return self.conclude(request, merged, command, partitions);
+                }
+                self.retries += 1;
+                self.discard(choice)?;
+                Awaited::Rows(request)
             }
             Some(Awaited::Resumption(reading)) => return self.fill_page(reading, resp3),
             Some(Awaited::CursorRows(mut reading)) => {
                 reading.add(answers, &self.account)?;
                 return self.fill_page(reading, resp3);
-            }
-            Some(Awaited::Rows(Request::Hybrid(hybrid))) => {
-                return hybrid.merge(&self.definition, answers, resp3, &self.account).map(Next::Done);
             }
             Some(Awaited::Info) => return info::merge(&self.definition, answers, command).map(Next::Done),
             Some(Awaited::TagValues) => return tag_values::merge(answers, &self.account).map(Next::Done),
@@ -212,24 +228,81 @@ impl Gather {
             Some(Awaited::Deletions { are_last: true }) => return Ok(Next::Done(Value::ok())),
             Some(Awaited::Deletions { are_last: false }) => Awaited::Keys,
         };
-        let part = self.part_for(&awaited, command, partitions);
-        self.awaited = Some(awaited);
-        Ok(Next::Ask(part))
+        Ok(self.ask(awaited, command, partitions))
     }
 
-    fn merge_aggregate(
+    fn ask(&mut self, awaited: Awaited, command: &Command, partitions: usize) -> Next {
+        let part = self.part_for(&awaited, command, partitions);
+        self.awaited = Some(awaited);
+        Next::Ask(part)
+    }
+
+    /// Takes the rows of an `FT.AGGREGATE` or `FT.HYBRID`.
+    fn merge_rows(
         &mut self,
-        aggregation: &Aggregation,
+        request: Request,
         command: &Command,
         answers: Vec<Value>,
+        partitions: usize,
     ) -> Fallible<Next> {
-        let Some(paging) = aggregation.paging else {
-            let (total, results) = aggregation.merge(answers, &self.account)?;
-            return aggregate::reply(total, results, command.is_resp3(), &self.account).map(Next::Done);
+        let merged = match &request {
+            Request::Aggregation(aggregation) => {
+                if let Some((ranking, paging)) = Ranking::of(aggregation).zip(aggregation.paging) {
+                    let (keys, total) = ranking.merge(answers, &self.account)?;
+                    let contents = Contents::Keys(keys, total);
+                    let reading = Reading::open(
+                        (aggregation, paging),
+                        contents,
+                        command,
+                        &self.definition,
+                        &self.account,
+                    )?;
+                    return self.fill_page(reading, command.is_resp3());
+                }
+                aggregation.merge(answers, &self.account)?
+            }
+            Request::Hybrid(hybrid) => hybrid.merge(&self.definition, answers, &self.account)?,
+            Request::Search(_) => unreachable!("a search has a page"),
         };
+        self.conclude(request, merged, command, partitions)
+    }
+
+    /// Replies with the results, or asks for the rows that they need.
+    fn conclude(
+        &mut self,
+        request: Request,
+        merged: Merged,
+        command: &Command,
+        partitions: usize,
+    ) -> Fallible<Next> {
+        let (total, results) = match merged {
+            Merged::Results(total, results) => (total, results),
+            Merged::Chosen(choice) if choice.keys.len().saturating_mul(partitions) > CHOICE_BYTES_MAX => {
+                self.retries = RETRIES_MAX;
+                self.discard(choice)?;
+                return Ok(self.ask(Awaited::Rows(request), command, partitions));
+            }
+            Merged::Chosen(choice) => {
+                return Ok(self.ask(Awaited::ChosenRows(request, choice), command, partitions));
+            }
+        };
+        let resp3 = command.is_resp3();
+        let aggregation = match &request {
+            Request::Aggregation(aggregation) => aggregation,
+            Request::Hybrid(hybrid) => return Ok(Next::Done(hybrid.reply(total, results, resp3))),
+            Request::Search(_) => unreachable!("a search has a page"),
+        };
+        let Some(paging) = aggregation.paging else {
+            return aggregate::reply(total, results, resp3, &self.account).map(Next::Done);
+        };
+        let contents = Contents::Results(total, results);
         let reading =
-            Reading::open((aggregation, paging), answers, command, &self.definition, &self.account)?;
-        self.fill_page(reading, command.is_resp3())
+            Reading::open((aggregation, paging), contents, command, &self.definition, &self.account)?;
+        self.fill_page(reading, resp3)
+    }
+
+    fn discard(&self, choice: Choice) -> Fallible<()> {
+        self.account.set(self.account.bytes() - choice.memory_bytes())
     }
 
     fn fill_page(&mut self, reading: Reading, resp3: bool) -> Fallible<Next> {
@@ -244,6 +317,7 @@ impl Gather {
             &self.definition,
             Purpose::CursorRows,
             keys,
+            self.format,
             self.allowance_bytes,
         );
         self.awaited = Some(Awaited::CursorRows(reading));
@@ -251,7 +325,7 @@ impl Gather {
     }
 
     fn begin(&mut self, command: &Command, partitions: usize) -> Fallible<Awaited> {
-        let format = Format::of_allowance(self.allowance_bytes);
+        let format = self.format;
         let request = match command.spec().name {
             "ft.tagvals" => {
                 format.require_version_5("FT.TAGVALS")?;
@@ -269,13 +343,25 @@ impl Gather {
         })
     }
 
+    fn wants_complete_rows(&self, request: &Request, partitions: usize) -> bool {
+        let Some(deferral) = request.deferral() else { return false };
+        // A hybrid query's partitions send their whole windows.
+        let sends_only_results =
+            partitions == 1 && matches!(request, Request::Aggregation(_)) && deferral.keeps_all_rows();
+        // The last attempt has a single round, so that no change can disturb it.
+        sends_only_results || self.retries == RETRIES_MAX
+    }
+
     fn part_for(&self, awaited: &Awaited, command: &Command, partitions: usize) -> Command {
-        // The first rows of a partition are rarely on a later page.
-        let is_later_page = matches!(awaited, Awaited::Rows(Request::Search(search)) if search.offset > 0);
-        let allowance_bytes =
-            self.allowance_bytes.map(|bytes| if is_later_page { 0 } else { bytes / partitions.max(1) });
-        let encode =
-            |purpose, input: &[u8]| part::encode(command, &self.definition, purpose, input, allowance_bytes);
+        let allowance_bytes = match awaited {
+            // The first rows of a partition are rarely on a later page.
+            Awaited::Rows(Request::Search(search)) if search.offset > 0 => 0,
+            Awaited::Rows(request) if self.wants_complete_rows(request, partitions) => usize::MAX,
+            _ => self.allowance_bytes / partitions.max(1),
+        };
+        let encode = |purpose, input: &[u8]| {
+            part::encode(command, &self.definition, purpose, input, self.format, allowance_bytes)
+        };
         match awaited {
             Awaited::Statistics(_) => encode(Purpose::Statistics, &self.statistics),
             Awaited::Rows(Request::Aggregation(aggregation)) if Ranking::of(aggregation).is_some() => {
@@ -286,6 +372,7 @@ impl Gather {
             Awaited::Rows(_) => encode(Purpose::Rows, &self.statistics),
             // Every partition gets all keys, so a key is found even if it has moved since it was ranked.
             Awaited::Fields(_, page) => encode(Purpose::Fetch, &page.missing_keys()),
+            Awaited::ChosenRows(_, choice) => encode(Purpose::Fetch, &choice.keys),
             Awaited::TagValues => encode(Purpose::TagValues, &[]),
             Awaited::Info => encode(Purpose::Info, &[]),
             Awaited::Keys | Awaited::Deletions { .. } => encode(Purpose::Keys, &[]),

@@ -211,7 +211,7 @@ impl Search {
         Ok(match &self.order {
             Order::Key => Value::Null,
             Order::Score => score.map_or(Value::Null, Value::Double),
-            Order::By(property) if self.format == Format::Version5 => {
+            Order::By(property) if self.format >= Format::Version5 => {
                 Hit::new(reader, &self.query, id).sort_value(property, self.as_lists)?
             }
             // These are merged with the values of nodes that fold the case in this way.

@@ -1,10 +1,10 @@
 //! One partition's part of a query: the internal command that asks for it, and its answer.
 //!
 //! ```text
-//! search-part   definition id u64, purpose u8, [allowance u64]   input   packed key patterns   the client's command
+//! search-part   definition id u64, purpose u8, [allowance u64, [6 u8]]   input   packed key patterns   the client's command
 //! ```
 //! The input is the merged [statistics](crate::query::statistics), or the packed keys to fetch. The allowance needs cluster version 5. It limits the bytes of
-//! fields that come with ranked rows, and asks for the size of the answer.
+//! fields that come with ranked rows, and asks for the size of the answer. The last byte selects the [format](Format) of version 6.
 
 use keypact_data::containment::contain;
 use keypact_data::internal::containers::{packed, u64_at};
@@ -13,6 +13,7 @@ use keypact_data::internal::indexing::{self, Moment};
 use keypact_data::{Command, Partition};
 
 use crate::aggregate::Aggregation;
+use crate::aggregate::deferral::Deferral;
 use crate::aggregate::ranking::Ranking;
 use crate::definition::Definition;
 use crate::format::Format;
@@ -31,6 +32,7 @@ const JOB_NS_MAX: usize = 60_000_000_000;
 /// The size of a longer command alone sends it to a worker.
 const INSPECTED_BYTES_MAX: usize = 256 << 10;
 const ALLOWANCE_OFFSET: usize = 9;
+const VERSION_OFFSET: usize = 17;
 
 /// What a part asks for. It is sent by its number.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,6 +106,14 @@ impl Request {
         query
     }
 
+    pub(crate) fn deferral(&self) -> Option<Deferral<'_>> {
+        match self {
+            Request::Search(_) => None,
+            Request::Aggregation(aggregation) => aggregation.deferral(),
+            Request::Hybrid(hybrid) => hybrid.deferral(),
+        }
+    }
+
     pub(crate) fn needs_statistics(&self) -> bool {
         self.query().is_ranked()
             && match self {
@@ -119,10 +129,16 @@ pub(crate) fn encode(
     definition: &Definition,
     purpose: Purpose,
     input: &[u8],
-    allowance_bytes: Option<usize>,
+    format: Format,
+    allowance_bytes: usize,
 ) -> Command {
     let mut header = [&definition.id().to_be_bytes()[..], &[purpose as u8]].concat();
-    header.extend(allowance_bytes.into_iter().flat_map(|bytes| (bytes as u64).to_be_bytes()));
+    if format >= Format::Version5 {
+        header.extend((allowance_bytes as u64).to_be_bytes());
+    }
+    if format >= Format::Version6 {
+        header.push(6);
+    }
     let restricted = definition.restriction(command);
     let mut patterns = Vec::new();
     restricted
@@ -227,6 +243,14 @@ impl Question {
         (header.len() > ALLOWANCE_OFFSET).then(|| u64_at(header, ALLOWANCE_OFFSET) as usize)
     }
 
+    fn format(&self) -> Format {
+        match argument(self.part.arguments(), 1).len() {
+            ..=ALLOWANCE_OFFSET => Format::Version4,
+            length if length <= VERSION_OFFSET => Format::Version5,
+            _ => Format::Version6,
+        }
+    }
+
     fn reader<'a>(&'a self, index: &'a Index, budget_ns: usize, may_block: bool) -> Reader<'a> {
         let patterns = packed::Reader(argument(self.part.arguments(), 3))
             .map(|(pattern, _)| (pattern != b"*").then_some(pattern))
@@ -261,25 +285,25 @@ impl Question {
         }
         reader.charge(Request::parse_ns(&command, reader.definition))?;
         let input = argument(arguments, 2);
-        let format = Format::of_allowance(self.allowance_bytes());
-        match (Request::parse(&command, reader.definition, format, reader.account)?, purpose) {
+        let allowance_bytes = self.allowance_bytes().unwrap_or(usize::MAX);
+        match (Request::parse(&command, reader.definition, self.format(), reader.account)?, purpose) {
             (request, Purpose::Statistics) if input.is_empty() => request.query().statistics(reader),
             (request, Purpose::Statistics) => request.query().highest_score(reader, input),
             (Request::Search(search), Purpose::Fetch) => {
                 search.fetch(reader, packed::Reader(input).map(|(key, _)| key))
             }
             (Request::Search(search), Purpose::AllRows) => search.answer(reader, input, Shown::Page),
-            (Request::Search(search), _) => {
-                search.answer(reader, input, Shown::Within(self.allowance_bytes().unwrap_or(usize::MAX)))
-            }
+            (Request::Search(search), _) => search.answer(reader, input, Shown::Within(allowance_bytes)),
             (Request::Aggregation(aggregation), Purpose::Ranking) => {
                 Ranking::of(&aggregation).ok_or(MALFORMED)?.answer(reader, input)
             }
             (Request::Aggregation(aggregation), Purpose::CursorRows) => {
                 Ranking::of(&aggregation).ok_or(MALFORMED)?.fetch(reader, input)
             }
-            (Request::Aggregation(aggregation), _) => aggregation.answer(reader, input),
-            (Request::Hybrid(hybrid), _) => hybrid.answer(reader, input),
+            (Request::Aggregation(aggregation), Purpose::Fetch) => aggregation.fetch(reader, input),
+            (Request::Aggregation(aggregation), _) => aggregation.answer(reader, input, allowance_bytes),
+            (Request::Hybrid(hybrid), Purpose::Fetch) => hybrid.fetch(reader, input),
+            (Request::Hybrid(hybrid), _) => hybrid.answer(reader, input, allowance_bytes),
         }
     }
 }

@@ -217,6 +217,8 @@ features! {
     Remedies = 6,
     /// Effects that state their memory and are repeated without limits, and transactions that every replica refuses as a whole.
     MeteredRequests = 6,
+    /// Reducers exchange compact states, and aggregates choose their rows before they load them.
+    CompactAggregates = 6,
 }
 
 impl Feature {

@@ -66,7 +66,10 @@ impl Query {
             supervision.map_or_else(|| queries.memory(memory.budget()).account(), Supervision::open_account);
         let allowance_bytes =
             catalog.supports(Feature::BoundedQueries).then(|| memory.budget().candidate_bytes());
-        self.gather = gather.map(|gather| gather.charged_to(account).fetching_beyond(allowance_bytes));
+        let is_compact = catalog.supports(Feature::CompactAggregates);
+        self.gather = gather.map(|gather| {
+            gather.charged_to(account).fetching_beyond(allowance_bytes).with_compact_aggregates(is_compact)
+        });
     }
 
     fn resume(&mut self, command: &Command, database: u8, shared: &mut Shared) -> Option<Gather> {

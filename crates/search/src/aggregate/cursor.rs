@@ -14,7 +14,6 @@ use keypact_data::internal::handlers::*;
 use keypact_resp::binary;
 
 use super::Aggregation;
-use super::ranking::Ranking;
 use crate::account::{Account, Reservation};
 use crate::definition::Definition;
 use crate::format::Format;
@@ -36,7 +35,7 @@ pub(crate) struct Paging {
 
 impl Paging {
     pub(super) fn new(format: Format) -> Paging {
-        Paging { has_pages: format == Format::Version5, count: DEFAULT_COUNT, idle_ms: IDLE_MS_MAX }
+        Paging { has_pages: format >= Format::Version5, count: DEFAULT_COUNT, idle_ms: IDLE_MS_MAX }
     }
 
     pub(super) fn set_count(&mut self, text: &[u8]) -> Fallible<()> {
@@ -124,6 +123,14 @@ fn restriction(caller: &Command, aggregate: &Command, definition: &Definition) -
     permissions.readable_patterns(aggregate).filter(|_| !covers_all)
 }
 
+/// What a new cursor goes through.
+pub(crate) enum Contents {
+    /// The packed keys of a [ranking](super::ranking), and the total if the first page shows it.
+    Keys(Vec<u8>, Option<usize>),
+    /// The total, and the fields of each result.
+    Results(usize, Vec<Value>),
+}
+
 /// One page of a cursor, while it is being filled.
 pub(crate) struct Reading {
     cursor: Cursor,
@@ -133,10 +140,10 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
-    /// Begins the first page, from the partitions' answers to the aggregate.
+    /// Begins the first page.
     pub(crate) fn open(
         (aggregation, mut paging): (&Aggregation, Paging),
-        answers: Vec<Value>,
+        contents: Contents,
         command: &Command,
         definition: &Arc<Definition>,
         account: &Account,
@@ -144,12 +151,11 @@ impl Reading {
         if !paging.has_pages {
             paging.count = usize::MAX;
         }
-        let ranking = Ranking::of(aggregation);
+        let has_keys = matches!(contents, Contents::Keys(..));
         let mut first_page = Vec::new();
-        let (mut items, total) = match &ranking {
-            Some(ranking) => ranking.merge(answers, account)?,
-            None => {
-                let (total, results) = aggregation.merge(answers, account)?;
+        let (mut items, total) = match contents {
+            Contents::Keys(keys, total) => (keys, total),
+            Contents::Results(total, results) => {
                 let mut results = results.into_iter();
                 first_page.extend(results.by_ref().take(paging.count));
                 (pack(results, account)?, Some(total))
@@ -164,7 +170,7 @@ impl Reading {
             definition: Arc::clone(definition),
             patterns,
             timeout_ms: aggregation.query.timeout_ms,
-            has_keys: ranking.is_some(),
+            has_keys,
             bytes,
             _reservation: account.reserve(bytes)?,
         };

@@ -16,6 +16,9 @@ use crate::expression::Meter;
 use crate::rows::{self, CELL_BYTES, NULL, Row, cell_bytes, memory_bytes};
 use crate::words::Fallible;
 
+/// The states are compacted once they have doubled, and have grown by at least this.
+const UNCOMPACTED_BYTES: usize = 32 << 10;
+
 pub(super) struct Grouping {
     pub(super) keys: Vec<usize>,
     pub(super) reducers: Vec<Reducer>,
@@ -26,6 +29,17 @@ pub(super) struct Grouping {
 impl Grouping {
     pub(super) fn state_width(&self) -> usize {
         self.keys.len() + self.reducers.len()
+    }
+
+    /// Combines the partitions' states, for which the caller accounts, into a row for each group.
+    pub(super) fn merge(&self, states: Vec<Row>, account: &Account) -> Fallible<Vec<Row>> {
+        let before = account.bytes();
+        let mut groups = Groups::new(self);
+        for state in states {
+            groups.add_state(state)?;
+            account.set(before + groups.memory_bytes())?;
+        }
+        groups.finish(account)
     }
 }
 
@@ -43,11 +57,13 @@ pub(super) struct Groups<'a> {
     grouping: &'a Grouping,
     states: BTreeMap<Vec<u8>, Row>,
     bytes: usize,
+    /// What `bytes` was after the last compaction.
+    compacted_bytes: usize,
 }
 
 impl<'a> Groups<'a> {
     pub(super) fn new(grouping: &'a Grouping) -> Groups<'a> {
-        Groups { grouping, states: BTreeMap::new(), bytes: 0 }
+        Groups { grouping, states: BTreeMap::new(), bytes: 0, compacted_bytes: 0 }
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -79,7 +95,7 @@ impl<'a> Groups<'a> {
         Ok(())
     }
 
-    pub(super) fn add_state(&mut self, state: Row) -> Fallible<()> {
+    fn add_state(&mut self, state: Row) -> Fallible<()> {
         let Grouping { keys, reducers, .. } = self.grouping;
         let mut encoded = Vec::new();
         state[..keys.len()].iter().for_each(|key| binary::encode(rows::first(key), &mut encoded));
@@ -95,18 +111,28 @@ impl<'a> Groups<'a> {
             let Value::Array(own) = own else { return Err(MALFORMED) };
             reducer.combine(own, rows::items(other), &mut self.bytes);
         }
+        if self.bytes > 2 * self.compacted_bytes + UNCOMPACTED_BYTES {
+            self.compact();
+        }
         Ok(())
     }
 
-    pub(super) fn into_states(self) -> impl Iterator<Item = Row> {
-        self.states.into_values().map(|mut row| {
-            for (reducer, state) in self.grouping.reducers.iter().zip(&mut row[self.grouping.keys.len()..]) {
-                if let Value::Array(state) = state {
-                    reducer.compact(state);
-                }
+    fn compact(&mut self) {
+        let Grouping { keys, reducers, .. } = self.grouping;
+        for row in self.states.values_mut() {
+            for (reducer, state) in reducers.iter().zip(&mut row[keys.len()..]) {
+                let Value::Array(state) = state else { continue };
+                self.bytes -= memory_bytes(state);
+                reducer.compact(state);
+                self.bytes += memory_bytes(state);
             }
-            row
-        })
+        }
+        self.compacted_bytes = self.bytes;
+    }
+
+    pub(super) fn into_states(mut self) -> impl Iterator<Item = Row> {
+        self.compact();
+        self.states.into_values()
     }
 
     /// Returns a row for each group: its rank by its keys, the keys, and the reducers' results.

@@ -2,11 +2,13 @@
 //!
 //! Each partition loads its rows and runs the leading stages that look at one row at a time. If the next stage groups the rows or keeps only
 //! some, the partition does that for its own rows, and loads the other fields only for those that remain. The client's node merges the
-//! results, and runs the rest.
+//! results, and runs the rest. Large fields are [deferred](deferral) until it has chosen the rows.
 
 pub(crate) mod cursor;
+pub(crate) mod deferral;
 mod distinct;
 mod group;
+mod packing;
 mod pipeline;
 mod plan;
 pub(crate) mod ranking;
@@ -18,9 +20,10 @@ use keypact_data::internal::CompactSort;
 use keypact_data::internal::handlers::*;
 
 use self::cursor::Paging;
+use self::deferral::{Deferral, Merged};
 use self::group::Groups;
 pub(crate) use self::pipeline::Pipeline;
-use self::pipeline::{Input, Origin, Stage};
+use self::pipeline::{Origin, Stage};
 use self::plan::Planner;
 pub(crate) use self::steps::Steps;
 use crate::Account;
@@ -39,7 +42,6 @@ const ARGUMENTS_MAX: usize = 8_192;
 pub(crate) struct Aggregation {
     pub(crate) query: Query,
     pipeline: Pipeline,
-    score_column: Option<usize>,
     /// The options of `WITHCURSOR`.
     pub(crate) paging: Option<Paging>,
     /// The estimated time to take one row through the stages, apart from their expressions.
@@ -80,20 +82,27 @@ impl Aggregation {
         let query = parse::parse(argument(command.arguments(), 2), definition, &options)?;
         let mut planner = Planner::new(definition, &query, &options);
         planner.add_distances();
-        let score_column = has_scores.then(|| planner.push(b"__score", Origin::Query, Input::Nothing));
+        if has_scores {
+            planner.push_given(b"__score", Origin::Query);
+        }
         let pipeline = planner.finish(steps)?;
         let row_ns = DOCUMENT_NS + 30 * (command.arguments().len() + pipeline.width());
-        Ok(Aggregation { query, pipeline, score_column, paging, row_ns })
+        Ok(Aggregation { query, pipeline, paging, row_ns })
     }
 
     pub(crate) fn needs_scores(&self) -> bool {
-        self.score_column.is_some()
+        !self.pipeline.given.is_empty()
     }
 
     /// The stages that look at one row in the partitions, and the others.
     fn split(&self) -> (&[Stage], &[Stage]) {
         let stages = &self.pipeline.stages;
         stages.split_at(stages.iter().take_while(|stage| stage.takes_single_rows()).count())
+    }
+
+    pub(crate) fn deferral(&self) -> Option<Deferral<'_>> {
+        let (leading, [Stage::Sort(_) | Stage::Limit { .. }, ..]) = self.split() else { return None };
+        Deferral::of(&self.pipeline, leading.len())
     }
 
     /// Whether merging can take far longer than the size of the answers suggests.
@@ -104,8 +113,8 @@ impl Aggregation {
             || !self.split().1.iter().skip(1).all(only_arranges)
     }
 
-    /// One partition's answer.
-    pub(crate) fn answer(&self, reader: &Reader<'_>, statistics: &[u8]) -> Reply {
+    /// One partition's answer. With a deferral, its complete rows have about `allowance_bytes`.
+    pub(crate) fn answer(&self, reader: &Reader<'_>, statistics: &[u8], allowance_bytes: usize) -> Reply {
         let (leading, rest) = self.split();
         let (order, wanted) = match rest {
             [Stage::Group(grouping), ..] => {
@@ -119,19 +128,45 @@ impl Aggregation {
             [Stage::Limit { offset, count }, ..] => (&[][..], offset + count),
             _ => (&[][..], usize::MAX),
         };
-        let mut best = Best::new(wanted, |a: &(Row, u32), b: &(Row, u32)| rows::order_by(order, &a.0, &b.0));
-        let total = self.each_candidate(reader, statistics, |Candidate { id, row, .. }, _| {
-            let bytes = rows::memory_bytes(&row);
-            best.push((row, id), bytes);
+        let deferral = self.deferral();
+        let mut best =
+            Best::new(wanted, |a: &Candidate, b: &Candidate| rows::order_by(order, &a.row, &b.row));
+        let total = self.each_candidate(reader, statistics, |mut candidate, _| {
+            if let Some(deferral) = &deferral {
+                deferral.strip(&mut candidate.row);
+            }
+            let bytes = rows::memory_bytes(&candidate.row);
+            best.push(candidate, bytes);
             Ok(best.memory_bytes())
         })?;
-        let mut kept = best.finish();
-        for (row, id) in &mut kept {
-            let others_bytes = reader.account.bytes() - rows::memory_bytes(row);
-            self.pipeline.fill(row, &mut Hit::new(reader, &self.query, *id), leading.len() + 1..)?;
-            reader.account.set(others_bytes + rows::memory_bytes(row))?;
+        let meter = Meter { account: reader.account, spend: &|ns| reader.charge(ns) };
+        let mut sent_bytes = 0;
+        let mut kept = Vec::new();
+        for Candidate { id, score, mut row } in best.finish() {
+            let others_bytes = reader.account.bytes() - rows::memory_bytes(&row);
+            let hit = &mut Hit::new(reader, &self.query, id);
+            let given = score.map(Value::Double).into_iter().collect();
+            match &deferral {
+                Some(deferral) if sent_bytes < allowance_bytes => {
+                    row = deferral.complete_row(hit, given, meter)?
+                }
+                Some(deferral) => row = deferral.incomplete_row(row, leading.len() + 1, hit, given)?,
+                None => self.pipeline.fill(&mut row, hit, leading.len() + 1..)?,
+            }
+            let bytes = rows::memory_bytes(&row);
+            reader.account.set(others_bytes + bytes)?;
+            sent_bytes += bytes;
+            kept.push(row);
         }
-        Ok(rows::encode(total, kept.into_iter().map(|(row, _)| row)))
+        Ok(rows::encode(total, kept))
+    }
+
+    /// One partition's answer for the rows that the client's node has chosen.
+    pub(crate) fn fetch(&self, reader: &Reader<'_>, keys: &[u8]) -> Reply {
+        self.deferral().ok_or(MALFORMED)?.fetch(reader, &self.query, keys, &|candidates| {
+            let ids: Vec<u32> = candidates.iter().map(|(id, _)| *id).collect();
+            self.query.matches_among(reader, &ids)
+        })
     }
 
     /// Returns their number. `visit` returns the memory of all that it has kept so far.
@@ -164,32 +199,24 @@ impl Aggregation {
     }
 
     fn new_row(&self, score: Option<f64>) -> Row {
-        let mut row = vec![Value::Null; self.pipeline.width()];
-        if let Some((column, score)) = self.score_column.zip(score) {
-            row[column] = Value::Double(score);
-        }
-        row
+        self.pipeline.new_row(score.map(Value::Double).as_slice())
     }
 
-    /// Returns the total, and the fields of each result. The caller accounts for the answers.
-    pub(crate) fn merge(&self, answers: Vec<Value>, account: &Account) -> Fallible<(usize, Vec<Value>)> {
-        match self.split().1 {
-            [Stage::Group(grouping), rest @ ..] => {
-                let before = account.bytes();
-                let mut groups = Groups::new(grouping);
-                for state in rows::decode(answers, grouping.state_width())?.1 {
-                    groups.add_state(state)?;
-                    account.set(before + groups.memory_bytes())?;
-                }
-                let rows = groups.finish(account)?;
-                self.pipeline.run_stages(rest, rows.len(), rows, account)
-            }
-            stages => {
-                let (total, mut rows) = rows::decode(answers, self.pipeline.width())?;
-                rows.compact_sort_by(|a, b| rows::order_by(&[], a, b));
-                let total = self.query.nearest.map_or(total, |k| total.min(k));
-                self.pipeline.run_stages(stages, total, rows, account)
-            }
+    /// The caller accounts for the answers.
+    pub(crate) fn merge(&self, answers: Vec<Value>, account: &Account) -> Fallible<Merged> {
+        let stages = self.split().1;
+        if let [Stage::Group(grouping), rest @ ..] = stages {
+            let rows = grouping.merge(rows::decode(answers, grouping.state_width())?.1, account)?;
+            return self.pipeline.results(rest, rows.len(), rows, account);
+        }
+        let deferral = self.deferral();
+        let (total, mut rows) =
+            rows::decode(answers, self.pipeline.width() + usize::from(deferral.is_some()))?;
+        rows.compact_sort_by(|a, b| rows::order_by(&[], a, b));
+        let total = self.query.nearest.map_or(total, |k| total.min(k));
+        match deferral {
+            Some(deferral) => deferral.merge(total, rows, account),
+            None => self.pipeline.results(stages, total, rows, account),
         }
     }
 }

@@ -8,6 +8,7 @@ use keypact_data::containment::injected;
 use keypact_data::internal::CompactSort;
 use keypact_data::internal::handlers::*;
 
+use super::deferral::Merged;
 use super::group::{Grouping, Groups};
 use super::plan::Planner;
 use super::steps::Steps;
@@ -27,11 +28,17 @@ const STAGES_NS_MAX: usize = 60_000_000_000;
 pub(crate) struct Pipeline {
     /// What each cell of a new row has, with the first stage that uses it. The first cell is the key, which breaks ties.
     pub(super) inputs: Vec<(Input, usize)>,
+    /// Each stage before the first grouping with each column that it reads or writes.
+    pub(super) uses: Vec<(usize, usize)>,
+    /// The columns that the caller fills.
+    pub(super) given: Vec<usize>,
+    /// Whether a stage groups the rows, so that the reply uses none of their cells.
+    pub(super) is_grouped: bool,
     pub(super) stages: Vec<Stage>,
     /// The columns after the last stage.
     pub(super) columns: Vec<Column>,
     pub(super) names: BTreeMap<Bytes, usize>,
-    format: Format,
+    pub(super) format: Format,
     as_lists: bool,
 }
 
@@ -116,6 +123,9 @@ impl Pipeline {
     pub(super) fn new(options: &Options<'_>) -> Pipeline {
         Pipeline {
             inputs: Vec::new(),
+            uses: Vec::new(),
+            given: Vec::new(),
+            is_grouped: false,
             stages: Vec::new(),
             columns: Vec::new(),
             names: BTreeMap::new(),
@@ -134,7 +144,7 @@ impl Pipeline {
     ) -> Fallible<Pipeline> {
         let mut planner = Planner::new(definition, query, options);
         for (name, is_shown) in given {
-            planner.push(name, if *is_shown { Origin::Query } else { Origin::Hidden }, Input::Nothing);
+            planner.push_given(name, if *is_shown { Origin::Query } else { Origin::Hidden });
         }
         planner.finish(steps)
     }
@@ -160,13 +170,17 @@ impl Pipeline {
         self.inputs.len()
     }
 
-    pub(crate) fn load(&self, hit: &mut Hit<'_>) -> Fallible<Row> {
+    /// A row that has only the cells which the caller fills.
+    pub(crate) fn new_row(&self, given: &[Value]) -> Row {
         let mut row = vec![Value::Null; self.width()];
-        self.fill(&mut row, hit, ..).map(|()| row)
+        for (column, cell) in self.given.iter().zip(given) {
+            row[*column] = cell.clone();
+        }
+        row
     }
 
     /// Loads the cells that are first used by these stages. The reply counts as the last stage.
-    pub(super) fn fill(
+    pub(crate) fn fill(
         &self,
         row: &mut Row,
         hit: &mut Hit<'_>,
@@ -175,6 +189,7 @@ impl Pipeline {
         for (cell, (input, first_use)) in row.iter_mut().zip(&self.inputs) {
             *cell = match (input, self.format) {
                 _ if !stages.contains(first_use) => continue,
+                _ if self.is_grouped && *first_use == usize::MAX => continue,
                 (Input::Nothing, _) => continue,
                 (Input::Loaded(property), Format::Version4) => hit.cell(property)?,
                 (Input::Implied(field), Format::Version4) => hit.cell(&Property::Field(*field))?,
@@ -187,49 +202,25 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Runs all stages over rows, whose order breaks ties. Returns the total, and the fields of each result.
-    pub(crate) fn run(&self, mut rows: Vec<Row>, account: &Account) -> Fallible<(usize, Vec<Value>)> {
+    /// Runs all stages over rows, whose order breaks ties.
+    pub(crate) fn run(&self, mut rows: Vec<Row>, account: &Account) -> Fallible<Merged> {
         number_rows(&mut rows);
-        self.run_stages(&self.stages, rows.len(), rows, account)
+        self.results(&self.stages, rows.len(), rows, account)
     }
 
-    /// The caller accounts for the rows, so only what is added to them is charged.
-    pub(super) fn run_stages(
+    /// Runs the last stages, and shows the rows that remain.
+    pub(super) fn results(
         &self,
         stages: &[Stage],
-        mut total: usize,
-        mut rows: Vec<Row>,
+        total: usize,
+        rows: Vec<Row>,
         account: &Account,
-    ) -> Fallible<(usize, Vec<Value>)> {
-        let meter = Meter { account, spend: &expression::time_limit(STAGES_NS_MAX) };
-        for stage in stages {
-            account.check()?;
-            match stage {
-                Stage::Sort(order) => rows.compact_sort_by(|a, b| rows::order_by(order, a, b)),
-                Stage::Limit { offset, count } => {
-                    rows = rows.into_iter().skip(*offset).take(*count).collect()
-                }
-                Stage::Group(grouping) => {
-                    number_rows(&mut rows);
-                    let mut groups = Groups::new(grouping);
-                    rows.into_iter().try_for_each(|row| groups.add_row(&row, meter))?;
-                    rows = groups.finish(account)?;
-                    total = rows.len();
-                }
-                Stage::Apply(..) | Stage::Filter(_) => {
-                    let count = rows.len();
-                    let stage = core::slice::from_ref(stage);
-                    let kept =
-                        rows.into_iter().map(|mut row| Ok(process(stage, &mut row, meter)?.then_some(row)));
-                    rows = kept.filter_map(Result::transpose).collect::<Fallible<_>>()?;
-                    total = total.saturating_sub(count - rows.len());
-                }
-            }
-        }
+    ) -> Fallible<Merged> {
+        let (total, rows) = run_stages(stages, total, rows, account)?;
         // The reply repeats the names in each row.
         let names_bytes: usize = self.columns.iter().map(|column| CELL_BYTES + column.name.len()).sum();
         account.add(rows.len() * names_bytes)?;
-        Ok((total, rows.into_iter().map(|row| self.fields(row)).collect()))
+        Ok(Merged::Results(total, rows.into_iter().map(|row| self.fields(row)).collect()))
     }
 
     /// A row that has passed all stages, as a map. As in Redis, the fields that only `LOAD *` has named come last.
@@ -257,6 +248,39 @@ impl Pipeline {
         fields.shrink_to_fit();
         Value::Map(fields)
     }
+}
+
+/// Returns the new total and rows. The caller accounts for the rows, so only what is added to them is charged.
+pub(super) fn run_stages(
+    stages: &[Stage],
+    mut total: usize,
+    mut rows: Vec<Row>,
+    account: &Account,
+) -> Fallible<(usize, Vec<Row>)> {
+    let meter = Meter { account, spend: &expression::time_limit(STAGES_NS_MAX) };
+    for stage in stages {
+        account.check()?;
+        match stage {
+            Stage::Sort(order) => rows.compact_sort_by(|a, b| rows::order_by(order, a, b)),
+            Stage::Limit { offset, count } => rows = rows.into_iter().skip(*offset).take(*count).collect(),
+            Stage::Group(grouping) => {
+                number_rows(&mut rows);
+                let mut groups = Groups::new(grouping);
+                rows.into_iter().try_for_each(|row| groups.add_row(&row, meter))?;
+                rows = groups.finish(account)?;
+                total = rows.len();
+            }
+            Stage::Apply(..) | Stage::Filter(_) => {
+                let count = rows.len();
+                let stage = core::slice::from_ref(stage);
+                let kept =
+                    rows.into_iter().map(|mut row| Ok(process(stage, &mut row, meter)?.then_some(row)));
+                rows = kept.filter_map(Result::transpose).collect::<Fallible<_>>()?;
+                total = total.saturating_sub(count - rows.len());
+            }
+        }
+    }
+    Ok((total, rows))
 }
 
 /// From here on, the first cell keeps the order that the rows have now.

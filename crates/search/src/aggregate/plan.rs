@@ -69,8 +69,14 @@ impl<'a> Planner<'a> {
         Ok(self.pipeline)
     }
 
+    /// Adds a column that the pipeline's caller fills.
+    pub(super) fn push_given(&mut self, name: &[u8], origin: Origin) {
+        let column = self.push(name, origin, Input::Nothing);
+        self.pipeline.given.push(column);
+    }
+
     /// Adds a column to the rows that the partitions or the last grouping make.
-    pub(super) fn push(&mut self, name: &[u8], origin: Origin, input: Input) -> usize {
+    fn push(&mut self, name: &[u8], origin: Origin, input: Input) -> usize {
         let column = self.push_unnamed(input);
         let name = Bytes::copy_from_slice(name);
         self.pipeline.names.insert(name.clone(), column);
@@ -93,6 +99,7 @@ impl<'a> Planner<'a> {
         if self.grouping.is_none() {
             let (_, first_use) = &mut self.pipeline.inputs[column];
             *first_use = self.pipeline.stages.len().min(*first_use);
+            self.pipeline.uses.push((self.pipeline.stages.len(), column));
         }
         column
     }
@@ -214,7 +221,7 @@ impl<'a> Planner<'a> {
 
     /// From here on, the column has the stored value. In version 4, it has had no other.
     fn reload(&mut self, column: usize, property: Property) {
-        if self.options.format == Format::Version5 {
+        if self.options.format >= Format::Version5 {
             let stored = self.push_unnamed(Input::Loaded(property));
             self.mark_used(stored);
             self.assign(column, Origin::Loaded, Expression::column(stored));
@@ -236,6 +243,7 @@ impl<'a> Planner<'a> {
         self.pipeline.names = names.iter().cloned().zip(1..).collect();
         self.pipeline.columns = vec![Column::UNNAMED];
         self.pipeline.columns.extend(names.into_iter().map(|name| Column { name, origin: Origin::Computed }));
+        self.pipeline.is_grouped = true;
         self.grouping = Some(self.pipeline.stages.len());
         self.pipeline.stages.push(Stage::Group(Grouping { keys, reducers, spare_columns: 0 }));
         Ok(())

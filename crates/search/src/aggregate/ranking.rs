@@ -85,7 +85,7 @@ impl<'a> Ranking<'a> {
     }
 
     /// Returns the cursor's keys, and the total if Redis would know it before the first page.
-    pub(super) fn merge(&self, answers: Vec<Value>, account: &Account) -> Fallible<(Vec<u8>, Option<usize>)> {
+    pub(crate) fn merge(&self, answers: Vec<Value>, account: &Account) -> Fallible<(Vec<u8>, Option<usize>)> {
         let (total, rankings) = rows::decode(answers, 1)?;
         let mut heads = Vec::new();
         for ranking in &rankings {

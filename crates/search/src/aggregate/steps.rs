@@ -109,7 +109,7 @@ impl<'a> Steps<'a> {
     }
 
     fn arrange(&mut self) -> &mut Arrange<'a> {
-        let at = self.open.filter(|_| self.format == Format::Version5).unwrap_or_else(|| {
+        let at = self.open.filter(|_| self.format >= Format::Version5).unwrap_or_else(|| {
             self.list.push(Step::Arrange(Arrange::default()));
             self.list.len() - 1
         });

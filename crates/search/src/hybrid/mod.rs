@@ -13,7 +13,9 @@ use keypact_data::internal::handlers::*;
 
 use crate::Account;
 use crate::aggregate::Pipeline;
+use crate::aggregate::deferral::{Deferral, Merged};
 use crate::definition::Definition;
+use crate::expression::Meter;
 use crate::query::Query;
 use crate::reader::{DOCUMENT_NS, Reader};
 use crate::request::Hit;
@@ -47,26 +49,59 @@ pub(crate) struct Hybrid {
 }
 
 impl Hybrid {
-    /// One partition's answer.
-    pub(crate) fn answer(&self, reader: &Reader<'_>, statistics: &[u8]) -> Reply {
+    /// The fusion chooses rows even if no stage does.
+    pub(crate) fn deferral(&self) -> Option<Deferral<'_>> {
+        Deferral::of(&self.pipeline, 0)
+    }
+
+    /// One partition's answer. With a deferral, its complete rows have about `allowance_bytes`.
+    pub(crate) fn answer(&self, reader: &Reader<'_>, statistics: &[u8], allowance_bytes: usize) -> Reply {
         let best = self.best_matches(reader, statistics)?;
         let nearest = self.vector_query.matches(reader)?;
         let only_near = nearest.iter().filter(|id| !best.contains_key(id));
+        let deferral = self.deferral();
+        let meter = Meter { account: reader.account, spend: &|ns| reader.charge(ns) };
+        let before = reader.account.bytes();
+        let mut sent_bytes = 0;
         let mut rows = Vec::new();
         for &id in best.keys().chain(only_near) {
             reader.charge(self.pipeline.width() * DOCUMENT_NS)?;
-            let before = reader.account.bytes();
-            let mut row = self.pipeline.load(&mut Hit::new(reader, &self.query, id))?;
+            let hit = &mut Hit::new(reader, &self.query, id);
+            let mut row = self.pipeline.new_row(&[]);
+            match &deferral {
+                Some(deferral) if sent_bytes < allowance_bytes => {
+                    row = deferral.complete_row(hit, Vec::new(), meter)?
+                }
+                Some(deferral) => row = deferral.incomplete_row(row, 0, hit, Vec::new())?,
+                None => self.pipeline.fill(&mut row, hit, ..)?,
+            }
             row[TEXT_SCORE] = best.get(&id).copied().map_or(Value::Null, Value::Double);
             row[KEY] = copied(reader.key(id));
             if nearest.binary_search(&id).is_ok() {
                 row[VECTOR_SCORE] =
                     self.vector_query.probes[0].distance(reader, id)?.map_or(Value::Null, Value::Double);
             }
-            reader.account.set(before + rows::memory_bytes(&row))?;
+            sent_bytes += rows::memory_bytes(&row);
+            reader.account.set(before + sent_bytes)?;
             rows.push(row);
         }
         Ok(rows::encode(0, rows))
+    }
+
+    /// One partition's answer for the rows that the client's node has chosen. Each must still match the queries that have scored it.
+    pub(crate) fn fetch(&self, reader: &Reader<'_>, keys: &[u8]) -> Reply {
+        self.deferral().ok_or(MALFORMED)?.fetch(reader, &self.query, keys, &|candidates| {
+            let mut ids: Vec<u32> = candidates.iter().map(|(id, _)| *id).collect();
+            for (query, column) in [(&self.query, TEXT_SCORE), (&self.vector_query, VECTOR_SCORE)] {
+                // The given cells begin after the row's first.
+                let has_score = |given: &[Value]| given.get(column - 1).is_some_and(|cell| !cell.is_null());
+                let scored: Vec<u32> =
+                    candidates.iter().filter(|(_, given)| has_score(given)).map(|(id, _)| *id).collect();
+                let matches = query.matches_among(reader, &scored)?;
+                ids.retain(|id| scored.binary_search(id).is_err() || matches.binary_search(id).is_ok());
+            }
+            Ok(ids)
+        })
     }
 
     /// The scores in this partition's window of the text query.
@@ -87,10 +122,10 @@ impl Hybrid {
         &self,
         definition: &Definition,
         answers: Vec<Value>,
-        resp3: bool,
         account: &Account,
-    ) -> Reply {
-        let (_, mut rows) = rows::decode(answers, self.pipeline.width())?;
+    ) -> Fallible<Merged> {
+        let deferral = self.deferral();
+        let (_, mut rows) = rows::decode(answers, self.pipeline.width() + usize::from(deferral.is_some()))?;
         let space = self.vector_query.probes[0].space(definition);
         rows.compact_sort_by(|a, b| rows::order_by(&[(TEXT_SCORE, true)], a, b));
         self.fuse(&mut rows, TEXT_SCORE, self.window, |score| score);
@@ -101,14 +136,19 @@ impl Hybrid {
         account.check()?;
         rows.retain(|row| !row[SCORE].is_null());
         rows.compact_sort_by(|a, b| rows::order_by(&[(SCORE, true)], a, b));
-        let (total, results) = self.pipeline.run(rows, account)?;
-        Ok(named([
+        let Some(deferral) = deferral else { return self.pipeline.run(rows, account) };
+        rows.iter_mut().for_each(|row| deferral.update_given(row));
+        deferral.merge(rows.len(), rows, account)
+    }
+
+    pub(crate) fn reply(&self, total: usize, results: Vec<Value>, resp3: bool) -> Value {
+        named([
             ("total_results", number(total)),
             ("results", array(results.into_iter().map(|result| self.ordered(result)))),
             ("warnings", array([])),
             // Clients require it, but queries have no clock.
             ("execution_time", if resp3 { Value::Double(0.0) } else { Value::bulk("0") }),
-        ]))
+        ])
     }
 
     fn ordered(&self, mut result: Value) -> Value {

@@ -173,7 +173,7 @@ impl<'a> Parser<'a> {
 
     /// Whether operands are grouped as by Redis's later dialects, and not simply from the left.
     fn regroups(&self) -> bool {
-        !self.lexer.is_dialect_1 && self.options.format == Format::Version5
+        !self.lexer.is_dialect_1 && self.options.format >= Format::Version5
     }
 
     fn expression(&mut self, after: After) -> Parsed {
@@ -425,7 +425,7 @@ impl<'a> Parser<'a> {
                 return Ok(Node::new(if words.is_empty() { Kind::Empty } else { Kind::Phrase(words) }));
             }
             let word = Text::Word(input.take_escaped(is_kept));
-            if self.options.format == Format::Version5 || !self.options.is_stop_word(word) {
+            if self.options.format >= Format::Version5 || !self.options.is_stop_word(word) {
                 self.options.account.add(Node::BYTES)?;
                 words.push(self.leaf(Terms::exact(Role::Verbatim, self.options.word(word)?)));
             }
@@ -472,7 +472,7 @@ impl<'a> Parser<'a> {
     /// A value that is not one token, such as `my-distance`, is taken as it was written.
     fn attribute_value(&mut self) -> Fallible<&'a [u8]> {
         let mut ahead = self.lexer;
-        if self.options.format == Format::Version5
+        if self.options.format >= Format::Version5
             && let Some(text) = ahead.take_text()
             && matches!(ahead.peek(), Token::Symbol(b';' | b'}'))
         {

@@ -57,7 +57,7 @@ impl Query {
     pub(crate) fn statistics(&self, reader: &Reader<'_>) -> Reply {
         match self.format {
             Format::Version4 => Ok(array(version_4::statistics(self, reader)?.into_iter().map(unsigned))),
-            Format::Version5 => collect(self, reader).map(Value::bulk),
+            Format::Version5 | Format::Version6 => collect(self, reader).map(Value::bulk),
         }
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn parse<'a>(
     // In dialect 1, the list goes on after its brace: `@f:{a} | b` has two tags.
     let mut ahead = *lexer;
     while lexer.is_dialect_1
-        && options.format == Format::Version5
+        && options.format >= Format::Version5
         && ahead.take(b'|')
         && !matches!(ahead.peek(), Token::Text(Text::Word(word)) if is(word, "ismissing"))
         && let Some(tag) = reader.of_tokens(&mut ahead)?

@@ -79,7 +79,7 @@ impl Terms {
     /// The text is shown as it was `written`.
     pub(super) fn affixed(role: Role, term: Vec<u8>, affix: Affix, written: &[u8], format: Format) -> Terms {
         let glob = |end: &[u8]| Pattern::Glob([&b"*"[..], &escaped(&term, b"*?[\\"), end].concat().into());
-        let is_too_short = term.len() < AFFIX_BYTES_MIN && format == Format::Version5;
+        let is_too_short = term.len() < AFFIX_BYTES_MIN && format >= Format::Version5;
         let (before, pattern, after) = match affix {
             Affix::Suffix => ("SUFFIX{*", glob(b""), "}"),
             Affix::Infix => ("INFIX{*", glob(b"*"), "*}"),

@@ -1,6 +1,6 @@
 //! The steps and expressions of `FT.AGGREGATE`, with one partition and with several.
 
-use crate::harness::Partitions;
+use crate::harness::{Partitions, command};
 
 fn orders(partitions: usize) -> Partitions {
     let mut all = Partitions::new(partitions, "SCHEMA buyer TAG SORTABLE total NUMERIC tags TAG");
@@ -115,4 +115,89 @@ fn steps_that_multiply_their_input_are_bounded() {
         assert!(aggregate(&mut all, &format!("LIMIT 0 1 {steps}")).starts_with("OOM"));
         assert_eq!(all.memory.used_bytes(), 0);
     }
+}
+
+/// 300 documents of 10 KB. The field `text` differs in each, and `same` does not.
+fn reviews(partitions: usize) -> Partitions {
+    let schema = "SCHEMA product TAG SORTABLE n NUMERIC word TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
+    let mut all = Partitions::new(partitions, schema);
+    let same = "x".repeat(5_000);
+    for n in 0..300 {
+        let key = format!("k{n}");
+        let product = format!("p{}", n % 2);
+        let text = format!("{n}{same}");
+        let vector = format!("{n:03}?");
+        let n = n.to_string();
+        let fields =
+            ["product", &product, "n", &n, "text", &text, "same", &same, "word", "good", "v", &vector];
+        all.write(&[&["HSET", &key][..], &fields].concat());
+    }
+    all
+}
+
+#[test]
+fn a_small_result_needs_little_memory() {
+    let hybrid = "FT.HYBRID i SEARCH good VSIM @v $v KNN 2 K 300 COMBINE RRF 2 WINDOW 300 PARAMS 2 v 000? LOAD 1 @text";
+    let aggregates = [
+        "* LOAD 1 @text GROUPBY 1 @product REDUCE COUNT_DISTINCT 1 @text",
+        "* LOAD 1 @same GROUPBY 1 @product REDUCE TOLIST 1 @same",
+        "* LOAD 1 @text GROUPBY 0 REDUCE RANDOM_SAMPLE 2 @text 3 AS s GROUPBY 1 @s GROUPBY 0 REDUCE COUNT 0",
+        "* LOAD 1 @text SORTBY 1 @n LIMIT 290 3",
+        "* LOAD * LIMIT 290 3",
+        "* LOAD 1 @text APPLY strlen(@text)+@n AS size SORTBY 1 @size LIMIT 290 3",
+        "good ADDSCORES LOAD 1 @text APPLY @__score*@n AS __score SORTBY 1 @__score LIMIT 290 3",
+        "* LOAD 1 @text SORTBY 1 @n MAX 300 FILTER startswith(@text,'29')",
+        "* LOAD 1 @text SORTBY 2 @n DESC MAX 300 GROUPBY 1 @product REDUCE FIRST_VALUE 1 @text",
+        "* LOAD 1 @text LIMIT 0 300 GROUPBY 1 @product REDUCE COUNT 0 WITHCURSOR",
+        "*=>[KNN\t300\t@v\t$v] PARAMS 2 v 000? DIALECT 2 LOAD 1 @text APPLY -@n AS m SORTBY 1 @m MAX 2",
+    ];
+    let queries = aggregates.map(|steps| format!("FT.AGGREGATE i {steps}"));
+    let hybrids = [hybrid.to_owned(), format!("{hybrid} GROUPBY 1 @product REDUCE FIRST_VALUE 1 @text")];
+    for mut all in [reviews(1), reviews(2)] {
+        for query in queries.iter().chain(&hybrids) {
+            all.is_compact = false;
+            all.memory.set_limit(usize::MAX);
+            let expected = all.send(&command(query));
+            assert!(expected.contains('=') && !expected.starts_with("ERR"), "{query}: {expected}");
+            all.is_compact = true;
+            all.memory.set_limit(600 << 10);
+            let reply = all.send(&command(query));
+            assert!(reply == expected, "{query}: {reply:.100}");
+        }
+    }
+}
+
+#[test]
+fn reducers_of_numbers_keep_no_cell_for_each() {
+    let mut all = Partitions::new(2, "SCHEMA list TAG");
+    for key in 0..200 {
+        let list: Vec<String> =
+            (0..100).map(|n| (1_000_000_000_000_u64 + 100 * key + n).to_string()).collect();
+        all.write(&["HSET", &key.to_string(), "list", &list.join(",")]);
+    }
+    all.memory.set_limit(500 << 10);
+    let steps = "APPLY split(@list) AS n GROUPBY 0 REDUCE STDDEV 1 @n AS s REDUCE QUANTILE 2 @n 0.5 AS q";
+    assert_eq!(aggregate(&mut all, steps), "1 s=5773.64702766 q=1000000009999");
+}
+
+#[test]
+fn a_sample_does_not_depend_on_the_partitions() {
+    let steps = "GROUPBY 0 REDUCE RANDOM_SAMPLE 2 @n 100 AS s";
+    let sample = aggregate(&mut reviews(1), steps);
+    assert_eq!(sample, aggregate(&mut reviews(3), steps));
+    let numbers = sample["1 s=".len()..].split(' ').map(|n| n.parse::<usize>().unwrap());
+    let (low, high): (Vec<_>, Vec<_>) = numbers.partition(|n| *n < 150);
+    assert!(low.len() + high.len() == 100 && low.len().abs_diff(high.len()) < 30, "{sample}");
+}
+
+#[test]
+fn rows_are_chosen_again_if_one_changes_before_it_is_loaded() {
+    let mut all = reviews(2);
+    let steps = "LOAD 1 @product SORTBY 1 @n LIMIT 290 1";
+    all.interleaved.push_back("HSET k290 n 1000");
+    assert_eq!(aggregate(&mut all, steps), "300 product=p1 n=291");
+    // Each of these attempts is disturbed, so the last one asks for complete rows.
+    all.interleaved
+        .extend(["DEL k291", "DEL none", "DEL k292", "DEL none", "DEL k293", "DEL none", "DEL k294"]);
+    assert_eq!(aggregate(&mut all, steps), "297 product=p0 n=294");
 }

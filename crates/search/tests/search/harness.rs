@@ -42,6 +42,8 @@ pub(crate) struct Partitions {
     pub(crate) definition: Arc<Definition>,
     pub(crate) all: Vec<(Replica, Index)>,
     pub(crate) memory: QueryMemory,
+    /// Whether the cluster has version 6.
+    pub(crate) is_compact: bool,
     /// One of these writes follows each round of a query.
     pub(crate) interleaved: VecDeque<&'static str>,
 }
@@ -70,6 +72,7 @@ impl Partitions {
             all: (0..count).map(|_| (Replica::new(), Index::new(Arc::clone(&definition)))).collect(),
             definition,
             memory: QueryMemory::default(),
+            is_compact: true,
             interleaved: VecDeque::new(),
         }
     }
@@ -101,7 +104,8 @@ impl Partitions {
     pub(crate) fn send(&mut self, command: &Command) -> String {
         let mut gather = Gather::new(Arc::clone(&self.definition))
             .charged_to(self.memory.account())
-            .fetching_beyond(Some(600));
+            .fetching_beyond(Some(600))
+            .with_compact_aggregates(self.is_compact);
         let mut answers = Vec::new();
         loop {
             let part = match gather.advance(command, std::mem::take(&mut answers), self.all.len()) {
