@@ -1,5 +1,7 @@
 //! The open cursors of `FT.AGGREGATE`. They belong to the node, so any of its connections can read one, and a restart ends them.
 //!
+//! A cursor can be idle for minutes, so nobody may wait for its memory. It is therefore not in the node's account, but lowers that one's limits.
+//!
 //! Invariant: a cursor moves only in [`Cursors::commit`], which makes the reply, and only from the position at which that read began.
 
 use std::sync::Arc;
@@ -74,6 +76,12 @@ impl Cursors {
             bytes: 0,
             next_sweep_ns: u64::MAX,
         }
+    }
+
+    /// What the open cursors hold.
+    #[inline]
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes as u64
     }
 
     /// The cursor that an `FT.CURSOR` names. One that its user must not read looks like one that does not exist.

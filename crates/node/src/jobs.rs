@@ -15,9 +15,10 @@ use std::sync::{Arc, PoisonError};
 use keypact_data::internal::account::Account;
 use keypact_data::internal::spill::unless_read_fails;
 use keypact_protocol::GroupId;
+use keypact_search::QueryMemory;
 
 use self::memory_queue::MemoryQueue;
-pub(crate) use self::memory_queue::{AccountReport, Claim};
+pub(crate) use self::memory_queue::{AccountReport, Claim, Holder, QueryOwner};
 pub(crate) use self::reply_memory::ReplyMemory;
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
@@ -290,6 +291,65 @@ impl Jobs {
             self.lanes.entry(lane).or_default().waiting.push_back(job);
         }
         id
+    }
+
+    /// The memory for the first attempt of a query, or of a part from another node.
+    pub(crate) fn open_query(&self) -> Arc<QueryMemory> {
+        self.memory.open_query()
+    }
+
+    /// Tells the queue who holds this memory. A job is forgotten when it ends.
+    pub(crate) fn register_query(
+        &mut self,
+        owner: QueryOwner,
+        memory: &Arc<QueryMemory>,
+        keyspace: Option<KeyspaceId>,
+    ) {
+        self.memory.register_query(owner, memory, keyspace);
+    }
+
+    pub(crate) fn forget_query(&mut self, owner: QueryOwner) {
+        self.memory.forget_query(owner);
+    }
+
+    pub(crate) fn query_of(&self, owner: QueryOwner) -> Option<Arc<QueryMemory>> {
+        self.memory.query_of(owner)
+    }
+
+    /// Whether the query of a local connection holds much memory, although no thread works on it.
+    pub(crate) fn has_idle_query(&self) -> bool {
+        self.memory
+            .large_queries()
+            .any(|(owner, memory)| matches!(owner, QueryOwner::Session(_)) && !memory.is_working())
+    }
+
+    /// Queues a query that has dropped all its memory. The job's result is an `Arc<QueryMemory>` with at least `needed_bytes`, and with
+    /// more if the query `is_growing`. It takes the `place` of an earlier such job that has ended.
+    pub(crate) fn await_memory(
+        &mut self,
+        owner: Owner,
+        keyspace: Option<KeyspaceId>,
+        place: Option<JobId>,
+        needed_bytes: usize,
+        is_growing: bool,
+    ) -> JobId {
+        let lane = keyspace.map_or(Lane::Payloads, Lane::Queries);
+        let id = place.unwrap_or_else(|| {
+            self.last_id += 1;
+            JobId(self.last_id)
+        });
+        let output = Output::default();
+        let earlier = self.entries.insert(id, Entry { owner, lane, output: output.clone() });
+        assert!(earlier.is_none(), "a place is taken by one job at a time");
+        self.memory.add_query(id, lane, output, needed_bytes, is_growing);
+        id
+    }
+
+    /// Withdraws such a job. If it has its memory already, its owner still gets that, and drops it.
+    pub(crate) fn cancel_wait(&mut self, id: JobId) {
+        if self.memory.cancel(id) {
+            self.entries.remove(&id);
+        }
     }
 
     fn add_entry(&mut self, owner: Owner, lane: Lane) -> (JobId, Output) {

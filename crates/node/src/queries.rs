@@ -1,12 +1,11 @@
-//! What the queries at all replicas of a node have in common: their share of the memory budget, and the sweep that ends abandoned ones.
+//! What the queries at all replicas of a node have in common: the answers that wait to be sent, and the sweep that ends abandoned ones.
 //!
 //! A part of a query can be abandoned in many ways and at any stage, so nobody tells its replica. The node instead asks the router about
 //! each unanswered part at short intervals (`data_plane/queries.rs`).
 
 use keypact_protocol::GroupId;
-use keypact_search::{Account, QueryMemory};
+use keypact_search::Account;
 
-use crate::memory::Budget;
 use crate::sorted::SortedSet;
 use crate::timers::{TimerKey, Timers};
 use crate::units::MS;
@@ -19,7 +18,6 @@ const LARGE_ANSWER_BYTES: usize = 256 << 10;
 
 #[derive(Default)]
 pub(crate) struct Queries {
-    memory: QueryMemory,
     /// Includes each group whose replica has an unanswered part.
     watched: SortedSet<GroupId>,
     /// The accounts of answers that may wait to be sent, each with the id of its inbound stream.
@@ -29,16 +27,6 @@ pub(crate) struct Queries {
 }
 
 impl Queries {
-    /// The share, with the limit that the budget now gives it.
-    pub(crate) fn memory(&self, budget: &Budget) -> &QueryMemory {
-        self.memory.set_limit(budget.query_bytes());
-        &self.memory
-    }
-
-    pub(crate) fn used_bytes(&self) -> u64 {
-        self.memory.used_bytes() as u64
-    }
-
     /// Notes that an index has changed its size. Returns how much all have grown since the node last had memory for that.
     pub(crate) fn note_index_size(&mut self, old_bytes: u64, new_bytes: u64, lacks_memory: bool) -> u64 {
         let excess = (self.excess_index_bytes + new_bytes).saturating_sub(old_bytes);

@@ -18,7 +18,7 @@ use crate::page::Page;
 use crate::part::{self, KEYS_PER_ROUND, Purpose, Request};
 use crate::query::{explain, statistics};
 use crate::words::Fallible;
-use crate::{Account, QueryMemory, info, rows, tag_values};
+use crate::{Account, info, rows, tag_values};
 
 /// How often the matches are ranked again, because documents of the page changed before they were fetched.
 const RETRIES_MAX: u8 = 3;
@@ -93,7 +93,7 @@ impl Gather {
         Gather {
             definition,
             awaited: None,
-            account: QueryMemory::default().account(),
+            account: Account::private(usize::MAX),
             allowance_bytes: usize::MAX,
             format: Format::Version4,
             statistics: Vec::new(),
@@ -150,6 +150,11 @@ impl Gather {
         (self.timeout_ms > 0).then_some(self.timeout_ms)
     }
 
+    /// Drops what it holds, and returns one that begins the command again. That has no limit until it is [charged](Gather::charged_to).
+    pub fn restarted(self) -> Gather {
+        Gather { timeout_ms: self.timeout_ms, ..Gather::new(self.definition) }
+    }
+
     /// The index that it asks.
     pub fn definition(&self) -> &Definition {
         &self.definition
@@ -160,7 +165,14 @@ impl Gather {
     pub fn advance(&mut self, command: &Command, answers: Vec<Value>, partitions: usize) -> Fallible<Next> {
         self.account.check()?;
         let answers = answers.into_iter().map(rows::without_size).collect();
-        contain(|| self.step(command, answers, partitions)).unwrap_or_else(|panic| Err(panic.into()))
+        let _working = self.account.working();
+        let next =
+            contain(|| self.step(command, answers, partitions)).unwrap_or_else(|panic| Err(panic.into()))?;
+        if let Next::Done(reply) = &next {
+            // The reply exists twice while it is encoded.
+            self.account.add(rows::cell_bytes(reply))?;
+        }
+        Ok(next)
     }
 
     fn step(&mut self, command: &Command, answers: Vec<Value>, partitions: usize) -> Fallible<Next> {

@@ -2,7 +2,7 @@
 
 use keypact_data::internal::handlers::*;
 
-use crate::account::QueryMemory;
+use crate::account::Account;
 use crate::expression::Expression;
 use crate::source::{Locator, Source};
 use crate::words::Fallible;
@@ -55,9 +55,7 @@ impl IndexFilter {
 
     /// Fails with [`FILTERED_OUT`], or because the fields take more than `bytes_max`.
     pub(crate) fn check(&self, key: &[u8], source: &Source<'_>, bytes_max: usize) -> Fallible<()> {
-        let memory = QueryMemory::default();
-        memory.set_limit(bytes_max);
-        let account = memory.account();
+        let account = Account::private(bytes_max);
         let mut row = vec![copied(key)];
         for locator in &self.properties {
             row.push(source.cell(locator, false, &account)?);

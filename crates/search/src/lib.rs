@@ -46,7 +46,7 @@ mod words;
 
 pub use keypact_data::internal::indexing::{Update, is_part};
 
-pub use self::account::{Account, CancelGuard, QueryMemory, TIMED_OUT};
+pub use self::account::{Account, CONTENDED, CancelGuard, QueryMemory, TIMED_OUT};
 pub use self::aggregate::cursor::Cursor;
 pub use self::alteration::needs_added_field;
 pub use self::chinese::dictionary_bytes;

@@ -24,7 +24,7 @@ use crate::query::Query;
 use crate::reader::{DOCUMENT_NS, OUT_OF_TIME, Reader};
 use crate::source::Locator;
 use crate::words::Fallible;
-use crate::{Account, QueryMemory, info, rows, tag_values};
+use crate::{Account, info, rows, tag_values};
 
 /// `FT.DROPINDEX DD` deletes so many keys of each partition in one round.
 pub(crate) const KEYS_PER_ROUND: usize = 2_048;
@@ -180,7 +180,7 @@ impl Question {
     pub fn new(partition: &Partition, wall_ms: u64, part: &Command) -> Option<Question> {
         let (index, _) = index_of_part(part);
         let moment = Moment::of(partition, index, wall_ms, part)?;
-        Some(Question { part: part.clone(), moment, account: QueryMemory::default().account() })
+        Some(Question { part: part.clone(), moment, account: Account::private(usize::MAX) })
     }
 
     /// Limits its memory, and lets it be cancelled.
@@ -193,14 +193,9 @@ impl Question {
         &self.account
     }
 
-    /// Once it is answered, the account holds the memory of the answer.
-    pub fn into_account(self) -> Account {
-        self.account
-    }
-
-    /// The command that asked it.
-    pub fn into_part(self) -> Command {
-        self.part
+    /// The command that asked it, and the account. Once it is answered, that holds the memory of the answer.
+    pub fn into_parts(self) -> (Command, Account) {
+        (self.part, self.account)
     }
 
     /// Answers it if that needs no disk, and is estimated to take at most `budget_ns`. Also returns the estimated time that it has spent.
@@ -216,6 +211,8 @@ impl Question {
 
     /// Answers it, which may take long and block.
     pub fn answer(&self, mut index: Index) -> Value {
+        let _working = self.account.working();
+        self.account.keep_documents();
         self.contained(|| {
             if self.moment.has_expired_fields {
                 index.drop_expired_fields(self.moment.at_ms, &self.moment.files, &self.account)?;

@@ -28,7 +28,7 @@ pub enum Purpose {
     Entries,
     /// Values that are read from disk ahead of their commands.
     Loads,
-    /// Queries of search indexes, and their cursors.
+    /// Queries of search indexes, and the replaced documents that they keep.
     Queries,
     /// Replies that are being encoded, or wait for a peer.
     Replies,
@@ -76,6 +76,7 @@ struct Totals {
     used_bytes_by_purpose: [AtomicUsize; Purpose::ALL.len()],
     request_bytes_max: AtomicUsize,
     capacity_bytes: AtomicUsize,
+    refusals: AtomicUsize,
 }
 
 /// A node's account. Clones refer to the same one, and the default has no limit.
@@ -89,6 +90,7 @@ impl Default for Account {
             used_bytes_by_purpose: Default::default(),
             request_bytes_max: usize::MAX.into(),
             capacity_bytes: usize::MAX.into(),
+            refusals: 0.into(),
         }))
     }
 }
@@ -128,6 +130,16 @@ impl Account {
     /// The part of the capacity that nobody has reserved.
     pub fn free_bytes(&self) -> usize {
         self.capacity_bytes().saturating_sub(self.used_bytes())
+    }
+
+    /// Notes that a request was refused because it does not fit alone.
+    pub fn count_refusal(&self) {
+        self.0.refusals.fetch_add(1, Relaxed);
+    }
+
+    /// How many requests were refused.
+    pub fn refusals(&self) -> u64 {
+        self.0.refusals.load(Relaxed) as u64
     }
 
     /// Opens an empty reservation.

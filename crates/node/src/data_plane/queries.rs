@@ -1,4 +1,8 @@
 //! The sweep that ends the parts of [queries](crate::queries) for which nobody waits.
+//!
+//! It also keeps queries from waiting for each other across nodes. A query holds memory at its client's node while its parts wait for
+//! memory elsewhere. So a part from a node with a higher id is refused if a query of this node holds memory and waits. Its own query then
+//! drops everything and starts over. Waits that last lead only to higher ids, and cannot form a cycle.
 
 use super::DataPlane;
 use crate::completion::{Origin, Ticket};
@@ -15,11 +19,24 @@ impl DataPlane {
                 Origin::Remote(stream) => self.inbound.is_awaited(stream, env),
             };
             let (awaited, abandoned): (Vec<_>, Vec<_>) = replica.searches.tickets().partition(is_awaited);
+            let is_from_higher_node = |ticket: &Ticket| match ticket.origin {
+                Origin::Local(_) => false,
+                Origin::Remote(stream) => {
+                    self.inbound.client_of(stream).is_some_and(|(node, _)| node > env.id())
+                }
+            };
+            let mut yielding: Vec<_> =
+                replica.searches.long_waiting(now_ns).filter(is_from_higher_node).collect();
+            if !yielding.is_empty() && !env.shared.jobs.has_idle_query() {
+                yielding.clear();
+            }
+            yielding.retain(|ticket| !abandoned.contains(ticket));
             if !awaited.is_empty() {
                 env.shared.queries.watch(group, &mut env.shared.timers, now_ns);
             }
-            if !abandoned.is_empty() {
+            if !abandoned.is_empty() || !yielding.is_empty() {
                 self.with_replica(group, env, |replica, env| {
+                    replica.searches.refuse_waiting(&yielding, &mut replica.requests, env);
                     replica.searches.cancel(&abandoned, &mut replica.requests, env)
                 });
             }

@@ -3,13 +3,17 @@
 //! A job that needs little starts at once. Any other waits here until what it is known to need is free. If it then needs more than it can
 //! get, it is undone, returns all of its memory, and waits again in its old place for a larger reservation. It ends after a few attempts,
 //! because the largest reservation is all that one request may have.
+//!
+//! A query takes many jobs, so it keeps its reservation itself. It waits here with a job that does nothing, and whose result is that memory.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use keypact_data::internal::account::{Account, Purpose, Reservation, Shortage, meter};
 use keypact_data::internal::spill::unless_read_fails;
+use keypact_search::QueryMemory;
 
 use super::{Lane, Output};
+use crate::SessionId;
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
 use crate::sorted::SortedMap;
@@ -37,6 +41,20 @@ struct Undone {
     needed_bytes: usize,
 }
 
+/// Who ends an attempt of a query.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum QueryOwner {
+    /// The connection that has sent the query.
+    Session(SessionId),
+    /// A job that answers one of its parts, or that delivers its memory.
+    Job(JobId),
+}
+
+struct Query {
+    memory: Weak<QueryMemory>,
+    keyspace: Option<KeyspaceId>,
+}
+
 /// A job that has or awaits a reservation.
 struct Member {
     reservation: Arc<Reservation>,
@@ -47,7 +65,10 @@ struct Member {
 }
 
 struct Waiter {
-    attempt: Attempt,
+    /// A query has none.
+    attempt: Option<Attempt>,
+    /// It is set at the end of the batch.
+    since_ns: Option<u64>,
     /// It cannot succeed with less than the first, and is given the second if that is free.
     needed_bytes: usize,
     wanted_bytes: usize,
@@ -60,6 +81,8 @@ pub(crate) struct Holder {
     pub(crate) keyspace: Option<KeyspaceId>,
     /// What it holds, or what it waits for.
     pub(crate) bytes: usize,
+    /// Since when it waits.
+    pub(crate) since_ns: Option<u64>,
 }
 
 /// What has happened to jobs since the node started.
@@ -85,6 +108,8 @@ pub(super) struct MemoryQueue {
     pub(super) account: Account,
     members: SortedMap<JobId, Member>,
     waiters: SortedMap<JobId, Waiter>,
+    has_new_waiters: bool,
+    queries: SortedMap<QueryOwner, Query>,
     /// Since when the oldest waiter has lacked memory although no running job held any.
     stalled_since_ns: Option<u64>,
     counts: Counts,
@@ -110,13 +135,92 @@ impl MemoryQueue {
         if may_start {
             return Some(self.job(id, attempt, is_first));
         }
-        self.enqueue(id, Waiter { attempt, needed_bytes: claim.bytes, wanted_bytes: claim.bytes });
+        self.enqueue(
+            id,
+            Waiter {
+                attempt: Some(attempt),
+                since_ns: None,
+                needed_bytes: claim.bytes,
+                wanted_bytes: claim.bytes,
+            },
+        );
         None
+    }
+
+    /// The memory for a query's first attempt, which must not overtake the waiters.
+    pub(super) fn open_query(&self) -> Arc<QueryMemory> {
+        QueryMemory::new(self.account.open(Purpose::Queries), self.waiters.is_empty())
+    }
+
+    pub(super) fn register_query(
+        &mut self,
+        owner: QueryOwner,
+        memory: &Arc<QueryMemory>,
+        keyspace: Option<KeyspaceId>,
+    ) {
+        self.queries.insert(owner, Query { memory: Arc::downgrade(memory), keyspace });
+    }
+
+    pub(super) fn forget_query(&mut self, owner: QueryOwner) {
+        self.queries.remove(&owner);
+    }
+
+    pub(super) fn query_of(&self, owner: QueryOwner) -> Option<Arc<QueryMemory>> {
+        self.queries.get(&owner)?.memory.upgrade()
+    }
+
+    /// The attempts that are not small. One can have several owners.
+    pub(super) fn large_queries(&self) -> impl Iterator<Item = (QueryOwner, Arc<QueryMemory>)> {
+        let live = self.queries.iter().filter_map(|(owner, query)| Some((*owner, query.memory.upgrade()?)));
+        live.filter(|(_, memory)| memory.bytes() > self.account.small_bytes())
+    }
+
+    /// Queues a query that was undone. With `is_growing`, it has lacked `needed_bytes`, and may need far more.
+    pub(super) fn add_query(
+        &mut self,
+        id: JobId,
+        lane: Lane,
+        output: Output,
+        needed_bytes: usize,
+        is_growing: bool,
+    ) {
+        let reservation = Arc::new(self.account.open(Purpose::Queries));
+        self.members.insert(id, Member { reservation, lane, cost_ns: 0, output, is_running: false });
+        self.counts.retries += 1;
+        let wanted_bytes = if is_growing { needed_bytes.saturating_mul(RETRY_FACTOR) } else { needed_bytes };
+        self.enqueue(id, Waiter { attempt: None, since_ns: None, needed_bytes, wanted_bytes });
+    }
+
+    /// Returns whether the job was still waiting.
+    pub(super) fn cancel(&mut self, id: JobId) -> bool {
+        if self.waiters.first_key_value().is_some_and(|(first, _)| *first == id) {
+            self.stalled_since_ns = None;
+        }
+        self.waiters.remove(&id).is_some() && self.members.remove(&id).is_some()
+    }
+
+    /// Returns the job whose result is the query's memory.
+    fn admit_query(&mut self, id: JobId, bytes: usize) -> Option<(Lane, Job)> {
+        let Member { lane, output, .. } = self.members.remove(&id)?;
+        let memory = QueryMemory::new(self.account.occupy(Purpose::Queries, bytes), true);
+        self.register_query(QueryOwner::Job(id), &memory, lane.keyspace());
+        output.put(memory);
+        Some((lane, Job { id, cost_ns: 0, work: Box::new(|| {}) }))
+    }
+
+    /// Whether a query that holds memory can be expected to end by itself.
+    fn has_progressing_query(&self) -> bool {
+        // One that waits for a partition may be waiting for a job in this queue.
+        let may_block_queries =
+            |id: &JobId| !matches!(self.members[id].reservation.purpose(), Purpose::Queries | Purpose::Reads);
+        let may_be_blocked = self.waiters.keys().any(may_block_queries);
+        self.large_queries().any(|(_, memory)| !may_be_blocked || memory.is_working())
     }
 
     fn enqueue(&mut self, id: JobId, waiter: Waiter) {
         assert!(self.members[&id].reservation.bytes() == 0, "nobody waits for memory while holding some");
         self.counts.waits += 1;
+        self.has_new_waiters = true;
         self.waiters.insert(id, waiter);
     }
 
@@ -127,6 +231,9 @@ impl MemoryQueue {
             // After a failed read of a spill file, the node takes no job's result.
             let (has_ended, shortage) =
                 meter::run(&reservation, may_grow, || unless_read_fails(&mut attempt));
+            if shortage == Some(Shortage::TooLarge) {
+                reservation.account().count_refusal();
+            }
             if has_ended == Some(false) {
                 let Some(Shortage::Contended { needed_bytes }) = shortage else {
                     unreachable!("a job is undone only if others hold its memory");
@@ -140,14 +247,19 @@ impl MemoryQueue {
     /// Gives the oldest waiter its reservation, if that is possible now.
     #[inline]
     pub(super) fn admit_next(&mut self, now_ns: u64) -> Option<(Lane, Job)> {
+        if core::mem::take(&mut self.has_new_waiters) {
+            for waiter in self.waiters.values_mut() {
+                waiter.since_ns.get_or_insert(now_ns);
+            }
+        }
         let (&id, waiter) = self.waiters.first_key_value()?;
         let (needed_bytes, wanted_bytes) = (waiter.needed_bytes, waiter.wanted_bytes);
         let bytes = self.grant(needed_bytes, wanted_bytes, now_ns)?;
         self.stalled_since_ns = None;
-        let waiter = self.waiters.remove(&id)?;
+        let Some(attempt) = self.waiters.remove(&id)?.attempt else { return self.admit_query(id, bytes) };
         let member = &self.members[&id];
         member.reservation.set(bytes);
-        Some((member.lane, self.job(id, waiter.attempt, true)))
+        Some((member.lane, self.job(id, attempt, true)))
     }
 
     /// The size of the oldest waiter's reservation, unless it must go on waiting.
@@ -162,10 +274,10 @@ impl MemoryQueue {
             return Some(wanted_bytes.min(free_bytes));
         }
         let holders = || self.members.values().filter(|member| member.reservation.bytes() > 0);
-        if holders().next().is_none() && needed_bytes <= free_bytes {
+        if holders().next().is_none() && self.large_queries().next().is_none() && needed_bytes <= free_bytes {
             return Some(free_bytes);
         }
-        if holders().any(|member| member.is_running) {
+        if holders().any(|member| member.is_running) || self.has_progressing_query() {
             self.stalled_since_ns = None;
             return None;
         }
@@ -182,6 +294,7 @@ impl MemoryQueue {
 
     /// Releases the reservation of a job that has run. Returns whether the job has ended, and does not wait for another attempt.
     pub(super) fn on_finished(&mut self, id: JobId) -> bool {
+        self.forget_query(QueryOwner::Job(id));
         let Some(member) = self.members.get_mut(&id) else { return true };
         member.reservation.set(0);
         member.is_running = false;
@@ -191,7 +304,7 @@ impl MemoryQueue {
         };
         self.counts.retries += 1;
         let wanted_bytes = needed_bytes.saturating_mul(RETRY_FACTOR);
-        self.enqueue(id, Waiter { attempt, needed_bytes, wanted_bytes });
+        self.enqueue(id, Waiter { attempt: Some(attempt), since_ns: None, needed_bytes, wanted_bytes });
         false
     }
 
@@ -200,18 +313,31 @@ impl MemoryQueue {
     }
 
     pub(super) fn report(&self) -> AccountReport {
-        let holder = |member: &Member, bytes| Holder {
+        let holder = |member: &Member, bytes, since_ns| Holder {
             purpose: member.reservation.purpose(),
             keyspace: member.lane.keyspace(),
             bytes,
+            since_ns,
         };
-        let holders = self.members.values().map(|member| holder(member, member.reservation.bytes()));
-        let wanted_bytes = |waiter: &Waiter| waiter.wanted_bytes.min(self.account.request_bytes_max());
-        let waiters = self.waiters.iter().map(|(id, waiter)| holder(&self.members[id], wanted_bytes(waiter)));
-        AccountReport {
-            holders: holders.filter(|holder| holder.bytes > 0).collect(),
-            waiters: waiters.collect(),
-            counts: self.counts,
+        let jobs = self.members.values().map(|member| holder(member, member.reservation.bytes(), None));
+        let mut holders: Vec<_> = jobs.filter(|holder| holder.bytes > 0).collect();
+        let mut listed = Vec::new();
+        for (owner, memory) in self.large_queries() {
+            if !listed.iter().any(|other| Arc::ptr_eq(other, &memory)) {
+                let keyspace = self.queries[&owner].keyspace;
+                holders.push(Holder {
+                    purpose: Purpose::Queries,
+                    keyspace,
+                    bytes: memory.bytes(),
+                    since_ns: None,
+                });
+                listed.push(memory);
+            }
         }
+        let waiters = self.waiters.iter().map(|(id, waiter)| {
+            let wanted_bytes = waiter.wanted_bytes.min(self.account.request_bytes_max());
+            holder(&self.members[id], wanted_bytes, waiter.since_ns)
+        });
+        AccountReport { holders, waiters: waiters.collect(), counts: self.counts }
     }
 }

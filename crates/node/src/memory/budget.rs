@@ -66,13 +66,14 @@ impl Budget {
     }
 
     /// What requests may take, alone or together. The rest is for checkpoints, spills and short logs, without which nothing moves on.
-    pub(crate) fn request_bytes(&self, token_bytes: u64) -> u64 {
-        (self.total / 16 * 13).saturating_sub(token_bytes).max(CONNECTION_BYTES_MIN)
+    /// Tokens and cursors hold `lasting_bytes`, for which nobody can wait.
+    pub(crate) fn request_bytes(&self, lasting_bytes: u64) -> u64 {
+        (self.total / 16 * 13).saturating_sub(lasting_bytes).max(CONNECTION_BYTES_MIN)
     }
 
-    /// What all queries together may hold.
-    pub(crate) fn query_bytes(&self) -> usize {
-        usize::try_from((self.total / 3).max(16 * MIB)).unwrap_or(usize::MAX)
+    /// What all open cursors may hold. Requests can take that much less.
+    pub(crate) fn cursor_bytes(&self) -> usize {
+        usize::try_from((self.total / 6).max(8 * MIB)).unwrap_or(usize::MAX)
     }
 
     /// What the partitions may send of their candidates' fields, before a search knows which are on its page.

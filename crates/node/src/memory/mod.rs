@@ -168,7 +168,13 @@ impl Memory {
 
     /// Gives the requests what everything else leaves of the budget. The node holds `data_bytes`, which may exceed their limit.
     #[inline]
-    pub(crate) fn limit_account(&self, account: &Account, options: &NodeOptions, data_bytes: u64) {
+    pub(crate) fn limit_account(
+        &self,
+        account: &Account,
+        options: &NodeOptions,
+        data_bytes: u64,
+        cursor_bytes: u64,
+    ) {
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         if let Some(bytes) = options.request_memory_bytes {
             return account.set_limits(size(bytes), size(bytes));
@@ -177,8 +183,8 @@ impl Memory {
         let replicas_bytes = resident + replaced + duplicated + tokens + self.old_value_bytes();
         let feed_bytes = self.blocks.resident_bytes() + self.fixed_feed_bytes();
         let excess_data_bytes = data_bytes.saturating_sub(self.budget.data);
-        let other_bytes = replicas_bytes + feed_bytes + self.client_bytes + excess_data_bytes;
-        let request_bytes = self.budget.request_bytes(tokens);
+        let other_bytes = replicas_bytes + feed_bytes + self.client_bytes + cursor_bytes + excess_data_bytes;
+        let request_bytes = self.budget.request_bytes(tokens + cursor_bytes);
         // Requests of moderate size go on while the logs are at their limit.
         let capacity_bytes =
             self.budget.total.saturating_sub(other_bytes).clamp(request_bytes / 4, request_bytes);

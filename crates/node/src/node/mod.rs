@@ -188,8 +188,8 @@ impl Node {
             );
         }
         loop {
-            let Shared { jobs, memory, options, used_memory, .. } = &mut self.shared;
-            memory.limit_account(jobs.account(), options, *used_memory);
+            let Shared { jobs, memory, options, used_memory, cursors, .. } = &mut self.shared;
+            memory.limit_account(jobs.account(), options, *used_memory, cursors.bytes());
             jobs.admit_waiters(context.now_ns);
             let Some(job) = jobs.start_next() else { return };
             if let Some(job) = io.spawn(job) {

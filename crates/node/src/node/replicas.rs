@@ -1,5 +1,6 @@
 //! Questions about the replicas that a node hosts.
 
+use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::SpillArea;
 use keypact_protocol::{GroupId, NodeId};
 
@@ -148,11 +149,12 @@ impl Replicas<'_> {
     pub fn search_figures(self) -> SearchFigures {
         let rows = self.shared.catalog.records(crate::catalog::Table::Indexes);
         let defined = rows.filter(|(_, row)| keypact_search::Row::is_index(row)).count();
+        let account = self.shared.jobs.account();
         let mut figures = SearchFigures {
             defined,
             bytes: self.shared.indexes.memory_bytes(),
-            query_bytes: self.shared.queries.used_bytes(),
-            query_limit_bytes: self.shared.memory.budget().query_bytes() as u64,
+            query_bytes: account.used_bytes_for(Purpose::Queries) as u64 + self.shared.cursors.bytes(),
+            query_limit_bytes: account.request_bytes_max() as u64,
             ..SearchFigures::default()
         };
         self.plane.groups.iter().for_each(|replica| replica.searches.add_figures(&mut figures));

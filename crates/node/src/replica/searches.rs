@@ -10,21 +10,23 @@
 
 mod activity;
 mod indexer;
+mod parts;
 
 use std::sync::Arc;
 
 use keypact_data::Command;
 use keypact_data::internal::spill::Occupancy;
 use keypact_resp::Value;
-use keypact_search::{Account, CancelGuard, Definition, Question, index_of_part};
+use keypact_search::{CancelGuard, Definition, QueryMemory, Question, index_of_part};
 
 use self::activity::{Activity, IndexMemory};
 use self::indexer::Indexer;
+use self::parts::{Answered, Parts};
 use super::Core;
 use super::requests::{Ending, Origin, Read, Requests, Ticket};
 use crate::api::job::JobId;
 use crate::env::{Env, Shared};
-use crate::jobs::Output;
+use crate::jobs::{Output, QueryOwner};
 use crate::peers::builds::{BuildState, ReplicaBuild};
 use crate::plant::NodeBug;
 use crate::sorted::SortedMap;
@@ -68,9 +70,9 @@ pub struct SearchFigures {
     pub waiting_queries: u64,
     /// The documents that the local indexes leave out because of an error.
     pub failures: u64,
-    /// The memory that queries hold.
+    /// The memory that queries and their cursors hold.
     pub query_bytes: u64,
-    /// Their share of the budget.
+    /// The most that one of them may hold.
     pub query_limit_bytes: u64,
 }
 
@@ -122,6 +124,7 @@ pub(crate) struct Searches {
     /// By the ids of their definitions.
     indexers: SortedMap<u64, Indexer>,
     running: Running,
+    parts: Parts,
     /// The memory of the indexes, as of the last flush.
     memory: IndexMemory,
     activity: Activity,
@@ -172,6 +175,7 @@ impl Searches {
             .iter()
             .flat_map(|id| self.indexers[id].tickets())
             .chain(self.running.values().filter_map(|job| Some(job.query.as_ref()?.0)))
+            .chain(self.parts.tickets())
     }
 
     /// Whether queries wait for jobs that can be expected to end.
@@ -180,7 +184,7 @@ impl Searches {
     }
 
     pub(super) fn has_job(&self, job: JobId) -> bool {
-        self.running.contains_key(&job)
+        self.running.contains_key(&job) || self.parts.has_job(job)
     }
 
     /// Creates and drops indexes until they match the catalog's for the replica's keyspace.
@@ -239,9 +243,19 @@ impl Searches {
     }
 
     /// Takes a confirmed part of a query. The partition must be here.
-    pub(super) fn answer(
+    pub(super) fn answer(&mut self, read: Read, core: &mut Core, requests: &mut Requests, env: &mut Env<'_>) {
+        let shared = match read.0.origin {
+            Origin::Local(session) => env.shared.jobs.query_of(QueryOwner::Session(session)),
+            Origin::Remote(_) => None,
+        };
+        let memory = shared.unwrap_or_else(|| env.shared.jobs.open_query());
+        self.answer_with(read, &memory, core, requests, env);
+    }
+
+    fn answer_with(
         &mut self,
         (ticket, part): Read,
+        memory: &Arc<QueryMemory>,
         core: &mut Core,
         requests: &mut Requests,
         env: &mut Env<'_>,
@@ -258,15 +272,23 @@ impl Searches {
             return indexer.hold((ticket, part));
         }
         // Each forwarded part is a copy of the command.
-        let account = env.shared.queries.memory(env.shared.memory.budget()).account();
+        let account = memory.account();
         let charged =
             account.add(if matches!(ticket.origin, Origin::Remote(_)) { part.encoded_len() } else { 0 });
         match (Question::new(partition, wall_ms, &part), charged) {
             (Some(question), Ok(())) => indexer.ask(ticket, question.charged_to(account)),
-            (Some(_), Err(error)) => reply(ticket, error.into(), requests, env),
+            (Some(_), Err(error)) => {
+                self.parts.finish(
+                    ticket,
+                    Answered { answer: error.into(), part, account },
+                    core,
+                    requests,
+                    env,
+                );
+            }
             (None, _) => requests.complete(ticket, Ending::WrongPartition(Box::new(part)), env),
         }
-        indexer.run_queue(&mut self.running, core, requests, env);
+        indexer.run_queue(&mut self.running, &mut self.parts, core, requests, env);
         if !self.running.is_empty() || indexer.tickets().next().is_some() {
             watch(core, env);
         }
@@ -281,12 +303,23 @@ impl Searches {
         for job in self.running.values_mut() {
             job.query.take_if(|(ticket, _)| is_cancelled(ticket));
         }
+        self.parts.cancel(is_cancelled, env);
         // Only a node that was silent for long can still be waiting for this.
         let error =
             Value::error("TRYAGAIN", "the query was ended, because a partition lost contact with this node");
         for ticket in tickets {
             requests.complete(*ticket, Ending::Reply(error.clone(), None), env);
         }
+    }
+
+    /// Refuses these of the parts that wait for memory. Their queries then start over.
+    pub(crate) fn refuse_waiting(&mut self, tickets: &[Ticket], requests: &mut Requests, env: &mut Env<'_>) {
+        self.parts.refuse(tickets, requests, env);
+    }
+
+    /// The parts that have waited for memory for a while.
+    pub(crate) fn long_waiting(&self, now_ns: u64) -> impl Iterator<Item = Ticket> {
+        self.parts.long_waiting(now_ns)
     }
 
     /// Starts the work that is due.
@@ -315,7 +348,8 @@ impl Searches {
         let unindexed_keys_max = 2 * step_keys(env.shared);
         let unindexed_bytes_max = unindexed_bytes_max(env.shared) / self.activity.busy().len().max(1) as u64;
         self.activity.run(&mut self.indexers, |indexer| {
-            let unindexed_keys = indexer.flush(circumstances, &mut self.running, core, requests, env);
+            let unindexed_keys =
+                indexer.flush(circumstances, (&mut self.running, &mut self.parts), core, requests, env);
             if let Some(keys) = unindexed_keys {
                 is_behind |= keys > unindexed_keys_max || indexer.unindexed_bytes(core) > unindexed_bytes_max;
             }
@@ -337,17 +371,14 @@ impl Searches {
         requests: &mut Requests,
         env: &mut Env<'_>,
     ) {
-        if let Some((ticket, _)) = self.running.remove(&job).and_then(|job| job.query) {
-            let (answer, account): (Value, Account) = output.take();
-            if let Origin::Remote(stream) = ticket.origin {
-                env.shared.queries.hold_until_sent(
-                    stream,
-                    account,
-                    &mut env.shared.timers,
-                    env.context.now_ns,
-                );
+        if let Some((read, is_current)) = self.parts.take_granted(job, core) {
+            if !is_current || core.partition().is_none() {
+                return requests.complete(read.0, Ending::Retry(Box::new(read.1)), env);
             }
-            return reply(ticket, answer, requests, env);
+            return self.answer_with(read, &output.take(), core, requests, env);
+        }
+        if let Some((ticket, _)) = self.running.remove(&job).and_then(|job| job.query) {
+            return self.parts.finish(ticket, output.take(), core, requests, env);
         }
         let lender = self.activity.busy().iter().find(|id| self.indexers[id].is_lent_to(job));
         match lender.and_then(|id| self.indexers.get_mut(id)) {
@@ -366,9 +397,4 @@ pub(super) fn can_ask_leader(core: &Core, shared: &Shared) -> bool {
 /// Has the node check from time to time whether the replica's queries are still awaited.
 fn watch(core: &Core, env: &mut Env<'_>) {
     env.shared.queries.watch(core.group, &mut env.shared.timers, env.context.now_ns);
-}
-
-fn reply(ticket: Ticket, value: Value, requests: &mut Requests, env: &mut Env<'_>) {
-    env.shared.counters.reads_answered += 1;
-    requests.complete(ticket, Ending::Reply(value, None), env);
 }

@@ -542,7 +542,7 @@ impl Connection {
                 })
             });
             let is_query = Gather::answers(&command) && !header.is_write;
-            self.queue.query = is_query.then(|| Box::new(Supervision::new(scope.env)));
+            self.queue.query = is_query.then(|| Box::new(Supervision::new(self.queue.session, scope.env)));
             return FanOut::new(command, header.database).map(Barrier::FanOut);
         }
         if command.spec().container() == Some("ft.cursor") {
@@ -605,7 +605,7 @@ impl Connection {
                 },
             };
             self.follow_progress(header, progress, scope);
-            if self.queue.is_stalled {
+            if self.queue.is_stalled || self.job.is_some() {
                 return false;
             }
         }
@@ -630,6 +630,7 @@ impl Connection {
                 self.end_barrier(reply, scope.env);
             }
             Progress::Stalled => (self.queue.is_stalled, self.has_stalled) = (true, true),
+            Progress::Contended => self.await_memory(scope),
             Progress::Send(parts) => {
                 if let Some((_, Barrier::FanOut(fan_out))) = self.barrier.as_deref_mut() {
                     if fan_out.take_progress() {
@@ -662,7 +663,9 @@ impl Connection {
     fn end_barrier(&mut self, reply: Value, env: &mut Env<'_>) {
         let (header, barrier) = *self.barrier.take().expect("a barrier ends once");
         self.has_stalled = false;
-        self.queue.query = None;
+        if self.queue.query.take().is_some() {
+            env.shared.jobs.forget_query(crate::jobs::QueryOwner::Session(self.queue.session));
+        }
         if let Some(drop) = self.index_drop.take().filter(|_| reply.is_ok()) {
             let Header { seq, database, .. } = header;
             env.shared.calls.push_back(Call::DropIndexes {

@@ -38,8 +38,7 @@ pub(super) fn resume(
 pub(super) fn commit(page: Page, database: u8, env: &mut Env<'_>) -> Value {
     let now_ns = env.now_ns();
     let shared = &mut *env.shared;
-    // Idle cursors must leave memory for running queries, among them their own reads.
-    let bytes_max = shared.memory.budget().query_bytes() / 2;
+    let bytes_max = shared.memory.budget().cursor_bytes();
     let outcome = shared.cursors.commit(page, database, bytes_max, now_ns);
     shared.cursors.sweep(&mut shared.timers, now_ns);
     outcome.unwrap_or_else(|(error, rows)| {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
 use keypact_protocol::{Bug, GroupId};
 use keypact_resp::{Bulks, Value};
-use keypact_search::Gather;
+use keypact_search::{CONTENDED, Gather};
 
 use super::query::Query;
 use super::queue::Request;
@@ -42,6 +42,8 @@ pub(super) enum Progress {
     Send(Vec<(GroupId, Command)>),
     /// The partition map is changing; continue later.
     Stalled,
+    /// The query has dropped its work, and must start over once it has more memory.
+    Contended,
     Done(Value),
     /// It is done once the main thread has moved a cursor.
     Page(Box<Page>),
@@ -245,7 +247,13 @@ impl FanOut {
         }
     }
 
-    fn fail(&self, error: Value) -> Progress {
+    fn fail(&mut self, error: Value) -> Progress {
+        if let Kind::Query(query) = &mut self.kind
+            && matches!(&error, Value::Error(error) if *error == CONTENDED)
+        {
+            query.undo();
+            return Progress::Contended;
+        }
         Progress::Done(if self.has_written { partly_applied() } else { error })
     }
 
@@ -255,7 +263,7 @@ impl FanOut {
     }
 
     /// Call this before each attempt, since a change of the catalog may have refused the previous one.
-    pub(super) fn begin_attempt(&mut self, supervision: Option<&Supervision>, shared: &mut Shared) {
+    pub(super) fn begin_attempt(&mut self, supervision: Option<&mut Supervision>, shared: &mut Shared) {
         let Kind::Query(query) = &mut self.kind else { return self.consider_feeds(&shared.catalog) };
         query.restart(&self.command, self.database, supervision, shared);
     }

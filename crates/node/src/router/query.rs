@@ -4,7 +4,7 @@ use bytes::Bytes;
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
-use keypact_search::{Gather, Next, unknown_index};
+use keypact_search::{Account, Gather, Next, unknown_index};
 
 use super::cursor;
 use super::fan_out::Progress;
@@ -42,7 +42,7 @@ impl Query {
         &mut self,
         command: &Command,
         database: u8,
-        supervision: Option<&Supervision>,
+        supervision: Option<&mut Supervision>,
         shared: &mut Shared,
     ) {
         let gather = if command.spec().name == "ft.cursor|read" {
@@ -61,9 +61,14 @@ impl Query {
                 .cloned()
                 .map(Gather::new)
         };
-        let Shared { catalog, memory, queries, .. } = shared;
-        let account =
-            supervision.map_or_else(|| queries.memory(memory.budget()).account(), Supervision::open_account);
+        let Shared { catalog, memory, jobs, .. } = shared;
+        // A drop has no supervision, and holds the keys of only one round.
+        let account = supervision.map_or(Account::private(usize::MAX), |supervision| {
+            let prefix = gather.as_ref().and_then(|gather| gather.definition().prefixes().first());
+            let keyspace = prefix.and_then(|prefix| catalog.keyspace_of(database, prefix));
+            supervision.register(keyspace.map(|keyspace| keyspace.id), jobs);
+            supervision.open_account()
+        });
         let allowance_bytes =
             catalog.supports(Feature::BoundedQueries).then(|| memory.budget().candidate_bytes());
         let is_compact = catalog.supports(Feature::CompactAggregates);
@@ -80,6 +85,11 @@ impl Query {
         self.bookmark = Some(bookmark);
         self.skipped_groups = cursor::skipped_groups(database, shared);
         gather
+    }
+
+    /// Drops what the current attempt holds.
+    pub(super) fn undo(&mut self) {
+        self.gather = self.gather.take().map(Gather::restarted);
     }
 
     pub(super) fn timeout_ms(&self) -> Option<u64> {

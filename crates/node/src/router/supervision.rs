@@ -1,11 +1,20 @@
-//! The limits of a connection's query at the client's node: its `TIMEOUT`, and the memory of the answers that wait to be merged.
+//! The limits of a connection's query at the client's node: its `TIMEOUT`, and its memory.
+//!
+//! The parts at local replicas, the answers that wait and the merging share one [`QueryMemory`]. If others hold what that lacks, the query
+//! drops everything, waits in the node's queue for a larger reservation, and starts over.
+
+use std::sync::Arc;
 
 use keypact_data::entry;
 use keypact_protocol::Bug;
 use keypact_resp::{ErrorReply, Value};
-use keypact_search::{Account, CancelGuard, TIMED_OUT, answer_bytes};
+use keypact_search::{Account, CONTENDED, CancelGuard, QueryMemory, TIMED_OUT, answer_bytes};
 
+use crate::SessionId;
+use crate::api::job::JobId;
+use crate::catalog::KeyspaceId;
 use crate::env::{Env, Shared};
+use crate::jobs::{Jobs, Owner, QueryOwner};
 use crate::units::MS;
 
 #[derive(Debug)]
@@ -14,23 +23,74 @@ enum State {
     Running {
         _guard: CancelGuard,
     },
+    AwaitsMemory,
     Failed(ErrorReply),
 }
 
 #[derive(Debug)]
 pub(super) struct Supervision {
+    session: SessionId,
     state: State,
     /// It holds the answers of the current round.
     answers: Account,
+    keyspace: Option<KeyspaceId>,
+    /// Its place in the queue for memory, once it has waited.
+    place: Option<JobId>,
     began_ns: u64,
     deadline_ns: Option<u64>,
 }
 
 impl Supervision {
-    pub(super) fn new(env: &Env<'_>) -> Supervision {
-        let answers = env.shared.queries.memory(env.shared.memory.budget()).account();
+    pub(super) fn new(session: SessionId, env: &Env<'_>) -> Supervision {
+        let answers = env.shared.jobs.open_query().account();
         let state = State::Running { _guard: answers.cancel_guard() };
-        Supervision { state, answers, began_ns: env.now_ns(), deadline_ns: None }
+        Supervision {
+            session,
+            state,
+            answers,
+            keyspace: None,
+            place: None,
+            began_ns: env.now_ns(),
+            deadline_ns: None,
+        }
+    }
+
+    /// Lets the local replicas find the query's memory.
+    pub(super) fn register(&mut self, keyspace: Option<KeyspaceId>, jobs: &mut Jobs) {
+        self.keyspace = keyspace;
+        if let Some(memory) = self.answers.memory() {
+            jobs.register_query(QueryOwner::Session(self.session), memory, keyspace);
+        }
+    }
+
+    /// Gives up an attempt that was contended. Returns the job whose result is the memory for the next one.
+    pub(super) fn await_memory(&mut self, jobs: &mut Jobs) -> JobId {
+        let memory = self.answers.memory().expect("a running query has memory");
+        let needed_bytes = memory.needed_bytes();
+        // Another node has refused a part, so that this query lets those behind it go first.
+        if needed_bytes.is_none() {
+            self.place = None;
+        }
+        let is_growing = needed_bytes.is_some();
+        let needed_bytes = needed_bytes.unwrap_or(memory.bytes());
+        memory.contend(needed_bytes);
+        memory.release_grant();
+        self.answers = Account::private(0);
+        self.state = State::AwaitsMemory;
+        let owner = Owner::Connection(self.session);
+        let job = jobs.await_memory(owner, self.keyspace, self.place, needed_bytes, is_growing);
+        self.place = Some(job);
+        job
+    }
+
+    /// The job that waits for its memory.
+    pub(super) fn awaited_job(&self) -> Option<JobId> {
+        self.place.filter(|_| matches!(self.state, State::AwaitsMemory))
+    }
+
+    pub(super) fn resume(&mut self, memory: &Arc<QueryMemory>) {
+        self.answers = memory.account();
+        self.state = State::Running { _guard: self.answers.cancel_guard() };
     }
 
     /// Opens an account for work that must end with the query.
@@ -63,13 +123,18 @@ impl Supervision {
 
     /// Enforces the deadline. Returns the time that the query has left, or why it has failed.
     pub(super) fn check(&mut self, now_ns: u64) -> Result<u64, ErrorReply> {
+        let is_contended = self.answers.memory().is_some_and(|memory| memory.needed_bytes().is_some());
+        if is_contended && matches!(self.state, State::Running { .. }) {
+            self.state = State::Failed(CONTENDED);
+        }
         match (&self.state, self.deadline_ns.unwrap_or(u64::MAX).saturating_sub(now_ns)) {
             (State::Failed(error), _) => Err(error.clone()),
+            (State::AwaitsMemory, 0) => Err(TIMED_OUT),
             (State::Running { .. }, 0) => {
                 self.state = State::Failed(TIMED_OUT);
                 Err(TIMED_OUT)
             }
-            (State::Running { .. }, left_ns) => Ok(left_ns),
+            (State::Running { .. } | State::AwaitsMemory, left_ns) => Ok(left_ns),
         }
     }
 }

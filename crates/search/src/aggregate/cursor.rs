@@ -14,7 +14,7 @@ use keypact_data::internal::handlers::*;
 use keypact_resp::binary;
 
 use super::Aggregation;
-use crate::account::{Account, Reservation};
+use crate::account::Account;
 use crate::definition::Definition;
 use crate::format::Format;
 use crate::rows;
@@ -64,7 +64,6 @@ struct Origin {
     /// Whether the items are keys, and not encoded results.
     has_keys: bool,
     bytes: usize,
-    _reservation: Reservation,
 }
 
 /// A position in the results of an aggregate. Cloning it takes constant time.
@@ -89,7 +88,7 @@ impl Cursor {
         self.paging.idle_ms
     }
 
-    /// What it takes of the queries' share, until its last clone is dropped.
+    /// What it holds until its last clone is dropped. Whoever keeps it accounts for that.
     pub fn memory_bytes(&self) -> usize {
         self.origin.bytes
     }
@@ -164,6 +163,7 @@ impl Reading {
         items.shrink_to_fit();
         let patterns = restriction(command, command, definition);
         let bytes = items.len() + 2 * command.encoded_len() + definition.memory_bytes() as usize;
+        account.add(bytes)?;
         let origin = Origin {
             // A copy does not keep the buffer of the connection alive.
             command: Command::decode(Bytes::copy_from_slice(&command.to_bytes())).map_err(|_| MALFORMED)?,
@@ -172,7 +172,6 @@ impl Reading {
             timeout_ms: aggregation.query.timeout_ms,
             has_keys,
             bytes,
-            _reservation: account.reserve(bytes)?,
         };
         let cursor = Cursor { origin: Arc::new(origin), paging, rest: items.into(), total };
         Ok(Reading { cursor, results: first_page, batch: paging.count })

@@ -13,7 +13,7 @@ use core::cmp::Ordering;
 use keypact_data::internal::handlers::*;
 
 use self::functions::{Body, Function};
-use crate::account::{Account, QueryMemory};
+use crate::account::Account;
 use crate::rows::{self, as_number};
 use crate::words::Fallible;
 
@@ -92,9 +92,7 @@ impl Expression {
     /// Whether a document passes the filter of an index. The limits depend only on the row, so all replicas agree.
     pub(crate) fn admits(&self, row: &[Value]) -> bool {
         let bytes = rows::memory_bytes(row) + (1 << 20);
-        let memory = QueryMemory::default();
-        memory.set_limit(8 * bytes);
-        let meter = Meter { account: &memory.account(), spend: &time_limit(64 * bytes) };
+        let meter = Meter { account: &Account::private(8 * bytes), spend: &time_limit(64 * bytes) };
         Evaluator { row, meter, is_strict: true }.evaluate(&self.0).is_ok_and(|value| is_true(&value))
     }
 }

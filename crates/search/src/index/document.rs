@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use keypact_data::internal::account::Reservation;
 use keypact_data::internal::containers::{join, packed, put_number, take_number};
 use keypact_data::internal::handlers::*;
 use keypact_data::internal::json::{Json, Node};
@@ -9,7 +10,6 @@ use keypact_data::internal::values::Slot;
 
 use super::scratch::{Scratch, Stems};
 use super::sortable::Sortables;
-use crate::account::Reservation;
 use crate::definition::{Definition, Field, FieldKind};
 use crate::shape::{Coordinates, Shape};
 use crate::source::Source;

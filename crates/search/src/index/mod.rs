@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keypact_data::containment::contain;
+use keypact_data::internal::account::{self, Purpose};
 use keypact_data::internal::containers::{Item, Joined, Tree, join};
 use keypact_data::internal::handlers::{error, require};
 use keypact_data::internal::indexing::{Change, Schema, Update};
@@ -25,12 +26,12 @@ use self::document::{Document, List, Term, Vectors};
 pub use self::footprint::Footprint;
 use self::postings::Postings;
 use self::scratch::Scratch;
+use crate::Account;
 use crate::definition::Definition;
 use crate::index_filter::FILTERED_OUT;
 use crate::source::Source;
 use crate::vector::codes::Codes;
 use crate::words::Fallible;
-use crate::{Account, QueryMemory};
 
 const PANICKED: &str = "an internal error occurred while the document was indexed; see the node's log";
 
@@ -78,7 +79,7 @@ pub struct Index {
     pub(crate) definition: Arc<Definition>,
     pub(crate) contents: Arc<Contents>,
     /// It is charged with the replaced documents that clones of the index keep.
-    memory: QueryMemory,
+    memory: account::Account,
     document_bytes_max: usize,
     /// The keys whose insertion has panicked, each with the hash of its terms.
     excluded: Arc<BTreeMap<Box<[u8]>, u64>>,
@@ -93,7 +94,7 @@ impl Index {
         Index {
             definition,
             contents: Arc::new(Contents::new()),
-            memory: QueryMemory::default(),
+            memory: account::Account::default(),
             document_bytes_max: usize::MAX,
             excluded: Arc::default(),
             is_in_doubt: false,
@@ -101,8 +102,8 @@ impl Index {
         }
     }
 
-    /// Sets the share that its queries use, and the memory that indexing one document may take.
-    pub fn set_limits(&mut self, memory: &QueryMemory, document_bytes_max: usize) {
+    /// Sets the account that its queries use, and the memory that indexing one document may take.
+    pub fn set_limits(&mut self, memory: &account::Account, document_bytes_max: usize) {
         self.memory = memory.clone();
         self.document_bytes_max = document_bytes_max;
     }
@@ -198,7 +199,7 @@ impl Index {
                 old.slot.value_bytes() - old.slot.sealed_bytes()
             };
             let bytes = old.memory_bytes() + old.packed_terms.len() + value_bytes as usize;
-            old.retained.get_or_init(|| Arc::new(self.memory.occupy(bytes)));
+            old.retained.get_or_init(|| Arc::new(self.memory.occupy(Purpose::Queries, bytes)));
         }
     }
 

@@ -107,7 +107,7 @@ fn dialect_3_shows_all_values_and_computes_with_the_first() {
 #[test]
 fn steps_that_multiply_their_input_are_bounded() {
     let mut all = orders(2);
-    all.memory.set_limit(1 << 20);
+    all.set_limit(1 << 20);
     let doubling = "APPLY format('%s%s',@buyer,@buyer) AS buyer ".repeat(60);
     let combining = format!("APPLY split('a,b') AS t GROUPBY 70{}", " @t".repeat(70));
     for steps in [doubling, combining] {
@@ -156,11 +156,11 @@ fn a_small_result_needs_little_memory() {
     for mut all in [reviews(1), reviews(2)] {
         for query in queries.iter().chain(&hybrids) {
             all.is_compact = false;
-            all.memory.set_limit(usize::MAX);
+            all.set_limit(usize::MAX);
             let expected = all.send(&command(query));
             assert!(expected.contains('=') && !expected.starts_with("ERR"), "{query}: {expected}");
             all.is_compact = true;
-            all.memory.set_limit(600 << 10);
+            all.set_limit(600 << 10);
             let reply = all.send(&command(query));
             assert!(reply == expected, "{query}: {reply:.100}");
         }
@@ -175,7 +175,7 @@ fn reducers_of_numbers_keep_no_cell_for_each() {
             (0..100).map(|n| (1_000_000_000_000_u64 + 100 * key + n).to_string()).collect();
         all.write(&["HSET", &key.to_string(), "list", &list.join(",")]);
     }
-    all.memory.set_limit(500 << 10);
+    all.set_limit(500 << 10);
     let steps = "APPLY split(@list) AS n GROUPBY 0 REDUCE STDDEV 1 @n AS s REDUCE QUANTILE 2 @n 0.5 AS q";
     assert_eq!(aggregate(&mut all, steps), "1 s=5773.64702766 q=1000000009999");
 }

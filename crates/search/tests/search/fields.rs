@@ -96,6 +96,6 @@ fn an_empty_text_is_marked_and_an_alias_needs_return() {
 #[test]
 fn highlights_count_against_the_memory_of_queries() {
     let mut all = with_hash("SCHEMA t TEXT", &["t", &"x ".repeat(1_000)]);
-    all.memory.set_limit(1 << 20);
+    all.set_limit(1 << 20);
     assert!(all.search("x", &format!("HIGHLIGHT TAGS {} .", "<".repeat(10_000))).starts_with("OOM"));
 }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use keypact_data::internal::account::{Account, Purpose};
 use keypact_data::{Command, Limits, Partition};
 use keypact_resp::Value;
 use keypact_search::{Definition, Gather, Index, Next, QueryMemory, Question, Update};
@@ -41,7 +42,7 @@ impl Random {
 pub(crate) struct Partitions {
     pub(crate) definition: Arc<Definition>,
     pub(crate) all: Vec<(Replica, Index)>,
-    pub(crate) memory: QueryMemory,
+    pub(crate) memory: Account,
     /// Whether the cluster has version 6.
     pub(crate) is_compact: bool,
     /// One of these writes follows each round of a query.
@@ -71,10 +72,18 @@ impl Partitions {
         Partitions {
             all: (0..count).map(|_| (Replica::new(), Index::new(Arc::clone(&definition)))).collect(),
             definition,
-            memory: QueryMemory::default(),
+            memory: Account::default(),
             is_compact: true,
             interleaved: VecDeque::new(),
         }
+    }
+
+    pub(crate) fn set_limit(&self, bytes: usize) {
+        self.memory.set_limits(bytes, bytes.saturating_mul(2));
+    }
+
+    pub(crate) fn query_memory(&self) -> Arc<QueryMemory> {
+        QueryMemory::new(self.memory.open(Purpose::Queries), true)
     }
 
     pub(crate) fn write(&mut self, words: &[&str]) {
@@ -103,7 +112,7 @@ impl Partitions {
 
     pub(crate) fn send(&mut self, command: &Command) -> String {
         let mut gather = Gather::new(Arc::clone(&self.definition))
-            .charged_to(self.memory.account())
+            .charged_to(self.query_memory().account())
             .fetching_beyond(Some(600))
             .with_compact_aggregates(self.is_compact);
         let mut answers = Vec::new();
@@ -123,7 +132,7 @@ impl Partitions {
                 ));
                 let question =
                     Question::new(&replica.partition, replica.now_ms, &part).expect("the index answers");
-                let question = question.charged_to(self.memory.account());
+                let question = question.charged_to(self.query_memory().account());
                 match question.answer(index.clone()) {
                     Value::Error(error) => return error.to_string(),
                     answer => answers.push(answer),

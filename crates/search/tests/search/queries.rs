@@ -168,7 +168,7 @@ fn a_query_ends_when_the_share_of_memory_is_spent() {
     for key in (0..100).map(|number| number.to_string()) {
         all.write(&["HSET", &key, "t", &"x ".repeat(500), "n", &key, "big", &format!("{key:>30000}")]);
     }
-    all.memory.set_limit(1 << 20);
+    all.set_limit(1 << 20);
     let numbered = |step: &str| (0..100).map(|number| format!("{step}{number} ")).collect::<String>();
     for (name, query, options) in [
         ("FT.SEARCH", "*", "LIMIT 0 100".to_owned()),
@@ -195,7 +195,7 @@ fn a_query_ends_when_the_share_of_memory_is_spent() {
 }
 
 #[test]
-fn documents_that_only_a_query_keeps_count_against_the_share() {
+fn documents_that_only_a_query_keeps_count_against_the_account() {
     let mut all = Partitions::new(1, "SCHEMA n NUMERIC");
     all.all[0].1.set_limits(&all.memory, usize::MAX);
     all.write(&["HSET", "k", "n", "1", "big", &"x".repeat(100_000)]);
@@ -209,16 +209,21 @@ fn documents_that_only_a_query_keeps_count_against_the_share() {
 }
 
 #[test]
-fn accounts_share_one_limit_and_are_cancelled_with_their_siblings() {
-    let memory = QueryMemory::default();
-    memory.set_limit(8 << 20);
-    let [large, other] = [(); 2].map(|()| memory.account());
+fn only_a_query_that_does_not_fit_alone_is_refused() {
+    let all = Partitions::new(1, "SCHEMA n NUMERIC");
+    all.memory.set_limits(8 << 20, 8 << 20);
+    let [large, other, small] = [(); 3].map(|()| all.query_memory().account());
     large.add(6 << 20).unwrap();
-    assert_eq!(other.add(3 << 19).unwrap_err().code, "OOM");
+    let error = large.sibling().add(3 << 20).unwrap_err();
+    assert!(error.code == "OOM" && error != CONTENDED, "a query does not wait for itself");
+    assert_eq!(other.sibling().add(3 << 20), Err(CONTENDED));
+    assert_eq!(other.add(0), Err(CONTENDED), "all steps of the attempt end");
+    all.memory.set_limits(8 << 20, 0);
+    assert_eq!(small.add(all.memory.small_bytes()), Ok(()));
     drop(large.sibling().cancel_guard());
     assert_eq!(large.add(0), Err(TIMED_OUT));
-    drop(large);
-    assert_eq!(other.add(6 << 20), Ok(()));
+    drop((large, other, small));
+    assert_eq!(all.memory.used_bytes(), 0);
 }
 
 type Test = Box<dyn Fn(&[usize; 3]) -> bool>;

@@ -11,12 +11,13 @@ use keypact_resp::Value;
 use keypact_search::{Definition, Footprint, Index, Question, Update, index_of_part, needs_added_field};
 
 use super::activity::IndexMemory;
-use super::{Circumstances, Job, Running, SearchFigures, can_ask_leader, lacks_memory, reply, step_keys};
+use super::parts::{Answered, Parts};
+use super::{Circumstances, Job, Running, SearchFigures, can_ask_leader, lacks_memory, step_keys};
 use crate::LogLevel;
 use crate::api::job::JobId;
 use crate::catalog::Indexes;
 use crate::env::{Env, Shared};
-use crate::jobs::{Lane, Owner};
+use crate::jobs::{Lane, Owner, QueryOwner};
 use crate::peers::builds::BuildState;
 use crate::plant::NodeBug;
 use crate::replica::Core;
@@ -255,14 +256,14 @@ impl Indexer {
     pub(super) fn flush(
         &mut self,
         circumstances: Circumstances,
-        running: &mut Running,
+        (running, parts): (&mut Running, &mut Parts),
         core: &mut Core,
         requests: &mut Requests,
         env: &mut Env<'_>,
     ) -> Option<usize> {
         // A build queues its next step first, or constant queries would keep the index busy.
         if !self.is_building || core.partition().is_none() {
-            self.run_queue(running, core, requests, env);
+            self.run_queue(running, parts, core, requests, env);
         }
         let timer = TimerKey::Replica(core.group, ReplicaTimer::Background);
         let partition = core.partition_mut()?;
@@ -280,7 +281,7 @@ impl Indexer {
             self.is_finishing = true;
             self.queue.push_back(Task::EndBuild);
         }
-        self.run_queue(running, core, requests, env);
+        self.run_queue(running, parts, core, requests, env);
         let unindexed_keys = backlog.noted + self.queued_keys();
         if unindexed_keys == 0 {
             self.indexed_data_bytes = core.memory_bytes();
@@ -325,7 +326,7 @@ impl Indexer {
     fn clear_queue(&mut self) {
         for task in core::mem::take(&mut self.queue) {
             if let Task::Question(ticket, question) = task {
-                self.waiting.push((ticket, question.into_part()));
+                self.waiting.push((ticket, question.into_parts().0));
             }
         }
     }
@@ -436,6 +437,7 @@ impl Indexer {
     pub(super) fn run_queue(
         &mut self,
         running: &mut Running,
+        parts: &mut Parts,
         core: &mut Core,
         requests: &mut Requests,
         env: &mut Env<'_>,
@@ -446,7 +448,7 @@ impl Indexer {
             && let Some(task) = self.queue.pop_front()
         {
             let budget = env.shared.memory.budget();
-            index.set_limits(env.shared.queries.memory(budget), budget.indexed_document_bytes());
+            index.set_limits(env.shared.jobs.account(), budget.indexed_document_bytes());
             let jobs = &mut env.shared.jobs;
             let is_step = self.is_building && matches!(task, Task::Step(_));
             match task {
@@ -479,15 +481,22 @@ impl Indexer {
                         if jobs.has_time_left() { env.shared.options.inline_budget_ns / 4 } else { 0 };
                     let (answer, spent_ns) = question.try_answer(index, budget_ns);
                     jobs.charge(spent_ns);
-                    if let Some(value) = answer {
-                        reply(ticket, value, requests, env);
+                    if let Some(answer) = answer {
+                        let (part, account) = question.into_parts();
+                        parts.finish(ticket, Answered { answer, part, account }, core, requests, env);
                         continue;
                     }
                     let index = index.clone();
                     let query = Some((ticket, question.account().cancel_guard()));
+                    let memory = question.account().memory().cloned();
                     let job = jobs.submit(owner, Lane::Queries(keyspace), MS, move || {
-                        (question.answer(index), question.into_account())
+                        let answer = question.answer(index);
+                        let (part, account) = question.into_parts();
+                        Answered { answer, part, account }
                     });
+                    if let Some(memory) = memory {
+                        jobs.register_query(QueryOwner::Job(job), &memory, Some(keyspace));
+                    }
                     running.insert(job, Job { query, overdue_ns: overdue_ns(QUERY_NS, env) });
                 }
             }

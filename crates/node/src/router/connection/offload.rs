@@ -57,7 +57,7 @@ impl Connection {
         let (Header { arrived_ns, .. }, barrier) = self.barrier.as_deref_mut()?;
         let Barrier::FanOut(fan_out) = barrier else { unreachable!("matched by the caller") };
         if self.queue.parts.is_empty() {
-            fan_out.begin_attempt(self.queue.query.as_deref(), scope.env.shared);
+            fan_out.begin_attempt(self.queue.query.as_deref_mut(), scope.env.shared);
             // Each attempt of an `FT.DROPINDEX` deletes the documents of the index that has the name by then.
             if let Some(drop) = self.index_drop.as_mut().filter(|drop| Gather::answers(&drop.command)) {
                 drop.revision = scope.env.shared.catalog.table_revision(Table::Indexes);
@@ -99,13 +99,18 @@ impl Connection {
     }
 
     pub(in crate::router) fn on_job_done(&mut self, output: Output, scope: &mut Scope<'_, '_>) {
-        self.job = None;
+        let job = self.job.take();
+        if let Some(query) = self.queue.query.as_mut().filter(|query| query.awaited_job() == job) {
+            query.resume(&output.take());
+            self.queue.progress_ns = scope.env.now_ns();
+            return self.advance(scope);
+        }
         let outcome: Outcome = output.take();
         // Retries after wrong-partition replies must run into the deadline.
         let is_retry = match &outcome {
             Outcome::Advanced(_, Progress::Stalled) => true,
             Outcome::Advanced(_, Progress::Send(_)) => self.has_stalled,
-            Outcome::Advanced(_, Progress::Done(_) | Progress::Page(_))
+            Outcome::Advanced(_, Progress::Done(_) | Progress::Page(_) | Progress::Contended)
             | Outcome::Planned(_)
             | Outcome::Evaluated(..) => false,
         };
