@@ -159,6 +159,6 @@ def test_a_released_node_is_named_as_missing_and_still_sends_its_samples(make_cl
         return all(any("resources" in sample["data"] for sample in member["samples"]) for member in members)
 
     wait_for(lambda: has_all_samples(new) and has_all_samples(old), "samples in both directions")
-    for route in "counts", "slow", "clients", "past/60":
+    for route in "account", "counts", "slow", "clients", "past/60":
         missing = [{"node": old.id, "reason": "upgrading"}]
         wait_for(lambda route=route, missing=missing: get(new, route)[1]["missing"] == missing, route)

@@ -152,6 +152,8 @@ def test_the_pages_of_load_cover_every_node_agree_and_name_a_missing_one(cluster
         expect(cache).to_contain_text(["allkeys-lru", "1 MiB", "%", f"{25 * hits}%"])
         expect(row(page, "Memory by node", "n3").nth(4)).to_have_text(re.compile(r"[\d.]+ MiB"))
         expect(row(page, "Memory by use", "n3").nth(7)).to_have_text(re.compile(r"[\d.]+ MiB"))
+        expect(row(page, "Memory of requests", "n3").nth(1)).to_have_text(re.compile(r"[\d.]+ [MGT]iB"))
+        expect(card(page, "Large requests")).to_be_visible()
         screenshot(page, "memory")
 
         def rates_agree():

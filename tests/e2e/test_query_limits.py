@@ -1,5 +1,6 @@
 """A query or an indexed document costs no more than itself: panics, memory, timeouts and closed connections."""
 
+import json
 import random
 from concurrent.futures import ThreadPoolExecutor
 
@@ -91,6 +92,79 @@ def test_all_queries_share_one_limit(small_node):
     assert count(small_node, '"' + "x " * 1000 + '"') == 8, "a repeated word takes no more memory"
     overlapping = "$[" + ",".join(['"big"'] * 1000) + "]"
     assert "would take too long" in small_node("FT.SEARCH", "i", "*", "DIALECT", 3, "RETURN", 1, overlapping)
+
+
+def store_texts(node, keyspace):
+    run(node, f"KEYSPACE CREATE d {keyspace}", "FT.CREATE i PREFIX 1 d: SCHEMA n NUMERIC SORTABLE")
+    run(node, *(["HSET", f"d:{n}", "n", n, "text", b"%d" % n + b"x" * 100_000] for n in range(20)))
+
+
+def large_query(copies):
+    """It holds `copies` times 2 MB at the partitions, and again at the client's node."""
+    fields = [word for n in range(copies) for word in ("text", "AS", f"t{n}")]
+    lists = [word for n in range(copies) for word in ("REDUCE", "TOLIST", 1, f"@t{n}")]
+    steps = ["LOAD", len(fields), *fields, "GROUPBY", 1, "@n", *lists, "GROUPBY", 0, "REDUCE", "COUNT", 0, "AS", "c"]
+    return ["FT.AGGREGATE", "i", "*", *steps]
+
+
+def memory(node):
+    return node.client().info("memory")
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_sixteen_large_queries_wait_for_each_other(make_cluster, memory_limit, size):
+    nodes = make_cluster(size, start=False, maxmemory="16mb").nodes
+    limits = [memory_limit(node, documented_bytes(16 * MIB)) for node in nodes]
+    for node in nodes:
+        node.start()
+    for node in nodes:
+        node.wait_ready()
+    store_texts(nodes[0], "PARTITIONS 6 REPLICAS 1")
+    with ThreadPoolExecutor(16) as pool:
+        replies = list(pool.map(lambda n: nodes[n % size](*large_query(30)), range(16)))
+    assert replies == [[1, [b"c", b"20"]]] * 16
+    assert sum(memory(node)["memory_account_retries"] for node in nodes) > 0
+    assert [memory(node)["memory_account_refusals"] for node in nodes] == [0] * size
+    assert [limit.kills() for limit in limits] == [0] * size
+    wait_for(lambda: not any(query_bytes(node) for node in nodes), "the memory to be returned")
+    assert nodes[0](*large_query(120)).startswith("OOM the node's memory for queries")
+    assert sum(memory(node)["memory_account_refusals"] for node in nodes) > 0
+
+
+def test_a_waiting_query_is_shown_and_keeps_its_timeout(make_cluster):
+    [node] = make_cluster(1, maxmemory="16mb").nodes
+    store_texts(node, "PARTITIONS 1")
+    run(node, "FT.CREATE slow PREFIX 1 s: SCHEMA text TEXT")
+    run(node, *(["HSET", f"s:{n}", "text", " ".join(words(100, n))] for n in range(300)))
+    # It runs for minutes, and is charged for several copies of its parameters.
+    padding = ["PARAMS", 4, "a", b"x" * 15 * MIB, "b", b"x" * 15 * MIB]
+    slow = ["FT.SEARCH", "slow", "|".join(f"%%%{word}%%%" for word in words(2000)), *padding]
+    with node.connect() as holder, node.connect() as waiter, node.connect() as quitter:
+        holder.send(*slow)
+        wait_for(lambda: query_bytes(node) > 110 * MIB, "the slow query to run")
+        waiter.send(*large_query(30))
+        wait_for(lambda: memory(node)["memory_account_waiting"] == 1, "a query to wait")
+        assert node(*large_query(1), "TIMEOUT", 100) == "Timeout limit was reached", "it does not overtake"
+        quitter.send(*large_query(1))
+        wait_for(lambda: memory(node)["memory_account_waiting"] == 2, "another query to wait")
+        quitter.close()
+        wait_for(lambda: memory(node)["memory_account_waiting"] == 1, "the closed connection to give up its place")
+        assert node("FT.SEARCH", "i", "@n:[3 3]", "NOCONTENT") == [1, b"d:3"], "a small query does not wait"
+
+        figures = memory(node)
+        held = figures["memory_account_used_queries"]
+        assert 110 * MIB < held <= figures["memory_account_used"] <= figures["memory_used_jobs"]
+        assert held < figures["memory_account_request_limit"] == figures["memory_budget_queries"]
+        assert figures["memory_account_holder0"] == {"purpose": "queries", "keyspace": "default", "bytes": held}
+        first = figures["memory_account_waiter0"]
+        assert (first["keyspace"], first["bytes"]) == ("d", figures["memory_account_wanted"])
+        assert first["waited_ms"] >= 100 and figures["memory_account_waits"] == 3
+        assert 'keypact_memory_account_waiting{purpose="queries"} 1' in node.http("/metrics")[1]
+        [report] = json.loads(node.http("/console/api/account")[1])["nodes"].values()
+        assert [request["keyspace"] for request in report["holders"] + report["waiters"]] == ["default", "d"]
+
+        holder.close()
+        assert waiter.read() == [1, [b"c", b"20"]]
 
 
 def test_indexes_without_documents_are_counted_and_limited(small_node):

@@ -1,10 +1,10 @@
-// Hit rate, evictions, and memory against its limits.
+// Hit rate, evictions, memory against its limits, and the requests that hold it.
 
 import { card, html, keyspaceLink, loaded, meter, missingNodes, nodeLink, note, table, tiles } from "./dom.js";
-import { bytes, compact, count, percent, perSecond, UNKNOWN } from "./format.js";
+import { bytes, compact, count, milliseconds, percent, perSecond, UNKNOWN } from "./format.js";
 import { current } from "./health.js";
 import { historyNote, plot, windowTabs } from "./plot.js";
-import { hitRate, hitTile, named, rate, RECENT, recentHitRate } from "./recent.js";
+import { hitRate, hitTile, named, rate, RECENT, recentHitRate, sum } from "./recent.js";
 import { read } from "./store.js";
 
 /** From this share of a limit on, its meter warns. */
@@ -53,6 +53,39 @@ function useCard(cluster) {
   }, "No nodes."));
 }
 
+function accountCard() {
+  const headings = ["Node", "#One request", "#Held", "#Capacity", "Used", "Held for", "#Waiting", "#Wanted", "#Waits", "#Retries", "#Refusals"];
+  return card("Memory of requests", "counts are since each node started", loaded(read("account"), ({ nodes, missing }) => [
+    missingNodes(missing),
+    table("accounts", headings, Object.entries(nodes), ([node, account]) => {
+      const { purposes } = account;
+      const holding = purposes.filter(({ held_bytes }) => held_bytes > 0);
+      return [
+        nodeLink(Number(node), ""), bytes(account.request_limit_bytes),
+        ...usage(sum(purposes.map(({ held_bytes }) => held_bytes)), account.capacity_bytes),
+        holding.map(({ name, held_bytes }) => `${name} ${bytes(held_bytes)}`).join(", "),
+        count(sum(purposes.map(({ waiting }) => waiting))), bytes(sum(purposes.map(({ wanted_bytes }) => wanted_bytes))),
+        count(account.waits), count(account.retries), count(account.refusals),
+      ];
+    }, "No nodes."),
+  ]));
+}
+
+function requestCard() {
+  const headings = ["Node", "State", "Purpose", "Keyspace", "#Memory", "#Waited"];
+  return card("Large requests", "each node's largest holders and first waiters", loaded(read("account"), ({ nodes }) => {
+    const requests = Object.entries(nodes).flatMap(([node, { holders, waiters }]) => [
+      ...holders.map((request) => ({ ...request, node, isWaiting: false })),
+      ...waiters.map((request) => ({ ...request, node, isWaiting: true })),
+    ]);
+    return table("requests", headings, requests, (request) => [
+      nodeLink(Number(request.node), ""), request.isWaiting ? "waits" : "holds", request.purpose,
+      request.keyspace === null ? UNKNOWN : keyspaceLink(request.keyspace), bytes(request.bytes),
+      request.isWaiting ? milliseconds(request.waited_ms) : UNKNOWN,
+    ], "No request holds much memory or waits for it.");
+  }));
+}
+
 function keyspaceCard() {
   const headings = ["Keyspace", "Eviction", "#Size", "#MAXMEMORY", "Used", "#Hit rate", "#Since start", "#Evictions a second", "#Evicted"];
   return card("Memory by keyspace", "size counts one copy", loaded(read("keyspaces"), (keyspaces) => loaded(read("counts"), (counts) => [
@@ -80,5 +113,6 @@ export function memoryPage(cluster) {
       ["Evictions a second", figure("evicted_per_second")], ["Expiries a second", figure("expired_per_second")],
     ]),
     html("div", { class: "grid" }, cachePlots(cluster)), keyspaceCard(), nodeCard(cluster), useCard(cluster),
+    accountCard(), requestCard(),
   ];
 }

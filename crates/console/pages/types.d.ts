@@ -131,7 +131,16 @@ interface Client {
 /** What the user may not ask for is null. */
 interface Key { name: string; is_shortened: boolean; kind: string | null; ttl_ms: number | null }
 
+interface AccountRequest { purpose: string; keyspace: string | null; bytes: number; waited_ms: number }
+
+interface MemoryAccount {
+  request_limit_bytes: number; capacity_bytes: number; cursor_bytes: number; waits: number; retries: number; refusals: number;
+  purposes: { name: string; held_bytes: number; waiting: number; wanted_bytes: number }[];
+  holders: AccountRequest[]; waiters: AccountRequest[]; longest_wait_ms: number;
+}
+
 interface Replies {
+  account: { nodes: Record<string, MemoryAccount>; missing: Missing[] };
   counts: Counts; slow: { commands: SlowCommand[]; thresholds_us: Record<string, number>; missing: Missing[] };
   past: { now_ms: number; nodes: Record<string, { step_ms: number; samples: { age_ms: number; data: Sample }[] } | undefined>; missing: Missing[] };
   clients: { nodes: Record<string, { connected: number; matching: number; clients: Client[] }>; missing: Missing[] };

@@ -78,6 +78,7 @@ pub fn routes() -> (Router, mpsc::Sender<Request>, mpsc::Receiver<Request>) {
         .route("/console/api/feeds", get(feeds))
         .route("/console/api/profiles", get(profile))
         .route("/console/api/profile/{name}", get(profile))
+        .route("/console/api/account", get(nodes::account))
         .route("/console/api/counts", get(nodes::counts))
         .route("/console/api/slow", get(nodes::slow))
         .route("/console/api/past/{minutes}", get(nodes::past))

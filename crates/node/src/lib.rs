@@ -116,6 +116,7 @@ pub mod internal {
     pub use crate::feed::{FeedReader, RetentionReport};
     pub use crate::jobs::{JOBS_MAX, JobReport};
     pub use crate::memory::{Budget, MemoryReport};
+    pub use crate::node::account::{AccountFigures, AccountRequest, PurposeFigures};
     pub use crate::node::catalog_check::{CatalogCheck, CatalogVerdict};
     pub use crate::node::indexes::IndexName;
     pub use crate::node::layouts::GroupLayout;

@@ -60,6 +60,12 @@ pub(super) async fn past(
     Ok(respond_json(&json!({ "now_ms": wall_ms(), "nodes": nodes, "missing": missing })))
 }
 
+/// The reports name keyspaces, as the metrics do, but no keys, commands or clients.
+pub(super) async fn account(State(requests): State<Requests>) -> Result<Response, Failure> {
+    let (nodes, missing) = gather::<Json>(&requests, Question::Account).await?;
+    Ok(respond_json(&json!({ "nodes": nodes, "missing": missing })))
+}
+
 pub(super) async fn clients(
     State(requests): State<Requests>,
     Extension(viewer): Extension<Viewer>,

@@ -1,6 +1,7 @@
 //! The fields of `INFO` whose names or number vary.
 
 use keypact_node::GroupStatus;
+use keypact_node::internal::AccountRequest;
 use keypact_node::internal::sorted::SortedMap;
 
 use super::readings::Readings;
@@ -20,6 +21,26 @@ pub(super) fn memory_shares(r: &Readings<'_>, info: &mut InfoText) {
 pub(super) fn memory_uses(r: &Readings<'_>, info: &mut InfoText) {
     for (name, bytes) in r.memory_uses().by_name() {
         info.put_bytes(&format!("memory_used_{name}"), bytes);
+    }
+}
+
+pub(super) fn account_purposes(r: &Readings<'_>, info: &mut InfoText) {
+    for purpose in &r.account.purposes {
+        info.put(&format!("memory_account_used_{}", purpose.name), &purpose.held_bytes);
+    }
+}
+
+pub(super) fn account_requests(r: &Readings<'_>, info: &mut InfoText) {
+    let describe = |request: &AccountRequest| {
+        let keyspace = request.keyspace.as_deref().unwrap_or_default();
+        format!("purpose={},keyspace={keyspace},bytes={}", request.purpose, request.bytes)
+    };
+    for (index, holder) in r.account.holders.iter().enumerate() {
+        info.put(&format!("memory_account_holder{index}"), &describe(holder));
+    }
+    for (index, waiter) in r.account.waiters.iter().enumerate() {
+        let line = format!("{},waited_ms={}", describe(waiter), waiter.waited_ms);
+        info.put(&format!("memory_account_waiter{index}"), &line);
     }
 }
 

@@ -32,7 +32,10 @@ pub struct MemoryFigures {
     clients: Share,
     peers: Share,
     feeds: Share,
+    /// Its budget is the limit for one request.
     queries: Share,
+    /// What the memory account holds for all other purposes.
+    request_bytes: u64,
 }
 
 impl MemoryFigures {
@@ -51,6 +54,7 @@ impl MemoryFigures {
             peers: share("peers", node.budget.peers, host.world.driver.figures().peer_queue_bytes as u64),
             feeds: share("feeds", node.budget.feeds, node.feed_bytes),
             queries: share("queries", search.query_limit_bytes, search.query_bytes),
+            request_bytes: host.node.account_bytes().saturating_sub(search.query_bytes),
         }
     }
 
@@ -59,7 +63,9 @@ impl MemoryFigures {
     }
 
     pub fn used_bytes(&self) -> u64 {
-        self.shares().iter().map(|share| share.used_bytes).sum::<u64>() + self.node.backup_bytes
+        self.shares().iter().map(|share| share.used_bytes).sum::<u64>()
+            + self.node.backup_bytes
+            + self.request_bytes
     }
 }
 
@@ -72,7 +78,7 @@ pub(crate) struct MemoryUses {
     /// With the queues to peers.
     logs: u64,
     clients: u64,
-    /// Queries, checkpoints, snapshots, backups and scans.
+    /// The memory account, cursors, checkpoints, snapshots, backups and scans.
     jobs: u64,
     /// What those leave of the resident size: the program, thread stacks, and the allocator's free memory.
     other: u64,
@@ -191,6 +197,11 @@ fn diagnosis(host: &Host) -> String {
         if is_near(used_bytes, budget_bytes) && name != "feeds" {
             findings.push(format!("The {name} use {used_bytes} bytes of their budget of {budget_bytes}."));
         }
+    }
+    if let waiting @ 1.. =
+        host.node.account_figures(host.context.now_ns).purposes.iter().map(|it| it.waiting).sum::<u64>()
+    {
+        findings.push(format!("Requests wait for memory: {waiting} now. INFO memory shows who holds it."));
     }
     if figures.node.is_pacing {
         findings.push("Writes are slowed down until checkpoints have released memory.".to_owned());

@@ -5,7 +5,7 @@ use std::cell::LazyCell;
 use keypact_data::Statistics;
 use keypact_node::internal::health::Health;
 use keypact_node::internal::sorted::SortedMap;
-use keypact_node::internal::{NodeFigures, ResidencyFigures, ResidencyReport, SearchFigures};
+use keypact_node::internal::{AccountFigures, NodeFigures, ResidencyFigures, ResidencyReport, SearchFigures};
 use keypact_node::{Node, SessionId, SessionStats, Status, TransactionStats};
 
 use super::Sources;
@@ -46,6 +46,7 @@ pub(crate) struct Readings<'a> {
     pub(crate) transactions: Lazy<'a, TransactionStats>,
     pub(crate) buffers: Lazy<'a, Buffers>,
     pub(crate) memory: Lazy<'a, MemoryFigures>,
+    pub(crate) account: Lazy<'a, AccountFigures>,
     pub(crate) feeds: Lazy<'a, FeedFigures>,
     pub(crate) residency: Lazy<'a, ResidencyReport>,
     pub(crate) search: Lazy<'a, SearchFigures>,
@@ -76,6 +77,7 @@ impl<'a> Readings<'a> {
             transactions: lazy(|| node.transaction_stats()),
             buffers: lazy(|| Buffers::of(clients)),
             memory: lazy(|| MemoryFigures::of(host)),
+            account: lazy(|| node.account_figures(host.context.now_ns)),
             feeds: lazy(|| FeedFigures::of(node)),
             residency: lazy(|| node.replicas().residency_report()),
             search: lazy(|| node.replicas().search_figures()),

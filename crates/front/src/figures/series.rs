@@ -2,7 +2,7 @@
 
 use keypact_node::internal::health::Kind;
 use keypact_node::internal::sorted::SortedMap;
-use keypact_node::internal::{ChangeStatus, MISS_BOUNDS_US, ResidencyFigures};
+use keypact_node::internal::{ChangeStatus, MISS_BOUNDS_US, PurposeFigures, ResidencyFigures};
 use keypact_node::{CATALOG, GroupStatus, ReplicaReport, Role, Status};
 
 use super::feeds::ReaderFigures;
@@ -30,6 +30,10 @@ const ROLES: [(&str, Role); 3] =
 /// One series for each value of a label.
 pub(super) fn by(label: &'static str, rows: impl IntoIterator<Item = (impl Into<String>, u64)>) -> Value {
     Value::Counts(rows.into_iter().map(|(name, count)| (vec![(label, name.into())], count)).collect())
+}
+
+pub(super) fn by_purpose(r: &Readings<'_>, count: fn(&PurposeFigures) -> u64) -> Value {
+    by("purpose", r.account.purposes.iter().map(|purpose| (purpose.name, count(purpose))))
 }
 
 pub(super) fn by_group(r: &Readings<'_>, count: fn(&GroupStatus) -> u64) -> Value {

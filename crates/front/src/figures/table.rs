@@ -10,7 +10,9 @@ use sha2::{Digest, Sha256};
 use super::listings;
 use super::row::Row::{self, Listing};
 use super::row::{Metric, Value, counter, field, gauge, histogram};
-use super::series::{self, by, by_change, by_disk_keyspace, by_group, by_keyspace, by_reader, own_role};
+use super::series::{
+    self, by, by_change, by_disk_keyspace, by_group, by_keyspace, by_purpose, by_reader, own_role,
+};
 use crate::commands::config;
 use crate::disk::Level;
 use crate::text::hex;
@@ -134,9 +136,9 @@ pub(super) const METRICS: &[Metric] = &[
     gauge("search_indexing_failures", "Documents that the local indexes leave out because of an error",
         &|r| r.search.failures).info("search_indexing_failures"),
     gauge("search_indexes", "Search indexes in the cluster", &|r| r.search.defined).info("search_number_of_indexes"),
-    gauge("search_query_bytes", "Memory that queries hold",
+    gauge("search_query_bytes", "Memory that queries and their cursors hold",
         &|r| r.search.query_bytes).info("search_used_memory_queries"),
-    gauge("search_query_limit_bytes", "The queries' share of the memory budget",
+    gauge("search_query_limit_bytes", "Memory that one query may hold",
         &|r| r.search.query_limit_bytes).info("search_query_memory_limit"),
 
     // Transactions
@@ -195,6 +197,27 @@ pub(super) const METRICS: &[Metric] = &[
         &|r| by("share", r.memory.shares().map(|share| (share.name, share.used_bytes)))),
     gauge("memory_pacing", "1 while writes wait to keep the logs or feeds within their share",
         &|r| r.memory.node.is_pacing).info("memory_budget_pacing"),
+    gauge("memory_account_request_limit_bytes", "Memory that one request may take when it is alone",
+        &|r| Value::Bytes(r.account.request_limit_bytes)).info("memory_account_request_limit"),
+    gauge("memory_account_capacity_bytes", "Memory that all requests may take together now",
+        &|r| Value::Bytes(r.account.capacity_bytes)).info("memory_account_capacity"),
+    gauge("memory_account_used_bytes", "Memory that requests hold",
+        &|r| by_purpose(r, |it| it.held_bytes)).info("memory_account_used"),
+    gauge("memory_account_largest_holder_bytes", "The most that one of them holds",
+        &|r| r.account.holders.first().map_or(0, |it| it.bytes)),
+    gauge("memory_account_waiting", "Requests that wait for memory",
+        &|r| by_purpose(r, |it| it.waiting)).info("memory_account_waiting"),
+    gauge("memory_account_wanted_bytes", "Memory that they wait for",
+        &|r| by_purpose(r, |it| it.wanted_bytes)).info("memory_account_wanted"),
+    gauge("memory_account_longest_wait_seconds", "The longest of their waits so far",
+        &|r| Value::Nanoseconds(r.account.longest_wait_ms * 1_000_000)).info("memory_account_longest_wait_usec"),
+    counter("memory_account_waits", "Times that a request waited for memory", &|r| r.account.waits).info("memory_account_waits"),
+    counter("memory_account_retries", "Times that a request was undone because others held the memory",
+        &|r| r.account.retries).info("memory_account_retries"),
+    counter("memory_account_refusals", "Requests refused because they do not fit alone",
+        &|r| r.account.refusals).info("memory_account_refusals"),
+    gauge("memory_cursor_bytes", "Memory of open search cursors, which requests cannot take",
+        &|r| r.account.cursor_bytes).info("memory_cursors"),
     counter("memory_checkpoints", "Checkpoints requested to keep the memory budget", &|r| r.memory.node.forced_checkpoints),
     counter("snapshots_reloaded", "Snapshots loaded from disk after the old data was dropped", &|r| r.memory.node.reloads),
     counter("connections_evicted", "Client connections closed to keep the memory budget",
@@ -323,6 +346,18 @@ pub(super) const MEMORY: &[Row] = &[
     Listing(listings::memory_shares),
     shared("memory_budget_pacing"),
     Listing(listings::memory_uses),
+    shared("memory_account_request_limit"),
+    shared("memory_account_capacity"),
+    shared("memory_account_used"),
+    Listing(listings::account_purposes),
+    shared("memory_account_waiting"),
+    shared("memory_account_wanted"),
+    shared("memory_account_longest_wait_usec"),
+    shared("memory_account_waits"),
+    shared("memory_account_retries"),
+    shared("memory_account_refusals"),
+    Listing(listings::account_requests),
+    shared("memory_cursors"),
 ];
 
 pub(super) const PERSISTENCE: &[Row] = &[

@@ -46,6 +46,7 @@ struct Pending {
     reports: SortedMap<u64, String>,
     awaited: SortedSet<NodeId>,
     deadline_ns: u64,
+    feature: Feature,
 }
 
 #[derive(Default)]
@@ -60,15 +61,17 @@ pub fn start(
     if monitoring.gathering.0.len() >= PENDING_MAX {
         return;
     }
+    let feature = question.feature();
     let awaited: SortedSet<NodeId> =
-        host.node.members().live_peers().filter(|_| host.node.supports(Feature::ConsoleReports)).collect();
+        host.node.members().live_peers().filter(|_| host.node.supports(feature)).collect();
     // Random, so that an answer to an earlier process matches nothing.
     let id = host.platform.random_number();
     for &peer in &awaited {
         host.send(peer, MessageKind::Reports, &Message::Ask { id, question: question.clone() });
     }
     let reports = [(host.node.id().0, reports::answer(host, monitoring, question))].into();
-    let pending = Pending { answer, reports, awaited, deadline_ns: host.platform.now_ns() + PATIENCE_NS };
+    let pending =
+        Pending { answer, reports, awaited, feature, deadline_ns: host.platform.now_ns() + PATIENCE_NS };
     monitoring.gathering.0.insert(id, pending);
     monitoring.gathering.finish(host);
 }
@@ -99,16 +102,17 @@ impl Gathering {
             now_ns >= pending.deadline_ns
                 || !pending.awaited.iter().any(|peer| node.members().is_alive(*peer))
         };
-        let reason = |peer: NodeId| match node.members().is_alive(peer) {
-            true if node.supports(Feature::ConsoleReports) => "silent",
+        let reason = |peer: NodeId, feature| match node.members().is_alive(peer) {
+            true if node.supports(feature) => "silent",
             true => "upgrading",
             false if node.members().may_be_absent(peer) => "absent",
             false => "down",
         };
-        for (_, Pending { answer, reports, .. }) in self.0.extract_if(.., is_done) {
+        for (_, Pending { answer, reports, feature, .. }) in self.0.extract_if(.., is_done) {
             let members = node.roster().nodes().iter().filter(|member| !reports.contains_key(&member.id));
-            let missing =
-                members.map(|member| Missing { node: member.id, reason: reason(member.node_id()) }).collect();
+            let missing = members
+                .map(|member| Missing { node: member.id, reason: reason(member.node_id(), feature) })
+                .collect();
             answer(Gathered { reports, missing });
         }
     }

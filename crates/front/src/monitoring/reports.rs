@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use keypact_data::Command;
+use keypact_node::internal::Feature;
 use serde::{Deserialize, Serialize};
 
 use super::Monitoring;
@@ -30,6 +31,15 @@ pub enum Question {
     Past {
         minutes: u64,
     },
+    /// Who holds the memory account, and who waits.
+    Account,
+}
+
+impl Question {
+    /// What the cluster must support before peers are asked.
+    pub(super) fn feature(&self) -> Feature {
+        if matches!(self, Question::Account) { Feature::AccountReports } else { Feature::ConsoleReports }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,6 +92,7 @@ pub(super) fn answer(host: &mut Host, monitoring: &Monitoring, question: &Questi
             recent: monitoring.sampler.recent(),
             lifetime: monitoring.sampler.lifetime(),
         }),
+        Question::Account => serde_json::to_string(&host.node.account_figures(host.platform.now_ns())),
         Question::SlowLog => serde_json::to_string(&slow_log(host)),
         Question::Clients(text) => serde_json::to_string(&client_list(host, text)),
         Question::Past { minutes } => {

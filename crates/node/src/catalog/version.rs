@@ -219,6 +219,8 @@ features! {
     MeteredRequests = 6,
     /// Reducers exchange compact states, and aggregates choose their rows before they load them.
     CompactAggregates = 6,
+    /// Servers tell each other's consoles who holds their memory accounts.
+    AccountReports = 6,
 }
 
 impl Feature {

@@ -1,5 +1,6 @@
 //! [`Node`]: dispatches events to the modules.
 
+pub(crate) mod account;
 mod backup;
 pub(crate) mod catalog_check;
 mod direct;
