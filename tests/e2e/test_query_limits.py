@@ -111,7 +111,7 @@ def memory(node):
     return node.client().info("memory")
 
 
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_sixteen_large_queries_wait_for_each_other(make_cluster, memory_limit, size):
     nodes = make_cluster(size, start=False, maxmemory="16mb").nodes
     limits = [memory_limit(node, documented_bytes(16 * MIB)) for node in nodes]
@@ -120,8 +120,14 @@ def test_sixteen_large_queries_wait_for_each_other(make_cluster, memory_limit, s
     for node in nodes:
         node.wait_ready()
     store_texts(nodes[0], "PARTITIONS 6 REPLICAS 1")
+
+    def ask(number):
+        # The last reply comes after all the others.
+        with nodes[number % size].connect(timeout=120) as call:
+            return call(*large_query(40))
+
     with ThreadPoolExecutor(16) as pool:
-        replies = list(pool.map(lambda n: nodes[n % size](*large_query(30)), range(16)))
+        replies = list(pool.map(ask, range(16)))
     assert replies == [[1, [b"c", b"20"]]] * 16
     assert sum(memory(node)["memory_account_retries"] for node in nodes) > 0
     assert [memory(node)["memory_account_refusals"] for node in nodes] == [0] * size

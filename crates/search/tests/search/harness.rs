@@ -132,7 +132,8 @@ impl Partitions {
                 ));
                 let question =
                     Question::new(&replica.partition, replica.now_ms, &part).expect("the index answers");
-                let question = question.charged_to(self.query_memory().account());
+                let question =
+                    question.charged_to(QueryMemory::new(self.memory.open(Purpose::Queries), true).account());
                 match question.answer(index.clone()) {
                     Value::Error(error) => return error.to_string(),
                     answer => answers.push(answer),
