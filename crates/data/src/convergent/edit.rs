@@ -1,6 +1,7 @@
 //! Local mutations. An edit changes the store and collects the delta that makes the same change elsewhere.
 
 mod hidden;
+mod savepoint;
 
 use std::sync::Arc;
 
@@ -35,9 +36,9 @@ pub(super) const REMOVAL_BYTES: usize = 6;
 /// Items removed by one sweep, unless a single key has more.
 pub(super) const SWEEP_ITEMS: usize = 2_048;
 
-const TOO_LARGE: ErrorReply =
+pub(super) const TOO_LARGE: ErrorReply =
     ErrorReply::fixed("ERR", "the change exceeds 16 MiB, the limit in a gossip keyspace; split the command");
-const TOO_MANY_REMOVALS: ErrorReply = ErrorReply::fixed(
+pub(super) const TOO_MANY_REMOVALS: ErrorReply = ErrorReply::fixed(
     "ERR",
     "the change deletes too many elements for a gossip keyspace; delete them in parts",
 );

@@ -25,7 +25,7 @@ pub struct Store {
     pub(super) version: DotContext,
     /// Dots whose removal arrived before they did. Sorted, disjoint, and outside `version`.
     pub(super) removed_early: Index<Span>,
-    discarded: Vec<Index<Entry>>,
+    pub(super) discarded: Vec<Index<Entry>>,
     /// Keyspace events that are not published yet. A clone starts without them, and gets them if it replaces this store.
     pub(super) events: Vec<crate::KeyEvent>,
     /// See [`Store::set_merge_clock`].

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use keypact_resp::{ErrorReply, Value};
 
-use super::edit::Edit;
+use super::edit::{Edit, TOO_LARGE, TOO_MANY_REMOVALS};
 use super::item::{Cell, Deadline, Section};
 use super::ranking::Ranking;
 use super::{Delta, Origin, Store};
@@ -25,6 +25,7 @@ pub(crate) type Reply = Result<Value, ErrorReply>;
 
 /// The most bytes that one command or transaction may copy out of the store.
 const READ_BYTES_MAX: usize = 512 << 20;
+const READS_TOO_MUCH: ErrorReply = ErrorReply::fixed("ERR", "the command would read more than 512 MiB");
 
 /// One command being executed.
 pub(crate) struct Call<'a, 's> {
@@ -90,7 +91,7 @@ impl<'a> Call<'a, '_> {
     pub(crate) fn charge(&self, bytes: usize) -> Result<(), ErrorReply> {
         self.read_bytes.set(self.read_bytes.get().saturating_add(bytes).saturating_add(size_of::<Value>()));
         if self.read_bytes.get() > READ_BYTES_MAX {
-            return Err(ErrorReply::fixed("ERR", "the command would read more than 512 MiB"));
+            return Err(READS_TOO_MUCH);
         }
         if self.command.is_changed_in_version_5() && self.read_bytes.get() > self.command.headroom_bytes() {
             return Err(crate::command::allowance::NO_HEADROOM);
@@ -215,7 +216,8 @@ fn for_each_expired<'s>(call: &mut Call<'_, 's>, remove: fn(&mut Edit<'s>, &[u8]
     }
 }
 
-/// `EXEC`. All writes share one delta, so every replica sees all of them or none.
+/// `EXEC`. All writes share one delta, so every replica sees all of them or none. If a command meets a limit, the whole
+/// transaction is refused.
 pub(crate) fn batch(call: &mut Call<'_, '_>) -> Reply {
     let (watch, commands) = entry::unpack_batch(call.command).ok_or(SYNTAX)?;
     if watch.is_some() {
@@ -224,8 +226,24 @@ pub(crate) fn batch(call: &mut Call<'_, '_>) -> Reply {
     for command in &commands {
         rule::admit(command.spec(), call.edit.origin.settings)?;
     }
-    let replies = commands.iter().map(|command| {
-        run(&mut Call { edit: call.edit, command, read_bytes: call.read_bytes }).unwrap_or_else(Value::Error)
-    });
-    Ok(Value::Array(replies.collect()))
+    let has_write = commands.iter().any(|command| command.spec().is_write());
+    let savepoint = has_write.then(|| call.edit.savepoint());
+    let mut replies = Vec::with_capacity(commands.len());
+    for command in &commands {
+        match run(&mut Call { edit: call.edit, command, read_bytes: call.read_bytes }) {
+            Err(error) if is_for_resources(&error) => {
+                if let Some(savepoint) = savepoint {
+                    call.edit.roll_back(savepoint);
+                }
+                return Err(error);
+            }
+            reply => replies.push(reply.unwrap_or_else(Value::Error)),
+        }
+    }
+    Ok(Value::Array(replies))
+}
+
+/// Whether an error stems from a limit that a transaction's commands share.
+fn is_for_resources(error: &ErrorReply) -> bool {
+    error.code == "OOM" || [TOO_LARGE, TOO_MANY_REMOVALS, READS_TOO_MUCH].contains(error)
 }

@@ -127,3 +127,30 @@ fn a_value_that_expires_in_parts_stays_hidden_until_it_is_gone() {
         assert_eq!(replicas.run(0, "exists k"), "0");
     }
 }
+
+#[test]
+fn a_transaction_that_meets_a_limit_applies_nothing() {
+    let mut replicas = Replicas::new();
+    replicas.run(0, &format!("set template {}", "x".repeat(1 << 20)));
+    replicas.run(0, "set balance 100");
+    replicas.run(0, "sadd job a b");
+    let before = replicas.stores[0].clone();
+    let mut execute = |copies: usize| {
+        let mut commands = Vec::from(["decrby balance 30", "del job", "sadd balance x"].map(parse));
+        commands.extend((0..copies).map(|number| parse(&format!("copy template copy{number}"))));
+        let origin = replicas.origin(0);
+        let (reply, delta) = replicas.stores[0].execute(&crate::entry::batch(None, &commands), origin);
+        replicas.stores[0].assert_invariants();
+        (reply, delta, replicas.stores[0] == before)
+    };
+    let (reply, delta, is_unchanged) = execute(17);
+    assert_eq!(reply, crate::convergent::edit::TOO_LARGE.into());
+    assert!(delta.is_empty() && is_unchanged);
+
+    let (Value::Array(replies), delta, _) = execute(1) else { panic!("one copy fits") };
+    assert!(matches!(&replies[2], Value::Error(error) if error.code == "WRONGTYPE"));
+    replicas.deltas.push(delta);
+    replicas.sync();
+    assert_eq!(replicas.run(1, "get balance"), "70");
+    assert_eq!(replicas.stores[0], replicas.stores[1]);
+}
