@@ -43,7 +43,7 @@ CASES = {
         transaction(("JSON.SET", "fed:j", "$[*]", json.dumps(f"{n:4000}")) for n in range(80)),
     ),
     "functions": ([("FUNCTION", "LOAD", LIBRARY)], transaction(["FUNCTION LIST WITHCODE"] * 500)),
-    "reports": ([], transaction(["INFO everything"] * 5000)),
+    "reports": ([], transaction(["COMMAND"] * 1000)),
 }
 
 

@@ -132,7 +132,6 @@ pub mod internal {
     pub use crate::replica::searches::SearchFigures;
     pub use crate::session::front_end::{AbortReason, FrontEnd, FrontStep, OpenTransaction, Remainder};
     pub use crate::session::library_source;
-    pub use crate::session::reply_limit::ReplyLimit;
     pub use crate::session::{EXEC_ABORTED, NO_SUCH_TARGET, TrackingOptions, TrackingStats};
     pub use crate::wire::blob::Blob;
     pub use crate::wire::capacity::DiskSpace;

@@ -8,8 +8,8 @@ use keypact_node::Node;
 use super::classes::{Class, may_write};
 use crate::disk::Refusal;
 
-/// The most bytes of the front end's steps in one transaction, and of their replies.
-pub(crate) const STEP_BYTES_MAX: usize = 16 << 20;
+/// The most bytes of the front end's steps in one transaction.
+const STEP_BYTES_MAX: usize = 16 << 20;
 
 /// A summary of the commands that were admitted since `MULTI`.
 #[derive(Default)]

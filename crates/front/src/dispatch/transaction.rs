@@ -2,7 +2,7 @@
 
 use keypact_data::Command;
 use keypact_node::SessionId;
-use keypact_node::internal::{AbortReason, EXEC_ABORTED, FrontEnd, FrontStep, ReplyLimit};
+use keypact_node::internal::{AbortReason, EXEC_ABORTED, FrontEnd, FrontStep};
 use keypact_resp::{ErrorReply, Value};
 
 use super::Front;
@@ -10,7 +10,6 @@ use super::commands::{database_of, finish_select, refresh_subscribed};
 use crate::commands::{Outcome, is_allowed_in_transaction};
 use crate::connection::classes::Class;
 use crate::connection::requests::FollowUp;
-use crate::connection::transaction::STEP_BYTES_MAX;
 
 const MULTI_REFUSED: &str = "MULTI failed, so no command runs until EXEC or DISCARD";
 
@@ -45,6 +44,7 @@ pub(super) fn dispatch(front: &mut Front, id: SessionId, mut command: Command, c
                 return front.reject(id, ErrorReply::err("the transaction is too large"), is_select);
             }
             if matches!(class, Class::Immediate | Class::Server) {
+                measure_report(front, id, &command);
                 queue(front, id, FrontStep::Answer(command));
                 return front.host.world.clients.reply_now(id, Value::Simple("QUEUED"));
             }
@@ -58,6 +58,21 @@ pub(super) fn dispatch(front: &mut Front, id: SessionId, mut command: Command, c
 fn queue(front: &mut Front, id: SessionId, step: FrontStep) {
     if let Some(open) = front.host.node.open_transaction(id) {
         open.queue(step);
+    }
+}
+
+/// Tells the session how large a reply is to be expected. After the commit it would be too late to refuse the transaction.
+fn measure_report(front: &mut Front, id: SessionId, command: &Command) {
+    if !front.host.node.open_transaction(id).is_some_and(|open| open.asks_for_trial(command)) {
+        return;
+    }
+    let reply = match front.execute(id, command) {
+        Outcome::Reply(value) => value,
+        Outcome::Later(task) => front.run_task_in_transaction(task, id),
+        Outcome::Delegate(_) => unreachable!("the front end answers its reports itself"),
+    };
+    if let Some(open) = front.host.node.open_transaction(id) {
+        open.expect_reply(command, &reply);
     }
 }
 
@@ -92,21 +107,17 @@ fn submit_aborted(front: &mut Front, id: SessionId, exec: Command) {
 pub(super) struct Steps<'a> {
     front: &'a mut Front,
     id: SessionId,
-    limit: ReplyLimit,
 }
 
 impl Steps<'_> {
     pub(super) fn new(front: &mut Front, id: SessionId) -> Steps<'_> {
-        Steps { front, id, limit: ReplyLimit::new(STEP_BYTES_MAX) }
+        Steps { front, id }
     }
 }
 
 impl FrontEnd for Steps<'_> {
     fn answer(&mut self, command: &Command, was_overtaken: bool) -> Value {
         let is_tracking = command.spec().name == "client|tracking";
-        if let Err(error) = self.limit.admit(command) {
-            return error.into();
-        }
         let reply = match self.front.execute_timed(self.id, command) {
             Outcome::Reply(value) => value,
             Outcome::Later(task) => self.front.run_task_in_transaction(task, self.id),
@@ -114,9 +125,7 @@ impl FrontEnd for Steps<'_> {
             Outcome::Delegate(_) if is_tracking => Value::ok(),
             Outcome::Delegate(_) => unreachable!("such commands are not allowed in a transaction"),
         };
-        if !is_tracking {
-            self.limit.count(&reply);
-        } else if was_overtaken {
+        if is_tracking && was_overtaken {
             // The client expects that its later reads were tracked, but they have run already.
             let host = &mut self.front.host;
             host.node.invalidate_cache(self.id, host.context, &mut host.world);

@@ -539,6 +539,11 @@ impl Catalog {
         rows.map(|(key, value)| (&key[..], value))
     }
 
+    /// The size of the table's keys and values.
+    pub(crate) fn table_bytes(&self, table: Table) -> usize {
+        self.records.table(table).map_or(0, |table| table.bytes)
+    }
+
     /// Rises with each change of the table.
     pub(crate) fn table_revision(&self, table: Table) -> u64 {
         self.records.table(table).map_or(0, |table| table.revision)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keypact_resp::Value;
+use keypact_resp::{ErrorReply, Value};
 use serde::{Deserialize, Serialize};
 
 use super::repr;
@@ -40,6 +40,18 @@ impl Table {
     /// The tables that a node must know after a restart, before it reaches the catalog. It stores them with its manifest.
     pub(super) const NEEDED_AT_START: [Table; 6] =
         [Table::Users, Table::Topics, Table::Backup, Table::Distances, Table::Indexes, Table::Refusals];
+
+    /// Fails if the table cannot have keys and values of this size.
+    pub(crate) fn check_size(self, bytes: usize) -> Result<(), ErrorReply> {
+        if bytes <= TABLE_BYTES_MAX {
+            return Ok(());
+        }
+        let limit = TABLE_BYTES_MAX >> 20;
+        Err(ErrorReply::new(
+            "OOM",
+            format!("{self:?} are limited to {limit} MiB in total; nothing was applied"),
+        ))
+    }
 }
 
 /// One part of an atomic change.
@@ -160,11 +172,6 @@ impl Records {
                 _ => {}
             }
         }
-        let (table, _) = sizes.into_iter().find(|(_, bytes)| *bytes > TABLE_BYTES_MAX)?;
-        let limit = TABLE_BYTES_MAX >> 20;
-        Some(Value::error(
-            "OOM",
-            format!("{table:?} are limited to {limit} MiB in total; nothing was applied"),
-        ))
+        sizes.into_iter().find_map(|(table, bytes)| table.check_size(bytes).err()).map(Value::Error)
     }
 }

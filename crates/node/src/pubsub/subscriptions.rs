@@ -175,12 +175,12 @@ impl Subscriptions {
             _ => Kind::Channel,
         };
         let adds = !verb.ends_with("unsubscribe");
-        let (subscriber, index) =
-            (self.by_session.entry(session).or_default(), &mut self.by_name[kind as usize]);
         let given = || command.arguments().iter().skip(1);
-        if adds && subscriber.bytes + given().map(weight).sum::<usize>() > MAX_BYTES {
-            return Err(ErrorReply::err("the subscriptions of one connection are limited to 64 MiB"));
+        if adds {
+            self.check_growth(session, given())?;
         }
+        let subscriber = self.by_session.entry(session).or_default();
+        let index = &mut self.by_name[kind as usize];
         if verb == "psubscribe" {
             given().try_for_each(check_pattern)?;
         }
@@ -203,6 +203,19 @@ impl Subscriptions {
             subscriber.confirmation(kind, verb, Value::Bulk(name))
         });
         Ok(confirmations.collect())
+    }
+
+    /// Checks that the connection may add subscriptions with these names.
+    pub(crate) fn check_growth<'a>(
+        &self,
+        session: SessionId,
+        names: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(), ErrorReply> {
+        let held_bytes = self.by_session.get(&session).map_or(0, |subscriber| subscriber.bytes);
+        if held_bytes + names.map(weight).sum::<usize>() > MAX_BYTES {
+            return Err(ErrorReply::err("the subscriptions of one connection are limited to 64 MiB"));
+        }
+        Ok(())
     }
 
     pub(super) fn close(&mut self, session: SessionId) {

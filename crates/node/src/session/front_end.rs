@@ -7,6 +7,7 @@
 use keypact_data::Command;
 use keypact_resp::{ErrorReply, Value};
 
+use super::reply_limit::{ReplyLimit, excess_bytes, is_report};
 use super::transaction::{EXEC_ABORTED, Transaction, discarded_because_of};
 use super::{Backlog, Input, Sessions};
 use crate::SessionId;
@@ -75,6 +76,22 @@ impl OpenTransaction<'_> {
         }
     }
 
+    /// Takes a command that the front end is about to queue. Returns whether it must run the command now, for
+    /// [`OpenTransaction::expect_reply`]. That holds only for commands that change nothing. One report always fits.
+    pub fn asks_for_trial(self, command: &Command) -> bool {
+        let transaction = self.transaction;
+        if !is_report(command) {
+            return false;
+        }
+        transaction.reports += 1;
+        transaction.reports > 1 && transaction.report_bytes <= transaction.reply_bytes_max
+    }
+
+    /// Notes that the command will have a reply of about this size, so that `EXEC` can be refused before its commit.
+    pub fn expect_reply(self, command: &Command, reply: &Value) {
+        self.transaction.report_bytes += excess_bytes(command.encoded_len(), reply);
+    }
+
     /// Makes `EXEC` fail.
     pub fn abort(self, reason: AbortReason) {
         self.transaction.abort(reason);
@@ -96,7 +113,10 @@ pub(super) enum Turn {
 
 /// What remains of a transaction's queue once the node has answered `EXEC`.
 #[derive(Debug, Default)]
-pub struct Remainder(pub(super) Vec<Turn>);
+pub struct Remainder {
+    pub(super) turns: Vec<Turn>,
+    pub(super) limit: ReplyLimit,
+}
 
 impl Remainder {
     /// Takes the node's reply to `EXEC`, runs the front end's steps in order, and returns the reply for the client.
@@ -110,11 +130,15 @@ impl Remainder {
         };
         let mut from_node = from_node.into_iter();
         let mut replies = Vec::new();
-        for turn in self.0 {
+        let mut limit = self.limit;
+        for turn in self.turns {
             match turn {
                 Turn::Node => replies.extend(from_node.next()),
                 Turn::Front(step) => match *step {
-                    FrontStep::Answer(command) => replies.push(front.answer(&command, from_node.len() > 0)),
+                    FrontStep::Answer(command) => replies.push(match limit.admit(&command) {
+                        Ok(()) => limit.count(front.answer(&command, from_node.len() > 0)),
+                        Err(error) => error.into(),
+                    }),
                     FrontStep::Observe(command) => {
                         front.observe(&command, from_node.as_slice().first().unwrap_or(&Value::Null));
                     }
@@ -126,7 +150,7 @@ impl Remainder {
     }
 
     fn report_failure(self, error: &Value, front: &mut dyn FrontEnd) {
-        for turn in self.0 {
+        for turn in self.turns {
             if let Turn::Front(step) = turn
                 && let FrontStep::Observe(command) = *step
             {

@@ -3,13 +3,14 @@
 
 use bytes::Bytes;
 use keypact_data::script::{self, Digest, Engine};
-use keypact_data::{glob, rdb};
+use keypact_data::{Command, glob, rdb};
 use keypact_resp::{ErrorReply, Value};
 use serde::{Deserialize, Serialize};
 
 use super::scripts::{Change, is_flush_mode, put};
 use crate::catalog::{Catalog, Feature, RecordChange, Table};
 use crate::sorted::{SortedMap, SortedSet};
+use crate::wire::value::memory_bytes;
 
 /// A dump of cluster version 2 is this, the libraries, and the digest of both.
 const DUMP_MAGIC: &[u8] = b"KPFN1";
@@ -252,7 +253,24 @@ impl Functions {
         Ok((self.install(loaded.as_ref().map_err(Clone::clone)?, existing)?, Value::ok()))
     }
 
+    /// The memory of the reply to a `FUNCTION LIST`.
+    pub(super) fn listing_bytes(&self, command: &Command) -> usize {
+        let arguments: Vec<&[u8]> = command.arguments().iter().skip(2).collect();
+        let Ok((libraries, with_code)) = self.select(&arguments) else { return 0 };
+        let code_bytes = |library: &Library| if with_code { library.source.len() } else { 0 };
+        libraries
+            .into_iter()
+            .map(|library| memory_bytes(&library.describe(false)) + code_bytes(library))
+            .sum()
+    }
+
     fn list(&self, arguments: &[&[u8]]) -> Result<Value, ErrorReply> {
+        let (libraries, with_code) = self.select(arguments)?;
+        Ok(Value::Array(libraries.into_iter().map(|library| library.describe(with_code)).collect()))
+    }
+
+    /// The libraries that the options of `FUNCTION LIST` ask for, and whether they ask for the code.
+    fn select(&self, arguments: &[&[u8]]) -> Result<(Vec<&Library>, bool), ErrorReply> {
         let (mut with_code, mut pattern) = (false, None);
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
@@ -268,9 +286,7 @@ impl Functions {
         let pattern = pattern.map_or(b"*".to_vec(), |pattern| pattern.to_ascii_lowercase());
         let matches =
             |library: &&Library| glob::matches(&pattern, library.name.to_ascii_lowercase().as_bytes());
-        Ok(Value::Array(
-            self.libraries.iter().filter(matches).map(|library| library.describe(with_code)).collect(),
-        ))
+        Ok((self.libraries.iter().filter(matches).collect(), with_code))
     }
 }
 

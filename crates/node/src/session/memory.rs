@@ -25,7 +25,7 @@ pub(super) fn queued_bytes(command: &Command) -> usize {
 }
 
 /// The memory of a command's arguments if each is kept with this overhead.
-fn names_bytes(command: &Command, overhead_bytes: usize) -> usize {
+pub(super) fn names_bytes(command: &Command, overhead_bytes: usize) -> usize {
     command.arguments().iter().skip(1).map(|name| name.len() + overhead_bytes).sum()
 }
 

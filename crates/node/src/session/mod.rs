@@ -6,6 +6,7 @@
 mod api;
 mod assembly;
 mod blocking;
+mod capacity;
 mod compiler;
 pub(crate) mod front_end;
 mod functions;
@@ -14,7 +15,7 @@ mod memory;
 mod message;
 mod once;
 mod publications;
-pub(crate) mod reply_limit;
+mod reply_limit;
 mod scripts;
 mod tracking;
 mod transaction;
@@ -39,7 +40,7 @@ pub(crate) use self::scripts::put;
 use self::tracking::Tracking;
 pub use self::tracking::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
 pub use self::transaction::EXEC_ABORTED;
-use self::transaction::{Execution, Transaction};
+use self::transaction::{Execution, Transaction, discarded_because_of};
 use self::watch::Watches;
 use crate::catalog::{Catalog, Feature};
 use crate::memory::Budget;
@@ -318,7 +319,7 @@ impl Sessions {
                 }
                 return transaction.queue(cx, client.database, command).map(Started::Answered);
             }
-            ("multi", None) => client.transaction = Some(Transaction::default()),
+            ("multi", None) => client.transaction = Some(Transaction::new(cx)),
             ("watch", None) => return self.watches.watch(cx, caller, client.database, &command),
             ("select", None) => client.database = selected_database(cx, &command)?,
             ("client|tracking", None) => return Ok(self.tracking.await_start(caller)),
@@ -365,6 +366,12 @@ impl Sessions {
                 self.kills.begin(cx, caller, spec.name == "function|kill");
                 Ok(Started::Pending)
             }
+            // A transaction was checked before its commit, and its own writes may have used up the memory since.
+            Family::Scripting
+                if spec.flags.contains(Flags::DENYOOM) && !routing.capture && scripts::lacks_memory(cx) =>
+            {
+                Ok(Started::Answered(crate::errors::out_of_memory()))
+            }
             Family::Scripting => self.scripts.command(cx, caller, command),
             _ => self.blocking.command(cx, caller, command, routing),
         }
@@ -373,15 +380,23 @@ impl Sessions {
     fn exec(&mut self, cx: &mut Services<'_>, caller: Caller) -> Result<Started, ErrorReply> {
         let client = self.clients.get_mut(&caller.session).expect("starting a command creates its client");
         let is_publication = client.exec_is_publication(&self.watches, caller.session);
-        let transaction = client.transaction.take().ok_or_else(|| ErrorReply::err("EXEC without MULTI"))?;
+        let mut transaction =
+            client.transaction.take().ok_or_else(|| ErrorReply::err("EXEC without MULTI"))?;
         // The front end observes a failure too, so this precedes every way to fail.
         if let Some(remainder) = transaction.remainder() {
             client.remainder = remainder;
         }
-        if let Some(reason) = transaction.abort_reason {
+        let refusal = match transaction.abort_reason.take() {
+            Some(reason) => Some(reason.into_error()),
+            None => {
+                self.check_capacity(cx, caller.session, &transaction).err().as_ref().map(discarded_because_of)
+            }
+        };
+        if let Some(error) = refusal {
             self.watches.release(cx, caller.session);
-            return Err(reason.into_error());
+            return Err(error);
         }
+        let client = self.clients.get_mut(&caller.session).expect("it was just found");
         let tracks_script =
             self.tracking.observe_transaction(cx, caller.session, client.database, &transaction);
         let watches = self.watches.of(caller.session, cx.catalog());
@@ -454,6 +469,8 @@ impl Sessions {
                 }
             };
         }
+        // The front end's steps get what is left.
+        self.clients.get_mut(&caller.session)?.remainder.limit = std::mem::take(&mut execution.limit);
         Some(execution.into_reply())
     }
 

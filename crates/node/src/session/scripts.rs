@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keypact_data::internal::{COMPILE_NS_PER_BYTE, Program};
 use keypact_data::script::{self, Call, Digest, Engine};
-use keypact_data::{Command, Family, Flags, once};
+use keypact_data::{Command, Family, once};
 use keypact_resp::{ErrorReply, Value};
 
 use super::compiler::Compiler;
@@ -25,6 +25,12 @@ const NO_SCRIPT: ErrorReply = ErrorReply::fixed("NOSCRIPT", "No matching script.
 /// `EVAL`, `FCALL` and their variants.
 pub(super) fn is_invocation(command: &Command) -> bool {
     command.spec().family() == Family::Scripting && command.spec().has_keys()
+}
+
+/// Whether no library may be added.
+pub(super) fn lacks_memory(cx: &Services<'_>) -> bool {
+    let default = cx.catalog().keyspace(DEFAULT_KEYSPACE).map_or(&[][..], |default| &default.groups);
+    default.iter().any(|group| cx.is_out_of_memory(*group))
 }
 
 /// What a subcommand changes in the catalog, and its reply once that is done.
@@ -111,7 +117,7 @@ impl Scripts {
         self.compiler.cache(cx, source)
     }
 
-    fn find<'a>(&'a self, catalog: &'a Catalog, name: &[u8]) -> Option<(Digest, &'a [u8])> {
+    pub(super) fn find<'a>(&'a self, catalog: &'a Catalog, name: &[u8]) -> Option<(Digest, &'a [u8])> {
         let mut digest = Digest::try_from(name).ok()?;
         digest.make_ascii_lowercase();
         let cached = self.compiler.source(&digest);
@@ -164,12 +170,6 @@ impl Scripts {
         command: Command,
     ) -> Result<Started, ErrorReply> {
         require_upgrade(cx)?;
-        let default = cx.catalog().keyspace(DEFAULT_KEYSPACE).map_or(&[][..], |default| &default.groups);
-        if command.spec().flags.contains(Flags::DENYOOM)
-            && default.iter().any(|group| cx.is_out_of_memory(*group))
-        {
-            return Ok(Started::Answered(crate::errors::out_of_memory()));
-        }
         let request = Request {
             caller,
             attachment: cx.attachment(caller.session),

@@ -12,7 +12,7 @@ use keypact_resp::{ErrorReply, Value};
 
 use super::front_end::{AbortReason, FrontStep, Remainder, Turn};
 use super::publications::{is_publish, is_silent};
-use super::reply_limit::ReplyLimit;
+use super::reply_limit::{ReplyLimit, has_effect};
 use super::scripts::{self, Scripts};
 use super::selected_database;
 use crate::catalog::Feature;
@@ -27,7 +27,7 @@ const LARGE_MAX_BYTES: usize = MAX_BYTES + (512 << 20);
 /// The reply to `EXEC` after a command could not be queued.
 pub const EXEC_ABORTED: ErrorReply =
     ErrorReply::fixed("EXECABORT", "Transaction discarded because of previous errors.");
-const OUT_OF_MEMORY: ErrorReply =
+pub(super) const OUT_OF_MEMORY: ErrorReply =
     ErrorReply::fixed("OOM", "command not allowed when used memory > 'maxmemory'.");
 const MISPLACED_ONCE: ErrorReply = ErrorReply::fixed(
     "ERR",
@@ -62,6 +62,12 @@ pub(super) struct Transaction {
     has_swap: bool,
     /// Whether a job must build its entry.
     pub(super) is_large: bool,
+    /// The number of the front end's steps that are reports.
+    pub(super) reports: usize,
+    /// What their replies took when they were queued.
+    pub(super) report_bytes: usize,
+    /// The limit on the replies that no partition gives.
+    pub(super) reply_bytes_max: usize,
 }
 
 /// How to run a transaction.
@@ -171,6 +177,10 @@ fn lacks_memory(cx: &Services<'_>, database: u8, command: &Command) -> bool {
 }
 
 impl Transaction {
+    pub(super) fn new(cx: &Services<'_>) -> Transaction {
+        Transaction { reply_bytes_max: cx.memory_budget().connection_bytes(), ..Transaction::default() }
+    }
+
     /// The number of commands that the node answers.
     pub(super) fn len(&self) -> usize {
         self.queue.len() - self.front_steps
@@ -182,6 +192,32 @@ impl Transaction {
             Queued::Command(command) => Some(command),
             Queued::Once | Queued::Front(_) => None,
         })
+    }
+
+    /// The commands that the node or the front end answers.
+    fn all_commands(&self) -> impl Iterator<Item = &Command> {
+        self.queue.iter().filter_map(|queued| match queued {
+            Queued::Command(command) => Some(command),
+            Queued::Front(step) => match &**step {
+                FrontStep::Answer(command) => Some(command),
+                FrontStep::Observe(_) => None,
+            },
+            Queued::Once => None,
+        })
+    }
+
+    /// The commands that run after the commit.
+    pub(super) fn later_commands(&self) -> impl Iterator<Item = &Command> {
+        self.all_commands().filter(|command| !is_for_partition(command))
+    }
+
+    /// Whether the refusal of a single command could leave it half applied.
+    pub(super) fn has_effects(&self) -> bool {
+        self.queue.len() > 1 && self.all_commands().any(has_effect)
+    }
+
+    fn reply_limit(&self) -> ReplyLimit {
+        ReplyLimit::new(self.reply_bytes_max, self.has_effects())
     }
 
     pub(super) fn has_token(&self) -> bool {
@@ -200,7 +236,7 @@ impl Transaction {
             Queued::Command(_) | Queued::Once => Turn::Node,
             Queued::Front(step) => Turn::Front(step.clone()),
         });
-        (self.front_steps > 0).then(|| Remainder(turns.collect()))
+        (self.front_steps > 0).then(|| Remainder { turns: turns.collect(), limit: self.reply_limit() })
     }
 
     /// The first reason counts, unless `EXEC` itself is denied.
@@ -301,6 +337,7 @@ impl Transaction {
         watches: Option<Vec<Watch>>,
     ) -> Result<Plan, Value> {
         self.check(cx, selected, watches.as_deref())?;
+        let limit = self.reply_limit();
         let mut sources = VecDeque::with_capacity(self.len());
         let mut commands = Vec::with_capacity(self.len());
         let mut databases = Vec::with_capacity(self.len());
@@ -339,10 +376,10 @@ impl Transaction {
         let token = self.token.map(|token| bind(token, &sources, &commands));
         let watches = watches.ok_or(Value::NullArray)?;
         is_across |= !may_be_one_entry(cx, &databases, &commands, &watches);
-        let limit = if carried.omitted_bytes > MAX_BYTES { MAX_BYTES } else { max_bytes(cx) };
+        let bytes_max = if carried.omitted_bytes > MAX_BYTES { MAX_BYTES } else { max_bytes(cx) };
         bytes += carried.omitted_bytes;
-        if bytes > limit && (is_across || spans_partitions(cx, databases[0], &commands)) {
-            return Err(too_large(limit).into());
+        if bytes > bytes_max && (is_across || spans_partitions(cx, databases[0], &commands)) {
+            return Err(too_large(bytes_max).into());
         }
         let capture = is_across || sources.len() > commands.len();
         let database = databases.first().copied().or(watches.first().map(|watch| watch.database));
@@ -352,7 +389,7 @@ impl Transaction {
             let group = draft.watched_group(cx, database);
             (draft, Routing { database, group, capture })
         });
-        Ok(Plan { entry, execution: capture.then(|| Execution::new(sources, cx)) })
+        Ok(Plan { entry, execution: capture.then(|| Execution { sources, limit, ..Execution::default() }) })
     }
 }
 
@@ -428,15 +465,10 @@ pub(super) struct Execution {
     replies: Vec<Value>,
     /// The entry's reply, if it aborted or failed.
     failure: Option<Value>,
-    limit: ReplyLimit,
+    pub(super) limit: ReplyLimit,
 }
 
 impl Execution {
-    fn new(sources: VecDeque<Source>, cx: &Services<'_>) -> Execution {
-        let limit = ReplyLimit::new(cx.memory_budget().headroom_bytes() / 4);
-        Execution { sources, limit, ..Execution::default() }
-    }
-
     /// Takes the entry's reply first, then that of each command it returns.
     pub(super) fn advance(&mut self, reply: Value) -> Option<Command> {
         match (&self.from_entry, reply) {
@@ -444,7 +476,7 @@ impl Execution {
             (None, failure) => self.failure = Some(failure),
             (Some(_), Value::Push(confirmation)) => self.replies.push(Value::Array(confirmation)),
             (Some(_), reply) => {
-                self.limit.count(&reply);
+                let reply = self.limit.count(reply);
                 self.replies.push(reply);
             }
         }
