@@ -71,13 +71,15 @@ pub struct Origin {
     pub(super) now_ms: u64,
     pub(super) seed: u64,
     pub(crate) settings: Settings,
+    /// What the command may hold for its replies and copies.
+    pub(super) held_bytes_max: usize,
 }
 
 impl Origin {
     /// `stamp` orders concurrent writes, `now_ms` is the Unix time for expiry, and `seed` drives random choices.
     #[must_use]
     pub fn new(replica: ReplicaId, stamp: HybridStamp, now_ms: u64, seed: u64) -> Origin {
-        Origin { replica, stamp, now_ms, seed, settings: Settings::default() }
+        Origin { replica, stamp, now_ms, seed, settings: Settings::default(), held_bytes_max: usize::MAX }
     }
 
     /// The same with other than the default settings.
@@ -85,6 +87,13 @@ impl Origin {
     #[must_use]
     pub fn with(self, settings: Settings) -> Origin {
         Origin { settings, ..self }
+    }
+
+    /// The same for a command that runs without a reservation. If it needs more memory than this, it is refused and changes nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holding_at_most(self, held_bytes_max: usize) -> Origin {
+        Origin { held_bytes_max, ..self }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Long work in a gossip keyspace runs in jobs, and changes no result.
 
+use keypact_data::internal::account::Purpose;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
@@ -148,4 +149,28 @@ fn a_keyspace_is_dropped_during_a_job_and_freed_by_another() {
     assert_eq!((cluster.told(asked).as_str(), cluster.held_jobs(1)), ("-UNCERTAIN", 2));
     cluster.release_jobs(1);
     assert_eq!(cluster.call(1, 1, "EXISTS a:set"), Value::Integer(0));
+}
+
+#[test]
+fn a_large_request_waits_for_the_account_and_is_refused_whole_if_it_cannot_fit() {
+    let (mut cluster, _) = cluster_with("gossip", |options| options.request_memory_bytes = Some(1 << 20));
+    assert!(cluster.call(1, 1, &format!("SET a:value {}", "x".repeat(10_000))).is_ok());
+    let reading = |count: usize| format!("MGET{}", " a:value".repeat(count));
+    let transaction = |cluster: &mut Cluster, count| {
+        for text in ["MULTI", "INCR a:count", &reading(count)] {
+            cluster.call(1, 1, text);
+        }
+        cluster.ask(1, 1, "EXEC")
+    };
+
+    let other = cluster.nodes[&1].shared.jobs.account().occupy(Purpose::Entries, 900_000);
+    let asked = [cluster.ask(1, 2, &reading(40)), transaction(&mut cluster, 40)];
+    cluster.settle();
+    assert_eq!(asked.map(|asked| cluster.told(asked)), ["nothing"; 2]);
+    drop(other);
+    assert!(cluster.until_told(&asked).iter().all(|told| told.starts_with('x')));
+
+    let asked = [cluster.ask(1, 2, &reading(60)), transaction(&mut cluster, 60)];
+    assert_eq!(cluster.until_told(&asked), ["-OOM"; 2]);
+    assert_eq!(cluster.call(1, 1, "GET a:count"), Value::bulk("1"));
 }

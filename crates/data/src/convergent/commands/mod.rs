@@ -15,7 +15,10 @@ use super::edit::{Edit, TOO_LARGE, TOO_MANY_REMOVALS};
 use super::item::{Cell, Deadline, Section};
 use super::ranking::Ranking;
 use super::{Delta, Origin, Store};
+use crate::account::meter::{self, Part};
+use crate::account::refusal;
 use crate::arguments::{SYNTAX, WRONG_TYPE};
+use crate::command::context::{REPLY_COPIES, counted_bytes};
 use crate::store::eviction::accessed;
 use crate::{Command, EvictionPolicy, entry};
 pub use keys::KeyListing;
@@ -27,11 +30,19 @@ pub(crate) type Reply = Result<Value, ErrorReply>;
 const READ_BYTES_MAX: usize = 512 << 20;
 const READS_TOO_MUCH: ErrorReply = ErrorReply::fixed("ERR", "the command would read more than 512 MiB");
 
+/// What a command or transaction has copied out of the store.
+#[derive(Default)]
+struct Usage {
+    read_bytes: std::cell::Cell<usize>,
+    /// The part that is still in memory.
+    held_bytes: std::cell::Cell<usize>,
+}
+
 /// One command being executed.
 pub(crate) struct Call<'a, 's> {
     pub(crate) edit: &'a mut Edit<'s>,
     pub(crate) command: &'a Command,
-    read_bytes: &'a std::cell::Cell<usize>,
+    usage: &'a Usage,
 }
 
 impl<'a> Call<'a, '_> {
@@ -88,13 +99,23 @@ impl<'a> Call<'a, '_> {
         Ok(self.edit.items().ranking(self.typed_key(section)?, section))
     }
 
+    /// Notes memory for an element of the reply. A write must call this before it changes anything.
     pub(crate) fn charge(&self, bytes: usize) -> Result<(), ErrorReply> {
-        self.read_bytes.set(self.read_bytes.get().saturating_add(bytes).saturating_add(size_of::<Value>()));
-        if self.read_bytes.get() > READ_BYTES_MAX {
+        self.charge_copies(bytes, REPLY_COPIES)
+    }
+
+    /// The same for an element that will be in memory this many times.
+    fn charge_copies(&self, bytes: usize, copies: usize) -> Result<(), ErrorReply> {
+        let Usage { read_bytes, held_bytes } = self.usage;
+        let bytes = bytes.saturating_add(size_of::<Value>());
+        read_bytes.update(|earlier| earlier.saturating_add(bytes));
+        held_bytes.update(|earlier| earlier.saturating_add(bytes.saturating_mul(copies)));
+        if read_bytes.get() > READ_BYTES_MAX {
             return Err(READS_TOO_MUCH);
         }
-        if self.command.is_changed_in_version_5() && self.read_bytes.get() > self.command.headroom_bytes() {
-            return Err(crate::command::allowance::NO_HEADROOM);
+        if held_bytes.get() > self.edit.origin.held_bytes_max || !meter::hold(Part::Buffer, held_bytes.get())
+        {
+            return Err(refusal::TOO_LARGE);
         }
         Ok(())
     }
@@ -133,7 +154,7 @@ impl Store {
     /// A read returns an empty delta. Commands that [`support`] rejects get `-UNSUPPORTED`.
     pub fn execute(&mut self, command: &Command, origin: Origin) -> (Value, Delta) {
         let mut edit = Edit::new(self, origin);
-        let reply = run(&mut Call { edit: &mut edit, command, read_bytes: &0.into() });
+        let reply = run(&mut Call { edit: &mut edit, command, usage: &Usage::default() });
         (reply.unwrap_or_else(Value::Error), edit.finish())
     }
 }
@@ -195,7 +216,7 @@ fn dispatch(call: &mut Call<'_, '_>) -> Reply {
     // Another replica may have extended the deadline, so a read hides expired values without deleting them.
     let mut copy = call.edit.store().clone();
     let mut edit = Edit::new(&mut copy, call.edit.origin);
-    let mut call = Call { edit: &mut edit, command: call.command, read_bytes: call.read_bytes };
+    let mut call = Call { edit: &mut edit, command: call.command, usage: call.usage };
     for_each_expired(&mut call, Edit::expire);
     handler(&mut call)
 }
@@ -204,7 +225,7 @@ fn dispatch(call: &mut Call<'_, '_>) -> Reply {
 fn try_as_miss(call: &Call<'_, '_>, handler: fn(&mut Call<'_, '_>) -> Reply) -> Option<Reply> {
     let mut empty = Store::default();
     let mut edit = Edit::new(&mut empty, call.edit.origin);
-    let reply = handler(&mut Call { edit: &mut edit, command: call.command, read_bytes: call.read_bytes });
+    let reply = handler(&mut Call { edit: &mut edit, command: call.command, usage: call.usage });
     edit.has_written_nothing().then_some(reply)
 }
 
@@ -228,22 +249,30 @@ pub(crate) fn batch(call: &mut Call<'_, '_>) -> Reply {
     }
     let has_write = commands.iter().any(|command| command.spec().is_write());
     let savepoint = has_write.then(|| call.edit.savepoint());
-    let mut replies = Vec::with_capacity(commands.len());
-    for command in &commands {
-        match run(&mut Call { edit: call.edit, command, read_bytes: call.read_bytes }) {
-            Err(error) if is_for_resources(&error) => {
-                if let Some(savepoint) = savepoint {
-                    call.edit.roll_back(savepoint);
-                }
-                return Err(error);
-            }
-            reply => replies.push(reply.unwrap_or_else(Value::Error)),
-        }
+    let replies: Result<Vec<Value>, ErrorReply> =
+        commands.iter().map(|command| run_queued(call, command)).collect();
+    if let Some(savepoint) = savepoint.filter(|_| replies.is_err()) {
+        call.edit.roll_back(savepoint);
     }
-    Ok(Value::Array(replies))
+    replies.map(Value::Array)
+}
+
+/// Runs one command of a transaction. It fails only if the whole transaction must be refused.
+fn run_queued(call: &mut Call<'_, '_>, command: &Command) -> Reply {
+    let earlier_bytes = call.usage.held_bytes.get();
+    let reply = match run(&mut Call { edit: call.edit, command, usage: call.usage }) {
+        Err(error) | Ok(Value::Error(error)) if is_for_resources(&error) => return Err(error),
+        reply => reply.unwrap_or_else(Value::Error),
+    };
+    // Of the command's copies, only its reply remains.
+    call.usage.held_bytes.set(earlier_bytes.saturating_add(REPLY_COPIES * counted_bytes(&reply) as usize));
+    let fits = call.usage.held_bytes.get() <= call.edit.origin.held_bytes_max
+        && meter::hold(Part::Buffer, call.usage.held_bytes.get())
+        && meter::hold(Part::Growth, call.edit.delta_bytes());
+    if fits { Ok(reply) } else { Err(refusal::TOO_LARGE) }
 }
 
 /// Whether an error stems from a limit that a transaction's commands share.
 fn is_for_resources(error: &ErrorReply) -> bool {
-    error.code == "OOM" || [TOO_LARGE, TOO_MANY_REMOVALS, READS_TOO_MUCH].contains(error)
+    refusal::is_for_resources(error) || [TOO_LARGE, TOO_MANY_REMOVALS, READS_TOO_MUCH].contains(error)
 }

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use super::super::edit::{Edit, ITEM_BYTES};
 use super::{Call, Reply, unsupported};
+use crate::account::meter;
 use crate::key_log::Extent;
 use crate::store::Store;
 use crate::store::slot::Slot;
@@ -30,7 +31,7 @@ fn load(call: &mut Call<'_, '_>, unread: Option<&[u8]>) -> Result<Store, ErrorRe
         let limit = if unread == Some(key) { 1 } else { usize::MAX };
         for cell in items.fields(key, section, 0).take(limit).map(|entry| entry.item.cell()) {
             let value = items.value(cell).unwrap_or_default();
-            call.charge(cell.field.len() + value.len())?;
+            call.charge_copies(cell.field.len() + value.len(), 1)?;
             let commands = section.commands();
             let head = [commands.add.as_bytes(), key];
             let parts: SmallVec<[_; 4]> =
@@ -46,7 +47,8 @@ fn load(call: &mut Call<'_, '_>, unread: Option<&[u8]>) -> Result<Store, ErrorRe
 }
 
 pub(crate) fn read(call: &mut Call<'_, '_>) -> Reply {
-    Ok(load(call, None)?.read(call.now_ms(), call.command))
+    let scratch = load(call, None)?;
+    meter::command(|| scratch.read(call.now_ms(), call.command))
 }
 
 /// Replaces each key that the command changes by its whole new value, as `DEL` and a new write would. The argument at `destination`
@@ -83,7 +85,8 @@ fn write_then(call: &mut Call<'_, '_>, destination: &[u8], adjust: fn(&Call<'_, 
     let mut scratch = load(call, (!is_read).then_some(destination))?;
     scratch.local.set_notifications(call.edit.origin.settings.classes);
     scratch.local.changed_keys.set_enabled(true);
-    let reply = apply(&mut scratch, call.now_ms(), 0, call.command)?;
+    // If the meter ends the command, only the temporary store is left half changed.
+    let reply = meter::command(|| apply(&mut scratch, call.now_ms(), 0, call.command))??;
     adjust(call, &mut scratch);
     let log = scratch.local.changed_keys.take();
     let is_changed = |key: &&[u8]| log.extent != Extent::Listed || log.keys.iter().any(|(_, it)| it == key);

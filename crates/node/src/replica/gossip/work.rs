@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use keypact_data::Command;
 use keypact_data::convergent::relocation::Relocation;
 use keypact_data::convergent::{Delta, KeyListing, Origin, Settings, Store};
+use keypact_data::internal::account::{Purpose, meter, refusal};
 use keypact_protocol::{Context, NodeId, Refusal, RequestId};
 use keypact_replication::gossip::{Body, Detached, Gossip, Message, Writer};
 use keypact_resp::{Bulks, Value};
@@ -17,7 +18,7 @@ use super::state::State;
 use crate::api::job::JobId;
 use crate::catalog::{DEFAULT_KEYSPACE, Feature, Fences};
 use crate::env::Env;
-use crate::jobs::{Lane, Output, Owner};
+use crate::jobs::{Claim, Lane, Output, Owner};
 use crate::plant::NodeBug;
 use crate::replica::adapter::{Effects, Step};
 use crate::replica::host::admit_to_disk;
@@ -35,6 +36,8 @@ const INPUT_NS: u64 = 3_000;
 const BYTE_NS: u64 = 30;
 /// Peers get this multiple of the time that a long change took here, to receive and apply it.
 const PEER_TIME_FACTOR: u64 = 3;
+/// What a command may hold on the main thread, where it has no reservation. One that needs more runs again in a job.
+const INLINE_BYTES_MAX: usize = 16 << 20;
 
 /// An input that may change the store.
 pub(super) enum Input {
@@ -115,17 +118,42 @@ fn stamping_context(fx: &Effects<'_>) -> Context {
     Context { wall_ms, ..fx.context }
 }
 
-/// Returns the job and the time at which it becomes overdue.
+/// Returns the job and the time at which it becomes overdue. With a claim, the job is [metered](crate::jobs::Jobs::submit_metered).
 fn submit<T: Send + 'static>(
-    is_read: bool,
+    claim: Option<Claim>,
     cost_ns: u64,
     fx: &mut Effects<'_>,
-    work: impl FnOnce() -> T + Send + 'static,
+    mut attempt: impl FnMut() -> Option<T> + Send + 'static,
 ) -> (JobId, u64) {
     let keyspace = fx.shared.catalog.group(fx.group).map_or(DEFAULT_KEYSPACE, |group| group.keyspace);
+    let is_read = claim.is_some_and(|claim| claim.purpose == Purpose::Reads);
     let lane = if is_read { Lane::Reads(keyspace) } else { Lane::Loans(keyspace) };
-    let job = fx.shared.jobs.submit(Owner::Replica(fx.group), lane, cost_ns, work);
+    let owner = Owner::Replica(fx.group);
+    let job = match claim {
+        Some(claim) => fx.shared.jobs.submit_metered(owner, lane, cost_ns, claim, attempt),
+        None => fx
+            .shared
+            .jobs
+            .submit(owner, lane, cost_ns, move || attempt().expect("only a metered job is repeated")),
+    };
     (job, overdue_ns(cost_ns, &Env { shared: fx.shared, io: fx.io, context: fx.context }))
+}
+
+/// The reply of a metered command, unless it must run again because others hold its memory. It has then changed nothing.
+fn unless_contended(reply: Value) -> Option<Value> {
+    (!(meter::is_contended() && refusal::is_refusal(&reply))).then_some(reply)
+}
+
+/// Ends a local change: replicates it, and gives its result to `then`.
+fn attaching<R: Send + 'static>(
+    id: Option<RequestId>,
+    result: R,
+    then: impl FnOnce(&mut GossipAdapter, (R, bool), &mut Effects<'_>) + Send + 'static,
+) -> Ending {
+    Box::new(move |adapter, copy, fx| {
+        let changed = adapter.host.with(fx, |protocol, now, sink| protocol.attach_write(id, copy, now, sink));
+        then(adapter, (result, changed), fx);
+    })
 }
 
 /// Executes a command as the cause of its changes.
@@ -245,24 +273,59 @@ impl GossipAdapter {
         }
         let cost_ns = self.store().cost_ns(command, fx.context.wall_ms);
         let acked = (self.host.protocol().config().acks > 0).then_some(id);
-        let started = if fx.shared.jobs.admit_inline(cost_ns) {
-            let executed = self.mutate(acked, fx, |store, origin| execute(store, id, command, origin));
-            executed.map(|(value, changed)| {
-                let value = without(value, unlisted(command, fx).as_ref());
-                self.answer(id, acked.is_some(), (value, changed), fx);
-            })
-        } else if command.spec().is_write() {
-            let command = command.clone();
-            let change = move |store: &mut Store, origin| execute(store, id, &command, origin);
-            self.mutate_in_job(acked, cost_ns, fx, change, move |adapter, executed, fx| {
-                adapter.answer(id, acked.is_some(), executed, fx)
-            })
+        if fx.shared.jobs.admit_inline(cost_ns) && self.run_inline(id, acked, command, fx) {
+            return;
+        }
+        let started = if command.spec().is_write() {
+            self.write_in_job(id, acked, command.clone(), cost_ns, fx)
         } else {
             self.read_in_job(id, command.clone(), cost_ns, fx)
         };
         if started.is_err() {
             fx.answer(id, busy());
         }
+    }
+
+    /// Returns false if the command has changed nothing, and needs the wider limits of a job.
+    fn run_inline(
+        &mut self,
+        id: RequestId,
+        acked: Option<RequestId>,
+        command: &Command,
+        fx: &mut Effects<'_>,
+    ) -> bool {
+        let bytes_max = INLINE_BYTES_MAX.min(fx.shared.jobs.account().request_bytes_max() / 4);
+        let change = |store: &mut Store, origin: Origin| {
+            execute(store, id, command, origin.holding_at_most(bytes_max))
+        };
+        match self.mutate(acked, fx, change) {
+            Ok((value, false)) if refusal::is_refusal(&value) => return false,
+            Ok((value, changed)) => {
+                let value = without(value, unlisted(command, fx).as_ref());
+                self.answer(id, acked.is_some(), (value, changed), fx);
+            }
+            Err(_) => fx.answer(id, busy()),
+        }
+        true
+    }
+
+    fn write_in_job(
+        &mut self,
+        id: RequestId,
+        acked: Option<RequestId>,
+        command: Command,
+        cost_ns: u64,
+        fx: &mut Effects<'_>,
+    ) -> Result<(), Refusal> {
+        let origin = self.admit_change(fx)?;
+        let claim = Claim { purpose: Purpose::Evaluations, bytes: command.encoded_len() };
+        self.attempt_change(Some(claim), cost_ns, fx, move |copy| {
+            let value = unless_contended(copy.execute(|state| execute(&mut state.0, id, &command, origin)))?;
+            Some(attaching(acked, value, move |adapter, executed, fx| {
+                adapter.answer(id, acked.is_some(), executed, fx)
+            }))
+        });
+        Ok(())
     }
 
     fn answer(
@@ -296,8 +359,12 @@ impl GossipAdapter {
         let (store, wall_ms) = (self.store().clone(), fx.context.wall_ms);
         let prefixes = unlisted(&command, fx);
         let origin = origin(writer, wall_ms, self.settings(fx));
-        let work = move || without(read(store, &command, origin, wall_ms), prefixes.as_ref());
-        let (job, overdue_ns) = submit(true, cost_ns, fx, work);
+        let attempt = move || {
+            let value = unless_contended(read(store.clone(), &command, origin, wall_ms))?;
+            Some(without(value, prefixes.as_ref()))
+        };
+        let (job, overdue_ns) =
+            submit(Some(Claim { purpose: Purpose::Reads, bytes: 0 }), cost_ns, fx, attempt);
         self.work.reads.insert(job, (id, overdue_ns));
         Ok(())
     }
@@ -327,20 +394,16 @@ impl GossipAdapter {
         change: impl FnOnce(&mut Store, Origin) -> (R, Delta) + Send + 'static,
         then: impl FnOnce(&mut GossipAdapter, (R, bool), &mut Effects<'_>) + Send + 'static,
     ) -> Result<(), Refusal> {
-        let origin = origin(
-            self.host.protocol_mut().admit_command(stamping_context(fx))?,
-            fx.context.wall_ms,
-            self.settings(fx),
-        );
+        let origin = self.admit_change(fx)?;
         self.change_in_job(cost_ns, fx, move |copy| {
-            let result = copy.execute(|state| change(&mut state.0, origin));
-            Box::new(move |adapter, copy, fx| {
-                let changed =
-                    adapter.host.with(fx, |protocol, now, sink| protocol.attach_write(id, copy, now, sink));
-                then(adapter, (result, changed), fx);
-            })
+            attaching(id, copy.execute(|state| change(&mut state.0, origin)), then)
         });
         Ok(())
+    }
+
+    fn admit_change(&mut self, fx: &mut Effects<'_>) -> Result<Origin, Refusal> {
+        let writer = self.host.protocol_mut().admit_command(stamping_context(fx))?;
+        Ok(origin(writer, fx.context.wall_ms, self.settings(fx)))
     }
 
     /// Makes a change that no client waits for, here or in a job.
@@ -365,10 +428,24 @@ impl GossipAdapter {
         fx: &mut Effects<'_>,
         change: impl FnOnce(&mut Detached<State>) -> Ending + Send + 'static,
     ) {
+        let mut change = Some(change);
+        self.attempt_change(None, cost_ns, fx, move |copy| change.take().map(|change| change(copy)));
+    }
+
+    fn attempt_change(
+        &mut self,
+        claim: Option<Claim>,
+        cost_ns: u64,
+        fx: &mut Effects<'_>,
+        mut attempt: impl FnMut(&mut Detached<State>) -> Option<Ending> + Send + 'static,
+    ) {
         assert!(!self.work.is_changing(), "one job changes the store at a time");
-        let mut copy = self.host.protocol_mut().detach();
+        let mut copy = Some(self.host.protocol_mut().detach());
         self.work.change_began = fx.context;
-        self.work.change = Some(submit(false, cost_ns, fx, move || (change(&mut copy), copy)));
+        self.work.change = Some(submit(claim, cost_ns, fx, move || {
+            let ending = attempt(copy.as_mut().expect("a job ends once"))?;
+            Some((ending, copy.take()?))
+        }));
     }
 
     /// Applies a message with a long delta in a job. Returns any other message. Many short deltas are bounded by the message's size.
