@@ -136,6 +136,9 @@ bugs! {
     (DigestDatedByArrival, "digest-dated-by-arrival", "swarm", "a late digest counts as proof that its gossip replica has extended no deadline until its arrival"),
     (MissDeletesExpired, "miss-deletes-expired", "swarm", "a gossip command that writes nothing deletes an expired value, whose deadline another replica has extended"),
     (FailedUndoIgnored, "failed-undo-ignored", "swarm", "a leader keeps its state although a panic has interrupted an edit of a script, or its undo"),
+    (RefusalSplitsTransaction, "refusal-splits-transaction", "swarm", "a transaction applies its other commands although a full disk or a memory limit has refused its script"),
+    (ReservationLeaks, "reservation-leaks", "swarm", "the memory of a job that was undone never returns to the account"),
+    (WaiterKeepsReservation, "waiter-keeps-reservation", "swarm", "a job that was undone keeps its memory while it waits for more"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

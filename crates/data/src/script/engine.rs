@@ -479,7 +479,7 @@ fn run_transaction(
         } else {
             host.evaluate_queued(command)
         });
-        if let Some(refusal) = host.refusal.take() {
+        if let Some(refusal) = host.refusal.take().filter(|_| !host.environment.splits_transactions()) {
             return Err(refusal);
         }
         if host.check(&Value::Null).is_err() {

@@ -69,6 +69,12 @@ pub trait Environment {
         false
     }
 
+    /// An injected bug: a transaction goes on after a full disk or `maxmemory` has refused one of its scripts.
+    #[doc(hidden)]
+    fn splits_transactions(&self) -> bool {
+        false
+    }
+
     /// Whether [`Called::command`] is wanted.
     fn is_monitored(&self) -> bool {
         false

@@ -11,6 +11,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 
 use crate::catalog::{Routes, topic_of};
+use crate::plant::NodeBug;
 use crate::sorted::SortedSet;
 
 /// What an entry may have beside the largest value.
@@ -112,6 +113,10 @@ impl Environment for Scope {
 
     fn cluster_version(&self) -> u32 {
         self.cluster_version
+    }
+
+    fn splits_transactions(&self) -> bool {
+        NodeBug::RefusalSplitsTransaction.is_planted()
     }
 
     fn is_monitored(&self) -> bool {

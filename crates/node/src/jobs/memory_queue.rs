@@ -16,6 +16,7 @@ use super::{Lane, Output};
 use crate::SessionId;
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
+use crate::plant::NodeBug;
 use crate::sorted::SortedMap;
 use crate::units::MS;
 
@@ -218,7 +219,11 @@ impl MemoryQueue {
     }
 
     fn enqueue(&mut self, id: JobId, waiter: Waiter) {
-        assert!(self.members[&id].reservation.bytes() == 0, "nobody waits for memory while holding some");
+        let holds_nothing = self.members[&id].reservation.bytes() == 0;
+        assert!(
+            holds_nothing || NodeBug::WaiterKeepsReservation.is_planted(),
+            "nobody waits for memory while holding some"
+        );
         self.counts.waits += 1;
         self.has_new_waiters = true;
         self.waiters.insert(id, waiter);
@@ -296,12 +301,18 @@ impl MemoryQueue {
     pub(super) fn on_finished(&mut self, id: JobId) -> bool {
         self.forget_query(QueryOwner::Job(id));
         let Some(member) = self.members.get_mut(&id) else { return true };
-        member.reservation.set(0);
-        member.is_running = false;
         let Some(Undone { attempt, needed_bytes }) = member.output.take_if() else {
+            member.reservation.set(0);
             self.members.remove(&id);
             return true;
         };
+        if NodeBug::ReservationLeaks.is_planted() {
+            core::mem::forget(self.account.occupy(member.reservation.purpose(), member.reservation.bytes()));
+        }
+        if !NodeBug::WaiterKeepsReservation.is_planted() {
+            member.reservation.set(0);
+            member.is_running = false;
+        }
         self.counts.retries += 1;
         let wanted_bytes = needed_bytes.saturating_mul(RETRY_FACTOR);
         self.enqueue(id, Waiter { attempt: Some(attempt), since_ns: None, needed_bytes, wanted_bytes });

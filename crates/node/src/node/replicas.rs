@@ -28,6 +28,19 @@ impl Replicas<'_> {
         self.shared.options.config.id
     }
 
+    /// The sum of all reservations of the memory account.
+    #[must_use]
+    pub fn reserved_bytes(self) -> usize {
+        self.shared.jobs.account().used_bytes()
+    }
+
+    /// How often a job has waited for the account, and how often one was undone.
+    #[must_use]
+    pub fn memory_waits_and_retries(self) -> (u64, u64) {
+        let counts = self.shared.jobs.account_report().counts;
+        (counts.waits, counts.retries)
+    }
+
     /// While `Node::log_may_wait`: how many more writes the node expects before it syncs.
     #[must_use]
     pub fn awaited_writes(self) -> u64 {
