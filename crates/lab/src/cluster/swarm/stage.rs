@@ -175,6 +175,8 @@ pub(super) struct Stage {
     pub(super) old_nodes: Vec<NodeId>,
     /// Whether a few writes fill the memory budget, and slow disks then take seconds to free it.
     pub(super) is_overloaded: bool,
+    /// Whether most disks are full for a while.
+    pub(super) fills_disks: bool,
     /// Whether the feeds hold only a few changes in memory.
     pub(super) has_small_feeds: bool,
     /// Whether a request was sent that starts a feed again.

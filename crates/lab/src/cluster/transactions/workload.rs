@@ -14,7 +14,6 @@ use keypact_simulator::{Counters, Random, Violation};
 use crate::clients::{Answer, Client};
 use crate::cluster::history::{SCRIPT, items};
 use crate::cluster::keyspace::{Keyspace, State};
-use crate::exemptions::Exemption;
 
 /// The index of the keyspace that may be dropped. Transactions write to it, but it is not judged.
 pub(in crate::cluster) const SCRATCH: usize = 3;
@@ -94,11 +93,6 @@ fn two(mut keys: Vec<String>, random: &mut Random) -> [String; 2] {
 
 pub(in crate::cluster) fn multi(commands: impl IntoIterator<Item = String>) -> Vec<String> {
     ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]).collect()
-}
-
-/// Whether a full disk has refused the write of a script. As after any error within `EXEC`, the other commands have run.
-pub(in crate::cluster) fn is_refused_script(reply: &Value) -> bool {
-    matches!(reply, Value::Error(error) if error.code == "DISKFULL")
 }
 
 fn numbers(reply: &Value) -> Vec<i64> {
@@ -260,12 +254,7 @@ impl Transactions {
             }
             _ if has_watch_failed => (ListOutcome::Aborted, true),
             Value::Array(items) => {
-                let has_script = commands.iter().any(|command| command.starts_with("EVAL"));
-                let mut errors = items.iter().filter(|item| matches!(item, Value::Error(_)));
-                (
-                    ListOutcome::Committed,
-                    errors.all(|error| Exemption::FullDisk.applies(has_script && is_refused_script(error))),
-                )
+                (ListOutcome::Committed, !items.iter().any(|item| matches!(item, Value::Error(_))))
             }
             _ => (ListOutcome::Committed, true),
         };
@@ -317,10 +306,6 @@ impl Transactions {
             if let MicroOperation::Read { list, .. } = operation {
                 *list = Some(numbers(reply).into_iter().map(Element::Integer).collect());
             }
-        }
-        // Only the first operation can be a script. No read may find its element now.
-        if replies.iter().any(is_refused_script) {
-            transaction.operations.remove(0);
         }
         self.counters.add("list-committed", 1);
     }

@@ -95,7 +95,10 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
         if let Some(area) = &self.node().options().spill_area {
             counters.add("value-read-from-disk", area.counts().misses);
         }
+        let (waits, retries) = self.node().replicas().memory_waits_and_retries();
         for (name, count) in [
+            ("job-waited-for-memory", waits),
+            ("job-retried-for-memory", retries),
             ("checkpoint-replaced", self.repairs.checkpoints),
             ("log-file-replaced", self.repairs.segments),
             ("feed-file-replaced", self.repairs.feed_files),

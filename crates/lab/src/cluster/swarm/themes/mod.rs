@@ -15,6 +15,7 @@ mod last_resort;
 mod lasting;
 mod model;
 mod pauses;
+mod resources;
 mod sessions;
 
 use keypact_simulator::{Random, Swarm};
@@ -60,7 +61,7 @@ const THEMES: [(&dyn Theme, u64); 8] = [
 /// Any salt would do. This one spares the recorded seeds of the injected bugs that are rarely caught.
 const SALT: u64 = 375_902;
 /// Each of these themes takes so many parts per million of the seeds that are left. It has its own salt, for the same reason.
-const LATER_THEMES: [(&dyn Theme, u32, u64); 7] = [
+const LATER_THEMES: [(&dyn Theme, u32, u64); 8] = [
     (&builds::SlowBuilds, 40_000, 3_168),
     (&hosts::SharedHosts, 25_000, 3),
     (&cores::Cores, 20_000, 21),
@@ -68,6 +69,7 @@ const LATER_THEMES: [(&dyn Theme, u32, u64); 7] = [
     (&pauses::PausedMachines, 15_000, 147),
     (&extensions::Extensions, 15_000, 146),
     (&backups::KeptMoments, 15_000, 170),
+    (&resources::ScarceResources, 30_000, 158),
 ];
 
 /// Draws the seed's theme, if it has one. The generator is left as it is.

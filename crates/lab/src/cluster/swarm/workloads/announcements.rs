@@ -15,10 +15,10 @@ use keypact_simulator::{Random, Violation};
 
 use crate::clients::{self, Answer, Workload, require, unexpected};
 use crate::cluster::feeds::change::parse;
-use crate::cluster::history::{SCRIPT, items};
+use crate::cluster::history::SCRIPT;
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Shared, Site, Stage, think_ns};
-use crate::cluster::transactions::workload::{is_refused_script, multi};
+use crate::cluster::transactions::workload::multi;
 use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, Call>;
@@ -148,9 +148,6 @@ impl Announcements {
                 return require(!is_lost, "pipeline-order", || {
                     format!("a read missed the earlier item {at}")
                 });
-            }
-            Meaning::Added(_) if items(reply).and_then(<[Value]>::first).is_some_and(is_refused_script) => {
-                return Ok(());
             }
             Meaning::Added(at) => {
                 self.items[at].is_acknowledged = true;
