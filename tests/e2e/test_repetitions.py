@@ -4,7 +4,7 @@ import json
 
 import pytest
 from changing import pipeline, run
-from harness import Error
+from harness import Error, wait_for
 from memory_limit import MIB, documented_bytes
 from observing import info
 from test_resends import PATIENT
@@ -100,13 +100,26 @@ def test_tables_that_the_operator_has_sized_keep_their_size(make_cluster):
     assert stored == 100
 
 
-def test_a_pattern_for_channels_cannot_repeat_long_searches(node):
-    longest = "p" * 20_000 + "*" + "a" * 1023 + "b"
-    for command in (["PSUBSCRIBE", "other"], ["PUBSUB", "CHANNELS"], ["PUBSUB", "SHARDCHANNELS"]):
-        assert "at most 1024 bytes after" in node(*command, longest + "*")
-    with node.connect() as subscriber:
-        assert subscriber("PSUBSCRIBE", longest)[2] == 1
-        assert [node("PUBLISH", "p" * 20_000 + "a" * MIB + end, "m") for end in "ab"] == [0, 1]
+@pytest.mark.parametrize("form", ["*:{}", "*{}*", "[a-z]*:*{}*"])
+def test_a_pattern_for_channels_may_be_long(node, form):
+    url = "https://example.com/report?signature=" + "0123456789abcdef" * 5000
+    pattern, channel = form.format(url), f"page:{url}"
+    with node.connect() as subscriber, node.connect() as direct:
+        assert subscriber("PSUBSCRIBE", pattern)[2] == 1 and direct("SUBSCRIBE", channel)[2] == 1
+        assert node("PUBSUB", "CHANNELS", pattern) == [channel.encode()]
+        assert [node("PUBLISH", name, "m") for name in (channel[:-1] + "x", channel)] == [0, 2]
+        assert subscriber.read()[2:] == [channel.encode(), b"m"]
+
+
+def test_a_match_that_would_stall_the_node_is_abandoned(node):
+    pattern, channel = "*" + "a?" * 10_000 + "*", ("a" * 19_997 + "bb") * 20
+    with node.connect() as costly, node.connect() as other:
+        assert costly("PSUBSCRIBE", pattern)[2] == 1 and other("SUBSCRIBE", channel)[2] == 1
+        assert "takes too long to match" in node("PUBSUB", "CHANNELS", pattern)
+        assert node("PUBLISH", channel, "m") == 1
+        assert other.read()[-1] == b"m"
+        assert "takes too long to match" in costly.read()
+        wait_for(lambda: node("PUBSUB", "NUMPAT") == 0, "the subscriber to be disconnected")
 
 
 def test_the_garbage_of_earlier_scripts_does_not_count_against_the_next(limited):

@@ -106,6 +106,10 @@ pub mod internal {
         pub use crate::store::provisional::{LEAP_MS, ProvisionalTime, begin, end};
     }
 
+    pub mod glob {
+        pub use crate::glob::segments::{Budget, TooCostly};
+    }
+
     pub mod feed {
         pub use crate::store::feed::*;
     }

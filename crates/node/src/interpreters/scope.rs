@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keypact_data::internal::glob::Budget;
 use keypact_data::internal::{Capacity, LogEnd};
 use keypact_data::script::{Attempt, Environment};
-use keypact_data::{Command, Limits, glob};
+use keypact_data::{Command, Limits};
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 
@@ -47,7 +48,10 @@ impl Audience {
         let patterns = self.0[SubscriptionKind::Pattern as usize].iter();
         let patterns = patterns.take_while(|_| matches!(kind, SubscriptionKind::Channel));
         direct
-            + patterns.filter(|(pattern, _)| glob::matches(pattern, channel)).map(|(_, n)| n).sum::<usize>()
+            + patterns
+                .filter(|(pattern, _)| Budget::default().matches(pattern, channel) == Ok(true))
+                .map(|(_, n)| n)
+                .sum::<usize>()
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use keypact_data::glob;
+use keypact_data::internal::glob::Budget;
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -132,7 +132,8 @@ impl Mirror {
     fn receivers(&self, kind: Kind, channel: &[u8]) -> u32 {
         let patterns =
             self.counts[Kind::Pattern as usize].iter().take_while(|_| !matches!(kind, Kind::Shard));
-        let matching = patterns.filter(|(pattern, _)| glob::matches(pattern, channel));
+        let matching =
+            patterns.filter(|(pattern, _)| Budget::default().matches(pattern, channel) == Ok(true));
         matching.map(|(_, count)| *count).fold(self.subscribers(kind, channel), u32::saturating_add)
     }
 }

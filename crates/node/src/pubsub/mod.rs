@@ -14,7 +14,8 @@ mod topics;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use keypact_data::{Command, glob};
+use keypact_data::Command;
+use keypact_data::internal::glob::{Budget, TooCostly};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
@@ -52,6 +53,8 @@ impl Query {
                 let name = |index| Value::Bulk(self.command.arguments().slice(index));
                 Value::Array(counts.zip(2..).flat_map(|(count, index)| [name(index), count]).collect())
             }
+            // The count is that of the nodes which could not list their channels.
+            _ if counts.any(|count| count != Value::Integer(0)) => subscriptions::TOO_COSTLY.into(),
             _ => Value::Array(self.tally.names.into_iter().map(Value::bulk).collect()),
         };
         (self.caller, reply)
@@ -200,9 +203,6 @@ impl PubSub {
                 "unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."
             )));
         }
-        if name.ends_with("channels") {
-            subscriptions::check_pattern(command.argument(2).unwrap_or_default())?;
-        }
         let id = self.queries.reserve();
         let mut awaited = peers(cx);
         let unasked: Vec<NodeId> = awaited.extract_if(.., |node| !distance::is_awaited(cx, *node)).collect();
@@ -321,13 +321,27 @@ impl PubSub {
                 }));
             }
             _ => {
-                let matches =
-                    |name: &&[u8]| command.argument(2).is_none_or(|pattern| glob::matches(pattern, name));
-                tally.names.extend(names(kind).filter(matches).map(<[u8]>::to_vec));
+                let listed = matching_names(command.argument(2), names(kind));
+                tally.counts.push(listed.is_err().into());
+                tally.names.extend(listed.into_iter().flatten().map(<[u8]>::to_vec));
             }
         }
         tally
     }
+}
+
+fn matching_names<'a>(
+    pattern: Option<&[u8]>,
+    names: impl Iterator<Item = &'a [u8]>,
+) -> Result<Vec<&'a [u8]>, TooCostly> {
+    let mut budget = Budget::default();
+    let mut matching = Vec::new();
+    for name in names {
+        if pattern.map_or(Ok(true), |pattern| budget.matches(pattern, name))? {
+            matching.push(name);
+        }
+    }
+    Ok(matching)
 }
 
 /// Whether a `PUBLISH` goes to an ordered topic.

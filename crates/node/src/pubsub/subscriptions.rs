@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use keypact_data::{Command, glob};
+use keypact_data::Command;
+use keypact_data::internal::glob::Budget;
 use keypact_resp::{ErrorReply, Value};
 
 use crate::SessionId;
@@ -15,8 +16,10 @@ use crate::sorted::{SortedMap, SortedSet};
 /// What one connection's subscriptions may take, each counted as its name plus [`OVERHEAD_BYTES`].
 const MAX_BYTES: usize = 64 << 20;
 const OVERHEAD_BYTES: usize = 128;
-/// What a pattern may have after its first `*`. Matching passes over a channel's name once for every 63 of these bytes, on the main thread.
-const PATTERN_TAIL_BYTES_MAX: usize = 1024;
+pub(super) const TOO_COSTLY: ErrorReply = ErrorReply::fixed(
+    "ERR",
+    "the pattern takes too long to match with a long channel; use fewer wildcards between its stars",
+);
 pub(super) const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
 
 type Index = BTreeMap<Bytes, SortedSet<SessionId>>;
@@ -119,7 +122,7 @@ impl Subscriptions {
         self.deliver(cx, Kind::of(publish), &channel, &payload)
     }
 
-    /// Leaves out the patterns that `accepts` refuses.
+    /// Leaves out the patterns that `accepts` refuses. The subscribers of a pattern that takes too long to match are disconnected.
     pub(super) fn deliver_filtered(
         &self,
         cx: &mut Services<'_>,
@@ -128,15 +131,28 @@ impl Subscriptions {
         payload: &Bytes,
         accepts: impl Fn(&Bytes) -> bool,
     ) -> u32 {
-        let plain = if matches!(kind, Kind::Shard) { "smessage" } else { "message" };
         let mut count = 0;
-        let receivers = self.matching(kind, channel).filter(|(_, pattern)| pattern.is_none_or(&accepts));
-        for (session, pattern) in receivers {
-            let mut parts = Vec::with_capacity(4);
-            parts.push(Value::bulk(if pattern.is_some() { "pmessage" } else { plain }));
-            parts.extend(pattern.into_iter().chain([channel, payload]).cloned().map(Value::Bulk));
-            cx.client(session).push(Value::Push(parts));
-            count += 1;
+        for (pattern, sessions) in self.candidates(kind, channel) {
+            let is_match = match pattern {
+                None => Ok(true),
+                Some(pattern) if accepts(pattern) => Budget::default().matches(pattern, channel),
+                Some(_) => Ok(false),
+            };
+            match is_match {
+                Ok(false) => {}
+                Ok(true) => {
+                    for &session in sessions {
+                        cx.client(session).push(message(kind, pattern, channel, payload));
+                        count += 1;
+                    }
+                }
+                // A subscriber must learn that it may have missed a message.
+                Err(_) => {
+                    for &session in sessions {
+                        cx.client(session).disconnect(TOO_COSTLY.into());
+                    }
+                }
+            }
         }
         count
     }
@@ -149,21 +165,18 @@ impl Subscriptions {
         channels.chain(patterns).flat_map(|(_, sessions)| sessions).copied().collect()
     }
 
-    fn matching<'a>(
-        &'a self,
+    /// The subscribers of the channel itself, and then those of each pattern that may match it.
+    fn candidates(
+        &self,
         kind: Kind,
-        channel: &'a [u8],
-    ) -> impl Iterator<Item = (SessionId, Option<&'a Bytes>)> {
+        channel: &[u8],
+    ) -> impl Iterator<Item = (Option<&Bytes>, &SortedSet<SessionId>)> {
         let is_shard = matches!(kind, Kind::Shard);
         let [channels, patterns, shard_channels] = &self.by_name;
         let direct =
             if is_shard { shard_channels } else { channels }.get(channel).map(|sessions| (None, sessions));
-        let matching = patterns
-            .iter()
-            .take_while(move |_| !is_shard)
-            .filter(|(pattern, _)| glob::matches(pattern, channel));
-        let all = direct.into_iter().chain(matching.map(|(pattern, sessions)| (Some(pattern), sessions)));
-        all.flat_map(|(pattern, sessions)| sessions.iter().map(move |&session| (session, pattern)))
+        let patterns = patterns.iter().take_while(move |_| !is_shard);
+        direct.into_iter().chain(patterns.map(|(pattern, sessions)| (Some(pattern), sessions)))
     }
 
     /// Runs one of the six subscribe and unsubscribe commands. Returns at least one confirmation.
@@ -181,9 +194,6 @@ impl Subscriptions {
         }
         let subscriber = self.by_session.entry(session).or_default();
         let index = &mut self.by_name[kind as usize];
-        if verb == "psubscribe" {
-            given().try_for_each(check_pattern)?;
-        }
         let mut names: Vec<Bytes> = given().map(Bytes::copy_from_slice).collect();
         if names.is_empty() {
             names.extend(subscriber.names[kind as usize].iter().cloned());
@@ -227,15 +237,16 @@ impl Subscriptions {
     }
 }
 
-/// Refuses a pattern that could take far longer to match than a channel's name takes to read.
-pub(super) fn check_pattern(pattern: &[u8]) -> Result<(), ErrorReply> {
-    let tail = pattern.splitn(2, |byte| *byte == b'*').nth(1).unwrap_or_default();
-    if tail.len() > PATTERN_TAIL_BYTES_MAX {
-        return Err(ErrorReply::err(format!(
-            "a pattern for channels has at most {PATTERN_TAIL_BYTES_MAX} bytes after its first '*'"
-        )));
-    }
-    Ok(())
+fn message(kind: Kind, pattern: Option<&Bytes>, channel: &Bytes, payload: &Bytes) -> Value {
+    let verb = match (kind, pattern) {
+        (_, Some(_)) => "pmessage",
+        (Kind::Shard, None) => "smessage",
+        _ => "message",
+    };
+    let mut parts = Vec::with_capacity(4);
+    parts.push(Value::bulk(verb));
+    parts.extend(pattern.into_iter().chain([channel, payload]).cloned().map(Value::Bulk));
+    Value::Push(parts)
 }
 
 /// About the memory that a name takes in an index.

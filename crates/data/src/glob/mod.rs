@@ -1,15 +1,41 @@
 //! Patterns of `KEYS`, `SCAN` and `CONFIG GET`, with all of Redis' habits.
 
+pub(crate) mod segments;
+
+use self::segments::Budget;
+
+/// Backtracking may always repeat this much of a long pattern.
+const REPEATED_BYTES_MAX: usize = 256 << 10;
+
 /// Whether `text` matches: `*` any run, `?` any byte, `[a-c]` and `[^a]` classes, `\` takes the next byte as it is.
 ///
 /// Habits kept: the empty text matches only the empty pattern, not `*`; a class without an end ends with the pattern; the
 /// ends of a range are compared as signed bytes and may be the wrong way round; a `\` at the very end stands for itself.
 ///
-/// Only the last `*` is ever tried again, because an earlier one could match nothing that this one cannot. If that repeats much work, the
-/// pattern is matched in blocks instead, which takes about one pass over the text for every 63 elements.
+/// It takes linear time, unless many wildcards stand between two stars. At worst it then passes over the text once for every 64 elements.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
+    match backtrack(pattern, text) {
+        Outcome::Decided(is_match) => is_match,
+        Outcome::Repetitive { pattern, text } => {
+            segments::matches_after_star(pattern, text, &mut Budget::unlimited()) == Ok(true)
+        }
+    }
+}
+
+enum Outcome<'a> {
+    Decided(bool),
+    /// Backtracking has repeated much work. What remains is to match this text with a `*` and this pattern.
+    Repetitive {
+        pattern: &'a [u8],
+        text: &'a [u8],
+    },
+}
+
+/// Only the last `*` is ever tried again, because an earlier one could match nothing that this one cannot.
+#[inline]
+fn backtrack<'a>(pattern: &'a [u8], text: &'a [u8]) -> Outcome<'a> {
     if text.is_empty() {
-        return pattern.is_empty();
+        return Outcome::Decided(pattern.is_empty());
     }
     let (mut at, mut position) = (0, 0);
     // Behind the last `*`, and how far it reaches.
@@ -19,7 +45,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
         if pattern.get(at) == Some(&b'*') {
             at += 1;
             if at == pattern.len() {
-                return true;
+                return Outcome::Decided(true);
             }
             star = Some((at, position));
         } else if let Some(next) = element(pattern, at, text[position]) {
@@ -28,84 +54,34 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
         } else if let Some((behind, reached)) = star {
             // A class that has failed may have been read to the end of the pattern.
             repeated_bytes += if pattern.get(at) == Some(&b'[') { pattern.len() } else { at } - behind;
-            if repeated_bytes > 256 * pattern.len() + text.len() {
-                return matches_in_blocks(&pattern[behind - 1..], &text[reached..]);
+            if repeated_bytes > REPEATED_BYTES_MAX.min(256 * pattern.len()) + text.len() {
+                return Outcome::Repetitive { pattern: &pattern[behind..], text: &text[reached..] };
             }
             at = behind;
             position = reached + 1;
             star = Some((behind, position));
         } else {
-            return false;
+            return Outcome::Decided(false);
         }
     }
-    pattern[at..].iter().all(|&byte| byte == b'*')
-}
-
-/// The shift-and algorithm, which tries all positions at once.
-#[cold]
-fn matches_in_blocks(pattern: &[u8], text: &[u8]) -> bool {
-    // Whether the blocks so far can end before each position of the text.
-    let mut ends = vec![false; text.len() + 1];
-    ends[0] = true;
-    let mut at = 0;
-    while at < pattern.len() {
-        let Some(first) = ends.iter().position(|can_end| *can_end) else { return false };
-        let Some(block) = Block::parse(pattern, &mut at) else { return false };
-        let mut states = 0;
-        for (position, can_end) in ends.iter_mut().enumerate().skip(first) {
-            states |= u64::from(*can_end);
-            *can_end = states >> block.len != 0;
-            let accepting = text.get(position).map_or(0, |byte| block.accepting[usize::from(*byte)]);
-            states = (states & accepting) << 1 | states & block.stars;
-        }
-    }
-    ends[text.len()]
-}
-
-/// Consecutive elements of a pattern. Bit `n` stands for the state in which `n` of them have matched.
-struct Block {
-    len: u32,
-    /// For each byte, the states whose next element matches it.
-    accepting: [u64; 256],
-    /// The states that a `*` keeps.
-    stars: u64,
-}
-
-impl Block {
-    /// Advances `at` past the block. Returns `None` if an element matches no byte.
-    fn parse(pattern: &[u8], at: &mut usize) -> Option<Block> {
-        let mut block = Block { len: 0, accepting: [0; 256], stars: 0 };
-        while *at < pattern.len() && block.len < u64::BITS - 1 {
-            if pattern[*at] == b'*' {
-                block.stars |= 1 << block.len;
-                *at += 1;
-                continue;
-            }
-            let mut end = None;
-            for byte in 0..=u8::MAX {
-                let next = element(pattern, *at, byte);
-                block.accepting[usize::from(byte)] |= u64::from(next.is_some()) << block.len;
-                end = end.or(next);
-            }
-            *at = end?;
-            block.len += 1;
-        }
-        Some(block)
-    }
+    Outcome::Decided(pattern[at..].iter().all(|&byte| byte == b'*'))
 }
 
 /// Matches the element at `at`, which is no `*`, with one byte: where the pattern goes on.
 fn element(pattern: &[u8], at: usize, byte: u8) -> Option<usize> {
     match *pattern.get(at)? {
         b'?' => Some(at + 1),
-        b'[' => class(pattern, at + 1, byte),
+        b'[' => {
+            let (is_match, end) = class(pattern, at + 1, byte);
+            is_match.then_some(end)
+        }
         b'\\' if at + 1 < pattern.len() => (pattern[at + 1] == byte).then_some(at + 2),
         literal => (literal == byte).then_some(at + 1),
     }
 }
 
-/// Matches the class whose inside starts at `at`: where the pattern goes on.
-fn class(pattern: &[u8], mut at: usize, byte: u8) -> Option<usize> {
+/// Matches the class whose inside starts at `at`. Returns whether it has the byte, and where the pattern goes on.
+fn class(pattern: &[u8], mut at: usize, byte: u8) -> (bool, usize) {
     let negated = pattern.get(at) == Some(&b'^');
     if negated {
         at += 1;
@@ -133,33 +109,12 @@ fn class(pattern: &[u8], mut at: usize, byte: u8) -> Option<usize> {
             }
         }
     }
-    (found != negated).then_some(at)
+    (found != negated, at)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{matches, matches_in_blocks};
-
-    #[test]
-    fn blocks_agree_with_backtracking() {
-        let words = |alphabet: &'static [u8], len: u32| {
-            let letter = move |number: usize, at| alphabet[number / alphabet.len().pow(at) % alphabet.len()];
-            (0..alphabet.len().pow(len))
-                .map(move |number| Vec::from_iter((0..len).map(|at| letter(number, at))))
-        };
-        // The prefix puts the end of a block among the elements that vary.
-        for (prefix, alphabet) in [(&[][..], &br"a*?[]^\"[..]), (&[b'x'; 61], b"ab*")] {
-            for pattern in words(alphabet, 4).map(|word| [prefix, &word].concat()) {
-                for text in (1..4).flat_map(|len| words(b"ab", len)).map(|word| [prefix, &word].concat()) {
-                    assert_eq!(
-                        matches_in_blocks(&pattern, &text),
-                        matches(&pattern, &text),
-                        "{pattern:?} {text:?}"
-                    );
-                }
-            }
-        }
-    }
+    use super::matches;
 
     #[test]
     fn a_match_is_found_after_many_near_misses() {
