@@ -87,10 +87,14 @@ def test_the_tokens_of_all_partitions_share_a_limit(limited):
         return isinstance(reply, bytes)
 
     stored = sum(map(is_stored, range(400)))
-    assert 50 < stored < 85
+    assert 185 < stored < 205
     assert is_stored(0), "a repeat gets its reply even from a full table"
     assert limited("ONCE", "token", "INCR", "n") == 1, "a partition with few tokens takes more"
     assert int(info(limited)["memory_used_data"]) > stored * MIB
+
+    # The tokens have taken memory that the data had left unused.
+    replies = [limited("SET", f"more:{n}", "x" * MIB) for n in range(46)]
+    assert replies[0] == "OK" and replies[-1].startswith("OOM")
 
 
 def test_tables_that_the_operator_has_sized_keep_their_size(make_cluster):

@@ -148,7 +148,8 @@ impl Shared {
     #[inline]
     pub(crate) fn counted_memory(&self) -> u64 {
         const EMPTY_NODE_BYTES: u64 = 64;
-        (self.used_memory - self.spills.spillable_bytes - self.second_copies.bytes()).max(EMPTY_NODE_BYTES)
+        let data_bytes = self.used_memory - self.spills.spillable_bytes - self.second_copies.bytes();
+        (data_bytes + self.memory.counted_token_bytes(&self.options)).max(EMPTY_NODE_BYTES)
     }
 
     /// The size of all replicas' data, in memory or on disk.

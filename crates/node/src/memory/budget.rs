@@ -60,9 +60,17 @@ impl Budget {
         usize::try_from((self.total / 4).max(CONNECTION_BYTES_MIN)).unwrap_or(usize::MAX)
     }
 
-    /// What the `ONCE` tokens of all partitions may take.
+    /// What the `ONCE` tokens of all partitions may take. They leave the least share of the logs.
     pub(crate) fn token_bytes(&self) -> u64 {
-        (self.total / 4).max(32 * MIB)
+        (self.total / 4 * 3).max(32 * MIB)
+    }
+
+    /// The part of the tokens that lies in the memory which the data leaves unused. It must count against `maxmemory`, or the data could
+    /// take it too.
+    #[inline]
+    pub(crate) fn tokens_in_data_bytes(options: &NodeOptions, token_bytes: u64) -> u64 {
+        let full_node_bytes = BASE_BYTES + options.maxmemory_bytes / 4;
+        token_bytes.saturating_sub(full_node_bytes / 4 * 3)
     }
 
     /// What requests may take, alone or together. The rest is for checkpoints, spills and short logs, without which nothing moves on.

@@ -198,13 +198,22 @@ impl Memory {
 
     /// The size from which a partition's table takes no new `ONCE` token. Once all tables have used their share, only small ones grow.
     pub(crate) fn token_table_bytes(&self, options: &NodeOptions) -> u64 {
-        // An operator who has sized the tables has provided their memory.
-        if options.once_max_bytes != NodeOptions::DEFAULT_ONCE_MAX_BYTES {
+        // The tables that a node without replicas fills are in the memory of others.
+        if has_sized_tokens(options) || self.usage.replicas == 0 {
             return options.once_max_bytes;
         }
         let share = self.budget.token_bytes();
-        let bytes = if self.usage.tokens < share { share } else { share / 4 / self.usage.replicas.max(1) };
+        let bytes = if self.usage.tokens < share { share } else { share / 32 / self.usage.replicas };
         bytes.min(options.once_max_bytes)
+    }
+
+    /// The part of the tokens that counts against `maxmemory`.
+    #[inline]
+    pub(crate) fn counted_token_bytes(&self, options: &NodeOptions) -> u64 {
+        if options.maxmemory_bytes == 0 || has_sized_tokens(options) {
+            return 0;
+        }
+        Budget::tokens_in_data_bytes(options, self.usage.tokens)
     }
 
     /// The part of the feeds' memory that cannot move to disk.
@@ -350,6 +359,12 @@ impl Memory {
             reloads: self.reloads,
         }
     }
+}
+
+/// An operator who has sized the tables of tokens has provided their memory.
+#[inline]
+fn has_sized_tokens(options: &NodeOptions) -> bool {
+    options.once_max_bytes != NodeOptions::DEFAULT_ONCE_MAX_BYTES
 }
 
 /// The work that remains of a job whose size is only known to be about `size`. It halves when that much is `done`, and never ends, so
