@@ -29,6 +29,10 @@ CASES = {
         ["XPENDING s g - + 500"],
     ),
     "streams across partitions": ([PARTITIONED, *PENDING], [("XREAD", "STREAMS", "other:s", *["s"] * 120, *[0] * 121)]),
+    "histories across partitions": (
+        [PARTITIONED, "XGROUP CREATE other:s g 0 MKSTREAM", *PENDING],
+        [("XREADGROUP", "GROUP", "g", "c", "STREAMS", "other:s", *["s"] * 120, *(f"0-{n}" for n in range(121)))],
+    ),
     "sets across partitions": ([PARTITIONED, ("SADD", "s", VALUE)], transaction(["SINTERCARD 2 s other:s"] * 120)),
     "copies across partitions": (
         [PARTITIONED, ("SET", "k", VALUE)],
@@ -70,6 +74,14 @@ def test_moves_of_different_elements_are_no_repetitions(limited):
     assert run(limited, PARTITIONED, ("RPUSH", "jobs", *["x" * MIB] * 36)) == ["OK", 36]
     moved = run(limited, *transaction(["RPOPLPUSH jobs other:taken"] * 36))[-1]
     assert [len(job) for job in moved] == [MIB] * 36
+
+
+def test_a_group_read_across_partitions_may_repeat_a_stream(limited):
+    run(limited, PARTITIONED, "XGROUP CREATE other:s g 0 MKSTREAM", "XGROUP CREATE s g 0 MKSTREAM", "XADD s 1 f v")
+    histories = [f"0-{n}" for n in range(3)]
+    reply = limited("XREADGROUP", "GROUP", "g", "c", "STREAMS", "other:s", *["s"] * 4, ">", ">", *histories)
+    assert reply == [[b"s", [[b"1-0", [b"f", b"v"]]]], *[[b"s", []]] * 3]
+    assert limited("XPENDING", "s", "g", "-", "+", 1)[0][3] == 1, "the entry was delivered once"
 
 
 def test_descriptions_of_commands_cannot_be_repeated(node):

@@ -31,8 +31,6 @@ const CROSS_PARTITION: ErrorReply = ErrorReply::fixed(
 /// Later than any stamp, so that an expiry which is valid at this time is valid at every partition.
 const LATEST_STAMP_MS: u64 = 1 << 48;
 const SAME_OBJECT: ErrorReply = ErrorReply::fixed("ERR", "source and destination objects are the same");
-const REPEATED_STREAM: ErrorReply =
-    ErrorReply::fixed("ERR", "XREADGROUP across partitions can name a stream at most twice");
 
 #[derive(Clone, Debug)]
 enum Method {
@@ -88,13 +86,6 @@ fn items(reply: &Value) -> &[Value] {
 
 fn total(replies: &[Value]) -> i64 {
     replies.iter().map(|reply| if let Value::Integer(count) = reply { *count } else { 0 }).sum()
-}
-
-/// Whether `XREADGROUP` names a stream more often than for its history and its new entries. No probe would show the size of that reply.
-fn repeats_delivery(command: &Command) -> bool {
-    let mut keys: Vec<&[u8]> = command.keys().collect();
-    keys.sort_unstable();
-    command.is_version_5() && command.spec().is_write() && keys.windows(3).any(|three| three[0] == three[2])
 }
 
 /// The destination's database, and whether an existing destination is replaced.
@@ -189,7 +180,6 @@ impl Statement {
                 Method::Invalid(ErrorReply::err("syntax error"))
             }
             Across::PopFirstCounted | Across::PopFirst => Method::ByKey,
-            Across::ReadStreams if repeats_delivery(command) => Method::Invalid(REPEATED_STREAM),
             Across::ReadStreams => {
                 blocking::timeout_ms(command).map_or_else(Method::Invalid, |_| Method::ByKey)
             }
@@ -520,13 +510,16 @@ impl Statement {
     fn read_streams(&self, replies: Vec<Value>, steps: &mut Vec<Step>) -> Value {
         let mut seen = BTreeSet::new();
         let mut merged = Value::NullArray;
+        let mut deliveries = Vec::new();
         for (nth, reply) in replies.into_iter().enumerate() {
             if self.command.spec().is_write() {
                 // Each probe saw the state before the command, so a repeated stream would be reported twice.
-                if !seen.insert((self.key(nth), self.argument(self.keys[nth].0 + self.keys.len()))) {
+                let id = self.argument(self.keys[nth].0 + self.keys.len());
+                if !seen.insert((self.key(nth), id)) {
                     continue;
                 }
-                steps.push((self.group(nth), self.for_key(nth)));
+                let list = if id == b">" { &mut deliveries } else { &mut *steps };
+                list.push((self.group(nth), self.for_key(nth)));
             }
             match (&mut merged, reply) {
                 (Value::Array(all), Value::Array(more)) => all.extend(more),
@@ -535,6 +528,8 @@ impl Statement {
                 _ => {}
             }
         }
+        // New entries are delivered last, so that each history has only the entries that its probe has reported and limited.
+        steps.append(&mut deliveries);
         merged
     }
 
