@@ -84,10 +84,12 @@ def test_a_group_read_across_partitions_may_repeat_a_stream(limited):
     assert limited("XPENDING", "s", "g", "-", "+", 1)[0][3] == 1, "the entry was delivered once"
 
 
-def test_descriptions_of_commands_cannot_be_repeated(node):
-    names = node("COMMAND", "LIST")
-    assert len(node("COMMAND", "INFO", *names)) == len(names)
-    assert "at most 1024 names" in node("COMMAND", "DOCS", *["client"] * 100_000)
+def test_descriptions_of_commands_are_limited_by_their_size(limited):
+    names = limited("COMMAND", "LIST") * 4 + ["unknown"] * 40_000
+    assert len(limited("COMMAND", "INFO", *names)) == len(names)
+    assert len(limited("COMMAND", "INFO", *["keyspace"] * 1024)) == 1024
+    for name in ("client", "set"):
+        assert "would take over 64 MiB" in limited("COMMAND", "DOCS", *[name] * 30_000)
 
 
 def test_the_tokens_of_all_partitions_share_a_limit(limited):

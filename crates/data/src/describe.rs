@@ -3,19 +3,24 @@
 mod syntax;
 
 use bytes::Bytes;
+use std::collections::BTreeMap;
+
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 pub use crate::acl::categories::categories;
 use crate::arguments::{error, require};
 use crate::command::Command;
+use crate::command::context::counted_bytes;
 use crate::commands::reply::{array, copied, named as fields, number};
 use crate::glob;
 use crate::table::keys::Movable;
 pub use crate::table::keys::key_flags;
 use crate::table::{self, Family, Flags, Spec, TABLE};
 
-/// More names than there are commands would only repeat descriptions, each of which is far longer than its name.
-const NAMES_MAX: usize = 1024;
+/// What the descriptions in one reply may count. Each is far longer than its name, and those of all commands take about 1 MiB.
+const DESCRIPTIONS_BYTES_MAX: u64 = 64 << 20;
+const TOO_MANY_DESCRIPTIONS: ErrorReply =
+    error("the descriptions would take over 64 MiB; name fewer commands");
 
 /// Answers `COMMAND` and its subcommands, and the `HELP` of every container. The arguments are those of a [`Command`] whose row is one of these.
 ///
@@ -26,10 +31,9 @@ pub fn answer(command: &Command) -> Value {
     match command.spec().name {
         "command" => all(),
         "command|count" => count(),
-        "command|info" | "command|docs" if arguments.len() - 2 > NAMES_MAX => {
-            Value::error("ERR", format!("COMMAND describes at most {NAMES_MAX} names at a time"))
-        }
+        "command|info" if are_too_large(arguments, row) => TOO_MANY_DESCRIPTIONS.into(),
         "command|info" => info(arguments),
+        "command|docs" if are_too_large(arguments, doc) => TOO_MANY_DESCRIPTIONS.into(),
         "command|docs" => docs(arguments),
         "command|list" => list(arguments),
         "command|getkeys" => keys(arguments),
@@ -39,6 +43,14 @@ pub fn answer(command: &Command) -> Value {
             None => panic!("{other} is not of the COMMAND family"),
         },
     }
+}
+
+/// It builds the description of each command only once, however often that is named.
+fn are_too_large(arguments: &Arguments, describe: fn(&'static Spec) -> Value) -> bool {
+    let mut sizes = BTreeMap::new();
+    let size =
+        |spec: &'static Spec| *sizes.entry(spec.name).or_insert_with(|| counted_bytes(&describe(spec)));
+    arguments.iter().skip(2).filter_map(named).map(size).sum::<u64>() > DESCRIPTIONS_BYTES_MAX
 }
 
 /// `COMMAND`: every command.
