@@ -98,6 +98,14 @@ def test_a_write_that_cannot_fit_is_refused_early_and_its_connection_continues(i
     assert [reply.split()[0] for reply in replies] == ["OK", "QUEUED", "OOM", "EXECABORT"]
 
 
+def test_a_feed_adds_only_to_the_reservations_of_its_own_keyspace(io_threads, make_limited):
+    node = make_limited(1, 16).nodes[0]
+    run(node, "KEYSPACE CREATE fed FEED 16mb")
+    value = bytes(32 * MIB)
+    assert node("SET", "fed:blob", value).startswith("OOM a write of 32 MiB")
+    assert node("SET", "blob", value) == "OK"
+
+
 def test_a_stalled_writer_does_not_keep_its_turn(make_cluster):
     node = make_cluster(1, maxmemory="64mb", client_stall_ms=1000, **PATIENT).nodes[0]
     with node.connect() as stalled:

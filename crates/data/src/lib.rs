@@ -77,7 +77,7 @@ pub use table::{CommandId, Family, Flags, Group, Place, Spec, Support};
 pub mod internal {
     pub use crate::case::fold_case;
     pub use crate::command::cost::{CostClass, cost_class};
-    pub use crate::command::large::takes_large_values;
+    pub use crate::command::large::{has_sole_key, takes_large_values};
     pub use crate::demand::{Changes, Demand, Supplier, Supply, Wanted};
     pub use crate::entry::refusals::stated_bytes;
     pub use crate::entry::script::{Program, is_read_only_call, program, transaction_covers_keyspace};

@@ -4,6 +4,7 @@
 //! replicated state, and earlier releases have logged commands that it refused. So only an [extended](super::revision) write may exceed it.
 
 use crate::limits::PLAIN_VALUE_BYTES;
+use crate::table::keys::Movable;
 use crate::table::{self, Flags, Place};
 use crate::values::rdb::normalize::RESTORE;
 use crate::{Command, Family, entry};
@@ -13,6 +14,13 @@ pub fn takes_large_values(name: &[u8]) -> bool {
     table::find(name).is_some_and(|spec| match spec.place() {
         Place::Partition => spec.is_write() && !spec.flags.contains(Flags::BLOCKING),
         Place::Node => matches!(spec.name, "eval" | "evalsha" | "fcall" | "once"),
+    })
+}
+
+/// Whether the command with this name touches only the key that is its first argument.
+pub fn has_sole_key(name: &[u8]) -> bool {
+    table::find(name).is_some_and(|spec| {
+        (spec.first_key, spec.last_key) == (1, 1) && matches!(spec.movable, Movable::None)
     })
 }
 

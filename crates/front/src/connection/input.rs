@@ -411,6 +411,18 @@ impl Input {
         head.split(|byte| *byte == b'\n').nth(2)?.strip_suffix(b"\r")
     }
 
+    /// The first argument of the next command, if that is near its start and has arrived.
+    pub(crate) fn upcoming_key(&self) -> Option<&[u8]> {
+        const HEAD_BYTES: usize = 4 << 10;
+        let next = if self.buffer.is_empty() { self.ahead.first()?.bytes() } else { &self.buffer };
+        let head = next[..next.len().min(HEAD_BYTES)].strip_prefix(b"*")?;
+        // The count, and the length and text of the name, come first.
+        let mut lines = head.splitn(5, |byte| *byte == b'\n').skip(3);
+        let digits = lines.next()?.strip_prefix(b"$")?.strip_suffix(b"\r")?;
+        let length: usize = str::from_utf8(digits).ok()?.parse().ok()?;
+        lines.next()?.get(..length)
+    }
+
     /// Frees the memory that its contents do not need.
     pub(super) fn shrink(&mut self) {
         if self.buffer.len() <= MOVED_BYTES && self.overhead_bytes() > self.buffer.len() {

@@ -7,7 +7,7 @@
 //! Every replica holds copies too, so the claims of *huge* writes, which take several log entries, have one order in the whole cluster. That
 //! is the mutual exclusion of Lamport (1978), with timeouts. It only paces: a lost message may cost memory, but changes no result.
 
-use keypact_data::internal::{PLAIN_VALUE_BYTES, takes_large_values};
+use keypact_data::internal::{PLAIN_VALUE_BYTES, has_sole_key, takes_large_values};
 use keypact_node::internal::Feature;
 use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use keypact_node::{Node, NodeOptions, SessionId};
@@ -38,7 +38,7 @@ const RESERVE_BYTES: u64 = 96 << 20;
 const ENTRY_BYTES: usize = PLAIN_VALUE_BYTES + (64 << 10);
 
 /// How many times a node may hold a write at once. `tests/e2e/test_large_traffic.py` sends the largest that each number admits.
-fn copies(name: &[u8], is_in_transaction: bool, node: &Node) -> u64 {
+fn copies(name: &[u8], connection: &Connection, node: &Node) -> u64 {
     const FEED_COPIES: u64 = 3;
     let is_any = |names: &[&str]| names.iter().any(|other| name.eq_ignore_ascii_case(other.as_bytes()));
     let own = if is_any(&["set"]) {
@@ -51,8 +51,11 @@ fn copies(name: &[u8], is_in_transaction: bool, node: &Node) -> u64 {
     } else {
         5
     };
-    // The write's keys may not have arrived yet, so any feed counts.
-    let has_feed = node.catalog().has_feed();
+    let is_in_transaction = connection.transaction.is_some();
+    // Only the key of a plain write is known this early. For the others, any feed counts.
+    let key = connection.input.upcoming_key().filter(|_| !is_in_transaction && has_sole_key(name));
+    let has_own_feed = key.and_then(|key| node.catalog().key_has_feed(connection.next_database(), key));
+    let has_feed = has_own_feed.unwrap_or_else(|| node.catalog().has_feed());
     own + u64::from(is_in_transaction) + if has_feed { FEED_COPIES } else { 0 }
 }
 
@@ -120,7 +123,7 @@ impl Claims {
         let announced = clients.get(id).and_then(|connection| {
             let (name, length) = connection.input.announced()?;
             let is_claimed = length >= OFFLOAD_BYTES && takes_large_values(name);
-            is_claimed.then(|| (length, copies(name, connection.transaction.is_some(), &host.node)))
+            is_claimed.then(|| (length, copies(name, connection, &host.node)))
         });
         let Some((length, copies)) = announced else { return Admission::Unclaimed };
         let connection = clients.current(id);

@@ -46,6 +46,13 @@ impl Catalog {
     pub fn has_feed(&self) -> bool {
         self.groups().any(|group| group.policy.feed_bytes() > 0 && self.keyspace(group.keyspace).is_some())
     }
+
+    /// Whether the partition of a key has a change feed. Returns `None` if the database has no keyspace yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_has_feed(&self, database: u8, key: &[u8]) -> Option<bool> {
+        Some(self.group(self.resolve(database, key)?)?.policy.feed_bytes() > 0)
+    }
 }
 
 impl DryRun {
