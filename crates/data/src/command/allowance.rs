@@ -74,6 +74,10 @@ impl Balance {
         }
     }
 
+    pub(crate) fn ns_left(&self) -> usize {
+        self.ns.get().unwrap_or(0)
+    }
+
     pub(crate) fn allowance(&self) -> Allowance<'_> {
         Allowance(Some(self))
     }
