@@ -185,6 +185,13 @@ def test_indexes_without_documents_are_counted_and_limited(small_node):
     run(small_node, "FT.DROPINDEX 0", ["FT.CREATE", 0, "SCHEMA", *fields])
 
 
+def test_every_field_of_an_index_may_have_a_small_regular_expression(small_node):
+    fields = [word for n in range(1024) for word in (f'$.items[?(@.kind=~"^k{n}$")].name', "AS", f"f{n}", "TAG")]
+    document = '{"items":[{"kind":"k1000","name":"x"}]}'
+    run(small_node, ["FT.CREATE", "i", "ON", "JSON", "SCHEMA", *fields], ["JSON.SET", "k", "$", document])
+    assert [count(small_node, f"@f{n}:{{x}}") for n in (100, 1000)] == [0, 1]
+
+
 def test_a_document_with_too_many_terms_is_an_indexing_failure(small_node):
     fields = [word for n in range(1000) for word in ("t", "AS", f"f{n}", "TAG")]
     run(small_node, ["FT.CREATE", "i", "SCHEMA", *fields], "HSET fits t x", ["HSET", "k", "t", "x," * 60_000])

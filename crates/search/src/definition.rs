@@ -226,7 +226,7 @@ impl Definition {
         self.paths_bytes += Locator::memory_bytes(self.kind, text);
         require(
             self.paths_bytes <= paths_bytes_max,
-            "the paths of an index have too many regular expressions",
+            "the paths of an index have too many large regular expressions",
         )?;
         Locator::new(self.kind, text)
     }

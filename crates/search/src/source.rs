@@ -29,14 +29,13 @@ impl Locator {
         Locator { text: Bytes::copy_from_slice(text), path: None }
     }
 
-    /// An estimate of the memory that [`Locator::new`] would take. Each regular expression counts as one of the largest size.
+    /// An estimate of the memory that [`Locator::new`] would take.
     pub(crate) fn memory_bytes(kind: Kind, text: &[u8]) -> usize {
         const PARSED_BYTES: usize = 64;
-        const REGEX_BYTES: usize = 192 << 10;
         if kind != Kind::Json {
             return text.len();
         }
-        PARSED_BYTES * text.len() + REGEX_BYTES * text.windows(2).filter(|pair| pair == b"=~").count()
+        PARSED_BYTES * text.len() + Path::regex_bytes(text)
     }
 
     /// An upper estimate of the time to compile the regular expressions in one argument of a query.

@@ -19,6 +19,10 @@ pub(super) const PARSED_BYTES: usize = 128;
 /// The allowance for parsing a path of an index or a query, and its time for each regular expression.
 const INDEX_BYTES: usize = 64 << 20;
 const INDEX_REGEX_NS: usize = 2_000_000;
+/// The memory of the largest regular expression.
+const REGEX_BYTES_MAX: usize = 192 << 10;
+/// Measuring the regular expressions of a path stops at the cost of this many of the largest.
+const MEASURED_REGEXES: usize = 85;
 
 /// A parsed path in a JSON document.
 pub struct Path {
@@ -60,6 +64,11 @@ pub(super) enum Operand {
     Root(Vec<Step>),
 }
 
+/// At least the number of regular expressions in a path.
+fn regex_count(text: &[u8]) -> usize {
+    text.windows(2).filter(|pair| pair == b"=~").count()
+}
+
 impl Path {
     /// Parses a path of an index or a query. A stored definition must stay valid, so what the current rules refuse gets the earlier ones.
     pub fn parse(text: &[u8]) -> Result<Path, ErrorReply> {
@@ -70,10 +79,27 @@ impl Path {
         {
             return Path::parse(&[b"$.", rest].concat());
         }
-        let regexes = text.windows(2).filter(|pair| pair == b"=~").count();
-        let balance = Balance::new(INDEX_BYTES, regexes * INDEX_REGEX_NS);
+        let balance = Balance::new(INDEX_BYTES, regex_count(text) * INDEX_REGEX_NS);
         Path::parse_within(text, balance.allowance())
             .or_else(|error| Path::parse_within(text, Allowance::UNLIMITED).or(Err(error)))
+    }
+
+    /// The memory of the regular expressions that [`Path::parse`] would compile, which is safe to ask of any text. One that is slow to
+    /// compile counts as a large one, so a limit on the result also limits the time.
+    pub fn regex_bytes(text: &[u8]) -> usize {
+        let count = regex_count(text);
+        if count == 0 {
+            return 0;
+        }
+        let bytes = count.min(MEASURED_REGEXES) * REGEX_BYTES_MAX;
+        let ns = count.min(MEASURED_REGEXES) * INDEX_REGEX_NS;
+        let balance = Balance::new(bytes, ns);
+        if Path::parse_within(text, balance.allowance()).is_err() {
+            return count * REGEX_BYTES_MAX;
+        }
+        let used_bytes = bytes - balance.allowance().bytes_left();
+        let used_ns = ns - balance.ns_left();
+        used_bytes.max(used_ns * REGEX_BYTES_MAX / INDEX_REGEX_NS)
     }
 
     /// Charges for its regular expressions.
