@@ -178,11 +178,12 @@ def test_indexes_without_documents_are_counted_and_limited(small_node):
     path = "$[?(" + "||".join(['@=~"a{1900}"'] * 8) + ")]"
     fields = [word for n in range(900) for word in (path, "AS", f"f{n}", "TAG")]
     assert "the paths of an index" in small_node("FT.CREATE", "i", "ON", "JSON", "SCHEMA", *fields)
-    fields = [word for n in range(1024) for word in (f"f{n}", "TAG")]
-    replies = [small_node("FT.CREATE", n, "SCHEMA", *fields) for n in range(70)]
+    narrow = ["ON", "JSON", "SCHEMA", *fields[:16]]
+    wide = ["SCHEMA", *(word for n in range(1024) for word in (f"f{n}", "TAG"))]
+    replies = [small_node("FT.CREATE", n, *(wide if n < 10 else narrow)) for n in range(28)]
     assert replies[:20] == ["OK"] * 20 and replies[-1].startswith("OOM")
-    wait_for(lambda: small_node.client().info()["used_memory"] > 20 * MIB, "the indexes to be counted")
-    run(small_node, "FT.DROPINDEX 0", ["FT.CREATE", 0, "SCHEMA", *fields])
+    wait_for(lambda: small_node.client().info()["used_memory"] > 50 * MIB, "the indexes to be counted")
+    run(small_node, "FT.DROPINDEX 0", ["FT.CREATE", 0, *wide])
 
 
 def test_every_field_of_an_index_may_have_a_small_regular_expression(small_node):
@@ -196,6 +197,12 @@ def test_a_document_with_too_many_terms_is_an_indexing_failure(small_node):
     fields = [word for n in range(1000) for word in ("t", "AS", f"f{n}", "TAG")]
     run(small_node, ["FT.CREATE", "i", "SCHEMA", *fields], "HSET fits t x", ["HSET", "k", "t", "x," * 60_000])
     assert count(small_node) == 1 and b"too many terms" in info(small_node)[b"Index Errors"][3]
+
+
+def test_a_repeated_term_is_charged_once_for_its_text(small_node):
+    fields = [word for n in range(30) for word in ("t", "AS", f"f{n}", "TAG", "CASESENSITIVE")]
+    run(small_node, ["FT.CREATE", "i", "SCHEMA", *fields], ["HSET", "k", "t", ("x" * 1000 + ",") * 1000])
+    assert count(small_node) == 1
 
 
 def test_indexes_that_outgrow_the_memory_wait_for_it(small_node):

@@ -91,12 +91,12 @@ impl Budget {
 
     /// What indexing one document may take. It does not follow the size of the data, so replicas with the same limits agree on it.
     pub(crate) fn indexed_document_bytes(&self) -> usize {
-        usize::try_from((self.data / 4).max(64 * MIB)).unwrap_or(usize::MAX)
+        usize::try_from(self.data / 4 + 64 * MIB).unwrap_or(usize::MAX)
     }
 
     /// What all indexes may take while they have no documents.
     pub(crate) fn empty_indexes_bytes(&self) -> u64 {
-        (self.data / 8).max(24 * MIB)
+        (self.data / 4).max(64 * MIB)
     }
 
     /// What a request that runs without a meter may take beyond the size of its arguments and its data.

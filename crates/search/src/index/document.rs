@@ -21,6 +21,7 @@ use crate::words::{Fallible, real};
 const VALUE_GAP: u32 = 99;
 /// As in Redis, a document's shorter words get no stem, although a query's do.
 const STEMMED_BYTES_MIN: usize = 4;
+const TOO_MANY_TERMS: ErrorReply = error("the document has too many terms for the node's 'maxmemory'");
 
 /// A sorted list of terms. Each field has three: for its values, for the stems of its words, and for an empty term if it is missing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -129,10 +130,11 @@ impl Document {
         found.charge(quantizers.map(Quantizer::first_code_bytes).sum())?;
         let own_score = definition.score_field.as_ref().and_then(|locator| source.number(locator));
         let score = own_score.filter(|score| score.is_finite()).unwrap_or(definition.score) as f32;
+        let packed_terms = found.pack(&mut scratch.packed)?;
         Ok((
             Document {
                 slot,
-                packed_terms: found.pack(&mut scratch.packed),
+                packed_terms,
                 shapes: (!found.shapes.is_empty()).then(|| Arc::new(found.shapes)),
                 length: found.length,
                 score,
@@ -189,9 +191,7 @@ struct Found<'a> {
 impl Found<'_> {
     /// Many fields can name the same value, so the terms can be far larger than the document.
     fn charge(&mut self, bytes: usize) -> Fallible<()> {
-        let left_bytes = self.left_bytes.checked_sub(bytes);
-        self.left_bytes =
-            left_bytes.ok_or(error("the document has too many terms for the node's 'maxmemory'"))?;
+        self.left_bytes = self.left_bytes.checked_sub(bytes).ok_or(TOO_MANY_TERMS)?;
         Ok(())
     }
 
@@ -200,8 +200,8 @@ impl Found<'_> {
     }
 
     fn add_at(&mut self, list: List, term: &[u8], position: u32) -> Fallible<()> {
-        // An occurrence is listed, sorted and packed.
-        self.charge(32 + 3 * term.len())?;
+        // An occurrence is listed and sorted, and its position is packed. Its term is packed only once.
+        self.charge(28 + term.len())?;
         let start = self.texts.len() as u32;
         self.texts.extend_from_slice(term);
         self.terms.push((list, start..self.texts.len() as u32, position));
@@ -360,7 +360,7 @@ impl Found<'_> {
         Ok(())
     }
 
-    fn pack(&mut self, out: &mut Vec<u8>) -> Box<[u8]> {
+    fn pack(&mut self, out: &mut Vec<u8>) -> Fallible<Box<[u8]>> {
         let key = |(list, bytes, _): &(List, core::ops::Range<u32>, u32)| {
             (*list, &self.texts[bytes.start as usize..bytes.end as usize])
         };
@@ -370,10 +370,11 @@ impl Found<'_> {
         let positions = &mut *self.word;
         for equal in self.terms.chunk_by(|a, b| key(a) == key(b)) {
             let (list, text) = key(&equal[0]);
+            self.left_bytes = self.left_bytes.checked_sub(4 + 2 * text.len()).ok_or(TOO_MANY_TERMS)?;
             positions.clear();
             equal.iter().filter(|term| term.2 > 0).for_each(|term| put_number(positions, term.2.into()));
             packed::push(out, (&join(&[&list.0.to_be_bytes(), text]), positions));
         }
-        out[..].into()
+        Ok(out[..].into())
     }
 }
