@@ -109,6 +109,14 @@ struct IndexEntry {
     offset: u32,
 }
 
+/// The capacity for a segment that records of this size will fill. One that grew by doubling would leave gaps that nothing counts.
+fn filled_segment_bytes(record_bytes: usize) -> usize {
+    if record_bytes < SEGMENT_BYTES / 8 {
+        return SEGMENT_BYTES;
+    }
+    (SEGMENT_BYTES / record_bytes).max(1) * record_bytes
+}
+
 fn hash(tag: u32) -> u64 {
     u64::from(tag) << 32 | u64::from(tag)
 }
@@ -179,7 +187,7 @@ impl Tokens {
         let segment = match group.segments.last() {
             Some(&last) if self.segments[last as usize].bytes.len() + len <= SEGMENT_BYTES => last,
             last => {
-                let capacity = if last.is_some() && len < SEGMENT_BYTES / 8 { SEGMENT_BYTES } else { len };
+                let capacity = if last.is_some() { filled_segment_bytes(len) } else { len };
                 let new =
                     Segment { rank: group.segments.len(), bytes: Arc::new(Vec::with_capacity(capacity)) };
                 let id = self.unused.pop().unwrap_or(self.segments.len() as u32);
