@@ -193,6 +193,15 @@ def test_every_field_of_an_index_may_have_a_small_regular_expression(small_node)
     assert [count(small_node, f"@f{n}:{{x}}") for n in (100, 1000)] == [0, 1]
 
 
+def test_a_regular_expression_of_an_index_is_charged_for_its_real_work(node):
+    path = '$.items[?(@.text=~"[A-Z]{2,500}-1")].name'
+    run(node, ["FT.CREATE", "i", "ON", "JSON", "SCHEMA", path, "AS", "name", "TAG"])
+    for key, letter in (("prose", "x"), ("capitals", "X")):
+        run(node, ["JSON.SET", key, "$", '{"items":[{"name":"a","text":"' + letter * 50_000 + ' AB-1"}]}'])
+    assert node("FT.SEARCH", "i", "@name:{a}", "NOCONTENT") == [1, b"prose"]
+    assert b"would take too long" in info(node)[b"Index Errors"][3]
+
+
 def test_a_document_with_too_many_terms_is_an_indexing_failure(small_node):
     fields = [word for n in range(1000) for word in ("t", "AS", f"f{n}", "TAG")]
     run(small_node, ["FT.CREATE", "i", "SCHEMA", *fields], "HSET fits t x", ["HSET", "k", "t", "x," * 60_000])

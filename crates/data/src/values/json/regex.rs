@@ -73,11 +73,25 @@ impl Regex {
         2 * self.bytes + self.table_bytes().min(BYTES_MAX)
     }
 
+    /// Charges for the states that the search really visits, if its engine can count them.
+    pub(super) fn is_match_as_counted(
+        &self,
+        text: &[u8],
+        allowance: Allowance<'_>,
+    ) -> Result<bool, ErrorReply> {
+        let Engine::Unicode(automaton) = &self.engine else { return self.is_match(text, allowance) };
+        let Ok(text) = str::from_utf8(text) else { return Ok(false) };
+        // A search first clears four bytes for each state.
+        allowance.spend_ns(automaton.state_count() / 4)?;
+        automaton.is_match(text, allowance)
+    }
+
+    /// Charges for the most states that the search could visit. Logged commands depend on that figure.
     pub(super) fn is_match(&self, text: &[u8], allowance: Allowance<'_>) -> Result<bool, ErrorReply> {
         allowance.spend_ns((text.len() + 1) * self.active_states * STATE_NS)?;
         let Ok(text) = str::from_utf8(text) else { return Ok(false) };
         match &self.engine {
-            Engine::Unicode(automaton) => Ok(automaton.is_match(text)),
+            Engine::Unicode(automaton) => automaton.is_match(text, Allowance::UNLIMITED),
             Engine::Ascii(automaton) if self.table_bytes() <= BYTES_MAX => Ok(automaton.is_match(text)),
             Engine::Ascii(automaton) => {
                 allowance.require_bytes(self.table_bytes())?;

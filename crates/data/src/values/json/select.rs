@@ -45,18 +45,15 @@ impl Path {
     /// For indexes and queries, which have no command's allowance.
     pub fn select<'a>(&self, root: Node<'a>) -> Result<Nodes<'a>, ErrorReply> {
         let balance = Balance::new(INDEX_BYTES, INDEX_NS + root.bytes.len() * INDEX_NS_PER_BYTE);
-        self.select_within(root, balance.allowance())
+        Selector { is_logged: false, ..self.selector(root, balance.allowance()) }.select(&self.steps)
     }
 
-    /// Matches can repeat or contain each other, so this also charges for traversing what they have beyond the document.
     pub(super) fn select_within<'a>(
         &self,
         root: Node<'a>,
         allowance: Allowance<'_>,
     ) -> Result<Nodes<'a>, ErrorReply> {
-        let nodes = self.select_by_first(self.steps.len(), root, allowance)?;
-        let bytes: usize = nodes.iter().map(|node| node.bytes.len()).sum();
-        allowance.spend_ns(bytes.saturating_sub(root.bytes.len()) * BYTE_NS).map(|()| nodes)
+        self.selector(root, allowance).select(&self.steps)
     }
 
     /// Follows only the first `count` steps.
@@ -66,8 +63,12 @@ impl Path {
         root: Node<'a>,
         allowance: Allowance<'_>,
     ) -> Result<Nodes<'a>, ErrorReply> {
+        self.selector(root, allowance).follow(&self.steps[..count], root)
+    }
+
+    fn selector<'a, 'b>(&self, root: Node<'a>, allowance: Allowance<'b>) -> Selector<'a, 'b> {
         let work_left = work_limit(root.bytes.len(), self.text_bytes);
-        Selector { root, work_left, allowance, rules: self.rules, held: 0 }.follow(&self.steps[..count], root)
+        Selector { root, work_left, allowance, rules: self.rules, is_logged: true, held: 0 }
     }
 
     /// An upper estimate of the time that [`Path::select`] takes.
@@ -90,11 +91,20 @@ struct Selector<'a, 'b> {
     work_left: usize,
     allowance: Allowance<'b>,
     rules: Rules,
+    /// Whether the path may be that of a logged command, whose charges must never change.
+    is_logged: bool,
     /// The number of nodes in the lists of the enclosing steps and tests.
     held: usize,
 }
 
 impl<'a> Selector<'a, '_> {
+    /// Matches can repeat or contain each other, so this also charges for traversing what they have beyond the document.
+    fn select(mut self, steps: &[Step]) -> Result<Nodes<'a>, ErrorReply> {
+        let nodes = self.follow(steps, self.root)?;
+        let bytes: usize = nodes.iter().map(|node| node.bytes.len()).sum();
+        self.allowance.spend_ns(bytes.saturating_sub(self.root.bytes.len()) * BYTE_NS).map(|()| nodes)
+    }
+
     fn count(&mut self, work: usize) -> Result<(), ErrorReply> {
         self.work_left = self.work_left.checked_sub(work + 1).ok_or(TOO_COMPLEX)?;
         Ok(())
@@ -250,7 +260,11 @@ impl<'a> Selector<'a, '_> {
         any(&self.values(operand, current)?, |node| {
             let Json::String(text) = node.value() else { return Ok(false) };
             self.count(text.len() * (1 + regex.pattern_bytes() / 8))?;
-            regex.is_match(text, self.allowance)
+            if self.is_logged {
+                regex.is_match(text, self.allowance)
+            } else {
+                regex.is_match_as_counted(text, self.allowance)
+            }
         })
     }
 }

@@ -5,8 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keypact_resp::ErrorReply;
 use regex_automata::util::look::{Look, LookMatcher};
 use regex_syntax::hir::{self, Class, Hir, HirKind, Repetition};
+
+use super::STATE_NS;
+use crate::command::allowance::Allowance;
 
 const STATES_MAX: usize = 2_048;
 /// The ranges of all distinct classes.
@@ -53,7 +57,7 @@ impl Automaton {
     }
 
     /// Visits each state at most once for each character.
-    pub(super) fn is_match(&self, text: &str) -> bool {
+    pub(super) fn is_match(&self, text: &str, allowance: Allowance<'_>) -> Result<bool, ErrorReply> {
         let looks = LookMatcher::new();
         let mut visited_at = vec![u32::MAX; self.states.len()];
         let mut active = Vec::new();
@@ -65,10 +69,12 @@ impl Automaton {
             } else if active.is_empty() {
                 break;
             }
+            let mut visited_count = 0;
             while let Some(id) = active.pop().map(usize::from) {
                 if core::mem::replace(&mut visited_at[id], at as u32) == at as u32 {
                     continue;
                 }
+                visited_count += 1;
                 match (&self.states[id], character) {
                     (State::Character(wanted, next), Some(found)) if *wanted == found => advanced.push(*next),
                     (State::Class(ranges, next), Some(found)) if contains(ranges, found) => {
@@ -78,13 +84,14 @@ impl Automaton {
                         active.push(*next)
                     }
                     (State::Split(first, second), _) => active.extend([*first, *second]),
-                    (State::Match, _) => return true,
+                    (State::Match, _) => return Ok(true),
                     _ => {}
                 }
             }
+            allowance.spend_ns(visited_count * STATE_NS)?;
             core::mem::swap(&mut active, &mut advanced);
         }
-        false
+        Ok(false)
     }
 }
 
