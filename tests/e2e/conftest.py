@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from browser import Browser
 from harness import BINARY, Cluster
-from memory_limit import MemoryLimit
+from memory_limit import MIB, MemoryLimit, documented_bytes
 from network import Network
 
 # The developer's current context may be a real cluster. This also covers the fixtures that outlive a test.
@@ -27,8 +27,9 @@ MAP_LOCKED = 0x2000
 
 # These take the longest, in this order. They start first, so that no worker is left alone with one at the end.
 SLOWEST_FILES = """
-    tutorial unoptimized upgrade export_follow feeds_mirror containment backlogs faults console cores console_pages
-    change_keyspace feeds import_files disk_storage replication self_repair follow_completeness lab regions
+    tutorial unoptimized upgrade account export_follow feeds_mirror containment backlogs faults console cores
+    console_pages change_keyspace feeds import_files disk_storage replication self_repair follow_completeness lab
+    regions
 """.split()
 
 
@@ -122,6 +123,18 @@ def memory_limit():
     """`memory_limit(node, limit_bytes)`, before the node starts. The test fails if the node exceeds the limit."""
     with ExitStack() as cleanup:
         yield lambda node, limit_bytes: cleanup.enter_context(closing(MemoryLimit(node, limit_bytes)))
+
+
+@pytest.fixture
+def limited_node(make_cluster, memory_limit):
+    """`limited_node(maxmemory_mib, **options)` returns a serving node and its limit, which is the manual's figure."""
+
+    def start(maxmemory_mib, **options):
+        node = make_cluster(1, start=False, maxmemory=f"{maxmemory_mib}mb", **options).nodes[0]
+        limit = memory_limit(node, documented_bytes(maxmemory_mib * MIB))
+        return node.start().wait_ready(), limit
+
+    return start
 
 
 @pytest.fixture

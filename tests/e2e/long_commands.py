@@ -1,9 +1,10 @@
 """Large values, and for each command whose time is not constant a call that does the most work on them."""
 
+import json
 import math
 from dataclasses import dataclass
 
-from harness import Error, encode
+from harness import Error, encode, keypact
 
 # A command has at most 1,048,576 arguments.
 ARGUMENTS_MAX = 1_000_000
@@ -93,8 +94,13 @@ VALUES = {
 
 
 def load(connection, name, n):
-    """Creates a value, with at most 1,000 commands in flight."""
-    commands = iter(VALUES[name](name, n))
+    """Creates a value."""
+    send_all(connection, name, VALUES[name](name, n))
+
+
+def send_all(connection, name, commands):
+    """Sends the commands that create a value, with at most 1,000 in flight."""
+    commands = iter(commands)
     while batch := [command for _, command in zip(range(1000), commands, strict=False)]:
         for some in [batch] if len(batch[0]) < 20 else [[command] for command in batch]:
             connection.socket.sendall(b"".join(encode(*command) for command in some))
@@ -159,6 +165,15 @@ class Case:
 
     def words(self, connection):
         return flatten(self.more(connection) if word == "..." else [word] for word in self.line.split())
+
+
+def command_table():
+    return {row["name"]: row for row in json.loads(keypact("command-table").stdout)}
+
+
+def row_of(table, case):
+    words = case.line.lower().split()
+    return table.get("|".join(words[:2])) or table[words[0]]
 
 
 def json_cases(n, _):
@@ -250,7 +265,7 @@ def sorted_set_cases(n, many):
         Case(f"ZPOPMIN zset {half}", n),
         Case(f"ZPOPMAX zset {half}", n),
         Case(f"ZMPOP 1 zset MIN COUNT {half}", n + 1),
-        Case(f"BZMPOP 0 1 zset MAX COUNT {half}", n + 1),
+        Case(f"BZMPOP 0.1 1 zset MAX COUNT {half}", n + 1),
         Case(f"ZMOVE zset new MIN COUNT {half}", n),
         Case(f"ZRANDMEMBER zset -{n}", n),
         Case(f"ZSCAN zset 0 COUNT {n}", AtLeast(min(n, 65_536))),
@@ -286,7 +301,7 @@ def list_cases(n, many):
         Case(f"LPOP list {n}", n),
         Case(f"RPOP list {n}", n),
         Case(f"LMPOP 1 list LEFT COUNT {n}", n + 1),
-        Case(f"BLMPOP 0 1 list RIGHT COUNT {n}", n + 1),
+        Case(f"BLMPOP 0.1 1 list RIGHT COUNT {n}", n + 1),
         Case(f"LMOVEM list new LEFT LEFT COUNT {n} OBO", n),
         Case("LTRIM list 0 0", "OK"),
         Case("LINSERT list BEFORE missing x", -1),

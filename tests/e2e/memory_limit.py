@@ -58,6 +58,10 @@ class MemoryLimit:
         status = Path(f"/proc/{self.node.process.pid}/status").read_text()
         return int(status.split("VmHWM:")[1].split()[0]) << 10
 
+    def reset_peak(self):
+        """Makes `peak_bytes` start again from the present size."""
+        Path(f"/proc/{self.node.process.pid}/clear_refs").write_text("5")
+
     def kills(self):
         """How often the kernel has killed the node for lack of memory."""
         events = (self.group / ("memory.events" if self.is_version_2 else "memory.oom_control")).read_text()
@@ -69,3 +73,8 @@ class MemoryLimit:
         kills = self.kills()
         wait_for(lambda: self.group.rmdir() is None, "the cgroup to empty")
         assert kills == 0, f"{self.node} exceeded its limit of {self.limit_bytes // MIB} MiB"
+
+
+def assert_within(limit):
+    print(f"peak of {limit.peak_bytes() // MIB} MiB, limit of {limit.limit_bytes // MIB} MiB")
+    assert limit.peak_bytes() <= limit.limit_bytes

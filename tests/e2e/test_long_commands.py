@@ -14,8 +14,8 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 from elections import CALM, no_election, terms, with_both_timeouts
-from harness import Error, encode, keypact, wait_for
-from long_commands import FAMILIES, cases, load, read_size
+from harness import Error, encode, wait_for
+from long_commands import FAMILIES, cases, command_table, load, read_size, row_of
 
 ELEMENTS = int(os.environ.get("KEYPACT_LONG_ELEMENTS", 1_000_000))
 # By range for KEYRANGE, and never split.
@@ -36,15 +36,6 @@ GOSSIP_ELEMENTS_MAX = 250_000
 NOT_IN_GOSSIP = {"streams", "geo", "filters", "json", "suggestions"}
 SHORT = ("O(1)", "O(log N)", "O(log^2 N)")
 UNION = ("ZUNIONSTORE", "week", 2, "monday", "tuesday")
-
-
-def command_table():
-    return {row["name"]: row for row in json.loads(keypact("command-table").stdout)}
-
-
-def row_of(table, case):
-    words = case.line.lower().split()
-    return table.get("|".join(words[:2])) or table[words[0]]
 
 
 def runs_in_gossip(table, case):

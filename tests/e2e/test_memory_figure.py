@@ -6,7 +6,7 @@ import pytest
 from changing import keyspace
 from feeds import Reader, call, create, flatten
 from harness import encode, wait_for
-from memory_limit import MIB, documented_bytes
+from memory_limit import MIB, assert_within, documented_bytes
 
 VALUE_BYTES = 32 << 10
 KEYS_PER_MIB = MIB // VALUE_BYTES
@@ -36,21 +36,6 @@ def write(node, mib, version=0):
 def memory(node):
     with node.client() as client:
         return client.info("memory")
-
-
-def assert_within(limit):
-    print(f"peak of {limit.peak_bytes() // MIB} MiB, limit of {limit.limit_bytes // MIB} MiB")
-    assert limit.peak_bytes() <= limit.limit_bytes
-
-
-@pytest.fixture
-def limited_node(make_cluster, memory_limit):
-    def start(maxmemory_mib):
-        node = make_cluster(1, start=False, maxmemory=f"{maxmemory_mib}mb").nodes[0]
-        limit = memory_limit(node, documented_bytes(maxmemory_mib * MIB))
-        return node.start().wait_ready(), limit
-
-    return start
 
 
 @pytest.mark.timeout(600)
