@@ -96,6 +96,13 @@ pub(super) static SUBJECTS: &[Subject] = &[
         paths: "crates/node/src/memory crates/node/src/jobs crates/data/src/disk crates/data/src/store/spill",
     },
     Subject {
+        name: "account",
+        about: "every command within the memory figure, alone and sixteen at once",
+        parts: 1,
+        units: "e2e/test_account e2e/test_request_memory",
+        paths: "crates/data/src/account crates/node/src/jobs tests/e2e/account_cases.py",
+    },
+    Subject {
         name: "topology",
         about: "cores, gateways, regions, Sentinel, etcd and changes of keyspaces",
         parts: 5,
