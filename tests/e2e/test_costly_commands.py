@@ -41,7 +41,6 @@ def assert_ends_with_oom(node, commands):
     with node.connect() as client:
         client.socket.sendall(b"".join(encode(*command) for command in commands))
         *_, last = (client.read() for _ in commands)
-    last = last[-1] if isinstance(last, list) else last
     assert isinstance(last, Error) and last.startswith("OOM"), str(last)[:200]
     assert node("PING") == "PONG"
 
@@ -58,13 +57,14 @@ def test_partitions_do_not_multiply_the_limit(small_node, name):
 
 
 def test_the_heap_of_a_script_follows_maxmemory(small_node):
-    assert "memory limit of 6" in small_node("EVAL", "return #string.rep('x', 5e8)", 0)
+    assert small_node("EVAL", "return #string.rep('x', 1e8)", 0) == 10**8
+    assert small_node("EVAL", "return #string.rep('x', 5e8)", 0).startswith("OOM Script exceeded the memory limit")
 
 
-def test_every_replica_refuses_a_slow_write(make_cluster):
+def test_a_write_that_would_take_minutes_is_refused(make_cluster):
     cluster = make_cluster()
     follower = cluster.followers()[0]
-    assert follower("JSON.SET", "k", "$", json.dumps(["some ordinary prose " * 10_000 + "draft"])) == "OK"
+    assert follower("JSON.SET", "k", "$", json.dumps(["some ordinary prose " * 400_000 + "draft"])) == "OK"
     assert "would take too long" in follower("JSON.DEL", "k", '$[?(@=~".{1,500}draft")]')
     follower.lead()
     assert follower("JSON.DEL", "k", '$[?(@=~"(?i)prose draft$")]') == 1

@@ -64,10 +64,7 @@ def test_repetitions_are_refused(limited, case):
     with limited.connect() as client:
         pipeline(client, [*setup, *queued])
         reply = client(*(last.split() if isinstance(last, str) else last))
-    if last == "EXEC":
-        assert isinstance(reply, list) and not isinstance(reply[1], Error)
-        reply = reply[-1]
-    assert isinstance(reply, Error) and reply.startswith("OOM")
+    assert isinstance(reply, Error) and reply.startswith("OOM"), str(reply)[:200]
 
 
 def test_moves_of_different_elements_are_no_repetitions(limited):

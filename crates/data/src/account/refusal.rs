@@ -13,13 +13,19 @@ pub(crate) const TOO_LARGE: ErrorReply = ErrorReply::fixed(
     "the command needs more memory than the node can spare; do less in one request, or raise 'maxmemory'",
 );
 
+/// The same with advice, for a command that names a large collection on disk.
+pub(crate) const TOO_MANY_RUNS: ErrorReply = ErrorReply::fixed(
+    "OOM",
+    "the command needs more of a collection on disk than fits in memory; use a range, COUNT or a scan, or raise 'maxmemory'",
+);
+
 /// The reply to a `RESTORE` whose payload could not be expanded within its memory.
 pub(crate) const TOO_EXPANDED: ErrorReply =
     ErrorReply::fixed("ERR", "Bad data format, or the value needs more memory than the node can spare");
 
 /// Whether the error refuses a command because of the memory or the time that it would take.
 pub(crate) fn is_for_resources(error: &ErrorReply) -> bool {
-    [TOO_LARGE, TOO_EXPANDED, TOO_SLOW, REPLY_TOO_LARGE].contains(error)
+    [TOO_LARGE, TOO_MANY_RUNS, TOO_EXPANDED, TOO_SLOW, REPLY_TOO_LARGE].contains(error)
 }
 
 /// Whether the reply is such an error. The limits on the main thread are cautious, so a job may still serve the command.

@@ -64,7 +64,7 @@ impl Detached {
 
     /// Answers the read, whose values must be in memory.
     pub fn read(&self, wall_ms: u64, command: &Command) -> Value {
-        self.store.read_within_memory(|| self.store.read(wall_ms, command))
+        self.store.read_within_memory(wall_ms, command)
     }
 
     /// Reads the command's values and runs from disk, and answers it. Returns the values too. It blocks.

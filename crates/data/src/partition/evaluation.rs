@@ -297,10 +297,8 @@ impl Partition {
 fn execute_metered(write: &mut Write<'_>, command: &Command, tally: &mut Tally, limits: Limits) -> Value {
     // No replica repeats a read.
     let limits = if command.spec().is_write() { limits } else { Limits::Metered };
-    meter::command_with(limits, || write.execute_part(command, tally)).unwrap_or_else(|refusal| {
-        write.store.local.no_touch.set(0);
-        refusal.into()
-    })
+    meter::command_with(limits, || write.execute_part(command, tally))
+        .unwrap_or_else(|_| write.store.refuse(command))
 }
 
 /// Runs a part of the evaluation, and undoes it if it fails or panics.

@@ -10,6 +10,7 @@ use super::rehearsal::Rehearsal;
 use super::write::{CHECKSUM_BYTES, checksum};
 use crate::Command;
 use crate::account::meter;
+use crate::account::refusal::{TOO_LARGE, TOO_MANY_RUNS};
 use crate::containers::tree::runs::{HeldRun, Run};
 use crate::disk::area::{File, ReadFailed};
 use crate::store::eviction::age_ms;
@@ -235,12 +236,16 @@ impl Store {
         Ok(stubs)
     }
 
-    /// Runs a read of this store as a [command of the job's meter](meter::command).
-    pub(crate) fn read_within_memory(&self, read: impl FnOnce() -> Value) -> Value {
-        meter::command(read).unwrap_or_else(|refusal| {
-            self.local.no_touch.set(0);
-            refusal.into()
-        })
+    /// [`Store::read`] as a [command of the job's meter](meter::command). It blocks if it meets runs on disk.
+    pub(crate) fn read_within_memory(&self, wall_ms: u64, command: &Command) -> Value {
+        meter::command(|| self.read(wall_ms, command)).unwrap_or_else(|_| self.refuse(command))
+    }
+
+    /// Returns the reply to a command that its meter has ended.
+    pub(crate) fn refuse(&self, command: &Command) -> Value {
+        self.local.no_touch.set(0);
+        let has_runs = command.keys().filter_map(|key| self.find(key)).any(Slot::has_runs);
+        Value::Error(if has_runs { TOO_MANY_RUNS } else { TOO_LARGE })
     }
 
     pub(crate) fn unload(&mut self, stubs: Vec<Slot>) {
@@ -278,7 +283,7 @@ impl Spiller<'_> {
         let mut stubs = Vec::new();
         let reply = meter::command(|| {
             stubs = store.load_for(command)?;
-            Ok(store.read_within_memory(|| store.read(wall_ms, command)))
+            Ok(store.read_within_memory(wall_ms, command))
         });
         store.unload(stubs);
         reply.flatten().unwrap_or_else(Value::Error)
