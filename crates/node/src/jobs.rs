@@ -165,11 +165,13 @@ struct Queue {
 
 impl Queue {
     /// The position of the job to start next. Reads with short replies pass those that wait for memory.
-    fn next_position(&self, lane: Lane, memory: &ReplyMemory) -> Option<usize> {
+    fn next_position(&self, lane: Lane, replies: &ReplyMemory, memory: &MemoryQueue) -> Option<usize> {
         let running_bytes = self.replies.iter().map(|(_, bytes)| bytes).sum();
-        self.waiting
-            .iter()
-            .position(|job| !matches!(lane, Lane::Reads(_)) || memory.admits(job.cost_ns, running_bytes))
+        self.waiting.iter().position(|job| {
+            !matches!(lane, Lane::Reads(_))
+                || replies.admits(job.cost_ns, running_bytes)
+                || memory.has_reserved(job.id)
+        })
     }
 }
 
@@ -398,16 +400,13 @@ impl Jobs {
         let may_start = |lane: &Lane, running| {
             lane.disk_depth().map_or(has_worker || running == 0, |depth| running < depth)
         };
-        let ready = self
-            .lanes
-            .iter_mut()
-            .filter(|(lane, queue)| may_start(lane, queue.running))
-            .filter_map(|(lane, queue)| Some((queue.next_position(*lane, &self.replies)?, queue)));
+        let ready = self.lanes.iter_mut().filter(|(lane, queue)| may_start(lane, queue.running)).filter_map(
+            |(lane, queue)| Some((queue.next_position(*lane, &self.replies, &self.memory)?, queue)),
+        );
         let (position, queue) = ready.min_by_key(|(_, queue)| (queue.running, queue.served))?;
         (self.running, self.started) = (self.running + 1, self.started + 1);
         (queue.running, queue.served) = (queue.running + 1, self.started);
         let job = queue.waiting.remove(position)?;
-        self.memory.on_started(job.id);
         if let bytes @ 1.. = ReplyMemory::expected_bytes(job.cost_ns) {
             queue.replies.push((job.id, bytes));
         }
@@ -440,6 +439,10 @@ impl Jobs {
     /// The group of each waiting or running job that belongs to a replica.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = GroupId> {
         self.entries.values().filter_map(|entry| entry.owner.group())
+    }
+
+    pub(crate) fn has_memory_waiters(&self) -> bool {
+        self.memory.has_waiters()
     }
 
     /// The jobs of replicas that wait for memory.

@@ -88,7 +88,9 @@ impl Program {
         // Loading the values, running the command and exporting its result, against copying a value once.
         const COMPUTE_NS_PER_BYTE: u64 = 40;
         let computes = self.running.iter().any(|(statement, _)| statement.computes());
-        if computes { reply_bytes.saturating_mul(COMPUTE_NS_PER_BYTE) } else { reply_bytes / 2 }
+        let own_ns = if computes { reply_bytes.saturating_mul(COMPUTE_NS_PER_BYTE) } else { reply_bytes / 2 };
+        // Many repeated copies need a job even if each is small, because only a meter can allow them.
+        own_ns.saturating_add(self.copies.repeated_bytes() as u64)
     }
 
     /// Takes one reply for each step of the last round, and returns the next round. It is empty at the end.

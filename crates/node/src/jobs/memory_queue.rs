@@ -22,7 +22,7 @@ use crate::units::MS;
 
 /// A job that was undone asks for this multiple of the memory that it lacked.
 const RETRY_FACTOR: usize = 4;
-/// How long the oldest job waits for memory that no running job holds. Logs, replies and values on their way to disk usually leave
+/// How long the oldest job waits for memory that no job holds. Logs, replies and values on their way to disk usually leave
 /// sooner, but some of them may be waiting for that very job.
 const PATIENCE_NS: u64 = 3_000 * MS;
 
@@ -62,7 +62,6 @@ struct Member {
     lane: Lane,
     cost_ns: u64,
     output: Output,
-    is_running: bool,
 }
 
 struct Waiter {
@@ -111,7 +110,7 @@ pub(super) struct MemoryQueue {
     waiters: SortedMap<JobId, Waiter>,
     has_new_waiters: bool,
     queries: SortedMap<QueryOwner, Query>,
-    /// Since when the oldest waiter has lacked memory although no running job held any.
+    /// Since when the oldest waiter has lacked memory although no job held any.
     stalled_since_ns: Option<u64>,
     counts: Counts,
 }
@@ -127,12 +126,10 @@ impl MemoryQueue {
         attempt: Attempt,
     ) -> Option<Job> {
         let reservation = Arc::new(self.account.open(claim.purpose));
-        // A request that cannot fit needs no memory to be refused. Only a committed entry must run whatever it needs.
-        let is_hopeless = claim.bytes > self.account.request_bytes_max() && claim.purpose != Purpose::Entries;
         let is_small = claim.bytes <= self.account.small_bytes();
         let is_first = self.waiters.is_empty();
-        let may_start = is_small || is_hopeless || (is_first && reservation.grow_to(claim.bytes).is_ok());
-        self.members.insert(id, Member { reservation, lane, cost_ns, output, is_running: false });
+        let may_start = is_small || (is_first && reservation.grow_to(claim.bytes).is_ok());
+        self.members.insert(id, Member { reservation, lane, cost_ns, output });
         if may_start {
             return Some(self.job(id, attempt, is_first));
         }
@@ -186,7 +183,7 @@ impl MemoryQueue {
         is_growing: bool,
     ) {
         let reservation = Arc::new(self.account.open(Purpose::Queries));
-        self.members.insert(id, Member { reservation, lane, cost_ns: 0, output, is_running: false });
+        self.members.insert(id, Member { reservation, lane, cost_ns: 0, output });
         self.counts.retries += 1;
         let wanted_bytes = if is_growing { needed_bytes.saturating_mul(RETRY_FACTOR) } else { needed_bytes };
         self.enqueue(id, Waiter { attempt: None, since_ns: None, needed_bytes, wanted_bytes });
@@ -212,8 +209,11 @@ impl MemoryQueue {
     /// Whether a query that holds memory can be expected to end by itself.
     fn has_progressing_query(&self) -> bool {
         // One that waits for a partition may be waiting for a job in this queue.
-        let may_block_queries =
-            |id: &JobId| !matches!(self.members[id].reservation.purpose(), Purpose::Queries | Purpose::Reads);
+        let may_block_queries = |id: &JobId| {
+            let Member { reservation, lane, .. } = &self.members[id];
+            matches!(lane, Lane::Loans(_))
+                || !matches!(reservation.purpose(), Purpose::Queries | Purpose::Reads)
+        };
         let may_be_blocked = self.waiters.keys().any(may_block_queries);
         self.large_queries().any(|(_, memory)| !may_be_blocked || memory.is_working())
     }
@@ -278,11 +278,11 @@ impl MemoryQueue {
         if sufficient_bytes <= free_bytes {
             return Some(wanted_bytes.min(free_bytes));
         }
-        let holders = || self.members.values().filter(|member| member.reservation.bytes() > 0);
-        if holders().next().is_none() && self.large_queries().next().is_none() && needed_bytes <= free_bytes {
+        let has_holder = self.members.values().any(|member| member.reservation.bytes() > 0);
+        if !has_holder && self.large_queries().next().is_none() && needed_bytes <= free_bytes {
             return Some(free_bytes);
         }
-        if holders().any(|member| member.is_running) || self.has_progressing_query() {
+        if has_holder || self.has_progressing_query() {
             self.stalled_since_ns = None;
             return None;
         }
@@ -290,17 +290,19 @@ impl MemoryQueue {
         (now_ns >= since_ns + PATIENCE_NS).then_some(request_bytes_max)
     }
 
-    #[inline]
-    pub(super) fn on_started(&mut self, id: JobId) {
-        if let Some(member) = self.members.get_mut(&id) {
-            member.is_running = true;
-        }
+    /// Whether the job has been given memory. Nothing but a worker may hold it back then.
+    pub(super) fn has_reserved(&self, id: JobId) -> bool {
+        self.members.get(&id).is_some_and(|member| member.reservation.bytes() > 0)
+    }
+
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.waiters.is_empty()
     }
 
     /// Releases the reservation of a job that has run. Returns whether the job has ended, and does not wait for another attempt.
     pub(super) fn on_finished(&mut self, id: JobId) -> bool {
         self.forget_query(QueryOwner::Job(id));
-        let Some(member) = self.members.get_mut(&id) else { return true };
+        let Some(member) = self.members.get(&id) else { return true };
         let Some(Undone { attempt, needed_bytes }) = member.output.take_if() else {
             member.reservation.set(0);
             self.members.remove(&id);
@@ -311,7 +313,6 @@ impl MemoryQueue {
         }
         if !NodeBug::WaiterKeepsReservation.is_planted() {
             member.reservation.set(0);
-            member.is_running = false;
         }
         self.counts.retries += 1;
         let wanted_bytes = needed_bytes.saturating_mul(RETRY_FACTOR);

@@ -277,7 +277,8 @@ impl Reads {
         let is_miss = cost_ns < MS && load_bytes.is_some_and(|bytes| bytes <= MISS_BYTES_MAX);
         let lane = if is_miss { Lane::Misses } else { Lane::Reads(core.keyspace()) };
         let cost_ns = cost_ns + load.as_ref().map_or(0, |load| load.cost_ns());
-        let claim = Claim { purpose: Purpose::Reads, bytes: load_bytes.unwrap_or(0) as usize };
+        // It may have to wait for unread replies, and must hold nothing meanwhile. Its load is charged before anything is read.
+        let claim = Claim { purpose: Purpose::Reads, bytes: 0 };
         let began_ns = env.now_ns();
         let mut table = env.shared.spills.take_table();
         let attempt = move || {

@@ -52,6 +52,11 @@ impl Services<'_> {
         loan::overdue_ns(cost_ns, &self.env)
     }
 
+    /// Whether any job waits for memory.
+    pub(crate) fn is_short_of_memory(&self) -> bool {
+        self.env.shared.jobs.has_memory_waiters()
+    }
+
     /// Frees something large on a worker.
     pub(crate) fn discard(&mut self, garbage: impl Send + 'static) {
         self.env.shared.jobs.discard(garbage);

@@ -7,9 +7,9 @@ use keypact_resp::Value;
 use super::cluster::{Cluster, members};
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
-use crate::jobs::{Claim, Jobs, Lane, Owner};
+use crate::jobs::{Claim, Jobs, Lane, Owner, QueryOwner};
 use crate::units::MS;
-use crate::{NodeConfig, NodeOptions};
+use crate::{NodeConfig, NodeOptions, SessionId};
 
 const MIB: usize = 1 << 20;
 
@@ -116,4 +116,18 @@ fn a_request_waits_for_memory_that_others_hold_and_then_runs_once() {
     );
     let retries = cluster.nodes.values().map(|node| node.shared.jobs.account_report().counts.retries);
     assert!(retries.sum::<u64>() > 0);
+}
+
+#[test]
+fn a_read_that_has_borrowed_a_partition_does_not_wait_for_ever_behind_a_query() {
+    let mut jobs = jobs();
+    let query = jobs.open_query();
+    let held = query.account();
+    held.add(90 * MIB).unwrap();
+    jobs.register_query(QueryOwner::Session(SessionId(1)), &query, None);
+    let claim = Claim { purpose: Purpose::Reads, bytes: 60 * MIB };
+    let read =
+        jobs.submit_metered(Owner::Replica(GroupId(9)), Lane::Loans(KeyspaceId(1)), 1, claim, || Some(()));
+    assert!(start_all(&mut jobs, 0).is_empty());
+    assert_eq!(ids(&start_all(&mut jobs, 3_000)), [read]);
 }

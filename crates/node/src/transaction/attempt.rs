@@ -401,6 +401,7 @@ impl Attempt {
         match (self.phase, self.computing_until_ns) {
             // Only the coordinator knows whom it waits for.
             (Phase::Committing { working_ns, .. }, _) => working_ns,
+            (_, Some(_)) if cx.is_short_of_memory() => cx.now_ns(),
             (_, Some(until_ns)) => until_ns.min(cx.now_ns()),
             _ => {
                 let awaited = self.parts.iter().filter(|(_, part)| part.is_awaited);

@@ -2,6 +2,7 @@
 //!
 //! If a partition turns its share away because keys have moved, and others have applied theirs, that share becomes a request of its own.
 
+use keypact_data::internal::whole_batch;
 use keypact_data::transaction::{Program, Request};
 use keypact_data::{Command, entry, once, script};
 use keypact_protocol::GroupId;
@@ -9,6 +10,7 @@ use keypact_resp::Value;
 
 use super::driver::Ending;
 use super::plan::{Plan, covers_keyspace};
+use crate::catalog::Feature;
 use crate::services::Services;
 use crate::sorted::SortedMap;
 use crate::{SessionId, errors};
@@ -59,7 +61,11 @@ impl Shares {
         let (mut shares, mut first_wave, catalog) = (Vec::new(), claims.len(), cx.catalog());
         for (group, claim) in claims {
             let commands = commands.remove(&group).unwrap_or_default();
-            let build = if commands.iter().any(script::is_call) { script::transaction } else { entry::batch };
+            let build = match commands.iter().any(script::is_call) {
+                true => script::transaction,
+                false if catalog.supports(Feature::MeteredRequests) => whole_batch,
+                false => entry::batch,
+            };
             let mut share = build(claim.watches.first().copied(), &commands);
             if let Some(token) = &request.token {
                 // Each partition records the token, so that a repeat applies only the missing shares.
