@@ -435,7 +435,7 @@ impl Store {
         change: impl FnOnce(&mut Slot) -> bool,
     ) -> Result<bool, contents::Payload> {
         if self.must_save(at, key) {
-            self.save(at, key, self.contents.find(at, key).cloned());
+            self.offer_to_savers(at, key, self.contents.find(at, key).cloned());
         }
         let changed = self.contents.modify(at, key, |slot| {
             change(slot).then(|| {
@@ -568,6 +568,9 @@ impl Store {
     #[inline]
     fn save(&mut self, at: Location, key: &[u8], old: Option<Slot>) {
         if self.has_savers() {
+            if meter::is_in_command() {
+                self.note_replaced(at, key, old.as_ref());
+            }
             self.offer_to_savers(at, key, old);
         } else if let Some(old) = old {
             self.garbage.add_slot(old);
@@ -577,11 +580,6 @@ impl Store {
     #[inline(never)]
     fn offer_to_savers(&mut self, at: Location, key: &[u8], old: Option<Slot>) {
         if let Some((last, others)) = self.savers(at, key).split_last_mut() {
-            if meter::is_in_command() {
-                // A paged value counts only as far as its pages are copied.
-                let whole = old.as_ref().filter(|slot| slot.paged().is_none() && !slot.is_cold());
-                meter::retain(whole.map_or(0, |slot| slot.value_bytes() as usize));
-            }
             others.iter_mut().for_each(|saved| saved.insert(at.tag, key, old.clone()));
             last.insert(at.tag, key, old);
         } else if let Some(old) = old {

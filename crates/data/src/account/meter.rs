@@ -306,7 +306,7 @@ pub(crate) fn exhaust() {
 }
 
 /// Forgets the shortage of a request that is left for another job, so that the results of earlier requests stand.
-pub(crate) fn forgive() {
+pub(crate) fn clear_shortage() {
     with_meter(|meter| meter.shortage = None);
 }
 

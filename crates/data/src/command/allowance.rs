@@ -146,7 +146,9 @@ impl Allowance<'_> {
 #[derive(Default)]
 pub(crate) struct Tally {
     /// Of the limit on all their replies.
-    pub(crate) reply_bytes: u64,
+    pub(super) reply_bytes: u64,
+    /// The memory of the replies that the request keeps, if it is metered. The limit also counts what `SORT` only looks at.
+    pub(crate) kept_bytes: usize,
     marked: Option<Box<Usage>>,
 }
 
@@ -231,6 +233,8 @@ struct Usage {
     is_alone: bool,
     ignores_feed: bool,
     shared_ns: usize,
+    /// Before cluster version 6, a request meters only its reads. Those must not change the limits of its writes.
+    metered_ns: usize,
     /// The hashes of the keys of the documents that were named.
     documents: BTreeSet<u128>,
     /// What writes have added beyond their arguments.
@@ -256,14 +260,14 @@ impl Usage {
     fn execute_metered(&mut self, context: &mut dyn Context, command: &Command) -> Value {
         let argument_ns = argument_bytes(command) * NS_PER_BYTE;
         let own_ns = OWN_NS + argument_ns + self.documents_ns(&context.state(), command);
-        let all_ns = own_ns + (METERED_NS - self.shared_ns);
+        let all_ns = own_ns + (METERED_NS - self.metered_ns);
         let Some(ns) = all_ns.checked_sub(repeated_sources_ns(&context.state(), command)) else {
             return TOO_SLOW.into();
         };
         let balance = Balance { is_metered: true, ..Balance::new(usize::MAX, ns) };
         let reply = context.execute_within(balance.allowance(), command);
         let left_ns = balance.ns.get();
-        self.shared_ns += (all_ns - left_ns.unwrap_or(0)).saturating_sub(own_ns);
+        self.metered_ns += (all_ns - left_ns.unwrap_or(0)).saturating_sub(own_ns);
         if command.spec().is_write() && context.state().store.has_feed() {
             // An evaluation records nothing, but its entry will.
             meter::retain(balance.copied_bytes.get() + recorded_bytes(&context.state(), command));

@@ -12,7 +12,7 @@ use crate::account::meter::{self, Limits, Part};
 use crate::account::refusal;
 use crate::command::Command;
 use crate::command::allowance::Tally;
-use crate::command::context::{View, Write};
+use crate::command::context::{View, Write, counted_bytes};
 use crate::commands::internal::{KEEP_REPLY, ONCE_RECORD};
 use crate::containment::{Panic, contain};
 use crate::entry;
@@ -311,7 +311,7 @@ pub(crate) fn undo_on_failure<T>(
     result.inspect_err(|_| partition.roll_back_to(savepoint))
 }
 
-/// Evaluates one command of a request without scripts, whose replies so far have `tally.reply_bytes`.
+/// Evaluates one command of a request without scripts.
 ///
 /// # Errors
 /// If the command is refused for resources. The caller must then undo the request.
@@ -324,7 +324,10 @@ pub(crate) fn evaluate_or_refuse(
     if let Some(refusal) = refusal::find(command, &reply) {
         return Err(refusal);
     }
-    partition.evaluation().charge_output(tally.reply_bytes as usize)?;
+    if meter::is_running() {
+        tally.kept_bytes += counted_bytes(&reply) as usize;
+        partition.evaluation().charge_output(tally.kept_bytes)?;
+    }
     Ok(reply)
 }
 

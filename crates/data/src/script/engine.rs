@@ -199,7 +199,7 @@ impl Engine {
             }
             let before = effects(&host);
             let Some(reply) = self.run_if_fits(request, max_bytes, &mut host, &mut optional_records) else {
-                meter::forgive();
+                meter::clear_shortage();
                 break;
             };
             if host.messages.len() > before.1 {
@@ -462,8 +462,13 @@ fn run_transaction(
     watch: Option<u128>,
     commands: &[Command],
 ) -> Result<Value, ErrorReply> {
-    if watch.is_some() && host.partition.evaluate(&entry::batch(watch, &[])).is_null() {
-        return Ok(Value::NullArray);
+    match watch.map(|id| host.partition.evaluate(&entry::batch(Some(id), &[]))) {
+        Some(Value::NullArray) => return Ok(Value::NullArray),
+        Some(Value::Error(error)) if refusal::is_for_resources(&error) => {
+            host.budget.exceed(Exceeded::Resources);
+            return Err(error);
+        }
+        _ => {}
     }
     let grows = |command: &Command| command.spec().flags.contains(Flags::DENYOOM);
     if host.environment.is_out_of_memory() && commands.iter().any(grows) {

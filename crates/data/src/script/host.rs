@@ -229,7 +229,7 @@ impl<'a> Host<'a> {
 
     #[inline(never)]
     fn check_memory(&mut self, reply_bytes: usize) -> mlua::Result<()> {
-        let output_bytes = self.output_bytes + self.tally.reply_bytes as usize;
+        let output_bytes = self.output_bytes + self.tally.kept_bytes;
         // The reply replaces the command's arguments, until the interpreter has its copy.
         let fits = meter::hold(Part::Buffer, reply_bytes);
         if !fits || self.partition.evaluation().charge_output(output_bytes).is_err() {
@@ -402,7 +402,11 @@ impl<'a> Host<'a> {
 
     /// A transaction's command beside its scripts.
     pub(super) fn evaluate_queued(&mut self, command: &Command) -> Value {
-        self.evaluate(command, true)
+        let reply = self.evaluate(command, true);
+        if self.budget.is_metered() {
+            self.tally.kept_bytes += counted_bytes(&reply) as usize;
+        }
+        reply
     }
 
     fn evaluate(&mut self, command: &Command, is_queued: bool) -> Value {

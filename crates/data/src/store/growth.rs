@@ -3,8 +3,8 @@
 //! The values from disk belong to its reservation. Those that its entry will not need return to their stubs when it ends, so they cause
 //! neither a spill nor back-pressure.
 
-use super::Store;
 use super::slot::Slot;
+use super::{Location, Store};
 use crate::account::meter::{self, Part};
 
 /// An evaluation that has read less than this from disk leaves it in memory, as any read does.
@@ -17,6 +17,8 @@ const KEPT_FRACTION: usize = 3;
 pub(crate) struct Growth {
     /// The data in memory when the evaluation began.
     first_bytes: u64,
+    /// The values that have left the data, but stay in the undo log.
+    replaced_bytes: u64,
     /// The stubs of the values that it has loaded, each with whether a write needed it.
     loaded: Vec<(Slot, bool)>,
     /// The size of those that reads needed.
@@ -32,9 +34,20 @@ impl Store {
     ///
     /// It is called before a command and not after it, because the last one may only share a large value, as `COPY` does.
     pub(crate) fn charge_growth(&self) {
-        let bytes = self.storage().occupancy().resident_bytes.saturating_sub(self.growth.first_bytes);
+        let kept_bytes = self.storage().occupancy().resident_bytes + self.growth.replaced_bytes;
+        let bytes = kept_bytes.saturating_sub(self.growth.first_bytes);
         meter::hold(Part::Growth, bytes as usize);
         meter::require(0);
+    }
+
+    /// Notes an entry that was replaced or removed. A value in pages does not count, because it may live on under another key.
+    #[inline(never)]
+    pub(super) fn note_replaced(&mut self, at: Location, key: &[u8], old: Option<&Slot>) {
+        if let Some(old) = old.filter(|slot| slot.paged().is_none() && !slot.is_cold())
+            && self.is_unsaved(at, key)
+        {
+            self.growth.replaced_bytes += old.value_bytes();
+        }
     }
 
     /// Takes the stubs of values that a command of the evaluation has loaded. Returns those that must be unloaded after the command,

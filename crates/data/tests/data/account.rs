@@ -5,7 +5,7 @@ use std::sync::Arc;
 use keypact_data::internal::account::{Account, Purpose, Shortage, meter, refusal};
 use keypact_data::internal::{stated_bytes, whole_batch};
 use keypact_data::transaction::Trial;
-use keypact_data::{Command, Partition, entry};
+use keypact_data::{Command, Partition, entry, once};
 use keypact_resp::{ErrorReply, Value};
 
 use crate::replica::{Replica, START_MS, command};
@@ -117,6 +117,25 @@ fn the_undo_log_is_charged() {
     let edits: Vec<_> = (0..60).map(|number| command(&format!("SETRANGE copy{number} 0 {text}"))).collect();
     assert!(evaluate(&mut replica, 16 * MIB, &edits).is_ok());
     assert_eq!(evaluate(&mut replica, 3 * MIB, &edits).unwrap_err().code, "OOM");
+    // These keep the old values too, but add nothing beside them.
+    for line in ["DEL copy#", "EXPIRE copy# 100"] {
+        let commands: Vec<_> =
+            (0..60).map(|number| command(&line.replace('#', &number.to_string()))).collect();
+        assert!(evaluate(&mut replica, MIB, &commands).is_ok(), "{line}");
+    }
+}
+
+#[test]
+fn before_version_6_a_slow_read_gives_no_time_to_a_later_write() {
+    let mut replica = replica();
+    let slow_read = marked(&format!("SINTERCARD 200 {} LIMIT 1", repeated("set", 200)));
+    let slow_write = marked(&format!("SUNIONSTORE union {}", repeated("set", 200)));
+    let mut trial = Trial::new(&replica.partition, replica.now_ms, &[]).at_version(5);
+    let mut run = |commands: &[Command]| {
+        metered(64 * MIB, || trial.try_evaluate(&mut replica.partition, 7, commands)).0
+    };
+    assert_eq!(run(core::slice::from_ref(&slow_read)), Ok(vec![Value::Integer(1)]));
+    assert!(run(&[slow_read, slow_write]).unwrap_err().message.contains("would take too long"));
 }
 
 #[test]
@@ -128,6 +147,9 @@ fn a_logged_transaction_is_refused_whole_only_with_the_flag() {
         assert_eq!(whole.required_version(), 6);
         assert!(refusal::is_refusal(&replica.apply(&whole)), "{:?}", commands[1].spec());
         assert_eq!(replica.partition.state_hash(), before);
+        let token = once::parse(&command("ONCE token")).unwrap().0;
+        assert!(refusal::is_refusal(&replica.apply(&once::wrap(&token, &whole))));
+        assert_eq!(replica.partition.statistics().tokens, 0, "the token stays free");
         // An entry of an earlier release replays as it ran.
         let released = entry::batch(None, &commands);
         assert!(refusal::find(&released, &replica.apply(&released)).is_some());

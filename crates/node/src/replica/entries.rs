@@ -225,7 +225,10 @@ pub(super) fn lend(
             .map_or(0, |()| cost_ns(partition, first, command.as_ref())),
     };
     let bytes = match &command {
-        Some(command) => partition.storage().needs(command).bytes() as usize,
+        Some(command) => {
+            let cold_bytes = partition.storage().needs(command).bytes() as usize;
+            cold_bytes.max(partition.estimates().stated_commit_bytes(command))
+        }
         None => first.command.len(),
     };
     let bytes = bytes.max(stated_bytes(&first.command));

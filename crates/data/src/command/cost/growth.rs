@@ -4,7 +4,12 @@ use crate::Command;
 use crate::arguments::non_negative;
 use crate::command::allowance::{argument_bytes, find};
 use crate::command::cost::Estimates;
+use crate::command::cost::entries::visit_work;
 use crate::commands::internal::{GROWING_BATCH, GROWING_ONCE};
+use crate::commands::txn::RECORDS;
+use crate::entry::refusals::stated_bytes;
+use crate::entry::transaction::rounds_of;
+use crate::entry::transaction::staged::referent;
 use crate::table::prelude::*;
 use crate::values::json::commands::has_one_match;
 
@@ -70,6 +75,20 @@ impl Estimates<'_> {
         let marked =
             inspected.filter(|at| is_once || Command::is_encoded_version_5(argument(arguments, *at)));
         marked.flat_map(|at| Command::decode(arguments.slice(at))).map(|part| self.growth_bytes(&part)).sum()
+    }
+
+    /// The most memory that a round states of the transactions which this entry commits.
+    pub fn stated_commit_bytes(&self, entry: &Command) -> usize {
+        let mut most_bytes = 0;
+        if entry.id() == RECORDS {
+            visit_work(self.store, entry, &mut |work, is_applied| {
+                if is_applied && referent(&work.operations).is_none() {
+                    let rounds = rounds_of(&work.operations);
+                    most_bytes = rounds.map(|effects| stated_bytes(&effects)).fold(most_bytes, usize::max);
+                }
+            });
+        }
+        most_bytes
     }
 
     /// The size of the strings that a command names, with repetitions. A reply shares those, so its estimated time does not show them.

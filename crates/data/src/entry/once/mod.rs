@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use self::table::Record;
 use self::token::Kind;
 pub use self::token::{Token, inner, parse};
+use crate::account::refusal;
 use crate::arguments::{Reply, argument};
 use crate::command::context::{View, Write};
 use crate::commands::internal::{EXPIRE_REPLIES, GROWING_ONCE, ONCE, ONCE_CALL, ONCE_RECORD, WATCH};
@@ -110,7 +111,9 @@ pub(crate) fn apply(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     }
     let had_changed = core::mem::take(&mut write.store.changed);
     let reply = write.execute(&command);
-    if is_final(&command, &reply, write.store.changed) {
+    // Such a transaction has applied nothing, although it may have ended its watch.
+    let is_refused_whole = refusal::is_refusal(&reply) && entry::whole::is_whole_batch(&command);
+    if !is_refused_whole && is_final(&command, &reply, write.store.changed) {
         store(write, &token, command.keys().next().unwrap_or_default(), &reply);
     }
     write.store.changed |= had_changed;
