@@ -2,9 +2,9 @@
 
 mod syntax;
 
-use bytes::Bytes;
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
 pub use crate::acl::categories::categories;
