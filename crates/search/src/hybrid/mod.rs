@@ -77,6 +77,8 @@ impl Hybrid {
             }
             row[TEXT_SCORE] = best.get(&id).copied().map_or(Value::Null, Value::Double);
             row[KEY] = copied(reader.key(id));
+            // An incomplete row has loaded nothing if no stage chooses rows.
+            row[0] = row[KEY].clone();
             if nearest.binary_search(&id).is_ok() {
                 row[VECTOR_SCORE] =
                     self.vector_query.probes[0].distance(reader, id)?.map_or(Value::Null, Value::Double);
