@@ -56,3 +56,12 @@ def test_a_library_is_loaded_if_its_transaction_began_with_free_memory(make_clus
     assert node("SET", "more", 1).startswith("OOM")
     reply = execute(node, ["DEL 0", ("FUNCTION", "LOAD", library(1, 0))])
     assert reply.startswith("EXECABORT") and node("EXISTS", 0) == 1
+
+
+def test_a_gossip_transaction_is_served_or_refused_whole(small):
+    assert small("KEYSPACE", "CREATE", "g", "REPLICATION", "gossip") == "OK"
+    assert small("SET", "g:value", "x" * MIB) == "OK"
+    assert execute(small, ["INCR g:count", *(f"COPY g:value g:{n}" for n in range(17))]).startswith("ERR the change")
+    assert execute(small, ["INCR g:count", *["GET g:value"] * 200]).startswith("OOM")
+    assert small("EXISTS", "g:count", "g:0") == 0
+    assert execute(small, ["INCR g:count", *["GET g:value"] * 20]) == [1, *[b"x" * MIB] * 20]
