@@ -22,19 +22,18 @@ const STUBBORN_TRANSFER: &str = "
 const CREDIT: &str = "
     work(KEYS[2], KEYS[3], ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]))
     return redis.call('INCR', KEYS[1])";
+/// A script's heap stays below what is charged for, or exceeds the account in one allocation. In between, the outcome would depend on the
+/// interpreter's garbage, which differs between processes, so that a seed could not be repeated.
 const WORK: &str = "
     local function work(blob, scratch, kind, count, size)
-        local held = {}
-        for n = 1, count do
-            if kind == 'Read' then
-                held[n] = redis.call('GETRANGE', blob, n, -1)
-            elseif kind == 'Copy' then
-                redis.call('COPY', blob, scratch .. n)
-            else
-                held[n] = string.rep('h', size) .. n
-            end
+        if kind == 'Read' then
+            for n = 1, math.min(count, 24) do redis.call('GETRANGE', blob, n, -1) end
+        elseif kind == 'Copy' then
+            for n = 1, count do redis.call('COPY', blob, scratch .. n) end
+            for n = 1, count do redis.call('DEL', scratch .. n) end
+        else
+            return #string.rep('h', size * (count < 64 and math.min(count, 12) or 4 * count))
         end
-        for n = 1, kind == 'Copy' and count or 0 do redis.call('DEL', scratch .. n) end
     end";
 
 /// How much memory a request needs.

@@ -82,7 +82,7 @@ fn has_cause(error: &ErrorReply, code: &str) -> bool {
 
 /// Whether the error refuses a script for the size of its heap or its writes.
 fn is_script_limit(error: &ErrorReply) -> bool {
-    error.code == "ERR" && error.message.contains("nothing was applied")
+    error.message.starts_with("Script exceeded")
 }
 
 impl Owner {
