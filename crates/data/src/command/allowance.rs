@@ -47,8 +47,6 @@ const NS_PER_REPEATED_ITEM: usize = 200;
 
 pub(crate) const TOO_SLOW: ErrorReply =
     ErrorReply::fixed("ERR", "the command would take too long; simplify it, or do less in one request");
-/// Gossip commands refuse with the same words.
-pub(crate) const NO_HEADROOM: ErrorReply = TOO_LARGE;
 
 /// What is left for one command.
 pub(crate) struct Balance {
