@@ -234,7 +234,7 @@ def assert_is_refused(connection, command):
 
 
 # The long cases exceed the memory figure, but not the 512 MiB above which any result gets another error.
-@pytest.mark.parametrize(("kind", "limit_mib"), [("list", 8), long("stream", 8), *(long(kind, 48) for kind in KINDS)])
+@pytest.mark.parametrize(("kind", "limit_mib"), [("list", 12), long("stream", 12), *(long(kind, 48) for kind in KINDS)])
 def test_a_command_that_needs_too_much_is_refused_and_changes_nothing(disk_node, kind, limit_mib):
     node = disk_node(limit_mib)
     backlog = Backlog(kind, "q:{a}all").fill(node, 8 * limit_mib)
@@ -258,7 +258,7 @@ def test_a_command_that_needs_too_much_is_refused_and_changes_nothing(disk_node,
 
 def test_a_write_behind_a_rename_is_checked_against_the_new_key(disk_node):
     node = disk_node(8)
-    backlog = Backlog("list", "q:{a}first").fill(node, 64)
+    backlog = Backlog("list", "q:{a}first").fill(node, 96)
     wait_until_on_disk(node, "q", 8)
     with node.connect(timeout=120) as connection:
         connection.send("RENAME", "q:{a}first", "q:{a}second")

@@ -41,6 +41,9 @@ def assert_ends_with_oom(node, commands):
     with node.connect() as client:
         client.socket.sendall(b"".join(encode(*command) for command in commands))
         *_, last = (client.read() for _ in commands)
+    # A transaction that only reads keeps its first replies.
+    if commands is REQUESTS["repeated reads"] and isinstance(last, list):
+        last = last[-1]
     assert isinstance(last, Error) and last.startswith("OOM"), str(last)[:200]
     assert node("PING") == "PONG"
 

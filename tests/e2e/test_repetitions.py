@@ -50,6 +50,9 @@ CASES = {
     "reports": ([], transaction(["COMMAND"] * 1000)),
 }
 
+# A transaction that changes nothing is not undone, so it keeps its first replies.
+ONLY_READ = {"functions", "reports"}
+
 
 @pytest.fixture
 def limited(make_cluster, memory_limit):
@@ -64,6 +67,9 @@ def test_repetitions_are_refused(limited, case):
     with limited.connect() as client:
         pipeline(client, [*setup, *queued])
         reply = client(*(last.split() if isinstance(last, str) else last))
+    if case in ONLY_READ:
+        assert isinstance(reply, list) and not isinstance(reply[1], Error)
+        reply = reply[-1]
     assert isinstance(reply, Error) and reply.startswith("OOM"), str(reply)[:200]
 
 

@@ -13,6 +13,7 @@
 #![allow(clippy::disallowed_types, reason = "a meter lasts only for a call, and belongs to its thread")]
 
 use core::cell::{Cell, RefCell};
+use core::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
@@ -237,16 +238,23 @@ pub(crate) fn left_bytes() -> usize {
     with_meter(|meter| meter.left_bytes()).filter(|_| is_in_command()).unwrap_or(usize::MAX)
 }
 
-/// Runs one command of a transaction. Of its charges, only `kept_bytes` of its result remain.
-pub(crate) fn part_of_command<T>(work: impl FnOnce() -> T, kept_bytes: impl FnOnce(&T) -> usize) -> T {
-    let earlier_bytes = with_meter(|meter| meter.charged_bytes).unwrap_or(0);
-    let result = work();
-    let kept_bytes = kept_bytes(&result);
+/// Runs one command of a request, of whose charges only those for the reply remain. Returns their size too.
+///
+/// `reply_bytes` gives the least and the most that the reply can take, because not every handler charges for the copies in it.
+pub(crate) fn part_of_command<T>(
+    work: impl FnOnce() -> T,
+    reply_bytes: impl FnOnce(&T) -> RangeInclusive<usize>,
+) -> (T, usize) {
+    let charged_bytes = || with_meter(|meter| meter.charged_bytes).unwrap_or(0);
+    let earlier_bytes = charged_bytes();
+    let reply = work();
+    let range = reply_bytes(&reply);
+    let kept_bytes = charged_bytes().saturating_sub(earlier_bytes).clamp(*range.start(), *range.end());
     update_command(|meter| {
-        meter.charged_bytes = meter.charged_bytes.min(earlier_bytes.saturating_add(kept_bytes));
+        meter.charged_bytes = earlier_bytes.saturating_add(kept_bytes);
         meter.cover(0)
     });
-    result
+    (reply, kept_bytes)
 }
 
 /// Notes memory that the request keeps until it ends. It never unwinds, so it is safe halfway through an edit. The next charge checks it.
@@ -308,6 +316,11 @@ pub(crate) fn exhaust() {
 /// Forgets the shortage of a request that is left for another job, so that the results of earlier requests stand.
 pub(crate) fn clear_shortage() {
     with_meter(|meter| meter.shortage = None);
+}
+
+/// What the request has [retained](retain).
+pub(crate) fn retained_bytes() -> usize {
+    with_meter(|meter| meter.retained_bytes).unwrap_or(0)
 }
 
 /// The most that a replica needs to repeat the commands so far.

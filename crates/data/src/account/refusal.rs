@@ -8,7 +8,7 @@ use crate::command::context::REPLY_TOO_LARGE;
 use crate::entry::refusals::for_each_error;
 
 /// The reply to a request that needs more memory than any may have.
-pub(crate) const TOO_LARGE: ErrorReply = ErrorReply::fixed(
+pub const TOO_LARGE: ErrorReply = ErrorReply::fixed(
     "OOM",
     "the command needs more memory than the node can spare; do less in one request, or raise 'maxmemory'",
 );

@@ -159,7 +159,9 @@ impl Tally {
         }
         let replies = core::mem::take(&mut self.marked.get_or_insert_default().replies);
         let reply_bytes = core::mem::take(&mut self.reply_bytes);
+        let kept_bytes = self.kept_bytes;
         let reply = run(self);
+        self.kept_bytes = kept_bytes;
         self.marked.get_or_insert_default().replies = replies;
         self.reply_bytes = reply_bytes;
         reply

@@ -203,6 +203,15 @@ impl<'a> View<'a> {
         self.store.local.reply_bytes.get().saturating_add(bytes) <= MAX_REPLY_BYTES
     }
 
+    /// The same for bytes that are about to be built, which a meter must be able to cover.
+    pub(crate) fn may_build(&self, bytes: u64) -> bool {
+        let fits = self.reply_fits(bytes);
+        if fits {
+            meter::require(bytes as usize);
+        }
+        fits
+    }
+
     /// Fails if elements of these lengths would not fit in the reply. Returns what they would add.
     pub(crate) fn check_reply_size(
         &self,
@@ -378,7 +387,17 @@ impl<'a> Write<'a> {
             true => self.execute_counted(command, tally),
             false => meter::retaining_nothing(|| self.execute_counted(command, tally)),
         };
-        meter::part_of_command(execute, |reply| REPLY_COPIES * counted_bytes(reply) as usize)
+        let (reply, kept_bytes) = meter::part_of_command(execute, |reply| {
+            let bytes = counted_bytes(reply) as usize;
+            // A string may be shared with the store, whereas an element of a collection is always a copy.
+            let is_copied = crate::entry::once::takes_elements(command.spec());
+            let copies_min = if is_copied { REPLY_COPIES } else { 1 };
+            copies_min * bytes..=REPLY_COPIES * bytes
+        });
+        tally.kept_bytes += kept_bytes;
+        // A job has the time to free what the command has dropped.
+        self.store.garbage.free(usize::MAX);
+        reply
     }
 
     fn execute_counted(&mut self, command: &Command, tally: &mut Tally) -> Value {

@@ -65,7 +65,7 @@ pub(crate) fn ranks(
     if count >= 0 || len == 0 {
         return Ok(distinct(view, len, wanted as usize));
     }
-    if !view.reply_fits(wanted.saturating_mul(2 * ELEMENT_BYTES + (collection.memory_bytes() / len) as u64)) {
+    if !view.may_build(wanted.saturating_mul(2 * ELEMENT_BYTES + (collection.memory_bytes() / len) as u64)) {
         return Err(REPLY_TOO_LARGE);
     }
     Ok((0..wanted).map(|_| view.draw(len)).collect())

@@ -12,7 +12,7 @@ use crate::account::meter::{self, Limits, Part};
 use crate::account::refusal;
 use crate::command::Command;
 use crate::command::allowance::Tally;
-use crate::command::context::{View, Write, counted_bytes};
+use crate::command::context::{View, Write};
 use crate::commands::internal::{KEEP_REPLY, ONCE_RECORD};
 use crate::containment::{Panic, contain};
 use crate::entry;
@@ -73,7 +73,7 @@ impl Evaluation {
 
     /// Charges the meter for the effects, which exist twice while their entry is built, and for so much other output.
     pub(crate) fn charge_output(&self, other_bytes: usize) -> Result<(), ErrorReply> {
-        let fits = self.limits.is_none() || meter::hold(Part::Output, 2 * (self.bytes + other_bytes));
+        let fits = self.limits.is_none() || meter::hold(Part::Output, 2 * self.bytes + other_bytes);
         if fits { Ok(()) } else { Err(refusal::TOO_LARGE) }
     }
 
@@ -235,6 +235,12 @@ impl Partition {
         self.store.push_frame(None);
     }
 
+    /// The memory that a replica needs to apply the writes of the metered evaluation which has just ended.
+    #[doc(hidden)]
+    pub fn evaluated_bytes(&self) -> usize {
+        self.store.added_bytes()
+    }
+
     /// Whether an evaluation could not be undone. Its caller must check this, and then discard the partition's state.
     #[doc(hidden)]
     #[inline]
@@ -268,6 +274,9 @@ impl Partition {
             limits,
             ..
         } = self.evaluation.take().expect(NOT_BEGUN);
+        if limits.is_some() {
+            self.store.measure_growth();
+        }
         self.store.end_frames(0, |store| {
             match keeps_outcome && writes.len() > replies.len() && bytes <= part_bytes {
                 true => store.undo_and_keep([base_index, stamp_ms, seed], replies),
@@ -324,10 +333,7 @@ pub(crate) fn evaluate_or_refuse(
     if let Some(refusal) = refusal::find(command, &reply) {
         return Err(refusal);
     }
-    if meter::is_running() {
-        tally.kept_bytes += counted_bytes(&reply) as usize;
-        partition.evaluation().charge_output(tally.kept_bytes)?;
-    }
+    partition.evaluation().charge_output(tally.kept_bytes)?;
     Ok(reply)
 }
 

@@ -10,7 +10,7 @@ use crate::account::meter::{self, Part};
 use crate::account::refusal;
 use crate::acl::{DISK_FULL, DatabaseSet, Denial, Origin, Restrictions};
 use crate::command::allowance::Tally;
-use crate::command::context::counted_bytes;
+use crate::command::context::{REPLY_COPIES, counted_bytes};
 use crate::command::revision::{HEADROOM_VERSION, REVISED_VERSION};
 use crate::entry::script::Call;
 use crate::key_log::KeyLog;
@@ -229,7 +229,7 @@ impl<'a> Host<'a> {
 
     #[inline(never)]
     fn check_memory(&mut self, reply_bytes: usize) -> mlua::Result<()> {
-        let output_bytes = self.output_bytes + self.tally.kept_bytes;
+        let output_bytes = REPLY_COPIES * self.output_bytes + self.tally.kept_bytes;
         // The reply replaces the command's arguments, until the interpreter has its copy.
         let fits = meter::hold(Part::Buffer, reply_bytes);
         if !fits || self.partition.evaluation().charge_output(output_bytes).is_err() {
@@ -402,11 +402,7 @@ impl<'a> Host<'a> {
 
     /// A transaction's command beside its scripts.
     pub(super) fn evaluate_queued(&mut self, command: &Command) -> Value {
-        let reply = self.evaluate(command, true);
-        if self.budget.is_metered() {
-            self.tally.kept_bytes += counted_bytes(&reply) as usize;
-        }
-        reply
+        self.evaluate(command, true)
     }
 
     fn evaluate(&mut self, command: &Command, is_queued: bool) -> Value {

@@ -23,6 +23,7 @@ pub(crate) struct Growth {
     loaded: Vec<(Slot, bool)>,
     /// The size of those that reads needed.
     read_bytes: u64,
+    added_bytes: usize,
 }
 
 impl Store {
@@ -30,13 +31,26 @@ impl Store {
         self.growth = Growth { first_bytes: self.storage().occupancy().resident_bytes, ..Growth::default() };
     }
 
+    fn grown_bytes(&self) -> usize {
+        let kept_bytes = self.storage().occupancy().resident_bytes + self.growth.replaced_bytes;
+        kept_bytes.saturating_sub(self.growth.first_bytes) as usize
+    }
+
+    /// Notes what the evaluation has added, before it is undone.
+    pub(crate) fn measure_growth(&mut self) {
+        let bytes = self.grown_bytes().saturating_sub(self.growth.read_bytes as usize);
+        self.growth.added_bytes = bytes + meter::retained_bytes();
+    }
+
+    pub(crate) fn added_bytes(&self) -> usize {
+        self.growth.added_bytes
+    }
+
     /// Charges for the growth so far, and ends the running command if that is too much.
     ///
     /// It is called before a command and not after it, because the last one may only share a large value, as `COPY` does.
     pub(crate) fn charge_growth(&self) {
-        let kept_bytes = self.storage().occupancy().resident_bytes + self.growth.replaced_bytes;
-        let bytes = kept_bytes.saturating_sub(self.growth.first_bytes);
-        meter::hold(Part::Growth, bytes as usize);
+        meter::hold(Part::Growth, self.grown_bytes());
         meter::require(0);
     }
 
@@ -70,7 +84,7 @@ impl Store {
             !self.is_evaluating() || self.is_in_doubt,
             "a stub describes only the value before the evaluation"
         );
-        let loaded = core::mem::take(&mut self.growth).loaded;
+        let loaded = core::mem::take(&mut self.growth.loaded);
         let unneeded = loaded.into_iter().filter(|(_, is_for_write)| !(*is_for_write && has_writes));
         let stubs: Vec<Slot> = unneeded.map(|(stub, _)| stub).collect();
         if !self.is_in_doubt && stubs.iter().map(Slot::value_bytes).sum::<u64>() > KEPT_BYTES_MAX {

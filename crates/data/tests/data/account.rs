@@ -33,7 +33,8 @@ pub(crate) fn evaluate(
     replica.partition.assert_invariants();
     let operations = trial.to_operations();
     let rounds = keypact_data::internal::containers::packed::Reader(&operations[16..]);
-    let entries: Vec<_> = rounds.map(|(_, it)| Command::decode(operations.slice_ref(it)).unwrap()).collect();
+    let entries: Vec<_> =
+        rounds.map(|(_, it)| Command::decode(operations.slice_ref(it)).expect("an entry")).collect();
     assert!(replies.is_ok() || entries.is_empty(), "a refused request has no effects");
     Ok((replies?, entries))
 }

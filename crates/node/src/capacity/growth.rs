@@ -15,7 +15,15 @@ const SMALL_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
-    /// The log index and the estimate of each write, in order.
+    /// The writes that are in the log, by their indexes.
+    pub(crate) logged: Writes,
+    /// The writes that wait to be evaluated, by the numbers of their requests.
+    pub(crate) held: Writes,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Writes {
+    /// The position and the estimate of each write, in order.
     writes: SortedMap<GroupId, VecDeque<(u64, usize)>>,
     total_bytes: usize,
 }
@@ -23,10 +31,18 @@ pub(crate) struct Growth {
 impl Growth {
     /// Whether a write with this estimate must wait.
     pub(crate) fn delays(&self, budget: &Budget, bytes: impl FnOnce() -> usize) -> bool {
-        self.total_bytes > budget.headroom_bytes() / 4 && bytes() >= SMALL_BYTES
+        self.logged.total_bytes + self.held.total_bytes > budget.headroom_bytes() / 4
+            && bytes() >= SMALL_BYTES
     }
 
-    pub(crate) fn on_proposed(&mut self, group: GroupId, index: u64, bytes: usize) {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.logged.is_empty() && self.held.is_empty()
+    }
+}
+
+impl Writes {
+    pub(crate) fn add(&mut self, group: GroupId, index: u64, bytes: usize) {
         if bytes >= SMALL_BYTES {
             self.writes.entry(group).or_default().push_back((index, bytes));
             self.total_bytes += bytes;

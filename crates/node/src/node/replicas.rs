@@ -116,8 +116,7 @@ impl Replicas<'_> {
         let partition = group.and_then(|group| self.plane.groups.get(group)?.partition());
         let cost_ns = partition.map_or(0, |partition| {
             let estimates = partition.estimates();
-            let shared_bytes =
-                if command.sole_key().is_some() { 0 } else { estimates.named_string_bytes(command) };
+            let shared_bytes = estimates.shared_reply_bytes(command);
             estimates.cost_ns(command)
                 + partition.storage().needs(command).bytes().max(shared_bytes as u64 / 2)
         });

@@ -12,7 +12,7 @@ use keypact_protocol::{GroupId, RequestId};
 
 use super::Core;
 use super::gossip::eviction::{Debt, Progress};
-use super::locks::LockQueue;
+use super::locks::{HeldWrites, LockQueue};
 use super::requests::Requests;
 use super::searches::Searches;
 use crate::capacity::copies::SecondCopy;
@@ -112,10 +112,11 @@ impl Evictions {
         if core::mem::replace(&mut self.releasing_bytes, releasing_bytes) > releasing_bytes {
             shared.limits.request_plan();
         }
-        if !shared.limits.growth.is_empty() {
+        if !shared.limits.growth.logged.is_empty() {
             shared
                 .limits
                 .growth
+                .logged
                 .settle(self.group, if core.leads() { core.applied_index() } else { u64::MAX });
         }
     }
@@ -124,14 +125,38 @@ impl Evictions {
     #[inline(always)]
     pub(super) fn note_growth(&self, command: &Command, core: &Core, shared: &mut Shared) {
         if command.may_outgrow_arguments() {
-            shared.limits.growth.on_proposed(self.group, core.view.last, growth_bytes(command, core));
+            shared.limits.growth.logged.add(self.group, core.view.last, growth_bytes(command, core));
+        }
+    }
+
+    /// The same for a write that waits behind scripts, or to be evaluated.
+    #[inline]
+    pub(super) fn note_held_growth(
+        &self,
+        id: RequestId,
+        command: &Command,
+        core: &Core,
+        shared: &mut Shared,
+    ) {
+        if command.may_outgrow_arguments() {
+            shared.limits.growth.held.add(self.group, id.0, growth_bytes(command, core));
+        }
+    }
+
+    /// Forgets the growth of the writes that are no longer held. The replica's size must have been accounted since they left.
+    #[inline]
+    pub(super) fn settle_held_growth(&self, held: Option<HeldWrites>, shared: &mut Shared) {
+        if !shared.limits.growth.held.is_empty() {
+            let last_id = held.map_or(u64::MAX, |held| held.first.0.saturating_sub(1));
+            shared.limits.growth.held.settle(self.group, last_id);
         }
     }
 
     /// Records that the replica is gone.
     pub(super) fn release(&mut self, shared: &mut Shared) {
         self.replace_sizes(0, Occupancy::default(), shared);
-        shared.limits.growth.settle(self.group, u64::MAX);
+        shared.limits.growth.logged.settle(self.group, u64::MAX);
+        shared.limits.growth.held.settle(self.group, u64::MAX);
     }
 
     fn replace_sizes(&mut self, bytes: u64, new: Occupancy, shared: &mut Shared) {

@@ -128,6 +128,7 @@ impl Replica {
             if once::is_resend(&command) {
                 self.maintenance.keep_replies_for(id);
             }
+            self.evictions.note_held_growth(id, &command, &self.core, env.shared);
             self.scripts.hold(id, command, self.core.view.term);
         }
     }

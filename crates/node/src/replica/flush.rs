@@ -176,6 +176,7 @@ impl Replica {
     /// Sets the timers that the state calls for, and proposes the most urgent maintenance entry. Returns whether it proposed one.
     fn maintain(&mut self, env: &mut Env<'_>) -> bool {
         self.evictions.account(&self.core, &self.searches, env.shared);
+        self.evictions.settle_held_growth(self.scripts.held_writes(), env.shared);
         self.evictions.settle(&self.core, &self.requests, env.shared);
         if self.begin_provisional_time(env) {
             return true;
@@ -434,6 +435,7 @@ impl Replica {
             for _ in 0..count {
                 let (id, command) = self.scripts.pop_held().expect("it was just counted");
                 self.step(Step::Request(Request::Propose { id, command: draft(&command, env) }), env);
+                self.evictions.note_growth(&command, &self.core, env.shared);
                 self.locks.note_command(&self.core);
             }
         }

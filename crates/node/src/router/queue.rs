@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use keypact_data::internal::account::refusal::TOO_LARGE;
 use keypact_data::internal::sequence::{self, CarriedReads};
 use keypact_data::{Command, script};
 use keypact_protocol::GroupId;
@@ -146,6 +147,8 @@ pub(super) struct Queue {
     pub(super) revision: u64,
     /// Replies to the parts of a fan-out.
     pub(super) parts: Vec<(u64, Value)>,
+    /// The memory of the replies to all its rounds so far, unless it is a query.
+    pub(super) gathered_bytes: usize,
     /// It exists while the fan-out is a query.
     pub(super) query: Option<Box<Supervision>>,
     /// The partition map was found to be out of date. Nothing is routed until it changes, or until the next sweep.
@@ -174,6 +177,7 @@ impl Queue {
             routed: 0,
             revision: 0,
             parts: Vec::new(),
+            gathered_bytes: 0,
             query: None,
             is_stalled: false,
             milestones: Milestones::default(),
@@ -228,9 +232,20 @@ impl Queue {
     fn add_part(&mut self, seq: u64, value: Value, env: &mut Env<'_>) {
         let value = match &mut self.query {
             Some(query) => query.admit(value, env.shared),
-            None => value,
+            None => self.admit_part(value, env),
         };
         self.parts.push((seq, value));
+    }
+
+    /// Each partition checks only its own reply, so this refuses a command whose replies do not fit together.
+    fn admit_part(&mut self, value: Value, env: &mut Env<'_>) -> Value {
+        self.gathered_bytes += crate::wire::value::memory_bytes(&value);
+        // The whole reply exists twice while it is encoded.
+        if 2 * self.gathered_bytes <= env.shared.jobs.account().request_bytes_max() {
+            return value;
+        }
+        env.shared.discard_reply(value);
+        TOO_LARGE.into()
     }
 
     /// Answers a command that was routed to `group`.

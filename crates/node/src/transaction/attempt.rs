@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_data::internal::account::Purpose;
+use keypact_data::internal::account::refusal::TOO_LARGE;
 use keypact_data::transaction::{Program, Request, Step};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
@@ -87,6 +88,9 @@ pub(super) struct Attempt {
     awaited: usize,
     /// While a job has the program: when that job is overdue.
     computing_until_ns: Option<u64>,
+    /// The memory that the partitions need for the writes so far, and that of the current round's replies.
+    added_bytes: usize,
+    reply_bytes: usize,
     /// Locks are taken one group at a time, waiting for each. Otherwise all at once, and a conflict ends the attempt.
     is_ordered: bool,
     /// The groups that have yet to say that the token is new.
@@ -150,6 +154,8 @@ impl Attempt {
             replies: SortedMap::new(),
             awaited: 0,
             computing_until_ns: None,
+            added_bytes: 0,
+            reply_bytes: 0,
             is_ordered,
             unchecked_token: plan.token_keys.iter().map(|(group, _)| *group).collect(),
             token_keys: plan.token_keys,
@@ -235,6 +241,7 @@ impl Attempt {
 
     fn next_round(&mut self, cx: &mut Services<'_>, request: &Request) -> Option<Ending> {
         let token = request.token.clone().filter(|_| !Bug::TokenNotRecorded.is_planted());
+        self.reply_bytes = 0;
         let computation = Computation {
             program: core::mem::take(&mut self.program),
             order: core::mem::take(&mut self.order),
@@ -335,7 +342,12 @@ impl Attempt {
         let part = self.parts.get_mut(&group).filter(|part| part.is_reserved)?;
         match response {
             Response::Idle { calls } if !part.is_awaited || calls != part.calls => return None,
+            Response::Adds { bytes } => {
+                self.added_bytes = self.added_bytes.saturating_add(bytes as usize);
+                return self.check_memory(cx);
+            }
             Response::Evaluated { replies, messages, writes } => {
+                self.reply_bytes += replies.memory_bytes();
                 self.replies.insert(group, replies);
                 self.writes |= writes;
                 self.messages.extend(messages);
@@ -348,7 +360,16 @@ impl Attempt {
         }
         self.unchecked_token.retain(|unchecked| *unchecked != group);
         self.awaited -= usize::from(core::mem::take(&mut part.is_awaited));
-        None
+        self.check_memory(cx)
+    }
+
+    /// Each partition checks only its own part. But this node holds all replies, and any node may have replicas of all partitions.
+    fn check_memory(&mut self, cx: &mut Services<'_>) -> Option<Ending> {
+        // The replies exist twice while they are decoded or encoded.
+        let bytes = self.added_bytes.max(2 * self.reply_bytes);
+        let is_too_large = self.parts.len() > 1 && bytes > cx.jobs().account().request_bytes_max();
+        // A repeat needs no memory, and only the token's partitions know whether this is one.
+        (is_too_large && self.unchecked_token.is_empty()).then(|| Ending::Aborted(TOO_LARGE.into()))
     }
 
     /// Renews the reservations, and notices lost leaders and messages.

@@ -106,6 +106,10 @@ pub(super) enum Response {
     Aborted,
     /// From the coordinator: the commit waits for a job. Needs `Feature::ProgressReports`.
     Working,
+    /// Precedes `Evaluated` if applying the round's writes takes much memory. Needs `Feature::MeteredRequests`.
+    Adds {
+        bytes: u64,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -265,6 +269,14 @@ pub(super) enum Replies {
 }
 
 impl Replies {
+    /// About the memory that they take.
+    pub(super) fn memory_bytes(&self) -> usize {
+        match self {
+            Replies::Decoded(replies) => crate::wire::value::memory_bytes(replies),
+            Replies::Encoded(bytes) => bytes.len(),
+        }
+    }
+
     pub(super) fn encode(replies: &Value) -> Replies {
         let mut out = Vec::new();
         binary::encode(replies, &mut out);

@@ -284,7 +284,9 @@ impl Reservations {
             };
             cx.stop_if_in_doubt(group);
             match started {
-                Started::Ended(result) => self.finish(cx, link, Finished { group, owner, result }),
+                Started::Ended(result) => {
+                    self.finish(cx, link, Finished { group, owner, result, added_bytes: 0 })
+                }
                 Started::InJob(scripts) => {
                     // Later rounds repeat the scripts' writes, whose cost is not estimated.
                     reservation.spent_ns += scripts.map_or(0, |_| cx.options().inline_budget_ns);
@@ -299,6 +301,10 @@ impl Reservations {
         let owner = finished.owner;
         let Some(reservation) = self.by_owner.get_mut(&owner) else { return cx.discard(finished) };
         let id = reservation.id;
+        let is_large = finished.result.is_ok() && finished.added_bytes > cx.jobs().account().small_bytes();
+        if is_large && cx.catalog().supports(Feature::MeteredRequests) {
+            link.respond(cx, self.group, id, Response::Adds { bytes: finished.added_bytes as u64 });
+        }
         let result = finished.result.and_then(|round| reservation.accept(cx, self.group, round));
         let response = result.unwrap_or_else(|failure| {
             self.end(cx, owner);

@@ -18,6 +18,8 @@ pub(super) struct Finished {
     pub(super) group: GroupId,
     pub(super) owner: TransactionId,
     pub(super) result: Result<Evaluated, Response>,
+    /// The memory that a replica needs to apply its writes, if it was metered.
+    pub(super) added_bytes: usize,
 }
 
 pub(super) enum Started {
@@ -70,7 +72,8 @@ pub(super) fn start(
         match ran {
             Ran::Ended(result) => {
                 let runner = scripts.take().map(|(_, runner)| runner);
-                Some((Finished { group, owner, result }, runner.zip(evaluation)))
+                let added_bytes = partition.evaluated_bytes();
+                Some((Finished { group, owner, result, added_bytes }, runner.zip(evaluation)))
             }
             Ran::Undone(unchanged) => {
                 next = Some(unchanged);

@@ -77,6 +77,13 @@ impl Estimates<'_> {
         marked.flat_map(|at| Command::decode(arguments.slice(at))).map(|part| self.growth_bytes(&part)).sum()
     }
 
+    /// About the size of the strings that a read of several keys returns, if all are like the first. O(1).
+    pub fn shared_reply_bytes(&self, read: &Command) -> usize {
+        let is_candidate = read.sole_key().is_none() && read.spec().family() == Family::String;
+        let first = read.keys().next().filter(|_| is_candidate).and_then(|key| self.store.find(key));
+        first.map_or(0, |slot| slot.value_bytes() as usize * (read.arguments().len() - 1))
+    }
+
     /// The most memory that a round states of the transactions which this entry commits.
     pub fn stated_commit_bytes(&self, entry: &Command) -> usize {
         let mut most_bytes = 0;
@@ -92,7 +99,7 @@ impl Estimates<'_> {
     }
 
     /// The size of the strings that a command names, with repetitions. A reply shares those, so its estimated time does not show them.
-    pub fn named_string_bytes(&self, command: &Command) -> usize {
+    fn named_string_bytes(&self, command: &Command) -> usize {
         let strings = command.keys().filter_map(|key| self.store.find(key)).filter(|slot| slot.is_string());
         strings.map(|slot| slot.value_bytes() as usize).sum()
     }

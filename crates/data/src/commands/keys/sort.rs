@@ -185,7 +185,7 @@ fn run(
         elements.take(count).collect()
     };
     let selected = first.into_iter().take(count).skip(options.offset);
-    if !view.reply_fits((selected.len() as u64).saturating_mul(options.get.len() as u64 * ELEMENT_BYTES)) {
+    if !view.may_build((selected.len() as u64).saturating_mul(options.get.len() as u64 * ELEMENT_BYTES)) {
         return Err(REPLY_TOO_LARGE);
     }
     charge(&options.get, selected.len())?;

@@ -5,6 +5,9 @@ use std::io::Write;
 use super::node::{Json, Node};
 use crate::command::context::{MAX_REPLY_BYTES, View};
 
+/// A meter learns of a text only once it is longer than this.
+const UNCHARGED_BYTES_MAX: usize = 64 << 10;
+
 /// The number of bytes before the first that a string must escape.
 #[inline]
 pub(super) fn plain_length(text: &[u8]) -> usize {
@@ -114,6 +117,9 @@ impl Printer<'_> {
     }
 
     fn is_full(&self) -> bool {
+        if self.out.len() > UNCHARGED_BYTES_MAX {
+            crate::account::meter::require(self.out.len());
+        }
         self.earlier_bytes + self.out.len() as u64 > MAX_REPLY_BYTES
     }
 

@@ -227,7 +227,7 @@ impl<'a> Update<'a> {
             let (reply, change) = node.map_or(Ok(None), &plan)?.unzip();
             reply_bytes +=
                 ELEMENT_BYTES + reply.as_ref().and_then(Value::as_bytes).map_or(0, <[u8]>::len) as u64;
-            if !write.view().reply_fits(reply_bytes) {
+            if !write.view().may_build(reply_bytes) {
                 return Err(REPLY_TOO_LARGE);
             }
             write.allowance.require_bytes((reply_bytes as usize).saturating_sub(2 * root.bytes.len()))?;
