@@ -249,6 +249,12 @@ impl Partition {
         self.store.reclaim(entries)
     }
 
+    /// Takes the values that [`Partition::reclaim`] would free, so that another thread can drop them at once.
+    #[doc(hidden)]
+    pub fn take_discarded(&mut self) -> Option<impl Send + use<>> {
+        (!self.store.garbage.is_empty()).then(|| core::mem::take(&mut self.store.garbage))
+    }
+
     /// Whether [`Partition::reclaim`] has something to free. O(1).
     pub fn has_discarded(&self) -> bool {
         !self.store.garbage.is_empty() || self.store.tokens.has_expired()

@@ -26,7 +26,7 @@ pub enum Purpose {
     Evaluations,
     /// Committed entries that are being applied.
     Entries,
-    /// Values that are read from disk ahead of their commands.
+    /// Values on their way from or to the disk, apart from those that a running request reads.
     Loads,
     /// Queries of search indexes, and the replaced documents that they keep.
     Queries,

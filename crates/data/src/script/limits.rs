@@ -205,6 +205,15 @@ pub(super) struct Budget {
     is_metered: AtomicBool,
 }
 
+/// The allocator rounds a long string up by as much as a quarter, which the interpreter does not see.
+fn with_rounding(heap_bytes: usize) -> usize {
+    heap_bytes + heap_bytes / 4
+}
+
+fn without_rounding(reserved_bytes: usize) -> usize {
+    reserved_bytes / 5 * 4
+}
+
 /// An interpreter whose heap is charged to the job's meter.
 struct MeteredHeap {
     lua: mlua::WeakLua,
@@ -261,10 +270,11 @@ impl Budget {
         };
         let used_bytes = lua.used_memory();
         let grown_bytes = used_bytes.saturating_sub(heap.first_bytes + BRIEF_BYTES);
-        if !meter::hold(Part::Heap, grown_bytes) {
+        if !meter::hold(Part::Heap, with_rounding(grown_bytes)) {
             return Err(self.exceed(Exceeded::Memory));
         }
-        let spare_bytes = meter::reserve_spare(grown_bytes + expected_bytes).unwrap_or(usize::MAX);
+        let spare_bytes = meter::reserve_spare(with_rounding(grown_bytes + expected_bytes))
+            .map_or(usize::MAX, without_rounding);
         let limit_bytes = (used_bytes + BRIEF_BYTES).saturating_add(spare_bytes).min(heap.bytes_max);
         self.heap_bytes.store(limit_bytes, Relaxed);
         lua.set_memory_limit(limit_bytes).map(drop)

@@ -209,8 +209,11 @@ fn apply_in_job(
 }
 
 /// Lends the partition to a job that applies the first waiting entries. Returns `false` if there are none, or no partition.
+///
+/// A leader whose batch has `reserved_bytes` for its entry must not wait for more, because it holds those.
 pub(super) fn lend(
     core: &mut Core,
+    reserved_bytes: usize,
     requests: &Requests,
     checkpoints: &Checkpoints,
     env: &mut Env<'_>,
@@ -231,7 +234,7 @@ pub(super) fn lend(
         }
         None => first.command.len(),
     };
-    let bytes = bytes.max(stated_bytes(&first.command));
+    let bytes = if reserved_bytes > 0 { 0 } else { bytes.max(stated_bytes(&first.command)) };
     let count = count_for_job(&core.output.deliveries, requests, checkpoints.requested_index());
     let entries: VecDeque<Delivery> = core.output.deliveries.drain(..count).collect();
     let terms = Terms::new(Borrower::Entries, estimate_ns, checkpoints, env).metered(Purpose::Entries, bytes);

@@ -215,7 +215,13 @@ impl Replica {
                 env,
             )
             && !self.misses.load_for_entries(&mut self.core, env)
-            && !entries::lend(&mut self.core, &self.requests, &self.checkpoints, env)
+            && !entries::lend(
+                &mut self.core,
+                self.scripts.reserved_bytes(),
+                &self.requests,
+                &self.checkpoints,
+                env,
+            )
         {
             // The last read was short after all.
             self.advance(env);

@@ -4,6 +4,7 @@
 //! and a job writes them. No job here borrows the partition. [`Misses`](super::misses::Misses) reads the values that commands need.
 
 use keypact_data::Loader;
+use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::internal::spill::{Loaded, Occupancy, Spill, Spilled};
 use keypact_protocol::GroupId;
 
@@ -39,6 +40,8 @@ pub(crate) struct Residency {
     requested_bytes: Option<u64>,
     /// The write in progress, and what it will free.
     write: Option<(JobId, u64)>,
+    /// A write has ended, and the values that it replaced have not been given to a job yet.
+    has_spilled: bool,
     retry_ns: u64,
     empty_steps: u64,
     review_ns: u64,
@@ -49,8 +52,19 @@ pub(crate) struct Residency {
     postponed: Vec<(Module, Notice)>,
 }
 
+/// Spills and checkpoints never wait for memory, because they are what frees it. Requests leave them what they take.
+fn occupy(value_bytes: u64, env: &Env<'_>) -> Reservation {
+    // A value exists a second time as its image in the file.
+    env.shared.jobs.account().occupy(Purpose::Loads, 2 * value_bytes as usize)
+}
+
 fn submit(spill: Spill, group: GroupId, env: &mut Env<'_>) -> JobId {
-    env.shared.jobs.submit(Owner::SpillFiles(group), Lane::Spills, spill.freed_bytes(), || spill.run())
+    let bytes = spill.freed_bytes();
+    let buffer = occupy(bytes, env);
+    env.shared.jobs.submit(Owner::SpillFiles(group), Lane::Spills, bytes, move || {
+        let _buffer = buffer;
+        spill.run()
+    })
 }
 
 fn take_spilled(output: Output, group: GroupId, env: &mut Env<'_>) -> Spilled {
@@ -162,13 +176,20 @@ impl Residency {
         let (group, Some(partition)) = (core.group, core.partition_mut()) else { return };
         env.shared.options.spill_area.iter().for_each(|area| partition.spiller().allow_spills(area));
         partition.spiller().release_spill_files();
+        // Values can leave for the disk much faster than the main thread frees them in slices.
+        if core::mem::take(&mut self.has_spilled)
+            && let Some(values) = partition.take_discarded()
+        {
+            env.shared.jobs.discard(values);
+        }
         for load in partition.spiller().plan_read_ahead() {
-            self.read_ahead.insert(env.shared.jobs.submit(
-                Owner::SpillFiles(group),
-                Lane::ReadAhead,
-                load.bytes(),
-                || load.run(),
-            ));
+            let bytes = load.bytes();
+            let buffer = occupy(bytes, env);
+            let job = env.shared.jobs.submit(Owner::SpillFiles(group), Lane::ReadAhead, bytes, move || {
+                let _buffer = buffer;
+                load.run()
+            });
+            self.read_ahead.insert(job);
         }
         if self.read_ahead.is_empty() {
             self.repeat_notices(env);
@@ -233,6 +254,7 @@ impl Residency {
             let spilled = take_spilled(output, core.group, env);
             self.retry_ns = spilled.error().map_or(0, |_| env.now_ns() + RETRY_NS);
             core.partition.adjust(|partition| partition.spiller().finish_spill(spilled));
+            self.has_spilled = true;
         } else {
             env.shared.jobs.discard(output);
         }

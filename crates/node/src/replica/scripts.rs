@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 use keypact_data::internal::LogEnd;
 use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::script::Evaluation;
-use keypact_data::{Command, entry};
+use keypact_data::{Command, Partition, entry};
 use keypact_protocol::{GroupId, Request, RequestId};
 use keypact_resp::Value;
 
@@ -331,6 +331,7 @@ impl Scripts {
         if is_awaited && self.leads_batch_term(core) {
             self.is_slow = evaluation.has_timed_out || each_ns > env.shared.options.inline_budget_ns;
             self.begin_staging(evaluation, core.group, requests, env);
+            self.reserve_for_entry(core, env);
             return true;
         }
         // Another leader may have changed the state meanwhile.
@@ -339,6 +340,21 @@ impl Scripts {
             self.phase = Phase::Idle;
         }
         false
+    }
+
+    /// Keeps memory for the values that a job has just evaluated, which count as data only once their entry is applied.
+    fn reserve_for_entry(&mut self, core: &Core, env: &Env<'_>) {
+        let account = env.shared.jobs.account();
+        let bytes = core.partition().map_or(0, Partition::evaluated_bytes);
+        let batch = self.batch.as_mut().expect("a batch is staging");
+        if bytes > account.small_bytes() && batch.evaluation.entry.is_some() {
+            batch.reservation = Some(account.occupy(Purpose::Evaluations, bytes));
+        }
+    }
+
+    /// What the oldest batch in flight holds for its entry.
+    pub(super) fn reserved_bytes(&self) -> usize {
+        self.commits.front().and_then(|first| first.batch.reservation.as_ref()).map_or(0, Reservation::bytes)
     }
 
     fn report_slow_script(&mut self, group: GroupId, env: &mut Env<'_>) {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use keypact_data::Command;
+use keypact_data::internal::account::Reservation;
 use keypact_data::script::Evaluation;
 use keypact_protocol::RequestId;
 use keypact_resp::Value;
@@ -26,6 +27,8 @@ pub(super) struct Batch {
     pub(super) places: Vec<usize>,
     /// It was evaluated while earlier batches were in flight.
     pub(super) overlaps: bool,
+    /// The memory for applying its entry, if that is much.
+    pub(super) reservation: Option<Reservation>,
 }
 
 impl Batch {
@@ -33,7 +36,7 @@ impl Batch {
     pub(super) fn new(mut evaluation: Evaluation, mut places: Vec<usize>, overlaps: bool) -> Batch {
         evaluation.messages.reverse();
         places.truncate(evaluation.replies.len());
-        Batch { evaluation, places, overlaps }
+        Batch { evaluation, places, overlaps, reservation: None }
     }
 
     /// The number of held requests that it covers.
