@@ -8,6 +8,8 @@ const MIB: u64 = 1 << 20;
 const BASE_BYTES: u64 = 192 * MIB;
 /// One connection may always hold this much, so that the largest transaction of large values fits.
 const CONNECTION_BYTES_MIN: u64 = 64 * MIB;
+/// What it takes to read the largest string from disk and to return it. Requests get more of a small budget, so that this fits.
+const LARGEST_READ_BYTES: u64 = 176 * MIB;
 /// Stands for "no limit", and leaves room for arithmetic.
 const UNLIMITED: u64 = 1 << 56;
 
@@ -76,7 +78,9 @@ impl Budget {
     /// What requests may take, alone or together. The rest is for checkpoints, spills and short logs, without which nothing moves on.
     /// Tokens and cursors hold `lasting_bytes`, for which nobody can wait.
     pub(crate) fn request_bytes(&self, lasting_bytes: u64) -> u64 {
-        (self.total / 16 * 13).saturating_sub(lasting_bytes).max(CONNECTION_BYTES_MIN)
+        let for_largest_value = (self.total / 16 * 13).min(LARGEST_READ_BYTES);
+        let share = (self.total / 4 * 3).max(for_largest_value);
+        share.saturating_sub(lasting_bytes).max(CONNECTION_BYTES_MIN)
     }
 
     /// What all open cursors may hold. Requests can take that much less.

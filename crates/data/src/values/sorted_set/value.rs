@@ -10,11 +10,15 @@
 use core::cmp::Ordering::{Greater, Less};
 use core::ops::Range;
 
+use crate::account::meter;
 use crate::containers::tree::{MIN_BULK_ITEMS, Pages, Tree};
 use crate::containers::{Joined, compare, join, tail, u64_at};
 use crate::values::Kind;
 use crate::values::collection::Collection;
 use crate::values::collection::map::{self, HASH_BYTES, distinct_order, hashed, tree_order};
+
+/// What a member takes in the pages and the index of a sorted set, besides its name.
+const MEMBER_OVERHEAD_BYTES: usize = 48;
 
 /// A member and its score.
 pub(crate) type Scored<'a> = (&'a [u8], f64);
@@ -81,6 +85,10 @@ fn unindex_in_runs(index: &mut Tree, items: &Tree, ranks: Range<usize>) {
 impl Collection<'_> {
     /// A sorted set of distinct members. It is quickest if they are in order.
     pub(crate) fn of_members(mut members: Vec<Scored<'_>>) -> Collection<'static> {
+        if meter::is_in_command() {
+            // A sorted set holds each member by score and by name.
+            meter::charge(members.iter().map(|(member, _)| 2 * member.len() + MEMBER_OVERHEAD_BYTES).sum());
+        }
         sort(&mut members);
         let mut pages = Pages::default();
         members.iter().for_each(|(member, score)| pages.push((&item_key(member, *score), &[])));

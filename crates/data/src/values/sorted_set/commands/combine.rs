@@ -198,10 +198,6 @@ pub(super) fn store(
     let mut inputs = inputs(&write.view(), &mut words, name)?;
     let (aggregate, _) = parse_options(words, &mut inputs, operation, true, write.revised)?;
     let members = compute(&mut inputs, operation, aggregate);
-    if meter::is_in_command() {
-        // A sorted set holds each member by score and by name.
-        meter::charge(members.iter().map(|(member, _)| 2 * member.len() + MEMBER_BYTES).sum());
-    }
     let result = Collection::of_members(members);
     drop(inputs);
     Ok(write.store_result(argument(arguments, 1), name, result))
