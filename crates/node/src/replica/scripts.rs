@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 
 use keypact_data::internal::LogEnd;
 use keypact_data::internal::account::{Purpose, Reservation};
-use keypact_data::script::Evaluation;
+use keypact_data::script::{Evaluation, is_call};
 use keypact_data::{Command, Partition, entry};
 use keypact_protocol::{GroupId, Request, RequestId};
 use keypact_resp::Value;
@@ -289,7 +289,9 @@ impl Scripts {
         let seed = env.shared.interpreters.draw_seed(env.shared.boot_id);
         (self.term, self.base_index) = (core.view.term, core.view.last);
         let commands = gather(self.held.range(..length), requests, &mut self.places);
-        if !self.is_slow && env.shared.jobs.has_time_left() {
+        // The main thread has no meter, and a reply of shared strings is large although it takes no time.
+        let needs_meter = !is_call(commands[0]) && may_exceed_limits(commands[0], core, env.shared);
+        if !self.is_slow && !needs_meter && env.shared.jobs.has_time_left() {
             let evaluation = evaluate_briefly(&commands, None, seed, core, evictions, env);
             self.is_slow = evaluation.has_timed_out;
             if !evaluation.replies.is_empty() {

@@ -90,7 +90,8 @@ fn a_transaction_that_does_not_fit_applies_nothing() {
             let mut cluster = cluster();
             assert_eq!(cluster.call(1, 1, "SADD a:set 1"), Value::Integer(1));
             let reply = transfer(&mut cluster, other, &commands);
-            assert!(crate::errors::has_code(&reply, "OOM"), "{}: {:.200}", commands[0], format!("{reply:?}"));
+            let shown = format!("{other}, {}: {:.200}", commands[0], format!("{reply:?}"));
+            assert!(crate::errors::has_code(&reply, "OOM"), "{shown}");
             assert_eq!(cluster.call(1, 1, &format!("EXISTS a:n a:copy0 {other}")), Value::Integer(0));
             assert!(matches!(transfer(&mut cluster, other, &copies(40)), Value::Array(_)));
             assert_eq!(cluster.call(1, 1, &format!("EXISTS a:n a:copy39 {other}")), Value::Integer(3));
