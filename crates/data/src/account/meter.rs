@@ -6,9 +6,9 @@
 //!
 //! | what a request holds | until |
 //! |---|---|
-//! | [charges](charge): values from disk, pinned runs, scratch space, the reply | its command ends |
-//! | [retained](retain) memory: the undo log, and what a feed will record | the request ends |
-//! | each [`Part`] | the evaluation states another size |
+//! | charges: values from disk, pinned runs, scratch space, the reply | its command ends |
+//! | retained memory: the undo log, and what a feed will record | the request ends |
+//! | each `Part` | the evaluation states another size |
 
 #![allow(clippy::disallowed_types, reason = "a meter lasts only for a call, and belongs to its thread")]
 

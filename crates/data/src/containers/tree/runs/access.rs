@@ -92,7 +92,7 @@ pub(crate) fn step_walk<T>(work: impl FnOnce() -> T) -> Result<T, Miss> {
     run_in(Mode::Walking, work)
 }
 
-/// Runs work that may read runs from disk. Returns `None` if a read has failed, which sets [`SpillArea::failure`]. The caller must then
+/// Runs work that may read runs from disk. Returns `None` if a read has failed, which sets `SpillArea::failure`. The caller must then
 /// discard everything that `work` could change.
 pub fn unless_read_fails<T>(work: impl FnOnce() -> T) -> Option<T> {
     run_in::<ReadFailed, T>(mode(), work).ok()
