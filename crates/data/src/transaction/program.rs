@@ -32,7 +32,7 @@ pub trait Layout {
 }
 
 /// One attempt at a request.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct Program {
     remaining: VecDeque<Statement>,
     /// The statements of the current round, each with its number of steps.
@@ -48,6 +48,19 @@ pub struct Program {
 }
 
 impl Program {
+    /// A copy, with which a step that has lacked memory can be tried again.
+    #[doc(hidden)]
+    pub fn duplicate(&self) -> Program {
+        Program {
+            remaining: self.remaining.clone(),
+            running: self.running.clone(),
+            replies: self.replies.clone(),
+            copies: self.copies.clone(),
+            refusal: self.refusal.clone(),
+            ..*self
+        }
+    }
+
     /// Divides the commands by the current layout.
     ///
     /// # Errors

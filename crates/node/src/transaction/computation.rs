@@ -25,7 +25,6 @@ pub(super) struct TokenRecord {
     pub(super) room_bytes: usize,
 }
 
-#[derive(Clone)]
 pub(super) struct Computation {
     pub(super) program: Program,
     /// The group of each step of the last round.
@@ -87,6 +86,15 @@ impl Computation {
         Some(Computed { refusal: program.refusal().cloned(), program, steps, reply })
     }
 
+    fn duplicate(&self) -> Computation {
+        Computation {
+            program: self.program.duplicate(),
+            order: self.order.clone(),
+            replies: self.replies.clone(),
+            record: self.record.clone(),
+        }
+    }
+
     /// The work of a metered job. Only a computation that may multiply its input has to be undone, and so needs a copy of that.
     pub(super) fn into_attempt(self) -> impl FnMut() -> Option<Option<Computed>> + Send {
         let mut computation = Some(self);
@@ -94,7 +102,7 @@ impl Computation {
             let Some(kept) = computation.as_ref().filter(|it| it.program.may_multiply()) else {
                 return computation.take().map(Computation::run);
             };
-            let computed = meter::command(|| kept.clone().run()).unwrap_or_else(|refusal| {
+            let computed = meter::command(|| kept.duplicate().run()).unwrap_or_else(|refusal| {
                 Some(Computed {
                     program: Program::default(),
                     steps: Vec::new(),
