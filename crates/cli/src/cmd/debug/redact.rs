@@ -25,8 +25,8 @@ const TEXT_INFO: &str = "aof_last_bgrewrite_status aof_last_write_status cluster
     keypact_version master0 master_host master_link_status maxmemory_policy module os platform \
     rdb_last_bgsave_status redis_mode redis_version region role run_id";
 /// The labels of metrics. A `code` is one of a fixed list, unlike those in `INFO`, which scripts can make up.
-const LABELS: &str = "code command group keyspace keyspaces kind le node_id partition peer peer_region reader reason \
-    role severity share use";
+const LABELS: &str = "code command group keyspace keyspaces kind le node_id partition peer peer_region purpose reader \
+    reason role severity share use";
 /// The events whose messages are about nodes, logs and replicas only.
 const PLAIN_EVENTS: &str = "catalog clock disk election failover gossip job membership move peer purge removal replica \
     snapshot topic version";
