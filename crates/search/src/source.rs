@@ -159,6 +159,8 @@ fn printed(nodes: &[Node<'_>], as_list: bool, account: &Account) -> Reply {
     let before = account.bytes();
     account.add(size_of_val(nodes) + nodes.iter().map(|node| node.bytes.len()).sum::<usize>())?;
     let mut text = if as_list { json::compact_list(nodes) } else { json::compact(nodes[0]) };
+    // An allocator may keep a block that shrinks by less than half.
+    let block_bytes = text.capacity().min(2 * text.len());
     text.shrink_to_fit();
-    account.set(before + CELL_BYTES + text.len()).map(|()| Value::bulk(text))
+    account.set(before + CELL_BYTES + block_bytes).map(|()| Value::bulk(text))
 }

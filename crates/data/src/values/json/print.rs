@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use super::node::{Json, Node};
-use crate::command::context::{MAX_REPLY_BYTES, View};
+use crate::command::context::{MAX_REPLY_BYTES, REPLY_COPIES, View};
 
 /// A meter learns of a text only once it is longer than this.
 const UNCHARGED_BYTES_MAX: usize = 64 << 10;
@@ -118,7 +118,7 @@ impl Printer<'_> {
 
     fn is_full(&self) -> bool {
         if self.out.len() > UNCHARGED_BYTES_MAX {
-            crate::account::meter::require(self.out.len());
+            crate::account::meter::require(REPLY_COPIES * self.out.len());
         }
         self.earlier_bytes + self.out.len() as u64 > MAX_REPLY_BYTES
     }
