@@ -306,8 +306,10 @@ impl Partition {
 fn execute_metered(write: &mut Write<'_>, command: &Command, tally: &mut Tally, limits: Limits) -> Value {
     // No replica repeats a read.
     let limits = if command.spec().is_write() { limits } else { Limits::Metered };
+    // The command may delete its collection before it is ended.
+    let names_runs = write.store.names_runs(command);
     meter::command_with(limits, || write.execute_part(command, tally))
-        .unwrap_or_else(|_| write.store.refuse(command))
+        .unwrap_or_else(|_| write.store.refuse(names_runs))
 }
 
 /// Runs a part of the evaluation, and undoes it if it fails or panics.

@@ -238,14 +238,20 @@ impl Store {
 
     /// [`Store::read`] as a [command of the job's meter](meter::command). It blocks if it meets runs on disk.
     pub(crate) fn read_within_memory(&self, wall_ms: u64, command: &Command) -> Value {
-        meter::command(|| self.read(wall_ms, command)).unwrap_or_else(|_| self.refuse(command))
+        let reply = meter::command(|| self.read(wall_ms, command));
+        reply.unwrap_or_else(|_| self.refuse(self.names_runs(command)))
+    }
+
+    /// Whether one of the command's keys is a collection with runs on disk.
+    pub(crate) fn names_runs(&self, command: &Command) -> bool {
+        self.storage().has_cold_values()
+            && command.keys().filter_map(|key| self.find(key)).any(Slot::has_runs)
     }
 
     /// Returns the reply to a command that its meter has ended.
-    pub(crate) fn refuse(&self, command: &Command) -> Value {
+    pub(crate) fn refuse(&self, names_runs: bool) -> Value {
         self.local.no_touch.set(0);
-        let has_runs = command.keys().filter_map(|key| self.find(key)).any(Slot::has_runs);
-        Value::Error(if has_runs { TOO_MANY_RUNS } else { TOO_LARGE })
+        Value::Error(if names_runs { TOO_MANY_RUNS } else { TOO_LARGE })
     }
 
     pub(crate) fn unload(&mut self, stubs: Vec<Slot>) {
