@@ -286,6 +286,8 @@ impl Partition {
         });
         if limits.is_some() {
             self.store.end_growth(!writes.is_empty());
+            // No reservation covers the undone values once the job has ended.
+            self.store.garbage.free(usize::MAX);
         }
         let peak_bytes = (limits == Some(Limits::Metered)).then(|| meter::peak_bytes() as u64);
         let report = Report { refusals, peak_bytes };
