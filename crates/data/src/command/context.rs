@@ -446,7 +446,14 @@ impl<'a> Write<'a> {
             return Ok(());
         }
         let collection = self.view().collection(key, kind)?;
-        self.view().check_range(&collection, collection.end(count, from_tail))
+        let ranks = collection.end(count, from_tail);
+        self.view().check_range(&collection, ranks.clone())?;
+        if meter::is_in_command() {
+            // The copies exist beside the elements, which may have been read from disk.
+            let elements = collection.range(ranks, false);
+            meter::require(elements.map(|(key, value)| key.len() + value.len()).sum());
+        }
+        Ok(())
     }
 
     /// Returns whether the key existed.
