@@ -7,6 +7,7 @@ use keypact_data::{Command, entry, script};
 
 use crate::catalog::Feature;
 use crate::env::{Env, Shared};
+use crate::plant::NodeBug;
 use crate::replica::Core;
 use crate::replica::misses::LOAD_BYTES_MAX;
 
@@ -30,6 +31,10 @@ fn needs_staging(command: &Command, env: &Env<'_>) -> bool {
 /// Whether the write may multiply its input, or return a large reply.
 #[inline(never)]
 pub(in crate::replica) fn may_exceed_limits(write: &Command, core: &Core, shared: &Shared) -> bool {
+    // This bug shows only after a wrong estimate, which no workload can arrange.
+    if NodeBug::FollowerIgnoresMark.is_planted() {
+        return false;
+    }
     let bytes_max = shared.jobs.unmetered_bytes_max();
     core.partition().is_some_and(|partition| partition.estimates().limited_bytes(write) > bytes_max)
 }
