@@ -17,6 +17,7 @@ pub(crate) mod cost;
 pub(crate) mod large;
 pub(crate) mod parts;
 pub(crate) mod reach;
+pub mod refusal;
 pub(crate) mod replies;
 pub(crate) mod revision;
 

@@ -99,7 +99,8 @@ pub mod internal {
     pub use crate::values::rdb::format::FileFormat;
 
     pub mod account {
-        pub use crate::account::{Account, Purpose, Reservation, Shortage, meter, refusal};
+        pub use crate::account::{Account, Purpose, Reservation, Shortage, meter};
+        pub use crate::command::refusal;
     }
 
     pub mod provisional {

@@ -19,9 +19,14 @@ use std::sync::Arc;
 
 use keypact_resp::ErrorReply;
 
-use super::refusal::TOO_LARGE;
 use super::{Reservation, Shortage};
 use crate::containment::Interruption;
+
+/// The reply to a request that needs more memory than any may have.
+pub const TOO_LARGE: ErrorReply = ErrorReply::fixed(
+    "OOM",
+    "the command needs more memory than the node can spare; do less in one request, or raise 'maxmemory'",
+);
 
 /// Memory of an evaluation that outlasts its commands.
 #[derive(Clone, Copy)]

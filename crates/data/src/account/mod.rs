@@ -8,7 +8,6 @@
 //! Invariant: a shortage depends on other threads, so it never decides the result of a logged entry.
 
 pub mod meter;
-pub mod refusal;
 
 use core::sync::atomic::AtomicUsize;
 use core::sync::atomic::Ordering::Relaxed;

@@ -22,7 +22,7 @@ use super::context::{View, Write};
 use super::copies::{Copies, destination, recorded_bytes, repeats_long_key};
 use super::replies::Replies;
 use crate::account::meter::{self, Limits};
-use crate::account::refusal::TOO_LARGE;
+use crate::command::refusal::TOO_LARGE;
 use crate::store::slot::Slot;
 use crate::values::Kind;
 use crate::{Command, Family, Flags};

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::allowance::{COPIES, Context, find};
 use super::context::{MAX_REPLY_BYTES, REPLY_TOO_LARGE, View, counted_bytes};
-use crate::account::refusal::TOO_LARGE;
+use crate::command::refusal::TOO_LARGE;
 use crate::commands::txn::PROBE;
 use crate::entry::once;
 use crate::store::slot::Slot;

@@ -9,9 +9,9 @@ use keypact_resp::ErrorReply;
 use super::{batch, batch_with_header, is_batch};
 use crate::Command;
 use crate::account::meter::{self, Limits};
-use crate::account::refusal;
 use crate::command::allowance::{Tally, find};
 use crate::command::context::{View, Write};
+use crate::command::refusal;
 use crate::command::replies::whole_reply_bytes;
 use crate::containers::join;
 

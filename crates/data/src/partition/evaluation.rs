@@ -9,10 +9,10 @@ use keypact_resp::{ErrorReply, Value};
 
 use super::Partition;
 use crate::account::meter::{self, Limits, Part};
-use crate::account::refusal;
 use crate::command::Command;
 use crate::command::allowance::Tally;
 use crate::command::context::{View, Write};
+use crate::command::refusal;
 use crate::commands::internal::{KEEP_REPLY, ONCE_RECORD};
 use crate::containment::{Panic, contain};
 use crate::entry;

@@ -8,7 +8,7 @@ use keypact_resp::ErrorReply;
 
 use super::host::{Attempt, Environment};
 use crate::account::meter::{self, Part};
-use crate::account::refusal::TOO_LARGE;
+use crate::command::refusal::TOO_LARGE;
 use crate::disk::lock::{Lock, lock};
 
 /// Longest script or library. Compilation cannot be interrupted.

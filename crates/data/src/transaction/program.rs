@@ -13,10 +13,10 @@ use super::Request;
 use super::statement::Statement;
 use crate::Command;
 use crate::account::meter::{self, Limits};
-use crate::account::refusal::{self, TOO_LARGE};
 use crate::command::allowance::COPIES;
 use crate::command::context::counted_bytes;
 use crate::command::copies::Copies;
+use crate::command::refusal::{self, TOO_LARGE};
 
 /// A command for one partition.
 pub type Step = (GroupId, Command);

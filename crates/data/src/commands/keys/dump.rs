@@ -60,7 +60,7 @@ pub(super) fn restore(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     // The size of the value is known only once it is built.
     crate::account::meter::require_up_to(spare_bytes.min(HIGH_EXPANSION * payload_bytes));
     let failure = match spare_bytes < payload.max_bytes.min(HIGH_EXPANSION * payload_bytes) {
-        true => crate::account::refusal::TOO_EXPANDED,
+        true => crate::command::refusal::TOO_EXPANDED,
         false => error("Bad data format"),
     };
     payload.max_bytes = payload.max_bytes.min(spare_bytes);

@@ -10,7 +10,7 @@ use super::rehearsal::Rehearsal;
 use super::write::{CHECKSUM_BYTES, checksum};
 use crate::Command;
 use crate::account::meter;
-use crate::account::refusal::{TOO_LARGE, TOO_MANY_RUNS};
+use crate::command::refusal::{TOO_LARGE, TOO_MANY_RUNS};
 use crate::containers::tree::runs::{HeldRun, Run};
 use crate::disk::area::{File, ReadFailed};
 use crate::store::eviction::age_ms;

@@ -2,18 +2,13 @@
 
 use keypact_resp::{ErrorReply, Value};
 
-use crate::Command;
-use crate::command::allowance::TOO_SLOW;
-use crate::command::context::REPLY_TOO_LARGE;
+use super::Command;
+use super::allowance::TOO_SLOW;
+use super::context::REPLY_TOO_LARGE;
+pub use crate::account::meter::TOO_LARGE;
 use crate::entry::refusals::for_each_error;
 
-/// The reply to a request that needs more memory than any may have.
-pub const TOO_LARGE: ErrorReply = ErrorReply::fixed(
-    "OOM",
-    "the command needs more memory than the node can spare; do less in one request, or raise 'maxmemory'",
-);
-
-/// The same with advice, for a command that names a large collection on disk.
+/// `TOO_LARGE` with advice, for a command that names a large collection on disk.
 pub(crate) const TOO_MANY_RUNS: ErrorReply = ErrorReply::fixed(
     "OOM",
     "the command needs more of a collection on disk than fits in memory; use a range, COUNT or a scan, or raise 'maxmemory'",
