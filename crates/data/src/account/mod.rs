@@ -1,6 +1,6 @@
 //! The one account from which a node's requests take their memory.
 //!
-//! Whoever needs memory holds a [`Reservation`], which is returned when it is dropped. A job begins with what it is known to need, and
+//! Each user of memory holds a [`Reservation`], which is returned when it is dropped. A job begins with what it is known to need, and
 //! its [meter] grows the reservation as it works. If that fails, the job changes nothing and reports a [`Shortage`].
 //!
 //! Invariant: nobody waits for memory while holding some, so the account cannot deadlock.

@@ -266,7 +266,9 @@ impl Holding {
             let (chunks, listings) = background.take()?;
             Some((lent.take()?, Results { own, listings, chunks }))
         };
-        let (owner, lane, jobs) = (Owner::Replica(group), Lane::Loans(keyspace), &mut env.shared.jobs);
+        let owner = Owner::Replica(group);
+        let lane = Lane::Loans(keyspace);
+        let jobs = &mut env.shared.jobs;
         let job = match claim {
             Some(claim) => jobs.submit_metered(owner, lane, cost_ns, claim, work),
             None => {

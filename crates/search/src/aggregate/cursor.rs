@@ -88,7 +88,7 @@ impl Cursor {
         self.paging.idle_ms
     }
 
-    /// What it holds until its last clone is dropped. Whoever keeps it accounts for that.
+    /// What it holds until its last clone is dropped. The caller must account for that.
     pub fn memory_bytes(&self) -> usize {
         self.origin.bytes
     }
