@@ -32,6 +32,13 @@ pub fn is_refusal(reply: &Value) -> bool {
 /// The first such error in the reply to a command, or to any command of a transaction.
 #[inline]
 pub fn find(command: &Command, reply: &Value) -> Option<ErrorReply> {
+    match reply {
+        Value::Error(_) | Value::Array(_) => find_among_errors(command, reply),
+        _ => None,
+    }
+}
+
+fn find_among_errors(command: &Command, reply: &Value) -> Option<ErrorReply> {
     let mut first = None;
     for_each_error(command, reply, &mut |_, error| {
         if first.is_none() && is_for_resources(error) {

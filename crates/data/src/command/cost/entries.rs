@@ -112,9 +112,7 @@ impl<'a> Sequence<'a> {
         let arguments = carrier.arguments();
         let before_ns = self.total_ns;
         let stores_reply = stores_reply || crate::entry::once::is_wrapped(carrier);
-        if crate::entry::is_batch(carrier) {
-            self.total_ns += registration_ns(self.meter.store, arguments.get(1).unwrap_or_default());
-        }
+        self.total_ns += watch_ns(self.meter.store, carrier);
         for (index, done) in parts.clone().zip(0u32..) {
             if self.total_ns >= LONG_NS {
                 self.total_ns +=
@@ -175,10 +173,41 @@ impl Command {
 
 /// A batch, the effects of scripts, or a probe.
 pub(crate) fn carrier(meter: &Meter<'_>) -> Estimate {
-    let mut sequence = Sequence::new(meter);
     let parts = meter.command.carried().ok_or(MALFORMED)?;
+    if let Some(ns) = by_sizes(meter, parts.clone()) {
+        return Ok(ns + watch_ns(meter.store, meter.command));
+    }
+    let mut sequence = Sequence::new(meter);
     sequence.add_parts(meter.command, parts, meter.stores_reply, true, 0);
     Ok(sequence.total_ns)
+}
+
+/// The cost of the carried commands, if their sizes alone determine it. Most entries are like that, and need not be decoded.
+fn by_sizes(meter: &Meter<'_>, parts: Range<usize>) -> Option<f64> {
+    // Otherwise one command could write a large element that another copies.
+    if argument_bytes(meter.arguments) >= LARGE_ELEMENT_BYTES as f64 {
+        return None;
+    }
+    let mut total_ns = 0.0;
+    for index in parts {
+        let encoded = meter.argument(index);
+        let count = Command::argument_count(encoded);
+        let each_ns = match crate::table::by_id(Command::encoded_id(encoded)?)?.cost {
+            Cost::Arguments(each_ns) => each_ns,
+            Cost::Elements(each_ns, _) if meter.is_few(count) => each_ns,
+            _ => return None,
+        };
+        total_ns += COMMAND + f64::from(count as u32) * each_ns + f64::from(encoded.len() as u32) * BYTE;
+    }
+    Some(total_ns)
+}
+
+/// Ending the `WATCH` registration of a batch.
+fn watch_ns(store: &Store, carrier: &Command) -> f64 {
+    match crate::entry::is_batch(carrier) {
+        true => registration_ns(store, carrier.argument(1).unwrap_or_default()),
+        false => 0.0,
+    }
 }
 
 /// A `ONCE` envelope. A repeat decodes the stored reply instead of running the command.
