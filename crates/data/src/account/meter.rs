@@ -217,6 +217,15 @@ pub(crate) fn charge(bytes: usize) {
     });
 }
 
+/// [`charge`] without unwinding, so it is safe halfway through an edit. The next charge checks it.
+#[inline]
+pub(crate) fn note(bytes: usize) {
+    update_command(|meter| {
+        meter.charged_bytes = meter.charged_bytes.saturating_add(bytes);
+        true
+    });
+}
+
 #[inline]
 pub(crate) fn refund(bytes: usize) {
     update_command(|meter| {

@@ -212,7 +212,7 @@ impl<'a> View<'a> {
         fits
     }
 
-    /// Fails if elements of these lengths would not fit in the reply. Returns what they would add.
+    /// Fails if elements of these lengths would not fit in the reply, or in memory. Returns what they would add.
     pub(crate) fn check_reply_size(
         &self,
         mut lengths: impl Iterator<Item = usize>,
@@ -220,7 +220,7 @@ impl<'a> View<'a> {
         let add = |sum: usize, len| {
             Some(sum + len + ELEMENT_BYTES as usize).filter(|sum| self.reply_fits(*sum as u64))
         };
-        lengths.try_fold(0, add).ok_or(REPLY_TOO_LARGE)
+        lengths.try_fold(0, add).inspect(|bytes| meter::require(*bytes)).ok_or(REPLY_TOO_LARGE)
     }
 
     /// The same for items of a collection. O(1) unless the whole collection is too large.
@@ -234,6 +234,21 @@ impl<'a> View<'a> {
             self.check_reply_size(
                 collection.range(ranks, false).map(|(key, value)| key.len() + value.len()),
             )?;
+        }
+        Ok(())
+    }
+
+    /// [`View::check_range`] for items that a write takes out of the collection, and so copies without a charge that could end it.
+    pub(crate) fn check_taken(
+        &self,
+        collection: &Collection<'_>,
+        ranks: Range<usize>,
+    ) -> Result<(), ErrorReply> {
+        self.check_range(collection, ranks.clone())?;
+        if meter::is_in_command() {
+            // The copies exist beside the elements, which may have been read from disk.
+            let elements = collection.range(ranks, false);
+            meter::require(elements.map(|(key, value)| key.len() + value.len()).sum());
         }
         Ok(())
     }
@@ -446,14 +461,7 @@ impl<'a> Write<'a> {
             return Ok(());
         }
         let collection = self.view().collection(key, kind)?;
-        let ranks = collection.end(count, from_tail);
-        self.view().check_range(&collection, ranks.clone())?;
-        if meter::is_in_command() {
-            // The copies exist beside the elements, which may have been read from disk.
-            let elements = collection.range(ranks, false);
-            meter::require(elements.map(|(key, value)| key.len() + value.len()).sum());
-        }
-        Ok(())
+        self.view().check_taken(&collection, collection.end(count, from_tail))
     }
 
     /// Returns whether the key existed.

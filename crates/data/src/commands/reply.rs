@@ -3,11 +3,14 @@
 use bytes::Bytes;
 use keypact_resp::Value;
 
+use crate::account::meter;
+
 use crate::command::context::View;
 use crate::float;
 
 /// A bulk string with a copy of the bytes.
 pub fn copied(bytes: &[u8]) -> Value {
+    meter::note(bytes.len());
     Value::Bulk(Bytes::copy_from_slice(bytes))
 }
 

@@ -254,7 +254,7 @@ fn lmovem(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     if ranks.is_empty() {
         return Ok(Value::NullArray);
     }
-    view.check_range(&list, ranks.clone())?;
+    view.check_taken(&list, ranks.clone())?;
     let moved: Vec<Value> = list.range(ranks, call.reverses()).map(|(element, _)| copied(element)).collect();
     drop(list);
     let (pushed, event) = (call.pushed(&moved).into_iter(), pop_name(call.from_tail));

@@ -9,6 +9,7 @@ use multiversion::multiversion;
 
 pub(crate) use self::field::written_end;
 use super::commands::clamped_range;
+use crate::command::context::ELEMENT_BYTES;
 use crate::containers::text::{PAGE_BYTES, Text};
 use crate::convergent::commands::scratch;
 use crate::table::prelude::*;
@@ -280,10 +281,10 @@ fn bitop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     }
     let sources =
         arguments.iter().skip(3).map(|key| write.view().text(key)).collect::<Result<Vec<_>, _>>()?;
-    write
-        .view()
-        .check_reply_size(sources.iter().map(|source| source.len() / 8))
-        .map_err(|_| error("the sources of BITOP exceed 4 GiB"))?;
+    let counted_bytes = sources.iter().map(|source| source.len() as u64 / 8 + ELEMENT_BYTES).sum();
+    if !write.view().reply_fits(counted_bytes) {
+        return Err(error("the sources of BITOP exceed 4 GiB"));
+    }
     let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     write.allowance.require_bytes(len)?;
     let result = combine(operation, &sources, len);

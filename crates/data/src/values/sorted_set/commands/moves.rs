@@ -67,7 +67,7 @@ pub(super) fn zmove(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     if ranks.is_empty() || source == destination {
         return Ok(Value::NullArray);
     }
-    view.check_range(&set, ranks.clone())?;
+    view.check_taken(&set, ranks.clone())?;
     let format = ScoreFormat::of(&view);
     let moved: Vec<(Value, f64)> =
         set.scored(ranks.clone(), call.descending).map(|(member, score)| (copied(member), score)).collect();
