@@ -77,7 +77,7 @@ pub struct Options {
     pub workers: usize,
     /// Threads that read, parse, encrypt and write beside the main thread, up to 64. `None` chooses by the number of cores.
     pub io_threads: Option<usize>,
-    /// Called once a second on the node's thread, its workers and its I/O threads, for the allocator to return free memory to the system.
+    /// Called at least once a second on the node's thread, its workers and its I/O threads, for the allocator to return free memory to the system.
     pub release_memory: Option<fn()>,
     /// Called on a thread of its own while memory is short, for the allocator to return all free memory at once.
     #[doc(hidden)]

@@ -22,6 +22,8 @@ const STACK_BYTES: usize = 16 << 20;
 const IDLE_NS: u64 = 60_000_000_000;
 /// The allocator keeps what other threads have freed until the thread that allocated it asks for its release.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
+/// Most of what a task allocates is freed soon after. So an idle thread asks after this long, and then at growing intervals.
+const FIRST_RELEASE_PAUSE: Duration = Duration::from_millis(5);
 
 /// What a task has produced.
 pub(crate) enum Done {
@@ -142,16 +144,22 @@ impl Workers {
 fn work(tasks: &Receiver<(Task, Handle)>, results: &UnboundedSender<Finished>, release_memory: Option<fn()>) {
     platform::lower_thread_priority();
     let mut released = Instant::now();
+    let mut pause = RELEASE_INTERVAL;
     loop {
-        match tasks.recv_timeout(RELEASE_INTERVAL) {
+        let is_due = match tasks.recv_timeout(pause) {
             Ok((task, thread)) => {
                 // The node may have stopped.
                 let _ = results.send(Finished { done: task.run(), thread: Some(thread) });
+                pause = FIRST_RELEASE_PAUSE;
+                released.elapsed() >= RELEASE_INTERVAL
             }
-            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Timeout) => {
+                pause = (pause + pause / 4).min(RELEASE_INTERVAL);
+                true
+            }
             Err(RecvTimeoutError::Disconnected) => return,
-        }
-        if let Some(release_memory) = release_memory.filter(|_| released.elapsed() >= RELEASE_INTERVAL) {
+        };
+        if let Some(release_memory) = release_memory.filter(|_| is_due) {
             release_memory();
             released = Instant::now();
         }
