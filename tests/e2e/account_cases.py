@@ -40,6 +40,8 @@ SCATTERED = {"keys", "documents"}
 PADDED = SCATTERED | {"set", "set2", "hash", "expiring", "zset", "zset2", "lex", "list", "geo", "stream", "pending"}
 # A member of these counts twice against `maxmemory`, so they have half as many.
 SORTED = {"zset", "zset2", "lex", "geo"}
+# These refuse keys in several partitions, alone or in a transaction.
+IN_ONE_PARTITION = ("EVAL", "FCALL", "BLMOVE", "BRPOPLPUSH", "KEYS", "SCAN", "RANDOMKEY", "KEYRANGE")
 # A disk keyspace keeps most of these on disk, unless their elements are short.
 SPILLED = PADDED | {"text", "document"}
 
@@ -109,6 +111,13 @@ def values_of(case):
     return [name for name in VALUES if name in case.line.split()[1:] or name in case.needs]
 
 
+def spans_partitions(case):
+    """Whether it has several keys, and may have them in several partitions."""
+    name, *words = case.line.split()
+    keys = {word for word in words if word in VALUES or word == "new"} | set(case.needs)
+    return (len(keys) > 1 or bool(keys & SCATTERED)) and not name.startswith(IN_ONE_PARTITION)
+
+
 def string_cases(n, _):
     size = 8 * n
 
@@ -169,8 +178,13 @@ def set_cases(n, _):
     ]
 
 
-def hash_cases(n, _):
+def hash_cases(n, many):
+    def long_values(_):
+        """The names of fields with deadlines stay in memory, so `Sizes.pad` lengthens the values instead."""
+        return [many, *flatten((f"f{i}", f"m{i}") for i in range(many))]
+
     return [
+        Case("HSETEX new EX 90000 FIELDS ...", 1, long_values),
         Case("HLEN hash", n),
         *(Case(f"{name} hash m1", 1) for name in ["HGET", "HSTRLEN", "HEXISTS"]),
         Case("HSETNX hash m1 2", 0),
@@ -314,8 +328,8 @@ ADDITIONS = {
     "search": search_cases,
 }
 FAMILIES = list(long_commands.FAMILIES | ADDITIONS)
-# In long_commands.py these name one particular keyspace or database.
-REPLACED = ("MOVE ", "SWAPDB ", "KEYRANGE ")
+# In long_commands.py these name one particular keyspace or database, or would fill `maxmemory`.
+REPLACED = ("MOVE ", "SWAPDB ", "KEYRANGE ", "HSETEX ")
 
 
 def cases(family, sizes):

@@ -26,12 +26,13 @@ from account_cases import (
     Standalone,
     cases,
     needs_no_case,
+    spans_partitions,
     values_of,
 )
 from changing import fields, pipeline
 from harness import Connection, Error, encode, wait_for
 from long_commands import command_table, read_size, row_of, send_all
-from memory_limit import MIB
+from memory_limit import MIB, documented_bytes
 from observing import info
 from test_disk_storage import NO_MEMORY
 from test_long_commands import ONE_RANGE
@@ -50,6 +51,23 @@ EXCESS_ELEMENTS_MAX = 400_000
 REPEATED = re.compile(
     "no such key|BUSYKEY|BUSYGROUP|NOGROUP|(item|already) exists|Unknown Index|Duplicate field|ID specified|overflow"
 )
+# A case for each way in which large values travel between nodes.
+SAMPLE = (
+    *(
+        "GET ",
+        "MGET ",
+        "LRANGE ",
+        "SMEMBERS ",
+        "SETEX ",
+        "APPEND ",
+        "RPOP ",
+        "MSET ",
+        "MOVE ",
+        "RENAME ",
+        "SUNIONSTORE ",
+    ),
+    *("EVALSHA ", "FT.SEARCH "),
+)
 
 
 @dataclass(frozen=True)
@@ -63,6 +81,18 @@ class Scale:
     writes: Sizes
     # Each value exceeds the account, so any request may be refused. Sixteen such refusals would take too long.
     is_oversized: bool = False
+    # With more than one, only the cases with several keys run.
+    partitions: int = 1
+    # With more than one, only the cases in SAMPLE run. The clients use all nodes.
+    nodes: int = 1
+
+    def has(self, case):
+        names = values_of(case)
+        if self.nodes > 1:
+            return case.line.startswith(SAMPLE)
+        if self.is_oversized:
+            return bool(names) and PADDED.issuperset(names)
+        return self.partitions == 1 or spans_partitions(case)
 
 
 SMALL = Sizes(elements=100, element_bytes=3000, string_bytes=300_000, other_elements=200)
@@ -73,6 +103,8 @@ FULL_SCALES = {
     "warm": Scale("memory", 256, 4, Sizes(2500, 8000, 24 * MIB, 20_000), Sizes(600, 8000, 6 * MIB, 10_000)),
     "short-elements": Scale("memory", 128, 4, Sizes(60_000, 8, MIB, 50_000), Sizes(20_000, 8, MIB, 20_000)),
     "cold": Scale("disk", 64, 7, COLD, COLD),
+    "partitioned": Scale("disk", 64, 7, COLD, COLD, partitions=5),
+    "replicated": Scale("disk", 64, 7, COLD, COLD, partitions=2, nodes=3),
     "oversized": Scale("disk", 64, 1, OVERSIZED, OVERSIZED, is_oversized=True),
 }
 # By type, the reads that show whether a value has changed. They need little memory, even if the value is oversized.
@@ -91,6 +123,12 @@ FIRST_KEYS = {"keys": "key:0", "documents": "doc:0"}
 
 def is_refusal(reply):
     return isinstance(reply, Error) and bool(re.search(r"\bOOM |Script exceeded the memory", reply))
+
+
+def describe_peak(limit):
+    if limit.kills():
+        return f"killed at {limit.limit_bytes // MIB} MiB"
+    return f"{limit.peak_bytes() // MIB} MiB" if limit.node.running else "exited"
 
 
 class Client(Connection):
@@ -123,15 +161,17 @@ class Client(Connection):
 
 
 class Bench:
-    """A node with the values of the current case in each keyspace. It notes each fault in `faults`."""
+    """Nodes with the values of the current case in each keyspace. It notes each fault in `faults`."""
 
-    def __init__(self, node, limit, scale, family, cleanup):
-        self.node = node
-        self.limit = limit
+    def __init__(self, limits, scale, family, cleanup):
+        self.limits = limits
+        self.node = node = limits[0].node
         self.scale = scale
         self.faults = []
         self.mode = "loading"
         self.loaded = None
+        # A feed would have to describe the whole copy.
+        self.may_copy = not (scale.is_oversized and family == "feeds")
         for database in range(1, scale.keyspaces + 1):
             self.create(database, "FEED 1gb" if family == "feeds" else "")
             self.create(16 - database, "")
@@ -139,15 +179,16 @@ class Bench:
         self.owners = [cleanup.enter_context(Client(node, n + 1)) for n in range(scale.keyspaces)]
 
     def create(self, database, options):
-        policy = f"DATABASE {database} STORAGE {self.scale.storage} {ONE_RANGE} {options}"
+        layout = ONE_RANGE if self.scale.partitions == 1 else f"PARTITIONING hash PARTITIONS {self.scale.partitions}"
+        policy = f"DATABASE {database} STORAGE {self.scale.storage} {layout} {options}"
         assert self.node("KEYSPACE", "CREATE", f"k{database}", *policy.split()) == "OK"
 
     def note(self, text):
-        if self.limit.kills():
-            peak = f"killed at {self.limit.limit_bytes // MIB} MiB"
-        else:
-            peak = f"{self.limit.peak_bytes() // MIB} MiB" if self.node.running else "exited"
-        self.faults.append(f"{self.mode}: {text} (peak: {peak})")
+        self.faults.append(f"{self.mode}: {text} (peak: {', '.join(map(describe_peak, self.limits))})")
+
+    def connect(self, number):
+        """The first clients differ in their nodes and in their keyspaces."""
+        return Client(self.limits[number % len(self.limits)].node, number % len(self.owners) + 1)
 
     def load(self, owner):
         """Replaces the keyspace's data with the case's values, and a copy of each from which to restore it."""
@@ -158,11 +199,11 @@ class Bench:
             send_all(owner, name, map(owner.complete, self.sizes.commands(name)))
             if name == "documents":
                 wait_for(lambda: fields(owner("FT.INFO", owner.keyspace))["indexing"] == 0, "the index")
-            if self.is_write and name not in SCATTERED:
+            if self.is_write and self.may_copy and name not in SCATTERED:
                 pipeline(owner, [f"COPY {name} saved-{name}"])
 
     def restore(self, owner):
-        if SCATTERED.intersection(self.names):
+        if SCATTERED.intersection(self.names) or not self.may_copy:
             self.load(owner)
             return
         copies = [f"COPY saved-{name} {name} REPLACE" for name in self.names]
@@ -197,11 +238,12 @@ class Bench:
     def measuring(self, mode):
         self.wait_until_cold()
         self.mode = mode
-        self.limit.reset_peak()
+        for limit in self.limits:
+            limit.reset_peak()
         with bystander(self.node) as latencies:
             yield
-        if self.limit.peak_bytes() > self.limit.limit_bytes:
-            self.note(f"the node exceeded its figure of {self.limit.limit_bytes // MIB} MiB")
+        if any(limit.peak_bytes() > limit.limit_bytes for limit in self.limits):
+            self.note(f"a node exceeded its figure of {self.limits[0].limit_bytes // MIB} MiB")
         longest_wait = max(latencies)
         # A short test shares the machine, and FLUSHALL is a command of the other keyspace too.
         if self.scale in FULL_SCALES.values() and self.case.line != "FLUSHALL":
@@ -262,8 +304,7 @@ class Bench:
 
     def run_at_once(self, is_served_alone):
         with ExitStack() as stack:
-            databases = [n % len(self.owners) + 1 for n in range(CLIENTS)]
-            clients = [stack.enter_context(Client(self.node, database)) for database in databases]
+            clients = [stack.enter_context(self.connect(number)) for number in range(CLIENTS)]
             requests = [self.request(client) for client in clients]
             fingerprints = [None if is_served_alone else self.fingerprint(owner) for owner in self.owners]
             with self.measuring("sixteen at once"), ThreadPoolExecutor(CLIENTS) as pool:
@@ -338,16 +379,20 @@ def select_cases(scale, family):
 
     reads = [(case, False) for case in cases(family, scale.reads) if not is_write(case)]
     writes = [(case, True) for case in cases(family, scale.writes) if is_write(case)]
-    return [
-        (case, is_write)
-        for case, is_write in reads + writes
-        if re.search(os.environ.get("KEYPACT_ACCOUNT_MATCH", ""), case.line)
-        and (not scale.is_oversized or (values_of(case) and PADDED.issuperset(values_of(case))))
-    ]
+    wanted = re.compile(os.environ.get("KEYPACT_ACCOUNT_MATCH", ""))
+    return [(case, is_write) for case, is_write in reads + writes if scale.has(case) and wanted.search(case.line)]
 
 
 @pytest.fixture
-def assert_family_holds(limited_node, monkeypatch):
+def assert_family_holds(make_cluster, memory_limit, monkeypatch):
+    def start(scale):
+        # With more workers than cores, the requests of one keyspace overlap too.
+        settings = {"maxmemory": f"{scale.maxmemory_mib}mb", "workers": CLIENTS, **PATIENT}
+        cluster = make_cluster(scale.nodes, start=False, env=NO_MEMORY, **settings)
+        limits = [memory_limit(node, documented_bytes(scale.maxmemory_mib * MIB)) for node in cluster.nodes]
+        cluster.start()
+        return limits
+
     def run(scale, family):
         # The commands that load a value stay small enough to need no reservation.
         monkeypatch.setattr(long_commands, "CHUNK", min(long_commands.CHUNK, MIB // scale.reads.element_bytes))
@@ -357,11 +402,11 @@ def assert_family_holds(limited_node, monkeypatch):
             pytest.skip("no case matches")
         faults = []
         while remaining:
-            # With more workers than cores, the requests of one keyspace overlap too.
-            node, limit = limited_node(scale.maxmemory_mib, env=NO_MEMORY, workers=CLIENTS, **PATIENT)
+            limits = start(scale)
             with ExitStack() as cleanup:
-                faults += run_until_broken(Bench(node, limit, scale, family, cleanup), remaining)
-            node.kill()
+                faults += run_until_broken(Bench(limits, scale, family, cleanup), remaining)
+            for limit in limits:
+                limit.node.kill()
         if faults:
             pytest.fail("\n".join([str(scale), *faults]), pytrace=False)
 
@@ -402,10 +447,6 @@ def test_the_cases_hold_on_small_values(assert_family_holds, scale, family):
     assert_family_holds(SMALL_SCALES[scale], family)
 
 
-def has_padded_values(family):
-    return any(PADDED.intersection(values_of(case)) for case in cases(family, SMALL))
-
-
 @pytest.mark.long(separately=True)
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
@@ -414,7 +455,7 @@ def has_padded_values(family):
         (scale, family)
         for scale in FULL_SCALES
         for family in FAMILIES
-        if scale != "oversized" or has_padded_values(family)
+        if any(map(FULL_SCALES[scale].has, cases(family, SMALL)))
     ],
 )
 def test_every_command_is_served_or_refused_whole_within_the_figure(assert_family_holds, scale, family):

@@ -321,7 +321,8 @@ impl Command {
     }
 
     /// The number of arguments of an encoded command, without the name. O(1).
-    pub(crate) fn argument_count(encoded: &[u8]) -> usize {
+    #[doc(hidden)]
+    pub fn argument_count(encoded: &[u8]) -> usize {
         let count = encoded.get(2..HEADER_BYTES).map_or(0, |mut field| field.get_u32_le() & COUNT_MASK);
         (count as usize).min(encoded.len() / 4)
     }

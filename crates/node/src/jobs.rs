@@ -2,17 +2,19 @@
 //!
 //! A turn may spend [`NodeOptions::inline_budget_ns`] on work that is not trivial. What does not fit becomes a job. Jobs wait in lanes,
 //! and the lane with the fewest running jobs goes next. A lane's first job does not wait for the other lanes, so slow work in one keyspace
-//! cannot delay another. A job that runs a request first waits in the [`MemoryQueue`], if it needs much memory.
+//! cannot delay another. A job that runs a request first waits in the [`MemoryQueue`], if it needs much memory. Other work
+//! with large values waits in the [`TurnQueue`].
 
 mod memory_queue;
 mod reply_memory;
+mod turn_queue;
 
 use core::any::Any;
 use core::fmt;
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
 
-use keypact_data::internal::account::Account;
+use keypact_data::internal::account::{Account, Reservation};
 use keypact_data::internal::spill::unless_read_fails;
 use keypact_protocol::GroupId;
 use keypact_search::QueryMemory;
@@ -20,6 +22,7 @@ use keypact_search::QueryMemory;
 use self::memory_queue::MemoryQueue;
 pub(crate) use self::memory_queue::{AccountReport, Claim, Holder, QueryOwner};
 pub(crate) use self::reply_memory::ReplyMemory;
+use self::turn_queue::TurnQueue;
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
 use crate::ids::Module;
@@ -199,6 +202,7 @@ pub(crate) struct Jobs {
     started: u64,
     last_id: u64,
     memory: MemoryQueue,
+    turns: TurnQueue,
     pub(crate) replies: ReplyMemory,
 }
 
@@ -216,6 +220,7 @@ impl Jobs {
             last_id: 0,
             replies: ReplyMemory::new(&memory.account),
             memory,
+            turns: TurnQueue::default(),
         }
     }
 
@@ -293,6 +298,26 @@ impl Jobs {
             self.lanes.entry(lane).or_default().waiting.push_back(job);
         }
         id
+    }
+
+    /// Queues a job that [takes turns](turn_queue) with others of its purpose. `work` gets the reservation, and may pass it on.
+    pub(crate) fn submit_in_turn<T: Send + 'static>(
+        &mut self,
+        owner: Owner,
+        lane: Lane,
+        cost_ns: u64,
+        claim: Claim,
+        work: impl FnOnce(Reservation) -> T + Send + 'static,
+    ) -> JobId {
+        let (id, output) = self.add_entry(owner, lane);
+        let work = Box::new(move |reservation| _ = unless_read_fails(|| output.put(work(reservation))));
+        self.turns.add(id, lane, cost_ns, claim, work);
+        id
+    }
+
+    /// Raises the reservation of work that takes turns, unless it would have to wait.
+    pub(crate) fn try_grow_in_turn(&self, reservation: &Reservation, bytes: usize) -> bool {
+        self.turns.try_grow(reservation, bytes)
     }
 
     /// The memory for the first attempt of a query, or of a part from another node.
@@ -376,12 +401,28 @@ impl Jobs {
     /// Moves the jobs whose memory is free now to their lanes.
     #[inline]
     pub(crate) fn admit_waiters(&mut self, now_ns: u64) {
-        while let Some((lane, job)) = self.memory.admit_next(now_ns) {
-            // It holds memory, so it goes before the younger jobs of its lane.
-            let waiting = &mut self.lanes.entry(lane).or_default().waiting;
-            let position = waiting.partition_point(|other| other.id < job.id);
-            waiting.insert(position, job);
+        if !self.turns.is_empty() {
+            self.admit_turns(now_ns);
         }
+        while let Some((lane, job)) = self.memory.admit_next(now_ns) {
+            self.add_admitted(lane, job);
+        }
+    }
+
+    #[inline(never)]
+    fn admit_turns(&mut self, now_ns: u64) {
+        while let Some((lane, job)) = self.turns.admit_next(&self.memory.account, now_ns) {
+            self.add_admitted(lane, job);
+        }
+        let arrivals = self.turns.stamp_arrivals(now_ns);
+        self.memory.count_waits(arrivals);
+    }
+
+    /// The job holds memory, so it goes before the younger jobs of its lane.
+    fn add_admitted(&mut self, lane: Lane, job: Job) {
+        let waiting = &mut self.lanes.entry(lane).or_default().waiting;
+        let position = waiting.partition_point(|other| other.id < job.id);
+        waiting.insert(position, job);
     }
 
     /// Frees something large on a worker.
@@ -451,7 +492,9 @@ impl Jobs {
     }
 
     pub(crate) fn account_report(&self) -> AccountReport {
-        self.memory.report()
+        let mut report = self.memory.report();
+        report.waiters.extend(self.turns.waiters());
+        report
     }
 
     pub(crate) fn report(&self) -> JobReport {

@@ -3,7 +3,7 @@
 //! Each user of memory holds a [`Reservation`], which is returned when it is dropped. A job begins with what it is known to need, and
 //! its [meter] grows the reservation as it works. If that fails, the job changes nothing and reports a [`Shortage`].
 //!
-//! Invariant: nobody waits for memory while holding some, so the account cannot deadlock.
+//! Invariant: no job waits for memory while holding some. What is held between jobs delays a waiter only for a limited time.
 //!
 //! Invariant: a shortage depends on other threads, so it never decides the result of a logged entry.
 
@@ -25,23 +25,32 @@ pub enum Purpose {
     Evaluations,
     /// Committed entries that are being applied.
     Entries,
-    /// Values on their way from or to the disk, apart from those that a running request reads.
+    /// Values that are read from disk before their commands run.
     Loads,
     /// Queries of search indexes, and the replaced documents that they keep.
     Queries,
-    /// Replies that are being encoded, or wait for a peer.
+    /// Replies that wait for a peer, or for those of other partitions.
     Replies,
+    /// The values that transactions across partitions carry from one round to the next.
+    Transactions,
+    /// Values that are being written to spill files.
+    Spills,
+    /// Values that checkpoints, backups and scans read from spill files.
+    ReadAhead,
 }
 
 impl Purpose {
     /// Every purpose, in the order of their numbers.
-    pub const ALL: [Purpose; 6] = [
+    pub const ALL: [Purpose; 9] = [
         Purpose::Reads,
         Purpose::Evaluations,
         Purpose::Entries,
         Purpose::Loads,
         Purpose::Queries,
         Purpose::Replies,
+        Purpose::Transactions,
+        Purpose::Spills,
+        Purpose::ReadAhead,
     ];
 
     /// Its name in figures and metrics.
@@ -53,6 +62,9 @@ impl Purpose {
             Purpose::Loads => "loads",
             Purpose::Queries => "queries",
             Purpose::Replies => "replies",
+            Purpose::Transactions => "transactions",
+            Purpose::Spills => "spills",
+            Purpose::ReadAhead => "read_ahead",
         }
     }
 }

@@ -11,8 +11,9 @@ use crate::{Command, Partition, script};
 /// A longer reply of a script that wrote nothing is logged only if a later write of its stream is.
 pub(crate) const OPTIONAL_REPLY_BYTES: usize = 1024;
 
-#[derive(Default)]
 pub(crate) struct Batch {
+    /// A longer reply is logged as too large to keep.
+    reply_bytes_max: usize,
     /// The requests that have run, each with the index of its reply.
     executed: Vec<(Sequence, usize)>,
     /// The requests from here on wrote nothing. Their replies are logged only if the batch needs an entry anyway.
@@ -22,6 +23,10 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
+    pub(crate) fn new(reply_bytes_max: usize) -> Batch {
+        Batch { reply_bytes_max, executed: Vec::new(), unlogged_from: 0, has_skipped_reply: false }
+    }
+
     /// Returns the reply if the request must not run. `replies` are those of the batch so far.
     pub(crate) fn begin(
         &self,
@@ -75,7 +80,7 @@ impl Batch {
             let bytes = binary::size(&replies[*index]);
             if Some(sequence.stream) == stream || bytes <= OPTIONAL_REPLY_BYTES {
                 encoded.clear();
-                if bytes <= partition.store.limits.max_entry_bytes() {
+                if bytes <= self.reply_bytes_max.min(partition.store.limits.max_entry_bytes()) {
                     binary::encode(&replies[*index], &mut encoded);
                 }
                 partition.evaluation().add_effect(&reply_entry(sequence, &encoded));

@@ -184,7 +184,8 @@ impl Engine {
         let mut host = Host::new(partition, environment, &budget, wall_ms, seed);
         (self.has_timed_out, self.has_exceeded_limit) = (false, false);
         let ends_ns = self.budget.now_ns() + BATCH_NS;
-        let (mut replies, mut optional_records, mut streams) = (Vec::new(), Vec::new(), Batch::default());
+        let (mut replies, mut optional_records) = (Vec::new(), Vec::new());
+        let mut streams = Batch::new(environment.kept_reply_bytes_max());
         let mut publishers = Vec::new();
         let entry_limit = environment.value_limits().max_entry_bytes();
         for request in requests {

@@ -103,6 +103,12 @@ pub trait Environment {
         usize::MAX
     }
 
+    /// The longest reply that the replicas should keep in case its request is resent.
+    #[doc(hidden)]
+    fn kept_reply_bytes_max(&self) -> usize {
+        usize::MAX
+    }
+
     /// Set if the batch follows entries that are not applied yet. [`Engine::can_overlap`](super::Engine::can_overlap) must hold for each
     /// of its requests, and the attempt must be the first.
     #[doc(hidden)]

@@ -72,10 +72,11 @@ impl Walk {
         self.next_bucket == BUCKETS
     }
 
-    /// The size of the entries that it keeps for its point in time.
+    /// The size of the entries that it keeps for its point in time, and of those that it has read ahead from disk.
     pub(crate) fn old_value_bytes(&self) -> u64 {
         let resident = |it: &Contents| it.memory_bytes().saturating_sub_signed(it.residency.saved_bytes);
-        self.saved.iter().map(|saved| saved.bytes).sum::<u64>() + self.flushed.as_deref().map_or(0, resident)
+        let saved_bytes: u64 = self.saved.iter().map(|saved| saved.bytes).sum();
+        saved_bytes + self.flushed.as_deref().map_or(0, resident) + self.cold.ready_bytes()
     }
 
     /// Where to save the old entry of `key`, if this walk needs it.

@@ -2,7 +2,7 @@
 //!
 //! A write exists several times before it is stored: as received, as evaluated, and in the log. Its *claim* covers those copies until it is
 //! answered, or until its transaction is. Claims are granted in order while they fit half of the budget, and a larger one runs alone. A write
-//! that does not fit beside the data even then is refused.
+//! that does not fit beside the data even then is refused. A claim also waits for a while if logs and requests have taken its memory.
 //!
 //! Every replica holds copies too, so the claims of *huge* writes, which take several log entries, have one order in the whole cluster. That
 //! is the mutual exclusion of Lamport (1978), with timeouts. It only paces: a lost message may cost memory, but changes no result.
@@ -30,6 +30,8 @@ const EXPIRY_NS: u64 = 5 * SECOND_NS;
 const TURN_NS: u64 = SECOND_NS;
 /// While others wait, the sender of a huge write may be silent for this long.
 const SILENCE_NS: u64 = 5 * SECOND_NS;
+/// How long the next claim waits for logs and requests to leave it its memory.
+const PATIENCE_NS: u64 = 3 * SECOND_NS;
 /// An announcement lists at most this many claims, which are the first.
 const ANNOUNCED_MAX: usize = 256;
 /// What the program, the other clients and the newest log entries need beside the data and a huge write.
@@ -64,6 +66,16 @@ fn free_bytes(node: &Node) -> u64 {
     ceiling_bytes(node.options()).saturating_sub(node.used_memory() + RESERVE_BYTES)
 }
 
+/// Whether the budget has `bytes` left. Earlier writes stay in their logs, and pacing does not stop the first write of another partition.
+fn fits_budget(node: &Node, bytes: u64) -> bool {
+    let report = node.memory_report();
+    let used_bytes = report.log_bytes + report.snapshot_bytes + node.account_bytes();
+    // Other nodes may admit such a write at the same moment.
+    let bytes = if node.members().live_peers().next().is_some() { bytes.saturating_mul(2) } else { bytes };
+    // Checkpoints leave some of the logs, so a larger claim would wait in vain.
+    used_bytes + bytes.min(report.budget.total / 2) <= report.budget.total
+}
+
 /// What a server tells its peers.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Announcement {
@@ -82,6 +94,7 @@ struct Claim {
     seq: u64,
     is_for_transaction: bool,
     bytes: u64,
+    created_ns: u64,
     /// When the write was found to be huge.
     huge_since_ns: Option<u64>,
     granted_ns: Option<u64>,
@@ -111,6 +124,7 @@ pub(crate) struct Claims {
     /// Each peer's last announcement, and when it came.
     peers: SortedMap<NodeId, (Announcement, u64)>,
     clock: u64,
+    last_granted_ns: u64,
     /// The claims of the last announcement to all peers, and when the next is due.
     announced: Vec<(u64, u64)>,
     renewal_ns: u64,
@@ -192,8 +206,11 @@ impl Claims {
             && !node.members().live_peers().all(has_answered);
         let earlier = self.remote().filter(|(place, _)| *place < (ticket, node.id()));
         let earlier_bytes = earlier.fold(local_bytes, |sum, (_, bytes)| sum.saturating_add(bytes));
+        let total_bytes = earlier_bytes.saturating_add(claim.bytes);
+        let is_patient = now_ns < claim.created_ns.max(self.last_granted_ns) + PATIENCE_NS;
         !awaits_answers
-            && (earlier_bytes == 0 || earlier_bytes.saturating_add(claim.bytes) <= self.shared_bytes(node))
+            && (earlier_bytes == 0 || total_bytes <= self.shared_bytes(node))
+            && (!is_patient || fits_budget(node, total_bytes))
     }
 
     /// The largest claim that fits. A node without replicas only forwards, so what counts there is the freest node that has some.
@@ -259,6 +276,7 @@ impl Claims {
             seq: connection.next_seq(),
             is_for_transaction: connection.transaction.is_some(),
             bytes: bytes.max(old.as_ref().map_or(0, |old| old.bytes)),
+            created_ns: old.as_ref().map_or(now_ns, |old| old.created_ns),
             huge_since_ns: old
                 .as_ref()
                 .and_then(|old| old.huge_since_ns)
@@ -271,6 +289,7 @@ impl Claims {
             return Admission::Wait;
         }
         let granted_ns = old.and_then(|old| old.granted_ns).unwrap_or(now_ns);
+        self.last_granted_ns = self.last_granted_ns.max(granted_ns);
         self.own.entry(ticket).and_modify(|claim| claim.granted_ns = Some(granted_ns));
         Admission::Granted(length)
     }

@@ -17,7 +17,7 @@ use self::scope::Scope;
 pub(crate) use self::scope::{Audience, SubscriptionKind};
 use crate::catalog::{Feature, Table};
 use crate::jobs::Jobs;
-use crate::memory::Budget;
+use crate::memory::Memory;
 use crate::plant::NodeBug;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
@@ -189,7 +189,7 @@ impl Interpreters {
         is_out_of_memory: bool,
         catalog: &Catalog,
         options: &NodeOptions,
-        (budget, account): (&Budget, &Account),
+        (memory, account): (&Memory, &Account),
     ) -> Runner {
         let engine = self.borrow_engine(options);
         let revision = catalog.table_revision(Table::Topics);
@@ -216,7 +216,8 @@ impl Interpreters {
                 write_bytes: WRITE_BYTES_MAX,
                 part_bytes: options.entry_part_bytes.clamp(1, options.config.value_limit_bytes),
             },
-            headroom_bytes: budget.headroom_bytes(),
+            headroom_bytes: memory.budget().headroom_bytes(),
+            kept_reply_bytes_max: memory.kept_reply_bytes_max(),
             allows_large_values: options.allows_large_values(catalog),
             is_out_of_memory,
             is_monitored: self.is_monitored,

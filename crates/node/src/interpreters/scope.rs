@@ -69,6 +69,7 @@ pub(super) struct Scope {
     pub(super) allows_large_values: bool,
     pub(super) capacity: Capacity,
     pub(super) headroom_bytes: usize,
+    pub(super) kept_reply_bytes_max: usize,
     pub(super) is_out_of_memory: bool,
     pub(super) is_monitored: bool,
     pub(super) attempt: Attempt,
@@ -137,6 +138,10 @@ impl Environment for Scope {
 
     fn headroom_bytes(&self) -> usize {
         self.headroom_bytes
+    }
+
+    fn kept_reply_bytes_max(&self) -> usize {
+        self.kept_reply_bytes_max
     }
 
     fn log_end(&self) -> Option<LogEnd> {

@@ -295,6 +295,11 @@ impl MemoryQueue {
         self.members.get(&id).is_some_and(|member| member.reservation.bytes() > 0)
     }
 
+    /// Counts waits for memory in another queue.
+    pub(super) fn count_waits(&mut self, count: u64) {
+        self.counts.waits += count;
+    }
+
     pub(super) fn has_waiters(&self) -> bool {
         !self.waiters.is_empty()
     }

@@ -20,6 +20,8 @@ use crate::NodeOptions;
 const RECENT_BYTES_MAX: u64 = 4 << 20;
 /// The most entries that a member keeps for readers that are not connected to it.
 const BACKLOG_RESERVE_BYTES: u64 = 16 << 20;
+/// Only the limit of its partition applies to a kept reply of this size.
+const SMALL_REPLY_BYTES: u64 = 256 << 10;
 /// Bounds on the limit of one gossip replica's queue.
 const GOSSIP_QUEUE_BYTES: (u64, u64) = (128 << 10, 64 << 20);
 
@@ -51,6 +53,10 @@ pub(crate) struct Usage {
     pub(crate) old_values: u64,
     /// `ONCE` tokens and their replies.
     pub(crate) tokens: u64,
+    /// Replies that are kept in case their commands are resent.
+    pub(crate) kept_replies: u64,
+    /// The staged parts of large writes that have left the log.
+    pub(crate) staged: u64,
     pub(crate) replicas: u64,
     pub(crate) gossip_replicas: u64,
 }
@@ -70,6 +76,8 @@ impl Usage {
         self.feeds = self.feeds - old.feeds + new.feeds;
         self.old_values = self.old_values - old.old_values + new.old_values;
         self.tokens = self.tokens - old.tokens + new.tokens;
+        self.kept_replies = self.kept_replies - old.kept_replies + new.kept_replies;
+        self.staged = self.staged - old.staged + new.staged;
         self.replicas = self.replicas - old.replicas + new.replicas;
         self.gossip_replicas = self.gossip_replicas - old.gossip_replicas + new.gossip_replicas;
     }
@@ -180,7 +188,8 @@ impl Memory {
             return account.set_limits(size(bytes), size(bytes));
         }
         let Usage { resident, replaced, duplicated, tokens, .. } = self.usage;
-        let replicas_bytes = resident + replaced + duplicated + tokens + self.old_value_bytes();
+        let replicas_bytes =
+            resident + replaced + duplicated + tokens + self.old_value_bytes() + self.write_bytes();
         let feed_bytes = self.blocks.resident_bytes() + self.fixed_feed_bytes();
         let excess_data_bytes = data_bytes.saturating_sub(self.budget.data);
         let other_bytes = replicas_bytes + feed_bytes + self.client_bytes + cursor_bytes + excess_data_bytes;
@@ -189,6 +198,20 @@ impl Memory {
         let capacity_bytes =
             self.budget.total.saturating_sub(other_bytes).clamp(request_bytes / 4, request_bytes);
         account.set_limits(size(request_bytes), size(capacity_bytes));
+    }
+
+    /// What replicas hold for writes besides their entries: staged parts before they are applied, and replies afterwards.
+    #[inline]
+    pub(crate) fn write_bytes(&self) -> u64 {
+        self.usage.staged + self.usage.kept_replies
+    }
+
+    /// The longest reply to a write that the replicas should keep. All of them share an eighth of the budget. Several partitions can
+    /// decide at once, so each may take only a quarter of what is left.
+    #[inline]
+    pub(crate) fn kept_reply_bytes_max(&self) -> usize {
+        let left_bytes = (self.budget.total / 8).saturating_sub(self.usage.kept_replies);
+        usize::try_from((left_bytes / 4).max(SMALL_REPLY_BYTES)).unwrap_or(usize::MAX)
     }
 
     #[inline]

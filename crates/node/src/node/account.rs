@@ -67,11 +67,12 @@ pub struct AccountFigures {
 }
 
 impl Node {
-    /// What requests and open cursors hold. O(1).
+    /// What requests, their kept replies and open cursors hold. O(1).
     #[doc(hidden)]
     #[must_use]
     pub fn account_bytes(&self) -> u64 {
-        self.shared.jobs.account().used_bytes() as u64 + self.shared.cursors.bytes()
+        let shared = &self.shared;
+        shared.jobs.account().used_bytes() as u64 + shared.cursors.bytes() + shared.memory.write_bytes()
     }
 
     /// O(jobs and queries in progress).

@@ -29,6 +29,8 @@ const TICK_NS: u64 = 200;
 /// A job starts no further entry after this much estimated work, so that replies and waiting commands get their turn.
 const JOB_NS: u64 = 10 * MS;
 const JOB_ENTRIES_MAX: usize = 8_192;
+/// The main thread decodes a long entry only if it has at most this many arguments.
+const DECODED_ARGUMENTS_MAX: usize = 1_024;
 
 /// The index of an entry that cannot be decoded, and the reason.
 pub(super) type Undecodable = (u64, String);
@@ -208,6 +210,28 @@ fn apply_in_job(
     Ok(Progress { results, rest, cost_ns: spent_ns, failure: None })
 }
 
+/// About the memory that it takes to apply an entry.
+fn claimed_bytes(
+    partition: &Partition,
+    delivery: &Delivery,
+    command: Option<&Command>,
+    env: &Env<'_>,
+) -> usize {
+    let entry_bytes = delivery.command.len();
+    let Some(command) = command else { return entry_bytes.max(stated_bytes(&delivery.command)) };
+    let stated_bytes =
+        stated_bytes(&delivery.command).max(partition.estimates().stated_commit_bytes(command));
+    let needs = partition.storage().needs(command);
+    // A value from disk exists as its image, as it was, and as the entry changes it.
+    let loaded_bytes = 3 * needs.bytes() as usize;
+    // If the entry does not show its keys, the leader may have had their values in memory, and so have stated less.
+    let unseen_bytes = if loaded_bytes == 0 && !needs.is_empty() { 2 * stated_bytes } else { 0 };
+    let guessed_bytes = unseen_bytes.max(partition.estimates().taken_bytes(command));
+    // A guess must not make the entry wait for an empty account.
+    let guessed_bytes = guessed_bytes.min(env.shared.jobs.account().request_bytes_max() / 2);
+    stated_bytes.max(guessed_bytes).max(entry_bytes + loaded_bytes)
+}
+
 /// Lends the partition to a job that applies the first waiting entries. Returns `false` if there are none, or no partition.
 ///
 /// A leader whose batch has `reserved_bytes` for its entry must not wait for more, because it holds those.
@@ -222,19 +246,19 @@ pub(super) fn lend(
         return false;
     };
     let mut command = None;
-    let estimate_ns = match decoding_ns(first) {
-        long_ns @ MS.. => 100 * long_ns,
-        _ => decode(first, &core.refused, &mut command)
-            .map_or(0, |()| cost_ns(partition, first, command.as_ref())),
+    let is_long = decoding_ns(first) >= MS;
+    // Only its keys show what a long entry reads from disk, and a few long arguments are quick to decode.
+    let has_few_arguments = Command::argument_count(&first.command) <= DECODED_ARGUMENTS_MAX;
+    let is_decoded = (!is_long || has_few_arguments) && decode(first, &core.refused, &mut command).is_ok();
+    let estimate_ns = match (is_long, is_decoded) {
+        (true, _) => 100 * decoding_ns(first),
+        (false, true) => cost_ns(partition, first, command.as_ref()),
+        (false, false) => 0,
     };
-    let bytes = match &command {
-        Some(command) => {
-            let cold_bytes = partition.storage().needs(command).bytes() as usize;
-            cold_bytes.max(partition.estimates().stated_commit_bytes(command))
-        }
-        None => first.command.len(),
+    let bytes = match reserved_bytes {
+        0 => claimed_bytes(partition, first, command.as_ref(), env),
+        _ => 0,
     };
-    let bytes = if reserved_bytes > 0 { 0 } else { bytes.max(stated_bytes(&first.command)) };
     let count = count_for_job(&core.output.deliveries, requests, checkpoints.requested_index());
     let entries: VecDeque<Delivery> = core.output.deliveries.drain(..count).collect();
     let terms = Terms::new(Borrower::Entries, estimate_ns, checkpoints, env).metered(Purpose::Entries, bytes);

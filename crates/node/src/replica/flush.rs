@@ -62,7 +62,7 @@ impl Replica {
         );
         if self.residency.is_on_disk() {
             self.misses.end_batch();
-            self.residency.flush(&mut self.core, env);
+            self.residency.flush(self.checkpoints.is_writing(), &mut self.core, env);
         }
         // A job takes the partition away, and all phases above need it.
         self.start_job(env);

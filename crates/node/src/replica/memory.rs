@@ -49,6 +49,8 @@ pub(crate) struct Account {
     forced_index: u64,
     next_repack_ns: u64,
     old_values: OldValues,
+    /// The large values that only the checkpoint still has in memory, when the partition was last here.
+    checkpoint_pending_bytes: u64,
     hints: Hints,
 }
 
@@ -168,6 +170,11 @@ impl Account {
             return;
         }
         self.old_values.update(core, env);
+        if !checkpoints.is_writing() {
+            self.checkpoint_pending_bytes = 0;
+        } else if let Some(partition) = core.partition() {
+            self.checkpoint_pending_bytes = partition.storage().snapshot_pending_bytes();
+        }
         self.set_usage(self.measure(core, checkpoints, snapshots, shipping, env.now_ns()), env);
         self.hints.follow_log(self.usage.charged, core, env);
         if self.usage.feeds > 0
@@ -201,6 +208,7 @@ impl Account {
         now_ns: u64,
     ) -> Usage {
         let mut usage = Usage { replicas: 1, ..snapshots.usage(checkpoints.usage(core.view.log_bytes)) };
+        usage.replaced += self.checkpoint_pending_bytes;
         if let Some(tail) = core.adapter.tail() {
             let with_slots =
                 |bytes: usize, entries: u64| bytes as u64 + entries * Tail::ENTRY_OVERHEAD_BYTES as u64;
@@ -217,8 +225,15 @@ impl Account {
         }
         usage.backlog = shipping.bytes();
         usage.feeds = fixed_feed_bytes(core.feed_bytes());
-        usage.tokens =
-            core.partition().map_or(self.usage.tokens, |partition| partition.storage().token_bytes());
+        if let Some(storage) = core.partition().map(|partition| partition.storage()) {
+            usage.tokens = storage.token_bytes();
+            usage.kept_replies = storage.kept_reply_bytes();
+            usage.staged = storage.staged_bytes().saturating_sub(usage.resident);
+        } else {
+            usage.tokens = self.usage.tokens;
+            usage.kept_replies = self.usage.kept_replies;
+            usage.staged = self.usage.staged;
+        }
         usage.old_values = self.old_values.bytes();
         usage.duplicated += usage.backlog;
         usage.work += u64::from(checkpoints.marks.is_pending());

@@ -14,7 +14,7 @@ use crate::LogLevel;
 use crate::api::job::JobId;
 use crate::capacity::spills::ResidencyFigures;
 use crate::env::{Env, Shared};
-use crate::jobs::{Lane, Output, Owner};
+use crate::jobs::{Claim, Lane, Output, Owner};
 use crate::memory::blocks::BLOCK_WRITE_BYTES;
 use crate::notices::{Module, Notice};
 use crate::sorted::SortedSet;
@@ -28,6 +28,8 @@ const EMPTY_STEP_NS: u64 = 20_000;
 const RETRY_NS: u64 = 1_000 * MS;
 /// How often the files are checked for unused space while nothing is written.
 const REVIEW_NS: u64 = 100 * MS;
+/// A checkpoint keeps its turn to read for at most this long. A script may hold it up for much longer, and others must not wait for that.
+const ENCODING_NS_MAX: u64 = 3_000 * MS;
 /// Access times are in seconds.
 const ACCESS_CLOCK_NS: u64 = 1_000 * MS;
 
@@ -48,23 +50,19 @@ pub(crate) struct Residency {
     /// About when the values that left last had been used.
     spilled_use_ns: u64,
     read_ahead: SortedSet<JobId>,
+    /// The memory of the values that were read last for a checkpoint, and until when it is kept.
+    unencoded: Option<(Reservation, u64)>,
     /// The notices that are repeated once a walk has received values.
     postponed: Vec<(Module, Notice)>,
 }
 
-/// Spills and checkpoints never wait for memory, because they are what frees it. Requests leave them what they take.
-fn occupy(value_bytes: u64, env: &Env<'_>) -> Reservation {
-    // A value exists a second time as its image in the file.
-    env.shared.jobs.account().occupy(Purpose::Loads, 2 * value_bytes as usize)
-}
-
 fn submit(spill: Spill, group: GroupId, env: &mut Env<'_>) -> JobId {
     let bytes = spill.freed_bytes();
-    let buffer = occupy(bytes, env);
-    env.shared.jobs.submit(Owner::SpillFiles(group), Lane::Spills, bytes, move || {
-        let _buffer = buffer;
-        spill.run()
-    })
+    // The values count as data, but their images for the file do not.
+    let claim = Claim { purpose: Purpose::Spills, bytes: bytes as usize };
+    env.shared
+        .jobs
+        .submit_in_turn(Owner::SpillFiles(group), Lane::Spills, bytes, claim, |_memory| spill.run())
 }
 
 fn take_spilled(output: Output, group: GroupId, env: &mut Env<'_>) -> Spilled {
@@ -172,7 +170,11 @@ impl Residency {
     }
 
     /// Starts the jobs that are due.
-    pub(super) fn flush(&mut self, core: &mut Core, env: &mut Env<'_>) {
+    pub(super) fn flush(&mut self, is_checkpointing: bool, core: &mut Core, env: &mut Env<'_>) {
+        self.unencoded.take_if(|(_, until_ns)| !is_checkpointing || env.now_ns() >= *until_ns);
+        if let Some((_, until_ns)) = self.unencoded {
+            env.shared.timers.set_no_later(TimerKey::Replica(core.group, ReplicaTimer::Background), until_ns);
+        }
         let (group, Some(partition)) = (core.group, core.partition_mut()) else { return };
         env.shared.options.spill_area.iter().for_each(|area| partition.spiller().allow_spills(area));
         partition.spiller().release_spill_files();
@@ -183,12 +185,14 @@ impl Residency {
             env.shared.jobs.discard(values);
         }
         for load in partition.spiller().plan_read_ahead() {
+            // A walk asks for more once it has used what it had.
+            self.unencoded = None;
             let bytes = load.bytes();
-            let buffer = occupy(bytes, env);
-            let job = env.shared.jobs.submit(Owner::SpillFiles(group), Lane::ReadAhead, bytes, move || {
-                let _buffer = buffer;
-                load.run()
-            });
+            // A value exists a second time as its image from the file.
+            let claim = Claim { purpose: Purpose::ReadAhead, bytes: 2 * bytes as usize };
+            let work = |memory| (load.run(), memory);
+            let job =
+                env.shared.jobs.submit_in_turn(Owner::SpillFiles(group), Lane::ReadAhead, bytes, claim, work);
             self.read_ahead.insert(job);
         }
         if self.read_ahead.is_empty() {
@@ -244,7 +248,10 @@ impl Residency {
         env: &mut Env<'_>,
     ) -> bool {
         if self.read_ahead.remove(&job) {
-            let loaded: Loaded = output.take();
+            let (loaded, memory): (Loaded, Reservation) = output.take();
+            // The images are gone, and the values remain.
+            memory.set(memory.bytes() / 2);
+            self.unencoded = Some((memory, env.now_ns() + ENCODING_NS_MAX));
             core.partition.adjust(|partition| partition.spiller().install(loaded));
             self.repeat_notices(env);
             env.notify_all(Notice::Returned { group: core.group });
@@ -267,6 +274,7 @@ impl Residency {
 
     pub(super) fn stop(&mut self, group: GroupId, env: &mut Env<'_>) {
         env.shared.spills.groups.remove(&group);
+        self.unencoded = None;
         self.repeat_notices(env);
     }
 }

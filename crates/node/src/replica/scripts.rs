@@ -344,11 +344,14 @@ impl Scripts {
         false
     }
 
-    /// Keeps memory for the values that a job has just evaluated, which count as data only once their entry is applied.
+    /// Keeps memory for the values that a job has just evaluated, which count as data only once their entry is applied. The replies wait
+    /// for that too.
     fn reserve_for_entry(&mut self, core: &Core, env: &Env<'_>) {
         let account = env.shared.jobs.account();
-        let bytes = core.partition().map_or(0, Partition::evaluated_bytes);
         let batch = self.batch.as_mut().expect("a batch is staging");
+        let reply_bytes: usize = batch.evaluation.replies.iter().map(crate::wire::value::memory_bytes).sum();
+        // An entry that is executed again builds its replies a second time.
+        let bytes = core.partition().map_or(0, Partition::evaluated_bytes) + 2 * reply_bytes;
         if bytes > account.small_bytes() && batch.evaluation.entry.is_some() {
             batch.reservation = Some(account.occupy(Purpose::Evaluations, bytes));
         }
@@ -594,7 +597,7 @@ pub(crate) fn borrow_runner(core: &Core, evictions: &Evictions, env: &mut Env<'_
         is_out_of_memory,
         catalog,
         options,
-        (memory.budget(), jobs.account()),
+        (memory, jobs.account()),
     )
 }
 

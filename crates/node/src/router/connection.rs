@@ -662,7 +662,7 @@ impl Connection {
 
     fn end_barrier(&mut self, reply: Value, env: &mut Env<'_>) {
         let (header, barrier) = *self.barrier.take().expect("a barrier ends once");
-        self.queue.gathered_bytes = 0;
+        self.queue.end_gathering();
         self.has_stalled = false;
         if self.queue.query.take().is_some() {
             env.shared.jobs.forget_query(crate::jobs::QueryOwner::Session(self.queue.session));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use keypact_data::internal::account::refusal::TOO_LARGE;
+use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::internal::sequence::{self, CarriedReads};
 use keypact_data::{Command, script};
 use keypact_protocol::GroupId;
@@ -148,7 +149,9 @@ pub(super) struct Queue {
     /// Replies to the parts of a fan-out.
     pub(super) parts: Vec<(u64, Value)>,
     /// The memory of the replies to all its rounds so far, unless it is a query.
-    pub(super) gathered_bytes: usize,
+    gathered_bytes: usize,
+    /// It covers them if they are large.
+    gathered_memory: Option<Box<Reservation>>,
     /// It exists while the fan-out is a query.
     pub(super) query: Option<Box<Supervision>>,
     /// The partition map was found to be out of date. Nothing is routed until it changes, or until the next sweep.
@@ -178,6 +181,7 @@ impl Queue {
             revision: 0,
             parts: Vec::new(),
             gathered_bytes: 0,
+            gathered_memory: None,
             query: None,
             is_stalled: false,
             milestones: Milestones::default(),
@@ -240,12 +244,23 @@ impl Queue {
     /// Each partition checks only its own reply, so this refuses a command whose replies do not fit together.
     fn admit_part(&mut self, value: Value, env: &mut Env<'_>) -> Value {
         self.gathered_bytes += crate::wire::value::memory_bytes(&value);
+        let account = env.shared.jobs.account();
         // The whole reply exists twice while it is encoded.
-        if 2 * self.gathered_bytes <= env.shared.jobs.account().request_bytes_max() {
-            return value;
+        if 2 * self.gathered_bytes > account.request_bytes_max() {
+            env.shared.discard_reply(value);
+            return TOO_LARGE.into();
         }
-        env.shared.discard_reply(value);
-        TOO_LARGE.into()
+        if self.gathered_bytes > account.small_bytes() {
+            let memory = self.gathered_memory.get_or_insert_with(|| Box::new(account.open(Purpose::Replies)));
+            memory.set(self.gathered_bytes);
+        }
+        value
+    }
+
+    /// Returns the memory of a fan-out that has ended.
+    pub(super) fn end_gathering(&mut self) {
+        self.gathered_bytes = 0;
+        self.gathered_memory = None;
     }
 
     /// Answers a command that was routed to `group`.

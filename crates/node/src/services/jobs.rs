@@ -37,6 +37,12 @@ impl Services<'_> {
         self.env.shared.jobs.submit_metered(Owner::Module(self.module, tag), lane, cost_ns, claim, attempt);
     }
 
+    /// Waits for memory [in turn](Jobs::submit_in_turn). The result is `key` with the reservation.
+    pub(crate) fn await_turn(&mut self, tag: u64, lane: Lane, claim: Claim, key: u64) {
+        let owner = Owner::Module(self.module, tag);
+        self.env.shared.jobs.submit_in_turn(owner, lane, 0, claim, move |reservation| (key, reservation));
+    }
+
     /// Whether a job has the group's partition. [`Notice::Returned`] follows, unless the replica is dropped.
     pub(crate) fn is_lent(&self, group: GroupId) -> bool {
         self.plane.groups.get(group).is_some_and(|replica| replica.core.is_lent())

@@ -132,3 +132,83 @@ fn a_read_that_has_borrowed_a_partition_does_not_wait_for_ever_behind_a_query() 
     assert!(start_all(&mut jobs, 0).is_empty());
     assert_eq!(ids(&start_all(&mut jobs, 3_000)), [read]);
 }
+
+fn submit_spill(jobs: &mut Jobs, bytes: usize) -> JobId {
+    let claim = Claim { purpose: Purpose::Spills, bytes };
+    jobs.submit_in_turn(Owner::SpillFiles(GroupId(9)), Lane::Spills, 1, claim, drop)
+}
+
+#[test]
+fn spills_take_turns_and_only_large_ones_wait_briefly_for_requests() {
+    let mut jobs = jobs();
+    let _request = jobs.account().occupy(Purpose::Reads, 100 * MIB);
+    let [first, second, large, last] = [4, 4, 60, 1].map(|size| submit_spill(&mut jobs, size * MIB));
+    let steps =
+        [(0, vec![first, second]), (0, vec![]), (999, vec![]), (1_000, vec![large]), (1_000, vec![last])];
+    for (now_ms, expected) in steps {
+        let running = start_all(&mut jobs, now_ms);
+        assert_eq!(ids(&running), expected, "at {now_ms} ms");
+        running.into_iter().for_each(|job| _ = jobs.finish(job.run()));
+    }
+    assert!(jobs.is_idle() && jobs.account().used_bytes_for(Purpose::Spills) == 0);
+}
+
+#[test]
+fn a_large_spill_goes_before_requests_that_have_not_started() {
+    let mut jobs = jobs();
+    submit(&mut jobs, 1, 60 * MIB);
+    let request = start_all(&mut jobs, 0);
+    let waiting = submit(&mut jobs, 2, 60 * MIB);
+    let spill = submit_spill(&mut jobs, 60 * MIB);
+    assert!(start_all(&mut jobs, 0).is_empty());
+    request.into_iter().for_each(|job| _ = jobs.finish(job.run()));
+    for expected in [spill, waiting] {
+        let running = start_all(&mut jobs, 0);
+        assert_eq!(ids(&running), [expected]);
+        running.into_iter().for_each(|job| _ = jobs.finish(job.run()));
+    }
+}
+
+#[test]
+fn the_replies_that_many_partitions_keep_stay_within_their_share() {
+    const BUDGET_BYTES: u64 = 32 << 20;
+    let mut cluster = Cluster::current(3, |options| options.memory_budget_bytes = Some(BUDGET_BYTES));
+    let element = "x".repeat(400_000);
+    for number in 0..8 {
+        assert_eq!(cluster.call(1, 1, &format!("KEYSPACE CREATE k{number}")), Value::ok());
+        assert_eq!(
+            cluster.call(1, 1, &format!("RPUSH k{number}:list {element} {element}")),
+            Value::Integer(2)
+        );
+    }
+    for number in 0..8 {
+        let reply = cluster.call(2, 10 + number, &format!("LPOP k{number}:list 2"));
+        assert!(matches!(reply, Value::Array(elements) if elements.len() == 2));
+    }
+    cluster.advance(200);
+    for node in cluster.nodes.values() {
+        let kept_bytes = node.account_bytes();
+        assert!((800_000..BUDGET_BYTES / 8).contains(&kept_bytes), "{kept_bytes} bytes are kept");
+    }
+}
+
+#[test]
+fn a_transaction_with_large_values_waits_for_its_turn_without_locks_or_a_deadline() {
+    let mut cluster = cluster();
+    let large = "x".repeat(500_000);
+    assert_eq!(cluster.call(1, 1, &format!("SET a:large {large}")), Value::ok());
+    let account = cluster.nodes[&2].shared.jobs.account().clone();
+    let other_transaction = account.occupy(Purpose::Transactions, MIB);
+    let asked = cluster.ask(2, 2, "RENAME a:large b:large");
+    cluster.advance(60_000);
+    assert!(cluster.answer(asked).is_none());
+    let waiters = cluster.nodes[&2].shared.jobs.account_report().waiters;
+    assert!(matches!(waiters[..], [waiter] if waiter.purpose == Purpose::Transactions), "{waiters:?}");
+    assert_eq!(cluster.call(2, 3, "APPEND a:large y"), Value::Integer(500_001));
+    assert_eq!(cluster.call(2, 3, "RENAME a:text b:text"), Value::ok());
+    drop(other_transaction);
+    cluster.until_told(&[asked]);
+    assert_eq!(cluster.answer(asked), Some(&Value::ok()));
+    assert_eq!(cluster.call(1, 1, "STRLEN b:large"), Value::Integer(500_001));
+    assert!(cluster.nodes.values().all(|node| node.shared.jobs.account().used_bytes() == 0));
+}

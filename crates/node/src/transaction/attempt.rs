@@ -256,13 +256,18 @@ impl Attempt {
         if cx.jobs().admit_inline(cost_ns) {
             return self.accept(computation.run());
         }
-        let descriptor = self.parts.keys().next().and_then(|group| cx.catalog().group(*group));
-        let lane = Lane::Reads(descriptor.map_or(DEFAULT_KEYSPACE, |descriptor| descriptor.keyspace));
+        let lane = self.lane(cx);
         let mut attempt = computation.into_attempt();
         let claim = jobs::Claim { purpose: Purpose::Evaluations, bytes: 0 };
         cx.submit_metered_job(tag::COMPUTATION, lane, cost_ns, claim, move || Some((id, attempt()?)));
         (self.awaited, self.computing_until_ns) = (1, Some(cx.overdue_ns(cost_ns)));
         None
+    }
+
+    /// The lane for the jobs of its driver.
+    pub(super) fn lane(&self, cx: &Services<'_>) -> Lane {
+        let descriptor = self.parts.keys().next().and_then(|group| cx.catalog().group(*group));
+        Lane::Reads(descriptor.map_or(DEFAULT_KEYSPACE, |descriptor| descriptor.keyspace))
     }
 
     /// Takes the result of the computation between two rounds.
@@ -361,6 +366,11 @@ impl Attempt {
         self.unchecked_token.retain(|unchecked| *unchecked != group);
         self.awaited -= usize::from(core::mem::take(&mut part.is_awaited));
         self.check_memory(cx)
+    }
+
+    /// The memory of the replies to the current round. They, or what is computed from them, are kept during later rounds.
+    pub(super) fn reply_bytes(&self) -> usize {
+        self.reply_bytes
     }
 
     /// Each partition checks only its own part. But this node holds all replies, and any node may have replicas of all partitions.

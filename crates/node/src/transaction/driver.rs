@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::transaction::Request;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -17,6 +18,7 @@ use super::planning::{self, Planned};
 use super::shares::Shares;
 use super::{Common, tag};
 use crate::catalog::Attachment;
+use crate::jobs::{Claim, Lane};
 use crate::services::{Module, Notice, Services};
 use crate::session::Caller;
 use crate::units::MS;
@@ -43,6 +45,8 @@ pub(super) enum Ending {
     /// The rest have applied nothing, and are retried.
     Conflict,
     NoCoordinator,
+    /// Other transactions hold the memory for its values.
+    ShortOfMemory(Lane, Claim),
     Failed,
 }
 
@@ -52,6 +56,8 @@ enum State {
     },
     /// A job is making the plan.
     Planning,
+    /// It holds neither memory nor locks, and waits for its turn.
+    AwaitingMemory,
     Locked(Box<Attempt>),
     Divided(Box<Shares>),
     /// The outcome was not reported, so the attempt's marker is looked up.
@@ -74,6 +80,8 @@ pub(super) struct Driver {
     /// A job's plan for the next attempt.
     planned: Option<Box<Planned>>,
     state: State,
+    /// The memory for the values that its attempts carry between rounds, if those are large.
+    memory: Option<Reservation>,
     arrived_ns: u64,
     /// When the request arrived, or last showed progress. The deadline counts from then.
     progress_ns: u64,
@@ -106,6 +114,7 @@ impl Driver {
             request: Arc::new(request),
             planned: None,
             state: State::Waiting { until_ns: 0 },
+            memory: None,
             arrived_ns: cx.now_ns(),
             progress_ns: cx.now_ns(),
             leaderless: None,
@@ -162,6 +171,15 @@ impl Driver {
             self.progress_ns = cx.now_ns();
         }
         (self.planned, self.state) = (Some(Box::new(planned)), State::Waiting { until_ns: 0 });
+        self.wake(cx, common);
+    }
+
+    /// Starts the next attempt with the memory that the last one lacked.
+    pub(super) fn on_memory(&mut self, cx: &mut Services<'_>, common: &mut Common, memory: Reservation) {
+        assert!(matches!(self.state, State::AwaitingMemory), "a driver waits for its memory");
+        self.memory = Some(memory);
+        self.progress_ns = cx.now_ns();
+        self.state = State::Waiting { until_ns: 0 };
         self.wake(cx, common);
     }
 
@@ -254,6 +272,7 @@ impl Driver {
         {
             let ending = attempt
                 .respond(cx, group, response)
+                .or_else(|| reserve(&mut self.memory, attempt, cx))
                 .or_else(|| attempt.advance(cx, &mut common.link, &self.request));
             self.end(cx, common, ending);
         }
@@ -318,6 +337,8 @@ impl Driver {
             State::Divided(shares) => shares.progress_ns(cx),
             State::Applying(barriers) => barriers.progress_ns(cx),
             State::InDoubt(attempt) => attempt.marker.as_ref().map_or(0, |marker| marker.progress_ns(cx)),
+            // Those that hold the memory have deadlines of their own.
+            State::AwaitingMemory => cx.now_ns(),
             State::Waiting { .. } | State::Planning | State::Done => 0,
         });
         self.progress_ns = self.progress_ns.max(self.synced_ns(cx).min(cx.now_ns()));
@@ -429,6 +450,12 @@ impl Driver {
                 let doublings = (self.id.attempt - 1).saturating_sub(self.fenced_attempt);
                 return self.wait(cx, cx.now_ns() + (MS << doublings.min(BACKOFF_DOUBLINGS)));
             }
+            Ending::ShortOfMemory(lane, claim) => {
+                stats.retries += 1;
+                self.memory = None;
+                self.state = State::AwaitingMemory;
+                return cx.await_turn(tag::MEMORY, lane, claim, self.id.driver);
+            }
             Ending::Conflict | Ending::NoCoordinator => {
                 stats.retries += 1;
                 self.is_ordered |= matches!(ending, Ending::Conflict);
@@ -443,6 +470,22 @@ impl Driver {
         *counter += 1;
         cx.reply(self.caller.session, self.caller.seq, reply);
     }
+}
+
+/// Makes `memory` cover the attempt's replies, or else ends the attempt. Waiting while it has them would save nothing.
+fn reserve(memory: &mut Option<Reservation>, attempt: &Attempt, cx: &mut Services<'_>) -> Option<Ending> {
+    let bytes = attempt.reply_bytes();
+    let jobs = cx.jobs();
+    if bytes <= jobs.account().small_bytes() {
+        return None;
+    }
+    let reservation = memory.get_or_insert_with(|| jobs.account().open(Purpose::Transactions));
+    if jobs.try_grow_in_turn(reservation, bytes) {
+        return None;
+    }
+    // Doubling bounds the number of attempts, because a large transaction runs alone.
+    let claim = Claim { purpose: Purpose::Transactions, bytes: bytes.max(2 * reservation.bytes()) };
+    Some(Ending::ShortOfMemory(attempt.lane(cx), claim))
 }
 
 /// An acknowledgement would promise that the connection's next read sees the transaction, which a follower could not honour.

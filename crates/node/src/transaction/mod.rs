@@ -68,6 +68,8 @@ mod tag {
     pub(super) const CREATE: u64 = 0;
     /// A job that plans a large request.
     pub(super) const PLANNING: u64 = 4;
+    /// A job that delivers a driver's memory.
+    pub(super) const MEMORY: u64 = 5;
     /// A job that evaluates a round.
     pub(super) const ROUND: u64 = 0;
     /// A job between two rounds.
@@ -259,6 +261,10 @@ impl Transactions {
                     }
                     false => cx.discard(planned),
                 }
+            }
+            Notice::JobDone { tag: tag::MEMORY, output } => {
+                let (number, memory) = output.take();
+                self.with_driver(number, |driver, common| driver.on_memory(cx, common, memory));
             }
             Notice::JobDone { tag: tag::ROUND, output } => {
                 let finished = runs::finish(cx, output);

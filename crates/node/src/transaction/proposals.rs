@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use keypact_coordination::two_phase_commit::{CoordinatorBody, CoordinatorRecord, TransactionId};
 use keypact_data::internal::Staging;
+use keypact_data::internal::account::Reservation;
 use keypact_data::transaction::{Record, records_entry};
 use keypact_protocol::GroupId;
 
@@ -31,6 +32,12 @@ pub(super) fn ended(record: &Record) -> Option<TransactionId> {
     }
 }
 
+/// A transaction's writes until their last part is in the log.
+pub(super) struct StagedWrites {
+    pub(super) staging: Staging,
+    pub(super) _memory: Option<Reservation>,
+}
+
 #[derive(Default)]
 pub(super) struct Proposal {
     pub(super) tag: u64,
@@ -43,7 +50,7 @@ pub(super) struct Proposal {
 pub(super) struct Proposals {
     pub(super) in_flight: VecDeque<Proposal>,
     /// By reservation, the operations that must be logged directly before its record.
-    pub(super) stagings: BTreeMap<TransactionId, Staging>,
+    pub(super) stagings: BTreeMap<TransactionId, StagedWrites>,
     /// Since when the next part has waited for a checkpoint.
     paused_ns: Option<u64>,
 }
@@ -62,7 +69,7 @@ impl Proposals {
             let part = match owner.and_then(|owner| self.stagings.get_mut(&owner)) {
                 Some(_) if self.in_flight.len() >= PARTS_IN_FLIGHT_MAX => return,
                 Some(_) if cx.is_log_full(group) => return self.pause(cx, group),
-                Some(staging) => staging.next_part(super::part_bytes(cx)),
+                Some(staged) => staged.staging.next_part(super::part_bytes(cx)),
                 None => None,
             };
             self.paused_ns = None;

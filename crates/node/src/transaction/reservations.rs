@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::{Lock, Mode, TransactionId, Work};
 use keypact_data::Command;
+use keypact_data::internal::account::{self, Purpose};
 use keypact_data::internal::spill::Needs;
 use keypact_data::internal::{STAGED_BYTES_MAX, Staging};
 use keypact_data::transaction::{Trial, partition_lock, token_lock};
@@ -15,6 +16,7 @@ use keypact_resp::Value;
 
 use super::link::Link;
 use super::message::{AttemptId, Call, Claim, Reply, Response};
+use super::proposals::StagedWrites;
 use super::round::{self, Encoding, Evaluated, Round, Start};
 use super::runs::{self, Finished, Started};
 use crate::catalog::Feature;
@@ -44,6 +46,8 @@ struct Reservation {
     trial: Option<Trial>,
     /// The trial's writes, if they must be staged.
     operations: Option<Bytes>,
+    /// The memory of those two, if they are large.
+    memory: Option<account::Reservation>,
     commands: Vec<Command>,
     /// The estimated cost of the rounds so far, whose writes each further round repeats.
     spent_ns: u64,
@@ -117,7 +121,12 @@ impl Reservation {
     }
 
     /// An error ends the reservation.
-    fn accept(&mut self, cx: &Services<'_>, group: GroupId, round: Evaluated) -> Result<Response, Response> {
+    fn accept(
+        &mut self,
+        cx: &mut Services<'_>,
+        group: GroupId,
+        round: Evaluated,
+    ) -> Result<Response, Response> {
         let Evaluated { trial, operations, replies, messages } = round;
         let (writes, config) = (trial.bytes() > 0, &cx.options().config);
         if writes && cx.is_backpressured(group) {
@@ -133,7 +142,13 @@ impl Reservation {
         if bytes > config.command_limit_bytes().min(super::WORK_BYTES_MAX) {
             return Err(Response::Refused(Reply(errors::too_large())));
         }
-        (self.trial, self.operations, self.owes_response) = (Some(trial), operations, false);
+        let held_bytes = trial.bytes() + operations.as_ref().map_or(0, Bytes::len);
+        let account = cx.jobs().account();
+        self.memory =
+            (held_bytes > account.small_bytes()).then(|| account.occupy(Purpose::Evaluations, held_bytes));
+        self.trial = Some(trial);
+        self.operations = operations;
+        self.owes_response = false;
         Ok(Response::Evaluated { replies, messages, writes })
     }
 }
@@ -213,6 +228,7 @@ impl Reservations {
             locks,
             trial: None,
             operations: None,
+            memory: None,
             commands,
             spent_ns: 0,
             scripts: None,
@@ -348,24 +364,31 @@ impl Reservations {
     }
 
     /// Turns a reservation into work to prepare, and the operations to stage before that. Its locks stay until the caller calls [`Reservations::unlock`].
-    pub(super) fn take_work(&mut self, cx: &Services<'_>, id: AttemptId) -> Option<(Work, Option<Staging>)> {
-        let trial = self
-            .by_owner
-            .get(&id.owner())?
-            .trial
-            .as_ref()
-            .filter(|trial| trial.is_valid(cx.group_wall_ms(self.group)))?;
-        let staging = self.by_owner[&id.owner()]
-            .operations
-            .clone()
-            .map(|operations| Staging::new(id.owner(), operations));
-        let operations = staging.as_ref().map_or_else(|| trial.to_operations(), Staging::reference);
-        let mut work = Work { locks: self.by_owner.remove(&id.owner())?.locks, operations };
+    pub(super) fn take_work(
+        &mut self,
+        cx: &Services<'_>,
+        id: AttemptId,
+    ) -> Option<(Work, Option<StagedWrites>)> {
+        let owner = id.owner();
+        if !self.by_owner.get(&owner)?.trial.as_ref()?.is_valid(cx.group_wall_ms(self.group)) {
+            return None;
+        }
+        let Reservation { trial, operations, memory, locks, .. } = self.by_owner.remove(&owner)?;
+        let staged = operations.map(|operations| {
+            // The trial is dropped, and only its encoded writes remain.
+            memory.iter().for_each(|memory| memory.set(operations.len()));
+            StagedWrites { staging: Staging::new(owner, operations), _memory: memory }
+        });
+        let operations = match &staged {
+            Some(staged) => staged.staging.reference(),
+            None => trial?.to_operations(),
+        };
+        let mut work = Work { locks, operations };
         if !work.writes() {
             // The participant logs only work with an exclusive lock.
             work.locks.push(Lock { key: format!("\0(read) {}", id.owner()).into(), mode: Mode::Exclusive });
         }
-        Some((work, staging))
+        Some((work, staged))
     }
 
     pub(super) fn unlock(&self, cx: &mut Services<'_>, owner: TransactionId) {

@@ -3,8 +3,8 @@
 use crate::Command;
 use crate::arguments::non_negative;
 use crate::command::allowance::{argument_bytes, find};
-use crate::command::cost::Estimates;
 use crate::command::cost::entries::visit_work;
+use crate::command::cost::{Cost, Estimates};
 use crate::commands::internal::{GROWING_BATCH, GROWING_ONCE};
 use crate::commands::txn::RECORDS;
 use crate::entry::refusals::stated_bytes;
@@ -96,6 +96,16 @@ impl Estimates<'_> {
             });
         }
         most_bytes
+    }
+
+    /// About the most that a write moves from a collection into its reply, if it can take any number of elements.
+    #[inline]
+    pub fn taken_bytes(&self, command: &Command) -> usize {
+        let spec = command.spec();
+        match matches!(spec.cost, Cost::Data(..)) && crate::entry::once::takes_elements(spec) {
+            true => (self.cost_ns(command) as usize).saturating_mul(WORKING_BYTES_PER_NS),
+            false => 0,
+        }
     }
 
     /// The size of the strings that a command names, with repetitions. A reply shares those, so its estimated time does not show them.

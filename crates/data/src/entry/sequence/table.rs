@@ -159,6 +159,11 @@ impl Table {
         self.find(sequence).and_then(|stream| stream.writes.find(sequence.position())).map_or(0, <[u8]>::len)
     }
 
+    /// The size of all kept replies.
+    pub(crate) fn bytes(&self) -> usize {
+        self.sizes.write_bytes + self.sizes.read_bytes
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.streams.len()
     }

@@ -26,6 +26,7 @@ use crate::limits::Limits;
 use crate::store::Store;
 use crate::store::contents::Contents;
 use crate::store::garbage::Garbage;
+use crate::store::spill::read_ahead::is_large;
 use records::{Record, Records, SECTION};
 use sections::SharedSection;
 
@@ -65,6 +66,8 @@ pub(crate) struct Snapshot {
     pieces: VecDeque<Bytes>,
     pieces_bytes: usize,
     piece: BytesMut,
+    /// The key and the size of a large value that is among the pieces, which share it with its entry.
+    large_piece: Option<(Vec<u8>, u64)>,
     sequence: u32,
     ended: bool,
 }
@@ -90,6 +93,7 @@ impl Snapshot {
             pieces_bytes: 0,
             pieces: VecDeque::new(),
             piece,
+            large_piece: None,
             sequence: 0,
             ended: false,
         }
@@ -104,6 +108,13 @@ impl Snapshot {
     pub(crate) fn progress(&self) -> (u64, u64) {
         assert!(self.records.entries <= self.entries, "no more is encoded than there was at the beginning");
         (self.records.entries as u64, self.entries as u64)
+    }
+
+    /// The size of the large values that stay in memory only until they are in chunks.
+    pub(crate) fn pending_bytes(&self, store: &Store) -> u64 {
+        let has_left_memory = |key: &[u8]| store.find(key).is_none_or(|live| live.is_cold());
+        let piece = self.large_piece.as_ref().filter(|(key, _)| has_left_memory(key));
+        self.records.pending_bytes(store) + piece.map_or(0, |(_, bytes)| *bytes)
     }
 
     pub(crate) fn next_chunk(&mut self, max_bytes: usize, live: &Contents, garbage: &mut Garbage) -> Bytes {
@@ -144,6 +155,10 @@ impl Snapshot {
         garbage: &mut Garbage,
     ) -> bool {
         while self.unsent_bytes() < max_bytes.min(MAX_CHUNK_BYTES) - CHUNK_HEADER_BYTES && !self.ended {
+            // The next chunk takes what is left of a large value.
+            if self.large_piece.take().is_some() {
+                self.records.walk.cold.set_paused(false);
+            }
             if let Some(SharedSection { number, key, value }) = self.sections.front() {
                 let Some(value) = (if is_in_job { value.read() } else { value.resident() }) else {
                     return false;
@@ -178,10 +193,16 @@ impl Snapshot {
         }
         self.records.step(live, garbage, &mut |record, shared| {
             let Some(value) = shared else { return record.encode(&mut self.piece) };
+            if is_large(value.len() as u64) {
+                self.large_piece = Some((record.key.to_vec(), value.len() as u64));
+            }
             record.encode_without_value(&mut self.piece);
             self.pieces_bytes += self.piece.len() + value.len();
             self.pieces.extend([self.piece.split().freeze(), value]);
         });
+        if self.large_piece.is_some() {
+            self.records.walk.cold.set_paused(true);
+        }
     }
 
     fn close_piece(&mut self) {

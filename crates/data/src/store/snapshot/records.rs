@@ -21,6 +21,7 @@ use crate::containers::{packed, tail};
 use crate::store::contents::{Contents, is_huge};
 use crate::store::garbage::Garbage;
 use crate::store::slot::{self, Paged, Slot};
+use crate::store::spill::read_ahead::is_large;
 use crate::store::walk::Walk;
 use crate::store::{PREFETCH, Store};
 use crate::values::Kind;
@@ -251,7 +252,12 @@ impl Records {
     }
 
     pub(crate) fn old_value_bytes(&self, store: &Store) -> u64 {
-        self.walk.old_value_bytes() + store.outdated_bytes(self.large.iter().map(|(slot, _)| slot))
+        self.walk.old_value_bytes() + self.pending_bytes(store)
+    }
+
+    /// The size of the large values that it has reached but not finished, and that the table no longer has in memory.
+    pub(crate) fn pending_bytes(&self, store: &Store) -> u64 {
+        store.outdated_bytes(self.large.iter().map(|(slot, _)| slot))
     }
 
     pub(crate) fn awaits_disk(&self) -> bool {
@@ -281,9 +287,13 @@ impl Records {
             // A step that waits for runs is repeated.
             let repeated = Some(offset).filter(|_| !Bug::WalkSkipsRun.is_planted());
             match self.walk.cold.attempt(slot.has_runs(), step).unwrap_or(repeated) {
-                Some(next) => self.large.push((slot, next)),
+                Some(next) => {
+                    self.walk.cold.set_paused(is_large(slot.value_bytes()));
+                    self.large.push((slot, next));
+                }
                 None => {
                     self.entries += 1;
+                    self.walk.cold.set_paused(false);
                     self.walk.cold.release_runs();
                     garbage.add_slot(slot);
                 }

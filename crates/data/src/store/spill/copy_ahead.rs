@@ -130,7 +130,12 @@ impl Walker<'_> {
 }
 
 impl<'a> Storage<'a> {
-    /// The size of the old values that they keep. All of a collection that is in memory counts, although it may share pages with its new value.
+    /// The size of the large values that stay in memory only until the snapshot has encoded them.
+    pub fn snapshot_pending_bytes(&self) -> u64 {
+        self.store.walks.snapshot.as_ref().map_or(0, |snapshot| snapshot.pending_bytes(self.store))
+    }
+
+    /// The size of the old values that exports and scans keep. All of a collection that is in memory counts, although it may share pages with its new value.
     pub fn old_value_bytes(&self) -> u64 {
         let store = self.store;
         let exports = store.walks.exports.iter().map(|export| export.records.old_value_bytes(store));

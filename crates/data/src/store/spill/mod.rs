@@ -129,6 +129,12 @@ impl<'a> Storage<'a> {
         self.store.tokens.bytes
     }
 
+    /// The size of the replies that are kept in case their commands are resent.
+    #[inline]
+    pub fn kept_reply_bytes(&self) -> u64 {
+        self.store.sequences.bytes() as u64
+    }
+
     /// The size of the staged parts of large writes and transactions. A snapshot includes them, but
     /// [`crate::Partition::memory_bytes`] does not.
     #[inline]

@@ -34,6 +34,8 @@ pub(crate) struct ReadAhead {
     loading: Option<u64>,
     ready: VecDeque<(Position, Slot)>,
     ready_bytes: u64,
+    /// The walk's owner still holds a [large](is_large) value, so no further one is read.
+    is_paused: bool,
     /// The size of all values that were pushed and not yet popped.
     bytes: u64,
     /// The files that the table has given up since the walk began.
@@ -42,6 +44,11 @@ pub(crate) struct ReadAhead {
     missed: Vec<Arc<Run>>,
     /// The runs of the latest loads, which are kept until the walk has passed them.
     held: VecDeque<Vec<HeldRun>>,
+}
+
+/// Whether a value is so much larger than a load that a walk should hold only one at a time.
+pub(crate) fn is_large(value_bytes: u64) -> bool {
+    value_bytes > 2 * LOAD_BYTES
 }
 
 impl ReadAhead {
@@ -85,6 +92,10 @@ impl ReadAhead {
         !self.ready.is_empty()
     }
 
+    pub(crate) fn ready_bytes(&self) -> u64 {
+        self.ready_bytes
+    }
+
     pub(crate) fn peek(&self) -> Option<&Slot> {
         self.ready.front().map(|(_, value)| value)
     }
@@ -106,6 +117,10 @@ impl ReadAhead {
         Some((at, value))
     }
 
+    pub(crate) fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+
     pub(super) fn pin(&mut self, files: &[Arc<File>]) {
         self.pinned.extend(files.iter().map(|file| (file.id, Arc::clone(file))));
     }
@@ -124,7 +139,8 @@ impl ReadAhead {
             load.id = Some(*self.loading.insert(files.area.next_id()));
             return Some(load);
         }
-        if self.stubs.is_empty() || self.loading.is_some() || self.ready_bytes >= LOAD_BYTES {
+        let has_enough = self.ready_bytes >= LOAD_BYTES || self.is_paused;
+        if self.stubs.is_empty() || self.loading.is_some() || has_enough {
             return None;
         }
         if !core::mem::replace(&mut self.is_sorted, true) {

@@ -11,6 +11,9 @@ use crate::plant::NodeBug;
 use crate::replica::Core;
 use crate::replica::misses::LOAD_BYTES_MAX;
 
+/// A pop with a higher estimate is logged as it is, so that no meter can keep a queue from draining. Its reply is too long to be kept.
+const EVALUATED_POP_BYTES_MAX: usize = 64 << 20;
+
 /// Whether the leader logs the command's effects instead of the command.
 #[inline]
 pub(in crate::replica) fn is_evaluated(command: &Command, core: &Core, env: &Env<'_>) -> bool {
@@ -35,8 +38,16 @@ pub(in crate::replica) fn may_exceed_limits(write: &Command, core: &Core, shared
     if NodeBug::FollowerIgnoresMark.is_planted() {
         return false;
     }
-    let bytes_max = shared.jobs.unmetered_bytes_max();
-    core.partition().is_some_and(|partition| partition.estimates().limited_bytes(write) > bytes_max)
+    let Some(estimates) = core.partition().map(|partition| partition.estimates()) else { return false };
+    let limited_bytes = estimates.limited_bytes(write);
+    let taken_bytes = estimates.taken_bytes(write);
+    if limited_bytes == 0 && taken_bytes == 0 {
+        return false;
+    }
+    // Only an evaluation can leave a reply out of those that the replicas keep.
+    let kept_bytes_max = shared.memory.kept_reply_bytes_max();
+    limited_bytes > shared.jobs.unmetered_bytes_max().min(kept_bytes_max)
+        || (taken_bytes > kept_bytes_max && taken_bytes <= EVALUATED_POP_BYTES_MAX)
 }
 
 /// Whether it may need much of what is on disk. That includes a `RENAME` of such data, so later writes wait until they can be judged.

@@ -21,14 +21,7 @@ impl Connection {
         let Shared { interpreters, catalog, options, memory, jobs, boot_id, .. } = &mut *scope.env.shared;
         let seed = interpreters.draw_seed(*boot_id);
         let mut runner = interpreters
-            .borrow_runner(
-                DEFAULT,
-                context.wall_ms,
-                false,
-                catalog,
-                options,
-                (memory.budget(), jobs.account()),
-            )
+            .borrow_runner(DEFAULT, context.wall_ms, false, catalog, options, (memory, jobs.account()))
             .in_unused_database(database);
         interpreters.prepare_for_worker(&mut runner, &call, context.now_ns);
         let mut evaluate = runner.into_attempt(seed, vec![call]);
