@@ -303,3 +303,35 @@ def test_the_scripts_of_many_keyspaces_wait_for_each_other(limited_node, steps):
     with ThreadPoolExecutor(len(names)) as pool:
         assert list(pool.map(report, names)) == [4000] * len(names)
     assert_within(limit)
+
+
+def test_a_checkpoint_reads_large_values_from_disk_one_after_another(limited_node):
+    node, limit = limited_node(64, env=NO_MEMORY, **PATIENT)
+    create(node, files="STORAGE disk PARTITIONS 1")
+    values = {f"files:{n}": bytes([n]) * (16 * MIB) for n in range(3)}
+    for key, value in values.items():
+        assert node("SET", key, value) == "OK"
+    wait_until_cold([node], len(values))
+    assert node("SAVE") == "OK"
+    assert_within(limit)
+    node.kill()
+    node.start().wait_ready()
+    assert all(node("GET", key) == value for key, value in values.items())
+
+
+def test_large_transactions_across_partitions_take_turns(limited_node):
+    node, limit = limited_node(64, workers=16, **PATIENT)
+    names = [f"app{n}" for n in range(12)]
+    create(node, archive="STORAGE disk PARTITIONS 4", **dict.fromkeys(names, "STORAGE disk PARTITIONS 1"))
+    value = noise(12 * MIB)
+    for name in names:
+        assert node("SET", f"{name}:report", value) == "OK"
+
+    def archive(name):
+        with node.connect(timeout=150) as connection:
+            return connection("RENAME", f"{name}:report", f"archive:{name}")
+
+    with ThreadPoolExecutor(len(names)) as pool:
+        assert list(pool.map(archive, names)) == ["OK"] * len(names)
+    assert_within(limit)
+    assert [node("STRLEN", f"archive:{name}") for name in names] == [len(value)] * len(names)

@@ -57,7 +57,7 @@ impl Walks {
 
     /// Whether the snapshot can encode nothing until values arrive from disk.
     pub fn snapshot_awaits_disk(&self) -> bool {
-        self.snapshot.as_ref().is_some_and(|snapshot| snapshot.records.awaits_disk())
+        self.snapshot.as_ref().is_some_and(|snapshot| snapshot.awaits_disk())
     }
 }
 

@@ -110,6 +110,11 @@ impl Snapshot {
         (self.records.entries as u64, self.entries as u64)
     }
 
+    /// Whether it can give no chunk until values arrive from disk. None are read while it still has chunks of a large value to give.
+    pub(crate) fn awaits_disk(&self) -> bool {
+        self.large_piece.is_none() && self.records.awaits_disk()
+    }
+
     /// The size of the large values that stay in memory only until they are in chunks.
     pub(crate) fn pending_bytes(&self, store: &Store) -> u64 {
         let has_left_memory = |key: &[u8]| store.find(key).is_none_or(|live| live.is_cold());
