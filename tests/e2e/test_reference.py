@@ -156,6 +156,16 @@ def test_the_metrics_page_has_every_metric(make_cluster) -> None:
     check_generated("metrics.md", f"{text}\n")
 
 
+def test_the_metrics_of_5076ae5_keep_their_names_types_and_labels() -> None:
+    def rows(page: str) -> set[str]:
+        return set(re.findall(r"^\| `keypact_[^|]+\|[^|]+\|[^|]+\|", page, re.MULTILINE))
+
+    path = "docs/reference/metrics.md"
+    released = subprocess.run(["git", "show", f"5076ae5:{path}"], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert len(rows(released.stdout)) > 100
+    assert rows(released.stdout) <= rows((ROOT / path).read_text())
+
+
 def test_the_errors_page_has_every_code() -> None:
     source = source_of("data", "search", "node", "front", "console", "server")
     constants = dict(re.findall(r'const (\w+): &str = "([A-Z]+)";', source))

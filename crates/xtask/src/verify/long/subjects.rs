@@ -98,7 +98,7 @@ pub(super) static SUBJECTS: &[Subject] = &[
     Subject {
         name: "account",
         about: "every command within the memory figure, alone and sixteen at once",
-        parts: 1,
+        parts: 2,
         units: "e2e/test_account e2e/test_request_memory",
         paths: "crates/data/src/account crates/node/src/jobs tests/e2e/account_cases.py",
     },
