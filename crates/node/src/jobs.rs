@@ -392,6 +392,12 @@ impl Jobs {
         &self.memory.account
     }
 
+    /// Sets what a job may take beyond the account's capacity while no other holds memory.
+    #[inline]
+    pub(crate) fn set_margin(&mut self, bytes: usize) {
+        self.memory.margin_bytes = bytes;
+    }
+
     /// The estimate from which a write or a round of a transaction must run under a meter.
     #[inline]
     pub(crate) fn unmetered_bytes_max(&self) -> usize {

@@ -69,11 +69,16 @@ fn free_bytes(node: &Node) -> u64 {
 /// Whether the budget has `bytes` left. Earlier writes stay in their logs, and pacing does not stop the first write of another partition.
 fn fits_budget(node: &Node, bytes: u64) -> bool {
     let report = node.memory_report();
+    // Such a claim fits the quarter of the budget that neither logs nor requests may take.
+    if bytes <= report.budget.total / 8 {
+        return true;
+    }
+    let limit_bytes = report.budget.total / 4 * 3;
     let used_bytes = report.log_bytes + report.snapshot_bytes + node.account_bytes();
     // Other nodes may admit such a write at the same moment.
     let bytes = if node.members().live_peers().next().is_some() { bytes.saturating_mul(2) } else { bytes };
     // Checkpoints leave some of the logs, so a larger claim would wait in vain.
-    used_bytes + bytes.min(report.budget.total / 2) <= report.budget.total
+    used_bytes + bytes.min(limit_bytes / 2) <= limit_bytes
 }
 
 /// What a server tells its peers.

@@ -106,6 +106,8 @@ pub(crate) struct AccountReport {
 #[derive(Default)]
 pub(super) struct MemoryQueue {
     pub(super) account: Account,
+    /// What a job may take beyond the account's capacity while no other holds memory.
+    pub(super) margin_bytes: usize,
     members: SortedMap<JobId, Member>,
     waiters: SortedMap<JobId, Waiter>,
     has_new_waiters: bool,
@@ -279,8 +281,10 @@ impl MemoryQueue {
             return Some(wanted_bytes.min(free_bytes));
         }
         let has_holder = self.members.values().any(|member| member.reservation.bytes() > 0);
-        if !has_holder && self.large_queries().next().is_none() && needed_bytes <= free_bytes {
-            return Some(free_bytes);
+        let lone_bytes =
+            (self.account.capacity_bytes() + self.margin_bytes).saturating_sub(self.account.used_bytes());
+        if !has_holder && self.large_queries().next().is_none() && needed_bytes <= lone_bytes {
+            return Some(lone_bytes);
         }
         if has_holder || self.has_progressing_query() {
             self.stalled_since_ns = None;

@@ -17,7 +17,7 @@ use crate::units::MS;
 /// The work of one purpose shares this fraction of what one request may take.
 const SHARE_DIVISOR: usize = 8;
 /// How long large work waits for others to return its memory.
-const PATIENCE_NS: u64 = 1_000 * MS;
+const PATIENCE_NS: u64 = 2_000 * MS;
 
 /// A job's work, which may keep its reservation after the job has ended.
 pub(super) type Work = Box<dyn FnOnce(Reservation) + Send>;

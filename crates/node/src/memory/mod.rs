@@ -175,6 +175,8 @@ impl Memory {
     }
 
     /// Gives the requests what everything else leaves of the budget. The node holds `data_bytes`, which may exceed their limit.
+    ///
+    /// Entries and spills arrive while requests run, so those leave a margin for them. Returns how much a lone request may take of that.
     #[inline]
     pub(crate) fn limit_account(
         &self,
@@ -182,10 +184,11 @@ impl Memory {
         options: &NodeOptions,
         data_bytes: u64,
         cursor_bytes: u64,
-    ) {
+    ) -> usize {
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         if let Some(bytes) = options.request_memory_bytes {
-            return account.set_limits(size(bytes), size(bytes));
+            account.set_limits(size(bytes), size(bytes));
+            return 0;
         }
         let Usage { resident, replaced, duplicated, tokens, .. } = self.usage;
         let replicas_bytes =
@@ -195,9 +198,12 @@ impl Memory {
         let other_bytes = replicas_bytes + feed_bytes + self.client_bytes + cursor_bytes + excess_data_bytes;
         let request_bytes = self.budget.request_bytes(tokens + cursor_bytes);
         // Requests of moderate size go on while the logs are at their limit.
-        let capacity_bytes =
-            self.budget.total.saturating_sub(other_bytes).clamp(request_bytes / 4, request_bytes);
+        let capacity = |taken_bytes| {
+            self.budget.total.saturating_sub(taken_bytes).clamp(request_bytes / 4, request_bytes)
+        };
+        let capacity_bytes = capacity(other_bytes + self.budget.total / 8);
         account.set_limits(size(request_bytes), size(capacity_bytes));
+        size(capacity(other_bytes) - capacity_bytes)
     }
 
     /// What replicas hold for writes besides their entries: staged parts before they are applied, and replies afterwards.

@@ -190,7 +190,8 @@ impl Node {
         }
         loop {
             let Shared { jobs, memory, options, used_memory, cursors, .. } = &mut self.shared;
-            memory.limit_account(jobs.account(), options, *used_memory, cursors.bytes());
+            let margin_bytes = memory.limit_account(jobs.account(), options, *used_memory, cursors.bytes());
+            jobs.set_margin(margin_bytes);
             jobs.admit_waiters(context.now_ns);
             let Some(job) = jobs.start_next() else { return };
             if let Some(job) = io.spawn(job) {

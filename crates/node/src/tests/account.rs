@@ -133,6 +133,20 @@ fn a_read_that_has_borrowed_a_partition_does_not_wait_for_ever_behind_a_query() 
     assert_eq!(ids(&start_all(&mut jobs, 3_000)), [read]);
 }
 
+#[test]
+fn only_a_lone_job_may_take_the_margin() {
+    let mut jobs = jobs();
+    jobs.account().set_limits(100 * MIB, 80 * MIB);
+    jobs.set_margin(20 * MIB);
+    let submitted =
+        [(1, 45), (2, 45), (3, 95)].map(|(keyspace, size)| submit(&mut jobs, keyspace, size * MIB));
+    for expected in submitted {
+        let running = start_all(&mut jobs, 0);
+        assert_eq!(ids(&running), [expected]);
+        running.into_iter().for_each(|job| _ = jobs.finish(job.run()));
+    }
+}
+
 fn submit_spill(jobs: &mut Jobs, bytes: usize) -> JobId {
     let claim = Claim { purpose: Purpose::Spills, bytes };
     jobs.submit_in_turn(Owner::SpillFiles(GroupId(9)), Lane::Spills, 1, claim, drop)
@@ -144,7 +158,7 @@ fn spills_take_turns_and_only_large_ones_wait_briefly_for_requests() {
     let _request = jobs.account().occupy(Purpose::Reads, 100 * MIB);
     let [first, second, large, last] = [4, 4, 60, 1].map(|size| submit_spill(&mut jobs, size * MIB));
     let steps =
-        [(0, vec![first, second]), (0, vec![]), (999, vec![]), (1_000, vec![large]), (1_000, vec![last])];
+        [(0, vec![first, second]), (0, vec![]), (1_999, vec![]), (2_000, vec![large]), (2_000, vec![last])];
     for (now_ms, expected) in steps {
         let running = start_all(&mut jobs, now_ms);
         assert_eq!(ids(&running), expected, "at {now_ms} ms");
