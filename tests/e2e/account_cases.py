@@ -285,6 +285,7 @@ def feed_cases(n, _):
         Case("GETDEL key:0", AtLeast(1), needs=needs),
         Case("RENAME zset new", "OK"),
         Case("ZREMRANGEBYSCORE zset (0 inf", n - 1),
+        Case(f"ZPOPMIN zset {n // 2}", n),
     ]
 
 

@@ -448,6 +448,16 @@ impl<'a> Write<'a> {
         }
     }
 
+    /// Charges an evaluation for members that it removes, if a feed will record them. The evaluation itself records nothing.
+    #[inline]
+    pub(crate) fn charge_recorded(&self, bytes: impl FnOnce(&View<'_>) -> usize) {
+        if meter::is_in_command() && self.store.has_feed() {
+            // A record is built, and then copied into the feed.
+            meter::retain(2 * bytes(&self.view()));
+            meter::require(0);
+        }
+    }
+
     /// Refuses to pop more elements than a reply can hold.
     pub(crate) fn check_pop(
         &self,

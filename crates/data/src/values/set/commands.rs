@@ -183,6 +183,7 @@ fn spop(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let ranks = random::distinct(&view, source.len(), count.unwrap_or(1));
     let members: Vec<&[u8]> = source.fields_at(ranks.iter().copied()).map(|(member, _)| member).collect();
     view.check_reply_size(members.iter().map(|member| member.len()))?;
+    write.charge_recorded(|_| members.iter().map(|member| member.len()).sum());
     let mut taken: Vec<Value> = members.into_iter().map(|member| view.bulk(member)).collect();
     drop(source);
     let remove = |set: &mut Collection<'_>| {

@@ -357,6 +357,9 @@ fn take(
 ) -> Result<std::vec::IntoIter<[Value; 2]>, ErrorReply> {
     let format = ScoreFormat::of(&write.view());
     write.check_pop(key, Kind::SortedSet, count, highest)?;
+    write.charge_recorded(|view| {
+        view.collection(key, Kind::SortedSet).map_or(0, |set| set.bytes_in(set.end(count, highest)))
+    });
     let remove = |set: &mut Collection<'_>| {
         let ranks = set.end(count, highest);
         let taken: Vec<_> = set

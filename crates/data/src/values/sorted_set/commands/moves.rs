@@ -68,6 +68,7 @@ pub(super) fn zmove(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         return Ok(Value::NullArray);
     }
     view.check_taken(&set, ranks.clone())?;
+    write.charge_recorded(|_| set.bytes_in(ranks.clone()));
     let format = ScoreFormat::of(&view);
     let moved: Vec<(Value, f64)> =
         set.scored(ranks.clone(), call.descending).map(|(member, score)| (copied(member), score)).collect();

@@ -176,6 +176,9 @@ pub(super) fn count(view: &View<'_>, arguments: &Arguments, by: By) -> Reply {
 
 pub(super) fn remove(write: &mut Write<'_>, arguments: &Arguments, by: By, event: &'static str) -> Reply {
     let bounds = Bounds::parse(by, argument(arguments, 2), argument(arguments, 3))?;
+    write.charge_recorded(|view| {
+        sorted_set(view, arguments).map_or(0, |set| set.bytes_in(bounds.ranks(&set)))
+    });
     let is_recording = write.store.is_recording();
     let remove = |set: &mut Collection<'_>| {
         let (ranks, mut members) = (bounds.ranks(set), Vec::new());
