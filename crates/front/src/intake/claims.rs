@@ -32,6 +32,8 @@ const TURN_NS: u64 = SECOND_NS;
 const SILENCE_NS: u64 = 5 * SECOND_NS;
 /// How long the next claim waits for logs and requests to leave it its memory.
 const PATIENCE_NS: u64 = 3 * SECOND_NS;
+/// The same while the logs are so long that checkpoints are shortening them.
+const CHECKPOINT_PATIENCE_NS: u64 = 15 * SECOND_NS;
 /// An announcement lists at most this many claims, which are the first.
 const ANNOUNCED_MAX: usize = 256;
 /// What the program, the other clients and the newest log entries need beside the data and a huge write.
@@ -66,19 +68,22 @@ fn free_bytes(node: &Node) -> u64 {
     ceiling_bytes(node.options()).saturating_sub(node.used_memory() + RESERVE_BYTES)
 }
 
-/// Whether the budget has `bytes` left. Earlier writes stay in their logs, and pacing does not stop the first write of another partition.
-fn fits_budget(node: &Node, bytes: u64) -> bool {
+/// Whether claims of `bytes` should go on waiting for the budget. Earlier writes stay in their logs, and pacing does not stop the first
+/// write of another partition.
+fn awaits_budget(node: &Node, bytes: u64, waited_ns: u64) -> bool {
     let report = node.memory_report();
     // Such a claim fits the quarter of the budget that neither logs nor requests may take.
     if bytes <= report.budget.total / 8 {
-        return true;
+        return false;
     }
     let limit_bytes = report.budget.total / 4 * 3;
     let used_bytes = report.log_bytes + report.snapshot_bytes + node.account_bytes();
     // Other nodes may admit such a write at the same moment.
     let bytes = if node.members().live_peers().next().is_some() { bytes.saturating_mul(2) } else { bytes };
     // Checkpoints leave some of the logs, so a larger claim would wait in vain.
-    used_bytes + bytes.min(limit_bytes / 2) <= limit_bytes
+    let fits = used_bytes + bytes.min(limit_bytes / 2) <= limit_bytes;
+    let is_checkpointing = report.log_bytes + report.snapshot_bytes > report.budget.logs / 3;
+    !fits && waited_ns < if is_checkpointing { CHECKPOINT_PATIENCE_NS } else { PATIENCE_NS }
 }
 
 /// What a server tells its peers.
@@ -212,10 +217,10 @@ impl Claims {
         let earlier = self.remote().filter(|(place, _)| *place < (ticket, node.id()));
         let earlier_bytes = earlier.fold(local_bytes, |sum, (_, bytes)| sum.saturating_add(bytes));
         let total_bytes = earlier_bytes.saturating_add(claim.bytes);
-        let is_patient = now_ns < claim.created_ns.max(self.last_granted_ns) + PATIENCE_NS;
+        let waited_ns = now_ns.saturating_sub(claim.created_ns.max(self.last_granted_ns));
         !awaits_answers
             && (earlier_bytes == 0 || total_bytes <= self.shared_bytes(node))
-            && (!is_patient || fits_budget(node, total_bytes))
+            && !awaits_budget(node, total_bytes, waited_ns)
     }
 
     /// The largest claim that fits. A node without replicas only forwards, so what counts there is the freest node that has some.

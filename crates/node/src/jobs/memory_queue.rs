@@ -25,6 +25,8 @@ const RETRY_FACTOR: usize = 4;
 /// How long the oldest job waits for memory that no job holds. Logs, replies and values on their way to disk usually leave
 /// sooner, but some of them may be waiting for that very job.
 const PATIENCE_NS: u64 = 3_000 * MS;
+/// Large spills are sure to free memory, so that time counts from the last of them. But the job waits for no longer than this.
+const SPILL_PATIENCE_NS: u64 = 12_000 * MS;
 
 /// What a job is known to need when it starts.
 #[derive(Clone, Copy)]
@@ -114,6 +116,8 @@ pub(super) struct MemoryQueue {
     queries: SortedMap<QueryOwner, Query>,
     /// Since when the oldest waiter has lacked memory although no job held any.
     stalled_since_ns: Option<u64>,
+    /// When a large spill was last seen during such a time.
+    spilling_ns: u64,
     counts: Counts,
 }
 
@@ -291,7 +295,11 @@ impl MemoryQueue {
             return None;
         }
         let since_ns = *self.stalled_since_ns.get_or_insert(now_ns);
-        (now_ns >= since_ns + PATIENCE_NS).then_some(request_bytes_max)
+        if self.account.used_bytes_for(Purpose::Spills) > request_bytes_max / 16 {
+            self.spilling_ns = now_ns;
+        }
+        let latest_ns = (since_ns.max(self.spilling_ns) + PATIENCE_NS).min(since_ns + SPILL_PATIENCE_NS);
+        (now_ns >= latest_ns).then_some(request_bytes_max)
     }
 
     /// Whether the job has been given memory. Nothing but a worker may hold it back then.

@@ -29,7 +29,7 @@ const RETRY_NS: u64 = 1_000 * MS;
 /// How often the files are checked for unused space while nothing is written.
 const REVIEW_NS: u64 = 100 * MS;
 /// A checkpoint keeps its turn to read for at most this long. A script may hold it up for much longer, and others must not wait for that.
-const ENCODING_NS_MAX: u64 = 3_000 * MS;
+const ENCODING_NS_MAX: u64 = 10_000 * MS;
 /// Access times are in seconds.
 const ACCESS_CLOCK_NS: u64 = 1_000 * MS;
 
@@ -50,7 +50,7 @@ pub(crate) struct Residency {
     /// About when the values that left last had been used.
     spilled_use_ns: u64,
     read_ahead: SortedSet<JobId>,
-    /// The memory of the values that were read last for a checkpoint, and until when it is kept.
+    /// The memory of the values that were read last for a checkpoint, and until when they keep its turn to read.
     unencoded: Option<(Reservation, u64)>,
     /// The notices that are repeated once a walk has received values.
     postponed: Vec<(Module, Notice)>,
@@ -171,10 +171,8 @@ impl Residency {
 
     /// Starts the jobs that are due.
     pub(super) fn flush(&mut self, is_checkpointing: bool, core: &mut Core, env: &mut Env<'_>) {
-        self.unencoded.take_if(|(_, until_ns)| !is_checkpointing || env.now_ns() >= *until_ns);
-        if let Some((_, until_ns)) = self.unencoded {
-            env.shared.timers.set_no_later(TimerKey::Replica(core.group, ReplicaTimer::Background), until_ns);
-        }
+        self.unencoded.take_if(|_| !is_checkpointing);
+        self.end_long_turn(core.group, env);
         let (group, Some(partition)) = (core.group, core.partition_mut()) else { return };
         env.shared.options.spill_area.iter().for_each(|area| partition.spiller().allow_spills(area));
         partition.spiller().release_spill_files();
@@ -208,6 +206,16 @@ impl Residency {
                     env.shared.timers.set_no_later(TimerKey::Replica(group, ReplicaTimer::Background), due_ns)
                 }
             }
+        }
+    }
+
+    /// Lets other checkpoints read if this one is held up. Its values still count.
+    fn end_long_turn(&mut self, group: GroupId, env: &mut Env<'_>) {
+        let Some((memory, until_ns)) = &mut self.unencoded else { return };
+        if env.now_ns() < *until_ns {
+            env.shared.timers.set_no_later(TimerKey::Replica(group, ReplicaTimer::Background), *until_ns);
+        } else if memory.purpose() == Purpose::ReadAhead {
+            *memory = env.shared.jobs.account().occupy(Purpose::Loads, memory.bytes());
         }
     }
 

@@ -58,6 +58,15 @@ fn memory_that_no_job_holds_delays_a_job_but_cannot_stop_it() {
     assert_eq!(ids(&start_all(&mut jobs, 3_000)), [job]);
 }
 
+#[test]
+fn a_large_spill_delays_such_a_job_for_longer() {
+    let mut jobs = jobs();
+    let _spill = jobs.account().occupy(Purpose::Spills, 90 * MIB);
+    let job = submit(&mut jobs, 1, 60 * MIB);
+    assert!(start_all(&mut jobs, 0).is_empty() && start_all(&mut jobs, 11_000).is_empty());
+    assert_eq!(ids(&start_all(&mut jobs, 12_000)), [job]);
+}
+
 /// Three nodes whose requests may take 8 MiB. Keyspace `a` has a text of 100 KB, and `b` is empty.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::current(3, |options| options.request_memory_bytes = Some(8 << 20));
