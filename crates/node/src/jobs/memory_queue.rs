@@ -118,6 +118,8 @@ pub(super) struct MemoryQueue {
     stalled_since_ns: Option<u64>,
     /// When a large spill was last seen during such a time.
     spilling_ns: u64,
+    /// A job has waited in vain since the queue was last empty. The memory may depend on any other waiter, so those need not wait again.
+    has_waited_in_vain: bool,
     counts: Counts,
 }
 
@@ -232,6 +234,7 @@ impl MemoryQueue {
         );
         self.counts.waits += 1;
         self.has_new_waiters = true;
+        self.has_waited_in_vain &= !self.waiters.is_empty();
         self.waiters.insert(id, waiter);
     }
 
@@ -285,10 +288,12 @@ impl MemoryQueue {
             return Some(wanted_bytes.min(free_bytes));
         }
         let has_holder = self.members.values().any(|member| member.reservation.bytes() > 0);
-        let lone_bytes =
-            (self.account.capacity_bytes() + self.margin_bytes).saturating_sub(self.account.used_bytes());
+        // A transaction may need the waiter's partition, or have a job behind it. So what it holds must not keep a lone job waiting.
+        let awaited_bytes =
+            self.account.used_bytes().saturating_sub(self.account.used_bytes_for(Purpose::Transactions));
+        let lone_bytes = (self.account.capacity_bytes() + self.margin_bytes).saturating_sub(awaited_bytes);
         if !has_holder && self.large_queries().next().is_none() && needed_bytes <= lone_bytes {
-            return Some(lone_bytes);
+            return Some(lone_bytes.min(request_bytes_max));
         }
         if has_holder || self.has_progressing_query() {
             self.stalled_since_ns = None;
@@ -298,8 +303,13 @@ impl MemoryQueue {
         if self.account.used_bytes_for(Purpose::Spills) > request_bytes_max / 16 {
             self.spilling_ns = now_ns;
         }
-        let latest_ns = (since_ns.max(self.spilling_ns) + PATIENCE_NS).min(since_ns + SPILL_PATIENCE_NS);
-        (now_ns >= latest_ns).then_some(request_bytes_max)
+        let patient_from_ns =
+            if self.has_waited_in_vain { self.spilling_ns } else { since_ns.max(self.spilling_ns) };
+        if now_ns < (patient_from_ns + PATIENCE_NS).min(since_ns + SPILL_PATIENCE_NS) {
+            return None;
+        }
+        self.has_waited_in_vain = true;
+        Some(request_bytes_max)
     }
 
     /// Whether the job has been given memory. Nothing but a worker may hold it back then.

@@ -4,8 +4,8 @@
 //! values while its next job waits. So such work takes turns only with that of the same [`Purpose`], in order of arrival. Together it may
 //! hold a small part of the account, and anything larger runs alone.
 //!
-//! Work whose turn has come gets its reservation even if the account lacks the memory, so no further request starts. If it is large, it
-//! then gives the running ones a moment to end.
+//! Work whose turn has come gets its reservation even if the account lacks the memory, so no further request starts. A large spill or
+//! read then gives the running ones a moment to end.
 
 use keypact_data::internal::account::{Account, Purpose, Reservation};
 
@@ -97,7 +97,9 @@ impl TurnQueue {
         let &(_, latest_ns) = waiter.turn.as_ref()?;
         let other_bytes = account.used_bytes().saturating_sub(self.unused_bytes);
         let has_memory = other_bytes == 0 || other_bytes + bytes <= account.capacity_bytes();
-        if bytes > share_bytes(account) && !has_memory && now_ns < latest_ns {
+        // The jobs of a transaction wait for their memory by themselves.
+        let is_large_job = purpose != Purpose::Transactions && bytes > share_bytes(account);
+        if is_large_job && !has_memory && now_ns < latest_ns {
             return None;
         }
         let Waiter { lane, cost_ns, work, turn, .. } = self.waiters.remove(&key)?;

@@ -59,6 +59,29 @@ fn memory_that_no_job_holds_delays_a_job_but_cannot_stop_it() {
 }
 
 #[test]
+fn the_jobs_behind_one_that_has_waited_in_vain_do_not_wait_again() {
+    let mut jobs = jobs();
+    let _unapplied = jobs.account().occupy(Purpose::Evaluations, 90 * MIB);
+    let waiting = [1, 2, 3].map(|keyspace| submit(&mut jobs, keyspace, 60 * MIB));
+    assert!(start_all(&mut jobs, 0).is_empty());
+    for expected in waiting {
+        let running = start_all(&mut jobs, 3_000);
+        assert_eq!(ids(&running), [expected]);
+        running.into_iter().for_each(|job| _ = jobs.finish(job.run()));
+    }
+    submit(&mut jobs, 1, 60 * MIB);
+    assert!(start_all(&mut jobs, 4_000).is_empty(), "a later job waits again");
+}
+
+#[test]
+fn a_lone_job_does_not_wait_for_a_transaction_that_may_need_its_partition() {
+    let mut jobs = jobs();
+    let _carried = jobs.account().occupy(Purpose::Transactions, 60 * MIB);
+    let [first, _] = [1, 2].map(|keyspace| submit(&mut jobs, keyspace, 60 * MIB));
+    assert_eq!(ids(&start_all(&mut jobs, 0)), [first]);
+}
+
+#[test]
 fn a_large_spill_delays_such_a_job_for_longer() {
     let mut jobs = jobs();
     let _spill = jobs.account().occupy(Purpose::Spills, 90 * MIB);

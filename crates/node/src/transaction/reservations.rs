@@ -145,7 +145,7 @@ impl Reservation {
         let held_bytes = trial.bytes() + operations.as_ref().map_or(0, Bytes::len);
         let account = cx.jobs().account();
         self.memory =
-            (held_bytes > account.small_bytes()).then(|| account.occupy(Purpose::Evaluations, held_bytes));
+            (held_bytes > account.small_bytes()).then(|| account.occupy(Purpose::Transactions, held_bytes));
         self.trial = Some(trial);
         self.operations = operations;
         self.owes_response = false;
