@@ -230,8 +230,9 @@ fn the_replies_that_many_partitions_keep_stay_within_their_share() {
     for number in 0..8 {
         let reply = cluster.call(2, 10 + number, &format!("LPOP k{number}:list 2"));
         assert!(matches!(reply, Value::Array(elements) if elements.len() == 2));
+        // The next leader counts this reply once it has applied the entry as a follower.
+        cluster.advance(200);
     }
-    cluster.advance(200);
     for node in cluster.nodes.values() {
         let kept_bytes = node.account_bytes();
         assert!((800_000..BUDGET_BYTES / 8).contains(&kept_bytes), "{kept_bytes} bytes are kept");
