@@ -13,6 +13,8 @@ use crate::layout::{
 const KEPT_BUFFER_BYTES: usize = 4 << 20;
 /// The maximum number of empty batches kept for reuse.
 const KEPT_BATCHES: usize = 4;
+/// A payload of this length is large. The buffer then keeps this much spare capacity, for the padding and the records that follow.
+const LARGE_PAYLOAD_BYTES: usize = 1 << 20;
 
 /// A batch of encoded records from [`Appender::take`], for [`Wal::write`](crate::Wal::write). It consists of
 /// frames, each of which is written and synced separately.
@@ -164,6 +166,9 @@ impl Appender {
             checksum(payload),
             "a wrong checksum would later look like corruption"
         );
+        if payload.len() >= LARGE_PAYLOAD_BYTES {
+            self.prepare_large_record(RECORD_HEADER_BYTES + head.len() + payload.len());
+        }
         let at = self.begin_record();
         self.batch.buffer.extend_from_slice(head);
         self.batch.buffer.extend_from_slice(payload);
@@ -200,6 +205,16 @@ impl Appender {
         batch.clear();
         if self.spare.len() < KEPT_BATCHES {
             self.spare.push(batch);
+        }
+    }
+
+    /// Gives a record its frame and its memory beforehand. Moving it later, or growing the buffer behind it, would hold it twice.
+    #[cold]
+    fn prepare_large_record(&mut self, record_bytes: usize) {
+        self.batch.buffer.reserve(record_bytes + LARGE_PAYLOAD_BYTES);
+        let last = self.batch.frames.last();
+        if last.is_some_and(|frame| frame.bytes.len() + record_bytes > self.frame_bytes_max) {
+            self.begin_frame();
         }
     }
 
@@ -282,4 +297,22 @@ pub(crate) fn seal_frame(bytes: &mut [u8], mut header: FrameHeader, salt: u64) {
     }
     assert_eq!(at, header.bytes as usize, "records fill their frame");
     header.encode(salt, &mut bytes[..FRAME_HEADER_BYTES]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_payload_is_stored_without_growing_the_buffer_again() {
+        let payload = vec![7; 8 * LARGE_PAYLOAD_BYTES];
+        let mut appender = Appender::new(Lsn(1), 1 << 20);
+        appender.push(GroupId(1), &[b"before"]);
+        appender.push_with_checksum(GroupId(1), b"head", &payload, checksum(&payload));
+        appender.push(GroupId(1), &[b"after"]);
+        let batch = appender.take();
+        let counts: Vec<u32> = batch.frames.iter().map(|frame| frame.count).collect();
+        assert_eq!(counts, [1, 1, 1]);
+        assert!(batch.buffer.capacity() < payload.len() + 2 * LARGE_PAYLOAD_BYTES);
+    }
 }
