@@ -160,9 +160,8 @@ impl Snapshot {
         garbage: &mut Garbage,
     ) -> bool {
         while self.unsent_bytes() < max_bytes.min(MAX_CHUNK_BYTES) - CHUNK_HEADER_BYTES && !self.ended {
-            // The next chunk takes what is left of a large value.
-            if self.large_piece.take().is_some() {
-                self.records.walk.cold.set_paused(false);
+            if self.large_piece.is_some() {
+                self.release_large_value();
             }
             if let Some(SharedSection { number, key, value }) = self.sections.front() {
                 let Some(value) = (if is_in_job { value.read() } else { value.resident() }) else {
@@ -182,6 +181,15 @@ impl Snapshot {
             self.encode_next(live, garbage);
         }
         true
+    }
+
+    /// Copies the short rest of a large value. That rest would keep all of it in memory while its chunk waits for the next value from disk.
+    fn release_large_value(&mut self) {
+        for piece in &mut self.pieces {
+            *piece = Bytes::copy_from_slice(piece);
+        }
+        self.large_piece = None;
+        self.records.walk.cold.set_paused(false);
     }
 
     fn unsent_bytes(&self) -> usize {
