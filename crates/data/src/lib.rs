@@ -79,7 +79,7 @@ pub mod internal {
     pub use crate::command::cost::{CostClass, cost_class};
     pub use crate::command::large::{has_sole_key, takes_large_values};
     pub use crate::demand::{Changes, Demand, Supplier, Supply, Wanted};
-    pub use crate::entry::refusals::stated_bytes;
+    pub use crate::entry::refusals::{stated_bytes, stated_bytes_of};
     pub use crate::entry::script::{Program, is_read_only_call, program, transaction_covers_keyspace};
     pub use crate::entry::transaction::staged::{STAGED_BYTES_MAX, Staging};
     pub use crate::entry::whole::whole_batch;

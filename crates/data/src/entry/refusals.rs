@@ -19,6 +19,7 @@ use crate::commands::feed::BOUNDARY;
 use crate::commands::internal::{EFFECTS, KEEP_READS, KEEP_REPLY, STAGED_EFFECTS};
 use crate::containers::tail;
 use crate::store::spill::UNREADABLE;
+use crate::table::CommandId;
 
 /// The cluster version from which effects state their refusals.
 pub(crate) const CHECKED_VERSION: u32 = 5;
@@ -49,13 +50,22 @@ impl Report {
 /// The memory that an encoded entry states for its replay; 0 unless it has the effects of a metered evaluation. O(1).
 #[inline]
 pub fn stated_bytes(encoded: &[u8]) -> usize {
-    let offset = match Command::encoded_id(encoded) {
-        Some(EFFECTS) => ID_BYTES,
-        Some(STAGED_EFFECTS) => ID_BYTES + size_of::<u64>(),
+    Command::encoded_id(encoded).map_or(0, |id| stated_in(id, || Command::encoded_argument(encoded, 1)))
+}
+
+/// [`stated_bytes`] of an entry that is not encoded yet.
+pub fn stated_bytes_of(entry: &Command) -> usize {
+    stated_in(entry.id(), || entry.argument(1))
+}
+
+#[inline]
+fn stated_in<'a>(id: CommandId, header: impl FnOnce() -> Option<&'a [u8]>) -> usize {
+    let offset = match id {
+        EFFECTS => ID_BYTES,
+        STAGED_EFFECTS => ID_BYTES + size_of::<u64>(),
         _ => return 0,
     };
-    let header = Command::encoded_argument(encoded, 1).unwrap_or_default();
-    Report::decode(header, offset).peak_bytes.map_or(0, |bytes| bytes as usize)
+    Report::decode(header().unwrap_or_default(), offset).peak_bytes.map_or(0, |bytes| bytes as usize)
 }
 
 /// Passes each error of the command, or of its transaction's commands, to `visit` with the command that got it.

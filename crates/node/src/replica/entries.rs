@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use keypact_data::containment::contain;
-use keypact_data::internal::account::Purpose;
+use keypact_data::internal::account::{Account, Purpose};
 use keypact_data::internal::quarantine::note_repeated;
 use keypact_data::internal::spill::{Needs, unless_read_fails};
 use keypact_data::internal::stated_bytes;
@@ -227,17 +227,21 @@ fn claimed_bytes(
     // If the entry does not show its keys, the leader may have had their values in memory, and so have stated less.
     let unseen_bytes = if loaded_bytes == 0 && !needs.is_empty() { 2 * stated_bytes } else { 0 };
     let guessed_bytes = unseen_bytes.max(partition.estimates().taken_bytes(command));
-    // A guess must not make the entry wait for an empty account.
-    let guessed_bytes = guessed_bytes.min(env.shared.jobs.account().request_bytes_max() / 2);
+    let guessed_bytes = limit_guess(guessed_bytes, env.shared.jobs.account());
     stated_bytes.max(guessed_bytes).max(entry_bytes + loaded_bytes)
+}
+
+/// A guess at the memory of an entry must not take the whole account.
+pub(super) fn limit_guess(bytes: usize, account: &Account) -> usize {
+    bytes.min(account.request_bytes_max() / 2)
 }
 
 /// Lends the partition to a job that applies the first waiting entries. Returns `false` if there are none, or no partition.
 ///
-/// A leader whose batch has `reserved_bytes` for its entry must not wait for more, because it holds those.
+/// A leader that `holds_memory` for a batch must not wait for more, because only these entries can release it.
 pub(super) fn lend(
     core: &mut Core,
-    reserved_bytes: usize,
+    holds_memory: bool,
     requests: &Requests,
     checkpoints: &Checkpoints,
     env: &mut Env<'_>,
@@ -255,10 +259,7 @@ pub(super) fn lend(
         (false, true) => cost_ns(partition, first, command.as_ref()),
         (false, false) => 0,
     };
-    let bytes = match reserved_bytes {
-        0 => claimed_bytes(partition, first, command.as_ref(), env),
-        _ => 0,
-    };
+    let bytes = if holds_memory { 0 } else { claimed_bytes(partition, first, command.as_ref(), env) };
     let count = count_for_job(&core.output.deliveries, requests, checkpoints.requested_index());
     let entries: VecDeque<Delivery> = core.output.deliveries.drain(..count).collect();
     let terms = Terms::new(Borrower::Entries, estimate_ns, checkpoints, env).metered(Purpose::Entries, bytes);

@@ -217,7 +217,7 @@ impl Replica {
             && !self.misses.load_for_entries(&mut self.core, env)
             && !entries::lend(
                 &mut self.core,
-                self.scripts.reserved_bytes(),
+                self.scripts.holds_memory(),
                 &self.requests,
                 &self.checkpoints,
                 env,

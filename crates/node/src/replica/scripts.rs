@@ -17,10 +17,10 @@ mod overlap;
 
 use std::collections::VecDeque;
 
-use keypact_data::internal::LogEnd;
 use keypact_data::internal::account::{Purpose, Reservation};
+use keypact_data::internal::{LogEnd, stated_bytes_of};
 use keypact_data::script::{Evaluation, is_call};
-use keypact_data::{Command, Partition, entry};
+use keypact_data::{Command, entry};
 use keypact_protocol::{GroupId, Request, RequestId};
 use keypact_resp::Value;
 
@@ -28,6 +28,7 @@ pub(super) use self::batch::Answer;
 use self::batch::{Batch, Commit};
 pub(super) use self::eligibility::{is_evaluated, may_exceed_limits};
 use super::checkpoint::Checkpoints;
+use super::entries::limit_guess;
 use super::eviction::Evictions;
 use super::loan::{Borrower, Terms};
 use super::locks::HeldWrites;
@@ -344,22 +345,28 @@ impl Scripts {
         false
     }
 
-    /// Keeps memory for the values that a job has just evaluated, which count as data only once their entry is applied. The replies wait
-    /// for that too.
+    /// Keeps the memory that applying the batch's entry will take, because that job cannot wait for any. The replies wait for it too.
     fn reserve_for_entry(&mut self, core: &Core, env: &Env<'_>) {
         let account = env.shared.jobs.account();
         let batch = self.batch.as_mut().expect("a batch is staging");
         let reply_bytes: usize = batch.evaluation.replies.iter().map(crate::wire::value::memory_bytes).sum();
+        let Some((entry, partition)) = batch.evaluation.entry.as_ref().zip(core.partition()) else { return };
+        let replay_bytes = partition.evaluated_bytes().max(stated_bytes_of(entry));
+        // The values that the evaluation found in memory may be on disk by then.
+        let is_on_disk = core.descriptor.as_ref().is_some_and(|it| it.policy.is_on_disk());
+        let guessed_bytes = if is_on_disk { limit_guess(2 * replay_bytes, account) } else { 0 };
         // An entry that is executed again builds its replies a second time.
-        let bytes = core.partition().map_or(0, Partition::evaluated_bytes) + 2 * reply_bytes;
-        if bytes > account.small_bytes() && batch.evaluation.entry.is_some() {
+        let bytes = replay_bytes.max(guessed_bytes) + 2 * reply_bytes;
+        if bytes > account.small_bytes() {
             batch.reservation = Some(account.occupy(Purpose::Evaluations, bytes));
         }
     }
 
-    /// What the oldest batch in flight holds for its entry.
-    pub(super) fn reserved_bytes(&self) -> usize {
-        self.commits.front().and_then(|first| first.batch.reservation.as_ref()).map_or(0, Reservation::bytes)
+    /// Whether a batch holds memory of the account. It returns that only after its parts and its last entry are applied.
+    pub(super) fn holds_memory(&self) -> bool {
+        let holds_parts = matches!(self.phase, Phase::Staging(Staging { reservation: Some(_), .. }));
+        let mut batches = self.commits.iter().map(|commit| &commit.batch).chain(&self.batch);
+        holds_parts || batches.any(|batch| batch.reservation.is_some())
     }
 
     fn report_slow_script(&mut self, group: GroupId, env: &mut Env<'_>) {

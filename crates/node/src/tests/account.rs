@@ -1,5 +1,6 @@
 //! Requests share one account of memory: each is served whole, waits, or changes nothing.
 
+use keypact_data::Command;
 use keypact_data::internal::account::Purpose;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -258,4 +259,21 @@ fn a_transaction_with_large_values_waits_for_its_turn_without_locks_or_a_deadlin
     assert_eq!(cluster.answer(asked), Some(&Value::ok()));
     assert_eq!(cluster.call(1, 1, "STRLEN b:large"), Value::Integer(500_001));
     assert!(cluster.nodes.values().all(|node| node.shared.jobs.account().used_bytes() == 0));
+}
+
+#[test]
+fn the_parts_of_a_large_write_do_not_wait_for_the_memory_that_it_holds() {
+    let mut cluster = Cluster::current(3, |options| {
+        options.request_memory_bytes = Some(8 << 20);
+        options.entry_part_bytes = 256 << 10;
+    });
+    assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a"), Value::ok());
+    let script = "for n = 1, 30 do redis.call('SET', KEYS[1] .. n, ARGV[1]) end return 1";
+    let value = "x".repeat(100_000);
+    let write = Command::from_parts(&["EVAL", script, "1", "a:{k}", &value].map(str::as_bytes)).unwrap();
+    let others = [1, 2, 3].map(|id| cluster.nodes[&id].shared.jobs.account().clone());
+    let _held = others.map(|account| account.occupy(Purpose::Replies, 2 * MIB));
+    let asked = cluster.ask_together(2, 1, vec![write])[0];
+    cluster.advance(1_000);
+    assert_eq!(cluster.answer(asked), Some(&Value::Integer(1)));
 }
