@@ -483,6 +483,11 @@ impl Jobs {
         self.entries.is_empty()
     }
 
+    /// Whether a spill has had its turn, and has not ended yet.
+    pub(crate) fn is_spilling(&self) -> bool {
+        self.lanes.contains_key(&Lane::Spills)
+    }
+
     /// The group of each waiting or running job that belongs to a replica.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = GroupId> {
         self.entries.values().filter_map(|entry| entry.owner.group())

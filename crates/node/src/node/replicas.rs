@@ -28,10 +28,12 @@ impl Replicas<'_> {
         self.shared.options.config.id
     }
 
-    /// The sum of all reservations of the memory account.
+    /// The sum of the reservations of the memory account. Running spills do not count, because an idle node has those too.
     #[must_use]
     pub fn reserved_bytes(self) -> usize {
-        self.shared.jobs.account().used_bytes()
+        let jobs = &self.shared.jobs;
+        let spill_bytes = if jobs.is_spilling() { jobs.account().used_bytes_for(Purpose::Spills) } else { 0 };
+        jobs.account().used_bytes() - spill_bytes
     }
 
     /// How often a job has waited for the account, and how often one was undone.

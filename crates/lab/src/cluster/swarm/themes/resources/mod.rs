@@ -7,7 +7,7 @@
 //! | `transfer-is-whole` | any other transfer has deleted its ticket, and has incremented its counter once |
 //! | `fitting-request-is-served` | outside of the full keyspace, only a request that may not fit alone gets `OOM` |
 //! | `request-is-answered` | while no disk is full, no request times out or must be repeated |
-//! | `account-is-returned` | at the end, no node has a reservation |
+//! | `account-is-returned` | at the end, no node has a reservation, except for a spill that is running |
 
 mod requests;
 mod transfers;

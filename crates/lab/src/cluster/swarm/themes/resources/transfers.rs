@@ -44,7 +44,9 @@ enum Outcome {
 
 #[derive(Clone, Debug)]
 enum Phase {
-    /// It creates the keyspace, the library and its blob.
+    /// It creates its own keyspace. A key that came earlier would go to `default`, and prevent that.
+    Creating,
+    /// It loads the library, and writes its blob.
     SettingUp,
     /// It writes its ticket, and removes what the last request has left.
     Preparing,
@@ -110,22 +112,24 @@ impl Owner {
             is_local,
             is_gossip,
         };
-        Owner { keys, is_limited, phase: Phase::SettingUp, round: 0, transfers: 0, has_ticket: false }
+        let phase = if is_limited || is_gossip { Phase::Creating } else { Phase::SettingUp };
+        Owner { keys, is_limited, phase, round: 0, transfers: 0, has_ticket: false }
     }
 
-    fn commands(&self, random: &mut Random) -> Vec<Command> {
+    fn creation(&self, fills_disks: bool) -> Command {
+        if self.is_limited {
+            return command(&["KEYSPACE", "CREATE", LIMITED, "MAXMEMORY", &LIMIT_BYTES.to_string()]);
+        }
+        // A full node forwards to another replica for a while, and gossip allows either of them to be stale.
+        let replicas = if fills_disks { "1" } else { "3" };
+        command(&["KEYSPACE", "CREATE", GOSSIP, "REPLICATION", "gossip", "REPLICAS", replicas])
+    }
+
+    fn commands(&self, fills_disks: bool, random: &mut Random) -> Vec<Command> {
         let Keys { ticket, counter, blob, scratch, .. } = &self.keys;
         match &self.phase {
-            Phase::SettingUp => {
-                let limit = LIMIT_BYTES.to_string();
-                let creation = command(&["KEYSPACE", "CREATE", LIMITED, "MAXMEMORY", &limit]);
-                let mut commands: Vec<Command> = self.is_limited.then_some(creation).into_iter().collect();
-                if self.keys.is_gossip {
-                    commands.push(command(&["KEYSPACE", "CREATE", GOSSIP, "REPLICATION", "gossip"]));
-                }
-                commands.extend([load_library(), command(&["SET", blob, &"b".repeat(BLOB_BYTES)])]);
-                commands
-            }
+            Phase::Creating => vec![self.creation(fills_disks)],
+            Phase::SettingUp => vec![load_library(), command(&["SET", blob, &"b".repeat(BLOB_BYTES)])],
             Phase::Preparing => {
                 let filler = format!("{blob}-filler");
                 let mut commands = vec![command(&["DEL", scratch, &filler])];
@@ -222,7 +226,7 @@ impl Transfers {
             let reply = Value::from(error.clone());
             let is_explained = (stage.fills_disks && (is_unavailable(&reply) || error.code == "DISKFULL"))
                 || (owner.is_limited && error.code == "OOM")
-                || matches!(phase, Phase::SettingUp);
+                || matches!(phase, Phase::Creating | Phase::SettingUp);
             require(is_explained, "request-is-answered", || format!("{phase:?} got {error:?}"))?;
             return Ok(if is_uncertain(&reply) && matches!(phase, Phase::Preparing) {
                 Phase::Finished
@@ -231,6 +235,7 @@ impl Transfers {
             });
         }
         Ok(match phase {
+            Phase::Creating => Phase::SettingUp,
             Phase::Preparing => {
                 owner.has_ticket = true;
                 Phase::Requesting(Request::draw(&owner.keys, client.random))
@@ -261,7 +266,7 @@ impl Workload for Transfers {
     fn act(&mut self, client: &mut Client<'_>) {
         let owner = &self.owners[client.index];
         if !matches!(owner.phase, Phase::Finished) {
-            let commands = owner.commands(client.random);
+            let commands = owner.commands(self.stage.borrow().fills_disks, client.random);
             client.connect_anywhere(if owner.keys.is_gossip { 0 } else { 200_000 });
             client.call_in(0, (), commands, TIMEOUT_NS);
         }
