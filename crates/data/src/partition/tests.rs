@@ -154,6 +154,27 @@ fn no_value_keeps_its_entry() {
     }
 }
 
+/// The chunk with that rest may have to wait for values from disk.
+#[test]
+fn a_snapshot_does_not_keep_a_large_value_for_its_short_rest() {
+    let mut partition = Partition::new([0; 16]);
+    write(&mut partition, &format!("SET large {}", "v".repeat(8 << 20)));
+    let Value::Bulk(value) = read(&partition, "GET large") else { panic!("a string") };
+    partition.begin_snapshot();
+    write(&mut partition, "DEL large");
+    let mut was_kept_for_chunk = Vec::new();
+    loop {
+        assert!(partition.walker().prepare_chunk(MAX_CHUNK_BYTES, true));
+        partition.reclaim(usize::MAX);
+        let is_kept = !value.is_unique();
+        if partition.next_chunk(MAX_CHUNK_BYTES).is_none() {
+            break;
+        }
+        was_kept_for_chunk.push(is_kept);
+    }
+    assert!(was_kept_for_chunk.ends_with(&[true, false]), "{was_kept_for_chunk:?}");
+}
+
 #[test]
 fn scan_lists_every_key_once_whatever_is_written() {
     let mut partition = filled(5_000);

@@ -42,6 +42,11 @@ pub(crate) fn decode(key: &[u8], kind: Kind, image: &[u8]) -> Slot {
     }
 }
 
+/// The string that an image holds.
+pub(super) fn string_in(image: &[u8]) -> &[u8] {
+    image.strip_prefix(&[FLAT]).expect("the image is that of a string")
+}
+
 pub(super) fn decode_trees(kind: Kind, mut image: &[u8]) -> Collection<'static> {
     assert!(image.get_u8() == TREES, "the image is that of a paged collection");
     let items_bytes = image.get_u32_le() as usize;

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use keypact_protocol::Bug;
 use keypact_resp::{ErrorReply, Value};
 
@@ -22,6 +23,8 @@ use crate::store::{Store, image};
 /// Values that are at most this far apart are read together, up to [`READ_BYTES_MAX`].
 const GAP_BYTES_MAX: u32 = 32 << 10;
 const READ_BYTES_MAX: u32 = 1 << 20;
+/// A string of this length is not copied after it has been read alone.
+const LONG_STRING_BYTES: u32 = 16 << 10;
 /// The estimated time of one read.
 const READ_NS: u64 = 100_000;
 /// Once the commands of one job have read this much, their further reads leave the values on disk.
@@ -116,7 +119,7 @@ impl Load {
     /// Reads the values, and charges the running command for them. It blocks.
     pub(crate) fn read(&self) -> Result<Loaded, ReadFailed> {
         meter::charge(self.value_bytes() as usize);
-        // The image of a value exists beside it while it is decoded.
+        // The image of a value may exist beside it while it is decoded.
         meter::require_up_to(self.stubs.iter().map(|(at, ..)| at.length as usize).max().unwrap_or(0));
         let mut values = Vec::with_capacity(self.stubs.len());
         let mut buffer = Vec::new();
@@ -125,15 +128,19 @@ impl Load {
                 && b.offset - a.offset - a.length <= GAP_BYTES_MAX
         };
         for run in self.stubs.chunk_by(|a, b| is_near(&a.0, &b.0)) {
+            if let [(at, stub, file)] = run
+                && stub.is_string()
+                && at.length >= LONG_STRING_BYTES
+            {
+                values.push((*at, read_long_string(*at, stub, file)?));
+                continue;
+            }
             let ((first, _, file), (last, ..)) = (&run[0], &run[run.len() - 1]);
             buffer.resize((last.offset + last.length - first.offset) as usize, 0);
             file.read(first.offset.into(), &mut buffer)?;
             for (at, stub, _) in run {
-                let (sum, image) = buffer[(at.offset - first.offset) as usize..][..at.length as usize]
-                    .split_at(CHECKSUM_BYTES);
-                if sum != checksum(*at, image) {
-                    return Err(file.fail(at.offset.into(), "the checksum is wrong"));
-                }
+                let stored = &buffer[(at.offset - first.offset) as usize..][..at.length as usize];
+                let image = checked_image(stored, *at, file)?;
                 let mut value = image::decode(stub.key(), stub.kind(), image).in_place_of(stub);
                 assert!(value.value_bytes() == stub.value_bytes(), "a value returns from disk with its size");
                 value.compact();
@@ -142,6 +149,31 @@ impl Load {
         }
         Ok(Loaded { values, id: self.id, ..Loaded::default() })
     }
+}
+
+/// The image that follows its checksum.
+fn checked_image<'a>(stored: &'a [u8], at: Position, file: &File) -> Result<&'a [u8], ReadFailed> {
+    let (sum, image) = stored.split_at(CHECKSUM_BYTES);
+    if sum == checksum(at, image) {
+        Ok(image)
+    } else {
+        Err(file.fail(at.offset.into(), "the checksum is wrong"))
+    }
+}
+
+/// Reads a string into the buffer that then holds it, so that it never exists twice.
+fn read_long_string(at: Position, stub: &Slot, file: &File) -> Result<Slot, ReadFailed> {
+    let key = stub.key();
+    let mut buffer = vec![0; key.len() + at.length as usize];
+    let stored = &mut buffer[key.len()..];
+    file.read(at.offset.into(), stored)?;
+    let string_bytes = image::string_in(checked_image(stored, at, file)?).len();
+    // An entry has its key directly before its value.
+    let key_offset = buffer.len() - string_bytes - key.len();
+    buffer[key_offset..][..key.len()].copy_from_slice(key);
+    let value = Slot::of_buffer(Bytes::from(buffer).slice(key_offset..), key.len()).in_place_of(stub);
+    assert!(value.value_bytes() == stub.value_bytes(), "a value returns from disk with its size");
+    Ok(value)
 }
 
 /// A partition's files at one moment, by id. They keep the stubs of that moment readable without the partition.
