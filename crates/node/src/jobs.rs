@@ -14,7 +14,7 @@ use core::fmt;
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
 
-use keypact_data::internal::account::{Account, Reservation};
+use keypact_data::internal::account::{Account, Purpose, Reservation};
 use keypact_data::internal::spill::unless_read_fails;
 use keypact_protocol::GroupId;
 use keypact_search::QueryMemory;
@@ -309,6 +309,9 @@ impl Jobs {
         claim: Claim,
         work: impl FnOnce(Reservation) -> T + Send + 'static,
     ) -> JobId {
+        let takes_turns =
+            matches!(claim.purpose, Purpose::Transactions | Purpose::Spills | Purpose::ReadAhead);
+        assert!(takes_turns, "no other purpose is admitted");
         let (id, output) = self.add_entry(owner, lane);
         let work = Box::new(move |reservation| _ = unless_read_fails(|| output.put(work(reservation))));
         self.turns.add(id, lane, cost_ns, claim, work);
@@ -407,21 +410,35 @@ impl Jobs {
     /// Moves the jobs whose memory is free now to their lanes.
     #[inline]
     pub(crate) fn admit_waiters(&mut self, now_ns: u64) {
-        if !self.turns.is_empty() {
-            self.admit_turns(now_ns);
+        if self.turns.is_empty() {
+            self.admit_requests(now_ns);
+        } else {
+            self.admit_turns_and_requests(now_ns);
         }
+    }
+
+    #[inline]
+    fn admit_requests(&mut self, now_ns: u64) {
         while let Some((lane, job)) = self.memory.admit_next(now_ns) {
             self.add_admitted(lane, job);
         }
     }
 
+    /// Requests get their chance between two reads of a checkpoint, or a long one would hold their memory without a pause.
     #[inline(never)]
-    fn admit_turns(&mut self, now_ns: u64) {
-        while let Some((lane, job)) = self.turns.admit_next(&self.memory.account, now_ns) {
-            self.add_admitted(lane, job);
-        }
+    fn admit_turns_and_requests(&mut self, now_ns: u64) {
+        self.admit_turns(Purpose::Transactions, now_ns);
+        self.admit_turns(Purpose::Spills, now_ns);
+        self.admit_requests(now_ns);
+        self.admit_turns(Purpose::ReadAhead, now_ns);
         let arrivals = self.turns.stamp_arrivals(now_ns);
         self.memory.count_waits(arrivals);
+    }
+
+    fn admit_turns(&mut self, purpose: Purpose, now_ns: u64) {
+        while let Some((lane, job)) = self.turns.admit_next(purpose, &self.memory.account, now_ns) {
+            self.add_admitted(lane, job);
+        }
     }
 
     /// The job holds memory, so it goes before the younger jobs of its lane.

@@ -81,12 +81,13 @@ impl TurnQueue {
         may_grow
     }
 
-    /// A job that may start now.
-    pub(super) fn admit_next(&mut self, account: &Account, now_ns: u64) -> Option<(Lane, Job)> {
-        Purpose::ALL.into_iter().find_map(|purpose| self.admit_first(purpose, account, now_ns))
-    }
-
-    fn admit_first(&mut self, purpose: Purpose, account: &Account, now_ns: u64) -> Option<(Lane, Job)> {
+    /// A job of this purpose that may start now.
+    pub(super) fn admit_next(
+        &mut self,
+        purpose: Purpose,
+        account: &Account,
+        now_ns: u64,
+    ) -> Option<(Lane, Job)> {
         let key @ (_, id) = self.first(purpose)?;
         let waiter = self.waiters.get_mut(&key)?;
         let bytes = waiter.bytes;

@@ -217,6 +217,24 @@ fn a_large_spill_goes_before_requests_that_have_not_started() {
 }
 
 #[test]
+fn a_request_and_the_reads_of_a_checkpoint_alternate() {
+    let mut jobs = jobs();
+    let claim = Claim { purpose: Purpose::ReadAhead, bytes: 60 * MIB };
+    let [first_read, second_read] = [8, 9]
+        .map(|group| jobs.submit_in_turn(Owner::SpillFiles(GroupId(group)), Lane::ReadAhead, 1, claim, drop));
+    let running = start_all(&mut jobs, 0);
+    assert_eq!(ids(&running), [first_read]);
+    let [first_request, second_request] = [1, 2].map(|keyspace| submit(&mut jobs, keyspace, 60 * MIB));
+    assert!(start_all(&mut jobs, 0).is_empty());
+    running.into_iter().for_each(|job| _ = jobs.finish(job.run()));
+    for expected in [first_request, second_read, second_request] {
+        let running = start_all(&mut jobs, 0);
+        assert_eq!(ids(&running), [expected]);
+        running.into_iter().for_each(|job| _ = jobs.finish(job.run()));
+    }
+}
+
+#[test]
 fn the_replies_that_many_partitions_keep_stay_within_their_share() {
     const BUDGET_BYTES: u64 = 32 << 20;
     let mut cluster = Cluster::current(3, |options| options.memory_budget_bytes = Some(BUDGET_BYTES));
