@@ -82,6 +82,9 @@ pub struct Options {
     /// Called on a thread of its own while memory is short, for the allocator to return all free memory at once.
     #[doc(hidden)]
     pub purge_memory: Option<fn()>,
+    /// Called on each new worker, for the allocator to let other threads reuse what that one frees.
+    #[doc(hidden)]
+    pub share_memory: Option<fn()>,
     /// With certificates, all ports accept only TLS.
     pub tls: Option<TlsFiles>,
     /// Writes are refused while the data directory's file system has less space than this. `None` chooses by its size.
@@ -202,6 +205,7 @@ impl Default for Options {
             io_threads: None,
             release_memory: None,
             purge_memory: None,
+            share_memory: None,
             tls: None,
             disk_reserve_bytes: None,
             parameters: Parameters::default(),

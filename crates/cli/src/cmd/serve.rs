@@ -131,6 +131,7 @@ impl Serve {
         let mut config = config::load_with(self.config.as_deref(), &self.settings.with_environment()?)?;
         config.options.release_memory = Some(memory::release);
         config.options.purge_memory = Some(memory::purge);
+        config.options.share_memory = Some(memory::share);
         Ok(config)
     }
 

@@ -66,6 +66,7 @@ pub(crate) struct Workers {
     free_slots: usize,
     results: UnboundedSender<Finished>,
     release_memory: Option<fn()>,
+    share_memory: Option<fn()>,
     /// Whether tasks run at once on the main thread, so that their instructions are counted.
     pub(super) is_inline: bool,
 }
@@ -74,9 +75,16 @@ impl Workers {
     /// The channel holds at most one result for each running task.
     pub(super) fn new(options: &Options) -> (Workers, UnboundedReceiver<Finished>) {
         let (results, receiver) = unbounded_channel();
-        let (free_slots, release_memory) = (options.worker_count(), options.release_memory);
-        let (idle, waiting) = (Vec::new(), VecDeque::new());
-        (Workers { idle, waiting, free_slots, results, release_memory, is_inline: false }, receiver)
+        let workers = Workers {
+            idle: Vec::new(),
+            waiting: VecDeque::new(),
+            free_slots: options.worker_count(),
+            results,
+            release_memory: options.release_memory,
+            share_memory: options.share_memory,
+            is_inline: false,
+        };
+        (workers, receiver)
     }
 
     /// Starts a job of the node.
@@ -120,9 +128,15 @@ impl Workers {
 
     fn start_thread(&self) -> io::Result<Handle> {
         let (sender, tasks) = channel();
-        let (results, release_memory) = (self.results.clone(), self.release_memory);
+        let results = self.results.clone();
+        let Workers { release_memory, share_memory, .. } = *self;
         let thread = std::thread::Builder::new().name("worker".to_owned()).stack_size(STACK_BYTES);
-        thread.spawn(move || work(&tasks, &results, release_memory))?;
+        thread.spawn(move || {
+            if let Some(share_memory) = share_memory {
+                share_memory();
+            }
+            work(&tasks, &results, release_memory);
+        })?;
         Ok(Handle(sender))
     }
 

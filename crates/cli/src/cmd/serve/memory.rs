@@ -68,3 +68,14 @@ pub(super) fn purge() {
     // SAFETY: as for `release`.
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
+
+/// Leaves the pages in which this thread frees blocks to all threads. Otherwise, a job on another worker could not use the gaps that
+/// one job has left between the elements of its reply.
+#[allow(unsafe_code, reason = "libmimalloc-sys does not declare this public function of mimalloc")]
+pub(super) fn share() {
+    // SAFETY: this is the signature in `mimalloc.h`, and the function has no preconditions.
+    unsafe extern "C" {
+        safe fn mi_thread_set_in_threadpool();
+    }
+    mi_thread_set_in_threadpool();
+}
