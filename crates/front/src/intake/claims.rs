@@ -4,8 +4,9 @@
 //! answered, or until its transaction is. Claims are granted in order while they fit half of the budget, and a larger one runs alone. A write
 //! that does not fit beside the data even then is refused. A claim also waits for a while if logs and requests have taken its memory.
 //!
-//! Every replica holds copies too, so the claims of *huge* writes, which take several log entries, have one order in the whole cluster. That
-//! is the mutual exclusion of Lamport (1978), with timeouts. It only paces: a lost message may cost memory, but changes no result.
+//! Every replica holds copies too. So a claim is *announced* if it takes much of the budget, or if its write is *huge* and takes several log
+//! entries. Such claims have one order in the whole cluster. That is the mutual exclusion of Lamport (1978), with timeouts. It only paces:
+//! a lost message may cost memory, but changes no result.
 
 use keypact_data::internal::{PLAIN_VALUE_BYTES, has_sole_key, takes_large_values};
 use keypact_node::internal::Feature;
@@ -68,17 +69,21 @@ fn free_bytes(node: &Node) -> u64 {
     ceiling_bytes(node.options()).saturating_sub(node.used_memory() + RESERVE_BYTES)
 }
 
+/// Whether claims of this size fit the quarter of the budget that neither logs nor requests may take.
+fn always_fits(node: &Node, bytes: u64) -> bool {
+    bytes <= node.memory_report().budget.total / 8
+}
+
 /// Whether claims of `bytes` should go on waiting for the budget. Earlier writes stay in their logs, and pacing does not stop the first
 /// write of another partition.
 fn awaits_budget(node: &Node, bytes: u64, waited_ns: u64) -> bool {
-    let report = node.memory_report();
-    // Such a claim fits the quarter of the budget that neither logs nor requests may take.
-    if bytes <= report.budget.total / 8 {
+    if always_fits(node, bytes) {
         return false;
     }
+    let report = node.memory_report();
     let limit_bytes = report.budget.total / 4 * 3;
     let used_bytes = report.log_bytes + report.snapshot_bytes + node.account_bytes();
-    // Other nodes may admit such a write at the same moment.
+    // A leader also holds a message for each follower.
     let bytes = if node.members().live_peers().next().is_some() { bytes.saturating_mul(2) } else { bytes };
     // Checkpoints leave some of the logs, so a larger claim would wait in vain.
     let fits = used_bytes + bytes.min(limit_bytes / 2) <= limit_bytes;
@@ -91,7 +96,7 @@ fn awaits_budget(node: &Node, bytes: u64, waited_ns: u64) -> bool {
 pub(crate) struct Announcement {
     /// The sender's later claims will have higher tickets.
     clock: u64,
-    /// The tickets and sizes of its huge claims.
+    /// The tickets and sizes of its announced claims.
     claims: Vec<(u64, u64)>,
     /// Its [`free_bytes`]; `None` without any replica of a partition.
     free_bytes: Option<u64>,
@@ -105,8 +110,9 @@ struct Claim {
     is_for_transaction: bool,
     bytes: u64,
     created_ns: u64,
-    /// When the write was found to be huge.
-    huge_since_ns: Option<u64>,
+    is_huge: bool,
+    /// When it joined the order of the whole cluster.
+    announced_ns: Option<u64>,
     granted_ns: Option<u64>,
 }
 
@@ -211,7 +217,7 @@ impl Claims {
     fn has_turn(&self, ticket: u64, local_bytes: u64, node: &Node, now_ns: u64) -> bool {
         let claim = &self.own[&ticket];
         let has_answered = |peer| self.peers.get(&peer).is_some_and(|(last, _)| last.clock >= ticket);
-        let awaits_answers = claim.huge_since_ns.is_some_and(|since_ns| now_ns < since_ns + RENEWAL_NS)
+        let awaits_answers = claim.announced_ns.is_some_and(|since_ns| now_ns < since_ns + RENEWAL_NS)
             && node.supports(Feature::FlowControl)
             && !node.members().live_peers().all(has_answered);
         let earlier = self.remote().filter(|(place, _)| *place < (ticket, node.id()));
@@ -238,10 +244,10 @@ impl Claims {
     }
 
     fn announcement(&self, node: &Node, wants_answer: bool) -> Announcement {
-        let huge = self.own.iter().filter(|(_, claim)| claim.huge_since_ns.is_some());
+        let announced = self.own.iter().filter(|(_, claim)| claim.announced_ns.is_some());
         Announcement {
             clock: self.clock,
-            claims: huge.take(ANNOUNCED_MAX).map(|(ticket, claim)| (*ticket, claim.bytes)).collect(),
+            claims: announced.take(ANNOUNCED_MAX).map(|(ticket, claim)| (*ticket, claim.bytes)).collect(),
             free_bytes: has_replicas(node).then(|| free_bytes(node)),
             wants_answer,
         }
@@ -276,21 +282,21 @@ impl Claims {
             None => self.clock + 1,
         };
         let limit_bytes = self.limit_bytes(node);
-        if total > ENTRY_BYTES && bytes > limit_bytes {
+        let is_huge = total > ENTRY_BYTES;
+        if is_huge && bytes > limit_bytes {
             return Admission::Refused(too_large(total, limit_bytes / copies));
         }
         self.clock = self.clock.max(ticket);
         let old = self.own.remove(&ticket);
+        let is_announced = is_huge || !always_fits(node, bytes);
         let claim = Claim {
             session: connection.id,
             seq: connection.next_seq(),
             is_for_transaction: connection.transaction.is_some(),
             bytes: bytes.max(old.as_ref().map_or(0, |old| old.bytes)),
             created_ns: old.as_ref().map_or(now_ns, |old| old.created_ns),
-            huge_since_ns: old
-                .as_ref()
-                .and_then(|old| old.huge_since_ns)
-                .or((total > ENTRY_BYTES).then_some(now_ns)),
+            is_huge: is_huge || old.as_ref().is_some_and(|old| old.is_huge),
+            announced_ns: old.as_ref().and_then(|old| old.announced_ns).or(is_announced.then_some(now_ns)),
             granted_ns: None,
         };
         self.own.insert(ticket, claim);
@@ -353,7 +359,7 @@ impl Claims {
             let Some(granted_ns) = claim.granted_ns.filter(|_| claim.is_open(connection)) else {
                 return true;
             };
-            if claim.huge_since_ns.is_none() {
+            if !claim.is_huge {
                 return now_ns < granted_ns + TURN_NS;
             }
             let is_silent = connection.is_dormant(now_ns) && now_ns >= connection.active_ns.max(granted_ns) + SILENCE_NS;

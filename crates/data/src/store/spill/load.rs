@@ -19,6 +19,7 @@ use crate::store::slot::Slot;
 use crate::store::spill::Spiller;
 use crate::store::stub::Position;
 use crate::store::{Store, image};
+use crate::values::Kind;
 
 /// Values that are at most this far apart are read together, up to [`READ_BYTES_MAX`].
 const GAP_BYTES_MAX: u32 = 32 << 10;
@@ -129,7 +130,7 @@ impl Load {
         };
         for run in self.stubs.chunk_by(|a, b| is_near(&a.0, &b.0)) {
             if let [(at, stub, file)] = run
-                && stub.is_string()
+                && stub.kind() == Kind::String
                 && at.length >= LONG_STRING_BYTES
             {
                 values.push((*at, read_long_string(*at, stub, file)?));
