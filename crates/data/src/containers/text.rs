@@ -20,6 +20,19 @@ impl PagedText {
         self.pages
     }
 
+    /// `range` must lie inside the string.
+    fn append_to(&self, range: Range<usize>, out: &mut Vec<u8>) {
+        let mut offset = range.start;
+        while offset < range.end {
+            let count = (range.end - offset).min(PAGE_BYTES - offset % PAGE_BYTES);
+            let stored = super::tail(&self.pages[offset / PAGE_BYTES], offset % PAGE_BYTES);
+            let end = out.len() + count;
+            out.extend_from_slice(&stored[..count.min(stored.len())]);
+            out.resize(end, 0);
+            offset += count;
+        }
+    }
+
     /// Overwrites from `offset` on, padding with zero bytes up to it.
     pub(crate) fn write(&mut self, mut offset: usize, mut bytes: &[u8]) {
         self.len = self.len.max(offset + bytes.len());
@@ -77,18 +90,21 @@ impl<'a> Text<'a> {
     /// The part of `range` that lies inside the string.
     pub(crate) fn read(self, range: Range<usize>) -> Cow<'a, [u8]> {
         let range = range.start.min(self.len())..range.end.min(self.len());
-        let text = match self {
-            Text::Flat(bytes) => return Cow::Borrowed(&bytes[range]),
-            Text::Paged(text) => text,
-        };
-        let mut out = Vec::with_capacity(range.len());
-        while out.len() < range.len() {
-            let (done, offset) = (out.len(), range.start + out.len());
-            let count = (range.len() - done).min(PAGE_BYTES - offset % PAGE_BYTES);
-            let stored = super::tail(&text.pages[offset / PAGE_BYTES], offset % PAGE_BYTES);
-            out.extend_from_slice(&stored[..count.min(stored.len())]);
-            out.resize(done + count, 0);
+        match self {
+            Text::Flat(bytes) => Cow::Borrowed(&bytes[range]),
+            Text::Paged(text) => {
+                let mut out = Vec::with_capacity(range.len());
+                text.append_to(range, &mut out);
+                Cow::Owned(out)
+            }
         }
-        Cow::Owned(out)
+    }
+
+    /// Copies the whole string to the end of `out`.
+    pub(crate) fn append_to(self, out: &mut Vec<u8>) {
+        match self {
+            Text::Flat(bytes) => out.extend_from_slice(bytes),
+            Text::Paged(text) => text.append_to(0..text.len, out),
+        }
     }
 }

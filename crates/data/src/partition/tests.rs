@@ -176,6 +176,20 @@ fn a_snapshot_does_not_keep_a_large_value_for_its_short_rest() {
 }
 
 #[test]
+fn a_large_paged_string_has_the_snapshot_of_a_flat_one() {
+    let chunks_after = |line: &str| {
+        let mut partition = Partition::new([0; 16]);
+        write(&mut partition, line);
+        write(&mut partition, "PEXPIRE large 5000");
+        partition.begin_snapshot();
+        core::iter::from_fn(|| partition.next_chunk(MAX_CHUNK_BYTES)).collect::<Vec<_>>()
+    };
+    let padding_bytes = 5 << 20;
+    let flat = chunks_after(&format!("SET large {}end", "\0".repeat(padding_bytes)));
+    assert!(chunks_after(&format!("SETRANGE large {padding_bytes} end")) == flat);
+}
+
+#[test]
 fn scan_lists_every_key_once_whatever_is_written() {
     let mut partition = filled(5_000);
     let mut cursor = "0".to_owned();

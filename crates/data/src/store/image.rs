@@ -30,7 +30,7 @@ pub(crate) fn encode(slot: &Slot, out: &mut Vec<u8>) {
         items.iter().chain(index.iter()).for_each(|item| packed::push(out, item));
     } else {
         out.push(FLAT);
-        out.extend_from_slice(&slot.text().whole());
+        slot.text().append_to(out);
     }
 }
 

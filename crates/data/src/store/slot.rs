@@ -161,6 +161,15 @@ impl Slot {
         }
     }
 
+    /// A copy of a paged string in one buffer, with the same deadline.
+    pub(crate) fn flattened(&self) -> Slot {
+        let (key, text) = (self.key(), self.text());
+        let mut data = Vec::with_capacity(key.len() + text.len());
+        data.extend_from_slice(key);
+        text.append_to(&mut data);
+        Slot::of_buffer(data.into(), key.len()).with_deadline(self.deadline())
+    }
+
     pub(crate) fn of_paged(key: &[u8], value: Paged) -> Slot {
         let kind = match &value {
             Paged::Text(_) => Kind::String,

@@ -117,8 +117,9 @@ impl Snapshot {
 
     /// The size of the large values that stay in memory only until they are in chunks.
     pub(crate) fn pending_bytes(&self, store: &Store) -> u64 {
-        let has_left_memory = |key: &[u8]| store.find(key).is_none_or(|live| live.is_cold());
-        let piece = self.large_piece.as_ref().filter(|(key, _)| has_left_memory(key));
+        let is_unshared =
+            |key: &[u8]| store.find(key).is_none_or(|live| live.is_cold() || live.paged().is_some());
+        let piece = self.large_piece.as_ref().filter(|(key, _)| is_unshared(key));
         self.records.pending_bytes(store) + piece.map_or(0, |(_, bytes)| *bytes)
     }
 

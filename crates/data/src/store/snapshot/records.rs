@@ -281,6 +281,10 @@ impl Records {
         if let Some((mut slot, offset)) = self.large.pop().or_else(loaded) {
             if slot.is_stub() {
                 slot = slot.expanded().into_owned();
+            } else if matches!(slot.paged(), Some(Paged::Text(_))) && is_large(slot.value_bytes()) {
+                // Its record can then share this copy, instead of making a second one.
+                let flat = slot.flattened();
+                garbage.add_clone(core::mem::replace(&mut slot, flat));
             }
             let shared = || (slot.paged().is_none() && !slot.is_small()).then(|| slot.value());
             let step = || emit_record(&slot, offset, &mut |record| emit(record, shared()));
