@@ -309,8 +309,9 @@ impl Scripts {
         let run = env.shared.interpreters.prepare_for_worker(&mut runner, &commands[0], env.context.now_ns);
         let cost_ns = core.partition().map_or(0, |partition| partition.estimates().cost_ns(&commands[0]));
         let terms = Terms::new(Borrower::Scripts(run), cost_ns.max(MS), checkpoints, env);
+        let claimed_bytes = claim_for_cold_write(&commands[0], core, env);
         core.lend_for_attempts(
-            terms.metered(Purpose::Evaluations, 0),
+            terms.metered(Purpose::Evaluations, claimed_bytes),
             env,
             runner.into_attempt(seed, commands),
         );
@@ -566,6 +567,18 @@ fn gather<'a>(
         places.resize(commands.len(), index);
     }
     commands
+}
+
+/// About what [`Scripts::reserve_for_entry`] will keep for a write of values on disk. Its evaluation needs less, so more would start than
+/// can be applied together.
+fn claim_for_cold_write(command: &Command, core: &Core, env: &Env<'_>) -> usize {
+    let partition = core.partition().filter(|partition| partition.storage().has_cold_values());
+    match partition.map_or(0, |partition| partition.storage().needs(command).bytes() as usize) {
+        0 => 0,
+        loaded_bytes => {
+            limit_guess(2 * (2 * loaded_bytes + command.encoded_len()), env.shared.jobs.account())
+        }
+    }
 }
 
 /// Evaluates on the main thread. `end` is set if the log has unapplied entries.
