@@ -328,6 +328,9 @@ class Bench:
         if not self.is_write or len(others) == len(replies):
             return others
         errors = [reply for reply in others if isinstance(reply, Error) and not REPEATED.search(reply)]
+        if self.case.line.startswith("FT.DROPINDEX"):
+            # Its twin may drop the index after it has deleted the documents of some partitions.
+            errors = [error for error in errors if "applied in some partitions" not in error]
         return [error for error in errors if is_served_alone or not is_refusal(error)]
 
     def run(self, case, is_write):
