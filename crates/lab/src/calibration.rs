@@ -64,12 +64,14 @@ impl Calibration {
     /// A cluster did not start or serve.
     pub fn run(launcher: &dyn Launcher, progress: &dyn Fn(&str)) -> Result<Calibration> {
         progress("fitting the costs to one node");
-        let (built_in, fitted, mut rows) = (Model::default(), fit(launcher)?, Vec::new());
+        let built_in = Model::default();
+        let fitted = fit(launcher)?;
+        let mut rows = Vec::new();
         for (name, replication, rest) in REPLICATIONS {
             progress(&format!("comparing {name} on three nodes"));
             let run = |launcher: &dyn Launcher, source| {
-                let (trial, options) =
-                    (Trial::standard(source), format!("REPLICATION {replication} {rest} PARTITIONS 12"));
+                let trial = Trial::standard(source);
+                let options = format!("REPLICATION {replication} {rest} PARTITIONS 12");
                 trial.without_faults(&mut *launcher.launch(trial.nodes, false)?, &options)
             };
             let real = (0..ROUNDS).map(|_| run(launcher, Source::Measured)).collect::<Result<Vec<_>>>()?;

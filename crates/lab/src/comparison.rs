@@ -124,7 +124,8 @@ impl Trial {
     }
 
     pub(crate) fn legend(&self) -> Vec<String> {
-        let (reads, deadline_ms) = (rounded(self.read_share * 100.0), self.deadline_ns() / MS);
+        let reads = rounded(self.read_share * 100.0);
+        let deadline_ms = self.deadline_ns() / MS;
         let fault_s = rounded(self.fault_ns() as f64 / SECOND as f64);
         let plain = format!("{reads} % GET and the rest SET, 64-byte values");
         let load = self.mix.map_or(plain, |mix| mix.describe(self.read_share));
@@ -207,7 +208,9 @@ impl Trial {
             rounds =
                 (0..nodes.len()).map(|turn| mix.clients(nodes, turn, CLIENTS, self.read_share)).collect();
         }
-        let (requests, mut served, mut busy_ms) = (100 / rounds.len() as u64, 0.0, 0.0);
+        let requests = 100 / rounds.len() as u64;
+        let mut served = 0.0;
+        let mut busy_ms = 0.0;
         for clients in rounds {
             let clients = clients.into_iter().map(|client| client.read_only(self.read_only).times(requests));
             let run = workload::run(cluster, clients.collect(), self.load_ns() + 30 * self.rtt_ns)?;
@@ -257,7 +260,8 @@ impl Trial {
 
 /// The node that takes writes for the most partitions. The catalog's leader is spared if possible, so that all policies meet the same fault.
 fn choose_victim(cluster: &mut dyn Cluster, nodes: &[u64]) -> Result<u64> {
-    let (layout, spared) = (admin::settle(cluster)?, cluster.catalog_leader());
+    let layout = admin::settle(cluster)?;
+    let spared = cluster.catalog_leader();
     let led = |node: u64| layout.iter().filter(|partition| partition.takes_writes_at(node)).count();
     let leaders = nodes.iter().copied().filter(|node| led(*node) > 0);
     leaders
@@ -357,10 +361,9 @@ impl Comparison {
         seed: u64,
         progress: &(dyn Fn(&str) + Sync),
     ) -> Result<Comparison> {
-        let (rows, simulator) = (
-            selection.rows(Source::Simulated)?,
-            Simulator { model: Model { peer_rtt_ns: (RTT_MS * MS as f64) as u64, ..Model::default() }, seed },
-        );
+        let rows = selection.rows(Source::Simulated)?;
+        let simulator =
+            Simulator { model: Model { peer_rtt_ns: (RTT_MS * MS as f64) as u64, ..Model::default() }, seed };
         let rows = in_parallel(rows.len(), &|index| run_row(&rows, index, &simulator, progress));
         Ok(Comparison {
             source: Source::Simulated,

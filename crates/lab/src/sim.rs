@@ -194,7 +194,8 @@ pub(crate) fn run_scenario<S: Scenario>(scenario: &S, seeds: Range<u64>, options
         });
         violations.collect()
     };
-    let (mut done, mut simulated_ns) = (0, 0);
+    let mut done = 0;
+    let mut simulated_ns = 0;
     let mut exempted = Counters::default();
     // A traced seed runs on this thread, where other work may have left counts.
     exemptions::take_uses();

@@ -47,7 +47,8 @@ impl RaftWatch {
 
     /// A life is over: what it reached is added up.
     pub fn ended(&mut self, raft: &Raft) {
-        let (sum, life) = (&mut self.sum, raft.counters());
+        let sum = &mut self.sum;
+        let life = raft.counters();
         for (sum, life) in [
             (&mut sum.leaderships, life.leaderships),
             (&mut sum.leader_changes, life.leader_changes),

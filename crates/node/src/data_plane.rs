@@ -442,7 +442,8 @@ impl DataPlane {
     }
 
     pub(crate) fn ping_round(&mut self, env: &mut Env<'_>) {
-        let (now_ns, version) = (env.now_ns(), env.shared.catalog.version());
+        let now_ns = env.now_ns();
+        let version = env.shared.catalog.version();
         let timeout_ns = env.config().election_timeout_ms * MS;
         // If this node was itself stalled, the peers' pings may still be unread.
         let is_on_time = now_ns < self.next_ping_ns + timeout_ns / 3;

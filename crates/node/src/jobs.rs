@@ -384,7 +384,8 @@ impl Jobs {
 
     fn add_entry(&mut self, owner: Owner, lane: Lane) -> (JobId, Output) {
         self.last_id += 1;
-        let (id, output) = (JobId(self.last_id), Output::default());
+        let id = JobId(self.last_id);
+        let output = Output::default();
         self.entries.insert(id, Entry { owner, lane, output: output.clone() });
         (id, output)
     }
@@ -469,7 +470,8 @@ impl Jobs {
         );
         let (position, queue) = ready.min_by_key(|(_, queue)| (queue.running, queue.served))?;
         (self.running, self.started) = (self.running + 1, self.started + 1);
-        (queue.running, queue.served) = (queue.running + 1, self.started);
+        queue.running = queue.running + 1;
+        queue.served = self.started;
         let job = queue.waiting.remove(position)?;
         if let bytes @ 1.. = ReplyMemory::expected_bytes(job.cost_ns) {
             queue.replies.push((job.id, bytes));
@@ -482,7 +484,8 @@ impl Jobs {
         let lane = self.entries.get(&id).expect("a job finishes once").lane;
         let queue = self.lanes.get_mut(&lane).expect("a running job has a lane");
         queue.replies.retain(|(job, _)| *job != id);
-        (queue.running, self.running) = (queue.running - 1, self.running - 1);
+        queue.running = queue.running - 1;
+        self.running = self.running - 1;
         if queue.running == 0 && queue.waiting.is_empty() {
             self.lanes.remove(&lane);
         }
@@ -526,7 +529,8 @@ impl Jobs {
     }
 
     pub(crate) fn report(&self) -> JobReport {
-        let (running, started) = (self.running as u64, self.started);
+        let running = self.running as u64;
+        let started = self.started;
         JobReport { waiting: self.entries.len() as u64 - running, running, started }
     }
 }

@@ -228,7 +228,8 @@ impl LargeFrames {
         }
         let part = Part::at(transfer.id, bytes, transfer.offset);
         let length = part.len();
-        (transfer.offset, transfer.sent_ns) = (transfer.offset + length, link.now_ns);
+        transfer.offset = transfer.offset + length;
+        transfer.sent_ns = link.now_ns;
         let is_expired = link.now_ns > *expires_ns;
         if !is_expired {
             link.send(to, Frame::Part(part));
@@ -296,7 +297,8 @@ impl LargeFrames {
 
     /// When a large command of a local session, or a reply to it, last made progress on its way to or from `peer`.
     pub(crate) fn progress_ns(&self, peer: NodeId, SessionId(session): SessionId, now_ns: u64) -> u64 {
-        let (commands, replies) = (Flow::Commands(session), Flow::Replies(session));
+        let commands = Flow::Commands(session);
+        let replies = Flow::Replies(session);
         if self.outgoing.contains_key(&(peer, commands)) || self.incoming.contains_key(&(peer, replies)) {
             return now_ns;
         }

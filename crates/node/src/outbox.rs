@@ -76,7 +76,8 @@ impl Outbox {
             self.queues.push(Queue::default());
             self.links.len() - 1
         });
-        let (queue, joins) = (&mut self.queues[at], batch::may_join(&frame.0));
+        let queue = &mut self.queues[at];
+        let joins = batch::may_join(&frame.0);
         // A driver queues more replies than other frames, and those must not use up that capacity.
         let must_part = core::mem::replace(&mut queue.ends_with_reply, frame.is_reply()) != frame.is_reply()
             && io.queued_bytes(to) >= CONGESTED_BYTES;

@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn the_sender_is_preferred_unless_it_takes_twice_as_long() {
-        let (sender, other) = (NodeId(2), NodeId(3));
+        let sender = NodeId(2);
+        let other = NodeId(3);
         for (sender_ns, forwards, is_preferred) in
             [(400_000, false, true), (900_000, false, false), (900_000, true, true), (1_100_000, true, false)]
         {

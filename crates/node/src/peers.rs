@@ -212,7 +212,8 @@ impl Peers {
         if !peer.is_reachable {
             peer.connected_ns = now_ns;
         }
-        (peer.is_reachable, peer.is_silent) = (true, false);
+        peer.is_reachable = true;
+        peer.is_silent = false;
         true
     }
 
@@ -284,7 +285,8 @@ impl Peers {
     }
 
     fn timed_ping(&mut self, to: NodeId, Context { now_ns, wall_ms }: Context, io: &mut dyn NodeIo) {
-        let (wants_frequent, timings) = (self.neighbors.contains(&to), self.timings_for(to, now_ns));
+        let wants_frequent = self.neighbors.contains(&to);
+        let timings = self.timings_for(to, now_ns);
         let ping = Signal::TimedPing { boot_id: self.boot_id, wall_ms, wants_frequent, timings };
         self.send(to, Traffic::Control, PeerFrame(Frame::Signal(ping)), io);
     }

@@ -371,7 +371,9 @@ impl NodeRecovery {
         if recovery.protocol.is_none() {
             let bad = |what: String| StartError::Checkpoint { group, what };
             let entry = self.manifest.entry(group).ok_or_else(|| bad(UNKNOWN_GROUP.to_owned()))?;
-            let (options, meta, seed) = (&self.options, recovery.meta.clone(), group_seed(self.seed, group));
+            let options = &self.options;
+            let meta = recovery.meta.clone();
+            let seed = group_seed(self.seed, group);
             recovery.protocol = Some(if group == CATALOG && options.external_catalog {
                 Protocol::Described(Box::<replica::external::ExternalCatalog>::default())
             } else if entry.is_founding {

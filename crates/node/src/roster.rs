@@ -111,7 +111,8 @@ impl Roster {
 
     /// A node goes, in this life and all before. `false`, and nothing changes, if that was known.
     pub fn dismiss(&mut self, id: NodeId, incarnation: Incarnation) -> bool {
-        let (id, incarnation) = (id.0, incarnation.0);
+        let id = id.0;
+        let incarnation = incarnation.0;
         match self.gone.binary_search_by_key(&id, |(gone, _)| *gone) {
             Ok(at) if self.gone[at].1 >= incarnation => return false,
             Ok(at) => self.gone[at].1 = incarnation,

@@ -109,7 +109,8 @@ impl Streams {
     /// Makes a report the next one of a node's stream. Returns `false` unless the node is subscribed.
     pub(crate) fn number(&mut self, to: NodeId, report: &mut Report) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(&to) else { return false };
-        (report.stream, report.sequence) = (subscriber.stream, subscriber.next_sequence);
+        report.stream = subscriber.stream;
+        report.sequence = subscriber.next_sequence;
         subscriber.next_sequence += 1;
         true
     }

@@ -133,11 +133,13 @@ impl Rounds {
         } else if clients.now_ns >= wait.deadline_ns() {
             self.pause_ns = (4 * self.pause_ns).clamp(PAUSE_MIN_NS, PAUSE_MAX_NS);
             self.paused_until_ns = clients.now_ns + self.pause_ns;
-            (self.epoch, self.awaited) = (self.epoch + 1, 0);
+            self.epoch = self.epoch + 1;
+            self.awaited = 0;
         } else {
             return 0;
         }
-        (self.wait, self.held_bytes) = (None, 0);
+        self.wait = None;
+        self.held_bytes = 0;
         let count = self.held.len();
         for id in self.held.drain(..).rev() {
             if let Some(connection) = clients.get_mut(id) {

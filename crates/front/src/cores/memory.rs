@@ -27,7 +27,8 @@ impl MemoryDivision {
         siblings: impl ExactSizeIterator<Item = u64>,
         count: u64,
     ) {
-        let (mut maxmemory_bytes, mut limit_bytes) = (self.maxmemory_bytes, self.limit_bytes);
+        let mut maxmemory_bytes = self.maxmemory_bytes;
+        let mut limit_bytes = self.limit_bytes;
         if node.options().location.core().is_some() {
             // Surplus cores count until they have left.
             let cores = count.max(siblings.len() as u64 + 1);

@@ -191,10 +191,11 @@ impl Candidate {
     /// The options that give keyspace `lab` this policy, scaled down to a simulated cluster of `nodes`.
     pub(super) fn simulated_options(&self, nodes: u64) -> String {
         let mut policy = self.policy.clone();
-        let (replicas, partitions) =
-            (self.replicas.min(nodes) as u8, u64::from(policy.partitions).min(2 * nodes));
+        let replicas = self.replicas.min(nodes) as u8;
+        let partitions = u64::from(policy.partitions).min(2 * nodes);
         (policy.replicas, policy.acks) = (Some(replicas), policy.acks.min(replicas - 1));
-        (policy.partitions, policy.max_memory) = (partitions as u32, 0);
+        policy.partitions = partitions as u32;
+        policy.max_memory = 0;
         if policy.partitioning == Partitioning::Range {
             policy.split_points =
                 (1..partitions).map(|index| key(index * KEYS / partitions).into()).collect();

@@ -77,13 +77,15 @@ impl Case {
         wanted.survive = wanted.survive.or(Some((present.replicas - 1) / 2).filter(|failures| *failures > 1));
         let wanted = wanted.with_defaults();
         wanted.check_conflicts()?;
-        let (crossings, refused_by_gossip) = (traffic.crossings(), profile.refused_by_gossip());
+        let crossings = traffic.crossings();
+        let refused_by_gossip = profile.refused_by_gossip();
         Ok(Case { subject, crossings, refused_by_gossip, profile, present, wanted })
     }
 
     /// The present layout if it can occupy all nodes or one key has most of the load, since another would copy every key for little gain.
     fn layout(&self) -> Layout {
-        let (present, mut spread) = (self.present.layout(), Layout::spread(&self.wanted));
+        let present = self.present.layout();
+        let mut spread = Layout::spread(&self.wanted);
         // Range partitions split only where there is a load to divide.
         if self.profile.hot_key_share().is_some() && !spread.splits {
             spread = spread.undivided();
@@ -99,7 +101,9 @@ impl Case {
 
     /// The present policy comes first, and wins ties.
     fn candidates(&self) -> Vec<Candidate> {
-        let (present, wanted, layout) = (&self.present, &self.wanted, self.layout());
+        let present = &self.present;
+        let wanted = &self.wanted;
+        let layout = self.layout();
         let kept = Some(present.policy.eviction).filter(|_| present.evicts() && !wanted.forbids_eviction());
         // A new keyspace would otherwise follow the nodes' `maxmemory_policy`, which the keys may be exempt from today.
         let exempt = self.subject.is_prefix.then_some(Eviction::NoEviction);
@@ -162,10 +166,8 @@ impl Case {
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
             refusals.push(format!("refuses {}{more}", names[..names.len().min(NAMED_MAX)].join(", ")));
         }
-        let (today, new) = (
-            self.subject.situation(&self.present.policy),
-            (!candidate.is_present).then_some(&candidate.policy),
-        );
+        let today = self.subject.situation(&self.present.policy);
+        let new = (!candidate.is_present).then_some(&candidate.policy);
         for crossing in &self.crossings {
             // What the present policy would refuse as well, the application probably does not send.
             let is_sent = crossing.is_certain || !today.refuses(None, crossing);
@@ -182,7 +184,8 @@ impl Case {
     }
 
     fn objections(&self, candidate: &Candidate) -> Vec<String> {
-        let (mut reasons, unmet) = (self.refusals(candidate), self.wanted.objections(candidate));
+        let mut reasons = self.refusals(candidate);
+        let unmet = self.wanted.objections(candidate);
         reasons.extend((!unmet.is_empty()).then(|| format!("fails {}", unmet.join(", "))));
         if candidate.is_gossip() && self.subject.home.feed > 0 {
             reasons.push("cannot have the change feed that these keys have now".to_owned());
@@ -200,8 +203,11 @@ impl Case {
 
     /// The options of the `ALTER` that turns the present policy into the candidate's; none if they are the same.
     fn changes(&self, candidate: &Candidate) -> Vec<String> {
-        let (old, new, nodes) = (&self.present.policy, &candidate.policy, self.wanted.nodes);
-        let (layout, is_other) = (candidate.layout(), new.replication != old.replication);
+        let old = &self.present.policy;
+        let new = &candidate.policy;
+        let nodes = self.wanted.nodes;
+        let layout = candidate.layout();
+        let is_other = new.replication != old.replication;
         let is_tunable = matches!(new.replication, Replication::LeaderFollower | Replication::Gossip);
         let repartitions = (new.partitioning, new.partitions) != (old.partitioning, old.partitions);
         let copies = is_other || repartitions || new.durability != old.durability;
@@ -233,8 +239,8 @@ impl Case {
     /// What a command must add so that the keys keep their regional options. Advice for regions chooses those itself.
     fn regional_options(&self, candidate: &Candidate) -> String {
         let written = |name: &'static str| {
-            let (value, is_refused) =
-                (self.subject.home.option(name), name == "MAXSTALENESS" && candidate.is_gossip());
+            let value = self.subject.home.option(name);
+            let is_refused = name == "MAXSTALENESS" && candidate.is_gossip();
             match (self.subject.is_prefix, is_refused) {
                 _ if value.is_empty() || self.wanted.spans_regions => String::new(),
                 (true, false) => format!(" {name} {value}"),
@@ -246,7 +252,8 @@ impl Case {
     }
 
     fn command(&self, candidate: &Candidate) -> String {
-        let (name, regional) = (&self.subject.name, self.regional_options(candidate));
+        let name = &self.subject.name;
+        let regional = self.regional_options(candidate);
         match (candidate.is_present, self.subject.is_prefix) {
             (true, _) => String::new(),
             (false, true) => {
@@ -262,7 +269,8 @@ impl Case {
 
     /// What the present policy guarantees and the candidate does not.
     fn losses(&self, candidate: &Candidate) -> Vec<String> {
-        let (present, nodes) = (&self.present, self.wanted.nodes);
+        let present = &self.present;
+        let nodes = self.wanted.nodes;
         let needs = [
             Need::Reads(Reads::Linearizable),
             Need::Reads(Reads::Session),
@@ -283,9 +291,13 @@ impl Case {
     }
 
     fn notes(&self, candidate: &Candidate) -> Vec<String> {
-        let (name, present, is_change) = (&self.subject.name, &self.present, !candidate.is_present);
-        let (losses, limit) = (self.losses(candidate), present.policy.max_memory);
-        let (inspections, hot_share) = (&self.refused_by_gossip.1, self.profile.hot_key_share());
+        let name = &self.subject.name;
+        let present = &self.present;
+        let is_change = !candidate.is_present;
+        let losses = self.losses(candidate);
+        let limit = present.policy.max_memory;
+        let inspections = &self.refused_by_gossip.1;
+        let hot_share = self.profile.hot_key_share();
         let own = [
             (
                 hot_share.is_some(),
@@ -375,7 +387,9 @@ impl Case {
 
     /// The policies to simulate, and the others.
     pub(super) fn shortlist(&self) -> Result<(Vec<Entry>, Vec<Excluded>), Refusal> {
-        let (mut entries, mut excluded, mut refusals) = (Vec::new(), Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut excluded = Vec::new();
+        let mut refusals = Vec::new();
         for candidate in self.candidates() {
             let objections = self.objections(&candidate);
             if objections.is_empty() {

@@ -126,7 +126,8 @@ fn score(figures: &Figures) -> f64 {
 }
 
 fn simulate(wanted: &Requirements, mix: Option<Mix>, entry: &Entry) -> Result<Ranked, Excluded> {
-    let (candidate, policy) = (&entry.candidate, &entry.candidate.policy);
+    let candidate = &entry.candidate;
+    let policy = &entry.candidate.policy;
     // Such a policy is eligible only if the writes in question run key by key, as DEL does.
     let refuses_mset = !policy.supports_transactions() && policy.atomicity() == Atomicity::Global;
     let mix = mix.map(|mix| {
@@ -199,7 +200,9 @@ fn evaluate(
             relax: vec!["lower --rtt-ms".to_owned()],
         });
     };
-    let (source, caveat, simulated_nodes) = (Source::Simulated, RATE_CAVEAT, trial(&requirements, mix).nodes);
+    let source = Source::Simulated;
+    let caveat = RATE_CAVEAT;
+    let simulated_nodes = trial(&requirements, mix).nodes;
     let reason = notes::reason(&requirements, ranking.len(), "the best score");
     Ok(Advice {
         command,
@@ -218,7 +221,8 @@ fn evaluate(
 
 /// The policies to simulate for a new keyspace, and the others.
 fn shortlist(wanted: &Requirements) -> (Vec<Entry>, Vec<Excluded>) {
-    let (mut entries, mut excluded) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut excluded = Vec::new();
     for candidate in Candidate::all(wanted) {
         let objections = wanted.objections(&candidate);
         if objections.is_empty() {

@@ -90,8 +90,10 @@ fn guarantees(candidate: &Candidate) -> Notes {
 }
 
 fn partitions(candidate: &Candidate, has_hot_key: bool) -> Notes {
-    let (policy, layout) = (&candidate.policy, candidate.layout());
-    let (is_range, is_weak) = (layout.partitioning == Partitioning::Range, !policy.supports_transactions());
+    let policy = &candidate.policy;
+    let layout = candidate.layout();
+    let is_range = layout.partitioning == Partitioning::Range;
+    let is_weak = !policy.supports_transactions();
     let divides_writes = policy.atomicity() == Atomicity::Partition;
     vec![
         (
@@ -137,7 +139,8 @@ fn cluster(wanted: &Requirements, candidate: &Candidate) -> Notes {
 }
 
 fn eviction(wanted: &Requirements, candidate: &Candidate) -> Option<String> {
-    let (policy, name) = (&candidate.policy, &wanted.name);
+    let policy = &candidate.policy;
+    let name = &wanted.name;
     if !candidate.evicts() {
         return None;
     }
@@ -159,7 +162,8 @@ fn replicas(wanted: &Requirements, candidate: &Candidate) -> Option<String> {
     let count = |number: u64, noun: &str| {
         format!("{} {noun}{}", COUNTS[number as usize], if number == 1 { "" } else { "s" })
     };
-    let (nodes, survives) = (wanted.nodes, candidate.survives(wanted.nodes));
+    let nodes = wanted.nodes;
+    let survives = candidate.survives(wanted.nodes);
     if nodes <= REPLICAS_USUAL || wanted.writable_when_partitioned || wanted.spans_regions {
         return None;
     }

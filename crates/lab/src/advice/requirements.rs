@@ -186,7 +186,8 @@ impl Need {
 
     /// Why the candidate's contract does not meet this need, if it does not.
     pub(super) fn objection(self, candidate: &Candidate) -> Option<&'static str> {
-        let (is_gossip, is_asynchronous) = (candidate.is_gossip(), candidate.is_asynchronous());
+        let is_gossip = candidate.is_gossip();
+        let is_asynchronous = candidate.is_asynchronous();
         let is_ordered = candidate.policy.partitioning == Partitioning::Range;
         Some(match self {
             Need::Reads(Reads::Linearizable) if candidate.has_stale_reads() || is_asynchronous => {
@@ -261,7 +262,8 @@ impl Requirements {
 
     /// A use that is only assumed never weakens the reads or allows a loss of writes.
     pub(super) fn with_defaults(mut self) -> Requirements {
-        let (is_weak, is_cache) = (self.writable_when_partitioned, self.usage == Some(Use::Cache));
+        let is_weak = self.writable_when_partitioned;
+        let is_cache = self.usage == Some(Use::Cache);
         let strongest = if is_cache { Reads::Session } else { Reads::Linearizable };
         self.reads.get_or_insert(if is_weak { Reads::Eventual } else { strongest });
         self.loss.get_or_insert(if is_weak || is_cache || self.nodes == 1 { Loss::Some } else { Loss::None });
@@ -343,7 +345,8 @@ impl Requirements {
 
     /// Raft on enough nodes meets every requirement but one, so each conflict involves that one, the cluster's size, or eviction.
     pub(super) fn check_conflicts(&self) -> Result<(), Refusal> {
-        let (nodes, failures) = (self.nodes, self.failures());
+        let nodes = self.nodes;
+        let failures = self.failures();
         if nodes == 1 && self.loss == Some(Loss::None) {
             let text = "--loss none conflicts with --nodes 1: the only copy is lost with that node's disk.";
             return conflict(text.to_owned(), vec!["use --nodes 3".to_owned(), Need::NoLoss.relaxed()]);
@@ -361,7 +364,8 @@ impl Requirements {
         if self.writable_when_partitioned {
             return self.conflict_with_gossip();
         }
-        let (needed, most) = (2 * failures + 1, (nodes.min(REPLICAS_MAX) - 1) / 2);
+        let needed = 2 * failures + 1;
+        let most = (nodes.min(REPLICAS_MAX) - 1) / 2;
         let text = format!(
             "--survive {failures} needs {needed} replicas on as many nodes, so that a majority remains; the cluster \
              has {nodes}, and a partition at most {REPLICAS_MAX}."

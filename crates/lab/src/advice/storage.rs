@@ -28,7 +28,9 @@ pub(super) fn backlog_note(wanted: &Requirements, candidate: &Candidate) -> Opti
 }
 
 fn note(info: &Json, profile: &Json) -> Option<String> {
-    let (name, keys, bytes) = (info["name"].as_str()?, info["keys"].as_u64()?, info["bytes"].as_u64()?);
+    let name = info["name"].as_str()?;
+    let keys = info["keys"].as_u64()?;
+    let bytes = info["bytes"].as_u64()?;
     let per_minute = profile["requests"].as_f64()? * 60_000.0 / profile["window_ms"].as_f64()?.max(1_000.0);
     let used_share = per_minute * (1.0 - profile["hottest_share"].as_f64().unwrap_or(0.0)) / keys as f64;
     let is_possible =

@@ -61,7 +61,8 @@ impl Listed {
         let reads = ReadPolicy::from_name(&self.reads);
         policy.reads =
             reads.filter(|reads| policy.replication.read_policies().contains(reads)).unwrap_or(policy.reads);
-        (policy.partitions, policy.max_memory) = (self.partitions.max(1), self.maxmemory);
+        policy.partitions = self.partitions.max(1);
+        policy.max_memory = self.maxmemory;
         policy.split_bytes = self.splitsize.unwrap_or(policy.split_bytes);
         policy.split_load = self.splitload.unwrap_or(policy.split_load);
         policy.eviction = Eviction::from_name(&self.eviction).unwrap_or(policy.eviction);

@@ -13,7 +13,8 @@ fn wanted(change: impl FnOnce(&mut Requirements)) -> Requirements {
 }
 
 fn weakest(wanted: &mut Requirements) {
-    (wanted.reads, wanted.loss) = (Some(Reads::Eventual), Some(Loss::Some));
+    wanted.reads = Some(Reads::Eventual);
+    wanted.loss = Some(Loss::Some);
 }
 
 fn commands(wanted: &Requirements) -> Vec<String> {
@@ -30,7 +31,8 @@ fn requirements_conflict_exactly_when_no_policy_meets_them() {
             wanted.reads =
                 random.pick(&[None, Some(Reads::Linearizable), Some(Reads::Session), Some(Reads::Eventual)]);
             wanted.loss = random.pick(&[None, Some(Loss::None), Some(Loss::Some)]);
-            (wanted.nodes, wanted.usage) = (random.pick(&[1, 2, 3, 4, 5, 7, 8, 128]), random.pick(&uses));
+            wanted.nodes = random.pick(&[1, 2, 3, 4, 5, 7, 8, 128]);
+            wanted.usage = random.pick(&uses);
             wanted.survive = random.pick(&[None, None, Some(0), Some(2), Some(3), Some(6)]);
             [
                 wanted.writable_when_partitioned,
@@ -145,7 +147,8 @@ fn a_stated_or_assumed_use_rules_out_what_breaks_it() {
         for is_stated in [true, false] {
             let commands = commands(&wanted(|wanted| {
                 weakest(wanted);
-                (wanted.name, wanted.usage) = (usage.name().to_owned(), is_stated.then_some(usage));
+                wanted.name = usage.name().to_owned();
+                wanted.usage = is_stated.then_some(usage);
             }));
             assert!(!commands.is_empty());
             for command in commands {

@@ -114,7 +114,8 @@ impl Use {
 
     /// Why the policy cannot serve this use, if it cannot.
     pub(super) fn objection(self, candidate: &Candidate) -> Option<&'static str> {
-        let (is_gossip, is_lossy) = (candidate.is_gossip(), candidate.is_asynchronous());
+        let is_gossip = candidate.is_gossip();
+        let is_lossy = candidate.is_asynchronous();
         Some(match self {
             Use::Queue if is_gossip => {
                 "under gossip, workers at different nodes can pop the same job, and XADD is refused"

@@ -90,7 +90,8 @@ fn cools_down(_: Effort) -> Result<Finding> {
             (admitted_ns.map_or(f64::NAN, |at_ns| ((at_ns - opened_ns) / MS) as f64), breaker.state())
         })
     };
-    let ((after_ms, state), (shorter_ms, _)) = (first_call(5 * SECOND)?, first_call(SECOND)?);
+    let (after_ms, state) = first_call(5 * SECOND)?;
+    let (shorter_ms, _) = first_call(SECOND)?;
     Ok(Finding::new(
         after_ms == 5_000.0 && state == State::HalfOpen,
         format!("It admits a call after {after_ms} ms, and is then {state}."),
@@ -124,7 +125,8 @@ fn probe(fails: bool, expected: (State, usize)) -> Result<Finding> {
             )
         })
     };
-    let (seen, opposite) = (after_probe(fails)?, after_probe(!fails)?);
+    let seen = after_probe(fails)?;
+    let opposite = after_probe(!fails)?;
     Ok(Finding::new(seen == expected, format!("After the probe it is {}.", seen.0))
         .figure("calls admitted, of 10", seen.1 as f64, "")
         .control("the probe has the opposite outcome", opposite != expected)

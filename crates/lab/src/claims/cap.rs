@@ -223,8 +223,8 @@ impl Partitioned {
     fn outcome(&self) -> Vec<f64> {
         let writes = self.rows.iter().filter(|row| row.operation == OPERATIONS[0]);
         let worst_percent = writes.map(|row| row.available_percent).fold(100.0, f64::min);
-        let (is_consistent, is_available) =
-            (self.is_linearizable[0] && self.end.lost == 0, worst_percent >= 95.0);
+        let is_consistent = self.is_linearizable[0] && self.end.lost == 0;
+        let is_available = worst_percent >= 95.0;
         let is_breached = (self.promises[0] && !is_consistent) || (self.promises[1] && !is_available);
         let properties = [is_consistent, is_available, is_breached, self.is_linearizable[1]].map(f64::from);
         properties.into_iter().chain([worst_percent, self.end.lost as f64]).collect()
@@ -233,8 +233,11 @@ impl Partitioned {
 
 fn trade_off(effort: Effort) -> Result<Finding> {
     let runs = effort.seeds as f64;
-    let (mut kept, mut figures, mut neither, mut breaches, mut stale_accepted) =
-        (Vec::new(), Vec::new(), Vec::new(), 0.0, 0.0);
+    let mut kept = Vec::new();
+    let mut figures = Vec::new();
+    let mut neither = Vec::new();
+    let mut breaches = 0.0;
+    let mut stale_accepted = 0.0;
     let mut details = Vec::new();
     for policy @ [name, ..] in POLICIES {
         let columns = effort.columns(&|seed| partition(policy, seed).map(|run| run.outcome()))?;

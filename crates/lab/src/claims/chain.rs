@@ -65,7 +65,8 @@ fn tail_reads(effort: Effort) -> Result<Finding> {
     let rates = |sizes, options, read_share| {
         effort.sweep(sizes, &|nodes, seed| capacity(replicated(nodes, options, seed)?, read_share))
     };
-    let (tail, any) = (rates(&SIZES, "chain READS tail", 1.0)?, rates(&SIZES, "chain READS any", 1.0)?);
+    let tail = rates(&SIZES, "chain READS tail", 1.0)?;
+    let any = rates(&SIZES, "chain READS any", 1.0)?;
     let writes = rates(&[2, 7], "chain READS any", 0.0)?;
     let because = format!(
         "3.5 times the members serve {:.1} times the reads through the tail, and {:.1} times with READS any.",
@@ -96,7 +97,8 @@ fn writes_slow(effort: Effort) -> Result<Finding> {
             Ok(History::of(&bed.complete(vec![writer])?).latency_ms(0.5))
         })
     };
-    let (chain, raft) = (latencies("chain", "head")?, latencies("raft", "leader")?);
+    let chain = latencies("chain", "head")?;
+    let raft = latencies("raft", "leader")?;
     let added_ms = |latencies: &[f64]| (latencies[3] - latencies[0]) / (LENGTHS[3] - LENGTHS[0]) as f64;
     Ok(Finding::new(
         chain.is_sorted() && growth(&chain) > 1.5,
@@ -140,8 +142,10 @@ fn write_gap_ms(role: Option<&str>, seed: u64) -> Result<f64> {
 
 fn head_failure(effort: Effort) -> Result<Finding> {
     let gap = |role| effort.median(&|seed| Ok([write_gap_ms(role, seed)?]));
-    let ([head], [middle], [tail], [other]) =
-        (gap(Some("head"))?, gap(Some("middle"))?, gap(Some("tail"))?, gap(None)?);
+    let [head] = gap(Some("head"))?;
+    let [middle] = gap(Some("middle"))?;
+    let [tail] = gap(Some("tail"))?;
+    let [other] = gap(None)?;
     Ok(Finding::new(head > 100.0, format!("Writes pause for {head:.0} ms without the head, {middle:.0} ms without the middle and {tail:.0} ms without the tail."))
         .figure("write gap, head killed", head, "ms")
         .figure("write gap, middle killed", middle, "ms")
@@ -163,7 +167,8 @@ fn head_change(effort: Effort) -> Result<Finding> {
     let [others, newcomer] = effort.median(&|seed| {
         let mut bed = Testbed::with_keyspace(5, "REPLICATION chain REPLICAS 3", seed)?;
         bed.fill(KEYS, VALUE_BYTES)?;
-        let (head, new) = (bed.node_with_role("head")?, bystander(&bed)?);
+        let head = bed.node_with_role("head")?;
+        let new = bystander(&bed)?;
         let watched = [bed.node_with_role("middle")?, bed.node_with_role("tail")?, new];
         let before = watched.map(|node| bed.received_bytes(node));
         admin::run(&mut bed, 1, &format!("KEYSPACE MOVE lab 0 {head} {new}"))?;

@@ -88,11 +88,15 @@ fn shuffle_operations(seed: u64) -> [f64; 2] {
     let mut random = Random::new(seed);
     // Each replica, with the adds that it has seen as (element, step).
     let mut replicas = vec![(OrSet::<u64>::default(), BTreeSet::new()); 3];
-    let (mut operations, mut surviving) = (Vec::new(), BTreeSet::new());
+    let mut operations = Vec::new();
+    let mut surviving = BTreeSet::new();
     for step in 0..90 {
-        let (at, element, adds) = (random.index(3), random.below(ELEMENTS), random.chance(600_000));
+        let at = random.index(3);
+        let element = random.below(ELEMENTS);
+        let adds = random.chance(600_000);
         let other = replicas[random.index(3)].clone();
-        let ((set, seen), id) = (&mut replicas[at], ReplicaId(at as u64 + 1));
+        let (set, seen) = &mut replicas[at];
+        let id = ReplicaId(at as u64 + 1);
         if random.chance(300_000) {
             set.merge(other.0);
             seen.extend(other.1);
@@ -109,7 +113,8 @@ fn shuffle_operations(seed: u64) -> [f64; 2] {
     let mut wrong = [0.0; 2];
     for _ in 0..100 {
         random.shuffle(&mut operations);
-        let (mut set, mut plain) = (OrSet::<u64>::default(), BTreeSet::new());
+        let mut set = OrSet::<u64>::default();
+        let mut plain = BTreeSet::new();
         for (delta, adds, element) in &operations {
             set.apply(delta.clone());
             _ = if *adds { plain.insert(*element) } else { plain.remove(element) };
@@ -140,7 +145,8 @@ pub(super) const LAST_WRITE_COUNTER: Claim = claim!(
 fn last_write_counter(effort: Effort) -> Result<Finding> {
     const INCREMENTS: u64 = 200;
     let [register, counter] = effort.total(&|seed| {
-        let (mut bed, mut random) = (Testbed::distant(3, "REPLICATION gossip", seed)?, Random::new(seed));
+        let mut bed = Testbed::distant(3, "REPLICATION gossip", seed)?;
+        let mut random = Random::new(seed);
         for _ in 0..INCREMENTS {
             let node = random.between(1, 3);
             let next = admin::number(&admin::run(&mut bed, node, "GET lab:register")?) + 1;

@@ -19,8 +19,10 @@ fn scaling(effort: Effort) -> Result<Finding> {
     let rates = |sizes, options, read_share| {
         effort.sweep(sizes, &|nodes, seed| capacity(replicated(nodes, options, seed)?, read_share))
     };
-    let (reads, writes) = (rates(&SIZES, "gossip", 1.0)?, rates(&SIZES, "gossip", 0.0)?);
-    let (led_reads, led_writes) = (rates(&[2, 7], "raft", 1.0)?, rates(&[2, 7], "raft", 0.0)?);
+    let reads = rates(&SIZES, "gossip", 1.0)?;
+    let writes = rates(&SIZES, "gossip", 0.0)?;
+    let led_reads = rates(&[2, 7], "raft", 1.0)?;
+    let led_writes = rates(&[2, 7], "raft", 0.0)?;
     let because = format!(
         "3.5 times the replicas serve {:.1} times the reads and {:.1} times the writes.",
         growth(&reads),
@@ -101,7 +103,8 @@ fn conflicts(effort: Effort) -> Result<Finding> {
             Ok([1e3 * (1.0 - distinct.len() as f64 / writes.count()), refused as f64])
         })
     };
-    let ([conflicts, refused], [raft_conflicts, raft_refused]) = (observe("gossip")?, observe("raft")?);
+    let [conflicts, refused] = observe("gossip")?;
+    let [raft_conflicts, raft_refused] = observe("raft")?;
     let because = format!(
         "{conflicts:.0} of 1,000 increments repeat another's result, and {} more commands are refused than with Raft.",
         refused - raft_refused
@@ -139,9 +142,12 @@ fn traffic(effort: Effort) -> Result<Finding> {
     const LED: &str = "leader-follower ACKS 0";
     let observe =
         |replication, nodes, rate| effort.median(&|seed| traffic_per_write(replication, nodes, rate, seed));
-    let (rare, rare_led) = (observe("gossip", 5, 50)?, observe(LED, 5, 50)?);
-    let (busy, busy_led) = (observe("gossip", 5, 2_000)?, observe(LED, 5, 2_000)?);
-    let (rare_ratio, busy_ratio) = (rare[0] / rare_led[0], busy[0] / busy_led[0]);
+    let rare = observe("gossip", 5, 50)?;
+    let rare_led = observe(LED, 5, 50)?;
+    let busy = observe("gossip", 5, 2_000)?;
+    let busy_led = observe(LED, 5, 2_000)?;
+    let rare_ratio = rare[0] / rare_led[0];
+    let busy_ratio = busy[0] / busy_led[0];
     let because = format!(
         "Gossip sends {rare_ratio:.2} times the bytes at 50 writes/s, and {busy_ratio:.2} times at 2,000."
     );

@@ -41,7 +41,9 @@ fn same_result(effort: Effort) -> Result<Finding> {
             Ok([first.iter().zip(&second).filter(|(first, second)| first != second).count() as f64])
         })
     };
-    let ([same], [fresh], retries) = (changed("first")?, changed("second")?, 4.0 * effort.seeds as f64);
+    let [same] = changed("first")?;
+    let [fresh] = changed("second")?;
+    let retries = 4.0 * effort.seeds as f64;
     let finding = Finding::new(same == 0.0, format!("{same} of {retries} retries return another result."))
         .figure("results that changed", same, "");
     Ok(effort
@@ -74,7 +76,8 @@ fn client_chooses(effort: Effort) -> Result<Finding> {
             Ok([admin::number(&admin::run(&mut bed, leader, "GET lab:counter")?) as f64 - CALLS as f64])
         })
     };
-    let ([per_attempt], [per_call]) = (duplicates("second")?, duplicates("first")?);
+    let [per_attempt] = duplicates("second")?;
+    let [per_call] = duplicates("first")?;
     Ok(Finding::new(
         per_attempt > 0.0,
         format!(

@@ -19,7 +19,8 @@ pub(super) const READS_SCALE: Claim = claim!(
 fn reads_scale(effort: Effort) -> Result<Finding> {
     let rates =
         |sizes, options| effort.sweep(sizes, &|nodes, seed| capacity(replicated(nodes, options, seed)?, 1.0));
-    let (local, forwarded) = (rates(&SIZES, ASYNCHRONOUS)?, rates(&[2, 7], AT_LEADER)?);
+    let local = rates(&SIZES, ASYNCHRONOUS)?;
+    let forwarded = rates(&[2, 7], AT_LEADER)?;
     Ok(Finding::new(
         scales(&SIZES, &local),
         format!("Seven replicas serve {:.1} times the reads of two.", growth(&local)),
@@ -42,7 +43,8 @@ pub(super) const WRITES_BOTTLENECK: Claim = claim!(
 fn write_at_leader(nodes: u64, clients: usize, seed: u64) -> Result<[f64; 3]> {
     let mut bed = replicated(nodes, ASYNCHRONOUS, seed)?;
     let roles = [bed.node_with_role("leader")?, bed.node_with_role("follower")?];
-    let (began_ns, before) = (bed.now_ns(), roles.map(|node| bed.work(node).busy_ns));
+    let began_ns = bed.now_ns();
+    let before = roles.map(|node| bed.work(node).busy_ns);
     let rate = workload::run(&mut bed, workload::mixed(&roles[..1], clients, 0.0), 30 * MS)?.per_second();
     let busy = |at: usize| {
         100.0 * (bed.work(roles[at]).busy_ns - before[at]) as f64 / (bed.now_ns() - began_ns) as f64
@@ -86,7 +88,8 @@ fn stale_reads(effort: Effort) -> Result<Finding> {
             Ok([stale, percentile(&ages, 0.5), percentile(&ages, 0.99)])
         })
     };
-    let ([stale, p50, p99], [at_leader, ..]) = (observe(ASYNCHRONOUS)?, observe(AT_LEADER)?);
+    let [stale, p50, p99] = observe(ASYNCHRONOUS)?;
+    let [at_leader, ..] = observe(AT_LEADER)?;
     Ok(Finding::new(stale > 0.0, format!("{stale:.0} % of follower reads miss an acknowledged write."))
         .figure("stale reads", stale, "%")
         .figure("age of a stale read, p50", p50, "ms")
@@ -106,7 +109,8 @@ pub(super) const LAG_GROWS: Claim = claim!(
 fn lag_ms(rate: u64, slowdown: u64, seed: u64) -> Result<f64> {
     const WRITERS: u64 = 64;
     let mut bed = replicated(2, ASYNCHRONOUS, seed)?;
-    let (leader, follower) = (bed.node_with_role("leader")?, bed.node_with_role("follower")?);
+    let leader = bed.node_with_role("leader")?;
+    let follower = bed.node_with_role("follower")?;
     bed.slow_down(follower, slowdown);
     let writers = (0..).zip(workload::mixed(&[leader], WRITERS as usize, 0.0));
     bed.start_clients(

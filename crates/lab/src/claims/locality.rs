@@ -52,8 +52,8 @@ fn compare_queries(
     [subject, control]: [&str; 2],
     holds: fn([f64; 2]) -> bool,
 ) -> Result<Finding> {
-    let (seen, other) =
-        (effort.median(&|seed| query(subject, seed))?, effort.median(&|seed| query(control, seed))?);
+    let seen = effort.median(&|seed| query(subject, seed))?;
+    let other = effort.median(&|seed| query(control, seed))?;
     let because =
         format!("The query runs on {} of {PARTITIONS} partitions, and {} hold results.", seen[0], seen[1]);
     let finding = with_counts(Finding::new(holds(seen), because), seen);
@@ -109,8 +109,10 @@ fn hotspots(effort: Effort) -> Result<Finding> {
             hottest_percent(&options, is_ascending, if split_load > 0 { 10 } else { 0 }, seed)
         })
     };
-    let ([ascending], [zipf]) = (range(true, 0)?, range(false, 0)?);
-    let ([ascending_split], [zipf_split]) = (range(true, 80)?, range(false, 80)?);
+    let [ascending] = range(true, 0)?;
+    let [zipf] = range(false, 0)?;
+    let [ascending_split] = range(true, 80)?;
+    let [zipf_split] = range(false, 80)?;
     let [hashed] = effort.median(&|seed| hottest_percent("PARTITIONS 3", true, 0, seed))?;
     let is_hot = ascending.min(zipf) > 50.0;
     let because = format!(

@@ -59,7 +59,8 @@ impl Disks {
                 open.map(|(place, _)| *place).filter(|(index, term)| tail.term_at(*index) != Some(*term)),
             );
         }
-        let (base, durable) = (tail.base().index, tail.durable_index());
+        let base = tail.base().index;
+        let durable = tail.durable_index();
         let last_term = tail.term_at(durable).expect("what is durable is held");
         self.lasts.insert(node, (last_term, durable));
         self.bases.insert(node, base);

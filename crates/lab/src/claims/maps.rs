@@ -115,7 +115,9 @@ pub(super) const RING_IS_COMPLEX: Claim = claim!(
 /// Whether a ring costs at least `factor` times as much as ranges.
 fn compare_maps(effort: Effort, factor: f64) -> Result<Finding> {
     let of = |tokens| effort.median(&|seed| smallest_balanced(tokens, seed));
-    let (ranges, random, allocated) = (of(None)?, of(Some(Tokens::Random))?, of(Some(Tokens::Allocated))?);
+    let ranges = of(None)?;
+    let random = of(Some(Tokens::Random))?;
+    let allocated = of(Some(Tokens::Allocated))?;
     let is_larger = |ring: [f64; 3]| ring[0] >= factor * ranges[0];
     let is_slower = random[1].min(allocated[1]) >= factor * ranges[1];
     let because = format!(
@@ -168,7 +170,8 @@ pub(super) const HASH_IS_FAST: Claim = claim!(
 );
 
 fn hash_is_fast(_: Effort) -> Result<Finding> {
-    let (table, keys) = (slots(), keys(10_000));
+    let table = slots();
+    let keys = keys(10_000);
     let hashing = lookup_ns(&keys, &|key| NodeId(Slot::of(key).number().into()));
     let lookup = lookup_ns(&keys, &|key| table.find(key).owner());
     let list: Vec<Slot> = (0..16_384).filter_map(Slot::new).collect();
@@ -204,7 +207,9 @@ pub(super) const RING_MOVES_LITTLE: Claim = claim!(
 fn worst_deviation(nodes: u64, tokens: u32, seed: u64) -> f64 {
     let before = ring(nodes, tokens, Tokens::Random, seed);
     let moved = |at| {
-        let (new, old, mut smaller) = (NodeId(nodes + at), NodeId(at), before.clone());
+        let new = NodeId(nodes + at);
+        let old = NodeId(at);
+        let mut smaller = before.clone();
         smaller.leave(old).expect("the node is a member");
         [
             before.moved(&joined(&before, new), new).share * (nodes + 1) as f64,
@@ -247,7 +252,9 @@ fn only_adjacent(effort: Effort) -> Result<Finding> {
             Ok([donors as f64, 100.0 * before.moved(&after, NodeId(21)).elsewhere])
         })
     };
-    let (one, many, rebuilt) = (join(1, 0)?, join(128, 0)?, join(1, u64::MAX)?);
+    let one = join(1, 0)?;
+    let many = join(128, 0)?;
+    let rebuilt = join(1, u64::MAX)?;
     let because =
         format!("Of 20 nodes, {} loses keys with one token each, and {} do with 128.", one[0], many[0]);
     Ok(Finding::new(one == [1.0, 0.0] && many == one, because)
@@ -275,7 +282,8 @@ fn ring_is_uneven(effort: Effort) -> Result<Finding> {
             Ok(max_over_mean(&ring(NODES, count as u32, tokens, seed).shares()))
         })
     };
-    let (random, allocated) = (of(&TOKENS, Tokens::Random)?, of(&[1], Tokens::Allocated)?[0]);
+    let random = of(&TOKENS, Tokens::Random)?;
+    let allocated = of(&[1], Tokens::Allocated)?[0];
     let because = format!(
         "The largest share is {:.1} times the mean with one random token, and {allocated:.1} times with an allocated one.",
         random[0]

@@ -70,7 +70,8 @@ fn fifo(effort: Effort) -> Result<Finding> {
             Ok([broken as f64])
         })
     };
-    let ([topic], [plain]) = (broken(Some("fifo"))?, broken(None)?);
+    let [topic] = broken(Some("fifo"))?;
+    let [plain] = broken(None)?;
     let finding = Finding::new(
         topic == 0.0,
         format!("{topic} of {} streams have a gap, a duplicate or a swap.", 9 * effort.seeds),
@@ -108,7 +109,8 @@ fn causal(effort: Effort) -> Result<Finding> {
             Ok([inversions])
         })
     };
-    let ([causal], [fifo]) = (inversions("causal")?, inversions("fifo")?);
+    let [causal] = inversions("causal")?;
+    let [fifo] = inversions("fifo")?;
     let finding = Finding::new(
         causal == 0.0,
         format!("{causal} of {} answers arrive before their question.", 5 * effort.seeds),
@@ -142,7 +144,8 @@ fn total(effort: Effort) -> Result<Finding> {
             ])
         })
     };
-    let ([total, messages], [causal, _]) = (deviating("total")?, deviating("causal")?);
+    let [total, messages] = deviating("total")?;
+    let [causal, _] = deviating("causal")?;
     let finding = Finding::new(
         total == 0.0,
         format!("Over {messages} messages, {total} subscribers deviate."),
@@ -184,7 +187,9 @@ fn broadcast(order: &str, seed: u64) -> Result<[f64; 2]> {
 
 fn latency(effort: Effort) -> Result<Finding> {
     let of = |order| effort.median(&|seed| broadcast(order, seed));
-    let (fifo, causal, total) = (of("fifo")?, of("causal")?, of("total")?);
+    let fifo = of("fifo")?;
+    let causal = of("causal")?;
+    let total = of("total")?;
     let again = effort.median(&|seed| broadcast("total", !seed))?;
     let is_slower = |one: [f64; 2], other: [f64; 2]| one[0] > 1.1 * other[0];
     let because =

@@ -79,7 +79,8 @@ pub(super) const RANGE: Claim = claim!(
 fn range(effort: Effort) -> Result<Finding> {
     let hashed = Join::of(3, "PARTITIONS 12");
     let splits: Vec<u64> = (1..12).filter(|at| at % 4 != 0).map(|at| at * KEYS / 12).collect();
-    let (hash, larger) = (hashed.run(effort)?, Join { value_bytes: 4_000, ..hashed }.run(effort)?);
+    let hash = hashed.run(effort)?;
+    let larger = Join { value_bytes: 4_000, ..hashed }.run(effort)?;
     let fine = Join::of(3, &partitioned("range", 12)).run(effort)?;
     let coarse = Join { splits: &splits, ..Join::of(3, &partitioned("range", 3)) }.run(effort)?;
     let because = format!(

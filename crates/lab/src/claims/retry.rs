@@ -58,7 +58,8 @@ pub(super) const HERD: Claim = claim!(
 );
 
 fn peak(jitter: Jitter, seed: u64) -> f64 {
-    let (mut random, mut attempts) = (Random::new(seed), BTreeMap::new());
+    let mut random = Random::new(seed);
+    let mut attempts = BTreeMap::new();
     for _ in 0..10_000 {
         let mut at_ns = random.below(50 * MS);
         for wait_ns in waits(&Policy { jitter, ..PLAIN }, &mut random) {
@@ -95,9 +96,11 @@ pub(super) const FORMULA: Claim = claim!(
 fn formula(effort: Effort) -> Result<Finding> {
     let check = |is_capped| {
         effort.total(&|seed| {
-            let (mut random, mut counts) = (Random::new(seed), [0.0; 2]);
+            let mut random = Random::new(seed);
+            let mut counts = [0.0; 2];
             for _ in 0..250 {
-                let (base_ns, jitter_ns) = (random.between(1, SECOND), random.below(SECOND));
+                let base_ns = random.between(1, SECOND);
+                let jitter_ns = random.below(SECOND);
                 let cap_ns = base_ns * random.between(1, 1_000);
                 let max_ns = if is_capped { cap_ns } else { u64::MAX };
                 let policy =
@@ -110,7 +113,8 @@ fn formula(effort: Effort) -> Result<Finding> {
             Ok(counts)
         })
     };
-    let ([outside, inside], [uncapped, _]) = (check(true)?, check(false)?);
+    let [outside, inside] = check(true)?;
+    let [uncapped, _] = check(false)?;
     Ok(Finding::new(
         outside == 0.0 && inside > 0.0,
         format!("{outside} of {} waits are out of bounds.", outside + inside),

@@ -32,7 +32,8 @@ fn what_can_not_be_measured_is_refused_before_anything_is() {
 fn equal_seeds_give_equal_figures_and_a_whole_page() {
     let effort = Effort { seeds: 1, first_seed: 7 };
     let run = || claims(&[3], effort, |_| {}).expect("claim 3 is measured here");
-    let (one, two) = (run(), run());
+    let one = run();
+    let two = run();
     assert_eq!(one.claims[0].finding, two.claims[0].finding);
     assert!(one.claims[0].finding.control.differs, "{:?}", one.claims[0].finding);
     let page = html(&one);

@@ -50,7 +50,8 @@ fn separated(seed: u64) -> Result<Separated> {
         (1..=8).partition(|node| !bed.replicas_of(COORDINATOR, *node).is_empty());
     ensure(coordinators.len() == 5, "the coordinator has five replicas")?;
     for (index, partition) in admin::layout(&mut bed, 1)?.iter().enumerate() {
-        let (from, to) = (partition.replicas[0].0, participants[index]);
+        let from = partition.replicas[0].0;
+        let to = participants[index];
         if from != to {
             admin::run(&mut bed, 1, &format!("KEYSPACE MOVE lab {index} {from} {to}"))?;
         }
@@ -71,7 +72,8 @@ pub(super) const ATOMIC: Claim = claim!(
 
 /// Members in either set, and in only one.
 fn torn(is_transaction: bool, seed: u64) -> Result<[f64; 2]> {
-    let (mut bed, mut random) = (cluster(5, 1, seed)?, Random::new(seed));
+    let mut bed = cluster(5, 1, seed)?;
+    let mut random = Random::new(seed);
     let client = |node| {
         Client::new("write", node, move |count| {
             let writes = format!("SADD lab:a{node} {count};SADD lab:z{node} {count}");
@@ -93,7 +95,8 @@ fn torn(is_transaction: bool, seed: u64) -> Result<[f64; 2]> {
             admin::run(&mut bed, 1, &format!("SMEMBERS lab:{set}{node}"))
                 .map(|set| BTreeSet::from_iter(admin::strings(&set)))
         };
-        let (one, other) = (read('a')?, read('z')?);
+        let one = read('a')?;
+        let other = read('z')?;
         counts[0] += one.union(&other).count() as f64;
         counts[1] += one.symmetric_difference(&other).count() as f64;
     }
@@ -101,8 +104,8 @@ fn torn(is_transaction: bool, seed: u64) -> Result<[f64; 2]> {
 }
 
 fn atomic(effort: Effort) -> Result<Finding> {
-    let ([applied, partial], [_, plain]) =
-        (effort.total(&|seed| torn(true, seed))?, effort.total(&|seed| torn(false, seed))?);
+    let [applied, partial] = effort.total(&|seed| torn(true, seed))?;
+    let [_, plain] = effort.total(&|seed| torn(false, seed))?;
     let finding = Finding::new(
         applied > 0.0 && partial == 0.0,
         format!("{partial} of {applied} transactions are applied in part."),
@@ -141,7 +144,9 @@ fn locked_ms(killed: usize, key: &str, seed: u64) -> Result<[f64; 1]> {
 
 fn blocks(effort: Effort) -> Result<Finding> {
     let locked = |killed, key| effort.median(&|seed| locked_ms(killed, key, seed));
-    let ([leader], [all], [other]) = (locked(1, "lab:a")?, locked(5, "lab:a")?, locked(5, SAME_PARTITION)?);
+    let [leader] = locked(1, "lab:a")?;
+    let [all] = locked(5, "lab:a")?;
+    let [other] = locked(5, SAME_PARTITION)?;
     let is_blocked = |ms: f64| ms >= (OUTAGE_NS / MS) as f64;
     Ok(Finding::new(
         is_blocked(leader),
@@ -189,7 +194,8 @@ fn partitions(effort: Effort) -> Result<Finding> {
             Ok([OTHER_PARTITION, SAME_PARTITION].map(|label| run.counted().labelled(label).ok_percent()))
         })
     };
-    let ([leader, _], [participant, local]) = (committed(false)?, committed(true)?);
+    let [leader, _] = committed(false)?;
+    let [participant, local] = committed(true)?;
     Ok(Finding::new(leader == 0.0 && participant == 0.0, format!("{leader:.0} % commit without the coordinator's leader, and {participant:.0} % without a participant."))
         .or_only_if(participant == 0.0, "the partition cuts off a quorum of some group in the transaction")
         .figure("committed, coordinator's leader cut off", leader, "%")
@@ -256,8 +262,10 @@ fn throughput(effort: Effort) -> Result<Finding> {
             Ok([workload::run(&mut bed, clients, 120 * MS)?.per_second()])
         })
     };
-    let ([raft], [slowed]) = (rate(3, SAME_PARTITION, 1)?, rate(3, SAME_PARTITION, 30)?);
-    let ([plain], [replicated]) = (rate(1, OTHER_PARTITION, 1)?, rate(3, OTHER_PARTITION, 1)?);
+    let [raft] = rate(3, SAME_PARTITION, 1)?;
+    let [slowed] = rate(3, SAME_PARTITION, 30)?;
+    let [plain] = rate(1, OTHER_PARTITION, 1)?;
+    let [replicated] = rate(3, OTHER_PARTITION, 1)?;
     Ok(Finding::new(
         raft < plain.min(replicated),
         format!(
@@ -292,8 +300,10 @@ fn resilience(effort: Effort) -> Result<Finding> {
             Ok([run.counted().ok_percent()])
         })
     };
-    let ([raft], [pair]) = (available(3, SAME_PARTITION)?, available(2, SAME_PARTITION)?);
-    let ([plain], [replicated]) = (available(1, OTHER_PARTITION)?, available(3, OTHER_PARTITION)?);
+    let [raft] = available(3, SAME_PARTITION)?;
+    let [pair] = available(2, SAME_PARTITION)?;
+    let [plain] = available(1, OTHER_PARTITION)?;
+    let [replicated] = available(3, OTHER_PARTITION)?;
     let because = format!(
         "Raft acknowledges {raft:.0} %; two-phase commit {plain:.0} %, or {replicated:.0} % over Raft groups."
     );

@@ -152,7 +152,8 @@ impl<T> Client<'_, T> {
 
     /// Sends a request that belongs to no call, so that only pushes may answer it.
     pub(crate) fn send(&mut self, command: Command) {
-        let (id, node) = (self.id(), self.node().expect("a client connects before it sends"));
+        let id = self.id();
+        let node = self.node().expect("a client connects before it sends");
         let Connection { next_place: place, number: connection, .. } = *self.connection;
         self.controls.request(id, node, NodeRequest { place, connection, command });
         self.connection.next_place += 1;
@@ -219,7 +220,8 @@ impl<T> Client<'_, T> {
 
     /// Ends the run with a violation.
     pub(crate) fn report(&mut self, Violation { property, detail }: Violation) {
-        let (id, node) = (self.id(), self.node());
+        let id = self.id();
+        let node = self.node();
         let detail = format!("{id}, connected to {node:?}, at {} ms: {detail}", self.now_ns / 1_000_000);
         self.common.violation.get_or_insert(Violation { property, detail });
     }

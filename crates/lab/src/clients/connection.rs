@@ -61,7 +61,8 @@ impl<T> Call<T> {
         };
         let (replies, returned_ns) =
             (self.first_place..).zip(self.replies).skip(self.prelude).map(fill).unzip();
-        let (first_place, sent_ns) = (self.first_place + self.prelude as u64, self.sent_ns);
+        let first_place = self.first_place + self.prelude as u64;
+        let sent_ns = self.sent_ns;
         (self.purpose, Answer { replies, returned_ns, first_place, sent_ns, now_ns, is_broken })
     }
 }

@@ -85,7 +85,8 @@ impl<W: Workload> Driver<W> {
     /// Replaces the client's pause. It gets none while it has calls in flight.
     fn pause(&mut self, event: &mut Event<'_>, shortest_ns: u64) {
         self.common.last_token += 1;
-        let (slot, token) = (&mut self.slots[event.index], self.common.last_token);
+        let slot = &mut self.slots[event.index];
+        let token = self.common.last_token;
         slot.pause_token = token;
         if slot.connection.calls.is_empty()
             && let Some(pause_ns) = self.with_client(event, |workload, client| workload.pause_ns(client))

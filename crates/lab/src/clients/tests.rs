@@ -66,8 +66,11 @@ enum Input {
 
 /// Returns what the workload saw, and the violated property.
 fn run(inputs: &[Input]) -> (String, Option<&'static str>) {
-    let (mut driver, random) = (Driver::new(Recorder::default()), &mut Random::new(1));
-    let (id, node, out) = (ClientId(0), NodeId(1), &mut ClientEffects::<NodeProcess>::default());
+    let mut driver = Driver::new(Recorder::default());
+    let random = &mut Random::new(1);
+    let id = ClientId(0);
+    let node = NodeId(1);
+    let out = &mut ClientEffects::<NodeProcess>::default();
     driver.wake(0, id, ACT, random, out);
     for input in inputs {
         match *input {

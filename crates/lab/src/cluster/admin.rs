@@ -129,10 +129,12 @@ impl Admin {
             self.relocated = matches!(task, Task::Relocate(_) | Task::Weaken(_)).then_some(at);
             return Some((task, format!("KEYSPACE {words}")));
         }
-        let (name, [from, to]) = (&keyspace.name, [(); 2].map(|()| random.between(1, self.nodes)));
+        let name = &keyspace.name;
+        let [from, to] = [(); 2].map(|()| random.between(1, self.nodes));
         let (counter, words) = match random.below(20) {
             0 if at > 0 && !keyspace.may_be_in_default && !self.never_drops => {
-                (keyspace.state, keyspace.dropped_ns) = (State::Dropping, now_ns);
+                keyspace.state = State::Dropping;
+                keyspace.dropped_ns = now_ns;
                 self.wanted.push(random.pick(&self.replications));
                 return unfinished(keyspaces);
             }

@@ -13,7 +13,8 @@ impl Admin {
         now_ns: u64,
         random: &mut Random,
     ) -> Option<(Task, String)> {
-        let (name, contract) = (keyspace.name.clone(), &mut keyspace.contract);
+        let name = keyspace.name.clone();
+        let contract = &mut keyspace.contract;
         if keyspace.is_fixed {
             return None;
         }
@@ -31,7 +32,8 @@ impl Admin {
                 )
             }
             0..=3 if may_leave => {
-                (keyspace.is_in_default, keyspace.may_be_in_default) = (true, true);
+                keyspace.is_in_default = true;
+                keyspace.may_be_in_default = true;
                 format!("DROP {name} KEEP")
             }
             4..=7 if keyspace.is_ranged => format!("MERGE {name}"),

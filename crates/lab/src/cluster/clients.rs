@@ -100,7 +100,8 @@ impl ClusterWorkload {
     }
 
     fn draw_pipeline(&mut self, client: &mut Client<'_>) -> Pipeline {
-        let (open, mut pipeline) = (self.open_keys(), Vec::new());
+        let open = self.open_keys();
+        let mut pipeline = Vec::new();
         if open.is_empty() {
             return pipeline;
         }
@@ -121,8 +122,8 @@ impl ClusterWorkload {
             let element =
                 (self.healed_ns.is_some() || client.random.chance(600_000)).then_some(self.elements);
             let awaited = self.record(client, (at, index), element);
-            let (key, is_strong) =
-                (&self.keyspaces[at].keys[index], self.keyspaces[at].contract.weak.is_none());
+            let key = &self.keyspaces[at].keys[index];
+            let is_strong = self.keyspaces[at].contract.weak.is_none();
             let command = element.map_or_else(|| key.read_command(), |element| key.write_command(element));
             let ignored = |command: String| (command, Awaited::default());
             match client.random.below(10) {

@@ -101,7 +101,8 @@ pub(super) struct Key {
 
 impl Key {
     pub(super) fn write_command(&self, element: u64) -> String {
-        let (key, stored) = (&self.name, format!("e{element:05}"));
+        let key = &self.name;
+        let stored = format!("e{element:05}");
         assert_eq!(stored.len(), ELEMENT_BYTES, "a run has fewer than 100,000 writes");
         match self.kind {
             Kind::Set => format!("SADD {key} {stored}"),
@@ -206,7 +207,8 @@ impl Key {
     pub(super) fn without(&self, is_unanswered: impl Fn(&Operation) -> bool) -> Key {
         let mut key = self.clone();
         for operation in key.operations.iter_mut().filter(|operation| is_unanswered(operation)) {
-            (operation.outcome, operation.returned_ns) = (Outcome::Unknown, u64::MAX);
+            operation.outcome = Outcome::Unknown;
+            operation.returned_ns = u64::MAX;
         }
         key
     }

@@ -79,14 +79,16 @@ pub(super) fn check_linearizable(key: &Key) -> Result<(), Violation> {
             (Outcome::Written(None), None) => (ranks.len() + 1 + placed.len()) as u64,
             (Outcome::Unknown | Outcome::Refused, None) => continue,
         };
-        let (is_write, client) = (operation.element.is_some(), operation.client);
+        let is_write = operation.element.is_some();
+        let client = operation.client;
         if operation.outcome != Outcome::Unknown {
             let before = last_on_connection.insert((client, operation.connection), position);
             if before.is_some_and(|before| before + u64::from(is_write) > position) {
                 return wrong("connection-order");
             }
         }
-        let (invoked_ns, returned_ns) = (operation.invoked_ns, operation.returned_ns);
+        let invoked_ns = operation.invoked_ns;
+        let returned_ns = operation.returned_ns;
         placed.push(Placed { position, is_write, invoked_ns, returned_ns, client });
     }
     check_order(&key.name, &mut placed)
@@ -94,12 +96,14 @@ pub(super) fn check_linearizable(key: &Key) -> Result<(), Violation> {
 
 /// An uncertain write takes effect before the next acknowledged write of its connection, or never.
 pub(super) fn check_write_order(key: &Key) -> Result<(), Violation> {
-    let (ranks, mut latest) = (ranks(key)?, BTreeMap::new());
+    let ranks = ranks(key)?;
+    let mut latest = BTreeMap::new();
     for write in &key.operations {
         let Some(&rank) = write.element.and_then(|element| ranks.get(&element)) else { continue };
         let (earlier_rank, earlier) = latest.entry((write.client, write.connection)).or_insert((rank, write));
         if *earlier_rank <= rank {
-            (*earlier_rank, *earlier) = (rank, write);
+            *earlier_rank = rank;
+            *earlier = write;
         } else if write.is_acknowledged() {
             return Err(Violation::new(
                 "write-order",
@@ -133,7 +137,8 @@ pub(super) fn check_losses(keys: &[Key], report: &Value) -> Result<(), Violation
 }
 
 fn parse_losses(report: &Value) -> Option<(Vec<String>, u64)> {
-    let (mut listed, mut unlisted) = (Vec::new(), 0_u64);
+    let mut listed = Vec::new();
+    let mut unlisted = 0_u64;
     for row in items(report)? {
         let Value::Integer(entries) = field(row, "entries")? else { return None };
         let commands = items(field(row, "commands")?)?;

@@ -132,7 +132,8 @@ impl Keyspace {
     ) -> Keyspace {
         let weak = [Some(replication), later].into_iter().flatten().find(|each| !each.is_linearizable());
         let kinds = if weak == Some(Replication::Gossip) { &Kind::CONVERGENT[..] } else { &Kind::ALL };
-        let (kinds, is_gossip) = ([(); 4].map(|()| random.pick(kinds)), replication == Replication::Gossip);
+        let kinds = [(); 4].map(|()| random.pick(kinds));
+        let is_gossip = replication == Replication::Gossip;
         let layouts = ["hash", "hash PARTITIONS 2", "ring PARTITIONS 2", "range", "range SPLIT k2"];
         let layout = random.pick(if is_gossip { &layouts[..3] } else { &layouts });
         let options =
@@ -150,8 +151,11 @@ impl Keyspace {
 
     /// It is not created, so its keys are in `default` until it adopts them.
     pub(super) fn begin_in_default(&mut self) {
-        (self.state, self.replication, self.is_ranged) = (State::Active, Replication::Raft, false);
-        (self.is_in_default, self.may_be_in_default) = (true, true);
+        self.state = State::Active;
+        self.replication = Replication::Raft;
+        self.is_ranged = false;
+        self.is_in_default = true;
+        self.may_be_in_default = true;
     }
 
     /// A split point among its keys. `default` also holds those of other keyspaces.

@@ -121,7 +121,8 @@ fn assemble<C>(swarm: Swarm, clients: C) -> Setup<ClusterProcess, C, ClusterWatc
 
 /// Draws how fast relocations copy, and which faults aim at them.
 fn draw_relocations<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &mut Random) {
-    let (pace, faults) = (CopyPace::draw(random), AimedFaults::draw(&setup.swarm, random));
+    let pace = CopyPace::draw(random);
+    let faults = AimedFaults::draw(&setup.swarm, random);
     setup.configs.iter_mut().for_each(|(options, _)| pace.configure(options));
     setup.disks.iter_mut().for_each(|disk| disk.aimed_faults = faults);
 }
@@ -142,7 +143,8 @@ fn draw_relocation_ppm(random: &mut Random) -> u32 {
 
 /// Tells one node for a while that its disk is full.
 fn fill_disk(disks: &mut [NodeDisk], random: &mut Random) {
-    let (node, start_ns) = (random.index(disks.len()), random.between(1, 4) * SECOND_NS);
+    let node = random.index(disks.len());
+    let start_ns = random.between(1, 4) * SECOND_NS;
     disks[node].full_during_ns = start_ns..start_ns + random.between(500, 4_000) * MILLISECOND_NS;
 }
 
@@ -184,8 +186,9 @@ fn draw_faults(random: &mut Random) -> (Swarm, Vec<Replication>) {
             // Outages long enough for a failover.
             swarm.faults =
                 FaultSet::of(&[FaultKind::Partition, FaultKind::OneWay, FaultKind::Pause, FaultKind::Crash]);
-            (swarm.fault_gap_ns, swarm.fault_max_ns, swarm.active_max) =
-                (SECOND_NS / 2, limits.fault_max_ns, 1);
+            swarm.fault_gap_ns = SECOND_NS / 2;
+            swarm.fault_max_ns = limits.fault_max_ns;
+            swarm.active_max = 1;
         }
         2 => {
             // With at most four nodes the simulator damages one disk.
@@ -271,7 +274,8 @@ impl Scenario for ClusterScenario {
         (0..full_disks).for_each(|_| fill_disk(&mut setup.disks, random));
         for (options, _) in &mut setup.configs {
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;
-            (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
+            options.config.hold_ms = 800;
+            options.config.forward_timeout_ms = 1_000;
             options.log_limit_bytes = log_limit_bytes;
             options.memory_budget_bytes = memory_budget_bytes;
             options.quiesce_after_ms = quiesce_after_ms;

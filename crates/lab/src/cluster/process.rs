@@ -54,8 +54,8 @@ impl ClusterProcess {
 
     /// Counts down the disk's period of being full while the process runs, so that a restart continues it.
     fn measure_disk(&mut self, disk: &mut NodeDisk, context: Context) {
-        let (period, elapsed_ns) =
-            (&mut disk.full_during_ns, context.now_ns.saturating_sub(self.context.now_ns));
+        let period = &mut disk.full_during_ns;
+        let elapsed_ns = context.now_ns.saturating_sub(self.context.now_ns);
         *period = period.start.saturating_sub(elapsed_ns)..period.end.saturating_sub(elapsed_ns);
         let space = if period.contains(&0) { DiskSpace::Full } else { DiskSpace::Ample };
         let (node, _) = self.driver.engine.parts_mut();
@@ -292,7 +292,8 @@ impl Observer<ClusterProcess> for ClusterWatch {
         process: &ClusterProcess,
         disk: &NodeDisk,
     ) -> Result<(), Violation> {
-        let (has, had) = (process.driver.wal().durable(), disk.durable());
+        let has = process.driver.wal().durable();
+        let had = disk.durable();
         if has < had {
             return Err(Violation::new(
                 "acknowledged-is-durable",

@@ -24,7 +24,8 @@ impl CopyPace {
 
     pub(super) fn configure(self, options: &mut NodeOptions) {
         if let Some((bytes, pause_ms)) = self.0 {
-            (options.copy_turn_bytes, options.copy_pause_ns) = (bytes, pause_ms * MILLISECOND_NS);
+            options.copy_turn_bytes = bytes;
+            options.copy_pause_ns = pause_ms * MILLISECOND_NS;
         }
     }
 }

@@ -39,7 +39,8 @@ pub(super) fn draw(
     let at = random.index(KEYS_MAX.min(removals.len() + 1));
     let Some(removal) = removals.get_mut(at) else {
         // These sort between the other keys, so splits move them too, and have a number for `ORDER integer`.
-        let (key, expires) = (format!("{keyspace}:k{}:{at}", at % 4), random.chance(500_000));
+        let key = format!("{keyspace}:k{}:{at}", at % 4);
+        let expires = random.chance(500_000);
         let expiry = if expires { format!("PX {}", random.between(1, 1_500)) } else { String::new() };
         let is_hash = expires && has_field_expiry && at % 2 == 1;
         let command = if is_hash {

@@ -88,8 +88,8 @@ fn idle_work_per_node_in_clusters_of_several_sizes() {
         );
         run(&mut world, 5);
         let entries = |world: &Cluster| world.process(NodeId(1)).unwrap().node().catalog().applied_index();
-        let (created, before) =
-            (entries(&world), (1..=nodes as u64).map(|id| world.work(NodeId(id))).collect::<Vec<_>>());
+        let created = entries(&world);
+        let before = (1..=nodes as u64).map(|id| world.work(NodeId(id))).collect::<Vec<_>>();
         run(&mut world, SECONDS);
         let rate = |(id, before): (u64, &keypact_simulator::Work)| {
             let after = world.work(NodeId(id));
@@ -99,7 +99,8 @@ fn idle_work_per_node_in_clusters_of_several_sizes() {
         let leader = world.process(NodeId(1)).unwrap().node().raft(CATALOG).unwrap().leader().unwrap();
         let at_leader = rates.remove(leader.0 as usize - 1);
         rates.sort_unstable();
-        let (median, idle) = (rates[rates.len() / 2], entries(&world) - created);
+        let median = rates[rates.len() / 2];
+        let idle = entries(&world) - created;
         println!(
             "| {nodes} | {} | {} | {} | {} | {created} | {idle} |",
             median.0, median.1, at_leader.0, at_leader.1

@@ -340,7 +340,8 @@ impl Workload for Operations {
             let detail = format!("{:?} received the unexpected reply {:?}", self.asked[index], answer.last());
             return Err(Violation::new("answers-make-sense", detail));
         };
-        let (asked, progress) = (&mut self.asked[index], &mut self.clients[client.index]);
+        let asked = &mut self.asked[index];
+        let progress = &mut self.clients[client.index];
         asked.returned_ns = (outcome != Outcome::Unknown).then_some(answer.now_ns);
         asked.outcome = outcome;
         let done = matches!(asked.outcome, Outcome::Ok(_));

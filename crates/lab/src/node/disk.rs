@@ -123,7 +123,8 @@ impl NodeDisk {
 
     pub(crate) fn note_synced(&mut self, durable: Lsn, provable_end: (String, u64)) {
         if self.durable < durable {
-            (self.durable, self.provable_end) = (durable, provable_end);
+            self.durable = durable;
+            self.provable_end = provable_end;
         }
     }
 

@@ -63,7 +63,8 @@ impl Observer<NodeProcess> for NodeWatch {
         self.starts += 1;
         self.recovered += u64::from(disk.durable().0 > 0);
         if process.durable() < disk.durable() {
-            let (has, had) = (process.durable(), disk.durable());
+            let has = process.durable();
+            let had = disk.durable();
             let detail = format!("{node} recovered its log up to {has:?}, but it was durable up to {had:?}");
             return Err(Violation::new("acknowledged-is-durable", detail));
         }

@@ -94,7 +94,9 @@ impl Scenario for GossipScenario {
             swarm.faults = FaultSet::of(&[FaultKind::DiskLost, FaultKind::Crash, FaultKind::UnsyncedLost]);
             swarm.fault_gap_ns = random.pick(&[60, 200]) * MILLISECOND_NS;
             swarm.crash_after_send_ppm = 0;
-            (swarm.loss_ppm, swarm.duplicate_ppm, swarm.reorder_ppm) = (0, 0, 0);
+            swarm.loss_ppm = 0;
+            swarm.duplicate_ppm = 0;
+            swarm.reorder_ppm = 0;
         }
         let members: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
         let drawn = draw_config(&members, random);

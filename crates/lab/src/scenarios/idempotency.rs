@@ -205,7 +205,9 @@ impl TokenClients {
         if !self.finishing && random.chance(self.reuse_ppm) && !self.asked.is_empty() {
             // Someone's mistake: a ticket of another operation.
             let other = &self.asked[random.index(self.asked.len())];
-            (node, ticket, acknowledged) = (other.node, other.ticket.unwrap_or(ticket), other.acknowledged);
+            node = other.node;
+            ticket = other.ticket.unwrap_or(ticket);
+            acknowledged = other.acknowledged;
         } else if random.chance(self.sequenced_ppm) {
             match client.sessions.get_mut(&node) {
                 Some(session) => {

@@ -72,7 +72,8 @@ impl Schedule {
     }
 
     fn placements(&self, step: usize) -> Vec<Placement> {
-        let (old, new) = (&self.steps[step.saturating_sub(1)].0, &self.steps[step].0);
+        let old = &self.steps[step.saturating_sub(1)].0;
+        let new = &self.steps[step].0;
         let staying =
             new.iter().map(|node| (*node, if old.contains(node) { Phase::Active } else { Phase::Joining }));
         let leaving = old.iter().filter(|node| !new.contains(node)).map(|node| (*node, Phase::Leaving));
@@ -295,7 +296,8 @@ impl<C: Steered> Catalog for Operator<C> {
     }
 
     fn replay(&mut self, Saved(step, state): Saved) {
-        (self.step, self.saved) = (usize::from(step), Some(state));
+        self.step = usize::from(step);
+        self.saved = Some(state);
     }
 
     fn start(&mut self, now_ns: u64) {
@@ -308,7 +310,8 @@ impl<C: Steered> Catalog for Operator<C> {
             let decisions = self.controller.on_tick(now_ns);
             return self.wishes(decisions);
         }
-        (self.step, self.next_step_ns) = (self.step + 1, now_ns + STEP_NS);
+        self.step = self.step + 1;
+        self.next_step_ns = now_ns + STEP_NS;
         self.controller.aim(&self.schedule, self.step, now_ns);
         let moved = if self.step.is_multiple_of(3) { self.controller.move_leader(now_ns) } else { None };
         self.failovers += u64::from(moved.is_some());

@@ -100,8 +100,11 @@ enum Theme {
 
 /// Writes are sparse, so that keys are read after their expiry time and before any entry has passed it.
 fn expiring_keys(workload: &mut NodeWorkload) {
-    (workload.clients, workload.pipeline, workload.operations) = (3, 1, 300);
-    (workload.passing_ppm, workload.reads_ppm) = (800_000, 800_000);
+    workload.clients = 3;
+    workload.pipeline = 1;
+    workload.operations = 300;
+    workload.passing_ppm = 800_000;
+    workload.reads_ppm = 800_000;
     workload.think_max_ns = 100 * MILLISECOND_NS;
 }
 
@@ -114,7 +117,10 @@ fn torn_writes(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Rand
     swarm.safety_ns = 6 * SECOND_NS;
     swarm.fault_max_ns = SECOND_NS / 5;
     swarm.sync_ns = random.pick(&[2, 8]) * MILLISECOND_NS;
-    (swarm.loss_ppm, swarm.duplicate_ppm, swarm.reorder_ppm, swarm.client_loss_ppm) = (0, 0, 0, 0);
+    swarm.loss_ppm = 0;
+    swarm.duplicate_ppm = 0;
+    swarm.reorder_ppm = 0;
+    swarm.client_loss_ppm = 0;
     workload.clients = workload.clients.max(3);
     // Enough to do until the faults end, and values that stay short where they are appended to.
     workload.operations = 5_000;
@@ -132,7 +138,10 @@ fn rotten_logs(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Rand
     swarm.fault_gap_ns = SECOND_NS / 4;
     swarm.crash_after_send_ppm = 0;
     swarm.safety_ns = 6 * SECOND_NS;
-    (swarm.loss_ppm, swarm.duplicate_ppm, swarm.reorder_ppm, swarm.client_loss_ppm) = (0, 0, 0, 0);
+    swarm.loss_ppm = 0;
+    swarm.duplicate_ppm = 0;
+    swarm.reorder_ppm = 0;
+    swarm.client_loss_ppm = 0;
     workload.operations = 100;
     workload.think_max_ns = random.pick(&[60, 150]) * MILLISECOND_NS;
 }
@@ -147,7 +156,10 @@ fn deposed_leaders(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut 
     swarm.fault_max_ns = 2 * SECOND_NS;
     swarm.active_max = 1;
     swarm.safety_ns = 8 * SECOND_NS;
-    (swarm.loss_ppm, swarm.duplicate_ppm, swarm.reorder_ppm, swarm.client_loss_ppm) = (0, 0, 0, 0);
+    swarm.loss_ppm = 0;
+    swarm.duplicate_ppm = 0;
+    swarm.reorder_ppm = 0;
+    swarm.client_loss_ppm = 0;
     swarm.crash_after_send_ppm = 0;
     // Writes take a while, and their connections go on speaking.
     swarm.delay_spread_ns = random.pick(&[2, 10]) * MILLISECOND_NS;
@@ -169,7 +181,8 @@ fn slow_workers(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Ran
     deposed_leaders(swarm, workload, random);
     swarm.nodes = 3;
     swarm.faults = FaultSet::of(&[FaultKind::Pause, FaultKind::Partition]);
-    (swarm.fault_gap_ns, swarm.fault_max_ns) = (300 * MILLISECOND_NS, 600 * MILLISECOND_NS);
+    swarm.fault_gap_ns = 300 * MILLISECOND_NS;
+    swarm.fault_max_ns = 600 * MILLISECOND_NS;
     workload.pipeline = 5;
 }
 
@@ -189,12 +202,14 @@ fn adjust_setups(theme: Theme, configs: &mut [NodeSetup]) {
     }
     if theme == Theme::LaggingReplica {
         // A replica refuses snapshots while its own checkpoint waits for the backlog.
-        (configs[0].node.checkpoint_after_bytes, configs[0].log_long_bytes) = (1 << 20, 16 << 20);
+        configs[0].node.checkpoint_after_bytes = 1 << 20;
+        configs[0].log_long_bytes = 16 << 20;
     }
     if theme == Theme::RottenLogs {
         // Every sync fills a page, so a short log would drop the damaged segment before a restart reads it.
         for config in configs {
-            (config.wal.segment_bytes, config.log_long_bytes) = (256 << 10, 16 << 20);
+            config.wal.segment_bytes = 256 << 10;
+            config.log_long_bytes = 16 << 20;
             config.node.checkpoint_after_bytes = 1 << 20;
         }
     }
@@ -234,7 +249,10 @@ fn lost_folders(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Ran
 }
 
 fn let_members_change(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Random) {
-    (swarm.loss_ppm, swarm.duplicate_ppm, swarm.reorder_ppm, swarm.client_loss_ppm) = (0, 0, 0, 0);
+    swarm.loss_ppm = 0;
+    swarm.duplicate_ppm = 0;
+    swarm.reorder_ppm = 0;
+    swarm.client_loss_ppm = 0;
     swarm.crash_after_send_ppm = 0;
     swarm.fault_gap_ns = random.pick(&[200, 500, 1_200]) * MILLISECOND_NS;
     swarm.fault_max_ns = random.pick(&[200, 800]) * MILLISECOND_NS;
@@ -276,9 +294,13 @@ impl Scenario for NodeScenario {
         };
         let mut swarm = Swarm::draw(&limits, random);
         let mut workload = NodeWorkload::draw(random);
-        let (anything, torn) = (Theme::Anything, Theme::TornWrites);
-        let (members, folders) = (Theme::ChangingMembers, Theme::LostFolders);
-        let (rotten, deposed, slow) = (Theme::RottenLogs, Theme::DeposedLeaders, Theme::SlowWorkers);
+        let anything = Theme::Anything;
+        let torn = Theme::TornWrites;
+        let members = Theme::ChangingMembers;
+        let folders = Theme::LostFolders;
+        let rotten = Theme::RottenLogs;
+        let deposed = Theme::DeposedLeaders;
+        let slow = Theme::SlowWorkers;
         let lagging = Theme::LaggingReplica;
         let theme = random.pick(&[
             anything, anything, anything, torn, torn, rotten, rotten, members, folders, deposed, deposed,

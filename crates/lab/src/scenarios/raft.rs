@@ -116,8 +116,10 @@ fn disruptive_candidates(swarm: &mut Swarm, workload: &mut Workload, config: &mu
     swarm.faults = FaultSet::of(&[FaultKind::Partial, FaultKind::OneWay]);
     swarm.active_max = 2;
     // The election must end, and a read arrive, before the old leader's next heartbeat.
-    (swarm.delay_spread_ns, swarm.sync_ns) = (MILLISECOND_NS / 5, MILLISECOND_NS / 10);
-    (swarm.fault_gap_ns, swarm.fault_max_ns) = (200 * MILLISECOND_NS, 2 * SECOND_NS);
+    swarm.delay_spread_ns = MILLISECOND_NS / 5;
+    swarm.sync_ns = MILLISECOND_NS / 10;
+    swarm.fault_gap_ns = 200 * MILLISECOND_NS;
+    swarm.fault_max_ns = 2 * SECOND_NS;
     config.heartbeat_ms = 50;
     workload.levels = vec![ReadLevel::Lease];
     workload.reads_ppm = 999_000;
@@ -341,7 +343,8 @@ impl Observer<Process> for MemberWatch {
     fn ended(&mut self, _node: NodeId, process: &Process) {
         let member = process.protocol();
         self.raft.ended(member.raft());
-        let (raft, operator) = (member.raft().counters(), member.counts());
+        let raft = member.raft().counters();
+        let operator = member.counts();
         let life = [
             operator.begun,
             operator.refused,

@@ -82,10 +82,12 @@ impl Scheme for RingScheme {
 
     fn check(&self, round: u64, before: &Map<Point>, after: &Map<Point>) -> Result<(), String> {
         let Some(earlier) = round.checked_sub(1) else { return Ok(()) };
-        let (was, is) = (self.ring(earlier), self.ring(round));
+        let was = self.ring(earlier);
+        let is = self.ring(round);
         let changed = self.changes[earlier as usize];
         for probe in &self.probes {
-            let (from, to) = (before.find(probe).owner(), after.find(probe).owner());
+            let from = before.find(probe).owner();
+            let to = after.find(probe).owner();
             if is.owner(*probe) != Some(to) {
                 return Err(format!(
                     "the map assigns {probe:?} to {to}, but the ring assigns it to {:?}",

@@ -301,7 +301,8 @@ pub struct SeatRecovering<C: Catalog> {
 
 impl<C: Catalog> Recover<Seat<C>> for SeatRecovering<C> {
     fn replay(&mut self, lsn: Lsn, record: SeatRecord<Record<C>, C::Kept>) -> Result<(), RecoveryError> {
-        (self.wiring.durable, self.wiring.last_append) = (lsn, lsn);
+        self.wiring.durable = lsn;
+        self.wiring.last_append = lsn;
         match (record, &mut self.catalog) {
             (SeatRecord::Member(record), _) => self.member.replay(lsn, record),
             (SeatRecord::Catalog(record), Some(catalog)) => {

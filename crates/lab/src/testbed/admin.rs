@@ -177,7 +177,9 @@ pub(crate) fn join(cluster: &mut dyn Cluster, node: u64) -> Result<Joined> {
         "the joining node gets replicas",
     )?;
     ensure(before.len() == after.len(), "no partition splits during the join")?;
-    let (mut moved_keys, mut moved_bytes, mut copies) = (0, 0, 0);
+    let mut moved_keys = 0;
+    let mut moved_bytes = 0;
+    let mut copies = 0;
     for (old, new) in before.iter().zip(&after) {
         let added = new.replicas.iter().filter(|(node, _)| old.role_of(*node).is_none()).count() as u64;
         moved_keys += added * old.keys;

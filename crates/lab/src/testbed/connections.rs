@@ -41,7 +41,8 @@ impl Workload for Connections {
     }
 
     fn act(&mut self, client: &mut clients::Client<'_, Sample>) {
-        let (connection, is_new) = (&mut self.all[client.index], client.node().is_none());
+        let connection = &mut self.all[client.index];
+        let is_new = client.node().is_none();
         let sample =
             if connection.is_stopped { None } else { connection.client.begin(client.now_ns, is_new) };
         let Some(sample) = sample else {

@@ -81,7 +81,8 @@ impl Mix {
 
     /// Reads take the draws below `read_share`. Each kind of request has its own part of the reads or of the writes.
     fn request(&self, draw: f64, read_share: f64, random: &mut Random) -> String {
-        let (one, other) = (key(random.below(KEYS)), key(random.below(KEYS)));
+        let one = key(random.below(KEYS));
+        let other = key(random.below(KEYS));
         let single = if random.chance((self.hot_key * 1e6) as u32) { key(0) } else { one.clone() };
         let value = "x".repeat(self.value_bytes);
         match draw - read_share {

@@ -84,7 +84,8 @@ impl Acl {
 
     fn route_denial(&mut self, cx: &mut Services<'_>, message: Bytes) {
         let Some((mut header, denial)) = message.split_at_checked(16) else { return };
-        let (node, session) = (NodeId(header.get_u64_le()), SessionId(header.get_u64_le()));
+        let node = NodeId(header.get_u64_le());
+        let session = SessionId(header.get_u64_le());
         if node != cx.id() {
             cx.send(node, Traffic::Bulk, message);
         } else if self.denials.len() < DENIALS_MAX {
@@ -98,7 +99,8 @@ type Plan = Result<(Vec<RecordChange>, Value), ErrorReply>;
 
 /// Fails the change if this node's copy of the user is out of date.
 fn unchanged(catalog: &Catalog, name: &[u8]) -> RecordChange {
-    let (table, key) = (Table::Users, Bytes::copy_from_slice(name));
+    let table = Table::Users;
+    let key = Bytes::copy_from_slice(name);
     RecordChange::ExpectValue { table, key, value: catalog.record(table, name).cloned() }
 }
 
@@ -124,7 +126,8 @@ fn set_user(catalog: &Catalog, command: &Command) -> Plan {
 }
 
 fn delete_users(catalog: &Catalog, command: &Command) -> Plan {
-    let (table, names) = (Table::Users, || command.arguments().iter().skip(2));
+    let table = Table::Users;
+    let names = || command.arguments().iter().skip(2);
     if names().any(|name| name == DEFAULT_USER) {
         return Err(ErrorReply::err("The 'default' user cannot be removed"));
     }

@@ -130,7 +130,8 @@ impl Capture {
         if cx.now_ns() >= self.deadline_ns && self.phase != Phase::Survey {
             self.wait_for_jobs(cx);
         }
-        let (now_ns, is_due) = (cx.now_ns(), cx.now_ns() >= self.deadline_ns);
+        let now_ns = cx.now_ns();
+        let is_due = cx.now_ns() >= self.deadline_ns;
         if self.phase == Phase::Survey {
             self.round.skip_dead_nodes(cx);
         }
@@ -181,7 +182,8 @@ impl Capture {
         if cx.catalog().topology().split().is_some() {
             return self.retry(cx, String::from("a split is in progress"));
         }
-        (self.groups, self.deadline_ns) = (self.extent.groups(cx.catalog()), cx.now_ns() + ATTEMPT_NS);
+        self.groups = self.extent.groups(cx.catalog());
+        self.deadline_ns = cx.now_ns() + ATTEMPT_NS;
         self.has_transactions = self.groups.iter().any(|group| !layout::is_gossip(cx.catalog(), *group));
         (self.parts, self.versions) = Default::default();
         self.swap_revision = cx.catalog().swap_revision();
@@ -198,13 +200,15 @@ impl Capture {
     }
 
     fn open(&mut self, cx: &Services<'_>) {
-        let (catalog, mut questions) = (cx.catalog(), Questions::new());
+        let catalog = cx.catalog();
+        let mut questions = Questions::new();
         for &group in &self.groups {
             let Some((part, descriptor)) = self.parts.get(&group).zip(catalog.group(group)) else {
                 return self
                     .retry(cx, format!("{} has no reachable leader", layout::describe(catalog, group)));
             };
-            let (span, version) = (descriptor.span.clone(), self.versions.encoded(group));
+            let span = descriptor.span.clone();
+            let version = self.versions.encoded(group);
             questions
                 .insert((group, part.node), Question::Open { span, revision: catalog.revision(), version });
         }
@@ -271,7 +275,8 @@ impl Capture {
 
     fn on_lost(&mut self, cx: &Services<'_>, group: GroupId, node: NodeId) {
         *self.failures.entry((group, node)).or_default() += 1;
-        let (partition, NodeId(node)) = (layout::describe(cx.catalog(), group), node);
+        let partition = layout::describe(cx.catalog(), group);
+        let NodeId(node) = node;
         if self.phase == Phase::Read {
             let has_left =
                 cx.catalog().group(group).is_none_or(|it| it.staying().all(|it| it.node.0 != node));
@@ -374,6 +379,7 @@ impl Capture {
 
     fn answer_client(&mut self, cx: &Services<'_>, reply: Value) {
         self.enter(Phase::Idle, Questions::new());
-        (self.reply, self.deadline_ns) = (Some(reply), cx.now_ns() + IDLE_NS);
+        self.reply = Some(reply);
+        self.deadline_ns = cx.now_ns() + IDLE_NS;
     }
 }

@@ -107,7 +107,8 @@ fn portable_policy(catalog: &Catalog, keyspace: &KeyspaceDescriptor) -> Policy {
 
 pub(super) fn to_value(summaries: Vec<KeyspaceSummary>) -> Value {
     let rows = summaries.into_iter().map(|KeyspaceSummary { name, database, policy, keys }| {
-        let (database, keys) = (Value::Integer(database.into()), Value::Integer(keys as i64));
+        let database = Value::Integer(database.into());
+        let keys = Value::Integer(keys as i64);
         Value::Array(vec![Value::bulk(name), database, Value::bulk(policy.to_string()), keys])
     });
     Value::Array(rows.collect())

@@ -241,7 +241,8 @@ fn catalog_since(cx: &Services<'_>, known: &[u8]) -> Value {
     let Some(known) = str::from_utf8(known).ok().and_then(|text| text.parse::<u64>().ok()) else {
         return Value::error("ERR", "value is not an integer or out of range");
     };
-    let (catalog, revision) = (cx.catalog(), layout::revision(cx.catalog()));
+    let catalog = cx.catalog();
+    let revision = layout::revision(cx.catalog());
     let mut reply = vec![Value::Integer(cx.wall_ms() as i64), Value::Integer(revision as i64)];
     if revision > known {
         reply.push(Value::Integer(catalog.swap_revision() as i64));

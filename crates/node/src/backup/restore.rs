@@ -287,7 +287,8 @@ impl Restore {
         match step {
             Step::Count => groups.into_iter().for_each(|group| self.push(group, keyless(b"DBSIZE"))),
             Step::Mark(state, mut changes) => {
-                let (table, key) = (Table::Backup, self.scope.key());
+                let table = Table::Backup;
+                let key = self.scope.key();
                 self.marker = state.map(|state| [&self.job.to_be_bytes(), state].concat().into());
                 changes.push(RecordChange::Expect { table, revision: self.revision });
                 changes.push(match self.marker.clone() {
@@ -405,10 +406,8 @@ impl Restore {
         let lane = self.lanes.entry(group).or_default();
         let is_gossip = layout::is_gossip(cx.catalog(), group);
         let is_mark = matches!(lane.calls.front(), Some(Call::Mark(_)));
-        let (revision, marker) = (
-            cx.catalog().table_revision(Table::Backup),
-            cx.catalog().record(Table::Backup, &self.scope.key()),
-        );
+        let revision = cx.catalog().table_revision(Table::Backup);
+        let marker = cx.catalog().record(Table::Backup, &self.scope.key());
         let is_count =
             matches!(lane.calls.front(), Some(Call::Data(command)) if command.spec().name == "dbsize");
         let replies =

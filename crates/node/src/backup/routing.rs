@@ -78,7 +78,8 @@ impl Router {
         {
             dividing.data(&key, &[], None)?;
             dividing.piece(&key, &start)?;
-            (dividing.state.needs_extension, self.huge) = (true, (key, missing));
+            dividing.state.needs_extension = true;
+            self.huge = (key, missing);
         }
         Ok(dividing.shares)
     }
@@ -156,7 +157,8 @@ impl Sink for Dividing<'_> {
         if let Some(only) = self.only
             && self.catalog.group(group).is_none_or(|group| group.keyspace != only.id)
         {
-            let (key, name) = (quoted(key), &only.name);
+            let key = quoted(key);
+            let name = &only.name;
             return Err(ErrorReply::err(format!("key {key} does not belong to keyspace '{name}'")));
         }
         if let Some([before, after]) = needs_upgrade(record, self.catalog.version()) {
@@ -187,7 +189,8 @@ impl Sink for Dividing<'_> {
         }
         let command =
             command.filter(|command| command.spec().family() != Family::Internal).ok_or_else(|| {
-                let (key, partition) = (quoted(key), layout::describe(self.catalog, group));
+                let key = quoted(key);
+                let partition = layout::describe(self.catalog, group);
                 ErrorReply::err(format!(
                     "key {key} would go to {partition}, which uses gossip, unlike its source"
                 ))
@@ -199,7 +202,8 @@ impl Sink for Dividing<'_> {
 
 /// Groups items in order, so that each group has at most `max_bytes` or one item.
 pub(super) fn batches<T>(items: Vec<(usize, T)>, max_bytes: usize) -> Vec<Vec<T>> {
-    let (mut batches, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    let mut batches = Vec::<Vec<T>>::new();
+    let mut bytes = 0;
     for (size, item) in items {
         bytes += size;
         match batches.last_mut().filter(|_| bytes <= max_bytes) {

@@ -171,10 +171,8 @@ impl Sources {
     }
 
     pub(super) fn ask(&mut self, cx: &mut Services<'_>, from: NodeId, subject: Subject, question: Question) {
-        let (group, store) = (
-            subject.group,
-            cx.replica(subject.group).and_then(|replica| replica.core.adapter.convergent_store()),
-        );
+        let group = subject.group;
+        let store = cx.replica(subject.group).and_then(|replica| replica.core.adapter.convergent_store());
         let answer = match &question {
             Question::Read => return self.read(cx, from, subject),
             // The question is repeated.

@@ -106,7 +106,8 @@ impl Activity {
 
     /// The share settles where about one review in four finds clients delayed.
     fn review(&mut self, now_ns: u64) {
-        let (report, spent_ns) = (core::mem::take(&mut self.reported), core::mem::take(&mut self.spent_ns));
+        let report = core::mem::take(&mut self.reported);
+        let spent_ns = core::mem::take(&mut self.spent_ns);
         self.share = self.share.filter(|_| now_ns < self.clients_until_ns).map(|share| {
             let is_delayed = (0..2).any(|kind| report.slow[kind] > report.judged[kind] / SLOW_DIVISOR);
             let next = if is_delayed {
@@ -131,7 +132,8 @@ pub(crate) struct BackgroundAllowance {
 impl BackgroundAllowance {
     /// Charges a step that has been made, at `factor` times its estimate. Returns when its task may make the next.
     pub(crate) fn charge(&mut self, work: Work, factor: u64, now: Context) -> u64 {
-        let (cost_ns, now_ns) = (work.cost_ns().saturating_mul(factor).min(STEP_NS_MAX), now.now_ns);
+        let cost_ns = work.cost_ns().saturating_mul(factor).min(STEP_NS_MAX);
+        let now_ns = now.now_ns;
         let activity = self.activity.get_or_insert_with(|| Activity::new(now_ns));
         (activity.stepped_ns, activity.spent_ns) = (now_ns, activity.spent_ns.saturating_add(cost_ns));
         activity.grace_ns = activity.grace_ns.saturating_sub(cost_ns);
@@ -167,7 +169,8 @@ impl BackgroundAllowance {
             activity.review(now_ns);
         }
         if now_ns >= activity.ask_ns {
-            (activity.ask_ns, activity.is_review_due) = (now_ns + REVIEW_NS, true);
+            activity.ask_ns = now_ns + REVIEW_NS;
+            activity.is_review_due = true;
         }
         activity.is_review_due
     }
@@ -198,11 +201,15 @@ mod tests {
     /// Runs `tasks` for 30 s beside one write a millisecond. `latency_ms` maps the share that was used in the last 20 ms to the write's
     /// latency, or to `None` for no write. Returns the share that each task got in the last 10 s, and the writes' 99th percentile then.
     fn run(tasks: usize, latency_ms: fn(u64) -> Option<u64>) -> (Vec<u64>, u64) {
-        let (mut allowance, mut clients) = (BackgroundAllowance::default(), ClientLatency::default());
-        let (mut resume_ns, mut spent_ns) = (vec![0; tasks], vec![0; tasks]);
-        let (mut recent_ns, mut latencies_ms) = ([0; 20], vec![0]);
+        let mut allowance = BackgroundAllowance::default();
+        let mut clients = ClientLatency::default();
+        let mut resume_ns = vec![0; tasks];
+        let mut spent_ns = vec![0; tasks];
+        let mut recent_ns = [0; 20];
+        let mut latencies_ms = vec![0];
         for now_ms in 1_000..31_000 {
-            let (now, is_counted) = (Context { now_ns: now_ms * MS, wall_ms: now_ms }, now_ms >= 21_000);
+            let now = Context { now_ns: now_ms * MS, wall_ms: now_ms };
+            let is_counted = now_ms >= 21_000;
             let slot = now_ms as usize % recent_ns.len();
             recent_ns[slot] = 0;
             for task in 0..tasks {
@@ -253,7 +260,8 @@ mod tests {
 
     #[test]
     fn short_work_neither_waits_nor_causes_messages() {
-        let (mut allowance, now) = (BackgroundAllowance::default(), Context { now_ns: MS, wall_ms: 0 });
+        let mut allowance = BackgroundAllowance::default();
+        let now = Context { now_ns: MS, wall_ms: 0 };
         assert!((0..10).all(|_| allowance.charge(STEP, 1, now) == now.now_ns));
         assert!(!allowance.tick(now.now_ns) && !allowance.is_yielding());
     }

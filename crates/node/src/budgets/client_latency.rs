@@ -115,7 +115,8 @@ impl Measurement {
         if latency_ns == 0 {
             return;
         }
-        let (kind, phase_ms) = (usize::from(is_write), wall_ms.saturating_sub(latency_ns / MS) % CYCLE_MS);
+        let kind = usize::from(is_write);
+        let phase_ms = wall_ms.saturating_sub(latency_ns / MS) % CYCLE_MS;
         let baseline = &mut self.baselines[kind];
         if BASELINE_MS.contains(&phase_ms) {
             baseline.record(latency_ns);

@@ -46,7 +46,8 @@ impl Disks {
     pub(crate) fn set_own(&mut self, space: DiskSpace, available_bytes: u64) {
         self.available_bytes = available_bytes;
         if core::mem::replace(&mut self.own, space) != space {
-            (self.has_changed, self.overdraft_bytes) = (true, 0);
+            self.has_changed = true;
+            self.overdraft_bytes = 0;
         }
     }
 

@@ -33,7 +33,8 @@ pub(crate) struct Limit {
 
 impl Limit {
     pub(crate) fn set(&mut self, limit_bytes: u64, target_bytes: u64) {
-        (self.limit_bytes, self.target_bytes) = (limit_bytes, target_bytes);
+        self.limit_bytes = limit_bytes;
+        self.target_bytes = target_bytes;
         self.observe(self.used_bytes);
     }
 

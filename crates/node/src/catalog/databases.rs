@@ -87,10 +87,13 @@ impl Catalog {
         match (step, databases.pending.take()) {
             (SwapStep::Begin(swap), None) if swap.is_valid() => databases.pending = Some(swap),
             (SwapStep::Finish(swap), Some(pending)) if swap == pending => {
-                let ([a, b], revision) = (swap.databases.map(usize::from), self.revision() + 1);
+                let [a, b] = swap.databases.map(usize::from);
+                let revision = self.revision() + 1;
                 databases.homes.swap(a, b);
-                (databases.swapped_at[a], databases.swapped_at[b]) = (revision, revision);
-                (databases.last_swapped_at, databases.finished) = (revision, Some(swap));
+                databases.swapped_at[a] = revision;
+                databases.swapped_at[b] = revision;
+                databases.last_swapped_at = revision;
+                databases.finished = Some(swap);
             }
             (SwapStep::Cancel(swap), Some(pending)) if swap == pending => {}
             _ => return Err("another SWAPDB is in progress; try again".to_owned()),

@@ -162,7 +162,8 @@ impl Policy {
 
     /// Whether a node may have one of the replicas that `REPLICAS` counts. Those of gossip in `READERS` and on edge nodes come on top.
     pub(crate) fn admits_member(&self, location: &Location) -> bool {
-        let (geography, region) = (self.geography(), location.region());
+        let geography = self.geography();
+        let region = location.region();
         let is_extra = self.replication == Replication::Gossip
             && geography.has_readers_in(region)
             && self.home() != Some(region);

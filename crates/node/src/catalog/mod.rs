@@ -174,7 +174,9 @@ impl Catalog {
         match command {
             // Two leaders in a row may both have proposed it.
             Some(CatalogCommand::Found { cluster, nodes, keyspaces }) if !self.is_founded() => {
-                (self.cluster, self.roster, self.summaries) = (cluster, Roster::of(nodes), keyspaces);
+                self.cluster = cluster;
+                self.roster = Roster::of(nodes);
+                self.summaries = keyspaces;
             }
             Some(CatalogCommand::Admit { member }) => {
                 // A member that returns with a new directory keeps its role.
@@ -269,7 +271,9 @@ impl Catalog {
     ) -> Result<(), String> {
         let roster = Roster::of(nodes);
         self.topology = Arc::new(Topology::new(&roster, read_policy(reads), default)?);
-        (self.version, self.cluster, self.roster) = (Version(version), cluster, roster);
+        self.version = Version(version);
+        self.cluster = cluster;
+        self.roster = roster;
         Ok(())
     }
 
@@ -422,7 +426,8 @@ impl Catalog {
 
     /// A copy that has only the keyspaces and their groups, for a job that routes keys. O(1).
     pub(crate) fn clone_routing(&self) -> Catalog {
-        let (topology, routes) = (self.topology.clone(), self.routes());
+        let topology = self.topology.clone();
+        let routes = self.routes();
         Catalog { version: self.version, topology, routes, ..Catalog::default() }
     }
 

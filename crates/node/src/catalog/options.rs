@@ -112,7 +112,8 @@ impl<'a> Options<'a> {
             policy.reads = policy.replication.read_policies()[0];
         }
         if !policy.replication.is_tunable() {
-            (policy.acks, policy.durability) = (0, Durability::Always);
+            policy.acks = 0;
+            policy.durability = Durability::Always;
             policy.set(DEFAULT_ACKS, true);
         }
         Ok(())

@@ -34,7 +34,8 @@ impl Route {
             Span::Range { end, .. } => end.clone(),
             Span::Slots { .. } => None,
         });
-        let (rate, order) = (policy.rate(), policy.order.into());
+        let rate = policy.rate();
+        let order = policy.order.into();
         Route { keyspace, rate, groups: groups.to_vec(), order, ends: ends.collect() }
     }
 

@@ -46,7 +46,9 @@ impl Catalog {
 
     /// The catalog as it is now, in one or more chunks for a [`CatalogLoader`]. The tables are encoded as the chunks are taken.
     pub(crate) fn to_chunks(&self) -> CatalogWriter {
-        let (index, roster, mut writer) = (self.applied_index, &self.roster, CatalogWriter::default());
+        let index = self.applied_index;
+        let roster = &self.roster;
+        let mut writer = CatalogWriter::default();
         let out = &mut writer.encoded;
         if !self.supports(Feature::Keyspaces) {
             put(&(index, &self.cluster, roster.nodes(), &self.summaries, roster.gone()), out);

@@ -186,7 +186,8 @@ fn a_large_catalog_takes_several_chunks() {
     let put =
         RecordChange::Put { table: Table::Scripts, key: "digest".into(), value: vec![7; 600 << 10].into() };
     catalog.commit(&Update::Records(vec![put]).encode());
-    let (chunks, mut loader) = (catalog.to_chunks().collect::<Vec<_>>(), CatalogLoader::default());
+    let chunks = catalog.to_chunks().collect::<Vec<_>>();
+    let mut loader = CatalogLoader::default();
     assert_eq!(chunks.len(), 3);
     chunks.iter().for_each(|chunk| loader.chunk(chunk).expect("within the limit"));
     assert!(loader.finish() == Ok(catalog));
@@ -213,7 +214,8 @@ fn an_upgrade_is_void_if_a_node_joined_meanwhile() {
 
 #[test]
 fn a_failed_expectation_undoes_the_whole_change() {
-    let (mut catalog, table) = (Catalog::of_nodes(1), Table::Functions);
+    let mut catalog = Catalog::of_nodes(1);
+    let table = Table::Functions;
     for value in ["first", "second"] {
         let put = RecordChange::Put { table, key: "key".into(), value: value.into() };
         let result =

@@ -409,7 +409,8 @@ impl Topology {
         }) {
             return Err("a split is in progress; try again".to_owned());
         }
-        let (reads, keyspace) = (policy.reads, self.advance(id, KeyspaceState::Active)?);
+        let reads = policy.reads;
+        let keyspace = self.advance(id, KeyspaceState::Active)?;
         // It was derived from the policy before a switch, and would make the groups' files unreadable.
         let structure = |it: &Policy| (it.replication, it.partitioning, it.order, it.durability);
         if structure(&policy) != structure(&keyspace.policy) {

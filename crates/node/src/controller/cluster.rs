@@ -103,7 +103,8 @@ pub(super) struct SlotMap<'a> {
 
 impl<'a> SlotMap<'a> {
     pub(super) fn new(cx: &'a Services<'_>, statuses: &Statuses) -> SlotMap<'a> {
-        let (own, is_gateway) = (cx.id(), cx.options().gateway);
+        let own = cx.id();
+        let is_gateway = cx.options().gateway;
         let members =
             cx.options().config.members.iter().filter(|member| member.node_id() == own).chain(
                 cx.roster().nodes().iter().filter(|member| !cx.catalog().is_gateway(member.node_id())),
@@ -117,7 +118,8 @@ impl<'a> SlotMap<'a> {
         let groups = default_groups(cx);
         // Range partitions have no slots. They are given equal shares too, so that clients learn of every leader.
         let bound = |index: usize| (index * usize::from(SLOTS)).div_ceil(groups.len());
-        let (mut ranges, mut replicas) = (Vec::new(), SortedMap::new());
+        let mut ranges = Vec::new();
+        let mut replicas = SortedMap::new();
         for (index, &group) in groups.iter().enumerate() {
             let descriptor = cx.catalog().group(group);
             let holders: Vec<NodeId> = match descriptor {
@@ -250,7 +252,8 @@ impl<'a> SlotMap<'a> {
         let failed = usize::from(SLOTS) - ok;
         let state = if failed == 0 { "ok" } else { "fail" };
         let size = self.nodes.keys().filter(|node| self.ranges_of(**node).next().is_some()).count();
-        let (known, epoch) = (self.nodes.len(), self.epoch);
+        let known = self.nodes.len();
+        let epoch = self.epoch;
         let lines = format!(
             "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\ncluster_slots_pfail:0\r\n\
              cluster_slots_fail:{failed}\r\ncluster_known_nodes:{known}\r\ncluster_size:{size}\r\n\

@@ -57,7 +57,8 @@ pub(super) fn durability(policy: &Policy) -> Durability {
 }
 
 fn acknowledgement(policy: &Policy, replicas: usize) -> String {
-    let (acks, others) = (policy.acks, replicas.saturating_sub(1));
+    let acks = policy.acks;
+    let others = replicas.saturating_sub(1);
     let holders = match policy.replication {
         Replication::Raft => format!("a majority of the replicas ({} of {replicas})", replicas / 2 + 1),
         Replication::Chain => format!("every serving member of the chain ({replicas} when all are up)"),

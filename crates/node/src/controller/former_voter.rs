@@ -33,8 +33,9 @@ pub(super) struct SnapshotHead {
 pub(super) fn answer(cx: &mut Services<'_>, to: NodeId) {
     let Some(raft) = cx.raft(CATALOG).filter(|raft| raft.leader() == Some(cx.id())) else { return };
     if raft.membership().member(to).is_none() && raft.membership_index() <= raft.commit_index() {
-        let (term, incarnation, meta) =
-            (raft.term(), raft.config().incarnation.0, raft.delivered_meta().into());
+        let term = raft.term();
+        let incarnation = raft.config().incarnation.0;
+        let meta = raft.delivered_meta().into();
         Message::SnapshotHead(SnapshotHead { term, incarnation, meta }).send(cx, to);
     }
 }
@@ -64,7 +65,9 @@ impl FormerVoter {
 
     /// Ignores a head for another index than the local catalog's. The request is then repeated.
     pub(super) fn take_head(&mut self, cx: &Services<'_>, from: NodeId, head: SnapshotHead) {
-        let (term, incarnation, meta) = (head.term, Incarnation(head.incarnation), Bytes::from(head.meta));
+        let term = head.term;
+        let incarnation = Incarnation(head.incarnation);
+        let meta = Bytes::from(head.meta);
         if CheckpointMeta::decode(&meta)
             .is_none_or(|meta| meta.position.index != cx.catalog().applied_index())
         {

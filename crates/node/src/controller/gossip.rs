@@ -67,7 +67,8 @@ impl GossipController {
     }
 
     fn follow(&mut self, cx: &GroupContext<'_>) {
-        let (descriptor, current) = (cx.descriptor, (cx.descriptor.version, self.roster.view().number));
+        let descriptor = cx.descriptor;
+        let current = (cx.descriptor.version, self.roster.view().number);
         if std::mem::replace(&mut self.followed, current) == current && !descriptor.is_moving() {
             return;
         }

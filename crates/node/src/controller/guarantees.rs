@@ -101,7 +101,8 @@ impl Difference<'_> {
         let mut rows: Vec<_> = after.map(|(name, after)| (name, before.remove(name), Some(after))).collect();
         rows.extend(before.into_iter().map(|(name, before)| (name, Some(before), None)));
         let row = |(name, before, after): (&str, Option<Value>, Option<Value>)| {
-            let (before, after) = (before.unwrap_or(Value::Null), after.unwrap_or(Value::Null));
+            let before = before.unwrap_or(Value::Null);
+            let after = after.unwrap_or(Value::Null);
             map(vec![("clause", text(name)), ("before", before), ("after", after)])
         };
         Value::Array(rows.into_iter().filter(|(_, before, after)| before != after).map(row).collect())

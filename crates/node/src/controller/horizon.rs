@@ -92,8 +92,10 @@ impl Horizon {
 
     /// At the catalog's leader, just after [`Horizon::tick`]: when every lease of its predecessors has expired, if a quorum has reported.
     pub(super) fn inherited_until_ns(&self, cx: &Services<'_>) -> Option<u64> {
-        let (raft, (_, stable_ns)) = (cx.raft(CATALOG)?, self.membership?);
-        let (membership, longest_ms) = (raft.membership(), cx.catalog().longest_distance_ms());
+        let raft = cx.raft(CATALOG)?;
+        let (_, stable_ns) = self.membership?;
+        let membership = raft.membership();
+        let longest_ms = cx.catalog().longest_distance_ms();
         if longest_ms == 0 || membership.is_joint() {
             return None;
         }

@@ -275,7 +275,8 @@ pub(super) fn check_addresses(roster: &Roster, member: &Member) -> Result<(), Or
 
 pub(super) fn admission(cx: &Services<'_>, member: &Member) -> Result<CatalogCommand, OrderRefusal> {
     let roster = cx.catalog().roster();
-    let (id, node) = (member.node_id(), member.id);
+    let id = member.node_id();
+    let node = member.id;
     if roster.node(id).is_some() {
         return Err(OrderRefusal::Known { node });
     }

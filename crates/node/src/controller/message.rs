@@ -267,7 +267,8 @@ pub(super) fn send_batched(
     envelopes: Vec<Envelope>,
     wrap: fn(Vec<Envelope>) -> Message,
 ) {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for envelope in envelopes {
         let size = envelope.bytes.len() + size_of::<Envelope>();
         if bytes + size > BATCH_BYTES && !batch.is_empty() {

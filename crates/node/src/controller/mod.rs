@@ -348,7 +348,8 @@ impl Controller {
 
     fn tick_leader(&mut self, cx: &mut Services<'_>) {
         let Some(leader) = &mut self.leader else { return };
-        let (inherited_until_ns, now_ns) = (self.horizon.inherited_until_ns(cx), cx.now_ns());
+        let inherited_until_ns = self.horizon.inherited_until_ns(cx);
+        let now_ns = cx.now_ns();
         leader.tick(cx, inherited_until_ns);
         // Failovers wait for that time.
         if let Some(until_ns) =

@@ -229,7 +229,8 @@ impl<'a> Planner<'a> {
     /// Places a new keyspace.
     pub(super) fn layout(mut self, name: &str, policy: Policy) -> Layout {
         self.begin_keyspace(&[]);
-        let (mut nodes, (placed_by, automatic)) = (Vec::new(), self.placed_by(name, &policy, &[]));
+        let mut nodes = Vec::new();
+        let (placed_by, automatic) = self.placed_by(name, &policy, &[]);
         for index in 0..policy.partitions as usize {
             let mut partition = Partition {
                 wanted: self.wanted_replicas(&placed_by, automatic),
@@ -397,7 +398,8 @@ impl<'a> Planner<'a> {
             self.keep_displaced(group, &nodes, &mut extra);
         }
         let mut displaced = self.displaced_members(group, &nodes);
-        let (members, is_impossible) = (self.members(&policy, nodes), self.is_impossible(keyspace));
+        let members = self.members(&policy, nodes);
+        let is_impossible = self.is_impossible(keyspace);
         displaced.retain(|node| members.iter().all(|member| self.candidates[*member].id != *node));
         if is_impossible {
             automatic = automatic.max(members.len() + displaced.len());
@@ -509,7 +511,8 @@ impl<'a> Planner<'a> {
     fn begin_keyspace(&mut self, partitions: &[Partition]) {
         partitions.iter().for_each(|partition| self.count(partition, -1));
         for candidate in &mut self.candidates {
-            (candidate.replicas.keyspace, candidate.leaders.keyspace) = (0, 0);
+            candidate.replicas.keyspace = 0;
+            candidate.leaders.keyspace = 0;
         }
         partitions.iter().for_each(|partition| self.count(partition, 1));
     }

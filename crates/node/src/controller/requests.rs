@@ -168,7 +168,8 @@ impl Pending {
             && matches!(self.stage, Stage::Sent { leader, .. } if current != Some(leader))
             && let Request::Command(words) = &self.request
         {
-            (self.request, self.is_idempotent) = (Request::ResumeCreate(words.clone()), true);
+            self.request = Request::ResumeCreate(words.clone());
+            self.is_idempotent = true;
         }
         let hold_ms = cx.options().config.hold_ms + cx.peers().delays.patience_ms();
         let has_begun = matches!(self.request, Request::ResumeCreate(_));
@@ -217,7 +218,8 @@ pub(super) fn unavailable(cx: &Services<'_>) -> Value {
 
 /// When a data group that the controller is waiting for last had jobs: `default` while it must change its fences, or a half of a split.
 pub(super) fn awaited_progress_ns(cx: &Services<'_>) -> u64 {
-    let (catalog, topology) = (cx.catalog(), cx.catalog().topology());
+    let catalog = cx.catalog();
+    let topology = cx.catalog().topology();
     let is_changing = topology
         .keyspaces()
         .any(|keyspace| matches!(keyspace.state, KeyspaceState::Creating | KeyspaceState::Dropping));

@@ -180,7 +180,8 @@ fn local_stops(cx: &Services<'_>, groups: &[GroupId]) -> Vec<StoppedEntry> {
 
 /// A disk keyspace exists only once all nodes know the longer reply.
 pub(super) fn answer(cx: &mut Services<'_>, to: NodeId, id: u64, groups: &[GroupId]) {
-    let (replicas, residency) = (local_statuses(cx, groups), local_residency(cx, groups));
+    let replicas = local_statuses(cx, groups);
+    let residency = local_residency(cx, groups);
     let stops = local_stops(cx, groups);
     if stops.iter().any(|entry| entry.expiry.is_some()) && cx.catalog().supports(Feature::Remedies) {
         let stops = stops.iter().map(|entry| (entry.clone(), entry.expiry)).collect();

@@ -68,7 +68,10 @@ impl Uplink {
             elected.into_iter().chain(announced.map(|(leader, _)| leader)).max_by_key(|leader| leader.term);
         let leader = leader.filter(|leader| leader.node == cx.id() || cx.is_reachable(leader.node));
         if leader != self.leader {
-            (self.leader, self.heartbeat_due_ns, self.statistics_due_ns, self.round) = (leader, 0, 0, 0);
+            self.leader = leader;
+            self.heartbeat_due_ns = 0;
+            self.statistics_due_ns = 0;
+            self.round = 0;
         }
     }
 
@@ -81,7 +84,8 @@ impl Uplink {
     pub(super) fn observe_split(&mut self, cx: &Services<'_>) -> Option<GroupId> {
         let before = core::mem::take(&mut self.copied_halves);
         let split = cx.catalog().topology().split()?;
-        let (source, target) = (cx.catalog().group(split.source)?, cx.catalog().group(split.target)?);
+        let source = cx.catalog().group(split.source)?;
+        let target = cx.catalog().group(split.target)?;
         let Span::Range { start, .. } = &target.span else { return None };
         let has_new_end = |partition: &Partition| partition.ends_at(Some(start)) && !partition.ends_at(None);
         for half in [source, target] {
@@ -119,7 +123,8 @@ impl Uplink {
     }
 
     pub(super) fn flush(&mut self, cx: &mut Services<'_>) {
-        let (reports, mut groups) = (core::mem::take(&mut self.reports), core::mem::take(&mut self.changed));
+        let reports = core::mem::take(&mut self.reports);
+        let mut groups = core::mem::take(&mut self.changed);
         let is_due = self.owes_acknowledgement(cx) || cx.now_ns() >= self.heartbeat_due_ns;
         self.acknowledged = self.acknowledgement(cx);
         let Some(leader) = self.leader else { return };
@@ -139,7 +144,8 @@ impl Uplink {
         }
         self.heartbeat_due_ns = cx.now_ns() + heartbeat_interval_ns(cx);
         let (catalog_index, started_revision) = self.acknowledged;
-        let (incarnation, location) = (cx.options().config.incarnation.0, reported_location(cx));
+        let incarnation = cx.options().config.incarnation.0;
+        let location = reported_location(cx);
         Message::Heartbeat(Heartbeat {
             incarnation,
             location,
@@ -217,7 +223,8 @@ pub(super) fn deliver_orders(cx: &mut Services<'_>, from: NodeId, orders: Vec<En
 
 fn led_group(cx: &Services<'_>, group: GroupId) -> Option<LedGroup> {
     let view = cx.view(group).filter(|view| view.leader == Some(cx.id()))?;
-    let (descriptor, report) = (cx.catalog().group(group)?, cx.report(group)?);
+    let descriptor = cx.catalog().group(group)?;
+    let report = cx.report(group)?;
     let is_settled = descriptor.policy.replication == Replication::Raft && reconfigure::is_settled(cx, group);
     Some(LedGroup {
         group,

@@ -16,7 +16,8 @@ impl DataPlane {
                 replica.core.partition.excuse_wait(job, group, env);
             }
         }
-        let (now_ns, shared) = (env.now_ns(), &mut *env.shared);
+        let now_ns = env.now_ns();
+        let shared = &mut *env.shared;
         let (mut causes, commits) = shared.progress.begin_round();
         let is_working =
             |group: &_| self.groups.get(*group).is_some_and(|replica| replica.is_working(now_ns));
@@ -34,7 +35,8 @@ impl DataPlane {
         peers.retain(|_| shared.catalog.supports(Feature::ProgressReports));
         for (group, cause) in causes {
             let Some(replica) = self.groups.get(group) else { continue };
-            let (view, shared) = (replica.view(), &mut *env.shared);
+            let view = replica.view();
+            let shared = &mut *env.shared;
             shared.progress.remember_commit(group, view.commit);
             // Commits do not wait for jobs. If they have stopped, the group lacks a quorum, however busy this replica is.
             let commits =

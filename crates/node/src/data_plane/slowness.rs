@@ -17,7 +17,8 @@ const SATURATED_BYTES: usize = 64 << 10;
 impl DataPlane {
     /// Runs before each round of pings, which is `late_ns` late. O(peers · log peers) unless this node is slow.
     pub(super) fn judge_slowness(&mut self, late_ns: u64, env: &mut Env<'_>) {
-        let (now_ns, Shared { peers, catalog, .. }) = (env.context.now_ns, &mut *env.shared);
+        let now_ns = env.context.now_ns;
+        let Shared { peers, catalog, .. } = &mut *env.shared;
         peers.measure_own_speed(late_ns, &self.groups.sync_timer.samples, now_ns);
         peers.vote_on_peers(catalog, now_ns);
         let verdict = peers.verdict_of_peers(now_ns).filter(|_| !self.is_excused(env));
@@ -75,7 +76,8 @@ fn substitutes(replica: &Replica, shared: &Shared) -> Option<Vec<NodeId>> {
         let may_lead = |node: &NodeId| !shared.catalog.is_edge(*node) && !shared.catalog.is_gateway(*node);
         return Some(shared.peers.others().filter(may_lead).filter(|node| is_fit(*node)).collect());
     }
-    let (descriptor, adapter) = (shared.catalog.group(replica.group())?, &replica.core.adapter);
+    let descriptor = shared.catalog.group(replica.group())?;
+    let adapter = &replica.core.adapter;
     let established = || descriptor.replicas.iter().filter(|each| each.state != PlacementState::Joining);
     let is_dispensable = descriptor.policy.replication != Replication::Gossip
         && established().any(|placement| placement.node == shared.options.config.id)

@@ -257,7 +257,9 @@ impl Env<'_> {
     #[inline]
     pub(crate) fn with_large_frames(&mut self, act: impl FnOnce(&mut LargeFrames, &mut Link<'_>)) {
         let Shared { large_frames, outbox, peers, catalog, jobs, timers, boot_id, .. } = &mut *self.shared;
-        let (io, boot_id, now_ns) = (&mut *self.io, *boot_id, self.context.now_ns);
+        let io = &mut *self.io;
+        let boot_id = *boot_id;
+        let now_ns = self.context.now_ns;
         act(large_frames, &mut Link { outbox, peers, catalog, jobs, timers, io, boot_id, now_ns });
     }
 
@@ -282,7 +284,8 @@ impl Env<'_> {
 
     pub(crate) fn release_throttled_reads(&mut self) {
         let Shared { budgets: Budgets { moves, background, .. }, options, timers, .. } = &mut *self.shared;
-        let (factor, now) = (options.background_cost_factor, self.context);
+        let factor = options.background_cost_factor;
+        let now = self.context;
         let charge = &mut || background.charge(Work::Chunk(CHUNK_BYTES), factor, now);
         moves.release(options.move_bytes_per_second, now.now_ns, charge, timers, self.io);
     }

@@ -104,8 +104,8 @@ pub struct FeedReader {
 
 impl FeedReader {
     fn decode(key: &[u8], value: &[u8]) -> Option<FeedReader> {
-        let ((name, keyspaces), Row { saved_ms, cursor, owner }) =
-            (str::from_utf8(key).ok()?.split_once(' ')?, split_row(value)?);
+        let (name, keyspaces) = str::from_utf8(key).ok()?.split_once(' ')?;
+        let Row { saved_ms, cursor, owner } = split_row(value)?;
         Some(FeedReader {
             name: name.to_owned(),
             keyspaces: keyspaces.to_owned(),
@@ -163,7 +163,8 @@ pub(super) fn stored_cursor(
 
 /// The condition that a consumer's row is still as this node's catalog has it.
 fn is_unchanged(cx: &Services<'_>, key: &Bytes) -> Option<RecordChange> {
-    let (table, value) = (Table::FeedReaders, cx.catalog().record(Table::FeedReaders, key).cloned());
+    let table = Table::FeedReaders;
+    let value = cx.catalog().record(Table::FeedReaders, key).cloned();
     cx.catalog().supports(Feature::ReaderOwners).then(|| RecordChange::ExpectValue {
         table,
         key: key.clone(),

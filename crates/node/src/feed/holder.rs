@@ -67,7 +67,8 @@ fn next_time_ms(cx: &Services<'_>, ask: &Ask) -> Option<u64> {
 
 impl Holder {
     pub(super) fn ask(&mut self, cx: &mut Services<'_>, link: &mut Link, from: NodeId, ask: Box<Ask>) {
-        let (group, subject) = (ask.keeper, ask.subject);
+        let group = ask.keeper;
+        let subject = ask.subject;
         // A scan stays with the replica that began it.
         let is_page = matches!(ask.question, Question::Page { .. });
         let resume_ns =
@@ -76,8 +77,8 @@ impl Holder {
             let leader = cx.view(group).and_then(|view| view.leader);
             return link.send(from, Message::Answer(subject, Answer::Elsewhere(leader)), Vec::new());
         }
-        let (needs_barrier, waiting) =
-            (ask.is_strict && !is_page, Waiting { from, ask, loaded: Loaded::new(), pinned: Vec::new() });
+        let needs_barrier = ask.is_strict && !is_page;
+        let waiting = Waiting { from, ask, loaded: Loaded::new(), pinned: Vec::new() };
         if cx.now_ns() < resume_ns {
             let paused = self.wait(waiting).map(|tag| (resume_ns, tag));
             self.paused.extend(paused);
@@ -212,7 +213,8 @@ impl Holder {
         link: &mut Link,
         ask: &Ask,
     ) -> Result<Option<(u64, Point)>, Answer> {
-        let (group, log) = (ask.subject.log, log_of(cx.partition(ask.keeper).ok_or(Answer::NotYet)?, ask)?);
+        let group = ask.subject.log;
+        let log = log_of(cx.partition(ask.keeper).ok_or(Answer::NotYet)?, ask)?;
         let Some(position) = ask.question.retained_position() else { return Ok(None) };
         let anchor = match log.map(Log::first) {
             Some(first) if position >= first.position => return Ok(None),
@@ -246,8 +248,8 @@ impl Holder {
             end,
         });
         let partition = cx.partition(ask.keeper).ok_or(Answer::NotYet)?;
-        let (history, is_own) =
-            (History { log: log_of(partition, ask)?, chain }, ask.keeper == ask.subject.log);
+        let history = History { log: log_of(partition, ask)?, chain };
+        let is_own = ask.keeper == ask.subject.log;
         let mut undecided = undecided_in(partition).filter(|_| is_own);
         match &ask.question {
             Question::Find { id, from } => {
@@ -274,7 +276,9 @@ impl Holder {
             }
             Question::Read { start: wanted, max_bytes, fences } => {
                 let fences = fences.iter().map(|epoch| history.fence_position(*epoch)).collect();
-                let (end, time_ms, frontier) = (history.end_position(), None, Vec::new());
+                let end = history.end_position();
+                let time_ms = None;
+                let frontier = Vec::new();
                 let start = start.or(history.log.map(Log::end)).unwrap_or_default();
                 let mut window = Window { start, end, time_ms, is_moving, fences, frontier, floor: 0 };
                 choose_start(&mut window, &history, ask, *wanted, undecided.map(|(id, _)| id))?;
@@ -336,7 +340,8 @@ fn choose_start(
         (Start::At(place), _) => window.start = locate(history, place)?,
         (_, None) => return Err(Answer::Trimmed.into()),
         (Start::Oldest, Some(log)) => {
-            (window.start, window.floor) = (log.first(), log.last_fence_position(ask.lineage[0]));
+            window.start = log.first();
+            window.floor = log.last_fence_position(ask.lineage[0]);
             window.frontier = ids_of(log.dropped_transactions());
         }
         (Start::Now { .. }, Some(log)) => {

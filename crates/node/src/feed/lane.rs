@@ -120,12 +120,16 @@ impl Lane {
 
     /// Starts at a point that the leader has chosen.
     pub(super) fn start_at(&mut self, point: Point) {
-        (self.progress, self.fetched, self.seen) = (Progress::at(point), point.position, point);
+        self.progress = Progress::at(point);
+        self.fetched = point.position;
+        self.seen = point;
     }
 
     /// Treats a retired log that is no longer kept as empty.
     pub(super) fn drop_log(&mut self) {
-        (self.end, self.goal, self.is_dropped) = (Some(self.position()), Some(0), true);
+        self.end = Some(self.position());
+        self.goal = Some(0);
+        self.is_dropped = true;
     }
 
     /// Whether its next record is unknown, although it may have one.

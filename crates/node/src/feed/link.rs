@@ -76,7 +76,8 @@ impl Link {
                 self.incoming.extend(envelopes.into_iter().map(|envelope| (to, envelope)));
                 continue;
             }
-            let (mut frame, mut bytes) = (Vec::new(), 0);
+            let mut frame = Vec::new();
+            let mut bytes = 0;
             for envelope in envelopes {
                 let size = payload_bytes(&envelope);
                 if !frame.is_empty() && (bytes + size > WHOLE_BYTES_MAX || frame.len() >= FRAME_MESSAGES_MAX)

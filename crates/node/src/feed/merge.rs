@@ -165,7 +165,8 @@ impl Merge {
         let retired = if handoff.retires_sources { &sources[..] } else { &[] };
         retired.iter().for_each(|lane| self.plan.lanes[*lane].state = State::Finished);
         for lane in self.plan.lanes.iter_mut().filter(|lane| lane.state == State::Waiting(self.passed)) {
-            (lane.state, lane.progress.time_ms) = (State::Active, time_ms);
+            lane.state = State::Active;
+            lane.progress.time_ms = time_ms;
         }
         let followed = &mut self.plan.keyspaces[*keyspace];
         followed.revision = handoff.revision;
@@ -200,8 +201,11 @@ impl Merge {
 
     /// Delivers transactions in the order of their times, until the lanes or the handoffs need another look.
     fn drain(&mut self) -> Result<(), ErrorReply> {
-        let (count, mut queue, mut involved) = (self.plan.lanes.len(), Queue::new(), Vec::new());
-        let (mut waiters, mut fences) = (vec![Vec::new(); count], vec![u64::MAX; count]);
+        let count = self.plan.lanes.len();
+        let mut queue = Queue::new();
+        let mut involved = Vec::new();
+        let mut waiters = vec![Vec::new(); count];
+        let mut fences = vec![u64::MAX; count];
         for (lane, fence) in self.sources(self.passed) {
             fences[lane] =
                 fence.filter(|fence| self.plan.lanes[lane].position() < *fence).unwrap_or(u64::MAX);
@@ -250,14 +254,16 @@ impl Merge {
         let Some(share) = share.filter(|_| !Bug::FeedShareDeliveredAlone.is_planted()) else {
             return Ok(None);
         };
-        let (Share { id, participants, .. }, mut wait) = (*share, None);
+        let Share { id, participants, .. } = *share;
+        let mut wait = None;
         for group in participants {
             let Some(other) = self.plan.index_of(group) else {
                 // It may turn out to be a partition of a followed keyspace.
                 wait = wait.or(self.plan.catalog.topology().may_activate(group).then_some(Wait::Outside));
                 continue;
             };
-            let (lane, is_reading) = (&mut self.plan.lanes[other], self.mode == Mode::Reading);
+            let lane = &mut self.plan.lanes[other];
+            let is_reading = self.mode == Mode::Reading;
             let prepared_at =
                 lane.share(id).and_then(|record| record.share.as_ref()).map(|it| it.prepared_at);
             match (lane.state, prepared_at, lane.lookups.get(&id)) {
@@ -292,7 +298,8 @@ impl Merge {
 
     #[inline]
     fn deliver(&mut self, involved: &[usize]) -> Result<(), ErrorReply> {
-        let (plan, first) = (&self.plan, &self.plan.lanes[involved[0]]);
+        let plan = &self.plan;
+        let first = &self.plan.lanes[involved[0]];
         let head = first.head().expect("a queued lane has a record");
         let id = head.share.as_ref().map(|share| share.id);
         let others = involved[1..].iter().filter_map(|lane| plan.lanes[*lane].share(id?));

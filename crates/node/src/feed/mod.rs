@@ -334,7 +334,8 @@ impl Feeds {
             None => {
                 cx.holds_mut().has_unread_closed_feed = survey.has_unread_closed_feed;
                 self.holder.retention.observe(&survey.consumers, cx.now_ns());
-                (self.consumers, self.is_survey_due) = (survey.consumers, false);
+                self.consumers = survey.consumers;
+                self.is_survey_due = false;
                 self.schedule_survey(cx, SURVEY_NS);
             }
         }

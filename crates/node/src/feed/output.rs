@@ -88,8 +88,10 @@ impl Output {
     /// The id of a transaction within one partition.
     #[inline]
     pub(super) fn single_id(&mut self, group: u64, position: u64) -> Bytes {
-        let (mut first, mut second) = (itoa::Buffer::new(), itoa::Buffer::new());
-        let (group, position) = (first.format(group), second.format(position));
+        let mut first = itoa::Buffer::new();
+        let mut second = itoa::Buffer::new();
+        let group = first.format(group);
+        let position = second.format(position);
         if self.ids.capacity() <= group.len() + position.len() {
             self.ids = BytesMut::with_capacity(ID_BUFFER_BYTES);
         }
@@ -127,7 +129,8 @@ impl Output {
     /// Adds the changes of a transaction that pass the filter. The flushes of all of a keyspace's partitions become one.
     /// Fails with the keyspace, and adds nothing, if only some of them were flushed.
     pub(super) fn add<'a>(&mut self, header: &Header, parts: &[Part<'a>]) -> Result<(), &'a Label> {
-        let (mut changes, mut flushed) = (Vec::with_capacity(parts.len()), Vec::new());
+        let mut changes = Vec::with_capacity(parts.len());
+        let mut flushed = Vec::new();
         for part in parts {
             self.add_until_flush(header, (part, feed::changes(part.changes)), &mut changes, &mut flushed);
         }

@@ -115,7 +115,8 @@ impl Plan {
         selection: &Selection,
         beginning: Beginning<'_>,
     ) -> Result<(), ErrorReply> {
-        let (name, index) = (&keyspace.name, self.keyspaces.len());
+        let name = &keyspace.name;
+        let index = self.keyspaces.len();
         let lineage = catalog.topology().lineage(keyspace.id).expect("a selected keyspace has a feed");
         let (revision, logs) = match (beginning, selection) {
             (Beginning::Earliest, _) => (lineage.since, None),

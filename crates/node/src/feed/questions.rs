@@ -55,7 +55,8 @@ impl Pending {
     }
 
     fn send(&mut self, cx: &Services<'_>, link: &mut Link) {
-        let (now_ns, peers) = (cx.now_ns(), cx.peers());
+        let now_ns = cx.now_ns();
+        let peers = cx.peers();
         // A large answer may be on its way.
         if self.sent_to.is_some_and(|node| cx.is_recent(peers.part_received_ns(node))) {
             self.retry = Retry::at(now_ns + PATIENCE_NS);

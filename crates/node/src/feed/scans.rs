@@ -67,7 +67,8 @@ impl Scans {
         if cx.catalog().revision() < consumer_revision {
             return Err(Answer::NotYet);
         }
-        let (catalog, may_tell) = (cx.catalog().clone_routing(), cx.catalog().supports(Feature::ScanLimits));
+        let catalog = cx.catalog().clone_routing();
+        let may_tell = cx.catalog().supports(Feature::ScanLimits);
         let partition =
             cx.replica_mut(group).and_then(|replica| replica.core.partition_mut()).ok_or(Answer::NotYet)?;
         if partition.walks().feed_scan_count() >= OPEN_MAX {
@@ -103,14 +104,13 @@ impl Scans {
                 pattern.is_none_or(|pattern| glob::matches(pattern, key))
                     && catalog.resolve(database, key) == Some(group)
             };
-            (*page, *pages) = (
-                cx.replica_mut(group)?
-                    .core
-                    .partition_mut()?
-                    .walker()
-                    .feed_scan_page(scan, count, &is_wanted)?,
-                number + 1,
-            );
+            *page = cx
+                .replica_mut(group)?
+                .core
+                .partition_mut()?
+                .walker()
+                .feed_scan_page(scan, count, &is_wanted)?;
+            *pages = number + 1;
             let has_skipped = page.changes.is_empty() && !page.is_last;
             *resume_ns = cx.charge_background(Work::Page(if has_skipped {
                 SKIPPED_BYTES
@@ -134,7 +134,8 @@ impl Scans {
     /// Every node keeps the lease, because any may come to lead the catalog, and must then keep the scanned replicas.
     pub(super) fn renew(&mut self, cx: &mut Services<'_>, scan: u64, first: GroupId, is_open: bool) {
         let lease = self.0.entry(scan).or_default();
-        (lease.until_ns, lease.is_open) = (cx.now_ns() + cx.options().scan_lease_ns, is_open);
+        lease.until_ns = cx.now_ns() + cx.options().scan_lease_ns;
+        lease.is_open = is_open;
         close(cx, scan, lease.parts.extract_if(..first, |_, _| true).collect());
         if !is_open && lease.parts.is_empty() {
             self.0.remove(&scan);

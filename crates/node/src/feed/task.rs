@@ -308,7 +308,8 @@ impl Task {
     }
 
     fn enter(&mut self, phase: Phase) -> Step {
-        (self.phase, self.is_dirty) = (phase, true);
+        self.phase = phase;
+        self.is_dirty = true;
         Ok(None)
     }
 
@@ -325,8 +326,10 @@ impl Task {
         {
             self.origin = Origin::At(merge.plan.cursor());
         }
-        (self.phase, self.questions, self.frontier, self.scan) =
-            (Phase::Planning, Questions::default(), Frontier::default(), None);
+        self.phase = Phase::Planning;
+        self.questions = Questions::default();
+        self.frontier = Frontier::default();
+        self.scan = None;
     }
 
     /// A flush may lie before a scan's start in some partitions and after it in others. No change can delete the keys of only those
@@ -335,7 +338,8 @@ impl Task {
         let merge = self.merge.as_ref().filter(|it| it.has_partial_flush && self.purpose == Purpose::Scan);
         self.rescanned = merge.ok_or(failure)?.plan.keyspaces.iter().map(|it| it.label.clone()).collect();
         self.start_over(cx, link);
-        (self.origin, self.progress_ns) = (Origin::NewScan, cx.now_ns());
+        self.origin = Origin::NewScan;
+        self.progress_ns = cx.now_ns();
         Ok(None)
     }
 
@@ -386,7 +390,8 @@ impl Task {
         self.merge = Some(Box::new(Merge::new(plan, output, mode)));
         let start = match (&self.origin, self.purpose) {
             (Origin::Scan(scan), _) => {
-                (self.frontier, self.scan) = (frontier_of(&scan.frontier), Some(scan.clone()));
+                self.frontier = frontier_of(&scan.frontier);
+                self.scan = Some(scan.clone());
                 self.renew_scan(cx, link);
                 return self.enter(Phase::Paging);
             }
@@ -424,34 +429,40 @@ impl Task {
         if self.is_idle() {
             self.progress_ns = cx.now_ns();
         }
-        let (task, is_strict) = (self.id, self.purpose != Purpose::Lag { is_strict: false });
+        let task = self.id;
+        let is_strict = self.purpose != Purpose::Lag { is_strict: false };
         let plan = &self.planned().plan;
-        let (log, revision, lineage) =
-            (plan.lanes[lane].group, plan.catalog.revision(), plan.keyspace_of(lane).lineage);
+        let log = plan.lanes[lane].group;
+        let revision = plan.catalog.revision();
+        let lineage = plan.keyspace_of(lane).lineage;
         let subject = Subject { number: link.next_number(cx), task, log };
         self.questions.push(Ask { subject, keeper: log, revision, lineage, is_strict, question }, node);
     }
 
     /// Asks for a lane's next records, or for those from a start that its leader chooses.
     fn read(&mut self, cx: &Services<'_>, link: &mut Link, index: usize, start: Option<Start>) {
-        let (wanted_bytes, is_merging) = (self.options.count * RECORD_BYTES, self.phase == Phase::Merging);
+        let wanted_bytes = self.options.count * RECORD_BYTES;
+        let is_merging = self.phase == Phase::Merging;
         let lanes = &mut self.planned().plan.lanes;
-        let (count, lane) = (lanes.len(), &mut lanes[index]);
+        let count = lanes.len();
+        let lane = &mut lanes[index];
         let largest = (READ_BYTES_MAX / count).max(16 * READ_BYTES_MIN);
         if is_merging || matches!(start, Some(Start::Oldest)) {
             lane.read_bytes = (2 * lane.read_bytes).max(wanted_bytes / count).clamp(READ_BYTES_MIN, largest);
         }
         lane.is_stale = false;
-        let (start, fences) =
-            (start.unwrap_or(Start::At(lane.place())), lane.fences.iter().map(|it| it.0).collect());
+        let start = start.unwrap_or(Start::At(lane.place()));
+        let fences = lane.fences.iter().map(|it| it.0).collect();
         let question = Question::Read { start, max_bytes: lane.read_bytes, fences };
         self.ask(cx, link, index, question, None);
     }
 
     fn located(&mut self, cx: &Services<'_>, link: &mut Link) -> Step {
-        let (cursor, frontier) = (self.planned().plan.cursor(), ids_of(&self.frontier));
+        let cursor = self.planned().plan.cursor();
+        let frontier = ids_of(&self.frontier);
         let Some(scan) = &mut self.scan else { return self.settle(cx, link) };
-        (scan.cursor, scan.frontier) = (cursor, frontier);
+        scan.cursor = cursor;
+        scan.frontier = frontier;
         scan.parts.compact_sort_by(|a, b| b.cmp(a));
         self.origin = Origin::Scan(scan.clone());
         self.renew_scan(cx, link);
@@ -459,7 +470,8 @@ impl Task {
     }
 
     fn settle(&mut self, cx: &Services<'_>, link: &mut Link) -> Step {
-        let (frontier, count) = (ids_of(&self.frontier), self.planned().plan.lanes.len());
+        let frontier = ids_of(&self.frontier);
+        let count = self.planned().plan.lanes.len();
         let unreadable = match self.origin {
             Origin::Oldest => self.planned().plan.unreadable_groups(),
             _ => GroupSet::default(),
@@ -496,8 +508,8 @@ impl Task {
         };
         let has_unfinished_part =
             scan.page > 0 && (scan.page, scan.parts.len()) != (origin.page, origin.parts.len());
-        let (count, pattern) =
-            (self.options.count, self.options.filter.pattern.as_ref().map(|it| it.to_vec()));
+        let count = self.options.count;
+        let pattern = self.options.filter.pattern.as_ref().map(|it| it.to_vec());
         let question = Question::Page { scan: scan.scan, number: scan.page, count, pattern };
         if has_unfinished_part || self.planned().output.is_full() {
             return Ok(Some(self.scan_reply(cx)));
@@ -525,7 +537,8 @@ impl Task {
         }
         self.progress_ns = if is_idle { cx.now_ns() } else { self.progress_ns };
         while core::mem::take(&mut self.is_dirty) {
-            let (mut merge, id) = (self.merge.take().expect("no job has it"), self.id);
+            let mut merge = self.merge.take().expect("no job has it");
+            let id = self.id;
             merge.parked_consumers = parked_consumers.cloned();
             let cost_ns = merge.cost_ns();
             if !cx.jobs().admit_inline(cost_ns) {
@@ -537,9 +550,11 @@ impl Task {
             self.failure.take().map_or(Ok(()), Err)?;
         }
         let is_over = self.is_block_over(cx);
-        let (has_changes, merge) = (self.has_changes(), self.merge.as_ref().expect("no job has it"));
-        let (has_started, is_full, is_caught_up) =
-            (merge.mode == Mode::Reading, merge.output.is_full(), merge.is_caught_up());
+        let has_changes = self.has_changes();
+        let merge = self.merge.as_ref().expect("no job has it");
+        let has_started = merge.mode == Mode::Reading;
+        let is_full = merge.output.is_full();
+        let is_caught_up = merge.is_caught_up();
         match self.purpose {
             Purpose::Scan if has_started || is_full => return Ok(Some(self.scan_reply(cx))),
             Purpose::Lag { .. } | Purpose::Resolve if has_started => {
@@ -587,7 +602,8 @@ impl Task {
     }
 
     fn lag(&mut self) -> Lag {
-        let (now_ms, plan) = (self.arrived_ms, &self.planned().plan);
+        let now_ms = self.arrived_ms;
+        let plan = &self.planned().plan;
         let mut lag = Lag { complete_ms: now_ms, ..Lag::default() };
         for lane in &plan.lanes {
             let time_ms = lane.next_time_ms.unwrap_or(now_ms);
@@ -616,7 +632,9 @@ pub(super) struct Ran {
 
 impl Ran {
     fn of(mut merge: Box<Merge>) -> Ran {
-        let (steps, mode, result) = (merge.steps, merge.mode, merge.run());
+        let steps = merge.steps;
+        let mode = merge.mode;
+        let result = merge.run();
         merge.parked_consumers = None;
         Ran { result, has_advanced: merge.steps > steps, has_started: merge.mode != mode, merge }
     }

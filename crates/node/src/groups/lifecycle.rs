@@ -150,14 +150,16 @@ impl Lifecycle {
     }
 
     fn reconcile(&mut self, groups: &mut Groups, env: &mut Env<'_>) {
-        let (version, highest) = (env.shared.catalog.version(), env.shared.options.highest_version);
+        let version = env.shared.catalog.version();
+        let highest = env.shared.options.highest_version;
         if version > highest {
             env.shared.fatal = Some(format!(
                 "the cluster is at version {version}, but this node is limited to version {highest}"
             ));
             return;
         }
-        let (node, incarnation) = (env.id(), env.config().incarnation);
+        let node = env.id();
+        let incarnation = env.config().incarnation;
         let is_listed =
             env.shared.catalog.roster().node(node).is_some_and(|own| own.incarnation == incarnation.0);
         if is_listed && env.shared.options.gateway != env.shared.catalog.is_gateway(node) {
@@ -257,7 +259,8 @@ impl Lifecycle {
         self.dropped.retain(|_, dropped| dropped.step != DropStep::Deleted || dropped.last_lsn > durable);
         if self.dropped.len() < count {
             // A new generation may have been waiting for this.
-            let (catalog, node) = (&env.shared.catalog, env.id());
+            let catalog = &env.shared.catalog;
+            let node = env.id();
             if catalog
                 .placed_on(node, env.config().incarnation)
                 .any(|(group, _)| self.manifest.entry(group.id).is_none())
@@ -319,7 +322,8 @@ impl Lifecycle {
 
 fn start(group: GroupId, entry: Entry, groups: &mut Groups, env: &mut Env<'_>) -> Result<(), String> {
     let descriptor = env.shared.catalog.group(group).ok_or("the catalog does not describe it")?;
-    let (options, generation) = (&env.shared.options, Incarnation(entry.generation));
+    let options = &env.shared.options;
+    let generation = Incarnation(entry.generation);
     let seed = group_seed(env.shared.boot_id, group).wrapping_add(entry.generation);
     let setup = Setup { options, group, descriptor, generation, seed };
     let adapter = replica::begin(&setup, None)?.finish(groups.durable())?;

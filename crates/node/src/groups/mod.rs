@@ -298,7 +298,8 @@ impl Groups {
             if has_input || !slot.replica.flush_protocol_alone(env) {
                 self.flush_count += 1;
                 if slot.replica.flush(env) {
-                    (slot.activations, slot.has_input) = (1, true);
+                    slot.activations = 1;
+                    slot.has_input = true;
                     self.active.push_back(group);
                 }
             }

@@ -46,7 +46,8 @@ pub(super) struct Purge {
 impl Purge {
     /// Returns whether the manifest has changed. O(keyspaces + local replicas).
     pub(super) fn follow_catalog(&mut self, manifest: &mut Manifest, env: &mut Env<'_>) -> bool {
-        let (catalog, region) = (&env.shared.catalog, env.shared.options.location.region());
+        let catalog = &env.shared.catalog;
+        let region = env.shared.options.location.region();
         let keyspaces = catalog.topology().user_keyspaces();
         let mut excluded: SortedSet<KeyspaceId> =
             keyspaces.filter(|each| !each.policy.geography().allows(region)).map(|each| each.id).collect();
@@ -84,7 +85,8 @@ impl Purge {
     }
 
     pub(super) fn advance(&mut self, may_begin: bool, groups: &mut Groups, env: &mut Env<'_>) {
-        let (now_ns, is_needed) = (env.now_ns(), self.is_needed());
+        let now_ns = env.now_ns();
+        let is_needed = self.is_needed();
         match &mut self.step {
             Step::AwaitingDriver => return,
             // A full disk needs its recycled files, and has no room for checkpoints.

@@ -87,7 +87,8 @@ impl Snapshot {
     /// O(replicas).
     pub fn assess(&self) -> Health {
         let mut health = Health { conditions: self.node_conditions(), ..Health::default() };
-        let (mut grants_leases, is_offline) = (true, self.is_offline_edge());
+        let mut grants_leases = true;
+        let is_offline = self.is_offline_edge();
         for (keyspace, at, partition) in self.layout.partitions() {
             health.partitions += 1;
             let is_away = |node: u64| self.layout.edges.contains(&node) && !self.is_up(node);
@@ -316,7 +317,8 @@ impl Snapshot {
             ))
         };
         let mut verdicts: Vec<Verdict> = placed().filter_map(verdict).collect();
-        let (count, wanted) = (placed().count(), partition.wanted);
+        let count = placed().count();
+        let wanted = partition.wanted;
         if count < wanted {
             let advice = match self.layout.nodes.len() - self.layout.drained.len() < wanted {
                 true => "add a node, or lower REPLICAS",

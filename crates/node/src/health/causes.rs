@@ -41,7 +41,8 @@ impl Snapshot {
                 conditions.iter().filter(|it| matches!(it.kind, Kind::NoQuorum | Kind::NoLeader));
             outages.any(|it| it.keyspace.as_deref() == Some(name) && self.misses_a_node(it))
         };
-        let (is_catalog_lost, is_default_lost) = (has_lost_leader("catalog"), has_lost_leader("default"));
+        let is_catalog_lost = has_lost_leader("catalog");
+        let is_default_lost = has_lost_leader("default");
         let needs_lease =
             |it| matches!(self.partition_of(it).map(|it| it.quorum), Some(Quorum::Chain | Quorum::Leased(_)));
         let is_full = |node: Option<u64>| node.is_some_and(|node| self.is_disk_full(node));
@@ -87,7 +88,8 @@ impl Snapshot {
 
     /// `members` is ordered by kind, and not empty.
     fn cause(&self, origin: &Origin, members: &[&Condition]) -> Cause {
-        let (first, conditions) = (members[0], summarize(members.iter().copied()));
+        let first = members[0];
+        let conditions = summarize(members.iter().copied());
         let down: Vec<u64> =
             members.iter().filter(|it| it.kind == Kind::NodeDown).filter_map(|it| it.node).collect();
         let message = match (origin, &conditions[..]) {
@@ -145,7 +147,8 @@ impl Snapshot {
             let zone = (!site.zone.is_empty()).then_some((site.region.as_str(), Some(site.zone.as_str())));
             region.into_iter().chain(zone).for_each(|place| places.entry(place).or_default().push(site.node));
         }
-        let (mut rest, mut subjects) = (down.iter().copied().collect::<SortedSet<u64>>(), Vec::new());
+        let mut rest = down.iter().copied().collect::<SortedSet<u64>>();
+        let mut subjects = Vec::new();
         // A region precedes its zones, and takes their nodes.
         for ((region, zone), nodes) in places {
             let name = match zone {
@@ -165,7 +168,8 @@ impl Snapshot {
                 subjects.push(host.describe());
             }
         }
-        let (count, rest) = (subjects.len() + rest.len(), Vec::from_iter(rest));
+        let count = subjects.len() + rest.len();
+        let rest = Vec::from_iter(rest);
         subjects.extend((!rest.is_empty()).then(|| numbered(&rest)));
         (subjects, count)
     }
@@ -185,7 +189,8 @@ fn impact(members: &[&Condition]) -> String {
     let clause = |(severity, state): (Severity, &str)| {
         let affected = members.iter().filter(|it| it.severity == severity && it.keyspace.is_some());
         let partitions: SortedSet<_> = affected.map(|it| (&it.keyspace, it.partition)).collect();
-        let (count, keyspaces) = (partitions.len(), names(partitions.iter().map(|(keyspace, _)| *keyspace)));
+        let count = partitions.len();
+        let keyspaces = names(partitions.iter().map(|(keyspace, _)| *keyspace));
         (count > 0).then(|| {
             format!("{} {} {state} ({keyspaces})", counted(count, "partition"), agreeing(count, "is", "are"))
         })

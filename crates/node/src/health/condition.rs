@@ -155,7 +155,8 @@ impl Health {
 }
 
 pub(super) fn summarize<'a>(conditions: impl Iterator<Item = &'a Condition>) -> Vec<Summary> {
-    let (mut summaries, mut positions) = (Vec::new(), SortedMap::new());
+    let mut summaries = Vec::new();
+    let mut positions = SortedMap::new();
     for Condition { kind, severity, node, keyspace, partition, message } in conditions {
         let next = summaries.len();
         let at = partition.map_or(next, |_| *positions.entry((kind, node, keyspace)).or_insert(next));

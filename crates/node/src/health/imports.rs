@@ -61,7 +61,8 @@ mod tests {
             (99, 3, false, false),
         ] {
             let state = format!(r#"{{"serial":{serial},"postponed":{{"keys":{keys},"fields":false}}}}"#);
-            let (before, now_ns) = (core::mem::take(&mut imports), second * 1_000 * MS);
+            let before = core::mem::take(&mut imports);
+            let now_ns = second * 1_000 * MS;
             imports.record(&before, GroupId(7), state.as_bytes(), now_ns);
             assert_eq!(imports.has_suspended_expiry(now_ns), expected, "second {second}");
         }

@@ -186,8 +186,11 @@ impl Pass<'_> {
     }
 
     fn replica(&mut self, replica: &Replica) {
-        let (group, own, view) = (replica.group(), self.shared.options.config.id, replica.view());
-        let (peers, is_gossip) = (replica.core.adapter.peers(), replica.core.adapter.own_state().is_some());
+        let group = replica.group();
+        let own = self.shared.options.config.id;
+        let view = replica.view();
+        let peers = replica.core.adapter.peers();
+        let is_gossip = replica.core.adapter.own_state().is_some();
         let is_external = group == CATALOG && replica.raft().is_none();
         let has_leader = match replica.raft() {
             Some(_) if replica.leads() => self.reaches_majority(&peers),
@@ -231,7 +234,8 @@ impl Pass<'_> {
 
     /// Only a leader looks, since the state also stands still at a follower that is cut off. Gossip has no leader.
     fn import(&mut self, replica: &Replica) {
-        let (group, before) = (replica.group(), &self.before.imports);
+        let group = replica.group();
+        let before = &self.before.imports;
         if !replica.leads() && replica.core.adapter.own_state().is_none() {
             return;
         }

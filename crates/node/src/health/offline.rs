@@ -8,7 +8,8 @@ const NAMED_MAX: usize = 12;
 impl Snapshot {
     /// Whether the cluster has other nodes, and only edge nodes are up.
     pub(super) fn is_offline_edge(&self) -> bool {
-        let (nodes, edges) = (&self.layout.nodes, &self.layout.edges);
+        let nodes = &self.layout.nodes;
+        let edges = &self.layout.edges;
         edges.len() < nodes.len()
             && edges.iter().any(|node| self.is_up(*node))
             && nodes.iter().all(|node| !self.is_up(*node) || edges.contains(node))

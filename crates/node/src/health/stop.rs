@@ -50,7 +50,8 @@ impl Snapshot {
             } else {
                 1
             };
-            let (name, replicas) = (keyspace.partition_name(at), counted(needed, "current replica"));
+            let name = keyspace.partition_name(at);
+            let replicas = counted(needed, "current replica");
             (current < needed).then(|| format!("{name} needs {replicas} on other nodes, and has {current}"))
         })
     }

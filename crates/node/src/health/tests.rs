@@ -87,8 +87,10 @@ impl Cluster {
 
     fn placed(mut self, wanted: usize, active: &[u64], joining: &[u64], leaving: &[u64]) -> Cluster {
         let partition = &mut self.layout.keyspaces[1].partitions[0];
-        (partition.wanted, partition.active) = (wanted, active.to_vec());
-        (partition.joining, partition.leaving) = (joining.to_vec(), leaving.to_vec());
+        partition.wanted = wanted;
+        partition.active = active.to_vec();
+        partition.joining = joining.to_vec();
+        partition.leaving = leaving.to_vec();
         self
     }
 
@@ -110,7 +112,8 @@ impl Cluster {
 #[test]
 fn each_state_of_a_partition_has_its_conditions_and_decides_whether_node_1_can_stop() {
     use Fault::{Lagging, MemoryFull, NoLeader, Rebuilding, Stuck};
-    let (raft, chain) = (|| cluster(RAFT), || cluster(Quorum::Chain));
+    let raft = || cluster(RAFT);
+    let chain = || cluster(Quorum::Chain);
     let gossip = |size| cluster(Quorum::Leaderless(size));
     let rows = [
         (raft(), "", true),
@@ -173,7 +176,9 @@ fn a_partition_without_a_spare_replica_is_a_permanent_obstacle() {
 #[test]
 fn warnings_leave_a_cluster_healthy() {
     let warned = cluster(RAFT).placed(2, &[1, 2], &[], &[]).observing(1, |seen| {
-        (seen.is_open, seen.is_disk_low, seen.relayed) = (true, true, vec![(2, 3)]);
+        seen.is_open = true;
+        seen.is_disk_low = true;
+        seen.relayed = vec![(2, 3)];
     });
     let health = warned.snapshot().assess();
     let kinds: Vec<&str> = health.conditions.iter().map(|condition| condition.kind.name()).collect();

@@ -49,9 +49,11 @@ impl Followers {
         catalog: &Catalog,
         now_ns: u64,
     ) -> Vec<ToolFault> {
-        let (before, mut faults) = (core::mem::take(&mut self.0), Vec::new());
+        let before = core::mem::take(&mut self.0);
+        let mut faults = Vec::new();
         for reader in readers.iter().filter(|reader| tool_of(&reader.name).is_some()) {
-            let (name, key) = (|| reader.name.clone(), (reader.name.clone(), reader.keyspaces.clone()));
+            let name = || reader.name.clone();
+            let key = (reader.name.clone(), reader.keyspaces.clone());
             let unchanged = before.get(&key).filter(|(saved_ms, _)| *saved_ms == reader.saved_ms);
             let since_ns = unchanged.map_or(now_ns, |(_, since_ns)| *since_ns);
             self.0.insert(key, (reader.saved_ms, since_ns));
@@ -78,7 +80,8 @@ impl Followers {
 
 /// Every node judges each follower by its own clock and catalog, so a delay counts only if most of them report it.
 pub(super) fn conditions<'a>(observations: impl Iterator<Item = &'a Observation>) -> Vec<Condition> {
-    let (mut nodes, mut reports) = (0, SortedMap::<&ToolFault, usize>::new());
+    let mut nodes = 0;
+    let mut reports = SortedMap::<&ToolFault, usize>::new();
     for observation in observations {
         nodes += 1;
         observation.tools.iter().for_each(|fault| *reports.entry(fault).or_default() += 1);

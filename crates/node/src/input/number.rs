@@ -20,7 +20,8 @@ impl Decimal {
         let text = text.strip_prefix('+').unwrap_or(text);
         let end = text.find(|c: char| !c.is_ascii_digit() && !"._,".contains(c)).unwrap_or(text.len());
         // A final comma separates the parts of a duration.
-        let (number, rest) = (text[..end].trim_end_matches(',').replace('_', ""), &text[end..]);
+        let number = text[..end].trim_end_matches(',').replace('_', "");
+        let rest = &text[end..];
         let (whole, fraction) = number.split_once('.').unwrap_or((&number, ""));
         if !number.contains(|c: char| c.is_ascii_digit()) || fraction.contains(['.', ',']) {
             return Ok(None);

@@ -243,7 +243,8 @@ impl Interpreters {
             let running = Running { program, since_ns: now_ns, switch: runner.engine.arm() };
             self.running.insert(run, running);
         }
-        (runner.run, runner.scope.attempt) = (Some(run), Attempt::Second);
+        runner.run = Some(run);
+        runner.scope.attempt = Attempt::Second;
         runner.scope.capacity.brief_ns = BRIEF_ON_WORKER_NS;
         run
     }

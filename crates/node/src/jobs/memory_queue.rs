@@ -240,7 +240,8 @@ impl MemoryQueue {
 
     fn job(&self, id: JobId, mut attempt: Attempt, may_grow: bool) -> Job {
         let Member { reservation, cost_ns, output, .. } = &self.members[&id];
-        let (reservation, output) = (Arc::clone(reservation), output.clone());
+        let reservation = Arc::clone(reservation);
+        let output = output.clone();
         let work = move || {
             // After a failed read of a spill file, the node takes no job's result.
             let (has_ended, shortage) =
@@ -267,7 +268,8 @@ impl MemoryQueue {
             }
         }
         let (&id, waiter) = self.waiters.first_key_value()?;
-        let (needed_bytes, wanted_bytes) = (waiter.needed_bytes, waiter.wanted_bytes);
+        let needed_bytes = waiter.needed_bytes;
+        let wanted_bytes = waiter.wanted_bytes;
         let bytes = self.grant(needed_bytes, wanted_bytes, now_ns)?;
         self.stalled_since_ns = None;
         let Some(attempt) = self.waiters.remove(&id)?.attempt else { return self.admit_query(id, bytes) };

@@ -38,8 +38,8 @@ impl Budget {
     /// Change feeds, backups, scans and tokens take their `borrowed_bytes` from the logs' share.
     pub(crate) fn new(options: &NodeOptions, data_bytes: u64, borrowed_bytes: u64) -> Budget {
         let or_unlimited = |bytes: u64| if bytes == 0 { UNLIMITED } else { bytes.min(UNLIMITED) };
-        let (maxmemory, limit) =
-            (or_unlimited(options.maxmemory_bytes), or_unlimited(options.memory_limit_bytes));
+        let maxmemory = or_unlimited(options.maxmemory_bytes);
+        let limit = or_unlimited(options.memory_limit_bytes);
         let by_maxmemory = BASE_BYTES + maxmemory / 4 + maxmemory.saturating_sub(data_bytes);
         let by_limit = (limit / 4 * 3).saturating_sub(data_bytes).max(limit / 8);
         let total = options.memory_budget_bytes.unwrap_or(by_maxmemory.min(by_limit));

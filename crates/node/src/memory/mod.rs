@@ -153,7 +153,8 @@ impl Memory {
 
     /// Follows a change of the limits.
     pub(crate) fn resize(&mut self, options: &NodeOptions, data_bytes: u64) {
-        (self.pacer, self.budgeted) = (Pacer::default(), None);
+        self.pacer = Pacer::default();
+        self.budgeted = None;
         self.account(&Usage::default(), &Usage::default(), options, data_bytes);
     }
 

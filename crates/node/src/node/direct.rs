@@ -74,7 +74,8 @@ impl Node {
         if !is_plain(command) || !self.shared.enter_run(context) {
             return None;
         }
-        let (run, catalog) = (self.shared.run.number(), &self.shared.catalog);
+        let run = self.shared.run.number();
+        let catalog = &self.shared.catalog;
         if (self.checked.run, self.checked.session) != (run, session) {
             self.checked =
                 Checked { run, session, database: self.sessions.plain_database(session)?, is_idle: false };

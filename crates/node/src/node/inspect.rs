@@ -99,7 +99,8 @@ impl Node {
 
     /// Loads the entries of keys that are about to be read into the processor's cache, if this node leads their partition. This is only a hint.
     pub fn prefetch(&self, database: u8, keys: &[&[u8]]) {
-        let (catalog, groups) = (self.catalog(), &self.plane.groups);
+        let catalog = self.catalog();
+        let groups = &self.plane.groups;
         let Some(group) = catalog.sole_group(database) else {
             return groups
                 .prefetch(keys.iter().filter_map(|key| Some((catalog.resolve(database, key)?, *key))));

@@ -258,7 +258,8 @@ impl Node {
     fn follow_changes(&mut self, context: Context, io: &mut dyn NodeIo) {
         let DataPlane { groups, lifecycle, .. } = &mut self.plane;
         let env = &mut Env { shared: &mut self.shared, io, context };
-        let (index, version) = (env.shared.catalog.applied_index(), env.shared.catalog.version());
+        let index = env.shared.catalog.applied_index();
+        let version = env.shared.catalog.version();
         env.shared.peers.raise_format_if_due(version, env.io);
         lifecycle.advance(groups, env);
         let (announced_index, announced_version) =

@@ -55,7 +55,8 @@ impl Replicas<'_> {
     #[must_use]
     #[inline]
     pub fn needs_gathering(self, database: u8, write: &keypact_data::Command) -> bool {
-        let (catalog, is_script) = (&self.shared.catalog, !write.spec().is_write());
+        let catalog = &self.shared.catalog;
+        let is_script = !write.spec().is_write();
         let groups = catalog.keyspace_groups(database, write.keys().next().unwrap_or_default());
         let is_replicated_by_raft = |group: &GroupDescriptor| {
             group.policy.replication == Replication::Raft && group.replicas.len() > 1

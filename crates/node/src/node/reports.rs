@@ -54,7 +54,9 @@ impl Node {
             let Some(Subscription { term, leader, applied }) = self.replicas().subscription(replica) else {
                 return report;
             };
-            let (role, last, commit) = (SUBSCRIBER, applied, applied);
+            let role = SUBSCRIBER;
+            let last = applied;
+            let commit = applied;
             ReplicaReport { role, term, leader, last, commit, applied, lag: 0, stalled_ms: 0, ..report }
         };
         self.replicas().used_replicas().map(report).collect()

@@ -166,7 +166,8 @@ impl Overlay {
         // A busy node skips rounds, but keeps sending its table.
         let is_outdated = |route: &&mut Route| route.peer == peer.0 && route.link == LinkState::Silent;
         if let Some(route) = self.table.routes.iter_mut().find(is_outdated) {
-            (route.link, self.has_changed) = (LinkState::OneWay, true);
+            route.link = LinkState::OneWay;
+            self.has_changed = true;
         }
     }
 
@@ -188,8 +189,10 @@ impl Overlay {
 
     pub(crate) fn closed(&mut self, peer: NodeId) {
         let link = self.links.entry(peer).or_default();
-        (link.heard_ns, link.one_way_rounds) = (None, 0);
-        (link.bulk_silence_ns, link.has_bulk_failed) = (0, false);
+        link.heard_ns = None;
+        link.one_way_rounds = 0;
+        link.bulk_silence_ns = 0;
+        link.has_bulk_failed = false;
         if !self.relayed.contains_key(&peer) {
             link.table.routes.clear();
             self.ignored.remove(&peer);
@@ -210,7 +213,9 @@ impl Overlay {
             path.is_answered |= is_relayed;
         }
         if table.boot_id != link.table.boot_id || table.sequence > link.table.sequence {
-            (link.table, link.table_ns, link.has_new_table) = (table, now_ns, true);
+            link.table = table;
+            link.table_ns = now_ns;
+            link.has_new_table = true;
             self.update_ignored(peer);
         }
     }
@@ -239,7 +244,8 @@ impl Overlay {
         for (peer, limit_ns) in peers {
             self.judge_link(*peer, *limit_ns, now_ns);
         }
-        let (mut changes, mut routes) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut routes = Vec::new();
         for &peer in peers.keys() {
             changes.extend(self.update_path(peer).map(|change| (peer, change)));
             self.update_ignored(peer);
@@ -299,7 +305,8 @@ impl Overlay {
         match link.state {
             None => Some(Change::Direct { relay_failed: false }),
             Some(LinkState::Recovering) => {
-                (link.state, link.path) = (None, None);
+                link.state = None;
+                link.path = None;
                 Some(Change::Direct { relay_failed: true })
             }
             Some(_) => None,
@@ -326,7 +333,8 @@ impl Overlay {
     /// This round's tables, each with its next hop. They go to the peers that were pinged, over every failed link and every path, and
     /// after a change to everyone.
     pub(crate) fn tables(&mut self, pinged: &[NodeId]) -> Vec<(NodeId, PeerFrame)> {
-        let (has_changed, mut frames) = (core::mem::take(&mut self.has_changed), Vec::new());
+        let has_changed = core::mem::take(&mut self.has_changed);
+        let mut frames = Vec::new();
         if !has_changed && self.table.routes.is_empty() {
             return frames;
         }

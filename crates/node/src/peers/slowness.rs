@@ -190,7 +190,8 @@ impl Peers {
 
     /// Decides which peers this node finds slow. O(peers · log peers).
     pub(crate) fn vote_on_peers(&mut self, catalog: &Catalog, now_ns: u64) {
-        let (own, since_ns) = (&self.speed, now_ns.saturating_sub(self.speed.fresh_ns));
+        let own = &self.speed;
+        let since_ns = now_ns.saturating_sub(self.speed.fresh_ns);
         for (id, peer) in &mut self.peers {
             // The route to another region may change. Within a region, a delay that lasts is still a fault.
             let is_local = catalog.region_of(*id) == catalog.region_of(self.own);

@@ -85,7 +85,8 @@ impl Stream {
 
 /// Takes as many names as fit one update.
 fn take_counts(subscriptions: &Subscriptions, names: &mut impl Iterator<Item = (Kind, Bytes)>) -> Vec<Count> {
-    let (mut counts, mut bytes) = (Vec::new(), 0);
+    let mut counts = Vec::new();
+    let mut bytes = 0;
     while bytes < UPDATE_BYTES
         && let Some((kind, name)) = names.next()
     {

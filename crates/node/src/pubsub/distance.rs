@@ -19,7 +19,8 @@ pub(super) fn may_be_absent(cx: &Services<'_>, node: NodeId) -> bool {
 
 /// Whether the peer is in another region, or one of the two nodes is an edge.
 fn is_distant(cx: &Services<'_>, peer: NodeId) -> bool {
-    let (catalog, topology) = (cx.catalog(), cx.catalog().topology());
+    let catalog = cx.catalog();
+    let topology = cx.catalog().topology();
     if cx.options().gateway {
         // The catalog has no location for it. A region without data nodes would leave it nobody to wait for.
         let own = cx.options().location.region();

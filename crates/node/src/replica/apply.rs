@@ -77,7 +77,9 @@ impl Replica {
 
     #[inline]
     fn apply_inline(&mut self, env: &mut Env<'_>) -> Result<(), Undecodable> {
-        let (mut count, mut spent_ns, mut command) = (0, 0u64, None);
+        let mut count = 0;
+        let mut spent_ns = 0u64;
+        let mut command = None;
         while let Some(delivery) = self.core.output.deliveries.front()
             && !self.reads.awaits_loan()
         {
@@ -251,7 +253,8 @@ impl Replica {
 
     /// A leader whose worker is stuck still sends heartbeats, so nobody else would replace it.
     pub(super) fn on_loan_overdue(&mut self, env: &mut Env<'_>) {
-        let (group, node) = (self.core.group, self.core.node);
+        let group = self.core.group;
+        let node = self.core.node;
         if !self.core.partition.report_overdue(group, env) {
             return;
         }

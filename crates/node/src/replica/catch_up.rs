@@ -69,7 +69,8 @@ impl CatchUps {
     /// A transfer begins. `meta` is empty until its first chunk is read.
     pub(super) fn begin(&mut self, peer: NodeId, meta: Bytes, size: u64, now_ns: u64) {
         self.forget(peer);
-        let (size, deadline_ns) = (size.max(CHUNK_BYTES as u64), now_ns + ACCEPT_NS);
+        let size = size.max(CHUNK_BYTES as u64);
+        let deadline_ns = now_ns + ACCEPT_NS;
         self.0.push(CatchUp { peer, meta, size, began_ns: now_ns, chunk: 0, deadline_ns, replay: None });
     }
 
@@ -95,7 +96,8 @@ impl CatchUps {
         if catch_up.meta != chunk.meta || chunk.chunk <= catch_up.chunk {
             return;
         }
-        (catch_up.chunk, catch_up.deadline_ns) = (chunk.chunk, now_ns + STALL_NS);
+        catch_up.chunk = chunk.chunk;
+        catch_up.deadline_ns = now_ns + STALL_NS;
         if chunk.last {
             let transfer_ns = (now_ns - catch_up.began_ns).max(MS);
             catch_up.deadline_ns += 2 * transfer_ns;

@@ -29,8 +29,8 @@ pub(crate) struct ChangeFeed {
 impl ChangeFeed {
     pub(super) fn follow(&mut self, descriptor: &GroupDescriptor) {
         self.wanted = Setting { version: descriptor.version, limit_bytes: descriptor.policy.feed_bytes() };
-        (self.keyspace, self.is_history_final) =
-            (Some(descriptor.keyspace), descriptor.policy.is_synchronous());
+        self.keyspace = Some(descriptor.keyspace);
+        self.is_history_final = descriptor.policy.is_synchronous();
     }
 
     fn pass_on(&self, log: GroupId, segments: VecDeque<Segment>, env: &mut Env<'_>) {

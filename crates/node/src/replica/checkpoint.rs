@@ -87,7 +87,8 @@ struct Checkpoint {
 impl Checkpoint {
     /// What it uses of the memory budget, given the current size of the log.
     fn usage(&self, log_bytes: usize) -> Usage {
-        let (size, (done, total)) = (self.data_bytes, self.progress);
+        let size = self.data_bytes;
+        let (done, total) = self.progress;
         // A write replaces about as many bytes as it logs.
         let replaced = (log_bytes.saturating_sub(self.log_bytes) as u64).min(size);
         // The eighth stands for the final sync. Gossip does not count its entries.
@@ -319,7 +320,8 @@ impl Checkpoints {
         let Some(checkpoint) = self.writing.as_ref().filter(|it| it.has_begun && !it.is_finished) else {
             return 0;
         };
-        let (memory, chunk_bytes) = (&env.shared.memory, CHUNK_BYTES as u64);
+        let memory = &env.shared.memory;
+        let chunk_bytes = CHUNK_BYTES as u64;
         let wanted = (cost_ns / JOB_NS_PER_BYTE / chunk_bytes).clamp(AHEAD_CHUNKS.0, AHEAD_CHUNKS.1);
         let missing = (wanted as usize).saturating_sub(checkpoint.ahead.len());
         let fitting = (1..=missing).take_while(|count| memory.may_duplicate(2 * *count as u64 * chunk_bytes));
@@ -388,8 +390,9 @@ impl Checkpoints {
                 None => (checkpoint.catalog.next(), (0, 0)),
             },
         };
-        (checkpoint.is_awaited, checkpoint.is_finished, checkpoint.progress) =
-            (false, chunk.is_none(), progress);
+        checkpoint.is_awaited = false;
+        checkpoint.is_finished = chunk.is_none();
+        checkpoint.progress = progress;
         checkpoint.written_bytes += chunk.as_ref().map_or(0, Bytes::len);
         if let Some(chunk) = chunk.as_ref().filter(|_| is_background) {
             checkpoint.resume_ns = env.charge_background(Work::Chunk(chunk.len()));

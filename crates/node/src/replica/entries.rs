@@ -178,7 +178,9 @@ fn apply_in_job(
     refused: &Refusals,
     small_bytes: usize,
 ) -> Result<Progress, Undecodable> {
-    let (mut results, mut spent_ns, count) = (Vec::new(), 0u64, rest.len());
+    let mut results = Vec::new();
+    let mut spent_ns = 0u64;
+    let count = rest.len();
     while let Some(delivery) = rest.front().filter(|_| spent_ns < JOB_NS) {
         let mut command = None;
         match decode(delivery, refused, &mut command) {

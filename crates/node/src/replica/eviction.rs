@@ -86,7 +86,8 @@ impl Evictions {
     pub(super) fn follow_policy(&mut self, core: &mut Core, shared: &mut Shared) {
         shared.limits.request_recount();
         self.is_on_disk = shared.spills.groups.contains(&self.group);
-        let (bytes, second_copy) = (fixed_bytes(self.occupancy), &mut self.second_copy);
+        let bytes = fixed_bytes(self.occupancy);
+        let second_copy = &mut self.second_copy;
         shared.second_copies.account(*second_copy, bytes, 0);
         *second_copy = SecondCopy::of(&shared.catalog, self.group);
         shared.second_copies.account(*second_copy, 0, bytes);
@@ -160,10 +161,8 @@ impl Evictions {
     }
 
     fn replace_sizes(&mut self, bytes: u64, new: Occupancy, shared: &mut Shared) {
-        let (before, old) = (
-            core::mem::replace(&mut self.accounted_bytes, bytes),
-            core::mem::replace(&mut self.occupancy, new),
-        );
+        let before = core::mem::replace(&mut self.accounted_bytes, bytes);
+        let old = core::mem::replace(&mut self.occupancy, new);
         if (before, old) != (bytes, new) {
             shared.used_memory = shared.used_memory - old.resident_bytes + new.resident_bytes;
             let spills = &mut shared.spills;
@@ -208,7 +207,8 @@ impl Evictions {
 
     /// Samples what the leader could evict.
     pub(crate) fn sample(&mut self, core: &Core, env: &Env<'_>) -> &Sample {
-        let (now_ns, wall_ms) = (env.now_ns(), core.context(env.context).wall_ms);
+        let now_ns = env.now_ns();
+        let wall_ms = core.context(env.context).wall_ms;
         let is_lent = core.is_lent();
         let is_outdated =
             |sample: &Sample| now_ns >= sample.at_ns + SAMPLE_LASTS_NS || sample.cohorts.is_empty();
@@ -294,7 +294,8 @@ impl Evictions {
             self.retry_ns = env.now_ns() + RETRY_NS;
         }
         if progress != Progress::Waiting {
-            (self.owed_bytes, self.sample) = (0, None);
+            self.owed_bytes = 0;
+            self.sample = None;
             self.account(core, searches, env.shared);
             // The next step belongs to a later turn.
             env.shared.limits.next_plan_ns = env.shared.limits.next_plan_ns.max(env.now_ns() + 1);
@@ -321,11 +322,13 @@ impl Evictions {
         match id.zip(entry) {
             Some((id, entry)) => {
                 let bytes = owed_bytes.min(keypact_data::entry::victim_count(&entry) as u64 * average_bytes);
-                (self.owed_bytes, self.proposal) = (owed_bytes - bytes, Some((id, bytes)));
+                self.owed_bytes = owed_bytes - bytes;
+                self.proposal = Some((id, bytes));
                 self.progressed_ns = Some(env.now_ns());
             }
             None => {
-                (self.owed_bytes, self.sample) = (0, None);
+                self.owed_bytes = 0;
+                self.sample = None;
                 self.retry_ns = env.now_ns() + RETRY_NS;
                 env.shared.limits.request_plan();
             }

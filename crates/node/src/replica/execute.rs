@@ -174,7 +174,9 @@ impl Replica {
     }
 
     fn propose_write(&mut self, ticket: Ticket, client: Client, command: &Command, env: &mut Env<'_>) {
-        let (id, term, entry) = (self.requests.next_id(), self.core.view.term, draft(command, env));
+        let id = self.requests.next_id();
+        let term = self.core.view.term;
+        let entry = draft(command, env);
         let delivered = self.core.output.deliveries.len();
         self.core.propose(id, entry, env);
         self.after_call(delivered);

@@ -100,15 +100,19 @@ impl ExternalCatalog {
         self.applied = index;
         self.log_bytes += command.len();
         if index.is_multiple_of(COMPACT_ENTRIES) || self.log_bytes > COMPACT_BYTES {
-            (self.is_compaction_due, self.log_bytes) = (true, 0);
+            self.is_compaction_due = true;
+            self.log_bytes = 0;
         }
         let request = self.proposals.pop_front().map(|(id, _)| id);
         fx.output.deliveries.push_back(Delivery { index, stamp_ms: 0, seed: 0, command, request });
     }
 
     fn on_state(&mut self, leader: Option<LeaseHolder>, term: u64, fx: &mut Effects<'_>) {
-        let (own, now_ns, is_fit) = (own(fx.shared), fx.context.now_ns, self.is_fit(fx.shared));
-        (self.heard_ns, self.is_silent) = (now_ns, false);
+        let own = own(fx.shared);
+        let now_ns = fx.context.now_ns;
+        let is_fit = self.is_fit(fx.shared);
+        self.heard_ns = now_ns;
+        self.is_silent = false;
         fx.wake_at(now_ns + SILENCE_NS);
         if is_fit {
             self.fit_ns = now_ns;
@@ -230,7 +234,8 @@ impl Adapter for ExternalCatalog {
             );
         }
         if self.leads && core::mem::take(&mut self.is_compaction_due) {
-            let (index, snapshot) = (fx.shared.catalog.applied_index(), fx.shared.catalog.to_chunk());
+            let index = fx.shared.catalog.applied_index();
+            let snapshot = fx.shared.catalog.to_chunk();
             fx.io.catalog_store(self.term, StoreRequest::Compact { index, snapshot });
         }
     }

@@ -142,7 +142,8 @@ impl Replica {
     }
 
     fn on_leadership_changed(&mut self, before: View, env: &mut Env<'_>) {
-        let (group, term) = (self.core.group, self.core.view.term);
+        let group = self.core.group;
+        let term = self.core.view.term;
         if self.core.leads() {
             self.monitor.begin_term(term);
             self.maintenance.begin_term(term, env.now_ns());
@@ -300,7 +301,8 @@ impl Replica {
         env: &mut Env<'_>,
     ) -> Option<RequestId> {
         let command = command.map_or_else(|| Draft::copy_of(&[]), |command| draft(command, env));
-        let (id, last) = (self.maintenance.begin_proposal(&mut self.requests), self.core.view.last);
+        let id = self.maintenance.begin_proposal(&mut self.requests);
+        let last = self.core.view.last;
         self.step(Step::Request(Request::Propose { id, command }), env);
         self.locks.note_command(&self.core);
         (self.core.view.last > last).then_some(id)
@@ -450,19 +452,21 @@ impl Replica {
 
     /// Logs one part of a batch's effects in each turn, and after the last one the entry that ends the batch.
     pub(super) fn stage_effects(&mut self, env: &mut Env<'_>) {
-        let (group, mut staging) = (self.core.group, self.scripts.take_staging());
+        let group = self.core.group;
+        let mut staging = self.scripts.take_staging();
         // The parts do not wait for evictions, because those wait for the staging.
         if !self.is_log_full(env.shared)
             && let Some(part) = self.scripts.next_part(&staging, &self.core, env.now_ns())
         {
             // A part's outcome does not matter: the last entry applies nothing unless all parts were applied.
-            let (id, last) = (self.requests.insert(Pending::Maintenance), self.core.view.last);
+            let id = self.requests.insert(Pending::Maintenance);
+            let last = self.core.view.last;
             self.step(Step::Request(Request::Propose { id, command: draft(part, env) }), env);
             self.scripts.on_part_proposed(&mut staging, self.core.view.last > last, group, env);
         }
         if staging.is_done() {
-            let (request, last) =
-                (self.scripts.commit(&self.core, &mut self.requests, env), self.core.view.last);
+            let request = self.scripts.commit(&self.core, &mut self.requests, env);
+            let last = self.core.view.last;
             self.step(Step::Request(request), env);
             self.scripts.on_proposed(last, &self.core);
             self.scripts.resume_tick_waiters(group, env);

@@ -157,7 +157,8 @@ impl Adapter for LeaderFollowerAdapter {
     }
 
     fn view(&self) -> View {
-        let (managed, member) = (self.host.protocol(), self.member());
+        let managed = self.host.protocol();
+        let member = self.member();
         let leads = member.leader() == Some(member.config().id);
         let serves_stale = managed.serves_stale_reads();
         self.quiescence.adjust(View {

@@ -293,7 +293,8 @@ impl LockQueue {
 
     #[inline(never)]
     fn advance_waiters(&mut self, core: &Core, held: Option<HeldWrites>, env: &mut Env<'_>) -> bool {
-        let (applied, mut has_news) = (core.applied_index(), false);
+        let applied = core.applied_index();
+        let mut has_news = false;
         if let Some(index) = self.recovery_index {
             // A paused leader may still be completing its log.
             let index = if core.view.paused { core.view.last } else { index.min(core.view.last) };
@@ -301,7 +302,8 @@ impl LockQueue {
             if self.is_recovering() {
                 return false;
             }
-            (self.examined_at, has_news) = (None, true);
+            self.examined_at = None;
+            has_news = true;
         }
         let has_resumed =
             self.examined_at.replace(applied) != Some(applied) && self.examine_waiters(core, env);
@@ -336,7 +338,8 @@ impl LockQueue {
                     if !self.is_locked(&self.streams[origin], core) {
                         self.streams.remove(origin);
                         env.shared.resumes.push_back(Resume::Stream(core.group, *origin));
-                        (self.examined_at, has_resumed) = (None, true);
+                        self.examined_at = None;
+                        has_resumed = true;
                         continue;
                     }
                 }

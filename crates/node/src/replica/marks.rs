@@ -172,7 +172,9 @@ impl Marks {
 
     pub(super) fn on_installed(&mut self) {
         assert!(!self.is_pending(), "a protocol installs no snapshot while it waits for a checkpoint");
-        (self.last, self.marked_bytes, self.needs_checkpoint) = (None, 0, false);
+        self.last = None;
+        self.marked_bytes = 0;
+        self.needs_checkpoint = false;
     }
 
     pub(crate) fn oldest_needed_lsn(&self, core: &Core) -> Lsn {
@@ -192,8 +194,8 @@ impl Marks {
     /// Whether the protocol of a relocation's target should be asked to compact. Its imports then reuse the same memory, instead of
     /// growing the log and releasing it in bursts. Raft evicts its entries by itself, and a peer that lags must not need a snapshot for this.
     pub(super) fn take_early_mark(&mut self, core: &Core, shared: &Shared) -> bool {
-        let (due_bytes, index) =
-            (shared.options.config.checkpoint_after_bytes / FILLING_DIVISOR, core.applied_index());
+        let due_bytes = shared.options.config.checkpoint_after_bytes / FILLING_DIVISOR;
+        let index = core.applied_index();
         let is_due =
             core.adapter.tail().is_some_and(|tail| tail.len_bytes() > due_bytes && tail.base().index < index)
                 && core.raft().is_none()
@@ -228,7 +230,9 @@ impl Marks {
         // A request that arrives while this checkpoint is written becomes a mark, which must name it.
         let id = (may_mark(core, shared) || self.last.is_some())
             .then_some((shared.boot_id, shared.counters.checkpoints));
-        (self.next_checkpoint, self.marked_bytes, self.needs_checkpoint) = (id, 0, false);
+        self.next_checkpoint = id;
+        self.marked_bytes = 0;
+        self.needs_checkpoint = false;
         id.map(|id| self.label(id, core).join(&meta).into()).unwrap_or(meta)
     }
 

@@ -63,7 +63,8 @@ impl Account {
         searches: &Searches,
         shared: &crate::env::Shared,
     ) {
-        let (leads, memory) = (core.leads(), &shared.memory);
+        let leads = core.leads();
+        let memory = &shared.memory;
         // A follower that falls behind may need a snapshot, so it waits longer, unless it must slow its chain for a peer.
         let may_wait = leads || self.catch_up_work > 0 || memory.is_nearly_full();
         let must_wait = (memory.holds_back(&self.usage, leads) && may_wait)
@@ -129,7 +130,8 @@ impl Account {
         if core.group == CATALOG {
             return;
         }
-        let (memory, now_ns) = (&env.shared.memory, env.now_ns());
+        let memory = &env.shared.memory;
+        let now_ns = env.now_ns();
         let matched = |peer| core.adapter.matched(peer).filter(|_| env.shared.peers.is_alive(peer));
         self.catch_ups.update(matched, core.view.last, now_ns);
         let work = if memory.is_exceeded() { 0 } else { self.catch_ups.work(now_ns) };
@@ -190,7 +192,8 @@ impl Account {
     }
 
     pub(super) fn set_usage(&mut self, usage: Usage, env: &mut Env<'_>) {
-        let (old, shared) = (core::mem::replace(&mut self.usage, usage), &mut *env.shared);
+        let old = core::mem::replace(&mut self.usage, usage);
+        let shared = &mut *env.shared;
         shared.memory.account(&old, &usage, &shared.options, shared.used_memory);
     }
 

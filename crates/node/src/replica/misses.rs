@@ -152,7 +152,8 @@ impl Misses {
         else {
             return false;
         };
-        let (mut needs, mut command) = (Needs::new(&partition.storage()), None);
+        let mut needs = Needs::new(&partition.storage());
+        let mut command = None;
         needs.add_expiry(first.stamp_ms);
         for delivery in core.output.deliveries.iter().take(LOOK_AHEAD) {
             if !env.shared.jobs.is_trivial(entries::decoding_ns(delivery))
@@ -179,8 +180,8 @@ impl Misses {
     }
 
     pub(super) fn on_job_done(&mut self, job: JobId, output: Output, core: &mut Core, env: &mut Env<'_>) {
-        let (waiter, loaded) =
-            (self.jobs.remove(&job).expect("the caller has checked"), output.take::<Loaded>());
+        let waiter = self.jobs.remove(&job).expect("the caller has checked");
+        let loaded = output.take::<Loaded>();
         let wait = self.waits.get_mut(&waiter).expect("a wait lasts as long as its jobs");
         core.partition.adjust(|partition| partition.spiller().install(loaded));
         wait.jobs -= 1;

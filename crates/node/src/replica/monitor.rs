@@ -110,7 +110,8 @@ impl Monitor {
         shared: &Shared,
         now_ns: u64,
     ) -> ReplicaReport {
-        let (view, peers) = (core.view(), core.adapter.peers());
+        let view = core.view();
+        let peers = core.adapter.peers();
         let keyspace =
             core.descriptor.as_ref().and_then(|descriptor| shared.catalog.keyspace(descriptor.keyspace));
         let peer_report = |peer: &PeerProgress| PeerReport {
@@ -176,7 +177,8 @@ pub(crate) fn copies(token: Token, core: &Core, ownership: &Ownership, shared: &
 }
 
 pub(crate) fn status(core: &Core, shared: &Shared) -> GroupStatus {
-    let (view, peers) = (core.view(), core.adapter.peers());
+    let view = core.view();
+    let peers = core.adapter.peers();
     let seat = |node: NodeId, incarnation: u64, seat: &'static str| {
         let own = (core.leads() && node == core.node).then_some(0);
         let peer =
@@ -242,7 +244,8 @@ fn placement_name(state: PlacementState) -> &'static str {
 
 /// Logs a change of leader. Every gossip replica leads, so it has none.
 pub(super) fn log_election(before: View, core: &Core, env: &mut Env<'_>) {
-    let (group, term) = (core.group, core.view.term);
+    let group = core.group;
+    let term = core.view.term;
     match (before.leader, core.view.leader) {
         _ if core.adapter.own_state().is_some() => {}
         (_, Some(_)) if core.leads() => {

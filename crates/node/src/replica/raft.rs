@@ -32,7 +32,8 @@ pub(crate) fn begin_founding(
 }
 
 pub(super) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Recovering>, String> {
-    let (node, founders) = (&setup.options.config, &setup.descriptor.founders);
+    let node = &setup.options.config;
+    let founders = &setup.descriptor.founders;
     // The founders of group 2 have had their replicas since the start, so one created from a descriptor always joins.
     let is_founder = setup.group != crate::DEFAULT && founders.contains(&(node.id, setup.generation));
     let config = config(node, setup.generation, if is_founder { founders.clone() } else { Vec::new() });
@@ -235,7 +236,8 @@ impl Adapter for RaftAdapter {
     fn propose(&mut self, id: RequestId, command: Draft, view: &mut View, fx: &mut Effects<'_>) {
         self.host.with(fx, |raft, context, sink| raft.handle_proposal(id, command, context, sink));
         // A proposal only extends the log.
-        (view.last, view.log_bytes) = (self.protocol().last().index, self.protocol().log_bytes());
+        view.last = self.protocol().last().index;
+        view.log_bytes = self.protocol().log_bytes();
         view.serves_stale = self.serves_stale();
     }
 
@@ -329,7 +331,8 @@ impl Adapter for RaftAdapter {
     }
 
     fn bypass(&mut self, substitutes: &[NodeId], _: bool, fx: &mut Effects<'_>) {
-        let (raft, now_ns) = (self.host.protocol(), fx.context().now_ns);
+        let raft = self.host.protocol();
+        let now_ns = fx.context().now_ns;
         let is_slow = raft.role() == Role::Leader && fx.shared.peers.slowness(raft.config().id).is_some();
         let earlier = self.yielding_since.filter(|(term, _)| *term == raft.term());
         self.yielding_since = is_slow.then(|| earlier.unwrap_or((raft.term(), now_ns)));
@@ -341,7 +344,8 @@ impl Adapter for RaftAdapter {
     }
 
     fn rejoin(&mut self, _: &mut Effects<'_>) -> bool {
-        (self.yielding_since, self.is_draining) = (None, false);
+        self.yielding_since = None;
+        self.is_draining = false;
         true
     }
 

@@ -245,8 +245,8 @@ impl Reads {
                 None => requests.complete(ticket, Ending::Overloaded, env),
             };
         }
-        let (cost_ns, needs_disk) =
-            (partition.estimates().cost_ns(&command), partition.storage().needs_disk(&command));
+        let cost_ns = partition.estimates().cost_ns(&command);
+        let needs_disk = partition.storage().needs_disk(&command);
         if !needs_disk && env.shared.jobs.admit_read(cost_ns) {
             let value = partition.read(wall_ms, &command);
             if !refusal::is_refusal(&value) {

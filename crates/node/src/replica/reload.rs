@@ -72,7 +72,8 @@ impl Reload {
         if chunk.meta != self.meta || chunk.chunk != self.next_chunk || self.spill.is_some() {
             return Ok(None);
         }
-        (self.next_chunk, self.failures) = (chunk.chunk + 1, 0);
+        self.next_chunk = chunk.chunk + 1;
+        self.failures = 0;
         monitor.note_progress();
         let may_spill =
             env.shared.spills.groups.contains(&core.group) || env.shared.memory.blocks.is_behind();
@@ -114,7 +115,9 @@ impl Reload {
 
 /// Changes the view so that no command is routed to the replica.
 pub(super) fn withdraw_service(core: &mut Core) {
-    let (view, is_other) = (core.view, |node: &_| *node != core.node);
-    let (leader, reader) = (view.leader.filter(is_other), view.reader.filter(is_other));
+    let view = core.view;
+    let is_other = |node: &_| *node != core.node;
+    let leader = view.leader.filter(is_other);
+    let reader = view.reader.filter(is_other);
     core.view = View { leader, reader, serves_stale: false, ..view };
 }

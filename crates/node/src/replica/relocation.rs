@@ -174,7 +174,8 @@ impl Ownership {
     #[cold]
     fn hold(&mut self, origin: Origin, core: &Core, now_ns: u64) {
         if self.waiting.is_empty() {
-            (self.reasons, self.waiting_since_ns) = (self.hold_reasons(core, now_ns), now_ns);
+            self.reasons = self.hold_reasons(core, now_ns);
+            self.waiting_since_ns = now_ns;
         }
         self.waiting.insert(origin);
     }
@@ -293,7 +294,8 @@ impl Ownership {
     }
 
     fn missing_entry(&mut self, core: &Core, shared: &Shared) -> Option<Command> {
-        let (partition, descriptor) = (core.partition.here()?, core.descriptor.as_ref()?);
+        let partition = core.partition.here()?;
+        let descriptor = core.descriptor.as_ref()?;
         if let Some(fence) = partition.source().fence() {
             // The catalog has moved on from this fence. If it has switched, a trim precedes this entry, or the log is lossy.
             return (fence.epoch <= self.revision).then(|| relocation::unfence(fence.epoch));

@@ -24,7 +24,8 @@ pub(crate) struct Replay {
 
 impl Replay {
     pub(super) fn on_captured(&mut self, cost_ns: u64) {
-        (self.captured, self.requested) = (cost_ns, cost_ns);
+        self.captured = cost_ns;
+        self.requested = cost_ns;
     }
 
     pub(super) fn on_checkpointed(&mut self) {

@@ -25,7 +25,8 @@ impl ReplyExpiry {
     #[inline]
     pub(super) fn advance(&mut self, kept: Option<(u64, u64)>, term: u64, now_ns: u64) -> Option<u64> {
         self.0.take_if(|countdown| kept.is_none() || countdown.term != term);
-        let ((through, left_ms), step_ends_ns) = (kept?, now_ns + STEP_MS * MS);
+        let (through, left_ms) = kept?;
+        let step_ends_ns = now_ns + STEP_MS * MS;
         let countdown = self.0.get_or_insert(Countdown { term, through, left_ms, step_ends_ns });
         if now_ns >= countdown.step_ends_ns {
             countdown.left_ms = countdown.left_ms.saturating_sub(STEP_MS);

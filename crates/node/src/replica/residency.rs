@@ -126,7 +126,8 @@ impl Residency {
             && shared.options.spill_area.is_some()
             && shared.catalog.group(core.group).is_some_and(|group| group.policy.is_on_disk())
         {
-            (self.is_on_disk, self.earlier_commands) = (true, commands);
+            self.is_on_disk = true;
+            self.earlier_commands = commands;
             shared.spills.groups.insert(core.group);
         }
     }
@@ -221,7 +222,9 @@ impl Residency {
 
     /// A spill goes before a compaction, until half of the files' space is unused.
     fn start_write(&mut self, core: &mut Core, env: &mut Env<'_>) {
-        let (group, wall_ms, now_ns) = (core.group, core.context(env.context).wall_ms, env.now_ns());
+        let group = core.group;
+        let wall_ms = core.context(env.context).wall_ms;
+        let now_ns = env.now_ns();
         let Some(partition) = core.partition_mut() else { return };
         let spill = if partition.storage().needs_compaction(self.requested_bytes.is_some())
             && !env.shared.disks.is_own_exhausted()
@@ -229,8 +232,8 @@ impl Residency {
             partition.spiller().plan_compaction()
         } else if let Some(bytes) = self.requested_bytes.take() {
             partition.spiller().plan_spill(bytes, wall_ms).inspect(|spill| {
-                (env.shared.spills.idle_ms, self.spilled_use_ns) =
-                    (spill.idle_ms, now_ns.saturating_sub(spill.idle_ms * MS));
+                env.shared.spills.idle_ms = spill.idle_ms;
+                self.spilled_use_ns = now_ns.saturating_sub(spill.idle_ms * MS);
             })
         } else {
             return self.review_ns = now_ns + REVIEW_NS;
@@ -238,7 +241,8 @@ impl Residency {
         self.review_ns = 0;
         if let Some(spill) = spill {
             let bytes = spill.freed_bytes();
-            (self.write, self.empty_steps) = (Some((submit(spill, group, env), bytes)), 0);
+            self.write = Some((submit(spill, group, env), bytes));
+            self.empty_steps = 0;
         } else {
             // Each step through a small table sees all of it.
             self.empty_steps += 1 + (1 << 22) / (partition.len() as u64 + 4_096);

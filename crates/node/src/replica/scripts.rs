@@ -288,7 +288,8 @@ impl Scripts {
     ) -> bool {
         assert!(self.is_idle(), "a batch that may need a worker waits for all others");
         let seed = env.shared.interpreters.draw_seed(env.shared.boot_id);
-        (self.term, self.base_index) = (core.view.term, core.view.last);
+        self.term = core.view.term;
+        self.base_index = core.view.last;
         let commands = gather(self.held.range(..length), requests, &mut self.places);
         // The main thread has no meter, and a reply of shared strings is large although it takes no time.
         let needs_meter = !is_call(commands[0]) && may_exceed_limits(commands[0], core, env.shared);
@@ -457,7 +458,8 @@ impl Scripts {
 
     /// The request that ends the batch: its last entry, or a read barrier if it wrote nothing. [`Scripts::on_proposed`] must follow.
     pub(super) fn commit(&mut self, core: &Core, requests: &mut Requests, env: &mut Env<'_>) -> Request {
-        let (batch, id) = (self.batch.take().expect("a batch is staging"), requests.insert(Pending::Scripts));
+        let batch = self.batch.take().expect("a batch is staging");
+        let id = requests.insert(Pending::Scripts);
         let request = match &batch.evaluation.entry {
             Some(entry) => Request::Propose { id, command: draft(entry, env) },
             None => Request::Read { id, level: core.barrier_level() },
@@ -608,8 +610,8 @@ fn reads_behind(id: RequestId, requests: &Requests) -> &[Read] {
 
 /// A runner for scripts at the replica's current time.
 pub(crate) fn borrow_runner(core: &Core, evictions: &Evictions, env: &mut Env<'_>) -> Runner {
-    let (stamp_ms, is_out_of_memory) =
-        (core.context(env.context).wall_ms, evictions.is_out_of_memory(env.shared));
+    let stamp_ms = core.context(env.context).wall_ms;
+    let is_out_of_memory = evictions.is_out_of_memory(env.shared);
     let Shared { interpreters, catalog, options, memory, jobs, .. } = &mut *env.shared;
     interpreters.borrow_runner(
         core.group,

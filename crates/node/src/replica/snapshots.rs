@@ -239,7 +239,8 @@ impl Snapshots {
         }
         let install = self.install.as_mut().filter(|install| install.writing == Some(chunk))?;
         install.writing = None;
-        let (meta, loaded) = (install.meta.clone(), install.loaded.take());
+        let meta = install.meta.clone();
+        let loaded = install.loaded.take();
         Some((chunk, Written { meta, loaded, needs_reload: !install.old.is_kept }))
     }
 

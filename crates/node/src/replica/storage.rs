@@ -139,7 +139,8 @@ impl Replica {
     /// Has a chunk of the checkpoint read for a peer, unless the transfer must wait or start over.
     fn read_snapshot(&mut self, SnapshotRead { to, chunk }: SnapshotRead, env: &mut Env<'_>) {
         // Then the checkpoint on disk ends before the entries in memory begin, so a peer would need another after it.
-        let (group, is_outdated) = (self.core.group, self.checkpoints.marks.is_ahead_of_checkpoint());
+        let group = self.core.group;
+        let is_outdated = self.checkpoints.marks.is_ahead_of_checkpoint();
         match chunk {
             0 if is_outdated && env.shared.peers.is_alive(to) => {
                 self.account.send_after_checkpoint(to);

@@ -86,7 +86,8 @@ impl Tracking {
         if core::mem::replace(&mut self.is_logging, is_logging) == is_logging {
             return;
         }
-        (self.writers, self.expired_until_ms) = (Vec::new(), core.context(env.context).wall_ms);
+        self.writers = Vec::new();
+        self.expired_until_ms = core.context(env.context).wall_ms;
         core.partition.adjust(move |partition| partition.changed_keys().set_enabled(is_logging));
         if let Some(state) = core.adapter.own_state_mut() {
             state.with_store(&mut |store| store.changed_keys().set_enabled(is_logging));
@@ -175,7 +176,8 @@ impl Tracking {
         };
         // In a gossip store a key expires by the clock, long before it is deleted.
         let since_ms = core::mem::replace(&mut self.expired_until_ms, wall_ms);
-        let (mut log, mut wait_ms) = (None, None);
+        let mut log = None;
+        let mut wait_ms = None;
         state.with_store(&mut |store| {
             wait_ms = store.record_expired(since_ms, wall_ms);
             log = Some(store.changed_keys().take());

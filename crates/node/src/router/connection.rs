@@ -215,7 +215,8 @@ impl Connection {
     }
 
     pub(super) fn reset(&mut self) {
-        (self.queue.is_read_only, self.queue.has_session) = (false, false);
+        self.queue.is_read_only = false;
+        self.queue.has_session = false;
         self.queue.attachment = None;
         self.queue.reads_latest = false;
         self.streams.streams.iter_mut().for_each(|stream| stream.token = None);
@@ -275,7 +276,8 @@ impl Connection {
         (database, group): (u8, GroupId),
         scope: &mut Scope<'_, '_>,
     ) {
-        let (queue, routing) = (&self.queue, Routing { database, ..Routing::default() });
+        let queue = &self.queue;
+        let routing = Routing { database, ..Routing::default() };
         if !self.routes_at_once(scope.env.shared)
             || queue.routed >= scope.env.config().session_limit
             || queue.is_read_only
@@ -418,9 +420,11 @@ impl Connection {
 
     /// Whether commands may be routed now. Those routed by an older partition map may still come back, and must keep their place.
     fn follow_catalog(&mut self, shared: &Shared) -> bool {
-        let (queue, catalog) = (&mut self.queue, &shared.catalog);
+        let queue = &mut self.queue;
+        let catalog = &shared.catalog;
         if queue.revision != catalog.revision() && queue.routed == 0 {
-            (queue.revision, queue.is_stalled) = (catalog.revision(), false);
+            queue.revision = catalog.revision();
+            queue.is_stalled = false;
             self.streams.forget_dropped(catalog);
             if catalog.supports(Feature::RevisedCommands) {
                 queue.revise_unrouted();
@@ -573,7 +577,8 @@ impl Connection {
         Request { header, command }: Request,
         scope: &mut Scope<'_, '_>,
     ) -> Barrier {
-        let (session, Header { seq, database, .. }) = (self.queue.session, header);
+        let session = self.queue.session;
+        let Header { seq, database, .. } = header;
         scope.env.shared.calls.push_back(Call::AdminCommand { module, session, seq, database, command });
         if module == Module::Transactions {
             Barrier::Transaction { has_written: false }
@@ -772,7 +777,8 @@ fn plan_by_catalog(
     pinned_to: Option<GroupId>,
     shared: &Shared,
 ) -> Plan {
-    let (spec, catalog) = (command.spec(), &shared.catalog);
+    let spec = command.spec();
+    let catalog = &shared.catalog;
     let is_unconfirmed = || shared.catalog_confirmed_ns < Some(header.arrived_ns);
     if shared.awaits_catalog() {
         return Plan::Hold;
@@ -833,7 +839,8 @@ fn plan_by_catalog(
 /// Whether a leader can log a write that does not fit one entry.
 #[cold]
 fn may_stage(command: &Command, database: u8, shared: &Shared) -> bool {
-    let (catalog, config) = (&shared.catalog, &shared.options.config);
+    let catalog = &shared.catalog;
+    let config = &shared.options.config;
     let group = command.keys().next().and_then(|key| catalog.group(catalog.resolve(database, key)?));
     command.is_revised_restore()
         || (shared.options.allows_large_values(catalog)

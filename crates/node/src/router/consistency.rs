@@ -173,7 +173,8 @@ impl Wait {
                 "WAIT cannot count copies in a gossip keyspace; set its ACKS instead",
             ));
         }
-        let (began_ns, written) = (env.now_ns(), Written::new(writes.iter().map(|write| write.0), catalog));
+        let began_ns = env.now_ns();
+        let written = Written::new(writes.iter().map(|write| write.0), catalog);
         Ok(Wait { writes, written, wanted, began_ns, deadline_ns, next_poll_ns: began_ns })
     }
 

@@ -291,7 +291,8 @@ impl FanOut {
 
     /// The groups that the command covers, by id within each database.
     fn groups(&self, scope: &Scope<'_, '_>) -> Vec<GroupId> {
-        let (shared, spec) = (&*scope.env.shared, self.command.spec());
+        let shared = &*scope.env.shared;
+        let spec = self.command.spec();
         let databases =
             if spec.name == "flushall" { 0..DATABASES as u8 } else { self.database..self.database + 1 };
         // Every gossip replica takes writes, so the first reachable one stands for the group.
@@ -365,7 +366,8 @@ impl FanOut {
         }
         let next = groups.iter().find(|next| **next >= *group);
         if let Some(next) = next.filter(|next| **next > *group) {
-            (*group, *position) = (*next, 0);
+            *group = *next;
+            *position = 0;
         }
         let cursor = next.map_or(0, |_| scan_cursor::encode(*group, *position));
         let has_enough = *position > 0 || self.items.len() >= SCAN_KEYS || *rounds >= SCAN_ROUNDS;
@@ -390,7 +392,8 @@ impl FanOut {
         self.items.truncate(count);
         // After a split it starts over.
         if planned != *groups {
-            (*groups, *answered) = (planned, 0);
+            *groups = planned;
+            *answered = 0;
             self.items.clear();
         }
         match groups.get(*answered).copied().filter(|_| self.items.len() < count) {
@@ -439,7 +442,8 @@ impl FanOut {
                 Value::Array(values)
             });
         }
-        let (mut commands, mut keys) = (Vec::new(), 0);
+        let mut commands = Vec::new();
+        let mut keys = 0;
         while let Some((group, positions)) = planned.pop_front_if(|_| keys < ROUND_KEYS) {
             keys += positions.len();
             commands.push((group, with_arguments(&self.command, positions.iter().copied().map(key))));
@@ -502,7 +506,8 @@ fn integer(reply: &Value) -> i64 {
 
 /// Joins lists of keys without decoding the long ones.
 fn concatenate(lists: Vec<Value>) -> Value {
-    let (mut count, mut text) = (0, bytes::BytesMut::new());
+    let mut count = 0;
+    let mut text = bytes::BytesMut::new();
     for list in lists {
         if let Value::Bulks(bulks) = &list {
             count += bulks.len();

@@ -163,7 +163,9 @@ impl Stream {
     /// Starts the command whose turn it is, or parks it. Returns whether it started.
     fn start(&mut self, id: u64, received: Received, groups: &mut Groups, env: &mut Env<'_>) -> bool {
         let Received { command, conditions, at_ns, term } = received;
-        let (group, place, origin) = (self.sender.key.group, self.next_place, Origin::Remote(id));
+        let group = self.sender.key.group;
+        let place = self.next_place;
+        let origin = Origin::Remote(id);
         let is_write = command.spec().is_write();
         let freshness = Freshness::of_forwarded(conditions.after);
         let replica = groups.activate(group, env.shared).filter(|_| group != CATALOG && !self.is_refused);
@@ -213,9 +215,12 @@ impl Stream {
         replica: &mut Replica,
         env: &mut Env<'_>,
     ) {
-        let (Key { node, session, group, .. }, place) = (self.sender.key, ticket.number);
-        let (client, is_write) = ((node, SessionId(session)), command.spec().is_write());
-        let (freshness, revision) = (Freshness::of_forwarded(conditions.after), conditions.revision);
+        let Key { node, session, group, .. } = self.sender.key;
+        let place = ticket.number;
+        let client = (node, SessionId(session));
+        let is_write = command.spec().is_write();
+        let freshness = Freshness::of_forwarded(conditions.after);
+        let revision = conditions.revision;
         if env.shared.tracking.has_subscribers() && !is_write {
             let Replica { tracking, core, staleness, .. } = replica;
             tracking.prepare_forwarded_read(client.0, freshness, core, staleness, env);
@@ -304,7 +309,9 @@ impl Inbound {
         groups: &mut Groups,
         env: &mut Env<'_>,
     ) -> Option<()> {
-        let (command, session, place) = (&forward.command, SessionId(forward.session), forward.place);
+        let command = &forward.command;
+        let session = SessionId(forward.session);
+        let place = forward.place;
         let is_candidate = is_plain(command)
             && !once::is_resend(command)
             && forward.term == env.shared.boot_id
@@ -318,7 +325,8 @@ impl Inbound {
         let id = *self.ids.get(&Key { node: from, boot_id: forward.life, session: session.0, group })?;
         let stream = self.streams.get_mut(&id).filter(|stream| stream.is_next(forward))?;
         if command.spec().is_write() {
-            let (origin, replica) = (Origin::Remote(id), groups.activate(group, env.shared)?);
+            let origin = Origin::Remote(id);
+            let replica = groups.activate(group, env.shared)?;
             if conditions.term != Some(replica.view().term)
                 || !replica.admits_in_run(origin, session, command, env)
             {
@@ -332,7 +340,8 @@ impl Inbound {
             let result = replica.read_in_run(Candidate::new(session, command, env), env.shared)?;
             stream.sender.answer(place, result, None, env);
         }
-        (stream.next_place, stream.used_ns) = (place + 1, env.now_ns());
+        stream.next_place = place + 1;
+        stream.used_ns = env.now_ns();
         stream.is_sequenced |= command.sequence().is_some();
         env.shared.counters.forwards_taken += 1;
         Some(())

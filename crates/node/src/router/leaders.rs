@@ -170,7 +170,8 @@ impl Leaders {
     }
 
     pub(super) fn follow_catalog(&mut self, shared: &Shared) {
-        let (catalog, own) = (&shared.catalog, shared.options.location.region());
+        let catalog = &shared.catalog;
+        let own = shared.options.location.region();
         if !self.distances.is_empty() {
             // A nearer gossip replica may serve again.
             self.guesses.retain(|group, _| !catalog.group(*group).is_some_and(keeps_own_state));

@@ -217,7 +217,8 @@ impl Queue {
 
     #[inline]
     pub(super) fn reply(&mut self, header: &Header, value: Value, env: &mut Env<'_>) {
-        let (session, seq) = (self.session, header.seq);
+        let session = self.session;
+        let seq = header.seq;
         self.has_uncertain_write |= errors::has_code(&value, "UNCERTAIN");
         match header.recipient {
             Recipient::Client | Recipient::ScriptClient => env.io.reply(session, seq, value),

@@ -153,7 +153,8 @@ fn parse_ranking(command: &Command) -> Result<Question, &'static str> {
     if !words.next().is_some_and(|metric| metric.eq_ignore_ascii_case(b"key-count")) {
         return Err("Unrecognized sort metric for ORDERBY.");
     }
-    let (mut limit, mut is_ascending) = (None, None);
+    let mut limit = None;
+    let mut is_ascending = None;
     while let Some(word) = words.next() {
         let is_repeated = if word.eq_ignore_ascii_case(b"LIMIT") {
             let given = integer(words.next().ok_or("syntax error")?)

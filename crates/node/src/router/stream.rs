@@ -276,7 +276,8 @@ impl Stream {
         let Some(replica) = scope.groups.activate_if(self.group, scope.env.shared, is_involved) else {
             return self.forward(unstarted, None, queue, scope);
         };
-        let (header, freshness) = (request.header, self.freshness(replica.core.read_policy(), queue));
+        let header = request.header;
+        let freshness = self.freshness(replica.core.read_policy(), queue);
         let leads = replica.leads();
         let candidate = Candidate::new(queue.session, &request.command, scope.env);
         let admission = match replica.admit(candidate, freshness, scope.env) {
@@ -395,7 +396,8 @@ impl Stream {
         scope: &mut Scope<'_, '_>,
     ) {
         let Some(request) = &*unstarted else { return };
-        let (group, shared) = (self.group, &*scope.env.shared);
+        let group = self.group;
+        let shared = &*scope.env.shared;
         let descriptor = shared.catalog.group(group);
         if descriptor.is_none() && shared.catalog.supports(Feature::Keyspaces) {
             return queue.reroute(group, take(unstarted), false, scope.env);
@@ -446,7 +448,9 @@ impl Stream {
     #[inline]
     fn send(&mut self, command: &Command, after: Option<Token>, queue: &Queue, env: &mut Env<'_>) -> u64 {
         let route = self.route.as_mut().expect("a command is forwarded along a route");
-        let (group, target, place) = (self.group, route.target, route.next_place);
+        let group = self.group;
+        let target = route.target;
+        let place = route.next_place;
         let id = ForwardId {
             boot_id: env.shared.boot_id,
             session: queue.session.0,
@@ -476,7 +480,8 @@ impl Stream {
 
     fn note_refusal(&mut self, node: NodeId, is_busy: bool, scope: &Scope<'_, '_>) {
         let leader = scope.common.leaders.leader(self.group, scope.groups, scope.env.shared);
-        let (term, at_ns) = (leader.map_or(0, |(_, term)| term), scope.env.now_ns());
+        let term = leader.map_or(0, |(_, term)| term);
+        let at_ns = scope.env.now_ns();
         let is_repeated = self
             .refusal
             .is_some_and(|last| at_ns < last.at_ns + BACKOFF_NS && (last.node != node || last.is_repeated));
@@ -520,7 +525,8 @@ impl Stream {
         {
             // Without a local replica, only silence shows that a leader is gone.
             let peers = &scope.env.shared.peers;
-            let (is_later, is_silent) = (term != route.target.term, !peers.is_alive(route.target.node));
+            let is_later = term != route.target.term;
+            let is_silent = !peers.is_alive(route.target.node);
             let is_deposed = is_later || is_silent;
             let is_replaced = is_deposed && (leader != route.target.node || route.target.boot_id.is_none());
             // A distant leader was silent throughout a long failover, and its successor can answer the resends.
@@ -573,8 +579,8 @@ fn send_frame(
     command: &Command,
     env: &mut Env<'_>,
 ) {
-    let (ForwardId { boot_id, session, generation, place }, term) =
-        (id, target.boot_id.unwrap_or(target.term));
+    let ForwardId { boot_id, session, generation, place } = id;
+    let term = target.boot_id.unwrap_or(target.term);
     let forward = Forward { life: boot_id, session, term, generation, place, command: command.clone() };
     let frame = match target.boot_id {
         Some(_) => Frame::Forward { group, conditions, forward },

@@ -83,8 +83,9 @@ impl SyncWait {
         }
         let replicas = integer(command, 2).filter(|replicas| *replicas >= 0);
         let wanted = (local, replicas.ok_or(Value::error("ERR", "value is out of range, must be positive"))?);
-        let (deadline_ns, began_ns, catalog) =
-            (deadline_ns(command, env)?, env.now_ns(), &env.shared.catalog);
+        let deadline_ns = deadline_ns(command, env)?;
+        let began_ns = env.now_ns();
+        let catalog = &env.shared.catalog;
         let writes = last_writes(streams, database, catalog);
         let mut wait = SyncWait {
             writes: Vec::new(),

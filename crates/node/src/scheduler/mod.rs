@@ -160,7 +160,10 @@ pub struct Scheduler {
 impl Scheduler {
     /// Begins a turn, which gives every tenant its slice of time. O(tenants with waiting connections).
     pub fn begin_turn(&mut self, now_ns: u64) {
-        (self.turn, self.running, self.charged_ns, self.pass) = (self.turn + 1, None, now_ns, None);
+        self.turn = self.turn + 1;
+        self.running = None;
+        self.charged_ns = now_ns;
+        self.pass = None;
         (self.slice_ns, self.mode) = match self.activity.is_contended(now_ns) {
             true => {
                 ((CONTENDED_TURN_NS / self.backlog.len().max(1) as u64).max(SLICE_NS_MIN), Mode::Contended)
@@ -193,7 +196,8 @@ impl Scheduler {
         };
         let mut has_pass = false;
         if let Some(pass) = self.pass.as_mut().filter(|pass| pass.session == session && pass.commands > 0) {
-            (pass.commands, has_pass) = (pass.commands - 1, true);
+            pass.commands = pass.commands - 1;
+            has_pass = true;
             if core::mem::take(&mut pass.is_late) && demand.may_shed {
                 self.figures.shed += 1;
                 return Err(Denied::Shed);
@@ -209,7 +213,8 @@ impl Scheduler {
         if demand.keyspace_rate > 0 || demand.user_rate > 0 {
             self.quotas.take(demand, now_ns);
         }
-        let (round, weight) = (share.window.begin(demand.weight), demand.weight);
+        let round = share.window.begin(demand.weight);
+        let weight = demand.weight;
         Ok((weight > 0).then_some(Ticket { share: at as u32, round, weight }))
     }
 
@@ -238,7 +243,8 @@ impl Scheduler {
         let since_ns = since_ns.max(self.quotas.opens_ns(share.tenant));
         let is_late = share.shedding.is_due(now_ns.saturating_sub(since_ns), connections, now_ns);
         let commands = (PASS_COMMANDS / connections).clamp(QUANTUM.0, QUANTUM.1);
-        (self.pass, self.running) = (Some(Pass { session, commands, is_late }), Some(at));
+        self.pass = Some(Pass { session, commands, is_late });
+        self.running = Some(at);
         self.figures.waiting -= 1;
         Some(session)
     }
@@ -309,7 +315,9 @@ impl Scheduler {
     }
 
     fn insert(&mut self, tenant: Tenant) -> usize {
-        let (window, waiting, shedding) = (Window::new(self.mode), VecDeque::new(), Shedding::default());
+        let window = Window::new(self.mode);
+        let waiting = VecDeque::new();
+        let shedding = Shedding::default();
         let share = Share { tenant, turn: 0, active_ns: 0, used_ns: 0, window, waiting, shedding };
         let at = self.free.pop().unwrap_or(self.shares.len());
         match self.shares.get_mut(at) {
@@ -325,7 +333,8 @@ impl Scheduler {
         let share = &mut self.shares[at];
         let debt_ns = share.used_ns.saturating_sub(self.slice_ns).min(DEBT_SLICES_MAX * self.slice_ns);
         share.used_ns = if share.waiting.is_empty() { 0 } else { debt_ns };
-        (share.turn, share.active_ns) = (self.turn, now_ns);
+        share.turn = self.turn;
+        share.active_ns = now_ns;
         if share.waiting.is_empty() {
             share.window.restore_floor();
         }
@@ -353,7 +362,8 @@ impl Scheduler {
     fn sweep(&mut self, now_ns: u64) {
         self.sweep_ns = now_ns + SWEEP_NS;
         self.quotas.forget_full(now_ns);
-        let (shares, free) = (&self.shares, &mut self.free);
+        let shares = &self.shares;
+        let free = &mut self.free;
         self.positions.retain(|_, at| {
             let is_idle = shares[*at].active_ns + SWEEP_NS <= now_ns;
             free.extend(is_idle.then_some(*at));

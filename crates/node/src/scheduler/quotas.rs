@@ -51,7 +51,8 @@ impl Quotas {
     pub(super) fn take(&mut self, demand: &Demand, now_ns: u64) {
         let rates = owners(demand.tenant).into_iter().zip([demand.keyspace_rate, demand.user_rate]);
         for (owner, rate) in rates.filter(|(_, rate)| *rate > 0) {
-            let (bucket, interval_ns) = (self.0.entry(owner).or_default(), SECOND_NS.div_ceil(rate.into()));
+            let bucket = self.0.entry(owner).or_default();
+            let interval_ns = SECOND_NS.div_ceil(rate.into());
             bucket.full_ns = bucket.full_ns.max(now_ns) + interval_ns;
             let next_ns = (bucket.full_ns + interval_ns).saturating_sub(BURST_NS);
             if next_ns > now_ns {

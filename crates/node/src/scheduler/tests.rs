@@ -114,7 +114,8 @@ impl Model {
 
     /// Returns the number of replies, which the client gets at the end of the turn.
     fn serve(&mut self, at: usize) -> usize {
-        let (load, mut replies) = (self.loads[self.connections[at].load], 0);
+        let load = self.loads[self.connections[at].load];
+        let mut replies = 0;
         while let Some(&sent_ns) = self.connections[at].unstarted.front() {
             let admitted = self.scheduler.admit(SessionId(at as u64), &load.demand, self.now_ns);
             if admitted.is_err_and(|denied| denied == Denied::Wait) {
@@ -252,7 +253,8 @@ fn a_partition_without_a_leader_causes_no_shedding() {
 fn a_quota_holds_for_all_connections_together_and_sheds_nothing() {
     for (keyspace_rate, user_rate, rate) in [(100, 0, 100), (0, 20_000, 20_000), (500, 50, 50), (1, 0, 1)] {
         let mut load = reads(1, 1, 2 * US);
-        (load.demand.keyspace_rate, load.demand.user_rate) = (keyspace_rate, user_rate);
+        load.demand.keyspace_rate = keyspace_rate;
+        load.demand.user_rate = user_rate;
         let mut model = Model::new(MS, &[(2_000, load)]);
         let burst = model.run(SECOND / 2)[0].count();
         assert!((rate..=rate * 3 / 2).contains(&burst), "{burst} at first, of {rate}");
@@ -277,7 +279,8 @@ fn the_tenants_of_one_quota_take_turns() {
 
 /// Sends this many commands a second, each on a connection of its own.
 fn offer(model: &mut Model, rate: u64, seconds: u64) -> Outcome {
-    let (start_ns, mut sent) = (model.now_ns, 0);
+    let start_ns = model.now_ns;
+    let mut sent = 0;
     while model.now_ns < start_ns + seconds * SECOND {
         while sent * SECOND <= (model.now_ns - start_ns) * rate {
             model.connect(0);
@@ -314,7 +317,8 @@ fn at_five_times_capacity_commands_succeed_in_time_and_the_node_recovers_at_once
 #[test]
 fn expensive_commands_succeed_in_time_at_five_times_capacity() {
     for (commit_ns, neighbours) in [(MS, 0), (8 * MS / 5, 0), (8 * MS / 5, 1), (4 * MS, 0)] {
-        let (load, capacity) = (Load { commit_ns, ..writes(1, 1) }, SECOND / commit_ns);
+        let load = Load { commit_ns, ..writes(1, 1) };
+        let capacity = SECOND / commit_ns;
         let mut model = Model { is_open_loop: true, ..Model::new(0, &[(0, load)]) };
         let mut offer_for_a_second = |rate| {
             model.scheduler.receive_report(&[Tenant { keyspace: 2, user: 0 }][..neighbours], model.now_ns);

@@ -148,7 +148,8 @@ impl Window {
                 self.patience_ns = latency_ns.saturating_mul(4).clamp(PATIENCE_NS.0, PATIENCE_NS.1);
                 if is_stuck && (latency_ns >= SLOW_NS || self.has_low_floor) {
                     // Replies do arrive, so the commands are in a long queue.
-                    (is_stuck, self.size) = (false, (self.size / 2).max(self.floor()));
+                    is_stuck = false;
+                    self.size = (self.size / 2).max(self.floor());
                 } else if !is_stuck && was_full {
                     self.resize(latency_ns.max(1));
                 } else if latency_ns / 2 > self.goal_ns() && self.carried > self.floor() {
@@ -180,9 +181,11 @@ impl Window {
     fn lower_floor(&mut self, answered: u32) {
         let floor = self.mode.floor();
         if !self.has_low_floor && answered < floor && self.current + self.previous >= floor {
-            (self.has_low_floor, self.size) = (true, answered.max(LOW_FLOOR));
+            self.has_low_floor = true;
+            self.size = answered.max(LOW_FLOOR);
             // The lowest latency may have been measured with the queue in it.
-            (self.is_starting, self.full_rounds) = (false, FIRST_PROBE_ROUND);
+            self.is_starting = false;
+            self.full_rounds = FIRST_PROBE_ROUND;
         }
     }
 
@@ -193,7 +196,8 @@ impl Window {
     fn restart(&mut self, mode: Mode) {
         self.mode = mode;
         self.size = INITIAL_FLOORS * self.floor();
-        (self.is_starting, self.base_ns) = (true, u64::MAX);
+        self.is_starting = true;
+        self.base_ns = u64::MAX;
         // The latency of what a larger window has admitted must not become the base.
         self.full_rounds = if self.current + self.previous > self.size { FIRST_PROBE_ROUND } else { 0 };
     }
@@ -208,7 +212,8 @@ impl Window {
         self.base_ns = self.base_ns.min(latency_ns);
         // The first window may already have had a queue, so a probe follows the start.
         if self.is_starting && latency_ns > (self.base_ns + self.base_ns / 4).max(self.mode.goal_ns() / 2) {
-            (self.is_starting, self.full_rounds) = (false, FIRST_PROBE_ROUND);
+            self.is_starting = false;
+            self.full_rounds = FIRST_PROBE_ROUND;
         }
         // A change shows only in the round after the next, so the size moves half of the way.
         let size = u64::from(self.size);

@@ -105,7 +105,8 @@ impl<'b> Services<'b> {
 
     /// Executes a command in a group, wherever that is served. Commands for one group keep their order.
     pub(crate) fn submit(&mut self, group: GroupId, tag: u64, command: Command) {
-        let (session, recipient) = (self.module.session(), Recipient::Module(self.module));
+        let session = self.module.session();
+        let recipient = Recipient::Module(self.module);
         let routing = Routing { group: Some(group), ..Routing::default() };
         self.plane.router.execute(
             (session, tag),

@@ -73,7 +73,8 @@ impl Compiler {
             return true;
         }
         self.compiling.insert(digest, SortedSet::from([session]));
-        let (mut engine, source) = (cx.borrow_engine(), source.to_vec());
+        let mut engine = cx.borrow_engine();
+        let source = source.to_vec();
         cx.submit_job(tag::COMPILER, Lane::Compilation, cost_ns, move || -> Compiled {
             let result = engine.load_script(&digest, &source);
             (engine, digest, source, result)

@@ -271,7 +271,8 @@ impl Functions {
 
     /// The libraries that the options of `FUNCTION LIST` ask for, and whether they ask for the code.
     fn select(&self, arguments: &[&[u8]]) -> Result<(Vec<&Library>, bool), ErrorReply> {
-        let (mut with_code, mut pattern) = (false, None);
+        let mut with_code = false;
+        let mut pattern = None;
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
             if !with_code && argument.eq_ignore_ascii_case(b"withcode") {

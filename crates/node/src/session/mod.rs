@@ -291,13 +291,15 @@ impl Sessions {
     ) -> Result<Started, ErrorReply> {
         self.check_memory(cx, caller.session, &command)?;
         let client = self.clients.entry(caller.session).or_default();
-        let (spec, routing) = (command.spec(), Routing { database: client.database, group: None, capture });
+        let spec = command.spec();
+        let routing = Routing { database: client.database, group: None, capture };
         if self.tracking.is_used() && client.transaction.is_none() {
             self.tracking.observe(cx, caller, client.database, &command);
         }
         match (spec.name, &mut client.transaction) {
             ("reset", _) => {
-                (client.database, client.transaction) = (0, None);
+                client.database = 0;
+                client.transaction = None;
                 self.watches.release(cx, caller.session);
                 self.pubsub.close(caller.session);
                 self.tracking.disable(caller.session);
@@ -354,7 +356,8 @@ impl Sessions {
                 if scripts::is_invocation(&command) && assembly::is_large(cx, command.buffer_bytes()) =>
             {
                 let (digest, source) = self.scripts.source(cx, &command)?;
-                let (source, bytes) = (source.to_vec(), command.buffer_bytes());
+                let source = source.to_vec();
+                let bytes = command.buffer_bytes();
                 let build = move || Ok(Call::new(&command, &digest, &source)?.to_command());
                 Ok(assembly::start(cx, caller, routing, bytes, build))
             }

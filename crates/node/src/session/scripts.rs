@@ -183,11 +183,9 @@ impl Scripts {
         }
         // Loading runs the library's top level, which may take long however short it is.
         let arguments = request.command.arguments();
-        let (source, mut engine, tag) = (
-            arguments.slice(if is_dump { 2 } else { arguments.len() - 1 }),
-            cx.borrow_engine(),
-            self.draw_tag(),
-        );
+        let source = arguments.slice(if is_dump { 2 } else { arguments.len() - 1 });
+        let mut engine = cx.borrow_engine();
+        let tag = self.draw_tag();
         cx.submit_job(tag, Lane::Compilation, source.len() as u64 * COMPILE_NS_PER_BYTE, move || {
             (functions::load(&mut engine, &source, is_dump), engine)
         });

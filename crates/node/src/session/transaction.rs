@@ -113,7 +113,8 @@ impl Draft {
         if is_across {
             let mut request = Request::default();
             request.commands.extend(databases.into_iter().zip(commands));
-            (request.token, request.watches) = (token, watches);
+            request.token = token;
+            request.watches = watches;
             return request.to_command();
         }
         let build = match commands.iter().any(script::is_call) {

@@ -92,7 +92,8 @@ impl Watches {
         let Some(watcher) = self.by_session.get(&session) else { return Some(Vec::new()) };
         let watches = watcher.registrations.iter().map(|((database, _), registration)| {
             let mut watch = Watch::default();
-            (watch.id, watch.database) = (registration.id, *database);
+            watch.id = registration.id;
+            watch.database = *database;
             watch.keys.extend(registration.keys.iter().cloned());
             watch
         });

@@ -41,7 +41,8 @@ impl Bench {
     fn new(options: &str, mib: usize, factor: u64, load: fn(u64) -> Option<String>) -> Bench {
         let mut cluster = Cluster::current(3, |options| options.background_cost_factor = factor);
         assert_eq!(cluster.call(1, 1, format!("KEYSPACE CREATE k {options}").trim_end()), Value::ok());
-        let (leader, value) = (cluster.key_leader("k:0"), "v".repeat(VALUE_BYTES));
+        let leader = cluster.key_leader("k:0");
+        let value = "v".repeat(VALUE_BYTES);
         for first in (0..(mib << 20) / VALUE_BYTES).step_by(PIPELINE) {
             let writes = (first..first + PIPELINE).map(|key| command(&format!("SET k:{key} {value}")));
             let asked = cluster.ask_together(leader, 1, writes.collect());
@@ -215,9 +216,11 @@ fn the_checkpoints_of_targets_yield_and_finish() {
     let source = bench.cluster.group_of("k:0");
     bench.call("KEYSPACE ALTER k REPLICATION chain");
     let target = |cluster: &Cluster| cluster.nodes[&1].catalog().groups().last().expect("it exists").id;
-    let (target, node) = (target(&bench.cluster), bench.client_node);
+    let target = target(&bench.cluster);
+    let node = bench.client_node;
     bench.until(|it| it.nodes[&node].partitions().any(|(id, keys)| id == target && keys.len() > 512));
-    let (began_ms, pauses) = (bench.now_ms(), bench.cluster.nodes[&node].figures().background.pauses);
+    let began_ms = bench.now_ms();
+    let pauses = bench.cluster.nodes[&node].figures().background.pauses;
     let size = |cluster: &Cluster| cluster.worlds[&node].checkpoints.get(&target).map_or(0, |it| it.1.len());
     bench.cluster.input(node, Event::LogLong(target));
     bench.until(|cluster| size(cluster) >= 15);
@@ -249,7 +252,8 @@ fn a_target_keeps_a_short_log_in_memory_and_recovers_from_its_marks() {
     for replication in ["chain", "leader-follower"] {
         let mut bench = Bench::new("", 14, FREE, |_| None);
         bench.change(&format!("ALTER k REPLICATION {replication}"));
-        let (cluster, mut lengths) = (&mut bench.cluster, Vec::new());
+        let cluster = &mut bench.cluster;
+        let mut lengths = Vec::new();
         let target = cluster.group_of("k:0");
         for node in 1..=3 {
             let chunks = cluster.worlds[&node].checkpoints[&target].1.len();

@@ -63,7 +63,9 @@ fn a_backup_that_cannot_start_gives_up_although_another_partition_has_jobs() {
 fn a_node_that_missed_the_start_of_a_restore_does_not_serve_its_keyspace() {
     let mut cluster = cluster(3, &["a REPLICATION raft"]);
     let controller = cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader).expect("it is elected").0;
-    let (absent, leader, group) = (controller % 3 + 1, (controller + 1) % 3 + 1, cluster.group_of("a:k"));
+    let absent = controller % 3 + 1;
+    let leader = (controller + 1) % 3 + 1;
+    let group = cluster.group_of("a:k");
     assert_eq!(cluster.call(controller, 1, &format!("KEYSPACE FAILOVER a TO {leader}")), Value::ok());
     cluster.advance(500);
     cluster.crash(absent, true);

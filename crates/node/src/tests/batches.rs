@@ -13,7 +13,8 @@ use crate::wire::Frame;
 type Sent = Rc<RefCell<Vec<PeerFrame>>>;
 
 fn with_partitions(version: u32) -> (Cluster, Sent) {
-    let (mut cluster, sent) = (Cluster::at_version(3, version), Sent::default());
+    let mut cluster = Cluster::at_version(3, version);
+    let sent = Sent::default();
     cluster.worlds.values_mut().for_each(|world| world.keeps_batches = true);
     assert!(cluster.call(1, 1, "KEYSPACE CREATE p PARTITIONS 12").is_ok());
     cluster.advance(100);

@@ -176,7 +176,8 @@ fn a_blocked_reader_gets_its_cursor_at_the_timeout() {
 #[test]
 fn a_cursor_survives_every_change_of_the_keyspace_and_a_restart() {
     let cluster = &mut with_feed("PARTITIONS 2 FEED 1mb");
-    let (mut away, mut expected) = (now(cluster), Vec::new());
+    let mut away = now(cluster);
+    let mut expected = Vec::new();
     let mut present = away.clone();
     let changes = [
         "ALTER k REPLICATION chain PARTITIONING ring PARTITIONS 3",
@@ -311,7 +312,9 @@ fn the_oldest_start_cuts_no_transaction_whose_archive_was_dropped_before_the_fee
 #[test]
 fn a_retired_partition_that_loses_its_log_fails_old_cursors_and_moves_the_oldest_start() {
     let cluster = &mut with_feed("REPLICATION leader-follower REPLICAS 1 ACKS 0 DURABILITY none FEED 1mb");
-    let (before, source, holder) = (now(cluster), cluster.group_of("k:a"), cluster.key_leader("k:a"));
+    let before = now(cluster);
+    let source = cluster.group_of("k:a");
+    let holder = cluster.key_leader("k:a");
     ["INCR k:a", "KEYSPACE ALTER k REPLICATION raft REPLICAS 3 DURABILITY always"]
         .iter()
         .for_each(|it| ok(cluster, it));
@@ -345,7 +348,9 @@ fn a_relocation_ends_if_its_keyspace_is_dropped_while_the_feed_is_copied() {
 fn a_scan_shows_the_keys_of_its_start_and_its_cursor_has_the_rest() {
     let cluster = &mut with_feed("PARTITIONS 3 FEED 1mb");
     (0..30).for_each(|index| ok(cluster, &format!("SET k:{index:02} old")));
-    let (mut position, mut copy, mut round) = ("0".to_owned(), Vec::new(), 0);
+    let mut position = "0".to_owned();
+    let mut copy = Vec::new();
+    let mut round = 0;
     let mut cursor = loop {
         let reply = cluster.call(round % 3 + 1, READER, &format!("FEED SCAN k {position} COUNT 2"));
         let [next, changes, cursor] = items(&reply) else { panic!("{reply:?}") };
@@ -406,7 +411,8 @@ fn a_scan_that_starts_during_a_flush_empties_the_copy_and_starts_over() {
     ok(cluster, "SET k:new 1");
     cluster.loses = Box::new(|_, _, _| false);
     cluster.until_told(&[first]);
-    let (mut reply, mut seen) = (cluster.answer(first).expect("it was told").clone(), Vec::new());
+    let mut reply = cluster.answer(first).expect("it was told").clone();
+    let mut seen = Vec::new();
     let mut cursor = loop {
         let [next, changes, cursor] = items(&reply) else { panic!("{reply:?}") };
         seen.extend(items(changes).iter().map(|change| describe(&Value::Array(vec![change.clone()]))));

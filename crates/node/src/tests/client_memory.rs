@@ -32,7 +32,8 @@ fn track(cluster: &mut Cluster, words: &str) -> String {
 
 #[test]
 fn all_that_a_connection_holds_is_counted_until_it_is_released() {
-    let (mut cluster, name) = (small_node(), "n".repeat(1_000));
+    let mut cluster = small_node();
+    let name = "n".repeat(1_000);
     for (taking, releasing) in [
         (vec![format!("WATCH {name} {name}")], "UNWATCH"),
         (vec![format!("SUBSCRIBE {name}")], "UNSUBSCRIBE"),
@@ -49,7 +50,8 @@ fn all_that_a_connection_holds_is_counted_until_it_is_released() {
 
 #[test]
 fn one_limit_covers_prefixes_subscriptions_watches_and_the_transaction() {
-    let (mut cluster, large) = (small_node(), "x".repeat(2 * MIB));
+    let mut cluster = small_node();
+    let large = "x".repeat(2 * MIB);
     assert_eq!(track(&mut cluster, &format!("ON BCAST PREFIX {}", "p".repeat(63 * MIB))), "");
     assert_eq!(track(&mut cluster, &format!("ON BCAST PREFIX {large}")), "OOM");
     assert_eq!(code(&cluster.call(1, 1, &format!("SUBSCRIBE {large}"))), "OOM");
@@ -70,7 +72,8 @@ fn one_limit_covers_prefixes_subscriptions_watches_and_the_transaction() {
 
 #[test]
 fn the_tracking_table_keeps_to_its_share() {
-    let (mut cluster, name) = (small_node(), "k".repeat(100_000));
+    let mut cluster = small_node();
+    let name = "k".repeat(100_000);
     assert_eq!(track(&mut cluster, "ON"), "");
     assert!(cluster.call(1, 1, "CLIENT TRACKING ON").is_ok());
     for number in 0..30 {

@@ -18,9 +18,11 @@ fn long_wait_ms() -> u64 {
 
 fn cluster_with(nodes: u64, keyspaces: &[&str], set: impl Fn(&mut NodeOptions)) -> Cluster {
     let mut cluster = Cluster::current(nodes, |options| {
-        (options.inline_budget_ns, options.job_timeout_ms) = (0, 10 * MINUTE_MS);
+        options.inline_budget_ns = 0;
+        options.job_timeout_ms = 10 * MINUTE_MS;
         // Fewer heartbeats make a minute pass sooner.
-        (options.config.heartbeat_ms, options.config.election_timeout_ms) = (200, 900);
+        options.config.heartbeat_ms = 200;
+        options.config.election_timeout_ms = 900;
         set(options);
     });
     for keyspace in keyspaces {
@@ -65,7 +67,8 @@ fn a_long_command_and_those_behind_it_get_their_replies_at_every_node() {
         // One node has no replica.
         let mut cluster = cluster(4, &[&format!("a REPLICATION {policy} REPLICAS 3")]);
         cluster.hold_all_jobs();
-        let (mut asked, mut expected) = (Vec::new(), Vec::new());
+        let mut asked = Vec::new();
+        let mut expected = Vec::new();
         for node in 1..=4 {
             for (text, reply) in [("INCR", ":1"), ("GET", "1"), ("INCR", ":2")] {
                 asked.push(cluster.ask(node, 2, &format!("{text} a:{node}")));

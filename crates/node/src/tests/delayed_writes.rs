@@ -110,7 +110,8 @@ fn a_stray_write_to_an_unavailable_partition_delays_only_the_transactions_on_tha
     let mut script = Script::new("raft");
     assert!(script.cluster.call(1, 1, "KEYSPACE CREATE other").is_ok());
     script.delay_writes(script.outsider);
-    let (cluster, sender) = (&mut script.cluster, script.outsider);
+    let cluster = &mut script.cluster;
+    let sender = script.outsider;
     let stray = cluster.nodes[&1].catalog().resolve(0, b"k:x");
     cluster.loses =
         Box::new(move |_, _, frame| matches!(frame.0, Frame::Forward { group, .. } if Some(group) == stray));

@@ -65,8 +65,8 @@ fn until_led_from(cluster: &mut Cluster, groups: &[GroupId], region: &str) {
 
 /// Also waits until the leases of the previous leader have expired.
 fn lead_catalog(cluster: &mut Cluster, leader: u64) {
-    let (from, context) =
-        (leadership(cluster, CATALOG).1.expect("the catalog has a leader"), cluster.context());
+    let from = leadership(cluster, CATALOG).1.expect("the catalog has a leader");
+    let context = cluster.context();
     let node = cluster.nodes.get_mut(&from).expect("it runs");
     let world = cluster.worlds.get_mut(&from).expect("it has a directory");
     let transfer = Body::Transfer { to: NodeId(leader) };
@@ -231,7 +231,8 @@ fn raft_resumes_in_the_nearest_region_within_two_seconds_and_one_term() {
 #[test]
 fn every_protocol_survives_the_loss_of_its_home_and_returns_there_under_load() {
     for keyspace in KEYSPACES {
-        let (mut cluster, key) = (continents(THREE), format!("{}:a", keyspace.0));
+        let mut cluster = continents(THREE);
+        let key = format!("{}:a", keyspace.0);
         let group = create(&mut cluster, keyspace, "HOME us SURVIVE region");
         for catalog_leader in subset(&[3, 2], &[1]) {
             until_led_from(&mut cluster, &[group], "us");
@@ -288,7 +289,8 @@ fn leaders_follow_an_altered_home_and_a_chain_regains_its_order() {
 fn a_distant_replica_gets_many_chunks_per_round_trip() {
     for keyspace in subset(&KEYSPACES, &[0]).into_iter().chain([("g", "gossip")]) {
         let mut cluster = continents(&["us", "us", "ap"]);
-        let (group, name) = (create(&mut cluster, keyspace, "REGIONS us"), keyspace.0);
+        let group = create(&mut cluster, keyspace, "REGIONS us");
+        let name = keyspace.0;
         for number in 0..256 {
             assert!(cluster.call(1, 1, &format!("SET {name}:{number} {}", "x".repeat(64 << 10))).is_ok());
         }

@@ -119,7 +119,8 @@ fn a_leader_fetches_what_it_lacks_from_the_nodes_that_had_the_replica() {
     for round in 0..3 {
         expected.extend(write(cluster, round * 40..(round + 1) * 40));
         if round < 2 {
-            let (from, to) = (leader(cluster), leader(cluster) % 3 + 1);
+            let from = leader(cluster);
+            let to = leader(cluster) % 3 + 1;
             ok(cluster, &format!("KEYSPACE MOVE k 0 {from} {to}"));
             cluster.until(|it| {
                 it.nodes[&from]

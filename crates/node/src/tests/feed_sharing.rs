@@ -33,7 +33,8 @@ fn a_write_costs_many_idle_watchers_no_more_traffic_than_a_few() {
         write_other_keys(cluster, 20);
         cluster.sent_bytes - before
     };
-    let (few, many) = (traffic(2), traffic(50));
+    let few = traffic(2);
+    let many = traffic(50);
     assert!(many <= few + few / 10, "{few} and {many} bytes");
 }
 

@@ -16,9 +16,11 @@ fn at_host(host: u64) -> Member {
 impl Cluster {
     /// Asks node 1 until it admits or refuses the gateway. Otherwise returns its last answer.
     fn ask_for_gateway(&mut self, mut member: Member) -> JoinProgress {
-        let (ticket, mut progress) = (u128::from(self.now_ns), JoinProgress::Offered(member.clone()));
+        let ticket = u128::from(self.now_ns);
+        let mut progress = JoinProgress::Offered(member.clone());
         for _ in 0..20 {
-            let (context, world) = (self.context(), self.worlds.get_mut(&1).expect("node 1 exists"));
+            let context = self.context();
+            let world = self.worlds.get_mut(&1).expect("node 1 exists");
             progress =
                 self.nodes.get_mut(&1).expect("node 1 runs").join_gateway(&member, ticket, context, world);
             self.input(1, NodeInput::Wake);
@@ -42,7 +44,8 @@ impl Cluster {
         let JoinProgress::Admitted(member) = progress else { panic!("{progress:?}") };
         let config = NodeConfig::new(member.node_id(), self.nodes[&1].catalog().nodes().to_vec());
         let mut options = NodeOptions::new(NodeConfig { founder: false, ..config });
-        (options.gateway, options.format) = (true, 2);
+        options.gateway = true;
+        options.format = 2;
         self.options.insert(member.id, options);
         self.worlds.insert(member.id, World::default());
         self.start(member.id);

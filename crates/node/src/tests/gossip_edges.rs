@@ -311,7 +311,8 @@ fn replicas_move_while_an_edge_is_absent_as_a_member_or_as_a_joiner() {
 
 #[test]
 fn a_value_enters_each_region_once() {
-    let (mut cluster, sends) = (cluster(), Rc::new(RefCell::new(Vec::new())));
+    let mut cluster = cluster();
+    let sends = Rc::new(RefCell::new(Vec::new()));
     cluster.advance(1_000);
     let seen = sends.clone();
     cluster.loses = Box::new(move |from, to, frame| {

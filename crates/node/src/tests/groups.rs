@@ -180,7 +180,8 @@ fn an_acknowledgement_that_commits_nothing_flushes_only_the_protocol() {
     cluster.advance(20);
     let flushes =
         |cluster: &Cluster| cluster.nodes.values().map(|node| node.replicas().flush_count()).sum::<u64>();
-    let (leader, before) = (cluster.pair().0, flushes(&cluster));
+    let leader = cluster.pair().0;
+    let before = flushes(&cluster);
     assert_eq!(cluster.run(leader, 1, "INCR n"), ":1");
     // The proposal, its arrival at each follower, and the commit. Three syncs and a second reply need none.
     assert_eq!(flushes(&cluster) - before, 4);

@@ -45,7 +45,8 @@ fn a_keyspace_that_fills_the_workers_does_not_delay_another() {
 fn busy_keyspaces_get_equal_shares_and_keep_their_order() {
     let mut jobs = jobs(4);
     (1..=3).for_each(|keyspace| submit(&mut jobs, keyspace, 100 * keyspace));
-    let (mut running, mut done) = (VecDeque::new(), [0; 3]);
+    let mut running = VecDeque::new();
+    let mut done = [0; 3];
     for _ in 0..240 {
         running.extend(start_all(&mut jobs));
         assert_eq!(running.len(), 4);
@@ -59,7 +60,8 @@ fn busy_keyspaces_get_equal_shares_and_keep_their_order() {
 
 #[test]
 fn more_keyspaces_than_threads_take_turns() {
-    let (mut jobs, count) = (jobs(2), JOBS_MAX as u32 + 10);
+    let mut jobs = jobs(2);
+    let count = JOBS_MAX as u32 + 10;
     (0..count).for_each(|keyspace| submit(&mut jobs, keyspace, 3));
     let mut running = VecDeque::from(start_all(&mut jobs));
     let mut order = keyspaces(&running);

@@ -20,7 +20,8 @@ fn a_node_without_a_vote_reports_the_catalog_as_its_voters_do_and_no_other_group
         let members: Vec<_> = group.members.iter().map(|member| (member.node, member.seat)).collect();
         (group.term, group.leader, group.commit, group.applied, members)
     };
-    let (voter, subscriber) = (&cluster.nodes[&1], &cluster.nodes[&9]);
+    let voter = &cluster.nodes[&1];
+    let subscriber = &cluster.nodes[&9];
     assert_eq!(catalog(subscriber), catalog(voter));
     assert_eq!([voter, subscriber].map(|node| node.status().groups.len()), [2, 1]);
     let reports = subscriber.replica_reports(cluster.context());
@@ -33,7 +34,8 @@ fn a_node_without_a_vote_names_the_leader_when_it_refuses_an_order() {
     let mut cluster = nine_nodes();
     let leader = cluster.nodes[&1].status().groups[0].leader.expect("the cluster is ready");
     let context = cluster.context();
-    let (node, world) = (cluster.nodes.get_mut(&9).unwrap(), cluster.worlds.get_mut(&9).unwrap());
+    let node = cluster.nodes.get_mut(&9).unwrap();
+    let world = cluster.worlds.get_mut(&9).unwrap();
     for order in [crate::Order::Remove(NodeId(8)), crate::Order::Transfer { group: CATALOG, to: NodeId(2) }] {
         let refusal = ChangeRefusal::NotLeader { leader }.into();
         assert_eq!(node.execute_order(&order, context, world), Err(refusal));

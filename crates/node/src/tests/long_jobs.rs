@@ -51,7 +51,8 @@ fn until_equal(cluster: &mut Cluster) {
 fn a_job_of_ten_seconds_causes_no_failover_and_delays_no_other_keyspace() {
     for replication in REPLICATIONS {
         let mut cluster = cluster_with(replication, |_| ());
-        let (before, leader) = (terms(&cluster), report(&cluster, 1).leader.unwrap());
+        let before = terms(&cluster);
+        let leader = report(&cluster, 1).leader.unwrap();
         NODES.into_iter().for_each(|id| cluster.hold_jobs(id));
         let union = cluster.ask(leader % 3 + 1, 2, UNION);
         cluster.advance(100);
@@ -75,7 +76,8 @@ fn a_job_of_ten_seconds_causes_no_failover_and_delays_no_other_keyspace() {
 #[test]
 fn a_group_continues_without_a_replica_whose_job_is_stuck_until_it_ends() {
     for (replication, stuck) in pairs(&REPLICATIONS, &NODES) {
-        let (case, other) = (format!("{replication}, node {stuck}"), stuck % 3 + 1);
+        let case = format!("{replication}, node {stuck}");
+        let other = stuck % 3 + 1;
         let mut cluster = cluster_with(replication, |options| options.job_timeout_ms = 2_000);
         let before = terms(&cluster);
         cluster.hold_jobs(stuck);
@@ -152,7 +154,8 @@ fn the_entries_that_wait_for_a_followers_job_stay_within_the_limit_of_its_log() 
     const VALUE_BYTES: usize = 8 << 10;
     for replication in REPLICATIONS {
         let mut cluster = cluster_with(replication, |options| {
-            (options.config.value_limit_bytes, options.config.tail_limit_bytes) = (32 << 10, LIMIT_BYTES);
+            options.config.value_limit_bytes = 32 << 10;
+            options.config.tail_limit_bytes = LIMIT_BYTES;
             options.config.checkpoint_after_bytes = 64 << 10;
         });
         let leader = report(&cluster, 1).leader.unwrap();

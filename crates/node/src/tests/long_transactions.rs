@@ -148,7 +148,8 @@ fn a_value_larger_than_an_entry_moves_between_partitions() {
 #[test]
 fn a_leader_that_dies_while_staging_leaves_no_parts_behind() {
     let mut cluster = small_entries();
-    let (leader, group) = (cluster.key_leader("b:s"), cluster.group_of("b:s"));
+    let leader = cluster.key_leader("b:s");
+    let group = cluster.group_of("b:s");
     let has_parts = |cluster: &Cluster, id: u64| {
         let partition = cluster.nodes[&id].plane.groups.get(group).and_then(|replica| replica.partition());
         partition.is_some_and(|partition| partition.has_staged_operations())

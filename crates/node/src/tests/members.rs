@@ -145,7 +145,8 @@ fn a_join_is_not_refused_by_an_outdated_catalog() {
     cluster.hand_over(CATALOG, 1);
     cluster.crash(5, true);
     let ask = |cluster: &mut Cluster| {
-        let (context, member) = (cluster.context(), Member { id: 0, ..members(5)[4].clone() });
+        let context = cluster.context();
+        let member = Member { id: 0, ..members(5)[4].clone() };
         let world = cluster.worlds.get_mut(&2).expect("it has a directory");
         let progress = cluster.nodes.get_mut(&2).expect("it runs").join(&member, 7, context, world);
         cluster.advance(100);
@@ -183,7 +184,8 @@ fn every_node_votes_up_to_seven_and_the_eighth_subscribes() {
 fn an_admission_that_survives_only_in_the_roster_is_completed() {
     let mut cluster = Cluster::new(3, Reads::Lease);
     cluster.until(|cluster| cluster.nodes.values().all(|node| node.catalog().is_founded()));
-    let (member, leader) = (cluster.furnish(4, 1), cluster.catalog_leader().expect("someone leads"));
+    let member = cluster.furnish(4, 1);
+    let leader = cluster.catalog_leader().expect("someone leads");
     cluster.network(move |packet| if packet.from == leader { Fate::Lost } else { Fate::Arrives });
     cluster.operate(&Order::Add(member));
     cluster.settle();
@@ -625,7 +627,8 @@ fn rosters_can_be_merged_in_any_order() {
     assert_eq!(changed.next_life(NodeId(3)), Incarnation(5));
     assert_eq!(changed.next_life(NodeId(2)), Incarnation(2));
     assert_eq!(changed.next_life(NodeId(7)), Incarnation(1));
-    let (mut one, mut other) = (base.clone(), changed.clone());
+    let mut one = base.clone();
+    let mut other = changed.clone();
     assert!(one.merge(&changed) && !other.merge(&base));
     assert_eq!(one, other);
     assert!(one.covers(&base) && !base.covers(&one));

@@ -100,7 +100,8 @@ fn the_budget_follows_maxmemory_and_the_limit_of_the_process() {
     ];
     for (maxmemory, limit, data, total, logs) in cases {
         let mut options = NodeOptions::new(NodeConfig::new(keypact_protocol::NodeId(1), members(1)));
-        (options.maxmemory_bytes, options.memory_limit_bytes) = (maxmemory * MIB, limit * MIB);
+        options.maxmemory_bytes = maxmemory * MIB;
+        options.memory_limit_bytes = limit * MIB;
         let budget = Budget::new(&options, data * MIB, 0);
         assert_eq!((budget.total / MIB, budget.logs / MIB), (total, logs), "{maxmemory}, {limit}, {data}");
         assert!(budget.logs + budget.snapshots + budget.clients + budget.peers <= budget.total);

@@ -25,7 +25,8 @@ impl Setup {
         assert_eq!(placements.len(), 3);
         let members: Vec<u64> =
             placements.iter().map(|it| it.node.0).filter(|node| *node != controller).collect();
-        let (leader, follower) = (members[0], members[1]);
+        let leader = members[0];
+        let follower = members[1];
         assert_eq!(
             cluster.call(controller, 1, &format!("KEYSPACE FAILOVER default TO {leader}")),
             Value::ok()

@@ -188,14 +188,16 @@ fn a_script_on_other_keys_takes_no_longer_for_the_one_before_it() {
             cluster.advance(200);
             cluster.ask(1, 1, &format!("{INCR} {}", keys[0]));
             cluster.advance(2);
-            let (asked, mut elapsed_ms) = (cluster.ask(1, 2, &format!("{INCR} {}", keys[1])), 0);
+            let asked = cluster.ask(1, 2, &format!("{INCR} {}", keys[1]));
+            let mut elapsed_ms = 0;
             while cluster.told(asked) == "nothing" {
                 cluster.advance(1);
                 elapsed_ms += 1;
             }
             elapsed_ms
         };
-        let (apart, shared) = (second_ms(["s:a", "s:b"]), second_ms(["s:c", "s:c"]));
+        let apart = second_ms(["s:a", "s:b"]);
+        let shared = second_ms(["s:c", "s:c"]);
         assert!(apart + 15 <= shared, "{replication}: {apart} ms on two keys, {shared} ms on one");
     }
 }

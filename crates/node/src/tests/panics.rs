@@ -101,7 +101,8 @@ impl Bench {
         for number in 0..100 {
             assert!(self.call(&format!("SET app:{number} {}", "x".repeat(1_000))).is_ok());
         }
-        let (cluster, group) = (&mut self.cluster, self.group);
+        let cluster = &mut self.cluster;
+        let group = self.group;
         cluster.advance(200);
         cluster.input(id, Event::LogLong(group));
         cluster.advance(200);
@@ -200,7 +201,8 @@ fn a_script_whose_undo_panics_is_applied_once_and_so_are_those_around_it() {
 #[test]
 fn during_a_long_reload_the_script_has_its_error_and_another_replica_leads() {
     let mut bench = Bench::new(RAFT, |_| ());
-    let (leader, follower) = (bench.leader(), bench.follower());
+    let leader = bench.leader();
+    let follower = bench.follower();
     bench.cluster.hold_jobs(leader);
     let asked = bench.cluster.ask(follower, 2, &format!("{SCRIPT} app:{IN_EDIT}"));
     bench.cluster.settle();
@@ -217,7 +219,8 @@ fn during_a_long_reload_the_script_has_its_error_and_another_replica_leads() {
 #[test]
 fn the_trial_of_a_blocking_command_reloads_too() {
     let mut bench = Bench::new(RAFT, |_| ());
-    let (leader, key) = (bench.leader(), format!("app:{IN_EDIT}"));
+    let leader = bench.leader();
+    let key = format!("app:{IN_EDIT}");
     // A new command is tried out only while an older one may be waiting, as after a failover.
     assert_eq!(bench.call(&format!("RPUSH {key} job")), Value::Integer(1));
     bench.restart(leader);
@@ -243,7 +246,8 @@ fn one_refusal_covers_the_resends_of_a_command() {
                 options.entry_part_bytes = 32;
             }
         });
-        let (leader, follower) = (bench.leader(), bench.follower());
+        let leader = bench.leader();
+        let follower = bench.follower();
         let asked = bench.cluster.ask(follower, 2, request);
         bench.until_stopped();
         bench.restart(leader);
@@ -395,7 +399,8 @@ fn a_replica_with_a_damaged_log_is_rebuilt_only_after_the_others_have_passed_the
 #[test]
 fn a_replica_that_cannot_reload_stays_while_its_group_needs_its_vote() {
     let mut bench = Bench::new(RAFT, small_checkpoints);
-    let (leader, damaged) = (bench.leader(), bench.follower());
+    let leader = bench.leader();
+    let damaged = bench.follower();
     let third = damaged % 3 + 1;
     bench.damage_log(damaged);
     bench.cluster.crash(third, true);

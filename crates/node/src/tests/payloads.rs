@@ -36,9 +36,11 @@ fn a_large_reply_holds_up_only_its_own_connection_and_does_not_time_out() {
         let mut cluster = Cluster::current(3, |_| ());
         let (leader, follower) = cluster.pair();
         cluster.call(leader, 1, "SETRANGE big 50000 x");
-        let (read, term) = (format!("MGET{}", " big".repeat(50)), cluster.raft(leader).term());
+        let read = format!("MGET{}", " big".repeat(50));
+        let term = cluster.raft(leader).term();
         let expected = cluster.call(leader, 1, &read);
-        let (slow, parts) = (if is_encoder_slow { leader } else { follower }, count_parts(&mut cluster));
+        let slow = if is_encoder_slow { leader } else { follower };
+        let parts = count_parts(&mut cluster);
         cluster.hold_jobs(slow);
         let asked = [read.as_str(), "STRLEN big"].map(|command| cluster.ask(follower, 1, command));
         cluster.advance(cluster.configs[&1].forward_timeout_ms + 1_000);
@@ -76,7 +78,8 @@ fn a_reply_with_a_lost_part_is_read_again() {
     let mut cluster = Cluster::current(3, |_| ());
     let (leader, follower) = cluster.pair();
     cluster.call(leader, 1, "SETRANGE big 3000000 x");
-    let (expected, mut parts) = (cluster.call(leader, 1, "GET big"), 0);
+    let expected = cluster.call(leader, 1, "GET big");
+    let mut parts = 0;
     cluster.loses = Box::new(move |_, _, frame| {
         let is_part = matches!(&frame.0, Frame::Part(part) if part.len() > 0);
         parts += usize::from(is_part);

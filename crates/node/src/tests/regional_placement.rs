@@ -50,7 +50,8 @@ pub(super) fn cut_off(cluster: &mut Cluster, nodes: &[u64]) {
 pub(super) fn admit(cluster: &mut Cluster, id: u64) {
     let is_admitted = (0..100).any(|_| {
         cluster.advance(10);
-        let (context, node) = (cluster.context(), cluster.nodes.get_mut(&1).expect("it runs"));
+        let context = cluster.context();
+        let node = cluster.nodes.get_mut(&1).expect("it runs");
         let world = cluster.worlds.get_mut(&1).expect("it has a directory");
         matches!(node.join(&members(id)[id as usize - 1], 7, context, world), JoinProgress::Admitted(_))
     });

@@ -44,7 +44,8 @@ fn is_alive(cluster: &Cluster, at: u64, peer: u64) -> bool {
 fn a_write_that_was_lost_on_a_cut_link_is_resent_through_the_third_node() {
     let mut cluster = Cluster::current(3, |_| ());
     let (leader, follower) = cluster.pair();
-    let (term, began_ns) = (cluster.raft(leader).term(), cluster.now_ns);
+    let term = cluster.raft(leader).term();
+    let began_ns = cluster.now_ns;
     cut(&mut cluster, leader, follower);
     let asked = cluster.ask(follower, 1, "INCR n");
     assert_eq!(cluster.until_told(&[asked]), [":1"]);
@@ -65,7 +66,8 @@ fn a_link_whose_bulk_connection_alone_is_silent_is_relayed_until_that_recovers()
         cluster.advance(2_000);
     };
     capture(&mut cluster, move |from, _, frame| from == follower && matches!(frame, Frame::Forward { .. }));
-    let (term, asked) = (cluster.raft(leader).term(), cluster.ask(follower, 1, "INCR n"));
+    let term = cluster.raft(leader).term();
+    let asked = cluster.ask(follower, 1, "INCR n");
     report(&mut cluster, 1_250);
     assert!(is_relayed(&cluster, leader, follower));
     assert_eq!((cluster.told(asked).as_str(), cluster.raft(leader).term()), (":1", term));
@@ -141,7 +143,8 @@ fn a_restarted_node_is_relayed_only_if_its_link_stays_down() {
 
 #[test]
 fn a_node_that_skips_rounds_does_not_call_a_connected_peer_silent() {
-    let (mut overlay, peer) = (Overlay::new(NodeId(1), 1, 1), NodeId(2));
+    let mut overlay = Overlay::new(NodeId(1), 1, 1);
+    let peer = NodeId(2);
     overlay.round(&[(peer, 400)].into(), 0);
     for expected in [LinkState::Silent, LinkState::OneWay] {
         let frames = overlay.tables(&[]);

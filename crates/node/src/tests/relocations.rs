@@ -51,7 +51,8 @@ fn increment(cluster: &mut Cluster, asked: &mut Vec<Asked>) {
 
 /// Runs a change under writers, and returns how often each counter was incremented.
 fn under_writers(cluster: &mut Cluster, change: &str) -> usize {
-    let (begun, mut asked) = (cluster.ask(*cluster.nodes.keys().next().unwrap(), 9, change), Vec::new());
+    let begun = cluster.ask(*cluster.nodes.keys().next().unwrap(), 9, change);
+    let mut asked = Vec::new();
     while cluster.told(begun) == "nothing" || has_phase(cluster, |phase| !matches!(phase, Phase::Switched(_)))
     {
         increment(cluster, &mut asked);
@@ -223,7 +224,8 @@ fn an_asynchronous_source_that_loses_its_steps_ends_with_each_key_once() {
         ok(&mut cluster, "KEYSPACE CREATE k REPLICATION leader-follower ACKS 0 PARTITIONING range");
         ok(&mut cluster, "MSET k:a 7 k:m 7 k:z 7");
         cluster.advance(600);
-        let (source, leader) = (cluster.group_of("k:a"), cluster.key_leader("k:a"));
+        let source = cluster.group_of("k:a");
+        let leader = cluster.key_leader("k:a");
         cluster.loses = Box::new(move |from, _, frame| from == leader && frame.0.group() == Some(source));
         cluster.ask(leader % 3 + 1, 9, "KEYSPACE SPLIT k m");
         until_phase(&mut cluster, phase);
@@ -283,7 +285,8 @@ fn nothing_is_logged_behind_a_fence_that_commits_after_its_thaw() {
     let mut cluster = Cluster::current(3, |_| ());
     ok(&mut cluster, "KEYSPACE CREATE k REPLICATION chain");
     ok(&mut cluster, "SET k:a 0");
-    let (source, leader) = (cluster.group_of("k:a"), cluster.key_leader("k:a"));
+    let source = cluster.group_of("k:a");
+    let leader = cluster.key_leader("k:a");
     cluster.ask(1, 9, "KEYSPACE ALTER k REPLICATION leader-follower");
     until_phase(&mut cluster, |phase| phase == Phase::Fenced);
     cluster.loses = Box::new(move |_, _, frame| frame.0.group() == Some(source));

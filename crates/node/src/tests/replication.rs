@@ -55,7 +55,8 @@ fn idle_groups_go_quiet_and_resume_without_a_failover() {
         cluster.advance(500);
         let awake = bytes_sent(&mut cluster, 1_000);
         cluster.advance(5_000);
-        let (terms, quiet) = (info(&mut cluster, "term"), bytes_sent(&mut cluster, 10_000) / 10);
+        let terms = info(&mut cluster, "term");
+        let quiet = bytes_sent(&mut cluster, 10_000) / 10;
         assert!(quiet < awake / 3, "{replication}: {quiet} bytes a second, {awake} when awake");
         let asked = ["INCR a:n", "GET a:n", "INCR a:n", "GET a:other"].map(|text| cluster.ask(2, 1, text));
         cluster.advance(30);
@@ -156,8 +157,8 @@ fn a_restarted_follower_keeps_its_leader_awake_until_it_has_caught_up() {
     });
     assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a REPLICATION leader-follower ACKS 1"), Value::ok());
     cluster.advance(3_000);
-    let (group, controller) =
-        (cluster.group_of("a:n"), cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader));
+    let group = cluster.group_of("a:n");
+    let controller = cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader);
     let role = |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).map(|it| it.view().role);
     let follows =
         |id: &u64| controller.is_some_and(|it| it.0 != *id) && role(&cluster, *id) == Some("follower");
@@ -199,7 +200,8 @@ fn a_leader_stays_awake_for_a_follower_that_has_missed_the_commit_index() {
 fn learns_the_commit_despite_a_delayed_reply(version: u32) -> bool {
     let mut cluster = Cluster::current(3, |options| {
         options.quiesce_all_above_groups = 0;
-        (options.format, options.highest_version) = (version, version);
+        options.format = version;
+        options.highest_version = version;
     });
     assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a REPLICATION leader-follower ACKS 1"), Value::ok());
     cluster.advance(500);

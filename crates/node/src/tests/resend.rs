@@ -152,7 +152,8 @@ fn without_trailers_the_first_write_of_a_pipeline_stores_its_reply_unless_a_plai
     {
         let mut cluster = Cluster::at_version(3, ENVELOPE_VERSION);
         cluster.call(1, 1, "GET k");
-        let ((leader, follower), mut first) = (cluster.pair(), super::cluster::command("INCR k"));
+        let (leader, follower) = cluster.pair();
+        let mut first = super::cluster::command("INCR k");
         first.set_successor(successor.as_bytes());
         let asked = cluster.ask_together(follower, 2, vec![first]);
         assert_eq!(cluster.until_told(&asked), [":1"]);

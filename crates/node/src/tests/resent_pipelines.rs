@@ -104,7 +104,8 @@ fn each_injected_bug_of_resends_changes_a_reply() {
 fn a_local_pipeline_survives_when_its_node_is_deposed() {
     for are_entries_sent in [true, false] {
         let mut script = Script::new("raft");
-        let (leader, group) = (script.leader, script.group);
+        let leader = script.leader;
+        let group = script.group;
         assert_eq!(script.cluster.call(leader, SESSION, "SET k:n 0"), Value::ok());
         let cut = move |is_one_way: bool| {
             Box::new(move |from, to, frame: &crate::PeerFrame| {
@@ -128,7 +129,8 @@ fn a_local_pipeline_survives_when_its_node_is_deposed() {
 fn writes_in_doubt_are_resolved_at_the_source_of_a_relocation() {
     for (applied, outage_ms) in [(0, 1_000), (2, 1_000), (4, 1_000), (2, 6_000)] {
         let mut script = Script::new("raft");
-        let (node, group) = (script.outsider, script.group);
+        let node = script.outsider;
+        let group = script.group;
         script.lose_replies();
         let mut asked = script.ask(node, &["INCR k:n"; 4][..applied]);
         script.cluster.advance(100);

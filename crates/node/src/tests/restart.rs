@@ -90,7 +90,8 @@ fn a_stopping_node_checkpoints_what_is_slow_to_replay() {
     for policy in LOGGED {
         let (mut cluster, group) = cluster_with(policy, |options| options.replay_limit_ms = 200);
         let stop = |cluster: &mut Cluster, id| {
-            let (context, world) = (cluster.context(), cluster.worlds.get_mut(&id).unwrap());
+            let context = cluster.context();
+            let world = cluster.worlds.get_mut(&id).unwrap();
             let node = cluster.nodes.get_mut(&id).unwrap();
             node.transfer_leadership(context, world);
             let (remaining, _) = node.checkpoint_before_stop(context, world);
@@ -185,7 +186,8 @@ fn a_peer_behind_a_mark_gets_a_new_checkpoint() {
             write(&mut cluster, numbers);
             cluster.advance(200);
             for id in (1..=2).filter(|_| is_at_mark) {
-                let (context, io) = (cluster.context(), cluster.worlds.get_mut(&id).unwrap());
+                let context = cluster.context();
+                let io = cluster.worlds.get_mut(&id).unwrap();
                 let node = cluster.nodes.get_mut(&id).unwrap();
                 let env = &mut Env { shared: &mut node.shared, io, context };
                 node.plane.groups.activate(group, env.shared).unwrap().force_checkpoint(env);
@@ -311,7 +313,8 @@ fn a_worker_frees_a_long_log() {
         cluster.nodes[&1].plane.groups.get(group).unwrap().core.adapter.tail().unwrap().clone()
     };
     let mut copy = tail(&cluster);
-    let (index, count) = (copy.last().index - 2, copy.len() - 2);
+    let index = copy.last().index - 2;
+    let count = copy.len() - 2;
     let bytes = copy.slot(index + 1).unwrap().entry.len_bytes();
     copy.compact(index);
     copy.assert_invariants();

@@ -12,8 +12,10 @@ use crate::{DEFAULT, Event, Reads};
 fn clusters() -> impl Iterator<Item = Cluster> {
     [4, 3].into_iter().map(|version| {
         let mut cluster = Cluster::current(3, |options| {
-            (options.format, options.highest_version) = (version, version);
-            (options.inline_budget_ns, options.config.reads) = (0, Reads::ReadIndex);
+            options.format = version;
+            options.highest_version = version;
+            options.inline_budget_ns = 0;
+            options.config.reads = Reads::ReadIndex;
         });
         assert_eq!(cluster.run(cluster.pair().0, 1, "SET a old"), "+OK");
         cluster

@@ -137,7 +137,8 @@ fn messages_keep_their_order_whatever_publishes_them() {
 #[test]
 fn a_keyspace_notification_does_not_pass_a_message() {
     let mut cluster = three_regions();
-    let (context, world) = (cluster.context(), cluster.worlds.get_mut(&1).unwrap());
+    let context = cluster.context();
+    let world = cluster.worlds.get_mut(&1).unwrap();
     cluster.nodes.get_mut(&1).unwrap().set_notifications("E$", context, world).unwrap();
     cluster.advance(500);
     cluster.call(1, SUBSCRIBER, "PSUBSCRIBE *");

@@ -91,7 +91,9 @@ fn a_scan_misses_no_key_while_keyspaces_are_dropped_and_split() {
     let keys: BTreeSet<String> = (10..70).map(|key| format!("r:{key}")).collect();
     keys.iter().for_each(|key| _ = cluster.ask(1, 1, &format!("SET {key} v")));
     assert_eq!(cluster.call(1, 1, "DBSIZE"), Value::Integer(60));
-    let (mut cursor, mut found, mut changes) = (String::from("0"), BTreeSet::new(), Vec::new());
+    let mut cursor = String::from("0");
+    let mut found = BTreeSet::new();
+    let mut changes = Vec::new();
     for round in 0.. {
         let reply = text(&cluster.call(round % 3 + 1, 1, &format!("SCAN {cursor} COUNT 2")));
         let mut words = reply.split_whitespace().map(str::to_owned);
@@ -146,7 +148,8 @@ fn a_session_token_carries_a_write_to_a_lagging_follower() {
 #[test]
 fn local_scans_count_each_key_on_one_node() {
     let mut cluster = Cluster::current(3, |options| {
-        (options.local_scans, options.default_policy) = (true, "PARTITIONS 3 REPLICAS 1".parse().ok());
+        options.local_scans = true;
+        options.default_policy = "PARTITIONS 3 REPLICAS 1".parse().ok();
     });
     assert!(cluster.call(1, 1, "KEYSPACE CREATE a PARTITIONS 3 REPLICAS 1").is_ok());
     for key in (0..10).flat_map(|n| [format!("{n}"), format!("a:{n}")]) {

@@ -79,7 +79,8 @@ fn a_kill_at_any_node_stops_a_script_of_its_kind() {
     let (leader, follower) = cluster.pair();
     assert_error(&cluster.call(follower, 2, "SCRIPT KILL"), "NOTBUSY");
     cluster.hold_jobs(leader);
-    let (script, next) = (cluster.ask(follower, 1, RUNAWAY), cluster.ask(follower, 1, "INCR n"));
+    let script = cluster.ask(follower, 1, RUNAWAY);
+    let next = cluster.ask(follower, 1, "INCR n");
     cluster.until(|cluster| cluster.held_jobs(leader) == 1);
     assert_error(&cluster.call(follower, 2, "FUNCTION KILL"), "NOTBUSY");
     assert!(cluster.call(follower, 2, "SCRIPT KILL").is_ok());
@@ -189,7 +190,8 @@ fn a_script_whose_leader_dies_while_staging_is_applied_once() {
 #[test]
 fn a_cluster_at_version_2_stages_nothing() {
     let mut cluster = Cluster::current(3, |options| {
-        (options.highest_version, options.config.value_limit_bytes) = (2, 1_000);
+        options.highest_version = 2;
+        options.config.value_limit_bytes = 1_000;
     });
     assert_error(&cluster.call(1, 1, &format!("{FILL} list")), "write limit");
     assert_eq!(cluster.call(1, 1, &format!("{SLOW} n")), Value::Integer(1));
@@ -217,7 +219,8 @@ fn long_sources_and_libraries_are_compiled_in_jobs() {
 #[test]
 fn the_messages_and_events_of_a_long_script_go_out_in_order_over_several_turns() {
     let mut cluster = Cluster::current(1, |_| ());
-    let (context, world) = (cluster.context(), cluster.worlds.get_mut(&1).expect("it exists"));
+    let context = cluster.context();
+    let world = cluster.worlds.get_mut(&1).expect("it exists");
     let node = cluster.nodes.get_mut(&1).expect("it runs");
     assert!(node.set_notifications("E$", context, world).is_ok());
     let source = "for\ti=1,5000\tdo\tredis.call('set',i,1)redis.call('publish','c',i)end\treturn(1)";

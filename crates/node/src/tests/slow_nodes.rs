@@ -53,8 +53,8 @@ pub(super) fn is_in_chain(cluster: &Cluster, group: GroupId, node: u64) -> bool 
 
 /// The nodes that `node_slow` names in the view of this one.
 fn reported(cluster: &Cluster, at: u64) -> Vec<u64> {
-    let (node, unobserved) =
-        (&cluster.nodes[&at], cluster.nodes.keys().map(|id| (*id, NodeState::Unobserved)));
+    let node = &cluster.nodes[&at];
+    let unobserved = cluster.nodes.keys().map(|id| (*id, NodeState::Unobserved));
     let own = NodeState::Observed(Observer::default().observe(node, cluster.context()));
     let health = Snapshot::new(Layout::of(node), unobserved.chain([(at, own)]).collect()).assess();
     health.conditions.iter().filter(|it| it.kind == Kind::NodeSlow).filter_map(|it| it.node).collect()
@@ -83,7 +83,9 @@ fn write(cluster: &mut Cluster, client: u64, (fault, slow): (Fault, &[u64]), ms:
     let delayed = if fault == Fault::Link { slow.to_vec() } else { Vec::new() };
     cluster.wan.as_mut().expect("links have delays").round_trip_ms =
         Box::new(move |a, b| if delayed.contains(&a) || delayed.contains(&b) { 100 } else { 2 });
-    let (mut waiting, mut times, mut syncing) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut waiting = Vec::new();
+    let mut times = Vec::new();
+    let mut syncing = BTreeMap::new();
     for now_ms in 0.. {
         for node in slow {
             // The nodes do not stall in step.
@@ -122,15 +124,18 @@ fn writes_take_at_most_twice_as_long_as_normal_five_seconds_after_their_leader_t
     let mut failures = Vec::new();
     for (replication, fault) in pairs(&REPLICATIONS, &FAULTS) {
         let (mut cluster, group) = cluster_with(3, replication, |_| ());
-        let (slow, from, context) =
-            (leadership(&cluster, group).1, leadership(&cluster, CATALOG).1, cluster.context());
-        let (node, world) = (cluster.nodes.get_mut(&from).unwrap(), cluster.worlds.get_mut(&from).unwrap());
+        let slow = leadership(&cluster, group).1;
+        let from = leadership(&cluster, CATALOG).1;
+        let context = cluster.context();
+        let node = cluster.nodes.get_mut(&from).unwrap();
+        let world = cluster.worlds.get_mut(&from).unwrap();
         node.with_controller(context, world, |_, cx| {
             _ = cx.ask_raft(CATALOG, Body::Transfer { to: NodeId(slow) })
         });
         cluster.advance(1_000);
         assert_eq!(leadership(&cluster, CATALOG).1, slow);
-        let (client, case) = (slow % 3 + 1, format!("{replication}, {fault:?}"));
+        let client = slow % 3 + 1;
+        let case = format!("{replication}, {fault:?}");
         let normal_ms = write(&mut cluster, client, (fault, &[]), 500).iter().map(|it| it.1).max().unwrap();
         let times = write(&mut cluster, client, (fault, &[slow]), 7_000);
         let last_slow_ms =

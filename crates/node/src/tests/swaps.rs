@@ -37,7 +37,8 @@ fn replies_at_returning_node(takes_over: bool) -> Vec<String> {
     let group = catalog.database_groups(1)[0];
     let members = catalog.group(group).expect("it was created").replicas.iter().map(|it| it.node.0);
     let members: Vec<u64> = members.filter(|node| *node != controller).collect();
-    let (leader, absent) = (members[0], members[1]);
+    let leader = members[0];
+    let absent = members[1];
     succeed(&mut cluster, absent, &[&format!("KEYSPACE FAILOVER one TO {leader}"), "SELECT 1"]);
     cut_off(&mut cluster, vec![absent]);
     cluster.advance(5_000);
@@ -91,7 +92,8 @@ fn a_node_that_missed_a_swap_is_not_served_by_the_old_numbers() {
 fn a_notification_after_a_swap_has_the_new_number() {
     let mut cluster = Cluster::current(3, |_| ());
     let controller = (1..=3).find(|node| replica(&cluster, *node, CATALOG).leads()).expect("it is ready");
-    let (leader, writer) = (controller % 3 + 1, (controller + 1) % 3 + 1);
+    let leader = controller % 3 + 1;
+    let writer = (controller + 1) % 3 + 1;
     let failover = format!("KEYSPACE FAILOVER one TO {leader}");
     succeed(&mut cluster, writer, &["KEYSPACE CREATE one DATABASE 1", &failover, "SELECT 2"]);
     let group = cluster.nodes[&writer].catalog().database_groups(1)[0];

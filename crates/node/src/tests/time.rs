@@ -130,7 +130,8 @@ fn a_wrong_clock_is_bounded_when_leadership_is_handed_over() {
         cluster.start(heir);
         // An entry tells the new life who leads, and no clock.
         assert_eq!(cluster.run(leader, 1, "SET k v PX 5000"), "+OK");
-        let (context, order) = (cluster.context(), Order::Transfer { group: DEFAULT, to: NodeId(heir) });
+        let context = cluster.context();
+        let order = Order::Transfer { group: DEFAULT, to: NodeId(heir) };
         let node = cluster.nodes.get_mut(&leader).expect("it runs");
         let world = cluster.worlds.get_mut(&leader).expect("it has a folder");
         node.operate(&order, context, world).expect("it has caught up");
@@ -148,7 +149,8 @@ fn a_wrong_clock_is_bounded_when_leadership_is_handed_over() {
 fn a_key_is_removed_sooner_while_expired_events_are_on() {
     for (classes, left) in [("", 1), ("Ex", 0)] {
         let mut cluster = Cluster::current(1, |_| ());
-        let (context, world) = (cluster.context(), cluster.worlds.get_mut(&1).expect("node 1"));
+        let context = cluster.context();
+        let world = cluster.worlds.get_mut(&1).expect("node 1");
         cluster.nodes.get_mut(&1).expect("node 1").set_notifications(classes, context, world).unwrap();
         assert!(cluster.call(1, 1, "SET k v PX 50").is_ok());
         cluster.advance(160);
@@ -268,7 +270,8 @@ fn a_leader_that_restarts_without_its_followers_expires_nothing_early() {
     let rows = [("leader-follower ACKS 1", false), ("chain", false), ("leader-follower ACKS 0", true)];
     let survivals = rows.map(|(replication, are_clocks_lost)| {
         // The ninth node has no vote, so it gets no clock with the catalog's heartbeats.
-        let (mut cluster, leader) = (Cluster::current(9, |_| ()), 9);
+        let mut cluster = Cluster::current(9, |_| ());
+        let leader = 9;
         let create = format!("KEYSPACE CREATE k REPLICATION {replication} REPLICAS 3 PARTITIONS 9");
         assert_eq!(cluster.call(1, 1, &create), Value::ok());
         let replica = |node: u64, key: &str| {

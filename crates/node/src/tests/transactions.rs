@@ -40,7 +40,8 @@ impl Roles {
         cluster.advance(1_000);
         let group = cluster.nodes[&1].catalog().system_groups(System::Transactions)[0];
         let coordinator = leader(&cluster, group).expect("it has just committed");
-        let (client, participant) = (coordinator % 3 + 1, (coordinator + 1) % 3 + 1);
+        let client = coordinator % 3 + 1;
+        let participant = (coordinator + 1) % 3 + 1;
         for (name, node) in [("a", client), ("b", participant)] {
             let group =
                 cluster.nodes[&1].catalog().resolve(0, format!("{name}:k").as_bytes()).expect("it exists");
@@ -59,7 +60,9 @@ impl Roles {
     /// The next transaction's prepare reaches the participant. It then hears of the outcome neither from the coordinator, nor by
     /// asking the other participant.
     fn withhold_commit(&mut self) {
-        let (coordinator, participant, mut is_prepared) = (self.coordinator, self.participant, false);
+        let coordinator = self.coordinator;
+        let participant = self.participant;
+        let mut is_prepared = false;
         self.cluster.loses = Box::new(move |from, to, frame| {
             let is_watched =
                 to == participant && matches!(frame.0, Frame::Module { module: Module::Transactions, .. });
@@ -140,7 +143,8 @@ fn a_commit_does_not_wait_for_the_reports_of_deposed_participants() {
         is_committing |= is_watched && [from, to] == [client, coordinator];
         is_watched && is_committing && to == client
     });
-    let (began_ns, asked) = (cluster.now_ns, cluster.ask(client, SESSION, "MSET a:k new b:k new"));
+    let began_ns = cluster.now_ns;
+    let asked = cluster.ask(client, SESSION, "MSET a:k new b:k new");
     cluster.advance(20);
     for name in ["a", "b"] {
         assert_eq!(cluster.call(client, 1, &format!("KEYSPACE FAILOVER {name} TO {client}")), Value::ok());
@@ -285,7 +289,8 @@ fn a_late_commit_does_not_postpone_the_times_of_writes_in_a_feed() {
     ["KEYSPACE ALTER a FEED 1mb", "KEYSPACE ALTER b FEED 1mb"]
         .iter()
         .for_each(|text| ok(&mut roles.cluster, text));
-    let (mut cursor, mut times_ms) = ("$".to_owned(), BTreeMap::new());
+    let mut cursor = "$".to_owned();
+    let mut times_ms = BTreeMap::new();
     let mut read = |cluster: &mut Cluster| {
         // It gets TRYAGAIN while it can deliver nothing.
         let Value::Array(reply) = cluster.call(1, 7, &format!("FEED READ * {cursor}")) else { return };

@@ -68,7 +68,8 @@ fn the_version_1_api_serves_commands() {
 fn an_undecodable_entry_stops_the_node() {
     for group in [CATALOG, DEFAULT] {
         let mut cluster = Cluster::current(1, |_| ());
-        let (context, applied) = (cluster.context(), cluster.nodes[&1].partition().applied_index());
+        let context = cluster.context();
+        let applied = cluster.nodes[&1].partition().applied_index();
         let (node, world) =
             cluster.nodes.values_mut().zip(cluster.worlds.values_mut()).next().expect("one node");
         node.with_sessions(context, world, |_, cx| {
@@ -191,7 +192,8 @@ fn forwarded_replies_keep_nested_distinctions() {
 #[test]
 fn replicas_hash_their_state_at_one_index() {
     let mut cluster = Cluster::current(3, |_| ());
-    let (leader, context) = (cluster.pair().0, cluster.context());
+    let leader = cluster.pair().0;
+    let context = cluster.context();
     cluster.ask(leader, 1, "SET before v");
     for (node, world) in cluster.nodes.values_mut().zip(cluster.worlds.values_mut()) {
         node.begin_verify(context, world).expect("the cluster is at version 2");

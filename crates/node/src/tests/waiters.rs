@@ -191,7 +191,8 @@ fn idle_waiters_are_renewed_in_batches_and_time_out_without_log_entries() {
     let mut cluster = three_nodes();
     let (_, follower, _) = roles(&cluster);
     let waiters = block(&mut cluster, &[follower], 200, "BLPOP q 5");
-    let (messages, before) = (std::rc::Rc::new(std::cell::Cell::new(0)), entries(&cluster));
+    let messages = std::rc::Rc::new(std::cell::Cell::new(0));
+    let before = entries(&cluster);
     let counter = messages.clone();
     cluster.loses = Box::new(move |_, _, frame| {
         counter.set(

@@ -54,7 +54,8 @@ struct Part {
 impl Part {
     fn call(&mut self, cx: &Services<'_>, link: &mut Link, group: GroupId, id: AttemptId, call: Call) {
         assert!(!self.is_awaited, "a partition gets one call at a time");
-        (self.is_awaited, self.is_reserved) = (true, true);
+        self.is_awaited = true;
+        self.is_reserved = true;
         self.calls += 1;
         link.send(cx, self.node, Message::Call(group, id, call));
     }
@@ -120,7 +121,8 @@ impl Attempt {
         marker: Option<Marker>,
         is_ordered: bool,
     ) -> Result<Attempt, GroupId> {
-        let (catalog, groups) = (cx.catalog(), || plan.claims.keys().copied());
+        let catalog = cx.catalog();
+        let groups = || plan.claims.keys().copied();
         let keyspaces = groups().filter_map(|group| Some(catalog.group(group)?.keyspace)).collect();
         let is_early = catalog.commits_early(&groups().collect::<Vec<_>>(), cx.options().external_catalog);
         let mut parts = SortedMap::new();
@@ -224,8 +226,8 @@ impl Attempt {
         for (group, part) in
             self.parts.iter_mut().filter(|(_, part)| part.claim.is_some() || !part.commands.is_empty())
         {
-            let (commands, is_last) =
-                (core::mem::take(&mut part.commands), self.is_ordered && part.claim.is_some());
+            let commands = core::mem::take(&mut part.commands);
+            let is_last = self.is_ordered && part.claim.is_some();
             let call = match part.claim.take() {
                 Some(claim) => Call::Lock(claim, commands),
                 None => Call::Evaluate(commands),
@@ -252,7 +254,8 @@ impl Attempt {
                 room_bytes: cx.options().config.value_limit_bytes,
             }),
         };
-        let (id, cost_ns) = (self.id, computation.cost_ns());
+        let id = self.id;
+        let cost_ns = computation.cost_ns();
         if cx.jobs().admit_inline(cost_ns) {
             return self.accept(computation.run());
         }
@@ -260,7 +263,8 @@ impl Attempt {
         let mut attempt = computation.into_attempt();
         let claim = jobs::Claim { purpose: Purpose::Evaluations, bytes: 0 };
         cx.submit_metered_job(tag::COMPUTATION, lane, cost_ns, claim, move || Some((id, attempt()?)));
-        (self.awaited, self.computing_until_ns) = (1, Some(cx.overdue_ns(cost_ns)));
+        self.awaited = 1;
+        self.computing_until_ns = Some(cx.overdue_ns(cost_ns));
         None
     }
 
@@ -277,7 +281,10 @@ impl Attempt {
         if let Some(refusal) = refusal {
             return Some(Ending::Aborted(refusal.into()));
         }
-        (self.program, self.reply, self.awaited, self.computing_until_ns) = (program, reply, 0, None);
+        self.program = program;
+        self.reply = reply;
+        self.awaited = 0;
+        self.computing_until_ns = None;
         self.assign(steps);
         None
     }
@@ -337,7 +344,9 @@ impl Attempt {
                             self.parts.remove(&group);
                         }
                     }
-                    (*node, self.is_committed, self.is_early) = (None, true, false);
+                    *node = None;
+                    self.is_committed = true;
+                    self.is_early = false;
                 }
                 Response::Failed if !self.is_committed => return Some(Ending::Failed),
                 _ => *node = None,

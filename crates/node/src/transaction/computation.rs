@@ -54,7 +54,8 @@ fn approximate_bytes(reply: &Value) -> usize {
 
 impl Computation {
     pub(super) fn cost_ns(&self) -> u64 {
-        let (mut bytes, mut encoded_bytes) = (0, 0);
+        let mut bytes = 0;
+        let mut encoded_bytes = 0;
         for replies in self.replies.values() {
             match replies {
                 Replies::Encoded(encoded) => encoded_bytes += encoded.len() as u64,

@@ -170,7 +170,8 @@ impl Driver {
         if !core::mem::replace(&mut self.has_planned, true) {
             self.progress_ns = cx.now_ns();
         }
-        (self.planned, self.state) = (Some(Box::new(planned)), State::Waiting { until_ns: 0 });
+        self.planned = Some(Box::new(planned));
+        self.state = State::Waiting { until_ns: 0 };
         self.wake(cx, common);
     }
 
@@ -255,7 +256,8 @@ impl Driver {
         let mut attempt =
             Box::new(Attempt::new(cx, self.id, self.caller.session, plan, marker, self.is_ordered)?);
         let ending = attempt.advance(cx, &mut common.link, &self.request);
-        (self.state, self.leaderless) = (State::Locked(attempt), None);
+        self.state = State::Locked(attempt);
+        self.leaderless = None;
         Ok(ending)
     }
 

@@ -38,7 +38,8 @@ pub(super) fn obtain(
     if arguments <= ARGUMENTS_MAX {
         return Some(plan(request, cx.catalog()));
     }
-    let (request, catalog) = (request.clone(), cx.catalog().clone_routing());
+    let request = request.clone();
+    let catalog = cx.catalog().clone_routing();
     cx.submit_job(tag::PLANNING, Lane::Payloads, NS_PER_ARGUMENT * arguments as u64, move || Planned {
         driver,
         revision,

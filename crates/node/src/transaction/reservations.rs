@@ -128,7 +128,8 @@ impl Reservation {
         round: Evaluated,
     ) -> Result<Response, Response> {
         let Evaluated { trial, operations, replies, messages } = round;
-        let (writes, config) = (trial.bytes() > 0, &cx.options().config);
+        let writes = trial.bytes() > 0;
+        let config = &cx.options().config;
         if writes && cx.is_backpressured(group) {
             return Err(Response::Failed);
         }
@@ -180,7 +181,8 @@ impl Reservations {
     }
 
     pub(super) fn call(&mut self, cx: &mut Services<'_>, link: &mut Link, id: AttemptId, call: Call) {
-        let (owner, has_room) = (id.owner(), self.by_owner.len() < RESERVATIONS_MAX);
+        let owner = id.owner();
+        let has_room = self.by_owner.len() < RESERVATIONS_MAX;
         match (call, self.by_owner.get_mut(&owner)) {
             (Call::Lock(claim, commands), None) if has_room => self.lock(cx, link, id, claim, commands),
             (Call::Working, _) => cx.note_progress(self.group, Cause::Locks),
@@ -190,13 +192,15 @@ impl Reservations {
                 link.respond(cx, self.group, id, Response::Aborted);
             }
             (Call::Renew { calls }, Some(reservation)) => {
-                (reservation.idle_ticks, reservation.excused_ticks) = (0, 0);
+                reservation.idle_ticks = 0;
+                reservation.excused_ticks = 0;
                 if !reservation.owes_response {
                     link.respond(cx, self.group, id, Response::Idle { calls });
                 }
             }
             (Call::Evaluate(commands), Some(reservation)) if !reservation.owes_response => {
-                (reservation.commands, reservation.owes_response) = (commands, true);
+                reservation.commands = commands;
+                reservation.owes_response = true;
                 self.to_evaluate.push_back(owner);
             }
             (Call::Confirm, Some(reservation)) if !reservation.owes_response => {
@@ -221,7 +225,8 @@ impl Reservations {
         }
         let token = claim.token.as_ref().filter(|token| !token.is_stream());
         locks.extend(token.map(token_lock).into_iter().chain(claim.is_whole.then(partition_lock)));
-        let (owner, may_wait) = (id.owner(), claim.may_wait);
+        let owner = id.owner();
+        let may_wait = claim.may_wait;
         let reservation = Reservation {
             id,
             claim: Some(claim),
@@ -306,7 +311,8 @@ impl Reservations {
                 Started::InJob(scripts) => {
                     // Later rounds repeat the scripts' writes, whose cost is not estimated.
                     reservation.spent_ns += scripts.map_or(0, |_| cx.options().inline_budget_ns);
-                    (reservation.scripts, self.has_loan) = (scripts, true);
+                    reservation.scripts = scripts;
+                    self.has_loan = true;
                 }
             }
         }

@@ -53,12 +53,15 @@ impl Shares {
         request: &Request,
         Plan { mut program, claims, .. }: Plan,
     ) -> Shares {
-        let (mut order, mut commands) = (Vec::new(), SortedMap::<GroupId, Vec<Command>>::new());
+        let mut order = Vec::new();
+        let mut commands = SortedMap::<GroupId, Vec<Command>>::new();
         for (group, command) in program.advance(Vec::new()) {
             order.push(group);
             commands.entry(group).or_default().push(command);
         }
-        let (mut shares, mut first_wave, catalog) = (Vec::new(), claims.len(), cx.catalog());
+        let mut shares = Vec::new();
+        let mut first_wave = claims.len();
+        let catalog = cx.catalog();
         for (group, claim) in claims {
             let commands = commands.remove(&group).unwrap_or_default();
             let build = match commands.iter().any(script::is_call) {
@@ -145,9 +148,11 @@ impl Shares {
 
     fn take_remainders(&mut self, remainders: &mut Vec<Remainder>) {
         for position in self.rejected.drain(..) {
-            let (share, mut request) = (&mut self.shares[position], Request::default());
+            let share = &mut self.shares[position];
+            let mut request = Request::default();
             request.commands.extend(share.commands.drain(..).map(|command| (share.database, command)));
-            (request.is_single, share.is_remainder) = (self.is_single, true);
+            request.is_single = self.is_single;
+            share.is_remainder = true;
             remainders.push((self.driver << POSITION_BITS | position as u64, request));
             self.awaited += 1;
         }

@@ -409,8 +409,9 @@ impl Site {
     }
 
     fn participate(&mut self, cx: &mut Services<'_>, from: GroupId, mut message: protocol::Message) {
-        let (mut driver, transaction, queued) =
-            (None, message.attempt.transaction, self.output.records.len());
+        let mut driver = None;
+        let transaction = message.attempt.transaction;
+        let queued = self.output.records.len();
         let mut staging = None;
         match &mut message.body {
             Body::Prepare { work, .. } | Body::Once { work } => {

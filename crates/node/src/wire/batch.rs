@@ -96,10 +96,12 @@ fn take_length(bytes: &mut impl Buf) -> Result<usize, DecodeError> {
 }
 
 pub(super) fn decode(mut bytes: Bytes) -> Result<Vec<PeerFrame>, DecodeError> {
-    let (mut rest, mut count) = (&bytes[..], 0);
+    let mut rest = &bytes[..];
+    let mut count = 0;
     while !rest.is_empty() {
         let length = take_length(&mut rest)?;
-        (rest, count) = (&rest[length..], count + 1);
+        rest = &rest[length..];
+        count = count + 1;
         if count > MESSAGES_MAX {
             return Err(DecodeError::new("fewer messages in a batch"));
         }

@@ -248,7 +248,8 @@ mod tests {
 
     #[test]
     fn commands_and_replies_keep_their_released_encoding() {
-        let (command, mut body) = (Command::from_parts(&[b"GET", b"key"]).unwrap(), Vec::new());
+        let command = Command::from_parts(&[b"GET", b"key"]).unwrap();
+        let mut body = Vec::new();
         command.append_to(&mut body);
         for (last, has_token) in [(9, false), (300, true), (u64::MAX, true)] {
             let [life, session, term, generation, place, group, revision, named] =

@@ -140,7 +140,8 @@ pub(crate) fn encode(mut frame: Frame) -> Encoded {
             let mut bytes = value::size(value);
             if bytes > REPLY_BYTES_MAX {
                 let text = "the command ran, but its reply exceeds the 1 GiB that can be forwarded";
-                (*value, bytes) = (Value::error("ERR", text), text.len());
+                *value = Value::error("ERR", text);
+                bytes = text.len();
             }
             bytes
         }

@@ -32,7 +32,8 @@ impl Writer {
         if number < 0x80 {
             return self.byte(number as u8);
         }
-        let (continued, word) = (number.ilog2() as usize / 7, spread(number));
+        let continued = number.ilog2() as usize / 7;
+        let word = spread(number);
         let continuation = CONTINUATION >> (64 - 8 * continued.min(8));
         // The ninth byte's highest bit is the number's, which is set exactly if a tenth follows.
         let bytes = &mut self.bytes[self.len..][..10];
@@ -54,14 +55,17 @@ pub(super) fn take(bytes: &mut &[u8]) -> Option<u64> {
         *bytes = rest;
         return Some(u64::from(*byte));
     }
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     if let Some(word) = bytes.first_chunk().map(|word| u64::from_le_bytes(*word)) {
         let ends = !word & CONTINUATION;
         if ends != 0 {
             *bytes = &bytes[ends.trailing_zeros() as usize / 8 + 1..];
             return Some(gather(word & (ends ^ (ends - 1))));
         }
-        (number, shift, *bytes) = (gather(word), 56, &bytes[8..]);
+        number = gather(word);
+        shift = 56;
+        *bytes = &bytes[8..];
     }
     loop {
         let byte = *bytes.split_off_first().filter(|byte| shift < 63 || **byte <= 1)?;
@@ -97,7 +101,8 @@ mod tests {
     fn numbers_have_the_bytes_that_postcard_gives_them() {
         let patterns = [u64::MAX, 1 << 63, 0x9e37_79b9_7f4a_7c15, 0];
         for number in patterns.into_iter().flat_map(|bits| (0..64).map(move |shift| bits >> shift)) {
-            let (mut writer, mut bytes) = (Writer::new(7), Vec::new());
+            let mut writer = Writer::new(7);
+            let mut bytes = Vec::new();
             writer.number(number);
             writer.append_to(&mut bytes);
             assert_eq!(bytes, postcard::to_allocvec(&(7u8, number)).unwrap());

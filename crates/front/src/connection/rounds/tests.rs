@@ -46,7 +46,8 @@ impl Dispatcher {
     }
 
     fn dispatch_scheduled(&mut self) -> usize {
-        let (now_ns, mut count) = (self.clients.now_ns, 0);
+        let now_ns = self.clients.now_ns;
+        let mut count = 0;
         while let Some(id) = self.clients.scheduled.pop_front() {
             let connection = self.clients.current(id);
             if !self.rounds.hold(connection, now_ns) {

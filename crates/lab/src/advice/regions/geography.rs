@@ -85,7 +85,8 @@ impl Geography {
 
     /// The regions that can be `HOME`.
     pub(super) fn homes(&self) -> Vec<&str> {
-        let (is_spread, regions) = (self.survival() == Survive::Region, self.voting().count() as u64);
+        let is_spread = self.survival() == Survive::Region;
+        let regions = self.voting().count() as u64;
         let homes =
             self.voting().filter(|home| REPLICAS_USUAL <= if is_spread { regions } else { home.voters });
         homes.map(|home| &*home.name).collect()

@@ -172,8 +172,9 @@ impl RegionalAdvice {
     ) -> Result<RegionalAdvice, Refusal> {
         let option = |name| subject.home.option(name);
         let list = |name| option(name).split_terminator(',').map(str::to_owned).collect();
-        (geography.allowed, geography.readers, geography.home) =
-            (list("REGIONS"), list("READERS"), option("HOME"));
+        geography.allowed = list("REGIONS");
+        geography.readers = list("READERS");
+        geography.home = option("HOME");
         geography.survive = geography.survive.or(keypact_node::Survive::from_name(&option("SURVIVE")));
         let bound_ms = option("MAXSTALENESS").parse().ok().filter(|_| !wanted.writable_when_partitioned);
         geography.max_staleness_ms = geography.max_staleness_ms.or(bound_ms);

@@ -38,7 +38,8 @@ fn members<'a>(geography: &'a Geography, candidate: &Candidate, home: &'a str) -
         Survive::Region => 1 + u64::from(needs_one),
         _ => REPLICAS_USUAL,
     };
-    let (mut members, mut unplaced) = (geography.nearest(home), REPLICAS_USUAL);
+    let mut members = geography.nearest(home);
+    let mut unplaced = REPLICAS_USUAL;
     members[1..].sort_by_key(|name| geography.readers.iter().any(|reader| reader == name));
     members.retain(|name| {
         let voters = geography.voting().find(|region| region.name == *name).map_or(0, |region| region.voters);
@@ -110,7 +111,8 @@ impl<'a> Placement<'a> {
 
     /// A read and a write of one key, by a client of a node in this region.
     pub(super) fn latency_ms(&self, from: &str) -> (f64, f64) {
-        let (geography, policy) = (self.geography, &self.candidate.policy);
+        let geography = self.geography;
+        let policy = &self.candidate.policy;
         let to = |region| geography.rtt_ms(from, region);
         let Some(home) = self.home() else {
             let replica = if geography.allows(from) { from } else { self.nearest_member(from) };

@@ -21,7 +21,8 @@ fn reading(reads: Reads, read_share: f64) -> Requirements {
 
 #[test]
 fn the_advice_follows_the_clients_and_what_must_survive() {
-    let (zone, region) = (Survive::Zone, Survive::Region);
+    let zone = Survive::Zone;
+    let region = Survive::Region;
     let offline = Requirements { writable_when_partitioned: true, ..Requirements::default() };
     // Reads and writes from us, eu and ap.
     let rows = [

@@ -98,7 +98,8 @@ fn assert_suits(usage: Use, asked: &Requirements, advice: Result<Vec<Entry>, Ref
     assert!(!is_contradictory && !entries.is_empty(), "{asked:?}");
     for Entry { candidate, command, notes } in &entries {
         let context = format_args!("{}: {command} {notes:?} {asked:?}", candidate.name);
-        let (policy, is_precious) = (&candidate.policy, !matches!(usage, Use::Cache | Use::Other));
+        let policy = &candidate.policy;
+        let is_precious = !matches!(usage, Use::Cache | Use::Other);
         assert!(!notes.iter().any(|note| note.contains("Warning") || note.contains("breaks")), "{context}");
         assert!(usage.objection(candidate).is_none(), "{context}");
         if usage == Use::Cache || asked.evict {
@@ -141,7 +142,8 @@ fn no_advice_for_a_new_keyspace_harms_its_use() {
 
 #[test]
 fn no_advice_for_existing_keys_harms_their_use_or_their_traffic() {
-    let (policies, profiles) = (present_policies(), profiles());
+    let policies = present_policies();
+    let profiles = profiles();
     // Their number is coprime to that of the other choices, so each policy and set of flags meets every profile.
     let mut profiles = profiles.iter().cycle();
     for (usage, asked) in questions() {
@@ -163,7 +165,8 @@ fn nodes_accept_every_advised_command() {
     let questions: Vec<Requirements> = questions().into_iter().map(|it| it.1).filter(is_typical).collect();
     let mut bed = Testbed::new(3, 1).unwrap();
     for (index, (options, policy)) in present_policies().into_iter().enumerate() {
-        let (own, adopted) = (format!("own{index}"), "adopted".to_owned());
+        let own = format!("own{index}");
+        let adopted = "adopted".to_owned();
         admin::run(&mut bed, 1, &format!("KEYSPACE CREATE {own} {options}")).unwrap();
         let mut commands = BTreeSet::new();
         for (asked, profile) in questions.iter().flat_map(|asked| profiles().map(|profile| (asked, profile)))

@@ -125,7 +125,8 @@ impl Connection {
             (Purpose::Compare(key), value) => {
                 let entry = self.cache.get_mut(&key)?;
                 if value == entry.value {
-                    (entry.confirmed_ns, entry.differs) = (self.sent_ns[0], None);
+                    entry.confirmed_ns = self.sent_ns[0];
+                    entry.differs = None;
                     counters.add("cached-value-confirmed", 1);
                 } else {
                     Exemption::InvalidationInFlight.applies(entry.differs.is_none());

@@ -79,8 +79,10 @@ impl CachingWorkload {
     }
 
     fn start_tracking(&mut self, client: &mut Client<'_>, pipeline: &mut Pipeline) {
-        let (connection, mode) = (&mut self.connections[client.index], client.random.pick(&MODES));
-        (connection.is_opt_in, connection.is_read_only) = (mode == " OPTIN", client.random.chance(300_000));
+        let connection = &mut self.connections[client.index];
+        let mode = client.random.pick(&MODES);
+        connection.is_opt_in = mode == " OPTIN";
+        connection.is_read_only = client.random.chance(300_000);
         if connection.is_read_only {
             pipeline.push(("READONLY".to_owned(), Purpose::Nothing));
         }
@@ -91,8 +93,9 @@ impl CachingWorkload {
 
     /// Reads recent keys that are not cached, and the one that was just invalidated.
     fn fill(&mut self, client: &mut Client<'_>, pipeline: &mut Pipeline) {
-        let (connection, now_ns, random) =
-            (&mut self.connections[client.index], client.now_ns, &mut *client.random);
+        let connection = &mut self.connections[client.index];
+        let now_ns = client.now_ns;
+        let random = &mut *client.random;
         for keyspace in &self.keyspaces {
             let dropped = connection.dropped.take_if(|key| keyspace.holds(key));
             let key = dropped.unwrap_or_else(|| keyspace.recent_key(3, now_ns, random));
@@ -126,7 +129,8 @@ impl CachingWorkload {
 
     /// Reads cached keys again: one during the faults, and afterwards all that are not confirmed.
     fn compare(&self, client: &mut Client<'_>, pipeline: &mut Pipeline) {
-        let (final_ns, connection) = (self.final_ns(), &self.connections[client.index]);
+        let final_ns = self.final_ns();
+        let connection = &self.connections[client.index];
         let unconfirmed = connection.cache.iter().filter(|(_, entry)| entry.confirmed_ns < final_ns);
         let mut keys: Vec<String> = unconfirmed.map(|(key, _)| key.clone()).collect();
         if client.now_ns < final_ns {
@@ -195,7 +199,8 @@ impl Workload for CachingWorkload {
     }
 
     fn pushed(&mut self, client: &mut Client<'_>, push: Value) -> Result<(), Violation> {
-        let (connection, is_waiting) = (&mut self.connections[client.index], client.calls_in_flight() > 0);
+        let connection = &mut self.connections[client.index];
+        let is_waiting = client.calls_in_flight() > 0;
         let had_dropped = connection.dropped.is_some();
         connection.take_push(&push, is_waiting, &mut self.counters).ok_or_else(|| unexpected(&push))?;
         if !had_dropped && connection.dropped.is_some() {

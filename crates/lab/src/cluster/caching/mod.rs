@@ -76,7 +76,8 @@ impl Scenario for CachingScenario {
                 options.location = options.location.clone().with_region(region);
             }
             options.config.checkpoint_after_bytes = 4_000;
-            (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
+            options.config.hold_ms = 800;
+            options.config.forward_timeout_ms = 1_000;
             options.quiesce_all_above_groups = quiesce_all_above_groups;
         }
         setup

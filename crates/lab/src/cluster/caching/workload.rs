@@ -50,7 +50,8 @@ impl Keyspace {
 
     /// A keyspace that another workload creates and changes, so that its reads may come from any replica.
     pub(in crate::cluster) fn existing(name: &str, holds_hashes: bool) -> Keyspace {
-        let (name, options) = (name.to_owned(), String::new());
+        let name = name.to_owned();
+        let options = String::new();
         Keyspace { name, options, is_read_at_leader: false, holds_hashes, must_be_created: false }
     }
 
@@ -91,7 +92,8 @@ impl Keyspace {
 
     /// A change that may be refused.
     pub(super) fn change(&mut self, nodes: u64, now_ns: u64, random: &mut Random) -> String {
-        let (name, [from, to]) = (&self.name, [(); 2].map(|()| random.between(1, nodes)));
+        let name = &self.name;
+        let [from, to] = [(); 2].map(|()| random.between(1, nodes));
         match random.below(13) {
             0 => "FLUSHALL".to_owned(),
             1 => {

@@ -171,7 +171,8 @@ impl Generation {
         }
         self.writes += 1;
         let templates = if random.chance(200_000) { ANY_TYPE } else { self.templates };
-        let (template, keys) = (random.pick(templates), [random.pick(&[0, 0, 0, 1]), random.index(3)]);
+        let template = random.pick(templates);
+        let keys = [random.pick(&[0, 0, 0, 1]), random.index(3)];
         let mut expand = |command: &str| {
             command
                 .split_whitespace()

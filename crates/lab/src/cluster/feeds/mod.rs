@@ -71,7 +71,8 @@ pub(crate) struct FeedsScenario;
 /// The faults of scenario `cluster` in a smaller and shorter run, and the linearizable replications that survive them.
 fn draw_faults(is_calm: bool, random: &mut Random) -> (Swarm, Vec<Replication>) {
     let (mut swarm, mut replications) = super::draw_faults(random);
-    let (nodes, liveness_ns) = (swarm.nodes.min(random.pick(&[3, 4, 5])), swarm.liveness_ns);
+    let nodes = swarm.nodes.min(random.pick(&[3, 4, 5]));
+    let liveness_ns = swarm.liveness_ns;
     // Readers need several partitions at once, and a short run must leave them time for that.
     swarm.fault_gap_ns = swarm.fault_gap_ns.max(SECOND_NS / 2);
     swarm.loss_ppm = swarm.loss_ppm.min(20_000);
@@ -145,7 +146,8 @@ impl Scenario for FeedsScenario {
     }
 
     fn setup(&self, random: &mut Random) -> Setup<ClusterProcess, FeedClients, Self::Observer> {
-        let (is_calm, watch) = (random.chance(125_000), SwitchWatch::default());
+        let is_calm = random.chance(125_000);
+        let watch = SwitchWatch::default();
         let (swarm, replications) = draw_faults(is_calm, random);
         let clients = draw_clients(&swarm, replications, &watch, random);
         let mut setup = assemble(swarm, clients);
@@ -159,15 +161,18 @@ impl Scenario for FeedsScenario {
         // Heartbeats are much of a seed's cost, so few seeds have as many as the defaults send.
         let has_default_timers = random.chance(150_000);
         for (options, _) in &mut setup.configs {
-            (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
+            options.config.hold_ms = 800;
+            options.config.forward_timeout_ms = 1_000;
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;
             options.memory_budget_bytes = memory_budget_bytes;
             // An abandoned scan delays the end of a relocation for this long.
             options.scan_lease_ns = 2 * SECOND_NS;
             if !has_default_timers {
-                (options.config.heartbeat_ms, options.quiesce_all_above_groups) = (100, 0);
+                options.config.heartbeat_ms = 100;
+                options.quiesce_all_above_groups = 0;
             }
-            (options.quiesce_after_ms, options.command_timeout_ms) = (100, 4_000);
+            options.quiesce_after_ms = 100;
+            options.command_timeout_ms = 4_000;
         }
         super::draw_feed_disks(&mut setup, random);
         // All clocks are set back together, so that the partitions rebase their times.

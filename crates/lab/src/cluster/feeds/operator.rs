@@ -57,7 +57,8 @@ impl Operator {
     }
 
     fn draw(&mut self, facts: &mut Facts, now_ns: u64, random: &mut Random) -> Option<(Awaited, String)> {
-        let (at, cache) = (random.index(NAMES.len()), NAMES[CACHE]);
+        let at = random.index(NAMES.len());
+        let cache = NAMES[CACHE];
         if self.must_isolate(facts) && random.chance(800_000) {
             let node = random.between(1, self.admin.nodes);
             return Some((Awaited::Failover(NodeId(node)), format!("KEYSPACE FAILOVER {cache} TO {node}")));
@@ -74,7 +75,8 @@ impl Operator {
                 self.admin.wanted.clear();
                 if let Task::Drop(at @ ..CACHE) = task {
                     // The bank's keys must stay.
-                    (facts.keyspaces[at].state, facts.keyspaces[at].dropped_ns) = (State::Active, u64::MAX);
+                    facts.keyspaces[at].state = State::Active;
+                    facts.keyspaces[at].dropped_ns = u64::MAX;
                     return None;
                 }
                 facts.has_drained |= command.starts_with("KEYSPACE DRAIN");
@@ -88,10 +90,12 @@ impl Operator {
     fn inspected(&mut self, answer: &Answer, facts: &mut Facts, random: &mut Random) {
         let info = &answer.replies[0];
         for at in (0..NAMES.len()).filter(|_| items(info).is_some()) {
-            let (name, size) = (NAMES[at], facts.feeds[at].draw_size(random));
+            let name = NAMES[at];
+            let size = facts.feeds[at].draw_size(random);
             let command = match feed_size(info, at) {
                 None if facts.may_have_left(at) => {
-                    (facts.keyspaces[at].is_in_default, facts.keyspaces[at].is_ranged) = (false, false);
+                    facts.keyspaces[at].is_in_default = false;
+                    facts.keyspaces[at].is_ranged = false;
                     format!("KEYSPACE CREATE {name} ADOPT FEED {size}")
                 }
                 Some(0) => format!("KEYSPACE ALTER {name} FEED {size}"),

@@ -89,7 +89,8 @@ impl Reader {
     fn start_again(&mut self, random: &mut Random) {
         let is_scanning = self.is_main || random.chance(400_000);
         let cursor = if is_scanning { "0" } else { random.pick(&["0", "$"]) }.to_owned();
-        (self.position, self.saved) = (Position { cursor, is_scanning, ..Position::default() }, None);
+        self.position = Position { cursor, is_scanning, ..Position::default() };
+        self.saved = None;
     }
 
     /// Now and then starts again, saves its position, or returns to the saved one.
@@ -153,7 +154,8 @@ impl Reader {
     fn scanned(&mut self, reply: &Value, now_ns: u64, facts: &mut Facts) -> Result<(), Violation> {
         let decode = || {
             let [cursor, changes, feed_cursor] = items(reply)? else { return None };
-            let (cursor, feed_cursor): (String, _) = (parse(cursor)?, parse::<String>(feed_cursor));
+            let cursor: String = parse(cursor)?;
+            let feed_cursor = parse::<String>(feed_cursor);
             let changes: Vec<Change> = each(changes, Change::decode)?;
             ((cursor == "0") == feed_cursor.is_some()).then_some((cursor, changes, feed_cursor))
         };
@@ -300,8 +302,8 @@ impl Role for Reader {
     }
 
     fn answered(&mut self, answer: &Answer, facts: &mut Facts, random: &mut Random) -> Result<(), Violation> {
-        let (subcommand, cursor) =
-            (if self.position.is_scanning { "SCAN" } else { "READ" }, &self.position.cursor);
+        let subcommand = if self.position.is_scanning { "SCAN" } else { "READ" };
+        let cursor = &self.position.cursor;
         let call = self.scope.command(subcommand, cursor);
         self.take(answer, facts, random)
             .map_err(|found| Violation { detail: format!("{call}: {}", found.detail), ..found })
@@ -337,7 +339,8 @@ mod tests {
 
     /// Compares a mirror with one audit now and another after the time to settle. Returns the violation, if any.
     fn verdict(audits: [Mirror; 2]) -> Option<Violation> {
-        let (mut reader, mut facts) = (Reader::draw(true, false, &mut Random::new(1)), Facts::default());
+        let mut reader = Reader::draw(true, false, &mut Random::new(1));
+        let mut facts = Facts::default();
         reader.position.delivered.mirror = Some(with_key("v", 2));
         for (store, read_ns) in audits.into_iter().zip([0, SETTLE_NS]) {
             assert!(!reader.is_finished);

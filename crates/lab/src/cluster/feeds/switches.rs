@@ -54,7 +54,8 @@ impl Observer<ClusterProcess> for SwitchWatch {
         process: &ClusterProcess,
         _: &NodeDisk,
     ) -> Result<(), Violation> {
-        let (mut switches, node) = (self.switches.get(), process.node());
+        let mut switches = self.switches.get();
+        let node = process.node();
         for state in node.catalog().relocation_states().filter(|state| state.is_switched) {
             self.switched.entry(state.id).or_insert_with(|| {
                 switches.splits += u64::from(state.purpose == "split");
@@ -65,7 +66,8 @@ impl Observer<ClusterProcess> for SwitchWatch {
         }
         for (relocation, witness) in self.switched.iter_mut().filter(|(_, witness)| **witness == Some(id)) {
             if node.catalog().relocation_states().all(|state| state.id != *relocation) {
-                (*witness, switches.finished_alters) = (None, switches.finished_alters + 1);
+                *witness = None;
+                switches.finished_alters = switches.finished_alters + 1;
             }
         }
         self.switches.set(switches);

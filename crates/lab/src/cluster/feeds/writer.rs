@@ -55,7 +55,8 @@ impl Writer {
         let mut prefixes: Vec<String> = (0..=random.below(3)).map(|_| draw_prefix(CACHE, random)).collect();
         prefixes.sort();
         prefixes.dedup();
-        let (index, keys) = (facts.markers.len(), prefixes.iter().map(|prefix| format!("{prefix}m")));
+        let index = facts.markers.len();
+        let keys = prefixes.iter().map(|prefix| format!("{prefix}m"));
         facts.markers.push(Marker { keys: keys.collect(), sent_ns: now_ns, ..Marker::default() });
         self.awaited = Awaited::Marker(index, facts.is_healed);
         let pairs = prefixes.iter().map(|prefix| format!("{prefix}m {index}"));
@@ -81,7 +82,8 @@ impl Writer {
             30..55 => self.mark(facts, now_ns, random),
             55..70 => vec![format!("INCR {prefix}c")],
             70..85 => {
-                let (counter, target) = (draw_prefix(CACHE, random), draw_prefix(CACHE, random));
+                let counter = draw_prefix(CACHE, random);
+                let target = draw_prefix(CACHE, random);
                 let copy = format!("COPY {counter}c {target}={counter}cw REPLACE");
                 vec![format!("INCR {counter}c"), copy]
             }

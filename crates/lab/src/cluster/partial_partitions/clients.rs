@@ -120,7 +120,8 @@ impl ProgressWorkload {
 
     /// A node that has just been reconnected is exempt: its commands from before may run into their timeouts.
     fn check_progress(&self, at: usize, now_ns: u64) -> Result<(), Violation> {
-        let (user, (index, began_ns)) = (&self.users[at], self.phase);
+        let user = &self.users[at];
+        let (index, began_ns) = self.phase;
         let Some((phase, stalled_ns)) = self.phases.get(index).zip(user.stalled_ns) else { return Ok(()) };
         let is_served = |phase: &Phase| phase.topology.serves(user.node);
         let is_overdue = now_ns > stalled_ns.max(began_ns) + STALL_MAX_NS
@@ -162,7 +163,8 @@ impl Workload for ProgressWorkload {
             client.connect(NodeId(user.node));
         }
         client.call((), &[&command], TIMEOUT_NS);
-        (user.command, user.is_waiting) = (command, true);
+        user.command = command;
+        user.is_waiting = true;
     }
 
     fn answered(&mut self, client: &mut Client<'_, ()>, (): (), answer: Answer) -> Result<(), Violation> {

@@ -20,7 +20,8 @@ impl Topology {
         loop {
             let mut order: Vec<u64> = (1..=nodes).collect();
             random.shuffle(&mut order);
-            let (shape, directions) = (random.below(6), random.below(5));
+            let shape = random.below(6);
+            let directions = random.below(5);
             let mut cuts = Vec::new();
             for (i, j) in (0..order.len()).flat_map(|j| (0..j).map(move |i| (i, j))) {
                 let is_cut = match shape {
@@ -54,7 +55,8 @@ impl Topology {
     /// The nodes that `node` reaches over links that work in both directions, and the number of links to the farthest.
     fn component(&self, node: u64) -> (Vec<u64>, usize) {
         let works = |a, b| !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a));
-        let (mut reached, mut hops) = (vec![node], 0);
+        let mut reached = vec![node];
+        let mut hops = 0;
         loop {
             let is_next =
                 |other: &u64| !reached.contains(other) && reached.iter().any(|from| works(*from, *other));

@@ -97,7 +97,8 @@ impl ProbeWorkload {
     }
 
     fn send_next(&mut self, client: &mut Client<'_>) {
-        let (at, mut commands) = (client.index, Vec::new());
+        let at = client.index;
+        let mut commands = Vec::new();
         let (probe, region, write_percent, _) = ROLES[at];
         let is_new = client.node().is_none() || client.random.chance(50_000);
         if is_new {
@@ -175,7 +176,8 @@ impl Workload for ProbeWorkload {
         awaited: Awaited,
         answer: Answer,
     ) -> Result<(), Violation> {
-        let (progress, probe) = (&mut self.clients[client.index], &mut self.probes[ROLES[client.index].0]);
+        let progress = &mut self.clients[client.index];
+        let probe = &mut self.probes[ROLES[client.index].0];
         if answer.first_place == 0 {
             let name = Value::bulk(probe.name);
             let mut rows = items(&answer.replies[0]).unwrap_or_default().iter();

@@ -69,7 +69,8 @@ impl Geography {
 
     /// Draws a round trip for each pair of regions. A detour may be shorter than the direct link.
     pub(in crate::cluster) fn delay_links(&self, random: &mut Random, out: &mut dyn Controls) {
-        let (mut delays_ns, jitter_percent) = (BTreeMap::new(), random.pick(&[0, 5, 20]));
+        let mut delays_ns = BTreeMap::new();
+        let jitter_percent = random.pick(&[0, 5, 20]);
         for (from, to) in self.nodes().flat_map(|from| self.nodes().map(move |to| (from, to))) {
             let [a, b] = [from, to].map(|node| self.location(node).region());
             if a != b {

@@ -55,7 +55,8 @@ pub(crate) struct RegionsScenario;
 
 /// The faults besides the outages. They are rarer than in `cluster`, because a recovery takes many round trips.
 fn draw_faults(geography: &Geography, is_calm: bool, random: &mut Random) -> Swarm {
-    let (nodes, liveness_ns) = (geography.nodes().count(), geography.stretch(40 * SECOND_NS, 400));
+    let nodes = geography.nodes().count();
+    let liveness_ns = geography.stretch(40 * SECOND_NS, 400);
     if is_calm {
         return Swarm { safety_ns: 0, liveness_ns, ..Swarm::calm(nodes) };
     }
@@ -84,8 +85,8 @@ fn add_workload(clients: &mut RegionClients, geography: &Geography, is_calm: boo
         admin.replications = Replication::ALL.to_vec();
         admin.relocation_ppm = super::draw_relocation_ppm(random);
     }
-    let (think_max_ns, admin_max_ns) =
-        (geography.stretch(500 * MILLISECOND_NS, 2), random.pick(&[1, 2]) * SECOND_NS);
+    let think_max_ns = geography.stretch(500 * MILLISECOND_NS, 2);
+    let admin_max_ns = random.pick(&[1, 2]) * SECOND_NS;
     if random.chance(650_000) {
         admin.wanted = [(); 2].map(|()| random.pick(&Replication::ALL)).to_vec();
         let pace = Pace { clients: 3, pipeline: random.pick(&[1, 3]), think_max_ns, admin_max_ns };
@@ -111,7 +112,8 @@ impl Scenario for RegionsScenario {
     }
 
     fn setup(&self, random: &mut Random) -> Setup<ClusterProcess, RegionClients, Self::Observer> {
-        let (geography, is_calm) = (Geography::draw(random), random.chance(300_000));
+        let geography = Geography::draw(random);
+        let is_calm = random.chance(300_000);
         let mut clients = Mix::new(Driver::new(ProbeWorkload::new(geography.clone(), is_calm, random)));
         add_workload(&mut clients, &geography, is_calm, random);
         let mut setup = assemble(draw_faults(&geography, is_calm, random), clients);
@@ -126,7 +128,8 @@ impl Scenario for RegionsScenario {
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;
             options.memory_budget_bytes = memory_budget_bytes;
             if !has_default_timers {
-                (options.config.heartbeat_ms, options.quiesce_after_ms) = (100, 200);
+                options.config.heartbeat_ms = 100;
+                options.quiesce_after_ms = 200;
                 options.quiesce_all_above_groups = 0;
             }
         }

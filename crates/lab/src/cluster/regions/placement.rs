@@ -32,13 +32,15 @@ fn violation(property: &'static str, node: NodeId, layout: &GroupLayout<'_>) -> 
 /// What must hold at each node in the end. The simulator then compares all copies, readers included.
 pub(in crate::cluster) fn check_settled(process: &ClusterProcess) -> Result<(), Violation> {
     let node = process.node();
-    let (id, location) = (node.id(), &node.options().location);
+    let id = node.id();
+    let location = &node.options().location;
     if location.region().is_empty() {
         return Ok(());
     }
     let reports: Vec<_> = process.data_replicas().collect();
     for layout in node.catalog().group_layouts() {
-        let (policy, is_placed) = (layout.policy, copies(&layout).any(|copy| copy == id));
+        let policy = layout.policy;
+        let is_placed = copies(&layout).any(|copy| copy == id);
         let report = reports.iter().find(|report| report.group == layout.group.0);
         let has_leader = policy.replication != Replication::Gossip;
         let leads = has_leader && report.is_some_and(|report| report.leader == Some(id.0));

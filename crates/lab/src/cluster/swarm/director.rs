@@ -80,7 +80,8 @@ impl SwarmDirector {
         self.phase = Phase::Running;
         client.controls.set_quiet(false);
         let stage = &mut *self.stage.borrow_mut();
-        let (loses_region, loses_edge) = (stage.has(Feature::Regions), stage.has(Feature::Edges));
+        let loses_region = stage.has(Feature::Regions);
+        let loses_edge = stage.has(Feature::Edges);
         let Some(geography) = &stage.geography else { return };
         let end_ns = client.now_ns + client.random.below(2 * SECOND_NS);
         let mut schedule =
@@ -170,7 +171,8 @@ impl Workload for SwarmDirector {
 
     fn unfinished(&self) -> Option<String> {
         (self.phase != Phase::Healed).then(|| {
-            let (missing, running) = (&self.missing, self.stage.borrow().running_operations);
+            let missing = &self.missing;
+            let running = self.stage.borrow().running_operations;
             format!(
                 "the keyspaces {missing:?}, {running} operations, or the moves in {:?}",
                 self.last_replies

@@ -188,7 +188,8 @@ mod tests {
 
     #[test]
     fn a_pair_counts_only_if_both_features_had_an_effect() {
-        let (mut counters, mut faults) = (Counters::default(), FaultCounts::default());
+        let mut counters = Counters::default();
+        let mut faults = FaultCounts::default();
         counters.add("key-evicted", 7);
         counters.add("backup-taken", 1);
         counters.add("databases-swapped", 0);

@@ -40,7 +40,8 @@ pub(super) fn configure(options: &mut NodeOptions) {
 }
 
 pub(in crate::cluster) fn check_settled(process: &ClusterProcess) -> Result<(), Violation> {
-    let (node, id) = (process.node(), process.node().id());
+    let node = process.node();
+    let id = process.node().id();
     if !node.options().gateway {
         return Ok(());
     }
@@ -48,7 +49,8 @@ pub(in crate::cluster) fn check_settled(process: &ClusterProcess) -> Result<(), 
         .catalog()
         .group_layouts()
         .find(|layout| layout.members.contains(&id) || layout.readers.contains(&id));
-    let (group, seat) = (placed.map(|layout| layout.group), node.seat(keypact_node::CATALOG));
+    let group = placed.map(|layout| layout.group);
+    let seat = node.seat(keypact_node::CATALOG);
     require(group.is_none() && seat.is_none(), "gateway-holds-nothing", || {
         format!("the gateway {id} has a copy of {group:?}, and the seat {seat:?} in the catalog")
     })

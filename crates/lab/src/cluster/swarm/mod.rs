@@ -177,7 +177,8 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     }
     let mut stage = Stage { features, ..Stage::default() };
     // TCP loses no request or push from the middle of a connection.
-    (swarm.faults, swarm.client_loss_ppm) = (swarm.faults.without(FaultSet::of(&[FaultKind::ClientLoss])), 0);
+    swarm.faults = swarm.faults.without(FaultSet::of(&[FaultKind::ClientLoss]));
+    swarm.client_loss_ppm = 0;
     if swarm.faults.and(DAMAGE) != FaultSet::NONE && random.chance(500_000) {
         let further = [FaultKind::Skew, FaultKind::SlowDisk];
         swarm.faults = FaultSet::of(&swarm.faults.iter().chain(further).collect::<Vec<_>>());
@@ -322,7 +323,8 @@ fn add<W: Workload + 'static>(clients: &mut SwarmClients, workload: Option<W>) {
 /// Adds the clients of each feature that the seed has drawn.
 fn assemble_clients(stage: Stage, theme: Option<&dyn Theme>, random: &mut Random) -> SwarmClients {
     keypact_data::containment::injected::allow();
-    let (features, loses_disks) = (stage.features.clone(), stage.loses_disks);
+    let features = stage.features.clone();
+    let loses_disks = stage.loses_disks;
     let any = |wanted: &[Feature]| wanted.iter().any(|feature| features.contains(feature));
     let caching = any(&[Feature::Tracking]).then(|| draw_caching(&stage, random));
     let shared: Shared = Rc::new(RefCell::new(stage));
@@ -423,7 +425,8 @@ fn draw_staging<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &
     let mut own = random.clone().fork().fork().fork().fork();
     if own.chance(STAGING_PPM) {
         for (options, _) in &mut setup.configs {
-            (options.large_value_bytes, options.staging_above_bytes) = (512 << 20, own.pick(&[0, 80]));
+            options.large_value_bytes = 512 << 20;
+            options.staging_above_bytes = own.pick(&[0, 80]);
             options.entry_part_bytes = own.pick(&[48, 256]);
         }
     }
@@ -458,14 +461,17 @@ fn draw_settings<C>(
     // Heartbeats are much of a seed's cost, so few seeds have as many as the defaults send.
     let has_default_timers = random.chance(100_000);
     for (options, _) in &mut setup.configs {
-        (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
+        options.config.hold_ms = 800;
+        options.config.forward_timeout_ms = 1_000;
         options.config.checkpoint_after_bytes = checkpoint_after_bytes;
         options.memory_budget_bytes = memory_budget_bytes;
         // An abandoned scan delays the end of a relocation for this long.
         options.scan_lease_ns = stage::SCAN_LEASE_NS;
-        (options.quiesce_after_ms, options.command_timeout_ms) = (100, COMMAND_TIMEOUT_MS);
+        options.quiesce_after_ms = 100;
+        options.command_timeout_ms = COMMAND_TIMEOUT_MS;
         if !has_default_timers {
-            (options.config.heartbeat_ms, options.quiesce_all_above_groups) = (100, 0);
+            options.config.heartbeat_ms = 100;
+            options.quiesce_all_above_groups = 0;
         }
         if let Some(geography) = geography {
             options.location = geography.location(options.config.id).clone();
@@ -488,8 +494,10 @@ impl Scenario for SwarmScenario {
         let variations = stage.variations;
         let [has_gateway, has_storage, has_repairs] =
             [Feature::Gateways, Feature::Storage, Feature::Repairs].map(|feature| stage.has(feature));
-        let (geography, loses_disks) = (stage.geography.clone(), stage.loses_disks);
-        let (is_upgrading, clock_error_ms) = (stage.has(Feature::Upgrade), stage.clock_error_ms);
+        let geography = stage.geography.clone();
+        let loses_disks = stage.loses_disks;
+        let is_upgrading = stage.has(Feature::Upgrade);
+        let clock_error_ms = stage.clock_error_ms;
         let mut setup = assemble(swarm, assemble_clients(stage, theme, random));
         if has_gateway {
             setup.configs.iter_mut().for_each(|(options, _)| gateways::configure(options));

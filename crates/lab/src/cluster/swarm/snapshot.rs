@@ -66,7 +66,8 @@ impl Snapshot {
             return Err(malformed(&ErrorReply::err("the backup ends inside a record")));
         }
         for database in 0..=IMPORTED_DATABASE {
-            let (mut partition, records) = (Partition::new([0; 16]), self.records(database, ""));
+            let mut partition = Partition::new([0; 16]);
+            let records = self.records(database, "");
             for (number, operation) in (0..).zip([Operation::Clear, Operation::Load(&records)]) {
                 let mut entry = entry(1, number, operation);
                 entry.extend();

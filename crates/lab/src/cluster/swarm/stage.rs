@@ -119,7 +119,8 @@ impl Keyspace {
     }
 
     pub(super) fn leave(&mut self) {
-        (self.is_in_default, self.may_have_left) = (true, true);
+        self.is_in_default = true;
+        self.may_have_left = true;
     }
 }
 
@@ -444,7 +445,8 @@ mod tests {
             assert_eq!(stage.screen(&[site], &mut answer), Ok(true));
             !is_uncertain(answer.last())
         };
-        let (other, before) = (stage.site(0), stage.site(1));
+        let other = stage.site(0);
+        let before = stage.site(1);
         stage.begin_reset(&[1]);
         let during = stage.site(1);
         assert_eq!([other, before, during].map(|site| is_shown(&stage, site)), [true, false, false]);

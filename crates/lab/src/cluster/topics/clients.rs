@@ -89,7 +89,9 @@ impl TopicWorkload {
     }
 
     fn publish(&mut self, client: &mut Client<'_>, node: NodeId) -> Pipeline {
-        let (now_ns, random, mut pipeline) = (client.now_ns, &mut *client.random, Vec::new());
+        let now_ns = client.now_ns;
+        let random = &mut *client.random;
+        let mut pipeline = Vec::new();
         let token = self.token.clone().filter(|_| now_ns < self.healed_ns && random.chance(300_000));
         let (connection, topic) = self.parts(client.index);
         let mut causes = delivered_at(topic, node);
@@ -173,7 +175,8 @@ impl TopicWorkload {
         let (connection, topic) = self.parts(index);
         let subscription = &mut topic.subscriptions[connection.subscription?];
         let Value::Push(parts) = push else {
-            (*connection, subscription.is_disconnected) = (Connection::default(), true);
+            *connection = Connection::default();
+            subscription.is_disconnected = true;
             // A node that started without a quorum does not know where the total order was.
             let is_unplaced = topic.order == DeliveryOrder::Total && subscription.received.is_empty();
             return Exemption::TopicGap.applies(!retains_all || is_unplaced).then_some(());
@@ -197,8 +200,8 @@ impl Workload for TopicWorkload {
     fn act(&mut self, client: &mut Client<'_>) {
         let publishes = client.index.is_multiple_of(2);
         let is_new = client.connect_anywhere(if publishes { 50_000 } else { 0 });
-        let ((connection, topic), node) =
-            (self.parts(client.index), client.node().expect("it has connected"));
+        let (connection, topic) = self.parts(client.index);
+        let node = client.node().expect("it has connected");
         if is_new {
             *connection = Connection::default();
         }
@@ -211,7 +214,8 @@ impl Workload for TopicWorkload {
             self.publish(client, node)
         } else if connection.subscription.is_none() {
             let at = *connection.subscription.insert(topic.subscriptions.len());
-            let (confirmed_ns, received) = (u64::MAX, Vec::new());
+            let confirmed_ns = u64::MAX;
+            let received = Vec::new();
             topic.subscriptions.push(Subscription { node, confirmed_ns, received, is_disconnected: false });
             vec![(format!("PSUBSCRIBE {name}*"), Awaited::Confirmation(at))]
         } else {

@@ -85,7 +85,8 @@ impl Scenario for TopicsScenario {
         WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
         for (options, wal) in &mut setup.configs {
             options.config.checkpoint_after_bytes = 4_000;
-            (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
+            options.config.hold_ms = 800;
+            options.config.forward_timeout_ms = 1_000;
             if retains_all {
                 wal.segment_bytes = 4 << 20;
             } else {

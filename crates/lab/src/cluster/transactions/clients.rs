@@ -86,7 +86,8 @@ impl TransactionWorkload {
         }
         if let Some((Task::Drop(at @ ..SCRATCH), _)) = next {
             // Only the scratch keyspace may go.
-            (self.keyspaces[at].state, self.keyspaces[SCRATCH].state) = (State::Active, State::Dropping);
+            self.keyspaces[at].state = State::Active;
+            self.keyspaces[SCRATCH].state = State::Dropping;
             next = unfinished(&self.keyspaces);
         }
         next.map_or((Kind::Doubts, vec!["TXN LIST".to_owned()]), |(task, command)| {
@@ -95,7 +96,8 @@ impl TransactionWorkload {
     }
 
     fn next_order(&mut self, client: &mut Client<'_>) -> Option<(Kind, Vec<String>)> {
-        let (progress, places) = (&mut self.clients[client.index], &Places::of(&self.keyspaces));
+        let progress = &mut self.clients[client.index];
+        let places = &Places::of(&self.keyspaces);
         let (order, kind): (_, fn(Order) -> Kind) = match (progress.next.take(), progress.final_jobs) {
             (Some(order), _) => (order, Kind::Order),
             _ if client.index == PROBER && self.transactions.is_probing() => {
@@ -147,7 +149,8 @@ impl Workload for TransactionWorkload {
         awaited: Awaited,
         answer: Answer,
     ) -> Result<(), Violation> {
-        let (reply, is_quiet) = (answer.last(), self.are_clients_finished());
+        let reply = answer.last();
+        let is_quiet = self.are_clients_finished();
         let progress = &mut self.clients[client.index];
         match awaited.0 {
             Kind::Order(order) => {

@@ -75,7 +75,8 @@ impl Scenario for TransactionsScenario {
         }
         let loses_disks = swarm.faults.and(DAMAGE) != FaultSet::NONE;
         let keyspaces = draw_keyspaces(&replications, loses_disks, random);
-        let (nodes, relocation_ppm) = (swarm.nodes as u64, super::draw_relocation_ppm(random));
+        let nodes = swarm.nodes as u64;
+        let relocation_ppm = super::draw_relocation_ppm(random);
         let admin = Admin { nodes, replications, loses_disks, relocation_ppm, ..Admin::default() };
         // A transaction, a rival for its locks and a job then often meet at one partition.
         let is_crowded = random.chance(333_333);
@@ -85,8 +86,8 @@ impl Scenario for TransactionsScenario {
             think_max_ns: random.pick(&[30, 100, 300]) * MILLISECOND_NS,
             admin_max_ns: random.pick(&[200, 1_000]) * MILLISECOND_NS,
         };
-        let (checkpoint_after_bytes, quiesce_after_ms) =
-            (random.pick(&[4_000, 40_000]), random.pick(&[100, 1_000]));
+        let checkpoint_after_bytes = random.pick(&[4_000, 40_000]);
+        let quiesce_after_ms = random.pick(&[100, 1_000]);
         let memory_budget_bytes = super::draw_memory_budget(random);
         let mut setup = assemble(swarm, Driver::new(TransactionWorkload::new(pace, admin, keyspaces)));
         super::draw_upgrade(&mut setup.disks, random);
@@ -94,10 +95,12 @@ impl Scenario for TransactionsScenario {
         if is_crowded { workers.with_slow_jobs() } else { workers }.install(&mut setup.disks);
         super::draw_relocations(&mut setup, random);
         for (options, _) in &mut setup.configs {
-            (options.config.hold_ms, options.config.forward_timeout_ms) = (800, 1_000);
+            options.config.hold_ms = 800;
+            options.config.forward_timeout_ms = 1_000;
             options.config.checkpoint_after_bytes = checkpoint_after_bytes;
             options.memory_budget_bytes = memory_budget_bytes;
-            (options.quiesce_after_ms, options.command_timeout_ms) = (quiesce_after_ms, 4_000);
+            options.quiesce_after_ms = quiesce_after_ms;
+            options.command_timeout_ms = 4_000;
         }
         setup
     }

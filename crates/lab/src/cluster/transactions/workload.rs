@@ -117,9 +117,10 @@ pub(in crate::cluster) fn total(places: &Places) -> Order {
 
 /// Moves money among the accounts and queues.
 pub(in crate::cluster) fn draw_transfer(places: &Places, random: &mut Random) -> Order {
-    let ([from, to], [source, target]) = (two(places.keys("a"), random), two(places.keys("q"), random));
-    let (transfer, shift) =
-        (Job::Transfer("transfer-committed"), format!("LMOVE {source} {target} LEFT RIGHT"));
+    let [from, to] = two(places.keys("a"), random);
+    let [source, target] = two(places.keys("q"), random);
+    let transfer = Job::Transfer("transfer-committed");
+    let shift = format!("LMOVE {source} {target} LEFT RIGHT");
     match random.below(6) {
         0 | 1 => {
             let mut commands = vec![format!("DECRBY {from} 5"), format!("INCRBY {to} 5")];
@@ -168,7 +169,8 @@ impl Transactions {
         let count = random.pick(&[1, 1, 2, 3, 4]);
         let operations: Vec<_> =
             (0..count).map(|_| (lists[random.index(lists.len())].clone(), random.chance(550_000))).collect();
-        let (first_key, has_token) = (operations[0].0.clone(), count > 1 && random.chance(400_000));
+        let first_key = operations[0].0.clone();
+        let has_token = count > 1 && random.chance(400_000);
         let (job, mut commands) = self.begin(operations, has_token.into());
         if random.chance(100_000) {
             commands[0] = format!("EVAL {SCRIPT} 1 {first_key} {}", commands[0]);
@@ -217,7 +219,8 @@ impl Transactions {
                 false => (format!("GET {key}"), MicroOperation::Read { key: key.into(), list: None }),
             }
         };
-        let ((commands, operations), index) = (wanted.into_iter().map(describe).unzip(), self.history.len());
+        let (commands, operations) = wanted.into_iter().map(describe).unzip();
+        let index = self.history.len();
         self.counters.add(crate::clients::HISTORY_CHECKED, self.history.is_empty().into());
         let invoked = self.moment();
         self.history.push(ListTransaction {

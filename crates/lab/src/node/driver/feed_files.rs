@@ -42,7 +42,8 @@ impl FeedDisk {
 
     /// Executes the oldest request, whichever job has ended.
     pub(super) fn finish_one(&mut self) -> FeedFileEvent {
-        let (files, text) = (&mut self.files, |error: std::io::Error| error.to_string());
+        let files = &mut self.files;
+        let text = |error: std::io::Error| error.to_string();
         match self.queue.pop_front().expect("each job has its request") {
             FeedFileRequest::Scan { file } => {
                 FeedFileEvent::Scanned { file, labels: files.scan(file).unwrap_or_default() }

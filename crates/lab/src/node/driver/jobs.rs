@@ -43,7 +43,8 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
             self.report_damage(&disk.memory().clone(), context);
         }
         while let Some(job) = self.world_mut().workers.pop_done(now_ns) {
-            let (lent, reads) = (lent_groups(self.node()).count(), self.node().counters().reads_answered);
+            let lent = lent_groups(self.node()).count();
+            let reads = self.node().counters().reads_answered;
             self.step(Event::JobDone(Thread::Worker.run(|| job.run())), context);
             if self.node().counters().reads_answered > reads && lent_groups(self.node()).count() == lent {
                 self.world_mut().workers.coverage.add("read-on-clones", 1);

@@ -127,7 +127,8 @@ impl<K: Opens> StateMachine for Inbox<K> {
 
     fn load(mut bytes: Bytes) -> Result<Self, DecodeError> {
         let bad = |_| DecodeError::new("the state of an inbox");
-        let (count, digest) = (bytes.try_get_u64_le().map_err(bad)?, bytes.try_get_u64_le().map_err(bad)?);
+        let count = bytes.try_get_u64_le().map_err(bad)?;
+        let digest = bytes.try_get_u64_le().map_err(bad)?;
         let mut last = BTreeMap::new();
         while bytes.has_remaining() {
             last.insert(bytes.try_get_u64_le().map_err(bad)?, bytes.try_get_u64_le().map_err(bad)?);

@@ -215,7 +215,9 @@ impl BoardDelta {
             parts.push(BoardDelta::default());
         }
         let first = &mut parts[0];
-        (first.grow, first.level, first.latest) = (self.grow, self.level, self.latest);
+        first.grow = self.grow;
+        first.level = self.level;
+        first.latest = self.latest;
         parts
     }
 }
@@ -331,7 +333,8 @@ impl Wire for Digest {
     }
 
     fn decode(mut bytes: Bytes) -> Result<Digest, DecodeError> {
-        let (grow, level) = (take_part_of(&mut bytes)?, take_part_of(&mut bytes)?);
+        let grow = take_part_of(&mut bytes)?;
+        let level = take_part_of(&mut bytes)?;
         let register: LwwRegister<u64> = take_part_of(&mut bytes)?;
         let map = take_part_of(&mut bytes)?;
         end(&bytes)?;

@@ -79,7 +79,8 @@ impl BoardClients {
                 _ => Action::Write,
             };
         }
-        let (key, item) = (random.below(KEYS), random.below(ITEMS));
+        let key = random.below(KEYS);
+        let item = random.below(ITEMS);
         let kind = random.pick(&KINDS);
         if !random.chance(self.work.takes_ppm) {
             return Action::Put { key, kind, item, by: random.between(1, 9) as i64 - 3 };

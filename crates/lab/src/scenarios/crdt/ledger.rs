@@ -109,7 +109,9 @@ impl Ledger {
             let before: i64 = supersedes.iter().map(|dot| self.events[dot].part).sum();
             let counts = makes.is_some_and(|at| matches!(at.1, Kind::Tally | Kind::Inner));
             let part = if counts { before + by } else { 0 };
-            let (stamp, token, action) = (made.stamp, made.token, made.action);
+            let stamp = made.stamp;
+            let token = made.token;
+            let action = made.action;
             let event = Event { stamp, token, makes, part, supersedes, action };
             if self.events.insert(own, event).is_some() {
                 return violation("one-event-one-name", format!("two events have the same dot {own}"));
@@ -329,7 +331,8 @@ struct Shown {
 
 impl Shown {
     fn add(&mut self, dot: Dot, event: &Event, at: Place) {
-        let ((key, kind, item), part) = (at, event.part);
+        let (key, kind, item) = at;
+        let part = event.part;
         match kind {
             Kind::Tally => *self.tallies.entry(key).or_default() += i128::from(part),
             Kind::Latest => {

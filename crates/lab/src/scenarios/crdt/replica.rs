@@ -92,7 +92,9 @@ impl Wire for Message {
             }
             3 if bytes.len() >= 24 => {
                 let asker = ReplicaId(bytes.get_u64_le());
-                let (transfer, index, count) = (bytes.get_u64_le(), bytes.get_u32_le(), bytes.get_u32_le());
+                let transfer = bytes.get_u64_le();
+                let index = bytes.get_u32_le();
+                let count = bytes.get_u32_le();
                 Ok(Message::Part { asker, transfer, index, count, delta: bytes })
             }
             _ => Err(DecodeError::new("a message")),
@@ -284,7 +286,9 @@ impl Replica {
             let counter = self.board.map.context().max(self.replica);
             let counter = if before == counter { 0 } else { counter };
             self.counts[8] += u64::from(delta.is_empty());
-            let (replica, number, stamp) = (self.replica, self.actions, self.clock.last());
+            let replica = self.replica;
+            let number = self.actions;
+            let stamp = self.clock.last();
             self.made.push(Made { token, replica, number, action, seen, counter, over, stamp });
             let delta = bytes_of(&delta);
             let record = Record::Deltas { number: Some(number), deltas: vec![delta.clone()], clock: stamp };
@@ -334,7 +338,8 @@ impl Replica {
         if !delta.is_empty() {
             let parts = delta.split(self.config.part_bytes_max);
             self.transfers_sent += 1;
-            let (transfer, count) = (self.transfers_sent, parts.len() as u32);
+            let transfer = self.transfers_sent;
+            let count = parts.len() as u32;
             self.counts[2] += u64::from(count > 1);
             for (index, part) in (0..).zip(parts) {
                 let delta = bytes_of(&part);
@@ -422,7 +427,8 @@ impl Process for Replica {
             counts[5] += 1;
         }
         let replica = disk.replica(id);
-        let (mut board, mut last) = (Board::default(), HybridStamp::ZERO);
+        let mut board = Board::default();
+        let mut last = HybridStamp::ZERO;
         for record in &disk.records {
             match record {
                 Record::Snapshot { board: bytes, clock, .. } => {

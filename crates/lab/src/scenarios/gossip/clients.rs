@@ -100,7 +100,8 @@ impl GossipClients {
     }
 
     fn draw(&self, random: &mut Random) -> Action {
-        let (key, item) = (random.below(KEYS), random.below(ITEMS));
+        let key = random.below(KEYS);
+        let item = random.below(ITEMS);
         let kind = random.pick(&self.work.kinds);
         if !random.chance(self.work.takes_ppm) {
             return Action::Put { key, kind, item, by: random.between(1, 9) as i64 - 3 };

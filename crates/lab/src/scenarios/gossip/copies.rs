@@ -53,7 +53,8 @@ impl Copies {
         {
             self.drop_copy(node);
             let copy = self.disks.entry(node).or_default();
-            (copy.replica, copy.version) = (Some(replica), DotContext::new());
+            copy.replica = Some(replica);
+            copy.version = DotContext::new();
         }
     }
 

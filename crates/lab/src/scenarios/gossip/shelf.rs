@@ -48,7 +48,9 @@ impl Command {
         let token = bytes.get_u64_le();
         let what = bytes.get_u8();
         let kind = *KINDS.get(usize::from(bytes.get_u8()))?;
-        let (key, item, by) = (bytes.get_u64_le(), bytes.get_u64_le(), bytes.get_i64_le());
+        let key = bytes.get_u64_le();
+        let item = bytes.get_u64_le();
+        let by = bytes.get_i64_le();
         let action = match what {
             0 => Action::Remove { key },
             1 => Action::Put { key, kind, item, by },

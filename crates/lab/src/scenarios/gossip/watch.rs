@@ -162,7 +162,9 @@ impl GossipWatch {
     /// for too long.
     fn check_left(&mut self, process: &Process) -> Result<(), Violation> {
         let Some(roll) = process.protocol().catalog() else { return Ok(()) };
-        let (left, expelled, view) = (roll.roster.left, roll.roster.expelled, roll.roster.view());
+        let left = roll.roster.left;
+        let expelled = roll.roster.expelled;
+        let view = roll.roster.view();
         let Some((left_before, expelled_before, before)) =
             self.catalog.replace((left, expelled, view.clone()))
         else {

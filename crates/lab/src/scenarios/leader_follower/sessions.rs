@@ -120,7 +120,8 @@ impl Sessions {
         let at = (client.0 - self.first) as usize;
         let session = &mut self.sessions[at];
         session.attempts += 1;
-        let (token, target) = (session.token, self.nodes[session.target]);
+        let token = session.token;
+        let target = self.nodes[session.target];
         let ask = match session.doing {
             Doing::Nothing => return,
             Doing::Writing(element) => Ask::Write(self.command(at, element)),
@@ -134,7 +135,8 @@ impl Sessions {
 
     fn begin(&mut self, now_ns: u64, client: ClientId, doing: Doing, random: &mut Random, out: &mut Out) {
         let session = &mut self.sessions[(client.0 - self.first) as usize];
-        (session.doing, session.attempts) = (doing, 0);
+        session.doing = doing;
+        session.attempts = 0;
         session.token += 1;
         session.target = random.index(self.nodes.len());
         out.wake_at(now_ns + TIMEOUT_NS, client, session.token | TIMEOUT);

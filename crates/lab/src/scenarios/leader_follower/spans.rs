@@ -43,7 +43,8 @@ impl Spans {
                 }
             }
         } else if process.applied_index() < start {
-            let (machine, applied) = (process.machine().clone(), process.applied_index());
+            let machine = process.machine().clone();
+            let applied = process.applied_index();
             self.by_epoch.insert(member.epoch(), Span { leader: node, start, machine, applied });
         }
     }

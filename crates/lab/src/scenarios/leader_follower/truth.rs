@@ -70,7 +70,8 @@ impl Truth {
             }
             path
         };
-        let (one, other) = (path(one), path(other));
+        let one = path(one);
+        let other = path(other);
         let meets = |place: &Position| other.iter().find(|there| there.term == place.term);
         one.iter().find_map(|place| Some(place.index.min(meets(place)?.index))).unwrap_or(0)
     }

@@ -236,7 +236,8 @@ impl<A: Position> Wire for Message<A> {
                 Message::Give { id: id(from)?, slice: Slice::decode(part(from)?)?, to: NodeId(number(from)?) }
             }
             1 => {
-                let (id, slice) = (id(from)?, Slice::decode(part(from)?)?);
+                let id = id(from)?;
+                let slice = Slice::decode(part(from)?)?;
                 let rows = list(from, |from| Ok((part(from)?.to_vec(), list(from, number)?)))?;
                 Message::Content { id, slice, rows }
             }
@@ -248,7 +249,9 @@ impl<A: Position> Wire for Message<A> {
             7 => Message::Map(Map::decode(part(from)?)?),
             8 => Message::Known { version: number(from)? },
             9 => Message::Reports(list(from, |from| {
-                let (low, bytes, requests) = (A::decode(from)?, number(from)?, number(from)?);
+                let low = A::decode(from)?;
+                let bytes = number(from)?;
+                let requests = number(from)?;
                 let has = !from.is_empty() && from.split_to(1)[0] == 1;
                 let split_at = if has { Some(A::decode(from)?) } else { None };
                 Ok(Report { low, bytes, requests, split_at })

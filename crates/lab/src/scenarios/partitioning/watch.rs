@@ -86,7 +86,9 @@ impl<S: Scheme> PartitionWatch<S> {
         let map = process.map();
         if plan != self.round {
             // Splits and merges of this round are in it already; they change no owner.
-            (self.round, self.before, self.round_checked) = (plan, map.clone(), false);
+            self.round = plan;
+            self.before = map.clone();
+            self.round_checked = false;
         }
         if map.version() != self.version {
             self.version = map.version();

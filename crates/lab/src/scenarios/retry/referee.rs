@@ -71,7 +71,8 @@ impl Referee {
     pub(super) fn tried(&mut self, now_ns: u64, number: u64, attempt: u32) {
         let known = self.known.get_mut(&number).expect("an operation is registered before its first attempt");
         known.tries += 1;
-        let (token, begun_ns) = (known.token, known.begun_ns);
+        let token = known.token;
+        let begun_ns = known.begun_ns;
         let Some((failure, failed_ns)) = known.failure.take() else { return };
         let wait_ns = now_ns - failed_ns;
         let previous_ns = known.waited_ns.replace(wait_ns);
@@ -114,7 +115,8 @@ impl Referee {
     /// `min(max, base * 2^attempt)` with jitter, in 128 bits and by repeated doubling.
     fn check_wait(&mut self, number: u64, attempt: u32, wait_ns: u64, previous_ns: Option<u64>) {
         let Policy { base_ns, max_ns, jitter, .. } = self.policy;
-        let (base, max) = (u128::from(base_ns), u128::from(max_ns));
+        let base = u128::from(base_ns);
+        let max = u128::from(max_ns);
         let mut exponential = base;
         for _ in 0..attempt {
             exponential = (exponential * 2).min(max);

@@ -104,7 +104,8 @@ impl Catalog for Appointer {
     }
 
     fn start(&mut self, now_ns: u64) {
-        (self.heard_ns, self.since_ns) = (now_ns, now_ns);
+        self.heard_ns = now_ns;
+        self.since_ns = now_ns;
     }
 
     fn tick(&mut self, now_ns: u64) -> Wishes<Appointer> {
@@ -115,7 +116,9 @@ impl Catalog for Appointer {
         if self.now.is_none() || silent || restless {
             let next = self.next();
             self.appointments += 1;
-            (self.now, self.heard_ns, self.since_ns) = (Some(next), now_ns, now_ns);
+            self.now = Some(next);
+            self.heard_ns = now_ns;
+            self.since_ns = now_ns;
             wishes.record = Some(next);
         }
         let Appointed { epoch, sequencer } = self.now.expect("a sequencer has been appointed");

@@ -126,7 +126,8 @@ impl ListClients {
             }
             *appends += 1;
             if *appends >= self.workload.appends_per_key {
-                (*appends, *key) = (0, self.keys_used);
+                *appends = 0;
+                *key = self.keys_used;
                 self.keys_used += 1;
             }
             let element = self.next_element;

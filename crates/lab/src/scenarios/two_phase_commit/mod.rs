@@ -107,7 +107,8 @@ fn draw_layout(nodes: usize, theme: Theme, random: &mut Random) -> Layout {
         machines: vec![machine; nodes],
         remembered: Vec::new(),
     };
-    let (coordinators, participants) = (random.between(1, 2), random.between(2, 4));
+    let coordinators = random.between(1, 2);
+    let participants = random.between(2, 4);
     let fences = random.chance(500_000);
     let mut campaign_ns = random.pick(&[100, 300]) * MILLISECOND_NS;
     let mut forced_ppm = random.pick(&[0, 20_000, 200_000]);
@@ -119,7 +120,8 @@ fn draw_layout(nodes: usize, theme: Theme, random: &mut Random) -> Layout {
         participant.read_lock_ms = 5;
     }
     if theme == Theme::ManyLeaders {
-        (campaign_ns, forced_ppm) = (20 * MILLISECOND_NS, 1_000_000);
+        campaign_ns = 20 * MILLISECOND_NS;
+        forced_ppm = 1_000_000;
     }
     for number in 1..=coordinators + participants {
         let group = GroupId(number);

@@ -54,7 +54,9 @@ pub(crate) fn encode(operations: &[ListOperation]) -> Bytes {
 fn decode(mut bytes: &[u8]) -> Vec<ListOperation> {
     let mut operations = Vec::new();
     while bytes.len() >= 16 {
-        let (key, element, at_most) = (bytes.get_u32_le(), bytes.get_u64_le(), bytes.get_u32_le());
+        let key = bytes.get_u32_le();
+        let element = bytes.get_u64_le();
+        let at_most = bytes.get_u32_le();
         operations.push(match element {
             0 => ListOperation::Read { key },
             element => ListOperation::Append { key, element, at_most },

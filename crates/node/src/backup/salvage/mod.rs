@@ -173,7 +173,8 @@ impl Salvage {
             self.update(&Update::Topology(Change::SwitchSplit(split.target)));
         }
         self.complete_switches();
-        let (suppliers, partitions) = (self.suppliers(), self.reports());
+        let suppliers = self.suppliers();
+        let partitions = self.reports();
         let keyspaces = layout::summaries(&self.catalog, &|group| self.keys(group));
         let Salvage { catalog, logs, stores, replicas } = self;
         let voters = || catalog.nodes().iter().filter(|member| catalog.is_voter(member.node_id()));
@@ -241,8 +242,9 @@ impl Salvage {
     }
 
     fn loss(&self, group: &GroupDescriptor) -> Loss {
-        let (policy, replicas, survivors) =
-            (&group.policy, group.replicas.len(), self.survivors(group).len());
+        let policy = &group.policy;
+        let replicas = group.replicas.len();
+        let survivors = self.survivors(group).len();
         let copies = match policy.replication {
             _ if policy.durability != Durability::Always || group.is_moving() => 0,
             Replication::Raft => replicas / 2 + 1,
@@ -292,7 +294,8 @@ impl Log {
         refused.prepare(&mut self.partition);
         let applied = self.partition.applied_index();
         for entry in core::mem::take(&mut self.entries).into_iter().filter(|entry| entry.index() > applied) {
-            let (header, bytes) = (entry.header(), payload(&entry));
+            let header = entry.header();
+            let bytes = payload(&entry);
             if bytes.is_empty() {
                 self.partition.skip(header.index, header.stamp_ms);
                 continue;

@@ -58,7 +58,8 @@ impl Salvage {
                 let sources = self.origin(group).into_iter().flat_map(|relocation| &relocation.sources);
                 let mut sources: Vec<GroupId> = sources.copied().filter(|it| self.has_copy(*it)).collect();
                 if self.has_copy(group) {
-                    (sources, previous) = (vec![group], Some(group));
+                    sources = vec![group];
+                    previous = Some(group);
                 } else if sources.is_empty() && keyspace.policy.partitioning == Partitioning::Range {
                     sources.extend(previous);
                 }

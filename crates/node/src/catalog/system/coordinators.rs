@@ -136,7 +136,8 @@ impl Catalog {
         };
         let name = self.keyspace(coordinator.keyspace).map_or("", |keyspace| &keyspace.name);
         let fails_alike = |group: &GroupDescriptor| {
-            let (policy, count) = (&group.policy, coordinator.replicas.len());
+            let policy = &group.policy;
+            let count = coordinator.replicas.len();
             policy.supports_transactions()
                 && (policy.replication != Replication::LeaderFollower
                     || usize::from(policy.acks) == count / 2)

@@ -71,7 +71,8 @@ impl Lineage {
         self.handoffs.push(handoff);
         let size = |handoff: &Handoff| handoff.sources.len() + handoff.targets.len();
         while self.handoffs.iter().map(size).sum::<usize>() > GROUPS_MAX {
-            (self.since, self.is_complete) = (self.handoffs.remove(0).revision, false);
+            self.since = self.handoffs.remove(0).revision;
+            self.is_complete = false;
         }
     }
 }
@@ -143,7 +144,8 @@ impl Topology {
         let Lineages { by_keyspace, ended } = &mut self.lineages;
         *ended += by_keyspace.extract_if(.., |id, _| !has_feed(id)).count() as u64;
         for keyspace in self.keyspaces.values().filter(|keyspace| has_feed(&keyspace.id)) {
-            let (since, is_complete) = (self.revision, keyspace.state == KeyspaceState::Creating);
+            let since = self.revision;
+            let is_complete = keyspace.state == KeyspaceState::Creating;
             by_keyspace.entry(keyspace.id).or_insert(Lineage { since, is_complete, handoffs: Vec::new() });
         }
     }

@@ -42,7 +42,8 @@ impl Topology {
         );
         assert!(self.voters.is_disjoint(&self.gateways), "a gateway has no vote");
         for relocation in self.relocations.iter().filter(|relocation| !relocation.is_switched()) {
-            let (sources, targets) = (&relocation.sources, &relocation.targets);
+            let sources = &relocation.sources;
+            let targets = &relocation.targets;
             assert!(sources.iter().max() < targets.iter().min(), "keys move only to higher group ids");
             assert!(
                 self.keyspaces().all(|keyspace| !keyspace.groups.contains(&targets[0])),

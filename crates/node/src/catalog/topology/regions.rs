@@ -14,7 +14,8 @@ pub(super) type Displaced = SortedMap<(KeyspaceId, u64), String>;
 
 /// Whether the group's options allow the node's kind of copy at this location.
 fn allows_copy(group: &GroupDescriptor, node: NodeId, location: &Location) -> bool {
-    let (geography, region) = (group.policy.geography(), location.region());
+    let geography = group.policy.geography();
+    let region = location.region();
     match group.policy.replication {
         Replication::Gossip => geography.admits(region) || geography.has_readers_in(region),
         _ if group.reader(node).is_some() => geography.has_readers_in(region),

@@ -133,7 +133,8 @@ impl Topology {
     fn begin_relocation(&mut self, blueprint: Blueprint, roster: &Roster) -> Result<(), String> {
         let sources = self.check_relocation(&blueprint)?;
         let Blueprint { purpose, keyspace: name, spans, layout } = blueprint;
-        let (members, mut policy) = (members_of_each(&layout.nodes, roster)?, layout.policy);
+        let members = members_of_each(&layout.nodes, roster)?;
+        let mut policy = layout.policy;
         policy.split_points.clear();
         let keyspace = match self.keyspace_named(&name) {
             Some(keyspace) => keyspace.id,
@@ -169,7 +170,8 @@ impl Topology {
     }
 
     fn add_adopting_keyspace(&mut self, name: String, policy: Policy) -> Result<KeyspaceId, String> {
-        let (id, state) = (KeyspaceId(self.next_keyspace), KeyspaceState::Adopting);
+        let id = KeyspaceId(self.next_keyspace);
+        let state = KeyspaceState::Adopting;
         self.next_keyspace = id.0.checked_add(1).ok_or("all keyspace ids are used")?;
         self.keyspaces
             .insert(id, KeyspaceDescriptor { id, name, database: 0, policy, state, groups: Vec::new() });
@@ -249,7 +251,8 @@ impl Topology {
             (Phase::Preparing, Transition::StartWithHistory(senders, edges))
                 if senders.len() == relocation.sources.len() =>
             {
-                (relocation.senders, relocation.edges) = (senders, edges);
+                relocation.senders = senders;
+                relocation.edges = edges;
                 Phase::Copying
             }
             (Phase::Copying, Transition::Fence) if self.may_fence(&relocation) => {
@@ -307,7 +310,8 @@ impl Topology {
     pub(super) fn thaw_default(&mut self) {
         for relocation in self.relocations.running.values_mut() {
             if relocation.keyspace == DEFAULT_KEYSPACE && relocation.phase == Phase::Fenced {
-                (relocation.phase, relocation.version) = (Phase::Copying, self.revision + 1);
+                relocation.phase = Phase::Copying;
+                relocation.version = self.revision + 1;
             }
         }
     }
@@ -335,7 +339,8 @@ impl Topology {
                 unreachable!("a source has one relocation")
             }
             (Purpose::Alter | Purpose::Adopt { .. } | Purpose::Return(_), _) => {
-                (keyspace.groups, keyspace.policy) = (targets.clone(), relocation.policy.clone());
+                keyspace.groups = targets.clone();
+                keyspace.policy = relocation.policy.clone();
                 keyspace.state = KeyspaceState::Active;
                 if keyspace.id == DEFAULT_KEYSPACE {
                     self.default_reads = Some(relocation.policy.reads);

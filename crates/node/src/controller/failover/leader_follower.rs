@@ -81,7 +81,8 @@ impl LeaderFollowerController {
         let ranking = cx.peers.impairment_revision() + cx.peers.builds.revision();
         let is_reordered = core::mem::replace(&mut self.ranking, ranking) != ranking;
         if self.version.replace(*version) != Some(*version) || is_reordered {
-            let (acks, durability) = (usize::from(policy.acks), durability(policy.durability));
+            let acks = usize::from(policy.acks);
+            let durability = durability(policy.durability);
             let decisions = self.controller.set_target(placements(cx), acks, durability, cx.now_ns);
             self.apply(&decisions, cx);
         }
@@ -102,12 +103,14 @@ impl LeaderFollowerController {
 
     fn log_change(&mut self, cx: &mut GroupContext<'_>) {
         let group = self.controller.succession();
-        let (current, config) = (group.current(), group.config());
+        let current = group.current();
+        let config = group.config();
         let state = (current.epoch, self.controller.leader());
         if core::mem::replace(&mut self.logged, state) == state {
             return;
         }
-        let (epoch, leader) = (current.epoch, current.leader.0);
+        let epoch = current.epoch;
+        let leader = current.leader.0;
         if group.sealing().is_some() {
             return cx.log(format!("epoch {epoch} of node {leader} ends; collecting log positions"));
         }

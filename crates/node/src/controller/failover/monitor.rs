@@ -91,7 +91,8 @@ impl Monitor {
     }
 
     fn lease_holders<'a>(&self, descriptor: &'a GroupDescriptor) -> impl Iterator<Item = NodeId> + use<'a> {
-        let (leader, is_chain) = (self.leader(), descriptor.policy.replication == Replication::Chain);
+        let leader = self.leader();
+        let is_chain = descriptor.policy.replication == Replication::Chain;
         descriptor
             .replicas
             .iter()
@@ -135,7 +136,8 @@ impl Monitor {
 
     /// The leader is kept, and keeps serving reads, unless the other live replicas can both elect a leader and commit.
     fn on_isolated(&mut self, from: NodeId, cx: &mut GroupContext<'_>) {
-        let (replicas, acks) = (&cx.descriptor.replicas, usize::from(cx.descriptor.policy.acks));
+        let replicas = &cx.descriptor.replicas;
+        let acks = usize::from(cx.descriptor.policy.acks);
         let others =
             replicas.iter().filter(|replica| replica.node != from && cx.is_alive(replica.node)).count();
         if self.leader() != Some(from) || others <= acks || others + acks < replicas.len() {

@@ -161,7 +161,8 @@ fn drop_keyspace(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Result<Dec
     if let Some(default) = catalog.keyspace(DEFAULT_KEYSPACE).filter(|_| keyspace.prefix().is_some()) {
         commands::check_indexes(cx, &keyspace.name, &default.policy)?;
     }
-    let (id, goal) = (keyspace.id, Goal::Dropped(keyspace.id));
+    let id = keyspace.id;
+    let goal = Goal::Dropped(keyspace.id);
     match id {
         DEFAULT_KEYSPACE => Err("keyspace 'default' cannot be dropped".to_owned()),
         // A repeated request must not end the wait for the readers.
@@ -256,7 +257,8 @@ fn create(
 /// `None` unless the catalog has the keyspace that these words of `KEYSPACE CREATE` describe.
 pub(super) fn resume_create(catalog: &Catalog, words: &[Vec<u8>]) -> Option<Decision> {
     let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    let (keyspace, options) = (catalog.keyspace_named(words.get(1)?)?, Options::parse(&words[2..]).ok()?);
+    let keyspace = catalog.keyspace_named(words.get(1)?)?;
+    let options = Options::parse(&words[2..]).ok()?;
     let mut policy = new_policy(catalog, &options).ok()?;
     policy.split_points.clear();
     let goal = Goal::Active { name: keyspace.name.clone(), failure: None };
@@ -266,7 +268,8 @@ pub(super) fn resume_create(catalog: &Catalog, words: &[Vec<u8>]) -> Option<Deci
 
 /// Creates the keyspace of a database on its first write.
 pub(super) fn create_database(cx: &Services<'_>, shared: &Shared, database: u8) -> Result<Decision, String> {
-    let (catalog, home) = (cx.catalog(), cx.catalog().home_of(database));
+    let catalog = cx.catalog();
+    let home = cx.catalog().home_of(database);
     if let Some(existing) = catalog.topology().keyspaces().find(|keyspace| keyspace.database == home) {
         let goal = Goal::Active { name: existing.name.clone(), failure: None };
         return Ok(Decision { goal, ..Decision::reply(Value::ok()) });
@@ -307,7 +310,8 @@ fn alter(
     keyspace: &KeyspaceDescriptor,
     options: &Options<'_>,
 ) -> Result<Decision, String> {
-    let (catalog, current) = (cx.catalog(), stored_policy(cx, keyspace));
+    let catalog = cx.catalog();
+    let current = stored_policy(cx, keyspace);
     let changed = options.alter(&current)?;
     if changed.needs_copy_from(&current) {
         commands::require_support(
@@ -361,7 +365,9 @@ fn failover(
     let catalog = cx.catalog();
     let mut groups: Vec<&GroupDescriptor> =
         keyspace.groups.iter().filter_map(|group| catalog.group(*group)).collect();
-    let (mut to, mut force, mut words) = (None, false, options.iter());
+    let mut to = None;
+    let mut force = false;
+    let mut words = options.iter();
     while let Some(word) = words.next() {
         match word.to_ascii_uppercase().as_slice() {
             b"PARTITION" => {
@@ -580,7 +586,8 @@ fn drain(cx: &Services<'_>, shared: &Shared, mut nodes: Vec<NodeId>, mode: Mode)
         let remaining = planner.capacity(&keyspace.policy);
         let needed = usize::from(keyspace.policy.replicas.unwrap_or(keyspace.policy.acks + 1));
         if needed > remaining {
-            let (name, needed) = (&keyspace.name, counted(needed, "node"));
+            let name = &keyspace.name;
+            let needed = counted(needed, "node");
             return Err(format!(
                 "keyspace '{name}' needs {needed} and {remaining} would remain; add a node, or lower its REPLICAS and ACKS"
             ));
@@ -649,8 +656,8 @@ fn describe_moves(cx: &Services<'_>, shared: &Shared, planned: Moves, restores_l
 
 fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {
     let catalog = cx.catalog();
-    let (mut replicas, mut leaders) =
-        (SortedMap::<NodeId, u64>::new(), SortedMap::<Option<NodeId>, u64>::new());
+    let mut replicas = SortedMap::<NodeId, u64>::new();
+    let mut leaders = SortedMap::<Option<NodeId>, u64>::new();
     for group in catalog.groups() {
         group.copies().for_each(|placement| *replicas.entry(placement.node).or_default() += 1);
         *leaders.entry(current_leader(&shared.nodes, group)).or_default() += 1;

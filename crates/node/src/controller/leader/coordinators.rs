@@ -33,7 +33,8 @@ impl Coordinators {
         {
             return;
         }
-        (self.revision, self.retry_ns) = (catalog.revision(), cx.now_ns() + SECOND_NS);
+        self.revision = catalog.revision();
+        self.retry_ns = cx.now_ns() + SECOND_NS;
         if catalog.has_regional_work() {
             let change = RegionalCoordinator::needed(catalog)
                 .into_iter()
@@ -50,7 +51,8 @@ fn reconcile(
     coordinator: RegionalCoordinator<'_>,
     replicas: Option<u8>,
 ) -> Option<Change> {
-    let (name, mut policy) = (coordinator.name(), coordinator.policy());
+    let name = coordinator.name();
+    let mut policy = coordinator.policy();
     policy.replicas = replicas.filter(|replicas| *replicas > AUTOMATIC_REPLICAS);
     if let Some(keyspace) = catalog.topology().keyspace_named(&name) {
         let is_outdated =

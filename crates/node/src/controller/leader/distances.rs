@@ -54,7 +54,8 @@ impl Distances {
 
     /// Two regions are as far apart as their nearest nodes. Edges count only for want of others. O(nodes²).
     fn changes(&self, cx: &Services<'_>, nodes: &Nodes) -> Vec<RecordChange> {
-        let (mut longest_ms, mut regions) = (0, SortedMap::new());
+        let mut longest_ms = 0;
+        let mut regions = SortedMap::new();
         for (a, b, ms) in self.links() {
             let Some((a, b)) = nodes.location(a).zip(nodes.location(b)) else { continue };
             let edges = u8::from(a.is_edge()) + u8::from(b.is_edge());

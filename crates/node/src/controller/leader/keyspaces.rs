@@ -109,7 +109,8 @@ pub(super) fn check_default(catalog: &Catalog, shared: &Shared) -> Result<(), St
 
 impl Keyspaces {
     pub(super) fn follow_catalog(&mut self, cx: &mut Services<'_>) {
-        let (catalog, now_ns) = (cx.catalog(), cx.now_ns());
+        let catalog = cx.catalog();
+        let now_ns = cx.now_ns();
         self.tasks.retain(|id, task| {
             catalog.keyspace(*id).is_some_and(|it| (it.state, it.is_closed()) == (task.state, task.is_closed))
         });
@@ -212,7 +213,8 @@ impl Task {
         keyspace: &KeyspaceDescriptor,
         step: Step,
     ) {
-        (self.step, self.step_began_ns) = (step, cx.now_ns());
+        self.step = step;
+        self.step_began_ns = cx.now_ns();
         let addressed = match step {
             Step::Probe => Some(keyspace),
             Step::Fence | Step::Scan | Step::Unfence => cx.catalog().keyspace(DEFAULT_KEYSPACE),

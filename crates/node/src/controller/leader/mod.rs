@@ -296,9 +296,11 @@ impl Leader {
 
     /// `None` while it is worth waiting for more nodes to report their locations.
     fn first_entry(&self, cx: &Services<'_>) -> Option<bytes::Bytes> {
-        let (options, config) = (cx.options(), &cx.options().config);
-        let (cluster, nodes, reads) =
-            (config.cluster.clone(), config.members.clone(), config.reads.name().to_owned());
+        let options = cx.options();
+        let config = &cx.options().config;
+        let cluster = config.cluster.clone();
+        let nodes = config.members.clone();
+        let reads = config.reads.name().to_owned();
         if !Feature::Keyspaces.is_in(options.format) {
             let default =
                 Keyspace { name: "default".to_owned(), replication: "raft".to_owned(), partitions: 1, reads };

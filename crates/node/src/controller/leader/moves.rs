@@ -89,7 +89,8 @@ impl Mover {
     }
 
     fn start(&mut self, cx: &mut Services<'_>, shared: &Shared) -> Option<Change> {
-        let (catalog, now_ns) = (cx.catalog(), cx.now_ns());
+        let catalog = cx.catalog();
+        let now_ns = cx.now_ns();
         let throttle = Throttle {
             steps_max: MOVES_MAX,
             steps_per_node_max: MOVES_PER_NODE_MAX,
@@ -187,7 +188,8 @@ fn ending_of(group: &GroupDescriptor, catalog: &Catalog, shared: &Shared) -> Opt
 
 /// Whether placement must wait until the catalog knows where the running nodes are. A distant node's first report takes a while.
 pub(super) fn awaits_locations(cx: &Services<'_>, shared: &Shared) -> bool {
-    let (catalog, nodes) = (cx.catalog(), &shared.nodes);
+    let catalog = cx.catalog();
+    let nodes = &shared.nodes;
     let is_unreported = |node: NodeId| {
         nodes.is_alive(node) && nodes.location(node).or(catalog.topology().location(node)).is_none()
     };

@@ -95,7 +95,8 @@ impl Nodes {
 
     /// A gateway gets one heartbeat interval to follow a change. After that, only its lease can delay the reply.
     fn watch_gateways(&mut self, cx: &Services<'_>) {
-        let (catalog, mut before) = (cx.catalog(), core::mem::take(&mut self.gateways));
+        let catalog = cx.catalog();
+        let mut before = core::mem::take(&mut self.gateways);
         for (node, peer) in self.peers.iter().filter(|(node, _)| catalog.is_gateway(**node)) {
             let earlier = before.remove(node).and_then(|gateway| gateway.lacks);
             let latest = (catalog.applied_index(), catalog.revision(), cx.now_ns());

@@ -218,7 +218,8 @@ impl Operation {
     }
 
     fn next_stage(&mut self, cx: &mut Services<'_>, shared: &mut Shared, tasks: Tasks<'_>) -> Option<Stage> {
-        let (index, revision) = (cx.catalog().applied_index(), cx.catalog().revision());
+        let index = cx.catalog().applied_index();
+        let revision = cx.catalog().revision();
         match &mut self.stage {
             Stage::Assessing(assessment) => Some(match assessment.advance(cx, shared)? {
                 Verdict::Proceed => {

@@ -175,8 +175,8 @@ fn is_over_limit(catalog: &Catalog, group: &GroupDescriptor, sample: &Sample, lo
 
 /// Where a limit is off, its default stands in.
 fn is_small_and_idle(group: &GroupDescriptor, sample: &Sample, load: u64) -> bool {
-    let (limit, default) =
-        (|value: u64, default| if value == 0 { default } else { value }, SplitPolicy::default());
+    let limit = |value: u64, default| if value == 0 { default } else { value };
+    let default = SplitPolicy::default();
     sample.status.bytes <= limit(group.policy.split_bytes, default.bytes_max) / MERGE_DIVISOR
         && load <= limit(group.policy.split_load, default.requests_per_s_max) / MERGE_DIVISOR
 }

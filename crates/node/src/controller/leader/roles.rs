@@ -214,7 +214,9 @@ impl Roles {
     }
 
     fn save(&mut self, cx: &mut Services<'_>, calls: &mut Calls) {
-        let (mut states, mut orders, mut bytes) = (Vec::new(), Orders::new(), 0);
+        let mut states = Vec::new();
+        let mut orders = Orders::new();
+        let mut bytes = 0;
         let due: Vec<GroupId> =
             self.unsaved.keys().copied().filter(|group| !self.is_saving(*group)).collect();
         if due.is_empty() {

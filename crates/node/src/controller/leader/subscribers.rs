@@ -29,7 +29,8 @@ impl Subscribers {
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, term: u64, nodes: &Nodes) {
         let members = cx.catalog().nodes().iter().map(|member| member.node_id());
         let subscribers: Vec<NodeId> = members.filter(|node| !cx.catalog().is_voter(*node)).collect();
-        let (now_ns, index) = (cx.now_ns(), cx.catalog().applied_index());
+        let now_ns = cx.now_ns();
+        let index = cx.catalog().applied_index();
         if now_ns >= self.announce_ns {
             self.announce_ns = now_ns + heartbeat_interval_ns(cx);
             // A new edge node ignores Raft, and counts as a voter until its first heartbeat says what it is.

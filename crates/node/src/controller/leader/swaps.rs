@@ -119,7 +119,8 @@ impl Task {
         self.groups.retain_mut(|(group, call, not_before_ns)| {
             let reply = call.and_then(|call| shared.calls.poll(call));
             if reply.is_some() {
-                (*call, *not_before_ns) = (None, cx.now_ns() + RETRY_NS);
+                *call = None;
+                *not_before_ns = cx.now_ns() + RETRY_NS;
             }
             cx.catalog().group(*group).is_some() && !reply.is_some_and(|reply| reply.is_ok())
         });

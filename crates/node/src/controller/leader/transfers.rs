@@ -133,7 +133,9 @@ impl Transfers {
 
     /// Returns leaders to their `HOME`, and chains to their order.
     fn reconcile(&mut self, cx: &mut Services<'_>, nodes: &Nodes, roles: &mut Roles) {
-        let (catalog, now_ns, before) = (cx.catalog(), cx.now_ns(), core::mem::take(&mut self.tenures));
+        let catalog = cx.catalog();
+        let now_ns = cx.now_ns();
+        let before = core::mem::take(&mut self.tenures);
         if catalog.nodes().iter().all(|member| catalog.region_of(member.node_id()).is_empty()) {
             return;
         }

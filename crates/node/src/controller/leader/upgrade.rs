@@ -6,7 +6,8 @@ use crate::services::Services;
 
 /// The entry that raises the version, once every member's data directory refuses the releases that could not apply it.
 pub(super) fn next_step(cx: &Services<'_>) -> Option<Update> {
-    let (catalog, version) = (cx.catalog(), cx.peers().lowest_directory_version());
+    let catalog = cx.catalog();
+    let version = cx.peers().lowest_directory_version();
     if version <= catalog.version() {
         return None;
     }

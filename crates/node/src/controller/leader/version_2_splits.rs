@@ -123,7 +123,11 @@ impl Splits {
         split: Option<Split>,
         is_inherited: bool,
     ) {
-        (self.split, self.step, self.call, self.not_before_ns, self.copied_ns) = (split, None, None, 0, None);
+        self.split = split;
+        self.step = None;
+        self.call = None;
+        self.not_before_ns = 0;
+        self.copied_ns = None;
         let Some(Split { source, target, switched }) = split else { return };
         self.step = Some(match switched {
             true => Step::Trim,

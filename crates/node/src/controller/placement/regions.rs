@@ -62,7 +62,8 @@ impl Planner<'_> {
         if !self.has_regions {
             return Misfit::default();
         }
-        let (policy, region) = (&partition.policy, self.region(node));
+        let policy = &partition.policy;
+        let region = self.region(node);
         let others =
             || partition.nodes.iter().filter(|other| **other != node).map(|other| self.region(*other));
         let beside = match region {
@@ -138,7 +139,8 @@ impl Planner<'_> {
         current: &[NodeId],
         may_add: &dyn Fn(&Candidate) -> bool,
     ) -> Vec<NodeId> {
-        let (geography, is_gossip) = (policy.geography(), policy.replication == Replication::Gossip);
+        let geography = policy.geography();
+        let is_gossip = policy.replication == Replication::Gossip;
         let usable = || self.candidates.iter().filter(|each| current.contains(&each.id) || may_add(each));
         let edges = usable().filter(|Candidate { location, .. }| {
             let region = location.region();
@@ -164,7 +166,8 @@ impl Planner<'_> {
 
     /// The groups whose readers must change, with the nodes that are to have them.
     pub(in crate::controller) fn place_readers(&mut self) -> Moves {
-        let (catalog, mut changed) = (self.catalog, Moves::new());
+        let catalog = self.catalog;
+        let mut changed = Moves::new();
         for group in catalog.groups().filter(|group| group.policy.replication != Replication::Gossip) {
             if group.readers.is_empty() && group.policy.readers().is_empty() {
                 continue;
@@ -230,7 +233,8 @@ impl Planner<'_> {
 
     /// Checks that `HOME` and `SURVIVE` can be honoured.
     fn check_survival(&self, policy: &Policy) -> Result<(), String> {
-        let (regions, is_gossip) = (self.eligible_regions(policy), policy.replication == Replication::Gossip);
+        let regions = self.eligible_regions(policy);
+        let is_gossip = policy.replication == Replication::Gossip;
         if let Some(home) = policy.home().filter(|home| !is_gossip && !regions.contains(home)) {
             return Err(format!(
                 "HOME {home} has no node that can lead; edge nodes and drained nodes cannot"
@@ -239,8 +243,8 @@ impl Planner<'_> {
         if self.capacity(policy) == 0 && self.has_regions {
             return Err("no node may hold the keyspace; edge nodes host only gossip and READERS".to_owned());
         }
-        let (replicas, replication) =
-            (self.wanted_replicas(policy, super::DEFAULT_REPLICAS), policy.replication.name());
+        let replicas = self.wanted_replicas(policy, super::DEFAULT_REPLICAS);
+        let replication = policy.replication.name();
         let voting = self.eligible_regions(&Policy::default()).len();
         match policy.survive() {
             Some(Survive::Region) if !is_gossip && voting < MAJORITY_REGIONS => Err(format!(

@@ -81,7 +81,8 @@ fn a_joining_node_takes_about_its_share_and_nothing_else_moves() {
         create(&mut catalog, "k", &format!("PARTITIONS 120 PARTITIONING {partitioning} REPLICAS {replicas}"));
         for id in 4..=10 {
             catalog.commit(&CatalogCommand::Admit { member: member(id, 1) }.encode());
-            let (receivers, share) = (rebalance(&mut catalog), 120 * replicas / id as usize);
+            let receivers = rebalance(&mut catalog);
+            let share = 120 * replicas / id as usize;
             assert!(receivers.iter().all(|node| node.0 == id), "{partitioning} {id}: {receivers:?}");
             assert!(
                 receivers.len().abs_diff(share) <= share / 3,

@@ -167,7 +167,8 @@ impl Copy {
         targets: &Targets,
         budget: usize,
     ) -> (usize, bool) {
-        let (is_exempt, was_first_pass) = (self.is_exempt(relocation, budget), self.is_in_first_pass());
+        let is_exempt = self.is_exempt(relocation, budget);
+        let was_first_pass = self.is_in_first_pass();
         let (spent, has_more) = self.fill_windows(cx, relocation, targets, budget);
         self.credit.spend(if is_exempt { spent } else { 0 });
         if self.state == State::Running {
@@ -202,7 +203,9 @@ impl Copy {
             return (0, false);
         }
         let route = targets.route.as_ref().expect("a reader knows the targets");
-        let (source, windows, mut spent) = (&self.source, &mut self.windows, 0);
+        let source = &self.source;
+        let windows = &mut self.windows;
+        let mut spent = 0;
         // A lossy partition may have forgotten where its range ends.
         let may_have_strays = is_lossy(source);
         let mut emit = |key: Option<&[u8]>, bytes: &[u8]| {
@@ -294,7 +297,8 @@ impl Copy {
         if matches!(self.state, State::Waiting | State::Failed(_)) {
             return;
         }
-        let (max_bytes, size) = (import_bytes(cx), IMPORTS_MAX.div_ceil(self.windows.len().max(1)));
+        let max_bytes = import_bytes(cx);
+        let size = IMPORTS_MAX.div_ceil(self.windows.len().max(1));
         for (position, window) in &mut self.windows {
             let size = if self.sole_target.is_none_or(|sole| sole == *position) { size } else { 0 };
             while let Some((sent, command)) = window.next(max_bytes, size, cx.now_ns()) {
@@ -321,7 +325,8 @@ impl Copy {
         if self.state != State::Running || self.is_in_first_pass() {
             return;
         }
-        let (was_caught_up, backlog) = (self.throttle.is_caught_up(), self.backlog_bytes());
+        let was_caught_up = self.throttle.is_caught_up();
+        let backlog = self.backlog_bytes();
         self.throttle.follow_fence(is_fenced, backlog);
         let pause = self.throttle.observe(cx.now_ns(), backlog, self.backlog_limit, self.imported_bytes);
         self.has_news |= self.throttle.is_caught_up() != was_caught_up;

@@ -58,7 +58,8 @@ fn is_placed(cx: &Services<'_>, group: GroupId) -> bool {
 
 impl Handovers {
     pub(super) fn follow_catalog(&mut self, cx: &Services<'_>) {
-        let (catalog, mut before) = (cx.catalog(), core::mem::take(&mut self.owed));
+        let catalog = cx.catalog();
+        let mut before = core::mem::take(&mut self.owed);
         for relocation in catalog.topology().relocations().with_history() {
             let exists = relocation.targets.iter().all(|target| catalog.group(*target).is_some());
             if exists && relocation.is_switched() && relocation.edges.contains(&cx.id()) {
@@ -77,7 +78,8 @@ impl Handovers {
 
     /// The targets of one change of a keyspace are the sources of the next, so its handovers merge and end in order.
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, leader: Option<NodeId>) {
-        let (mut seen, mut merging) = (SortedSet::new(), SortedSet::new());
+        let mut seen = SortedSet::new();
+        let mut merging = SortedSet::new();
         let is_due = cx.now_ns() >= self.report_due_ns;
         if is_due {
             self.report_due_ns = cx.now_ns() + REPORT_NS;
@@ -91,7 +93,8 @@ impl Handovers {
             if seen.insert(keyspace)
                 && let Some(leader) = leader.filter(|_| is_due && handover.has_spread(cx))
             {
-                let (attempt, group) = (handover.relocation.attempt(), handover.relocation.targets[0]);
+                let attempt = handover.relocation.attempt();
+                let group = handover.relocation.targets[0];
                 Message::Relocating(vec![Report { attempt, group, finding: Finding::HandedOver }])
                     .send(cx, leader);
             }
@@ -137,10 +140,10 @@ impl Handover {
             return Some(());
         };
         state_of(cx, source).filter(|state| state.is_settled())?;
-        let (renaming, snapshot) =
-            (Renaming(source.0), cx.replica(source)?.core.adapter.convergent_store()?.clone());
-        let (events, mut targets) =
-            (renaming.events(snapshot.version().spans()), self.relocation.targets.clone());
+        let renaming = Renaming(source.0);
+        let snapshot = cx.replica(source)?.core.adapter.convergent_store()?.clone();
+        let events = renaming.events(snapshot.version().spans());
+        let mut targets = self.relocation.targets.clone();
         targets.retain(|id| catalog.group(*id).is_some_and(|target| group.may_share_keys(target)));
         targets.iter().for_each(|target| self.targets.entry(*target).or_default().0.merge(&events));
         self.merge = Some(Merge { renaming, snapshot, events, targets, index: 0, cursor: None });
@@ -153,7 +156,8 @@ impl Handover {
         for target in &merge.targets {
             let state = state_of(cx, *target).filter(|state| state.has_synced(self.targets[target].1))?;
             if state.next_part()? != merge.index {
-                (merge.index, merge.cursor) = (0, None);
+                merge.index = 0;
+                merge.cursor = None;
             }
         }
         let (part, cursor) = merge.snapshot.repair_part(&DotContext::new(), merge.cursor, PART_BYTES);
@@ -167,7 +171,8 @@ impl Handover {
             cx.take_handover_part(*target, (merge.index, cursor.is_none()), bytes.into());
             self.targets.entry(*target).or_default().1 = state_of(cx, *target)?.last_lsn;
         }
-        (merge.index, merge.cursor) = (merge.index + 1, cursor);
+        merge.index = merge.index + 1;
+        merge.cursor = cursor;
         Some(())
     }
 

@@ -24,7 +24,8 @@ pub(in crate::controller) struct Headroom {
 
 impl Headroom {
     pub(in crate::controller) fn local(cx: &Services<'_>) -> Headroom {
-        let (options, resources) = (cx.options(), cx.resources());
+        let options = cx.options();
+        let resources = cx.resources();
         let limit_bytes = resources.data_limit_bytes;
         Headroom {
             used_bytes: resources.lasting_bytes,
@@ -46,7 +47,9 @@ impl Headroom {
     pub(in crate::controller) fn shortage(&self, node: u64, bytes: u64, stored_bytes: u64) -> Option<String> {
         let is_exceeded = |limit: &u64| bytes > 0 && self.used_bytes.saturating_add(bytes) > *limit;
         if let Some(limit) = self.limit_bytes.filter(is_exceeded) {
-            let (needed, used, limit) = (size(bytes), size(self.used_bytes), self.describe_limit(limit));
+            let needed = size(bytes);
+            let used = size(self.used_bytes);
+            let limit = self.describe_limit(limit);
             return Some(format!(
                 "the change does not fit in memory: node {node} needs {needed} for the second copy, uses {used}, and {limit}"
             ));
@@ -54,7 +57,8 @@ impl Headroom {
         let needed =
             stored_bytes.saturating_mul(DISK_FACTOR).saturating_add(stored_bytes.saturating_sub(bytes));
         let free = self.disk_bytes.filter(|free| needed > *free)?;
-        let (needed, free) = (size(needed), size(free));
+        let needed = size(needed);
+        let free = size(free);
         Some(format!(
             "the change does not fit on disk: node {node} needs {needed}, and has {free} free above its reserve"
         ))
@@ -68,7 +72,8 @@ pub(in crate::controller) fn must_fit(purpose: &Purpose) -> bool {
 
 /// Why this node cannot hold its part of a running copy any more. It takes O(1) while the copy fits.
 pub(super) fn exhaustion(cx: &Services<'_>, relocation: &Relocation) -> Option<String> {
-    let (headroom, node) = (Headroom::local(cx), cx.id().0);
+    let headroom = Headroom::local(cx);
+    let node = cx.id().0;
     let exceeded = headroom.limit_bytes.filter(|limit| headroom.used_bytes > *limit);
     if !must_fit(&relocation.purpose) || (exceeded.is_none() && !cx.has_full_disk(cx.id())) {
         return None;

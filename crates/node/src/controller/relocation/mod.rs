@@ -166,7 +166,9 @@ impl Copier {
         }
         turns.compact_sort_by_key(|(source, _)| (source.0 <= self.last_source, *source));
         let most = if cx.background().is_yielding() { YIELDING_TURN_BYTES } else { usize::MAX };
-        let (mut budget, mut has_more, mut drawn) = (cx.options().copy_turn_bytes.min(most), false, 0);
+        let mut budget = cx.options().copy_turn_bytes.min(most);
+        let mut has_more = false;
+        let mut drawn = 0;
         for (source, relocation) in turns {
             let Attempt { targets, copies, .. } =
                 self.attempts.get_mut(&relocation.attempt()).expect("it was just listed");
@@ -184,9 +186,11 @@ impl Copier {
             }
             let (spent, is_unfinished) = copy.step(cx, relocation, targets, budget);
             drawn += if is_exempt { 0 } else { spent };
-            (budget, has_more) = (budget.saturating_sub(spent), has_more || is_unfinished);
+            budget = budget.saturating_sub(spent);
+            has_more = has_more || is_unfinished;
             if budget == 0 {
-                (self.last_source, has_more) = (source.0, true);
+                self.last_source = source.0;
+                has_more = true;
                 break;
             }
         }

@@ -144,7 +144,8 @@ fn obstacle(view: ClusterView<'_>, relocation: &Relocation) -> Option<String> {
         _ => None,
     };
     let of_any = |group: &GroupDescriptor| {
-        let (down, replicas) = (down(group), group.staying().count());
+        let down = down(group);
+        let replicas = group.staying().count();
         let nodes = down.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
         (replicas - down.len() < group.policy.writable_replicas(replicas))
             .then(|| format!("a partition cannot accept writes while these nodes are down: {nodes}"))

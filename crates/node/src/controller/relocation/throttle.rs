@@ -86,13 +86,17 @@ mod tests {
 
     /// Runs writers and a copy at these bytes per millisecond. Returns when the copy caught up, and how long writers paused.
     fn run(written: u64, copied: u64) -> (Option<u64>, u64) {
-        let (mut throttle, mut backlog, mut imported) = (Throttle::default(), 100_000, 0);
-        let (mut paused_until, mut paused_ms) = (0, 0);
+        let mut throttle = Throttle::default();
+        let mut backlog = 100_000;
+        let mut imported = 0;
+        let mut paused_until = 0;
+        let mut paused_ms = 0;
         for now_ms in 0..20_000 {
             let now_ns = now_ms * MILLISECOND_NS;
             paused_ms += u64::from(now_ns < paused_until);
             backlog += if now_ns < paused_until { 0 } else { written };
-            (backlog, imported) = (backlog.saturating_sub(copied), imported + copied);
+            backlog = backlog.saturating_sub(copied);
+            imported = imported + copied;
             if let Some(pause_ns) = throttle.observe(now_ns, backlog, 1_000, imported) {
                 paused_until = now_ns + pause_ns;
             }

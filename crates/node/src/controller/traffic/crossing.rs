@@ -128,8 +128,8 @@ impl Situation<'_> {
     #[must_use]
     pub fn refuses(&self, new: Option<&Policy>, crossing: &Crossing) -> bool {
         let policy = new.unwrap_or(self.policy);
-        let (is_beyond, was_beyond) =
-            (crossing.reach.is_beyond(policy), crossing.reach.is_beyond(self.policy));
+        let is_beyond = crossing.reach.is_beyond(policy);
+        let was_beyond = crossing.reach.is_beyond(self.policy);
         match (crossing.boundary, self.holder) {
             (Boundary::Prefix, Holder::PrefixOfDefault) => new.is_some() && (is_beyond || was_beyond),
             (Boundary::Prefix, holder) => {

@@ -91,9 +91,11 @@ impl DryRun {
         keyspaces: &[(String, u8)],
         default_eviction: Eviction,
     ) -> Option<DryRun> {
-        let (name, kind) = (text_field(plan, "keyspace")?, text_field(plan, "kind")?);
+        let name = text_field(plan, "keyspace")?;
+        let kind = text_field(plan, "kind")?;
         let policy = |name| decisive_policy(text_field(plan, name)?, default_eviction);
-        let (before, after) = (policy("current_policy")?, policy("policy")?);
+        let before = policy("current_policy")?;
+        let after = policy("policy")?;
         let holder = match keyspaces.iter().find(|(known, _)| known == name) {
             _ if kind == "adopt" => Holder::PrefixOfDefault,
             None if name == "default" => Holder::Default,
@@ -124,7 +126,8 @@ impl DryRun {
 
     /// The commands that the new policy does not serve, wherever their keys are.
     fn unsupported(&self, traffic: &Traffic) -> Vec<Failing> {
-        let (before, after) = (&self.before, &self.after);
+        let before = &self.before;
+        let after = &self.after;
         let mut failing = Vec::new();
         if after.replication == Replication::Gossip && before.replication != Replication::Gossip {
             failing.extend(traffic.refused_by_gossip().into_iter().map(|(command, is_certain)| Failing {
@@ -137,7 +140,8 @@ impl DryRun {
         let is_range = |policy: &Policy| policy.partitioning == Partitioning::Range;
         let is_gossip = after.replication == Replication::Gossip;
         let syncs_less = after.durability != before.durability && after.durability != Durability::Always;
-        let (was_lfu, is_lfu) = (counts_accesses(before), counts_accesses(after));
+        let was_lfu = counts_accesses(before);
+        let is_lfu = counts_accesses(after);
         let rules = [
             (
                 "keyrange",
@@ -181,8 +185,8 @@ impl DryRun {
         for crossing in
             traffic.crossings().iter().filter(|crossing| today.refuses(Some(&self.after), crossing))
         {
-            let (is_inside, is_refused_today) =
-                (crossing.boundary != Boundary::Prefix, today.refuses(None, crossing));
+            let is_inside = crossing.boundary != Boundary::Prefix;
+            let is_refused_today = today.refuses(None, crossing);
             // Such a request works today if its keys happen to share a partition.
             if is_refused_today && !(is_inside && self.repartitions) {
                 continue;

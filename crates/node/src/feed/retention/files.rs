@@ -144,10 +144,12 @@ impl Files {
         log: GroupId,
         header: &SegmentHeader,
     ) -> BlockAddress {
-        let (file, end, bytes) =
-            (self.files.entry(number).or_default(), header.end.position, header.len_bytes());
+        let file = self.files.entry(number).or_default();
+        let end = header.end.position;
+        let bytes = header.len_bytes();
         let (lowest, highest) = file.ends.entry(log).or_insert((end, end));
-        (*lowest, *highest) = (end.min(*lowest), end.max(*highest));
+        *lowest = end.min(*lowest);
+        *highest = end.max(*highest);
         file.keyspace = Some(keyspace);
         file.blocks += 1;
         file.bytes += bytes;
@@ -174,7 +176,8 @@ impl Files {
         let number = self.open.get(&keyspace).copied().filter(has_capacity).unwrap_or(self.next_number);
         self.open.insert(keyspace, number);
         self.next_number = self.next_number.max(number + 1);
-        let (address, label) = (self.add(number, keyspace, log, header), encode_label(keyspace, log, header));
+        let address = self.add(number, keyspace, log, header);
+        let label = encode_label(keyspace, log, header);
         self.queue.push_back(queued_bytes);
         self.queued_bytes += queued_bytes;
         cx.ask_feed_files(FeedFileRequest::Append { address, label, body: records.clone() });

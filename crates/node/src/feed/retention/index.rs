@@ -105,7 +105,8 @@ impl Index {
 
     /// Adds a segment in place of those that it overlaps, which may belong to another history.
     pub(super) fn insert(&mut self, header: SegmentHeader, location: Location) {
-        let (start, end) = (header.start.position, header.end.position);
+        let start = header.start.position;
+        let end = header.end.position;
         let overlapped = self.entries.range(start + 1..).take_while(|(_, it)| it.header.start.position < end);
         overlapped.map(|(end, _)| *end).collect::<Vec<_>>().into_iter().for_each(|end| self.remove(end));
         self.fenced.extend((!header.fences.is_empty()).then_some(end));
@@ -161,7 +162,8 @@ mod tests {
 
     #[test]
     fn a_chain_has_no_hole_and_one_history() {
-        let (index, anchor) = (&mut Index::default(), Anchor::End(40, 4));
+        let index = &mut Index::default();
+        let anchor = Anchor::End(40, 4);
         let whole = Ok(Point { position: 40, tag: 4 });
         assert_eq!(index.chain_end(5, anchor), Err(anchor));
         add(index, [30, 3], [40, 4]);

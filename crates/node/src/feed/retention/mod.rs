@@ -121,7 +121,8 @@ impl Retention {
         let Some((partition, group)) = cx.partition(log).zip(cx.catalog().group(log)) else { return };
         let Anchor::End(end, _) = anchor else { return };
         if partition.feed().log().is_some_and(|log| log.first().position < end) {
-            let (keyspace, mut segments) = (group.keyspace, partition.feed().segments());
+            let keyspace = group.keyspace;
+            let mut segments = partition.feed().segments();
             segments.retain(|segment| segment.header.end.position <= end);
             self.store(cx, vec![TrimmedSegments { keyspace, log, segments }]);
         }
@@ -334,7 +335,8 @@ impl Retention {
     }
 
     fn begin_load(&mut self, cx: &mut Services<'_>, link: &mut Link, load: Load) {
-        let (id, segments) = (link.next_number(cx), load.segments.iter());
+        let id = link.next_number(cx);
+        let segments = load.segments.iter();
         if let Some(peer) = load.peer() {
             let anchors = segments.map(|(header, _)| header.end.into()).collect();
             link.send(peer, Message::FetchSegments { id, log: load.log, anchors }, Vec::new());
@@ -415,7 +417,8 @@ impl Retention {
             }
             Message::SegmentList { log, anchor } => {
                 if self.searches.accept(from, log, anchor, !payload.is_empty(), cx.now_ns()) {
-                    let (index, mut rest) = (self.indexes.entry(log).or_default(), &payload[..]);
+                    let index = self.indexes.entry(log).or_default();
+                    let mut rest = &payload[..];
                     while let Some(header) = SegmentHeader::decode(&mut rest) {
                         if index.find(header.end.into()).is_none() {
                             index.insert(header, Location::Peer(from));
@@ -428,7 +431,8 @@ impl Retention {
                 let found = anchors
                     .iter()
                     .map(|it| find(it).map(|(header, at)| (header.clone(), Location::Local(at))));
-                let (requester, began_ns) = (Requester::Peer(from, id), cx.now_ns());
+                let requester = Requester::Peer(from, id);
+                let began_ns = cx.now_ns();
                 let load =
                     found.collect::<Option<_>>().map(|segments| Load { requester, log, segments, began_ns });
                 match load.filter(|_| self.has_capacity()) {

@@ -66,7 +66,8 @@ impl Needs {
 
     fn compute(&mut self, cx: &Services<'_>) {
         self.positions.clear();
-        (self.applied_index, self.pause_until_ns) = (cx.catalog().applied_index(), cx.now_ns());
+        self.applied_index = cx.catalog().applied_index();
+        self.pause_until_ns = cx.now_ns();
         for FeedReader { keyspaces, cursor, .. } in consumers::stored(cx) {
             self.pause_until_ns += PAUSE_PER_CONSUMER_NS;
             if self.gaps.get(&cursor).is_some_and(|since_ns| cx.now_ns() >= since_ns + GAP_PATIENCE_NS) {

@@ -45,7 +45,8 @@ impl Searches {
         position: u64,
         hole: Anchor,
     ) -> Answer {
-        let (mut setbacks, now_ns) = (0, cx.now_ns());
+        let mut setbacks = 0;
+        let now_ns = cx.now_ns();
         let mut send = |search: &mut Search| {
             search.active_ns = now_ns;
             let message = Message::ListSegments { log, position, anchor: search.hole };

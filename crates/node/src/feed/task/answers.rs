@@ -42,7 +42,8 @@ impl Task {
 
     /// Takes the merge back after it has run.
     pub(in crate::feed) fn on_merged(&mut self, cx: &Services<'_>, ran: Ran) {
-        (self.merge, self.failure) = (Some(ran.merge), ran.result.err());
+        self.merge = Some(ran.merge);
+        self.failure = ran.result.err();
         if ran.has_advanced {
             self.progress_ns = cx.now_ns();
         }
@@ -78,7 +79,9 @@ impl Task {
         answer: Answer,
         mut payload: Vec<Bytes>,
     ) -> Result<(), ErrorReply> {
-        let (phase, arrived_ns, merge) = (self.phase, self.arrived_ns, self.planned());
+        let phase = self.phase;
+        let arrived_ns = self.arrived_ns;
+        let merge = self.planned();
         let index = merge.plan.index_of(ask.subject.log).expect("a question ends with its plan");
         let lane = &mut merge.plan.lanes[index];
         lane.is_late = false;
@@ -157,12 +160,13 @@ impl Task {
     }
 
     fn take_page(&mut self, cx: &Services<'_>, index: usize, changes: &Bytes, is_last: bool) {
-        let (merge, scan) =
-            (self.merge.as_mut().expect("no job has it"), self.scan.as_mut().expect("it asked for a page"));
+        let merge = self.merge.as_mut().expect("no job has it");
+        let scan = self.scan.as_mut().expect("it asked for a page");
         let header = Header::of_scan(cx.wall_ms());
         let part = Part { changes, label: &merge.plan.keyspace_of(index).label, partitions: 1 };
         assert!(merge.output.add(&header, &[part]).is_ok(), "one partition is all of its own");
-        (scan.page, self.progress_ns) = (if is_last { 0 } else { scan.page + 1 }, cx.now_ns());
+        scan.page = if is_last { 0 } else { scan.page + 1 };
+        self.progress_ns = cx.now_ns();
         scan.parts.truncate(scan.parts.len() - usize::from(is_last));
     }
 
@@ -175,9 +179,11 @@ impl Task {
         answer: &Answer,
         question: &Question,
     ) -> Result<(), ErrorReply> {
-        let (is_oldest, has_changes) = (matches!(self.origin, Origin::Oldest), self.has_changes());
+        let is_oldest = matches!(self.origin, Origin::Oldest);
+        let has_changes = self.has_changes();
         let merge = self.merge.as_mut().expect("no job has it");
-        let (name, is_caught_up) = (merge.plan.keyspace_of(index).name().to_owned(), merge.is_caught_up());
+        let name = merge.plan.keyspace_of(index).name().to_owned();
+        let is_caught_up = merge.is_caught_up();
         let lane = &mut merge.plan.lanes[index];
         match (answer, question) {
             // A retired log that is no longer kept is older than the oldest start.

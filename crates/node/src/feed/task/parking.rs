@@ -62,8 +62,9 @@ impl Task {
     /// Continues from a shared read's cursor.
     pub(in crate::feed) fn resume(&mut self, cx: &Services<'_>, link: &mut Link, cursor: Cursor) {
         self.start_over(cx, link);
-        (self.origin, self.progress_ns, self.poll_ns) =
-            (Origin::At(cursor), cx.now_ns(), cx.now_ns() + POLL_NS);
+        self.origin = Origin::At(cursor);
+        self.progress_ns = cx.now_ns();
+        self.poll_ns = cx.now_ns() + POLL_NS;
     }
 
     /// A shared read's cursor, and the consumers for which it has stopped there. `None` while it plans, or while a job has its merge.

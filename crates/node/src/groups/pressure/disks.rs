@@ -55,14 +55,16 @@ pub(super) fn on_report(
 
 /// Expires the peers' reports, repeats this node's, and has its replicas leave or rejoin their groups. O(1) while all have space.
 pub(super) fn tick(groups: &mut Groups, env: &mut Env<'_>) {
-    let (now_ns, lasts_ns) = (env.now_ns(), REPORT_LASTS_TIMEOUTS * env.config().election_timeout_ms * MS);
+    let now_ns = env.now_ns();
+    let lasts_ns = REPORT_LASTS_TIMEOUTS * env.config().election_timeout_ms * MS;
     let disks = &mut env.shared.disks;
     disks.peers.retain(|_, peer| now_ns < peer.reported_ns + lasts_ns);
     if !capacity::is_supported(&env.shared.catalog) {
         return;
     }
     let was_full = core::mem::replace(&mut disks.announced, disks.own) != DiskSpace::Ample;
-    let (is_full, has_bypassed_replicas) = (disks.is_own_full(), disks.has_bypassed_replicas);
+    let is_full = disks.is_own_full();
+    let has_bypassed_replicas = disks.has_bypassed_replicas;
     if is_full || was_full {
         env.shared.disks.shrunk_groups = shrunk_groups(groups, env.shared);
         let alive: Vec<NodeId> =
@@ -88,7 +90,8 @@ fn shrunk_groups(groups: &Groups, shared: &Shared) -> SortedSet<GroupId> {
 }
 
 fn follow_disk(replica: &mut Replica, env: &mut Env<'_>) {
-    let (group, shared) = (replica.group(), &*env.shared);
+    let group = replica.group();
+    let shared = &*env.shared;
     if group == crate::CATALOG {
         // The node keeps following the catalog, which is small and which it needs for routing.
         if shared.disks.is_own_full() && replica.leads() {

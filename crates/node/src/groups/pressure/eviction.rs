@@ -119,7 +119,8 @@ fn members(scope: Scope, groups: &Groups, env: &Env<'_>) -> Vec<(GroupId, u64)> 
 }
 
 fn survey(scope: Scope, members: &[(GroupId, u64)], groups: &mut Groups, env: &mut Env<'_>) -> Survey {
-    let (mut survey, now_ns) = (Survey::default(), env.now_ns());
+    let mut survey = Survey::default();
+    let now_ns = env.now_ns();
     for &(group, bytes) in members {
         let policy = env.shared.eviction_of_group(group);
         let local = groups.get(group).filter(|_| scope == Scope::Node && policy != Eviction::NoEviction);
@@ -231,7 +232,8 @@ fn divide(surplus_bytes: u64, candidates: &[Candidate], now_ns: u64) -> Vec<(usi
     let mut left = candidates
         .iter()
         .fold(surplus_bytes, |left, each| left.saturating_sub(each.freed_by(each.pending_bytes)));
-    let (mut shares, mut order) = (vec![0_u64; candidates.len()], Vec::new());
+    let mut shares = vec![0_u64; candidates.len()];
+    let mut order = Vec::new();
     for cohort in rank(candidates, now_ns) {
         let bytes = cohort.bytes.min(left);
         if bytes > 0 && shares[cohort.candidate] == 0 {

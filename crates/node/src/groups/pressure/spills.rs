@@ -9,9 +9,12 @@ const WRITERS_MAX: usize = 4;
 
 /// Asks the replicas that have the most, and the longest unused, values in memory. It takes O(1) time unless there is a surplus.
 pub(super) fn request(groups: &mut Groups, env: &mut Env<'_>) {
-    let (shared, now_ns) = (&mut *env.shared, env.context.now_ns);
+    let shared = &mut *env.shared;
+    let now_ns = env.context.now_ns;
     shared.spills.update(&shared.options, shared.memory.budget(), &mut shared.used_memory);
-    let (mut surplus_bytes, mut writers, mut candidates) = (shared.spills.surplus_bytes, 0, Vec::new());
+    let mut surplus_bytes = shared.spills.surplus_bytes;
+    let mut writers = 0;
+    let mut candidates = Vec::new();
     if surplus_bytes == 0 {
         return;
     }
@@ -20,7 +23,8 @@ pub(super) fn request(groups: &mut Groups, env: &mut Env<'_>) {
         if let Some(freed_bytes) = replica.residency.freeing_bytes() {
             // A job may keep the partition for long, so nothing waits for such a replica.
             if !replica.core.is_lent() {
-                (surplus_bytes, writers) = (surplus_bytes.saturating_sub(freed_bytes), writers + 1);
+                surplus_bytes = surplus_bytes.saturating_sub(freed_bytes);
+                writers = writers + 1;
             }
         } else if let Some(idle_ns) = replica.residency.idle_ns(now_ns).filter(|_| bytes > 0) {
             candidates.push((u128::from(bytes) * u128::from(idle_ns), replica.group(), bytes));

@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn pauses_grow_up_to_a_limit_and_are_forgotten() {
-        let (mut breaker, mut now_ns) = (Breaker::new(ROUND_NS), 0);
+        let mut breaker = Breaker::new(ROUND_NS);
+        let mut now_ns = 0;
         let mut pause_after = |healthy_ns| {
             now_ns += healthy_ns;
             assert_eq!(seconds_until(&mut breaker, Some(Symptom::Disk), &mut now_ns), 1);

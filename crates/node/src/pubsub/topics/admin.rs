@@ -74,7 +74,8 @@ pub(super) fn no_such_topic(name: &str) -> ErrorReply {
 
 impl Change {
     fn propose(&mut self, cx: &mut Services<'_>) -> Result<(), ErrorReply> {
-        let (catalog, table) = (cx.catalog(), Table::Topics);
+        let catalog = cx.catalog();
+        let table = Table::Topics;
         let name = String::from_utf8_lossy(&self.name);
         let change = match (self.order, definitions::named(catalog, &self.name)) {
             (None, None) => return Err(no_such_topic(&name)),

@@ -93,7 +93,8 @@ impl Broadcaster {
     }
 
     fn drive(&mut self, cx: &mut Services<'_>, step: impl FnOnce(&mut Core, &mut Effects<'_, '_>)) {
-        let (gaps, queued) = (with_core!(&self.core, member => member.gaps()), self.gate.outputs.len());
+        let gaps = with_core!(&self.core, member => member.gaps());
+        let queued = self.gate.outputs.len();
         step(&mut self.core, &mut Effects { cx, order: self.order, gate: &mut self.gate });
         if with_core!(&self.core, member => member.gaps()) > gaps {
             self.gate.outputs.insert(queued, (Lsn::ZERO, Output::Gap(self.order)));

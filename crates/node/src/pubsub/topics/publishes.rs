@@ -150,8 +150,8 @@ impl Publishes {
     pub(super) fn sweep(&mut self, cx: &Services<'_>) {
         let mut ended = Vec::new();
         for (&id, batch) in &mut self.pending {
-            let (silent, unsent) =
-                (&mut self.silent[batch.order as usize], &mut self.unsent[batch.order as usize]);
+            let silent = &mut self.silent[batch.order as usize];
+            let unsent = &mut self.unsent[batch.order as usize];
             let is_late = batch.inquiry.is_overdue(cx.now_ns());
             if is_late && batch.is_durable {
                 silent.extend(batch.inquiry.awaited());

@@ -56,7 +56,8 @@ impl Tokens {
                 }
             }
             (Some(None), Value::Bulk(token)) => {
-                let (mut token, mut clock) = (token.to_vec(), delivered());
+                let mut token = token.to_vec();
+                let mut clock = delivered();
                 self.required(session).into_iter().for_each(|required| clock.merge(required));
                 token.extend(
                     clock.iter().flat_map(|(stream, count)| format!("-0.{}.{count}", stream.0).into_bytes()),

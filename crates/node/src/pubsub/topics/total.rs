@@ -201,7 +201,8 @@ impl TotalOrder {
     /// Followers poll too, because the leader learns of a commit first.
     fn poll(&mut self, cx: &mut Services<'_>) {
         let Some(after) = self.position else { return };
-        let (leader, is_repeat) = (self.leader(cx), cx.now_ns() >= self.next_poll_ns);
+        let leader = self.leader(cx);
+        let is_repeat = cx.now_ns() >= self.next_poll_ns;
         let poll = leader.map(|leader| (leader, after));
         if std::mem::replace(&mut self.polled, poll) == poll && !is_repeat {
             return;
@@ -221,7 +222,8 @@ impl TotalOrder {
 
 /// One answer's worth of the records that follow `after`. Empty if the first is not retained.
 fn records(cx: &Services<'_>, partition: &Partition, after: u64) -> impl Iterator<Item = Bytes> {
-    let (mut bytes, max_bytes) = (0, ANSWER_BYTES.min(cx.options().config.value_limit_bytes));
+    let mut bytes = 0;
+    let max_bytes = ANSWER_BYTES.min(cx.options().config.value_limit_bytes);
     (after + 1..).map_while(move |position| {
         let record = topic::record(partition, position)?;
         bytes += size_of::<u32>() + record.len();

@@ -30,9 +30,11 @@ impl GossipAdapter {
         } else if self.is_being_replaced() {
             return;
         }
-        let (protocol, now) = (self.host.protocol(), fx.context);
-        let (members, own, node) =
-            (protocol.view().members.clone(), protocol.replica(), protocol.config().id);
+        let protocol = self.host.protocol();
+        let now = fx.context;
+        let members = protocol.view().members.clone();
+        let own = protocol.replica();
+        let node = protocol.config().id;
         let reachable =
             || members.iter().filter(|row| row.node == node || fx.shared.peers.is_alive(row.node));
         let speaks_for = |author: ReplicaId| {

@@ -88,7 +88,8 @@ impl GossipAdapter {
         now: Context,
         env: &mut Env<'_>,
     ) -> ControlFlow<Progress, u64> {
-        let (node, now_ns) = (env.id(), env.now_ns());
+        let node = env.id();
+        let now_ns = env.now_ns();
         self.evictor.asked_ns.take_if(|_| surplus_bytes == 0);
         if owed_bytes == 0 || self.work.is_changing() {
             return ControlFlow::Break(Progress::Waiting);
@@ -112,10 +113,9 @@ impl GossipAdapter {
     /// Makes one step towards freeing this much.
     pub(in crate::replica) fn evict(&mut self, bytes: u64, fx: &mut Effects<'_>) -> Progress {
         let store = &self.host.protocol().state().0;
-        let (victims, before) = (
-            store.victims(self.settings.eviction, bytes, &mut self.evictor.hand, fx.context.wall_ms),
-            store.removed_bytes(),
-        );
+        let victims =
+            store.victims(self.settings.eviction, bytes, &mut self.evictor.hand, fx.context.wall_ms);
+        let before = store.removed_bytes();
         self.maintain_store(
             victims.cost_ns(),
             fx,

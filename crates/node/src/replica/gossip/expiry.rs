@@ -48,7 +48,8 @@ impl Silence {
     fn disregard(&mut self, is_local: impl Fn(ReplicaId) -> bool) {
         if let Some(seen) = self.seen.as_mut().filter(|seen| seen.spans().any(|span| is_local(span.replica)))
         {
-            (*seen, self.cursor) = (seen.spans().filter(|span| !is_local(span.replica)).collect(), None);
+            *seen = seen.spans().filter(|span| !is_local(span.replica)).collect();
+            self.cursor = None;
         }
     }
 
@@ -67,7 +68,8 @@ impl GossipAdapter {
     /// Whether this partition has three quarters of its share of the keyspace's `MAXMEMORY`.
     fn fills_keyspace(&self, fx: &Effects<'_>) -> bool {
         fx.shared.keyspace_of_group(fx.group).is_some_and(|keyspace| {
-            let (limit, partitions) = (keyspace.policy.max_memory, keyspace.groups.len() as u64);
+            let limit = keyspace.policy.max_memory;
+            let partitions = keyspace.groups.len() as u64;
             limit > 0 && self.store().memory_bytes() as u64 * partitions >= limit / 4 * 3
         })
     }
@@ -117,8 +119,11 @@ impl GossipAdapter {
 
     /// Does one step: a bounded number of keys, in a job if their values are large.
     pub(super) fn sweep(&mut self, fx: &mut Effects<'_>) {
-        let (view, own) = (self.host.protocol().view().clone(), self.host.protocol().replica());
-        let (now, used, capacity) = (fx.context(), fx.shared.used_memory, fx.shared.memory.budget().data);
+        let view = self.host.protocol().view().clone();
+        let own = self.host.protocol().replica();
+        let now = fx.context();
+        let used = fx.shared.used_memory;
+        let capacity = fx.shared.memory.budget().data;
         let has_started = self.peers.uptime_ns(now.now_ns) >= STARTUP_NS;
         let others = self.peers.others(&view).map(|row| row.node);
         let silent: Vec<NodeId> =
@@ -129,7 +134,8 @@ impl GossipAdapter {
         let connected_ms = self.peers.all_promised_ms(&view, &silent, now);
         let is_short = used >= capacity / 4 * 3;
         let is_cut_off = self.peers.is_cut_off(&view, &silent);
-        let (ignores_silent, is_offline_edge) = (is_short && !is_cut_off, is_cut_off && self.peers.is_edge());
+        let ignores_silent = is_short && !is_cut_off;
+        let is_offline_edge = is_cut_off && self.peers.is_edge();
         if is_offline_edge && is_short {
             self.silence.disregard(|writer| view.has_replica(writer) && !silent.contains(&writer.life().0));
         }
@@ -194,7 +200,9 @@ mod tests {
     fn a_replica_that_is_behind_does_not_know_what_a_silent_peer_has_seen() {
         let version =
             |last| (1..=last).map(|counter| Dot::new(ReplicaId(1), counter)).collect::<DotContext>();
-        let (mut silence, core, edge) = (Silence::default(), NodeId(2), NodeId(9));
+        let mut silence = Silence::default();
+        let core = NodeId(2);
+        let edge = NodeId(9);
         // The silent peers, this replica's version, up to when it has the others' writes, the time, and what counts as seen.
         let steps = [
             (&[core, edge][..], 1, 10, 10, Some(1)),

@@ -16,8 +16,10 @@ const UNKNOWN_ROUND_TRIP_NS: u64 = 400 * MS;
 
 impl GossipAdapter {
     pub(super) fn follow_links(&mut self, fx: &Effects<'_>) {
-        let (protocol, shared) = (self.host.protocol(), &*fx.shared);
-        let (view, catalog) = (protocol.view(), &shared.catalog);
+        let protocol = self.host.protocol();
+        let shared = &*fx.shared;
+        let view = protocol.view();
+        let catalog = &shared.catalog;
         let period = (view.number, fx.context().now_ns / REFRESH_NS);
         if core::mem::replace(&mut self.links_period, period) == period
             || !catalog.supports(Feature::GossipRelays)

@@ -53,7 +53,8 @@ impl Retained {
     ) {
         self.recent_bytes = protocol.limit_recent_bytes(recent_bytes as usize) as u64;
         self.checkpoint = is_checkpointing.then(|| self.checkpoint.unwrap_or_else(|| Snapshot::of(protocol)));
-        let (begun, sent) = (protocol.counters().transfers_begun, protocol.counters().parts_sent);
+        let begun = protocol.counters().transfers_begun;
+        let sent = protocol.counters().parts_sent;
         if core::mem::replace(&mut self.repairs_begun, begun) != begun {
             self.repair =
                 Some(Repair { snapshot: Snapshot::of(protocol), first_part: sent, progress_ns: now_ns });

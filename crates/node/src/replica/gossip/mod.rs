@@ -194,7 +194,8 @@ impl GossipAdapter {
         if begins_repair && !fx.shared.memory.admit_repair(self.bytes()) {
             return;
         }
-        let (policy, now_ms) = (self.settings.eviction, fx.context.wall_ms);
+        let policy = self.settings.eviction;
+        let now_ms = fx.context.wall_ms;
         self.host.protocol_mut().maintain(|state| state.0.set_merge_clock(policy, now_ms));
         if let Some(message) = self.apply_in_job(from, message, fx) {
             self.host.input(Input::Message { from, message }, fx);
@@ -305,7 +306,8 @@ impl Adapter for GossipAdapter {
         self.follow_links(fx);
         self.host.flush(fx);
         self.replies.collect(fx);
-        let (protocol, now_ns) = (self.host.protocol(), fx.context().now_ns);
+        let protocol = self.host.protocol();
+        let now_ns = fx.context().now_ns;
         if protocol.counters().checkpoints > checkpoints {
             self.checkpoint = Some(CheckpointWriter::new(self.store()));
         }

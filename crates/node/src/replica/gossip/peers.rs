@@ -104,7 +104,9 @@ impl Peers {
             peer.awaited = None;
             peer.promised_ms = 0;
         }
-        (peer.heard_ns, peer.serving, peer.view) = (now_ns, serving, view);
+        peer.heard_ns = now_ns;
+        peer.serving = serving;
+        peer.view = view;
         peer.heard_promise_ms = claim.promised_ms;
         // A peer that has crashed may have lost events that it had announced.
         let is_over =

@@ -70,7 +70,8 @@ impl GossipAdapter {
         }
         let is_spooled = self.spool_if_large(fx);
         let Some(part) = self.host.protocol().merging_part() else { return };
-        let (summary, mut cost_ns) = (self.summary(), self.store().delta_cost_ns(&part));
+        let summary = self.summary();
+        let mut cost_ns = self.store().delta_cost_ns(&part);
         let protocol = self.host.protocol_mut();
         let old = (is_spooled && protocol.make_repair_irrevocable()).then(|| {
             self.replaced = Some(summary);
@@ -95,7 +96,8 @@ impl GossipAdapter {
 
     /// Returns whether the remaining parts go to disk.
     fn spool_if_large(&mut self, fx: &mut Effects<'_>) -> bool {
-        let (own_bytes, inserted) = (self.summary().bytes, inserted_bytes(self.store()));
+        let own_bytes = self.summary().bytes;
+        let inserted = inserted_bytes(self.store());
         let Some(State(staged, spool)) = self.host.protocol_mut().staged_mut() else { return false };
         // The values that the new ones replace may be named only by a later part.
         let duplicated = inserted_bytes(staged).saturating_sub(inserted).min(own_bytes);

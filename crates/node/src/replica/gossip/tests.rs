@@ -59,7 +59,9 @@ impl Member {
         io.log.truncate(io.durable);
         io.writes.retain(|(length, _)| *length <= io.durable);
         let mut config = Config::new(id, GroupId(3), View::of_founders(&NODES));
-        (config.budget_bytes, config.recent_bytes_max, config.checkpoint_after_bytes) = (80, 100, 600);
+        config.budget_bytes = 80;
+        config.recent_bytes_max = 100;
+        config.checkpoint_after_bytes = 600;
         let (meta, state) = io.checkpoint.clone().unzip();
         let mut recovery = Gossip::begin(config, meta, seed).unwrap();
         recovery.restore(state.unwrap_or_default());
@@ -115,8 +117,11 @@ fn every_state_matches_its_version_and_all_converge() {
         let mut members = NODES.map(|id| Member::recover(id, Io::default(), id.0 << 40));
         for step in 0..6_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let (at, pick, faulty) = ((random >> 56) as usize % 3, (random >> 40) as usize, step < 2_000);
-            let (member, now) = (&mut members[at], Context { now_ns: step * 5_000_000, wall_ms: step * 5 });
+            let at = (random >> 56) as usize % 3;
+            let pick = (random >> 40) as usize;
+            let faulty = step < 2_000;
+            let member = &mut members[at];
+            let now = Context { now_ns: step * 5_000_000, wall_ms: step * 5 };
             match (random >> 24) % 100 {
                 0 if faulty => *member = Member::recover(NODES[at], std::mem::take(&mut member.io), random),
                 1..8 if faulty => member.write(pick, now),

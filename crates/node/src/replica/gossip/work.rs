@@ -356,7 +356,8 @@ impl GossipAdapter {
             return Err(Refusal::Overloaded);
         }
         let writer = self.host.protocol_mut().admit_command(fx.context)?;
-        let (store, wall_ms) = (self.store().clone(), fx.context.wall_ms);
+        let store = self.store().clone();
+        let wall_ms = fx.context.wall_ms;
         let prefixes = unlisted(&command, fx);
         let origin = origin(writer, wall_ms, self.settings(fx));
         let attempt = move || {
@@ -463,7 +464,8 @@ impl GossipAdapter {
         if !admit_to_disk::<Gossip<State>>(&message, fx) {
             return None;
         }
-        let (header, deltas) = ((from, *stamp, *answer), deltas.clone());
+        let header = (from, *stamp, *answer);
+        let deltas = deltas.clone();
         self.change_in_job(cost_ns, fx, move |copy| {
             copy.apply(deltas);
             Box::new(move |adapter, copy, fx| {

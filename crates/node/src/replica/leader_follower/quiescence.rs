@@ -123,13 +123,15 @@ impl Quiescence {
     }
 
     pub(in crate::replica) fn flush(&mut self, host: &mut Host<impl Leased>, fx: &mut Effects<'_>) {
-        let (idle_at, now_ns) = (host.protocol().idle_at(), fx.context().now_ns);
+        let idle_at = host.protocol().idle_at();
+        let now_ns = fx.context().now_ns;
         if std::mem::replace(&mut self.idle_at, idle_at) != idle_at {
             self.resume(host, fx);
         }
         if matches!(self.state, State::Resuming { until_ns } if now_ns >= until_ns || !host.protocol().lacks_lease(now_ns))
         {
-            (self.state, self.held_proposals) = (State::Awake, 0);
+            self.state = State::Awake;
+            self.held_proposals = 0;
             std::mem::take(&mut self.held).into_iter().for_each(|step| host.step(step, fx));
         }
         assert!(

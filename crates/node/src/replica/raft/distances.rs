@@ -10,8 +10,11 @@ use crate::env::Shared;
 const HEAD_START_MS: u64 = 40;
 
 pub(super) fn of(group: GroupId, raft: &Raft, shared: &Shared) -> Distances {
-    let (catalog, peers, own) = (&shared.catalog, &shared.peers, raft.config().id);
-    let (members, descriptor) = (raft.membership().members(), catalog.group(group));
+    let catalog = &shared.catalog;
+    let peers = &shared.peers;
+    let own = raft.config().id;
+    let members = raft.membership().members();
+    let descriptor = catalog.group(group);
     let mut distances = Distances::default();
     distances.round_trip_ms = peers.farthest_ms(members.iter().map(|member| member.id));
     distances.durable_round_trip_ms = peers.durable_distance_ms();

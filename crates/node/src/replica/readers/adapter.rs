@@ -123,7 +123,8 @@ impl Reader {
     /// Whether the log is known to have the entry at this position. A later entry of its term shows that, and so does an entry of a
     /// leader that has it.
     fn has_write(&self, Token { term, index }: Token) -> bool {
-        let (tail, follows_leader) = (&self.log.tail, self.log.last().term == self.term);
+        let tail = &self.log.tail;
+        let follows_leader = self.log.last().term == self.term;
         tail.term_at(index.max(tail.base().index)) == Some(term)
             || (follows_leader && self.term_ends.iter().any(|end| end.term == term && end.index >= index))
     }
@@ -157,7 +158,9 @@ impl Reader {
             return self.change_source(status.leader.map(NodeId).filter(|leader| *leader != from), fx);
         }
         self.source = Some(Source { node: from, leads: true, heard_ns: now_ns });
-        (self.term, self.commit, self.term_ends) = (status.term, status.commit, status.term_ends);
+        self.term = status.term;
+        self.commit = status.commit;
+        self.term_ends = status.term_ends;
         self.serves_from = Some(self.serves_from.unwrap_or(u64::MAX).min(status.commit));
         let has_all = match status.sent {
             Sent::Nothing => return self.pull_by(now_ns + BUSY_PULL_NS),
@@ -216,7 +219,8 @@ impl Reader {
         {
             let meta = self.log.snapshot_meta(position, stamp_ms);
             incoming.queue.push_back(SnapshotChunk { meta, chunk: number, bytes, last: is_last });
-            (incoming.received, incoming.progress_ns) = (number + 1, now_ns);
+            incoming.received = number + 1;
+            incoming.progress_ns = now_ns;
         }
     }
 
@@ -236,7 +240,8 @@ impl Reader {
             SnapshotInput::Checkpointed { meta } => self.log.on_checkpointed(&meta, fx),
             SnapshotInput::Taken { chunk } => {
                 let incoming = self.incoming.as_mut().expect("a snapshot stays until its chunk is written");
-                (incoming.written, incoming.is_writing) = (chunk + 1, false);
+                incoming.written = chunk + 1;
+                incoming.is_writing = false;
                 self.incoming.take_if(|incoming| incoming.position == Token::default());
             }
             SnapshotInput::Installed { meta } => {

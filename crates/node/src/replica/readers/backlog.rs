@@ -67,7 +67,8 @@ impl Backlog {
     }
 
     fn add_segment(&mut self, bytes: Bytes) {
-        let (previous, offset) = (core::mem::replace(&mut self.sealed, self.last), self.end_offset);
+        let previous = core::mem::replace(&mut self.sealed, self.last);
+        let offset = self.end_offset;
         self.end_offset += bytes.len() as u64 + OVERHEAD_BYTES;
         self.segments.push_back(Segment { previous, last: self.last, bytes, offset });
     }

@@ -98,7 +98,9 @@ impl Log {
         for slot in self.tail.slots_from(self.delivered + 1).expect("only delivered entries are compacted") {
             let header = slot.entry.header();
             let command = if header.kind == Kind::Command { slot.entry.command() } else { Bytes::new() };
-            let (index, stamp_ms, seed) = (header.index, header.stamp_ms, header.seed);
+            let index = header.index;
+            let stamp_ms = header.stamp_ms;
+            let seed = header.seed;
             fx.output.deliveries.push_back(Delivery { index, stamp_ms, seed, command, request: None });
         }
         self.delivered = self.last().index;
@@ -135,7 +137,8 @@ impl Log {
             self.release(fx);
         } else if may_checkpoint {
             assert!(self.delivered == self.last().index, "a checkpoint ends at the delivered index");
-            (self.wants_checkpoint, self.is_checkpointing) = (false, true);
+            self.wants_checkpoint = false;
+            self.is_checkpointing = true;
             fx.output.checkpoint =
                 Some(encode_meta(self.tail.last(), self.tail.next_stamp_ms(0), self.lineage));
         }
@@ -156,7 +159,8 @@ impl Log {
         let (meta, lineage) = decode_meta(meta).expect("the reader wrote it");
         assert!(lineage > self.lineage, "no record of the new lineage exists");
         self.tail.reset(meta.position, meta.stamp_ms);
-        (self.lineage, self.delivered) = (lineage, meta.position.index);
+        self.lineage = lineage;
+        self.delivered = meta.position.index;
         self.release(fx);
     }
 

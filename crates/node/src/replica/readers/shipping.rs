@@ -131,7 +131,8 @@ impl Shipping {
         if !self.ships_to(from, core) {
             return send_status(from, pull.stream, Sent::Nothing, core, env);
         }
-        let (pulled_ns, needed_after) = (env.now_ns(), core.applied_index());
+        let pulled_ns = env.now_ns();
+        let needed_after = core.applied_index();
         let subscription = self.subscriptions.entry(from).or_insert(Subscription {
             pull,
             pulled_ns,
@@ -143,9 +144,12 @@ impl Shipping {
             checkpoint_gap_ns: CHECKPOINT_GAP_NS.0,
         });
         if subscription.pull.stream != pull.stream {
-            (subscription.sent, subscription.has_last_chunk) = (Sent::Nothing, false);
+            subscription.sent = Sent::Nothing;
+            subscription.has_last_chunk = false;
         }
-        (subscription.pull, subscription.pulled_ns, subscription.owes_status) = (pull, pulled_ns, true);
+        subscription.pull = pull;
+        subscription.pulled_ns = pulled_ns;
+        subscription.owes_status = true;
     }
 
     /// Only the catalog decides who gets a copy.
@@ -184,7 +188,8 @@ impl Shipping {
         });
         let needed = subscriptions.values().map(|each| backlog.bytes_after(each.needed_after)).max();
         backlog.trim(env.shared.memory.backlog_limit(account.backlog_bytes(), needed.unwrap_or(0)));
-        (self.backlog, self.subscriptions) = (Some(backlog), subscriptions);
+        self.backlog = Some(backlog);
+        self.subscriptions = subscriptions;
     }
 
     fn read_chunk(
@@ -236,12 +241,14 @@ impl Shipping {
                 && position > subscription.pull.last
         });
         let Some((chunk, meta)) = chunk.zip(meta) else {
-            (subscription.sent, subscription.pull.snapshot) = (Sent::Nothing, None);
+            subscription.sent = Sent::Nothing;
+            subscription.pull.snapshot = None;
             env.shared.budgets.end_snapshot(core.group, to);
             if expected.is_none() {
                 let gap_ns = subscription.checkpoint_gap_ns;
                 subscription.checkpoint_gap_ns = (2 * gap_ns).min(CHECKPOINT_GAP_NS.1);
-                (subscription.needed_after, subscription.next_read_ns) = (applied, env.now_ns() + gap_ns);
+                subscription.needed_after = applied;
+                subscription.next_read_ns = env.now_ns() + gap_ns;
             }
             return expected.is_none();
         };
@@ -251,8 +258,8 @@ impl Shipping {
             number,
             is_last: chunk.last,
         };
-        (subscription.sent, subscription.has_last_chunk) =
-            (Sent::Chunks(head.position, number + 1), chunk.last);
+        subscription.sent = Sent::Chunks(head.position, number + 1);
+        subscription.has_last_chunk = chunk.last;
         if number == 0 {
             env.log_group(
                 "snapshot",
@@ -270,7 +277,9 @@ impl Shipping {
 }
 
 fn send_status(to: NodeId, stream: u64, sent: Sent, core: &Core, env: &mut Env<'_>) {
-    let (leader, term, commit) = (core.view.leader.map(|node| node.0), core.view.term, core.view.commit);
+    let leader = core.view.leader.map(|node| node.0);
+    let term = core.view.term;
+    let commit = core.view.commit;
     let term_ends = if core.leads() { core.adapter.term_ends() } else { Vec::new() };
     let status = ReaderMessage::Status(Status { stream, leader, term, commit, sent, term_ends });
     send(core.group, to, Traffic::Bulk, status.into(), env);

@@ -46,7 +46,8 @@ impl Staleness {
         if bound_ns.is_some() != self.bound_ns.is_some() {
             *self = Staleness::default();
         }
-        (self.bound_ns, self.is_measured) = (bound_ns, is_reader || bound_ns.is_some());
+        self.bound_ns = bound_ns;
+        self.is_measured = is_reader || bound_ns.is_some();
         self.may_lose_writes = descriptor.policy.replication == Replication::LeaderFollower;
     }
 
@@ -117,7 +118,9 @@ impl Staleness {
 
     /// Takes account of applied entries, and sends a probe if one is due.
     pub(in crate::replica) fn measure(&mut self, core: &Core, env: &mut Env<'_>) {
-        let (applied, now_ns, leads) = (core.applied_index(), env.now_ns(), core.leads());
+        let applied = core.applied_index();
+        let now_ns = env.now_ns();
+        let leads = core.leads();
         let term = core.adapter.tail().and_then(|tail| tail.term_at(applied));
         let is_applied = |position: Token| {
             position.index <= applied && (!self.may_lose_writes || term == Some(position.term))

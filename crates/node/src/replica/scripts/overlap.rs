@@ -43,7 +43,8 @@ impl Scripts {
         else {
             return false;
         };
-        let (first, mut places) = (self.committing_count(), Vec::new());
+        let first = self.committing_count();
+        let mut places = Vec::new();
         let commands = gather(self.held.range(first..first + length), requests, &mut places);
         let Some(footprints) = self.footprints() else { return false };
         let footprints = if NodeBug::OverlapIgnoresKeys.is_planted() { &[] } else { &footprints[..] };
@@ -58,7 +59,9 @@ impl Scripts {
         if evaluation.replies.is_empty() {
             return false;
         }
-        (self.places, self.base_index, self.is_overlap_refused) = (places, end.index, false);
+        self.places = places;
+        self.base_index = end.index;
+        self.is_overlap_refused = false;
         self.begin_staging(evaluation, core.group, requests, env);
         true
     }

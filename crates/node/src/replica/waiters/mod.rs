@@ -182,7 +182,8 @@ impl Waiters {
             _ => Message::Arrived { ticket, position, is_queued: true },
         };
         send(env, ticket.node, &answer);
-        let (is_lent, now_ns) = (core.is_lent(), env.now_ns());
+        let is_lent = core.is_lent();
+        let now_ns = env.now_ns();
         let table = self.table_mut(core.group, now_ns);
         table.insert(
             Entry { ticket, position, session, demand, is_write: true, has_attempted: false },
@@ -235,7 +236,8 @@ impl Waiters {
         let has_keys = core.partition.exists() || core.adapter.own_state().is_some();
         let term = (core.leads() && has_keys).then_some(core.view.term);
         if core::mem::replace(&mut self.term, term) != term && term > Some(1) {
-            (self.led_since_ns, self.recovered_ns) = (now_ns, now_ns + RECOVERY_NS);
+            self.led_since_ns = now_ns;
+            self.recovered_ns = now_ns + RECOVERY_NS;
         }
     }
 
@@ -251,7 +253,8 @@ impl Waiters {
     #[inline(never)]
     fn serve_table(&mut self, core: &mut Core, env: &mut Env<'_>) {
         let wall_ms = core.context(env.context).wall_ms;
-        let (is_lent, now_ns) = (core.is_lent(), env.now_ns());
+        let is_lent = core.is_lent();
+        let now_ns = env.now_ns();
         let (Some(table), leads) = (&mut self.table, self.term.is_some()) else { return };
         if core::mem::replace(&mut self.served_ns, now_ns) != now_ns {
             env.waiter_allowance().ensure_minimum();

@@ -136,7 +136,8 @@ impl Queues {
     /// Notes which queues the partition's latest entries, or the passing of time, may serve.
     pub(super) fn follow(&mut self, partition: &mut dyn Supplier, now_ns: u64) {
         if self.poll_due_ns().is_some_and(|due_ns| due_ns <= now_ns) {
-            (self.unpolled, self.poll_at_ns) = (self.unpolled.or(Some(0)), now_ns + POLL_NS);
+            self.unpolled = self.unpolled.or(Some(0));
+            self.poll_at_ns = now_ns + POLL_NS;
         }
         let changes = partition.take_changes();
         if changes.is_total {
@@ -208,7 +209,8 @@ impl Queues {
 
     pub(super) fn assert_invariants(&self, expected: &SortedMap<QueueId, Tally>) {
         assert!(self.queues.keys().eq(expected.keys()), "{IS_LIVE}");
-        let (mut dormant, mut polled) = (0, 0);
+        let mut dormant = 0;
+        let mut polled = 0;
         for ((id, queue), expected) in self.queues.iter().zip(expected.values()) {
             let Queue { members, awake, claimed, .. } = *queue;
             let tally =

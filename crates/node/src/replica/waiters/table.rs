@@ -164,7 +164,8 @@ impl Table {
     /// The same for a waiter that has no attempt in flight. If it was woken, a message has been lost or is still on its way.
     pub(super) fn renew_idle(&mut self, ticket: Ticket, env: &mut Env<'_>) -> bool {
         let Some(waiter) = self.waiters.get_mut(&ticket) else { return false };
-        (waiter.renewed_ns, waiter.losses) = (env.now_ns(), self.losses);
+        waiter.renewed_ns = env.now_ns();
+        waiter.losses = self.losses;
         match waiter.awake {
             Some(Awake { attempt: Attempt::Expected, key_is_gone, .. }) => {
                 send(env, ticket.node, &Message::Wake { ticket, key_is_gone })
@@ -439,7 +440,8 @@ impl Table {
     pub(super) fn sweep(&mut self, leads: bool, env: &mut Env<'_>) {
         let now_ns = env.now_ns();
         if !leads || (self.sweep_from.is_none() && now_ns >= self.sweep_at_ns) {
-            (self.sweep_from, self.sweep_at_ns) = (Some(Ticket::FIRST), now_ns + RENEW_NS);
+            self.sweep_from = Some(Ticket::FIRST);
+            self.sweep_at_ns = now_ns + RENEW_NS;
             self.withdrawn.retain(|_, until_ns| leads && now_ns < (self.lent_ns + EXPIRY_NS).max(*until_ns));
         }
         while let Some(from) = self.sweep_from.filter(|_| env.waiter_allowance().has_room()) {
@@ -486,7 +488,8 @@ impl Table {
             let awaits_turn =
                 waiter.is_write && waiter.awake.is_some_and(|it| it.attempt != Attempt::Started);
             for &id in &waiter.queues {
-                let (queue, tally) = (self.queues.get(id), expected.entry(id).or_default());
+                let queue = self.queues.get(id);
+                let tally = expected.entry(id).or_default();
                 assert!(
                     queue.asleep.contains(&rank) == waiter.awake.is_none(),
                     "a waiter is asleep in all of its queues or in none"

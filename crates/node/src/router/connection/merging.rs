@@ -87,8 +87,10 @@ impl Connection {
         let Some(mut arguments) = has_candidates.then(|| self.mergeable(&first, shared)).flatten() else {
             return first.request;
         };
-        let (header, mut bytes) = (first.request.header, first.request.command.arguments().buffer.len());
-        let (mut merged, mut at) = (vec![first], 0);
+        let header = first.request.header;
+        let mut bytes = first.request.command.arguments().buffer.len();
+        let mut merged = vec![first];
+        let mut at = 0;
         while let Some(next) = self.queue.unrouted.get(at).filter(|_| merged.len() < COMMANDS_MAX) {
             // A read would otherwise hold its locks throughout a commit, and could become uncertain.
             let count =
@@ -108,8 +110,8 @@ impl Connection {
         }
         let mut transaction = transaction::Request::default();
         for queued in merged {
-            let (Request { header, command }, exec) =
-                (&queued.request, commands_of_exec(&queued.request.command));
+            let Request { header, command } = &queued.request;
+            let exec = commands_of_exec(&queued.request.command);
             let exec_length = exec.as_ref().map(Vec::len);
             let commands = exec.unwrap_or_else(|| vec![command.clone()]);
             transaction.commands.extend(commands.into_iter().map(|command| (header.database, command)));

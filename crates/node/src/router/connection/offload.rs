@@ -37,14 +37,17 @@ pub(super) fn has_many_keys(command: &Command) -> bool {
 impl Connection {
     /// The plan for the next command, which has many keys. `None` until a job has made it.
     pub(super) fn plan_many_keys(&mut self, scope: &mut Scope<'_, '_>) -> Option<Plan> {
-        let (next, catalog) = (self.queue.unrouted.front()?, &scope.env.shared.catalog);
+        let next = self.queue.unrouted.front()?;
+        let catalog = &scope.env.shared.catalog;
         let Request { header, command } = &next.request;
         let subject = (header.order, catalog.revision());
         if let Some((_, plan)) = self.key_plan.filter(|(planned, _)| *planned == subject) {
             return Some(plan);
         }
         let cost_ns = NS_PER_KEY * command.arguments().len() as u64;
-        let (command, database, pinned_to) = (command.clone(), header.database, next.pinned_to);
+        let command = command.clone();
+        let database = header.database;
+        let pinned_to = next.pinned_to;
         let catalog = catalog.clone_routing();
         self.submit(Lane::Payloads, cost_ns, scope, move || {
             Outcome::Planned((subject, plan_by_keys(&command, database, pinned_to, &catalog)))
@@ -63,8 +66,10 @@ impl Connection {
                 drop.revision = scope.env.shared.catalog.table_revision(Table::Indexes);
             }
         }
-        let (replies, round) = (core::mem::take(&mut self.queue.parts), fan_out.round(*arrived_ns, scope));
-        let (cost_ns, shared) = (fan_out.cost_ns(&replies), &mut *scope.env.shared);
+        let replies = core::mem::take(&mut self.queue.parts);
+        let round = fan_out.round(*arrived_ns, scope);
+        let cost_ns = fan_out.cost_ns(&replies);
+        let shared = &mut *scope.env.shared;
         if shared.jobs.admit_inline(cost_ns) {
             return Some(fan_out.advance(replies, &round, &shared.catalog));
         }

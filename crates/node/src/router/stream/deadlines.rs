@@ -127,7 +127,8 @@ impl Stream {
     fn follow_progress(&mut self, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
         let times = scope.env.shared.progress.of(self.group);
         if !self.sent.is_empty() {
-            let (frames, now_ns) = (&scope.env.shared.large_frames, scope.env.now_ns());
+            let frames = &scope.env.shared.large_frames;
+            let now_ns = scope.env.now_ns();
             let moved_ns =
                 self.route.map_or(0, |route| frames.progress_ns(route.target.node, queue.session, now_ns));
             self.progress_ns = self.progress_ns.max(moved_ns);
@@ -155,7 +156,8 @@ impl Stream {
 
     fn inquire(&mut self, queue: &Queue, scope: &mut Scope<'_, '_>) {
         let (Some(route), Some(first)) = (self.route, self.sent.front()) else { return };
-        let (now_ns, shared) = (scope.env.now_ns(), &*scope.env.shared);
+        let now_ns = scope.env.now_ns();
+        let shared = &*scope.env.shared;
         if now_ns < first.sent_ns.max(self.inquired_ns) + ROUNDS_PER_INQUIRY * round_ns(&shared.options)
             || !shared.catalog.supports(Feature::ProgressReports)
         {

@@ -109,7 +109,8 @@ impl Stream {
         queue: &mut Queue,
         env: &mut Env<'_>,
     ) -> Option<Start> {
-        let (origin, client) = (Origin::Local(queue.session), (env.id(), queue.session));
+        let origin = Origin::Local(queue.session);
+        let client = (env.id(), queue.session);
         if !replica.admits_in_run(origin, queue.session, command, env) {
             return None;
         }

@@ -20,7 +20,8 @@ impl Stream {
     /// The envelope in which to forward a request; `None` if it will not be resent.
     #[inline]
     pub(super) fn envelope(&mut self, request: &Request, queue: &Queue, env: &Env<'_>) -> Option<Command> {
-        let (Request { header, command }, shared) = (request, &*env.shared);
+        let Request { header, command } = request;
+        let shared = &*env.shared;
         // A client that awaits each reply hardly notices an envelope's cost, and may well stop at the first error.
         let is_lone_write = || {
             (header.is_write && queue.routed == 1 && queue.unrouted.is_empty())

@@ -228,7 +228,8 @@ impl Stream {
         scope: &mut Scope<'_, '_>,
     ) {
         let Sent { request, is_overtaken, .. } = self.sent.remove(at).expect("its position was just found");
-        let (header, env) = (request.header, &mut *scope.env);
+        let header = request.header;
+        let env = &mut *scope.env;
         let is_answered =
             matches!(&resolution, Resolution::Value(value) if !entry::is_wrong_partition(value));
         for earlier in self.sent.range_mut(..at) {

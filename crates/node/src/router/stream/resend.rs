@@ -88,7 +88,8 @@ impl Stream {
     /// Gives a write or a resent read its trailer, if the stream has an id.
     #[inline(always)]
     pub(super) fn add_trailer(&self, header: &Header, command: &mut Command, env: &Env<'_>) {
-        let (position, is_resend) = (header.attempts.position, header.is_resent());
+        let position = header.attempts.position;
+        let is_resend = header.is_resent();
         let Some(id) = self.id.filter(|_| header.is_write || is_resend) else { return };
         let is_renamed = is_resend
             && (NodeBug::ResentWriteRunsTwice.is_planted()

@@ -29,7 +29,9 @@ impl Stream {
         queue: &Queue,
         scope: &Scope<'_, '_>,
     ) -> Option<NodeId> {
-        let (header, shared, leaders) = (&request.header, &*scope.env.shared, &scope.common.leaders);
+        let header = &request.header;
+        let shared = &*scope.env.shared;
+        let leaders = &scope.common.leaders;
         let is_stale = queue.allows_stale_reads(group.policy.reads);
         // If the local replica is too stale, others of its kind probably are.
         if !(is_stale || group.policy.reads == ReadPolicy::Any)
@@ -57,7 +59,8 @@ impl Stream {
         tail: Option<NodeId>,
         scope: &Scope<'_, '_>,
     ) -> Option<Target> {
-        let (group, shared) = (self.group, &*scope.env.shared);
+        let group = self.group;
+        let shared = &*scope.env.shared;
         let (leader, term) =
             scope.common.leaders.leader(group, scope.groups, shared).or(nearest.zip(Some(0)))?;
         let is_at_leader =

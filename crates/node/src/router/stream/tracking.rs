@@ -18,7 +18,8 @@ impl Stream {
         queue: &Queue,
         scope: &mut Scope<'_, '_>,
     ) {
-        let (group, session) = (self.group, queue.session);
+        let group = self.group;
+        let session = queue.session;
         let policy = scope.env.shared.catalog.group(group).map(|descriptor| descriptor.policy.reads);
         let is_strong = tail == Some(target) && policy != Some(ReadPolicy::Stale);
         if !is_strong && !scope.common.reporters.contains(group, target) {

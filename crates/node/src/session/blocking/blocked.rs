@@ -175,8 +175,10 @@ impl Blocked {
         if matches!(self.evidence, Evidence::Reported { .. }) {
             self.evidence = Evidence::None;
         }
-        let (ticket, position) = (self.ticket, self.position);
-        (self.registered, self.is_unknown) = (Some((group, leader)), false);
+        let ticket = self.ticket;
+        let position = self.position;
+        self.registered = Some((group, leader));
+        self.is_unknown = false;
         self.has_turns = cx.catalog().supports(Feature::WaiterTurns);
         let message = match self.has_turns {
             true => Message::Register { group, ticket, position, session: self.caller.session.0 },
@@ -260,7 +262,8 @@ fn last_stream_id(info: &Value) -> &[u8] {
 
 fn with_argument(command: &Command, index: usize, argument: &[u8]) -> Command {
     let mut parts: Vec<&[u8]> = command.arguments().iter().collect();
-    (parts[0], parts[index]) = (command.spec().name.as_bytes(), argument);
+    parts[0] = command.spec().name.as_bytes();
+    parts[index] = argument;
     let mut changed =
         Command::from_parts(&parts).expect("the name and the number of arguments are unchanged");
     changed.inherit_from(command);

@@ -77,7 +77,8 @@ impl Delayed {
     pub(super) fn flush(&mut self, cx: &mut Services<'_>) {
         self.has_moved = false;
         for held in std::mem::take(&mut self.commands) {
-            let (command, database) = (&held.command, held.routing.database);
+            let command = &held.command;
+            let database = held.routing.database;
             // A move that has just been applied may be about to wake the next waiter.
             let group = command.keys().next().and_then(|key| cx.catalog().resolve(database, key));
             let may_wake = group.and_then(|group| cx.partition(group)).is_some_and(Partition::has_ready_keys);

@@ -197,7 +197,8 @@ impl Blocking {
         blocked.position = Some(position);
         match blocked.phase {
             Phase::Arriving { .. } if is_queued => {
-                (blocked.phase, blocked.has_waited) = (Phase::Waiting, true);
+                blocked.phase = Phase::Waiting;
+                blocked.has_waited = true;
                 self.waited += 1;
                 return Some(blocked);
             }
@@ -280,7 +281,8 @@ impl Blocking {
             self.registrations.register(cx, blocked);
         }
         self.waited += usize::from(!blocked.has_waited);
-        (blocked.phase, blocked.has_waited) = (Phase::Waiting, true);
+        blocked.phase = Phase::Waiting;
+        blocked.has_waited = true;
         if !is_withdrawn {
             blocked.evidence = Evidence::Attempt;
         }
@@ -309,7 +311,8 @@ impl Blocking {
         if matches!(blocked.phase, Phase::Waiting | Phase::Arriving { .. }) {
             return self.finish(cx, id, reply);
         }
-        (blocked.cancelled, blocked.needs_last_attempt) = (Some(reply), false);
+        blocked.cancelled = Some(reply);
+        blocked.needs_last_attempt = false;
         if self.serving.contains(&id) {
             blocked.withdraw(cx);
         }

@@ -117,7 +117,9 @@ impl Registrations {
         let Some(Pass { next_id, renews, .. }) = self.pass.take_if(|pass| pass.due_ns <= cx.now_ns()) else {
             return Vec::new();
         };
-        let (mut renewals, mut removed, is_removed) = (Renewals::new(), Vec::new(), cx.is_removed());
+        let mut renewals = Renewals::new();
+        let mut removed = Vec::new();
+        let is_removed = cx.is_removed();
         // Its own, so that registrations do not expire during a long burst.
         let mut allowance = Allowance::default();
         for (&id, blocked) in waiters.range_mut(next_id..) {

@@ -206,7 +206,8 @@ impl Tracking {
         }
         options.prefixes.iter().for_each(|prefix| self.prefixes.insert(prefix, session));
         let client = self.clients.entry(session).or_default();
-        (client.prefix_bytes, client.options) = (options.prefix_bytes(), options);
+        client.prefix_bytes = options.prefix_bytes();
+        client.options = options;
         if !cx.tracking().is_subscribed {
             self.starting = Some((cx.now_ns() + START_NS, SortedMap::new()));
             self.subscription.start(cx);
@@ -265,7 +266,8 @@ impl Tracking {
     /// Called before a command starts, unless a transaction queues it.
     pub(super) fn observe(&mut self, cx: &mut Services<'_>, caller: Caller, database: u8, command: &Command) {
         let Some(client) = self.clients.get_mut(&caller.session) else { return };
-        let (spec, is_tracked) = (command.spec(), client.take_mark(caller.seq));
+        let spec = command.spec();
+        let is_tracked = client.take_mark(caller.seq);
         match spec.name {
             "multi" => client.tracks_transaction = is_tracked,
             _ if !is_tracked => {}
@@ -291,8 +293,10 @@ impl Tracking {
         transaction: &Transaction,
     ) -> bool {
         let Some(client) = self.clients.get(&session) else { return false };
-        let (is_broadcast, mut has_script) = (client.options.is_broadcast, false);
-        let (mut is_tracked, mut budget) = (client.tracks_transaction, COMMAND_KEYS_MAX);
+        let is_broadcast = client.options.is_broadcast;
+        let mut has_script = false;
+        let mut is_tracked = client.tracks_transaction;
+        let mut budget = COMMAND_KEYS_MAX;
         for command in transaction.commands() {
             let options = &self.clients[&session].options;
             match command.spec().name {
@@ -322,7 +326,8 @@ impl Tracking {
             return self.flush_cache(cx, session);
         }
         let is_script = scripts::is_invocation(command);
-        let (mut is_covered, mut last) = (true, None);
+        let mut is_covered = true;
+        let mut last = None;
         // A script without keys runs in the partition of the empty key.
         let keyless = (is_script && command.keys().next().is_none()).then_some(&b""[..]);
         // A database that does not exist yet is as reachable as that of `default`.

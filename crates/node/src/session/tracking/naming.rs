@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn a_connection_that_asks_during_a_pass_gets_all_its_keys_too() {
-        let (mut table, mut naming) = (KeyTable::default(), Naming::default());
+        let mut table = KeyTable::default();
+        let mut naming = Naming::default();
         let [early, late, unaffected] = [1, 2, 3].map(SessionId);
         for key in (0..3_000_u32).map(u32::to_be_bytes) {
             [early, late].into_iter().for_each(|session| table.insert(&key, session, |_| true));

@@ -41,7 +41,8 @@ impl TrackingOptions {
         command: &Command,
         find: &dyn Fn(i64) -> Option<Redirect>,
     ) -> Result<Option<TrackingOptions>, ErrorReply> {
-        let (mut options, mut words) = (TrackingOptions::default(), command.arguments().iter().skip(3));
+        let mut options = TrackingOptions::default();
+        let mut words = command.arguments().iter().skip(3);
         while let Some(word) = words.next() {
             match word[..word.len().min(16)].to_ascii_lowercase().as_slice() {
                 b"bcast" => options.is_broadcast = true,
@@ -102,7 +103,8 @@ impl TrackingOptions {
         if let Some((_, message)) = objections.into_iter().find(|(applies, _)| *applies) {
             return Err(ErrorReply::err(message));
         }
-        let (mut all, mut given): (SortedSet<Bytes>, _) = (known.iter().cloned().collect(), SortedSet::new());
+        let mut all: SortedSet<Bytes> = known.iter().cloned().collect();
+        let mut given = SortedSet::new();
         for prefix in &self.prefixes {
             if let Some(other) = overlapping(&all, prefix) {
                 return Err(overlap_error(prefix, "an existing", other));

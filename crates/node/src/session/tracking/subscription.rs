@@ -154,7 +154,8 @@ impl Subscription {
             self.subscribe(cx, from);
             return None;
         }
-        (stream.next_sequence, stream.heard_ns) = (report.sequence + 1, cx.lease_time_ns());
+        stream.next_sequence = report.sequence + 1;
+        stream.heard_ns = cx.lease_time_ns();
         let group = GroupId(report.group);
         match report.event {
             Event::Heartbeat if report.sequence == 0 => self.count_quorum(cx),

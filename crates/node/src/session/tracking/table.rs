@@ -74,7 +74,9 @@ impl KeyTable {
         mut budget: usize,
     ) -> (Vec<(Bytes, SessionId)>, Option<Bytes>) {
         let start = after.map_or(Bound::Unbounded, |key| Bound::Excluded(&key[..]));
-        let (mut removed, mut emptied, mut last) = (Vec::new(), Vec::new(), None);
+        let mut removed = Vec::new();
+        let mut emptied = Vec::new();
+        let mut last = None;
         for (key, clients) in self.keys.range_mut::<[u8], _>((start, Bound::Unbounded)) {
             budget = budget.saturating_sub(clients.len());
             clients.retain(|client| {

@@ -110,8 +110,8 @@ fn an_asynchronous_split_of_version_2_survives_the_loss_of_its_steps() {
         ok(&mut cluster, 1, &format!("KEYSPACE FAILOVER k TO {leader}"));
         ok(&mut cluster, 1, "MSET k:a a k:m m k:z z");
         cluster.advance(300);
-        let (source, other) =
-            (cluster.nodes[&1].catalog().resolve(0, b"k:a").expect("created"), leader % 3 + 1);
+        let source = cluster.nodes[&1].catalog().resolve(0, b"k:a").expect("created");
+        let other = leader % 3 + 1;
         cluster.loses = Box::new(move |from, _, frame| {
             from == leader && matches!(frame.0, crate::wire::Frame::Replica { .. })
         });
@@ -218,7 +218,8 @@ fn nodes_without_a_vote_follow_the_catalog_and_replace_a_removed_voter() {
     cluster.start(9);
     until_quiet(&mut cluster);
     assert_eq!(cluster.call(9, 1, "GET k:1"), Value::bulk("v"));
-    let (leader, context) = (catalog_leader(&cluster).expect("quiet"), cluster.context());
+    let leader = catalog_leader(&cluster).expect("quiet");
+    let context = cluster.context();
     let removed = leader % 5 + 1;
     cluster.crash(removed, true);
     let (node, world) = cluster.nodes.get_mut(&leader).zip(cluster.worlds.get_mut(&leader)).expect("running");
@@ -268,7 +269,9 @@ fn every_directory_can_be_replaced_in_turn() {
         cluster.crash(id, true);
         cluster.worlds.insert(id, World::default());
         let config = &mut cluster.options.get_mut(&id).expect("a current node").config;
-        (config.founder, config.incarnation.0, config.members[id as usize - 1].incarnation) = (false, 2, 2);
+        config.founder = false;
+        config.incarnation.0 = 2;
+        config.members[id as usize - 1].incarnation = 2;
         cluster.start(id);
         cluster.until_ready();
         until_quiet(&mut cluster);

@@ -76,7 +76,8 @@ fn join(cluster: &mut Cluster, service: u64, number: u8, count: u8) -> u64 {
     let ticket = u128::from(service * 100) + u128::from(number);
     let member = loop {
         cluster.advance(10);
-        let (context, world) = (cluster.context(), cluster.worlds.get_mut(&1).unwrap());
+        let context = cluster.context();
+        let world = cluster.worlds.get_mut(&1).unwrap();
         match cluster.nodes.get_mut(&1).unwrap().join(&member, ticket, context, world) {
             JoinProgress::Admitted(member) => break member,
             JoinProgress::Offered(offer) => {

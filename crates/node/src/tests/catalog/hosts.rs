@@ -59,7 +59,8 @@ fn any_host_can_be_lost_with_as_many_voters_as_allow_that() {
         let mut cluster = on_hosts(layout);
         assert_eq!((voters(&cluster), kinds(&cluster)), (wanted, vec![]), "{layout}");
         for (host, other) in subset(&[('a', 'b'), ('b', 'c'), ('c', 'a')], &[0]) {
-            let (lost, node) = (nodes_on(layout, host), nodes_on(layout, other)[0]);
+            let lost = nodes_on(layout, host);
+            let node = nodes_on(layout, other)[0];
             assert_eq!(snapshot(&cluster).obstacles_to_stopping(&lost), [], "{layout}");
             lost.iter().for_each(|id| cluster.crash(*id, true));
             cluster.advance(5_000);

@@ -8,7 +8,8 @@ use crate::units::MS;
 
 /// A cluster in which this node leads the catalog and the keyspace's only group.
 fn led_by(node: u64, keyspace: (&str, &str)) -> (Cluster, GroupId) {
-    let (mut cluster, home) = (continents(THREE), THREE[node as usize - 1]);
+    let mut cluster = continents(THREE);
+    let home = THREE[node as usize - 1];
     let group = create(&mut cluster, keyspace, &format!("HOME {home} SURVIVE region"));
     until_led_from(&mut cluster, &[group], home);
     lead_catalog(&mut cluster, node);
@@ -40,8 +41,8 @@ fn writes_resume_after_about_two_and_a_half_seconds() {
     until_led_from(&mut cluster, &[group], "us");
     assert!(cluster.call(2, 1, "SET l:a 0").is_ok());
     cluster.advance(500);
-    let (writes, began_ns) =
-        ([cluster.ask(3, 2, "SET c:a 1"), cluster.ask(3, 3, "SET l:a 1")], cluster.now_ns);
+    let writes = [cluster.ask(3, 2, "SET c:a 1"), cluster.ask(3, 3, "SET l:a 1")];
+    let began_ns = cluster.now_ns;
     replace(&mut cluster, 2, group);
     assert_eq!(cluster.until_told(&writes), ["+OK"; 2]);
     let elapsed_ms = (cluster.now_ns - began_ns) / MS;

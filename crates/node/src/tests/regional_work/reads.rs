@@ -13,7 +13,8 @@ fn an_unused_database_is_read_locally_until_it_may_have_keys() {
     for (write, cuts_leader) in writes.into_iter().flat_map(|write| [(write, false), (write, true)]) {
         let mut cluster = cluster_in(&["us", "eu", "ap"]);
         let leader = cluster.nodes[&1].raft(CATALOG).and_then(|raft| raft.leader()).expect("it is ready").0;
-        let (reader, writer) = (if cuts_leader { leader } else { leader % 3 + 1 }, (leader + 1) % 3 + 1);
+        let reader = if cuts_leader { leader } else { leader % 3 + 1 };
+        let writer = (leader + 1) % 3 + 1;
         succeed(&mut cluster, reader, &["SET k v", "SELECT 5"]);
         isolate(&mut cluster, &[reader]);
         for other in (1..=3).filter(|other| *other != reader) {

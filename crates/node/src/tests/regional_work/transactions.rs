@@ -21,7 +21,8 @@ fn leader(cluster: &Cluster, group: GroupId) -> Option<u64> {
 /// The groups of keyspaces `a` and `b`, and their coordinator.
 fn groups(cluster: &Cluster) -> Option<[GroupId; 3]> {
     let catalog = cluster.nodes[&1].catalog();
-    let (a, b) = (catalog.resolve(0, b"a:k")?, catalog.resolve(0, b"b:k")?);
+    let a = catalog.resolve(0, b"a:k")?;
+    let b = catalog.resolve(0, b"b:k")?;
     Some([a, b, catalog.coordinator_for([a, b].into_iter())?])
 }
 
@@ -116,7 +117,8 @@ fn a_commit_survives_its_home_if_any_group_has_logged_it() {
         cluster.crash(home, true);
         isolate(&mut cluster, &[]);
         cluster.advance(4_000);
-        let (other, value) = (home % 3 + 1, Value::bulk(if logged == 0 { "0" } else { "1" }));
+        let other = home % 3 + 1;
+        let value = Value::bulk(if logged == 0 { "0" } else { "1" });
         assert_eq!(cluster.call(other, 1, "MGET a:k b:k"), Value::Array(vec![value; 2]), "{logged:03b}");
         assert_eq!(cluster.call(other, 1, "TXN LIST"), Value::Array(Vec::new()), "{logged:03b}");
         succeed(&mut cluster, other, &["MSET a:k 2 b:k 2"]);

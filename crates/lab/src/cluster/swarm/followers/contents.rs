@@ -162,7 +162,8 @@ impl Contents {
         is_exempt: impl Fn(&str, &Entry) -> bool,
     ) -> Option<String> {
         self.0.keys().chain(source.0.keys()).find_map(|name| {
-            let (copied, original) = (self.0.get(name), source.0.get(name));
+            let copied = self.0.get(name);
+            let original = source.0.get(name);
             let is_equal = copied.zip(original).is_some_and(|(a, b)| {
                 a == b
                     || (a.value == b.value && a.deadlines_ms.keys().eq(b.deadlines_ms.keys()) && may_shift())

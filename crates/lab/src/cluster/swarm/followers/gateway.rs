@@ -43,7 +43,8 @@ impl Gateway {
         let member = members(nodes as usize).into_iter().find(|member| member.resp == pipe.address);
         let node = member.expect("a follower connects only to the addresses that it was given").node_id();
         let Some(slot) = self.0.iter_mut().find(|slot| slot.is_none()) else { return pipe.reset() };
-        let (input, parser) = (BytesMut::new(), CommandParser::new(Limits::default()));
+        let input = BytesMut::new();
+        let parser = CommandParser::new(Limits::default());
         *slot = Some(Connection {
             pipe,
             node,

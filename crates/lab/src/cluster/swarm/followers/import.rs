@@ -68,7 +68,8 @@ impl Follower for Import {
         let at = stage.keyspaces.iter().position(|keyspace| keyspace.class == Class::Imported);
         self.site.get_or_insert(stage.site(at.expect("an import has its keyspace")));
         let database = Some(IMPORTED_DATABASE.into());
-        let (source, target) = (Redis::server(database), gateway::cluster(stage.nodes, random));
+        let source = Redis::server(database);
+        let target = gateway::cluster(stage.nodes, random);
         let options = import::Options {
             source,
             target,

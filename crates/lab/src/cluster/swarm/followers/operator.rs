@@ -159,7 +159,9 @@ impl<F: Follower> Operator<F> {
     }
 
     fn start(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
-        let (now_ns, is_last, random) = (client.now_ns, client.is_healed(), &mut *client.random);
+        let now_ns = client.now_ns;
+        let is_last = client.is_healed();
+        let random = &mut *client.random;
         let program = self.follower.program(is_last, stage, random);
         let longest_ns = random.pick(&[SECOND_NS / 3, 2 * SECOND_NS, 4 * SECOND_NS, 10 * SECOND_NS]);
         let end_ns = now_ns + random.below(longest_ns);
@@ -176,7 +178,8 @@ impl<F: Follower> Operator<F> {
 
     /// Starts, interrupts or kills the process if that is due. After the faults, it is interrupted at once and never killed.
     fn signal(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
-        let (now_ns, is_healed) = (client.now_ns, client.is_healed());
+        let now_ns = client.now_ns;
+        let is_healed = client.is_healed();
         let is_due = |at_ns: Option<u64>| at_ns.is_some_and(|at_ns| at_ns <= now_ns);
         match &mut self.state {
             State::Stopped { until_ns } if *until_ns <= now_ns => self.start(client, stage),
@@ -417,7 +420,8 @@ impl<F: Follower> Workload for Operator<F> {
 
     fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
         let shared = Shared::clone(&self.stage);
-        let (stage, mut result) = (&mut *shared.borrow_mut(), Ok(()));
+        let stage = &mut *shared.borrow_mut();
+        let mut result = Ok(());
         match client.index {
             APPLICATION => result = self.follower.written(&answer, stage),
             AUDITOR => result = self.take_page(client, answer.last(), stage),

@@ -192,7 +192,8 @@ impl Process {
     pub(super) fn start(program: Program, now_ns: u64, wall_start_ms: u64, random: Random) -> Process {
         let scheduler = Scheduler::new(now_ns, wall_start_ms, random);
         let process = Process { scheduler, request: Arc::default(), exit: Arc::default() };
-        let (handled, exit) = (Arc::clone(&process.request), Arc::clone(&process.exit));
+        let handled = Arc::clone(&process.request);
+        let exit = Arc::clone(&process.exit);
         process.spawn(move || {
             let result = program(Box::new(move |request| {
                 handled.get_or_init(|| request);
@@ -215,7 +216,8 @@ impl Process {
     /// Runs the threads until all of them wait.
     pub(super) fn run(&self, now_ns: u64) -> Result<Activity, Violation> {
         let mut state = self.scheduler.state();
-        (state.now_ns, state.turns) = (now_ns, 0);
+        state.now_ns = now_ns;
+        state.turns = 0;
         self.scheduler.dispatch(&mut state);
         let state =
             self.scheduler.idle.wait_while(state, |state| state.running.is_some() && !state.is_killed);

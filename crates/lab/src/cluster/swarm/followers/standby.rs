@@ -64,7 +64,8 @@ impl Follower for Standby {
     fn program(&mut self, is_last: bool, stage: &mut Stage, random: &mut Random) -> Program {
         // After the end of any other run, the standby expires keys by its own clock.
         self.is_service = is_last || random.chance(600_000);
-        let (source, offer) = (gateway::cluster(stage.nodes, random), draw_offer(stage, random));
+        let source = gateway::cluster(stage.nodes, random);
+        let offer = draw_offer(stage, random);
         let excuses_modules = self.lacks_modules && (is_last || random.chance(300_000));
         self.witnesses.excuses_modules = excuses_modules;
         let options = export::Options {

@@ -60,8 +60,8 @@ impl Workload for Backups {
     }
 
     fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
-        let (stage, mut backup) =
-            (&mut *self.stage.borrow_mut(), self.current.take().expect("a backup is running"));
+        let stage = &mut *self.stage.borrow_mut();
+        let mut backup = self.current.take().expect("a backup is running");
         match answer.last() {
             Value::Error(_) => client.disconnect(),
             _ if backup.period_ns.is_empty() => {

@@ -68,7 +68,8 @@ fn draw(feature: Feature, stage: &mut Stage, random: &mut Random) -> Option<(Req
     let at = convergent
         .filter(|_| feature == Feature::Alter && random.chance(400_000))
         .or_else(|| stage.pick(fits, random))?;
-    let (name, prefix) = (stage.keyspaces[at].name.clone(), &stage.keyspaces[at].prefix);
+    let name = stage.keyspaces[at].name.clone();
+    let prefix = &stage.keyspaces[at].prefix;
     let [from, to] = [(); 2].map(|()| random.between(1, stage.nodes));
     stage.focus = at;
     Some(match feature {
@@ -122,8 +123,8 @@ impl Workload for Changes {
     }
 
     fn answered(&mut self, _: &mut Client<'_>, request: Request, answer: Answer) -> Result<(), Violation> {
-        let (stage, has_succeeded) =
-            (&mut *self.stage.borrow_mut(), !matches!(answer.last(), Value::Error(_)));
+        let stage = &mut *self.stage.borrow_mut();
+        let has_succeeded = !matches!(answer.last(), Value::Error(_));
         stage.running_operations -= 1;
         match request {
             Request::Create if has_succeeded => stage.counters.add("keyspace-added", 1),

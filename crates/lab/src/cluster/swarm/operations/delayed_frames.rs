@@ -62,7 +62,8 @@ impl Workload for DelayedFrames {
         round.failovers += 1;
         if round.failovers == 1 {
             let until_ns = client.now_ns + client.random.between(800, 1_800) * MILLISECOND_NS;
-            let (others, is_mutual) = ((1..=stage.nodes).map(NodeId), client.random.chance(200_000));
+            let others = (1..=stage.nodes).map(NodeId);
+            let is_mutual = client.random.chance(200_000);
             for node in others.filter(|node| ![round.leader, round.stand_in].contains(node)) {
                 client.controls.stall_link(node, round.leader, until_ns);
                 if is_mutual {

@@ -96,7 +96,8 @@ impl Plan {
             _ => stage.pick(|each| each.class == Class::Linearizable, random),
         }?;
         let Keyspace { name, prefix, database, .. } = &stage.keyspaces[at];
-        let (database, key) = (*database, format!("{prefix}:k1-witness-{number}"));
+        let database = *database;
+        let key = format!("{prefix}:k1-witness-{number}");
         let check =
             |database, command, if_applied, if_refused| Check { database, command, if_applied, if_refused };
         let mut plan = Plan {
@@ -113,12 +114,13 @@ impl Plan {
                 (plan.request.1, plan.counter) = (format!("KEYSPACE DROP {name}"), "keyspace-dropped")
             }
             Feature::Flush => {
-                (plan.request.1, plan.counter) =
-                    (random.pick(&["FLUSHDB", "FLUSHDB", "FLUSHALL"]).to_owned(), "database-flushed");
+                plan.request.1 = random.pick(&["FLUSHDB", "FLUSHDB", "FLUSHALL"]).to_owned();
+                plan.counter = "database-flushed";
                 plan.draw_transaction(&key, stage, random);
             }
             Feature::Swap => {
-                (plan.request.1, plan.counter) = ("SWAPDB 1 2".to_owned(), "databases-swapped");
+                plan.request.1 = "SWAPDB 1 2".to_owned();
+                plan.counter = "databases-swapped";
                 plan.keyspaces.extend(
                     (0..stage.keyspaces.len())
                         .filter(|other| *other != at && stage.keyspaces[*other].is_swapped()),

@@ -192,8 +192,8 @@ impl Reset {
     }
 
     fn lose_follower(&mut self, client: &mut Client<'_>, infos: &[Value]) -> Option<()> {
-        let ((leader, followers), (other_leader, _)) =
-            (first_partition(&infos[0])?, first_partition(&infos[1])?);
+        let (leader, followers) = first_partition(&infos[0])?;
+        let (other_leader, _) = first_partition(&infos[1])?;
         let follower =
             followers.into_iter().find(|node| *node != other_leader).filter(|_| leader != other_leader)?;
         client.controls.outage_at(client.now_ns, Outage::CutOff, vec![follower], ABSENCE_NS + STALL_NS);
@@ -225,7 +225,8 @@ impl Reset {
         answer: &Answer,
         stage: &mut Stage,
     ) -> Result<bool, Violation> {
-        let (reply, is_error) = (answer.last(), answer.error().is_some());
+        let reply = answer.last();
+        let is_error = answer.error().is_some();
         Ok(match &self.state {
             State::Preparing => {
                 self.prepared_ns = answer.now_ns;
@@ -316,7 +317,8 @@ impl Workload for Resets {
     fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
         if !self.current.as_mut().expect("a reset is running").answered(client, &answer, stage)? {
-            (self.current, stage.running_operations) = (None, stage.running_operations - 1);
+            self.current = None;
+            stage.running_operations = stage.running_operations - 1;
         }
         Ok(())
     }

@@ -90,15 +90,19 @@ impl Announcements {
     }
 
     fn draw_pipeline(&mut self, client: &mut Client<'_>, stage: &Stage) -> Call {
-        let (site, other) = (draw_site(stage, client.random), draw_site(stage, client.random));
-        let (set, copy) = (set_of(stage, site), stage.stem(other, 3, "announced-copy"));
+        let site = draw_site(stage, client.random);
+        let other = draw_site(stage, client.random);
+        let set = set_of(stage, site);
+        let copy = stage.stem(other, 3, "announced-copy");
         let in_script = |command: &str| format!("EVAL {SCRIPT} 1 {set} {command}");
         let mut call = Call { sites: vec![site, other], ..Call::default() };
         // Only commands of one kind share a batch or a transaction, so most pipelines keep to one.
-        let (usual, announces_ppm) = (client.random.below(3), client.random.pick(&[0, 500_000, 900_000]));
+        let usual = client.random.below(3);
+        let announces_ppm = client.random.pick(&[0, 500_000, 900_000]);
         for _ in 0..client.random.between(2, 6) {
             let item = self.items.len();
-            let (add, publish) = (format!("SADD {set} {item}"), format!("PUBLISH {CHANNEL} {item}"));
+            let add = format!("SADD {set} {item}");
+            let publish = format!("PUBLISH {CHANNEL} {item}");
             let mut writes = match if client.random.chance(800_000) { usual } else { client.random.below(3) }
             {
                 0 => vec![add],
@@ -176,7 +180,8 @@ impl Workload for Announcements {
     /// The subscriber repeats its subscription, which shows whether its connection still exists.
     fn act(&mut self, client: &mut Client<'_>) {
         let shared = Shared::clone(&self.stage);
-        let (stage, mut call) = (&*shared.borrow(), Call::default());
+        let stage = &*shared.borrow();
+        let mut call = Call::default();
         client.connect_anywhere(150_000);
         match client.index {
             PUBLISHER => call = self.draw_pipeline(client, stage),
@@ -210,7 +215,8 @@ impl Workload for Announcements {
             || format!("item {at} was announced after item {latest}"),
         )?;
         *latest = at.max(*latest);
-        let (stage, mut call) = (&*self.stage.borrow(), Call { sites: vec![site], ..Call::default() });
+        let stage = &*self.stage.borrow();
+        let mut call = Call { sites: vec![site], ..Call::default() };
         call.push([format!("SISMEMBER {} {at}", set_of(stage, site))], Meaning::HasAnnounced(at));
         let commands = call.commands.clone();
         stage.call(client, 0, call, &commands, 0);

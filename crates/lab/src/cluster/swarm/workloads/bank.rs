@@ -54,10 +54,12 @@ impl Workload for Bank {
     }
 
     fn act(&mut self, client: &mut Client<'_>) {
-        let (stage, progress) = (self.stage.borrow(), &mut self.clients[client.index]);
+        let stage = self.stage.borrow();
+        let progress = &mut self.clients[client.index];
         let (sites, order) = progress.next.take().unwrap_or_else(|| {
             let sites = [0, 1, 2].map(|at| stage.site(at));
-            let (places, history) = (places(&stage, sites), self.histories.entry(sites).or_default());
+            let places = places(&stage, sites);
+            let history = self.histories.entry(sites).or_default();
             let [begun, succeeded] = &mut progress.final_jobs;
             *begun = *succeeded + u32::from(client.is_healed());
             let order = match *begun {
@@ -105,7 +107,8 @@ impl Workload for Bank {
     }
 
     fn judge(&self, _: &[&Node]) -> Result<(), Violation> {
-        let (stage, mut checked) = (&mut *self.stage.borrow_mut(), 0);
+        let stage = &mut *self.stage.borrow_mut();
+        let mut checked = 0;
         for (sites, history) in &self.histories {
             history.judge()?;
             let (_, commands) = total(&places(stage, *sites));

@@ -164,7 +164,8 @@ impl Workload for Deadlines {
     }
 
     fn answered(&mut self, client: &mut Client<'_>, at: usize, mut answer: Answer) -> Result<(), Violation> {
-        let (stage, entry) = (&mut *self.stage.borrow_mut(), &mut self.entries[at]);
+        let stage = &mut *self.stage.borrow_mut();
+        let entry = &mut self.entries[at];
         stage.screen(&[entry.site], &mut answer)?;
         let is_read = std::mem::replace(&mut entry.is_answered, true);
         let is_gossip = stage.keyspace(entry.site).class == Class::Convergent;
@@ -176,7 +177,8 @@ impl Workload for Deadlines {
         }
         let reply = items(answer.last()).and_then(<[Value]>::first).unwrap_or(answer.last());
         let &Value::Integer(left_ms) = reply else { return Err(unexpected(reply)) };
-        let (is_gone, is_long) = (left_ms == -2, entry.lifetime_ms == LONG_MS);
+        let is_gone = left_ms == -2;
+        let is_long = entry.lifetime_ms == LONG_MS;
         let describe = || format!("the time to live of {entry:?} is {left_ms}");
         let error_ms = if is_gossip && entry.is_guessed { stage.clock_error_ms } else { 0 };
         let are_clocks_wrong = || Exemption::MostClocksWrong.applies(stage.were_most_clocks_wrong);

@@ -130,7 +130,8 @@ impl Documents {
     }
 
     fn draw_write(&self, name: &str, key: &mut Key, epoch: u32, random: &mut Random) -> String {
-        let (number, tags) = (random.below(100), [(); 3].map(|()| random.pick(&TAGS)));
+        let number = random.below(100);
+        let tags = [(); 3].map(|()| random.pick(&TAGS));
         let choice = if key.exists_in == Some(epoch) && !key.may_expire { random.below(9) } else { 0 };
         key.exists_in = (choice != 1).then_some(epoch);
         key.may_expire |= choice == 2 || (choice == 3 && !self.is_json);
@@ -153,7 +154,8 @@ impl Documents {
 
     /// Several keys make a transaction, which mostly spans partitions.
     fn write(&mut self, stage: &Stage, site: Site, random: &mut Random) -> (Step, Vec<String>) {
-        let (mut written, mut commands) = (Vec::new(), Vec::new());
+        let mut written = Vec::new();
+        let mut commands = Vec::new();
         for _ in 0..random.pick(&[1, 2, 4]) {
             self.last_number += 1;
             let keys = self.keys.entry(site.at).or_default();
@@ -195,7 +197,9 @@ impl Documents {
     }
 
     fn query(&mut self, stage: &Stage, site: Site, random: &mut Random) -> (Step, Vec<String>) {
-        let (tag, least, index) = (random.pick(&TAGS), random.below(40), &stage.keyspace(site).prefix);
+        let tag = random.pick(&TAGS);
+        let least = random.below(40);
+        let index = &stage.keyspace(site).prefix;
         let skips_first = stage.variations.strains_search && random.chance(200_000);
         let mut query = match random.below(3) {
             _ if skips_first => {
@@ -223,7 +227,8 @@ impl Documents {
     /// Returns the number of keys that were rightly found.
     fn check(&self, site: Site, replies: &[Value], query: Query) -> Result<u64, Violation> {
         let Query { tag, least, mut skips_first, .. } = query;
-        let (keys, mut count) = (&self.keys[&site.at], 0);
+        let keys = &self.keys[&site.at];
+        let mut count = 0;
         let (earlier, after) = replies.split_at(replies.len() - keys.len());
         let mut earlier = earlier.iter().rev();
         let result = result_strings(earlier.next().expect("the call has a query"));
@@ -256,7 +261,9 @@ impl Workload for Documents {
     }
 
     fn act(&mut self, client: &mut Client<'_>) {
-        let (shared, unindexed, changed) = (self.stage.clone(), self.unindexed.take(), self.changed.take());
+        let shared = self.stage.clone();
+        let unindexed = self.unindexed.take();
+        let changed = self.changed.take();
         let stage = shared.borrow();
         let site =
             unindexed.or(changed).unwrap_or_else(|| stage.pick_site(&[Class::Linearizable], client.random));

@@ -51,7 +51,8 @@ impl Workload for Filters {
     fn act(&mut self, client: &mut Client<'_>) {
         let stage = self.stage.borrow();
         let site = stage.pick_site(&[Class::Linearizable], client.random);
-        let (key, added) = (stage.stem(site, 0, "filter"), self.added.entry(site).or_default());
+        let key = stage.stem(site, 0, "filter");
+        let added = self.added.entry(site).or_default();
         let test = |key: &str| {
             added.iter().fold(format!("BF.MEXISTS {key}"), |text, item| format!("{text} i{item}"))
         };

@@ -102,7 +102,8 @@ impl Histories {
     /// Records an operation, and returns its command.
     fn begin(&mut self, client: &Client<'_>, at: usize, is_write: bool) -> (String, Slot) {
         self.elements += 1;
-        let (key, element) = (&mut self.histories[at].key, is_write.then_some(self.elements));
+        let key = &mut self.histories[at].key;
+        let element = is_write.then_some(self.elements);
         key.operations.push(Operation::begin(client, element));
         let command = element.map_or_else(|| key.read_command(), |element| key.write_command(element));
         (command, (at, key.operations.len() - 1))
@@ -113,7 +114,8 @@ impl Histories {
     }
 
     fn draw_pipeline(&mut self, client: &mut Client<'_>, stage: &Stage, at: usize) -> Call {
-        let (mut call, site) = (Call::default(), self.histories[at].site);
+        let mut call = Call::default();
+        let site = self.histories[at].site;
         let is_scripted = self.applications[client.index].style == Feature::Scripts;
         for _ in 0..client.random.between(1, 4) {
             let is_write = client.is_healed() || client.random.chance(700_000);
@@ -194,7 +196,8 @@ impl Histories {
         answer: &Answer,
         random: &mut Random,
     ) -> Result<Option<Call>, Violation> {
-        let (reply, is_error) = (answer.last(), answer.error().is_some());
+        let reply = answer.last();
+        let is_error = answer.error().is_some();
         if let Some(first) = call.first_reply.as_ref().filter(|_| !is_error) {
             require(first == reply, "same-reply", || {
                 format!("{:?} got {first:?}, then {reply:?}", call.commands)
@@ -218,7 +221,8 @@ impl Histories {
         for (connection, backup) in (0..).zip(&stage.backups).filter(|(_, backup)| backup.covers(*site)) {
             let reply = backup.snapshot.read(stage.keyspace(*site).database, &key.read_command());
             let outcome = key.outcome(false, &reply).ok_or_else(|| unexpected(&reply))?;
-            let (invoked_ns, returned_ns) = (backup.period_ns.start, backup.period_ns.end);
+            let invoked_ns = backup.period_ns.start;
+            let returned_ns = backup.period_ns.end;
             key.operations.push(Operation {
                 client: u32::MAX,
                 connection,
@@ -241,7 +245,8 @@ impl Workload for Histories {
 
     fn act(&mut self, client: &mut Client<'_>) {
         let shared = Shared::clone(&self.stage);
-        let (stage, application) = (&*shared.borrow(), &mut self.applications[client.index]);
+        let stage = &*shared.borrow();
+        let application = &mut self.applications[client.index];
         client.connect_anywhere(if application.repeat.is_some() { 500_000 } else { 50_000 });
         let call = match application.repeat.take() {
             Some(call) => call,
@@ -256,14 +261,16 @@ impl Workload for Histories {
             }
         };
         let (at, _) = call.slots.concat()[0];
-        let (database, commands) = (stage.keyspace(self.histories[at].site).database, call.commands.clone());
+        let database = stage.keyspace(self.histories[at].site).database;
+        let commands = call.commands.clone();
         stage.call(client, database, call, &commands, 0);
     }
 
     fn answered(&mut self, client: &mut Client<'_>, call: Call, mut answer: Answer) -> Result<(), Violation> {
-        let (slots, Application { style, is_served, .. }) =
-            (call.slots.concat(), &self.applications[client.index]);
-        let (style, was_served) = (*style, *is_served);
+        let slots = call.slots.concat();
+        let Application { style, is_served, .. } = &self.applications[client.index];
+        let style = *style;
+        let was_served = *is_served;
         let sites: Vec<Site> = slots.iter().map(|(at, _)| self.histories[*at].site).collect();
         let has_succeeded = self.stage.borrow().screen(&sites, &mut answer)?;
         if call.commands[0].starts_with("ONCE") {

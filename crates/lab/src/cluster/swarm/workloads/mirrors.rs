@@ -254,8 +254,8 @@ impl Workload for Mirrors {
         let stage = self.stage.borrow();
         let commands = match client.index.checked_sub(1).map(|at| &mut self.readers[at]) {
             None if stage.has_small_feeds && client.random.chance(600_000) => {
-                let (keyspace, number) =
-                    (client.random.pick(&["default", "s1", "s2"]), client.random.below(40));
+                let keyspace = client.random.pick(&["default", "s1", "s2"]);
+                let number = client.random.below(40);
                 vec![format!("SET {keyspace}:filler{number} {:0FILLER_BYTES$}", client.now_ns)]
             }
             None => self.generation.draw(client.random),
@@ -283,7 +283,8 @@ impl Workload for Mirrors {
 
     fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
         let Some(reader) = client.index.checked_sub(1).map(|at| &mut self.readers[at]) else { return Ok(()) };
-        let (stage, reply) = (&mut *self.stage.borrow_mut(), received(answer.last()));
+        let stage = &mut *self.stage.borrow_mut();
+        let reply = received(answer.last());
         if let Value::Error(error) = &reply {
             return reader.failed(error, answer.sent_ns, client.now_ns, stage);
         }

@@ -241,7 +241,8 @@ impl Workload for Queues {
             self.uses_streams && (error.code == "BUSYGROUP" || error.code == "NOGROUP" && may_lack_group)
         })?;
         let queue = self.queues.get_mut(&site).expect("the site has a queue");
-        let (reply, is_error) = (answer.last(), matches!(answer.last(), Value::Error(_)));
+        let reply = answer.last();
+        let is_error = matches!(answer.last(), Value::Error(_));
         if !answer.replies.iter().any(is_uncertain) {
             queue.open_calls(&step).into_iter().for_each(|open| *open -= 1);
         }

@@ -76,7 +76,9 @@ impl Workload for Resends {
         // The second key is on the other side of a split, or mostly in another hash partition.
         let [key, other] = [(0, "count"), (3, "other-count")]
             .map(|(position, tag)| format!("{}{}", stage.stem(site, position, tag), self.key_number));
-        let (mut commands, mut counts, mut count) = (vec![format!("SET {key} 0")], vec![None], 0);
+        let mut commands = vec![format!("SET {key} 0")];
+        let mut counts = vec![None];
+        let mut count = 0;
         for _ in 0..client.random.between(2, 8) {
             let choice = client.random.below(10);
             count += i64::from(choice >= 3);

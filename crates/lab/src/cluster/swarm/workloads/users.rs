@@ -55,7 +55,8 @@ impl Users {
     fn draw(&mut self, client: &mut Client<'_>) -> (Step, u8, Vec<String>) {
         let stage = self.stage.borrow();
         let site = stage.pick_site(&[Class::Linearizable], client.random);
-        let (stem, keyspace) = (stage.stem(site, client.random.below(4), "user"), stage.keyspace(site));
+        let stem = stage.stem(site, client.random.below(4), "user");
+        let keyspace = stage.keyspace(site);
         let script = |suffix| format!("EVAL {SCRIPT} 1 {stem}ok INCR {stem}{suffix}");
         self.tokens += 1;
         let (step, commands) = match client.random.below(6) {
@@ -102,7 +103,8 @@ impl Workload for Users {
             })?;
         }
         let counters = &mut stage.counters;
-        let (error, describe) = (first_error(&reply), || format!("{step:?} got {reply:?}"));
+        let error = first_error(&reply);
+        let describe = || format!("{step:?} got {reply:?}");
         match (step, error) {
             (Step::Forbidden, error) => {
                 require(error.is_some(), "acl-is-enforced", describe)?;

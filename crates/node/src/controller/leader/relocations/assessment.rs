@@ -100,7 +100,8 @@ impl Assessment {
         subject: String,
         is_dry_run: bool,
     ) -> Assessment {
-        let (mut estimates, mut checks) = (Round::default(), Round::default());
+        let mut estimates = Round::default();
+        let mut checks = Round::default();
         let selector = blueprint.purpose.selector();
         for source in sources.iter().filter_map(|id| cx.catalog().group(*id)) {
             estimates.push(source.id, relocation::estimate(&selector));

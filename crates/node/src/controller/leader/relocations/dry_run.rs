@@ -58,7 +58,8 @@ pub(in crate::controller::leader) fn in_place(
     policy: &Policy,
     nodes: usize,
 ) -> Value {
-    let (mut estimate, (_, current)) = (Estimate::default(), effective_policy(cx, keyspace));
+    let mut estimate = Estimate::default();
+    let (_, current) = effective_policy(cx, keyspace);
     let replicas = match policy.replicas {
         _ if policy.replicas == keyspace.policy.replicas => current,
         Some(replicas) => usize::from(replicas),
@@ -83,7 +84,8 @@ fn reply(
     (policy, replicas): (&Policy, usize),
     (estimate, new_partitions): (Estimate, usize),
 ) -> Value {
-    let (before, mut after) = (effective_policy(cx, current), policy.clone());
+    let before = effective_policy(cx, current);
+    let mut after = policy.clone();
     after.eviction = match policy.replication {
         _ if policy.is_on_disk() => policy.eviction,
         Replication::Gossip => policy.eviction,

@@ -45,7 +45,8 @@ pub(super) struct FeedCopies {
 impl Copy {
     /// Returns whether it made progress, or `None` when it is complete.
     fn advance(&mut self, cx: &mut Services<'_>, calls: &mut Calls) -> Option<bool> {
-        let (pause, mut has_progressed) = (Step::Paused { until_ns: cx.now_ns() + RETRY_NS }, false);
+        let pause = Step::Paused { until_ns: cx.now_ns() + RETRY_NS };
+        let mut has_progressed = false;
         match &mut self.step {
             Step::Paused { .. } => {}
             Step::Exporting(call) => match calls.poll(*call) {
@@ -59,7 +60,8 @@ impl Copy {
             Step::Importing(call, next) => match calls.poll(*call) {
                 None => {}
                 Some(reply) if reply.is_ok() => {
-                    (self.cursor, has_progressed) = (next.take()?, true);
+                    self.cursor = next.take()?;
+                    has_progressed = true;
                     self.step = Step::Paused { until_ns: cx.now_ns() + 1 };
                 }
                 Some(reply) => {

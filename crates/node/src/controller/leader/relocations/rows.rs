@@ -25,7 +25,8 @@ fn row(cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> Value {
         let groups = groups.iter().filter_map(|id| catalog.group(*id));
         groups.flat_map(|group| &group.replicas).map(|placement| placement.node).collect()
     };
-    let (before, after) = (nodes(&relocation.sources), nodes(&relocation.targets));
+    let before = nodes(&relocation.sources);
+    let after = nodes(&relocation.targets);
     let added = after.difference(&before).copied().filter(|_| !relocation.is_switched());
     // A drain must wait for the change, since the node's replicas may belong to no partition yet, or any more.
     let removed = before.union(&after).copied().filter(|node| {

@@ -126,7 +126,8 @@ impl Task {
             !matches!(reply, Value::Error(_))
         });
         opens.advance(cx, &mut shared.calls, &mut |_, reply| reply.is_ok());
-        let (id, version) = (relocation.id, relocation.version);
+        let id = relocation.id;
+        let version = relocation.version;
         let step = match self.stage.refusal.clone().filter(|_| !relocation.is_switched()) {
             Some(reason) => RelocationStep::Cancel { id, reason },
             None => match self.next_transition(cx, shared, relocation) {
@@ -140,7 +141,8 @@ impl Task {
     }
 
     fn enter(&mut self, cx: &Services<'_>, relocation: &Relocation) {
-        let (catalog, now_ns) = (cx.catalog(), cx.now_ns());
+        let catalog = cx.catalog();
+        let now_ns = cx.now_ns();
         self.stage = Stage {
             version: relocation.version,
             since_ns: now_ns,
@@ -220,8 +222,8 @@ impl Task {
             return None;
         }
         let senders = groups(cx.catalog(), &relocation.sources).map(|source| sender(cx, shared, source));
-        let (senders, edges) =
-            (senders.collect::<Option<_>>()?, edges::deferrable_in(cx.catalog(), relocation));
+        let senders = senders.collect::<Option<_>>()?;
+        let edges = edges::deferrable_in(cx.catalog(), relocation);
         // History enlarges the targets' versions, so it is kept only if an edge is missing, or may have caused a restart.
         let is_needed = relocation.restarts > 0
             || edges::missing(cx.catalog(), shared, &relocation.sources, &[]).next().is_some();
@@ -234,7 +236,8 @@ impl Task {
 
     /// An edge may stay away for weeks. If the switch needs a missing one, the copy starts again with history, or is cancelled.
     fn watch_edges(&mut self, cx: &Services<'_>, shared: &Shared, relocation: &Relocation) {
-        let (catalog, stage) = (cx.catalog(), &mut self.stage);
+        let catalog = cx.catalog();
+        let stage = &mut self.stage;
         let mut missing = edges::missing(catalog, shared, &relocation.sources, &relocation.edges);
         let Some(edge) = missing.find(|node| catalog.is_edge(*node)) else {
             stage.edge_missing_ns = None;
@@ -250,7 +253,8 @@ impl Task {
 
     fn copy(&mut self, cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> Option<Transition> {
         self.watch_edges(cx, shared, relocation);
-        let (total, now_ns) = (shared.board.total(relocation), cx.now_ns());
+        let total = shared.board.total(relocation);
+        let now_ns = cx.now_ns();
         let has_senders = relocation.senders.iter().all(|sender| shared.nodes.is_alive(sender.node));
         self.stage.noticed_ns = (!has_senders).then(|| self.stage.noticed_ns.unwrap_or(now_ns));
         let is_displaced = |(source, own): (&GroupDescriptor, &Sender)| {
@@ -310,7 +314,8 @@ impl Task {
         shared: &mut Shared,
         relocation: &Relocation,
     ) -> Option<Transition> {
-        let (epoch, Stage { commands, evidence, .. }) = (relocation.fence_epoch, &mut self.stage);
+        let epoch = relocation.fence_epoch;
+        let Stage { commands, evidence, .. } = &mut self.stage;
         // A lossy source's next leader could lack the logged fence, so every candidate must hold commands by itself first.
         let is_safe =
             !groups(cx.catalog(), &relocation.sources).any(is_lossy) || shared.nodes.have_reached(0, epoch);
@@ -339,10 +344,12 @@ impl Task {
         let live = cx.peers().others().filter(|node| cx.is_alive(*node) && !cx.catalog().is_gateway(*node));
         let round_trip_ns = live.filter_map(|node| cx.peers().round_trip_ns(node)).max().unwrap_or(0);
         let first_ns = FENCE_NS_MIN.max(FENCE_ROUND_TRIPS * round_trip_ns);
-        let (taken_ns, limit_ns) = (cx.now_ns() - self.stage.since_ns, first_ns << self.thaws.min(8));
+        let taken_ns = cx.now_ns() - self.stage.since_ns;
+        let limit_ns = first_ns << self.thaws.min(8);
         let has_senders = relocation.senders.iter().all(|sender| shared.nodes.is_alive(sender.node));
         (!has_senders || taken_ns > limit_ns.min(FENCE_NS_MAX)).then(|| {
-            (self.thaws, self.next_fence_ns) = (self.thaws + 1, cx.now_ns() + REST_FACTOR * taken_ns);
+            self.thaws = self.thaws + 1;
+            self.next_fence_ns = cx.now_ns() + REST_FACTOR * taken_ns;
             Transition::Thaw
         })
     }
@@ -355,7 +362,8 @@ impl Task {
         revision: u64,
     ) -> Option<Transition> {
         let round = self.stage.commands.get_or_insert_with(|| {
-            let (mut round, selector) = (Round::default(), relocation.purpose.selector());
+            let mut round = Round::default();
+            let selector = relocation.purpose.selector();
             for source in groups(cx.catalog(), &relocation.sources).filter(|_| relocation.is_trimming()) {
                 let keeps_prefix = !source.policy.replication.is_tunable();
                 round.push(
@@ -366,7 +374,8 @@ impl Task {
             round
         });
         round.advance(cx, &mut shared.calls, &mut |_, reply| *reply == Value::Integer(0));
-        let (now_ns, since_ns) = (cx.now_ns(), self.stage.since_ns);
+        let now_ns = cx.now_ns();
+        let since_ns = self.stage.since_ns;
         // A backup or a long read may still use a retired source.
         let is_in_use = !relocation.is_trimming()
             && (now_ns < since_ns + RETIRED_NS
@@ -424,7 +433,8 @@ fn log(cx: &mut Services<'_>, relocation: &Relocation, step: &RelocationStep) {
         },
         RelocationStep::Begin(_) | RelocationStep::HandedOver { .. } => return,
     };
-    let (name, purpose) = (&relocation.subject, relocation.purpose.name());
+    let name = &relocation.subject;
+    let purpose = relocation.purpose.name();
     let kind = if matches!(relocation.purpose, Purpose::Split { .. }) { "split" } else { "keyspace" };
     cx.log(level, kind, None, format!("the change of keyspace '{name}' ({purpose}) {event}"));
 }

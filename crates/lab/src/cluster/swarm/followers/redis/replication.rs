@@ -35,7 +35,8 @@ impl Replication {
     /// After a failover, replicas can continue. After a restart, they cannot.
     pub(super) fn begin_history(&mut self, is_failover: bool) {
         self.previous = is_failover.then_some((self.id, self.offset()));
-        (self.id, self.database) = (self.id + 1, None);
+        self.id = self.id + 1;
+        self.database = None;
     }
 
     /// Adds the writes of one command or transaction, each with its database. Returns the new bytes.

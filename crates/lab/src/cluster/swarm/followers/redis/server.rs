@@ -92,7 +92,9 @@ impl Server {
     /// A new process takes over the keys. The caller closes the connections.
     pub(super) fn restart(&mut self, is_failover: bool) {
         self.replication.begin_history(is_failover);
-        (self.run_id, self.event_flags, self.calls) = (self.run_id + 1, String::new(), BTreeMap::new());
+        self.run_id = self.run_id + 1;
+        self.event_flags = String::new();
+        self.calls = BTreeMap::new();
     }
 
     pub(super) fn close(&mut self, id: u64) {
@@ -117,7 +119,8 @@ impl Server {
 
     /// Runs a command, and adds its reply to the session's output.
     pub(super) fn execute(&mut self, id: u64, arguments: Arguments) {
-        let (name, session) = (name_of(&arguments), self.session(id));
+        let name = name_of(&arguments);
+        let session = self.session(id);
         let reply = match (&*name, &mut session.queued) {
             ("replconf|ack", _) => return,
             ("psync", _) => return self.add_replica(id, &arguments),
@@ -133,7 +136,8 @@ impl Server {
     }
 
     fn add_replica(&mut self, id: u64, arguments: &Arguments) {
-        let (history, next) = (arguments.get(1).unwrap_or_default(), number(arguments, 2).unwrap_or(-1));
+        let history = arguments.get(1).unwrap_or_default();
+        let next = number(arguments, 2).unwrap_or(-1);
         let module_data = self.search.as_ref().map(Search::save).unwrap_or_default();
         let bytes = self
             .replication
@@ -169,7 +173,8 @@ impl Server {
             return Value::Array(arguments.iter().skip(2).map(info).collect());
         }
         let session = self.session(id);
-        let (database, argument) = (session.database, |at| arguments.get(at).unwrap_or_default());
+        let database = session.database;
+        let argument = |at| arguments.get(at).unwrap_or_default();
         match &*name {
             "ping" if session.is_subscribed => return strings(&[b"pong", b""]),
             "ping" => return Value::Simple("PONG"),
