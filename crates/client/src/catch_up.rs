@@ -26,7 +26,7 @@ fn furthest((position, ahead, ..): &Log) -> u64 {
 }
 
 #[derive(Debug, Default)]
-enum State {
+enum CatchUpPhase {
     #[default]
     NeedsBarrier,
     /// Without the barrier's positions, only an empty reply shows that the reader has caught up.
@@ -36,7 +36,7 @@ enum State {
 
 /// One attempt to catch up. It does no I/O.
 #[derive(Debug, Default)]
-pub struct CatchUp(State);
+pub struct CatchUp(CatchUpPhase);
 
 impl CatchUp {
     /// The arguments after the keyspaces of a `FEED READ` whose cursor is a barrier. They ask for as few changes as possible.
@@ -45,23 +45,23 @@ impl CatchUp {
     /// Whether to call [`CatchUp::set_barrier`] before the next read.
     #[must_use]
     pub fn needs_barrier(&self) -> bool {
-        matches!(self.0, State::NeedsBarrier)
+        matches!(self.0, CatchUpPhase::NeedsBarrier)
     }
 
     /// Takes the cursor of the barrier, or `None` if the cluster has refused to name one.
     pub fn set_barrier(&mut self, cursor: Option<&str>) {
-        self.0 = State::Behind(cursor.and_then(decode));
+        self.0 = CatchUpPhase::Behind(cursor.and_then(decode));
     }
 
     /// Whether the replies so far hold every change that was acknowledged before the first barrier was asked for.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        matches!(self.0, State::Done)
+        matches!(self.0, CatchUpPhase::Done)
     }
 
     /// Takes the reply to a read that began after the barrier was set. Without a barrier, it does nothing.
     pub fn observe(&mut self, batch: &Batch) {
-        let State::Behind(barrier) = &self.0 else { return };
+        let CatchUpPhase::Behind(barrier) = &self.0 else { return };
         let is_empty = batch.transactions.is_empty();
         let Some((barrier, reached)) = barrier.as_ref().zip(decode(&batch.cursor)) else {
             return self.finish_if(is_empty);
@@ -76,14 +76,14 @@ impl CatchUp {
         }
         // After a split or another relocation, positions belong to other logs.
         if is_outdated {
-            self.0 = State::NeedsBarrier;
+            self.0 = CatchUpPhase::NeedsBarrier;
         }
         self.finish_if(has_passed || is_empty);
     }
 
     fn finish_if(&mut self, is_done: bool) {
         if is_done {
-            self.0 = State::Done;
+            self.0 = CatchUpPhase::Done;
         }
     }
 }
@@ -113,9 +113,9 @@ mod tests {
         let transactions = vec![Transaction { changes: Vec::new() }; usize::from(!is_empty)];
         catch_up.observe(&Batch { cursor, transactions });
         match catch_up.0 {
-            State::NeedsBarrier => "renew",
-            State::Behind(_) => "behind",
-            State::Done => "done",
+            CatchUpPhase::NeedsBarrier => "renew",
+            CatchUpPhase::Behind(_) => "behind",
+            CatchUpPhase::Done => "done",
         }
     }
 

@@ -12,7 +12,7 @@ use keypact_protocol::{
 use keypact_storage::{FileDisk, Folder, Recovered, Wal, WalOptions};
 
 use crate::checkpoints::CheckpointStore;
-use crate::host::{DiskJob, Host, PROTOCOL_FRAME, State};
+use crate::host::{AppliedMachine, DiskJob, Host, PROTOCOL_FRAME};
 use crate::transport::{Incoming, Transport};
 use crate::{Error, Member, StateMachine, random};
 
@@ -97,7 +97,7 @@ impl<P: Protocol, M: StateMachine> Driver<P, M> {
         let folder = open_directory(member)?;
         let had_log = folder.expect_log()?;
         let checkpoints = CheckpointStore::open(folder.disk().clone())?;
-        let mut state = State { machine, applied: 0 };
+        let mut state = AppliedMachine { machine, applied: 0 };
         if let Some(checkpoint) = &checkpoints.newest {
             state.restore(&checkpoint.image()?)?;
         }

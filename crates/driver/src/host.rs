@@ -16,12 +16,12 @@ use crate::{Error, Event, StateMachine};
 pub(crate) const PROTOCOL_FRAME: u8 = 0;
 
 /// A state machine and the index of its last command.
-pub(crate) struct State<M> {
+pub(crate) struct AppliedMachine<M> {
     pub(crate) machine: M,
     pub(crate) applied: u64,
 }
 
-impl<M: StateMachine> State<M> {
+impl<M: StateMachine> AppliedMachine<M> {
     pub(crate) fn image(&self) -> Vec<u8> {
         let mut image = self.machine.snapshot();
         image.extend(self.applied.to_le_bytes());
@@ -43,7 +43,7 @@ pub(crate) enum DiskJob {
 }
 
 pub(crate) struct Host<P: Protocol, M: StateMachine> {
-    pub(crate) state: State<M>,
+    pub(crate) state: AppliedMachine<M>,
     pub(crate) wal: Wal<FileDisk>,
     pub(crate) appender: Appender,
     pub(crate) transport: Transport,

@@ -85,7 +85,7 @@ impl DataPlane {
     #[inline(never)]
     fn drain(&mut self, env: &mut Env<'_>) {
         let DataPlane { groups, router, inbound, .. } = self;
-        env.shared.run.end();
+        env.shared.burst.end();
         loop {
             while let Some(origin) = env.shared.completions.front().map(|next| next.ticket.origin) {
                 match origin {
@@ -177,7 +177,7 @@ impl DataPlane {
 
     fn receive_batch(&mut self, from: NodeId, mut frames: Vec<PeerFrame>, env: &mut Env<'_>) {
         let is_member = env.shared.peers.is_reachable(from);
-        env.shared.run.end();
+        env.shared.burst.end();
         for chunk in frames.chunks_mut(LOOK_AHEAD) {
             let commands = chunk.iter().filter_map(|frame| match &frame.0 {
                 Frame::Forward { group, forward, .. } => Some((*group, forward)),
@@ -207,7 +207,7 @@ impl DataPlane {
             Frame::Forward { group, conditions, forward } if is_member => {
                 if self
                     .inbound
-                    .receive_in_run((from, *group), forward, conditions, &mut self.groups, env)
+                    .receive_in_burst((from, *group), forward, conditions, &mut self.groups, env)
                     .is_some()
                 {
                     return;
@@ -233,7 +233,7 @@ impl DataPlane {
             }
             _ => self.handle(from, take(frame), env),
         }
-        env.shared.run.end();
+        env.shared.burst.end();
     }
 
     #[inline]

@@ -28,7 +28,7 @@ const RESERVE_FROM_BYTES: usize = 4096;
 #[derive(Debug)]
 pub struct CommandParser {
     limits: Limits,
-    state: State,
+    state: ParsePhase,
     /// Bytes at the start of the input that are dealt with; 0 between commands.
     position: usize,
     /// Arguments still to come.
@@ -44,7 +44,7 @@ pub struct CommandParser {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum State {
+enum ParsePhase {
     Start,
     /// At the `$` of an argument.
     Header,
@@ -62,7 +62,7 @@ impl CommandParser {
         limits.assert_valid();
         Self {
             limits,
-            state: State::Start,
+            state: ParsePhase::Start,
             position: 0,
             missing: 0,
             spans: SmallVec::new(),
@@ -107,7 +107,7 @@ impl CommandParser {
     /// [`ProtocolError`]: final, and returned again by each later call.
     #[inline(always)]
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Arguments>, ProtocolError> {
-        if let (State::Start, 0) = (self.state, self.position)
+        if let (ParsePhase::Start, 0) = (self.state, self.position)
             && let Some((length, spans)) = scan_short_command(input)
             && self.limits.certainly_allow(spans.len(), length)
         {
@@ -120,18 +120,18 @@ impl CommandParser {
     fn resume(&mut self, input: &mut BytesMut) -> Result<Option<Arguments>, ProtocolError> {
         let result = self.advance(input);
         if let Err(error) = result {
-            self.state = State::Failed(error);
+            self.state = ParsePhase::Failed(error);
             self.spans = SmallVec::new();
         }
         result
     }
 
     fn advance(&mut self, input: &mut BytesMut) -> Result<Option<Arguments>, ProtocolError> {
-        if let State::Failed(error) = self.state {
+        if let ParsePhase::Failed(error) = self.state {
             return Err(error);
         }
         assert!(self.position <= input.len(), "bytes of a command in progress were removed from the input");
-        while let State::Start = self.state {
+        while let ParsePhase::Start = self.state {
             match input.first() {
                 None => return Ok(None),
                 Some(b'*') => {
@@ -172,7 +172,7 @@ impl CommandParser {
         self.position = 1 + used;
         assert!(self.position <= input.len(), "the header lies in the input");
         self.spans.reserve(self.missing.min((input.len() - self.position) / MIN_ARGUMENT_BYTES));
-        self.state = State::Header;
+        self.state = ParsePhase::Header;
         Ok(true)
     }
 
@@ -180,7 +180,7 @@ impl CommandParser {
     fn bulks(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
         while self.missing > 0 {
             let length = match self.state {
-                State::Bulk(length) => length,
+                ParsePhase::Bulk(length) => length,
                 _ => {
                     self.examine(input.len() - self.position);
                     match self.bulk_header(input)? {
@@ -194,14 +194,14 @@ impl CommandParser {
                 Some(b"\r\n") => {}
                 Some(_) => return Err(ProtocolError::ExpectedLineEnd),
                 None => {
-                    self.state = State::Bulk(length);
+                    self.state = ParsePhase::Bulk(length);
                     return Ok(false);
                 }
             }
             self.spans.push((self.position as u32, length as u32));
             self.position = end + 2;
             self.missing -= 1;
-            self.state = State::Header;
+            self.state = ParsePhase::Header;
         }
         Ok(true)
     }
@@ -251,7 +251,7 @@ impl CommandParser {
         assert!(self.missing == 0 && !self.spans.is_empty(), "only a whole command is taken off the input");
         let buffer = input.split_to(self.position).freeze();
         self.position = 0;
-        self.state = State::Start;
+        self.state = ParsePhase::Start;
         let arguments = Arguments { buffer, spans: mem::take(&mut self.spans) };
         arguments.assert_invariants();
         arguments
@@ -260,7 +260,7 @@ impl CommandParser {
     /// Makes room for the rest of a large argument, at most doubling the input: who announces much and sends
     /// nothing gets nothing.
     fn reserve(&self, input: &mut BytesMut) {
-        if let State::Bulk(length) = self.state {
+        if let ParsePhase::Bulk(length) = self.state {
             let needed = self.position + length + 2 - input.len();
             if needed > RESERVE_FROM_BYTES {
                 input.reserve(needed.min(input.len()));

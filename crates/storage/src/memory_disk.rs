@@ -16,7 +16,7 @@ const SECTOR: u64 = SECTOR_BYTES as u64;
 /// independently. A rename is atomic. All other handles become invalid.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<FileSystemState>>,
     /// The number of crashes and kills when this handle was created. The handle fails once the disk's count
     /// differs.
     generation: u64,
@@ -26,14 +26,14 @@ pub struct MemoryDisk {
 /// An open file of a [`MemoryDisk`].
 #[derive(Debug)]
 pub struct MemoryFile {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<FileSystemState>>,
     generation: u64,
     inode: usize,
 }
 
 /// The simulated file system, shared by all handles.
 #[derive(Debug, Default)]
-struct State {
+struct FileSystemState {
     generation: u64,
     names: BTreeMap<String, usize>,
     names_durable: BTreeMap<String, usize>,
@@ -125,11 +125,11 @@ impl MemoryDisk {
         Self { tears_pages: true, ..Self::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, FileSystemState> {
         lock(&self.state)
     }
 
-    fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn alive(&self) -> io::Result<MutexGuard<'_, FileSystemState>> {
         alive(&self.state, self.generation)
     }
 
@@ -234,7 +234,7 @@ impl MemoryDisk {
     #[must_use]
     pub fn fork(&self) -> Self {
         let state = self.state();
-        let copy = State {
+        let copy = FileSystemState {
             generation: state.generation,
             names: state.names.clone(),
             names_durable: state.names_durable.clone(),
@@ -254,17 +254,17 @@ impl MemoryDisk {
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock(state: &Mutex<FileSystemState>) -> MutexGuard<'_, FileSystemState> {
     state.lock().expect("the disk's mutex is not poisoned")
 }
 
 /// Locks the state, or fails if the handle predates a crash or kill.
-fn alive(state: &Mutex<State>, generation: u64) -> io::Result<MutexGuard<'_, State>> {
+fn alive(state: &Mutex<FileSystemState>, generation: u64) -> io::Result<MutexGuard<'_, FileSystemState>> {
     let state = lock(state);
     if state.generation == generation { Ok(state) } else { Err(io::Error::other("this process has stopped")) }
 }
 
-impl State {
+impl FileSystemState {
     fn new_inode(&mut self) -> usize {
         if let Some(inode) = self.free.pop() {
             self.inodes[inode] = Inode::default();

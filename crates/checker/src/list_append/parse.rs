@@ -62,7 +62,7 @@ struct Event {
 }
 
 #[derive(Clone, Copy)]
-enum State {
+enum ProcessState {
     Idle,
     Waiting(usize),
     Lost,
@@ -70,18 +70,18 @@ enum State {
 
 fn pair(events: Vec<Event>) -> Result<Vec<ListTransaction>, HistoryError> {
     let mut transactions: Vec<ListTransaction> = Vec::new();
-    let mut states: BTreeMap<u64, State> = BTreeMap::new();
+    let mut states: BTreeMap<u64, ProcessState> = BTreeMap::new();
     for (position, event) in events.into_iter().enumerate() {
         let (line, column, process) = (event.line, event.column, event.process);
         let wrong = |problem| Err(HistoryError::at(line, column, problem));
         let moment = Moment { position: position as u64, time_ns: event.time_ns, line };
-        let state = states.entry(process).or_insert(State::Idle);
+        let state = states.entry(process).or_insert(ProcessState::Idle);
         let outcome = match (event.kind.as_str(), *state) {
-            ("invoke", State::Waiting(_)) => return wrong(Problem::DoubleInvoke { process }),
-            ("invoke", State::Lost) => return wrong(Problem::ProcessReused { process }),
-            ("invoke", State::Idle) => {
+            ("invoke", ProcessState::Waiting(_)) => return wrong(Problem::DoubleInvoke { process }),
+            ("invoke", ProcessState::Lost) => return wrong(Problem::ProcessReused { process }),
+            ("invoke", ProcessState::Idle) => {
                 let Some(operations) = event.operations else { return wrong(Problem::MissingField("value")) };
-                *state = State::Waiting(transactions.len());
+                *state = ProcessState::Waiting(transactions.len());
                 let outcome = ListOutcome::Unknown;
                 transactions.push(ListTransaction {
                     process,
@@ -97,8 +97,10 @@ fn pair(events: Vec<Event>) -> Result<Vec<ListTransaction>, HistoryError> {
             ("info" | "unknown", _) => ListOutcome::Unknown,
             (other, _) => return wrong(Problem::UnknownType(other.to_owned())),
         };
-        let State::Waiting(index) = *state else { return wrong(Problem::ReturnWithoutInvoke { process }) };
-        *state = if outcome == ListOutcome::Unknown { State::Lost } else { State::Idle };
+        let ProcessState::Waiting(index) = *state else {
+            return wrong(Problem::ReturnWithoutInvoke { process });
+        };
+        *state = if outcome == ListOutcome::Unknown { ProcessState::Lost } else { ProcessState::Idle };
         let transaction = &mut transactions[index];
         transaction.outcome = outcome;
         transaction.returned = Some(moment);

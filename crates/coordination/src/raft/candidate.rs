@@ -7,7 +7,7 @@ use keypact_protocol::{Bug, Context, Incarnation, NodeId, Plant, Sink, planted};
 use super::config::ns;
 use super::membership::{Active, Votes};
 use super::stall::Allowance;
-use super::{Body, Raft, State, Timer};
+use super::{Body, Raft, RoleState, Timer};
 
 /// The election jitter after a hint that the leader is unreachable, in milliseconds. It is much shorter than
 /// the usual jitter because pre-votes do not raise the term, so a split vote costs less than waiting.
@@ -49,7 +49,7 @@ impl Raft {
     /// Handles `Input::Start`: arms the election timer, or campaigns at once if this member is the only
     /// voter.
     pub(super) fn start(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        assert!(matches!(self.state, State::Follower), "a member starts as a follower");
+        assert!(matches!(self.state, RoleState::Follower), "a member starts as a follower");
         if core::mem::take(&mut self.needs_reset_record) {
             self.append_reset(now_ns, out);
         }
@@ -97,7 +97,7 @@ impl Raft {
     /// ago. A lease may then still be valid, so this member neither campaigns nor votes.
     pub(super) fn has_recent_leader(&self, now_ns: u64) -> bool {
         match &self.state {
-            State::Leader(leader) => {
+            RoleState::Leader(leader) => {
                 leader.heard_quorum_ns(now_ns, &self.active) + self.quorum_timeout_ns() > now_ns
             }
             _ => now_ns < self.withholds_until_ns(),
@@ -153,7 +153,7 @@ impl Raft {
         assert!(!self.may_campaign(), "this member may not campaign");
         if now_ns >= self.last_contact_ns + self.timeout_ns {
             self.leader = None;
-            self.state = State::Follower;
+            self.state = RoleState::Follower;
         }
         self.rearm_election(now_ns, out);
     }
@@ -174,13 +174,15 @@ impl Raft {
         self.leader = None;
         let mut ballot = match self.state {
             // Granted pre-votes expire, because their senders may have found a leader since.
-            State::PreCandidate(ballot) if now_ns < ballot.since_ns + self.election_timeout_ns() => ballot,
+            RoleState::PreCandidate(ballot) if now_ns < ballot.since_ns + self.election_timeout_ns() => {
+                ballot
+            }
             _ => Ballot::new(now_ns),
         };
         if let Some(place) = self.own_position() {
             ballot.grant(place);
         }
-        self.state = State::PreCandidate(ballot);
+        self.state = RoleState::PreCandidate(ballot);
         // Retry soon: the peers' election timeouts may expire slightly later than this member's.
         let heartbeat_ns = self.config.heartbeat_ns();
         let retry_ns = heartbeat_ns / 2 + self.rng.up_to(heartbeat_ns);
@@ -200,7 +202,7 @@ impl Raft {
     fn defer_campaign(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         assert!(!self.is_leader(), "a leader does not campaign");
         self.counters.campaigns_held_back += 1;
-        self.state = State::Follower;
+        self.state = RoleState::Follower;
         self.leader = None;
         self.rearm_election(now_ns, out);
     }
@@ -217,7 +219,7 @@ impl Raft {
         self.counters.elections += 1;
         let id = self.config.id;
         self.set_hard(self.hard.term + 1, Some(id), now_ns, out);
-        self.state = State::Candidate(Ballot::new(now_ns));
+        self.state = RoleState::Candidate(Ballot::new(now_ns));
         self.election_due_ns = now_ns + self.draw_timeout_ns();
         out.set_timer(Timer::Election, self.election_due_ns);
         let message = self.message(Body::Vote { last: self.tail.last(), transfer });
@@ -236,7 +238,7 @@ impl Raft {
 
     /// Records the vote of the member at `place`, if any, and becomes leader once the votes form a quorum.
     fn count_vote(&mut self, place: Option<usize>, context: Context, out: &mut impl Sink<Raft>) {
-        let State::Candidate(ballot) = &mut self.state else { return };
+        let RoleState::Candidate(ballot) = &mut self.state else { return };
         if let Some(place) = place {
             ballot.grant(place);
         }
@@ -277,7 +279,7 @@ impl Raft {
         out: &mut impl Sink<Raft>,
     ) {
         let place = self.position_of(from);
-        let State::PreCandidate(ballot) = &mut self.state else { return };
+        let RoleState::PreCandidate(ballot) = &mut self.state else { return };
         if !granted || next_term != self.hard.term + 1 {
             return;
         }
@@ -359,7 +361,7 @@ impl Raft {
     /// Handles a hint that `peer` is down. A leader goes back to probing it; a follower of `peer` shortens
     /// its election timeout.
     pub(super) fn on_unreachable(&mut self, peer: NodeId, now_ns: u64, out: &mut impl Sink<Raft>) {
-        if let State::Leader(leader) = &mut self.state {
+        if let RoleState::Leader(leader) = &mut self.state {
             leader.lost_connection(peer);
             return;
         }

@@ -16,7 +16,7 @@ use keypact_protocol::{Context, Draft, NodeId, Plant, Sink, planted};
 
 use super::membership::Active;
 use super::replication::Progress;
-use super::{Body, Change, ChangeRefusal, Membership, OPERATOR, Raft, Seat, State, StepDown};
+use super::{Body, Change, ChangeRefusal, Membership, OPERATOR, Raft, RoleState, Seat, StepDown};
 
 /// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +63,7 @@ impl Raft {
 
     /// Checks that this member is the leader and that no other change or transfer can be in progress.
     fn check_can_change(&self) -> Result<(), ChangeRefusal> {
-        let State::Leader(leader) = &self.state else {
+        let RoleState::Leader(leader) = &self.state else {
             let leader = self.leader.map_or(0, |leader| leader.0);
             return Err(ChangeRefusal::NotLeader { leader });
         };
@@ -88,7 +88,7 @@ impl Raft {
         next: &Membership,
         now_ns: u64,
     ) -> Result<(), ChangeRefusal> {
-        let State::Leader(leader) = &self.state else { unreachable!("checked by the caller") };
+        let RoleState::Leader(leader) = &self.state else { unreachable!("checked by the caller") };
         let peer = |node: NodeId| leader.peers.iter().find(|peer| peer.id() == node);
         let window_ns = self.election_timeout_ns() * 2;
         let alive = |peer: &Progress| peer.heard_ns() + window_ns > now_ns;
@@ -152,7 +152,7 @@ impl Raft {
     fn update_peers(&mut self, now_ns: u64) {
         // A new member is first sent the entry that adds it. Its reply reveals what it is missing.
         let next = self.tail.last().index;
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let membership = &self.active.membership;
         leader.peers.retain(|peer| membership.member(peer.id()).is_some());
         assert!(next >= 1, "the configuration came from an entry");
@@ -203,7 +203,7 @@ impl Raft {
     /// Advances reconfiguration after a commit: appends `C_new` once `C_old,new` is committed, steps down
     /// once this leader's removal is committed, and continues a leadership transfer.
     pub(super) fn flush_change(&mut self, context: Context, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &self.state else { return };
+        let RoleState::Leader(leader) = &self.state else { return };
         let stays = self.active.own == Some(Seat::Voter) && !self.active.joint;
         if stays && leader.transfer.is_none() {
             return;
@@ -222,7 +222,7 @@ impl Raft {
     /// Steps down after this leader's removal has committed, and asks the most up-to-date voter to campaign
     /// immediately.
     fn step_down_removed(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &self.state else { unreachable!("checked by the caller") };
+        let RoleState::Leader(leader) = &self.state else { unreachable!("checked by the caller") };
         assert!(!self.active.has_vote(), "only a removed leader leaves");
         assert!(self.active.index <= self.commit, "the leader's removal is committed");
         let voters = leader.peers.iter().filter(|peer| peer.seat() == Seat::Voter);
@@ -240,7 +240,7 @@ impl Raft {
         let own = self.config.id;
         let follows = self.leader.map_or(0, |leader| leader.0);
         let seat = self.active.membership.member(to).map(|member| member.seat);
-        let State::Leader(leader) = &mut self.state else {
+        let RoleState::Leader(leader) = &mut self.state else {
             return Err(ChangeRefusal::NotLeader { leader: follows });
         };
         if leader.transfer.is_some() {
@@ -269,7 +269,7 @@ impl Raft {
     fn advance_transfer(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         let last = self.tail.last().index;
         let window_ns = self.election_timeout_ns() + self.disk.quorum_wait_ns;
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let Some(Transfer { to, until_ns, notified, is_extended }) = leader.transfer else { return };
         let has_all = leader.peer_mut(to).is_some_and(|peer| peer.matched() == last);
         if has_all && self.commit == last && !notified && now_ns < until_ns {
@@ -282,7 +282,7 @@ impl Raft {
 
     /// Asks `to` to campaign immediately, and gives up the lease for the rest of the term.
     fn send_timeout_now(&mut self, to: NodeId, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &mut self.state else { unreachable!("only a leader transfers") };
+        let RoleState::Leader(leader) = &mut self.state else { unreachable!("only a leader transfers") };
         leader.lease_void = !keypact_protocol::Bug::LeaseKeptAfterTransfer.is_planted();
         self.counters.transfers_told += 1;
         let message = self.message(Body::TimeoutNow);
@@ -294,12 +294,12 @@ impl Raft {
     /// transfer.
     #[must_use]
     pub fn is_handing_over(&self) -> bool {
-        matches!(&self.state, State::Leader(leader) if leader.transfer.is_some())
+        matches!(&self.state, RoleState::Leader(leader) if leader.transfer.is_some())
     }
 
     /// Called at each heartbeat. Schedules another `TimeoutNow`, or abandons an expired transfer.
     pub(super) fn tick_transfer(&mut self, now_ns: u64) {
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let Some(transfer) = &mut leader.transfer else { return };
         // The previous `TimeoutNow` may have been lost.
         transfer.notified = false;
@@ -312,7 +312,7 @@ impl Raft {
     /// Called at each heartbeat. Advances the index that each peer must reach to count as caught up.
     pub(super) fn tick_catch_up(&mut self, now_ns: u64) {
         let last = self.tail.last().index;
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         // Under load, even a peer that keeps up is a round trip and a sync behind.
         if now_ns >= leader.goals_due_ns {
             leader.goals_due_ns = now_ns + self.distances.extension_ns() + self.disk.quorum_wait_ns;

@@ -16,7 +16,7 @@ use keypact_log::{CheckpointMeta, Outgoing, Position, TailFull};
 use keypact_protocol::{Lsn, Plant, Sink, planted};
 
 use super::replication::Progress;
-use super::{Raft, Record, State};
+use super::{Raft, Record, RoleState};
 
 /// The minimum number of commit records written between two size-triggered checkpoints.
 const COMMIT_RECORDS_MIN: usize = 16;
@@ -203,7 +203,7 @@ impl Raft {
     /// Whether a snapshot is being sent to a responsive peer. An unresponsive one may never return, and must
     /// not block compaction.
     fn sends_snapshot(&self, now_ns: u64) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
+        let RoleState::Leader(leader) = &self.state else { return false };
         let window_ns = self.election_timeout_ns() * 2;
         let receives = |peer: &Progress| peer.outgoing.as_ref().is_some_and(Outgoing::has_begun);
         leader.peers.iter().any(|peer| receives(peer) && peer.heard_ns() + window_ns > now_ns)

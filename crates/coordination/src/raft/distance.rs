@@ -11,7 +11,7 @@ use keypact_protocol::{NodeId, Sink};
 
 use super::config::ns;
 use super::quiesce::QUIESCE_ROUND;
-use super::{Config, Raft, State};
+use super::{Config, Raft, RoleState};
 
 /// One round trip confirms a lease, and another repairs a lost packet.
 const EXTENSION_ROUND_TRIPS: u64 = 2;
@@ -209,7 +209,7 @@ impl Raft {
         assert!(!self.has_recent_leader(now_ns), "no pre-vote is granted during a promise");
         if self.distances.preferred.iter().flatten().any(|(id, _)| *id == candidate)
             && self.extension.yielded_term <= self.hard.term
-            && matches!(self.state, State::Follower | State::PreCandidate(_))
+            && matches!(self.state, RoleState::Follower | RoleState::PreCandidate(_))
         {
             self.extension.yielded_term = self.hard.term + 1;
             self.become_follower(now_ns, out);

@@ -6,7 +6,7 @@ use keypact_log::{Entry, Kind, Position};
 use keypact_protocol::{Bug, NodeId, Plant, Sink, planted};
 
 use super::quiesce::QUIESCE_ROUND;
-use super::{AppendOutcome, Body, Membership, Raft, Record, State, StepDown};
+use super::{AppendOutcome, Body, Membership, Raft, Record, RoleState, StepDown};
 
 impl Raft {
     /// Moves to a higher term as a follower, without a vote or a known leader.
@@ -21,7 +21,7 @@ impl Raft {
         if self.is_leader() {
             return self.step_down(StepDown::NewerTerm, now_ns, out);
         }
-        self.state = State::Follower;
+        self.state = RoleState::Follower;
         self.leader = None;
         self.forget_incoming();
     }
@@ -35,14 +35,14 @@ impl Raft {
         }
         if self.leader != Some(from) {
             self.counters.leader_changes += 1;
-            self.state = State::Follower;
+            self.state = RoleState::Follower;
             self.leader = Some(from);
             self.leaderless_terms = 0;
             self.forget_incoming();
             self.last_contact_ns = now_ns;
             self.rearm_election(now_ns, out);
         }
-        assert!(matches!(self.state, State::Follower), "a member with a leader is a follower");
+        assert!(matches!(self.state, RoleState::Follower), "a member with a leader is a follower");
         self.last_contact_ns = now_ns;
         self.promise(self.extension.requested_ns, now_ns);
         true

@@ -15,7 +15,7 @@ use super::membership::{Active, GROUP_MAX};
 use super::read::PendingRead;
 use super::replication::Progress;
 use super::shared_pacing::SharedPacing;
-use super::{Raft, Record, State, StepDown, Timer};
+use super::{Raft, Record, RoleState, StepDown, Timer};
 
 /// The volatile state of a leader, created at each election.
 #[derive(Debug)]
@@ -106,7 +106,7 @@ impl Raft {
         self.counters.leaderships += 1;
         self.leader = Some(self.config.id);
         self.leaderless_terms = 0;
-        self.state = State::Leader(alloc::boxed::Box::new(Leader {
+        self.state = RoleState::Leader(alloc::boxed::Box::new(Leader {
             term_start,
             peers,
             appended_bytes: 0,
@@ -196,7 +196,7 @@ impl Raft {
             kind,
         };
         let entry = Entry::seal(command, header);
-        if let State::Leader(leader) = &mut self.state {
+        if let RoleState::Leader(leader) = &mut self.state {
             leader.appended_bytes += entry.len_bytes() as u64;
         }
         let lsn = self.append(Record::Entry(entry.clone()), context.now_ns, out);
@@ -206,7 +206,7 @@ impl Raft {
     /// Advances the commit index to the highest index that is durable on a quorum. The leader's own copy also
     /// counts only once it is durable (thesis, 10.2.1).
     pub(super) fn advance_commit(&mut self, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let matches = leader.peers.iter().map(|peer| (peer.seat(), peer.matched()));
         let index = self.active.reached(self.tail.durable_index(), matches);
         if index <= self.commit {
@@ -231,7 +231,7 @@ impl Raft {
     /// Steps down if the quorum is lost, the disk is hung or commits have stalled. Otherwise quiesces or
     /// schedules a heartbeat round.
     pub(super) fn on_heartbeat_timer(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let silent_ns = leader.silence_ns(now_ns, self.config.heartbeat_ns(), &self.active);
         // A follower that is storing its term does not answer heartbeats.
         if silent_ns > self.quorum_timeout_ns() + self.allowance.at(now_ns) + self.disk.quorum_wait_ns {
@@ -259,7 +259,7 @@ impl Raft {
     /// Becomes a follower and fails all pending requests. Reads are refused. Proposals are reported as
     /// uncertain, because another leader may still commit them.
     pub(super) fn step_down(&mut self, why: StepDown, now_ns: u64, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = core::mem::replace(&mut self.state, State::Follower) else {
+        let RoleState::Leader(leader) = core::mem::replace(&mut self.state, RoleState::Follower) else {
             unreachable!("only a leader steps down");
         };
         self.leader = None;

@@ -14,7 +14,7 @@ use keypact_log::Position;
 use keypact_protocol::{NodeId, Plant, Sink, planted};
 
 use super::config::ns;
-use super::{Body, Promise, Raft, State};
+use super::{Body, Promise, Raft, RoleState};
 
 /// The maximum number of unconfirmed rounds tracked. At the limit, reads wait for the next heartbeat's round.
 const ROUNDS_MAX: usize = 64;
@@ -135,14 +135,14 @@ impl Raft {
     /// still renew it. What this member has promised to others lasts as long as before.
     #[doc(hidden)]
     pub fn shorten_lease(&mut self, missed_ns: u64) {
-        if let State::Leader(leader) = &mut self.state {
+        if let RoleState::Leader(leader) = &mut self.state {
             leader.rounds.backdate(missed_ns);
         }
     }
 
     /// Makes the next flush start a round, even if `ROUNDS_MAX` are unconfirmed.
     pub(super) fn want_round(&mut self) {
-        if let State::Leader(leader) = &mut self.state {
+        if let RoleState::Leader(leader) = &mut self.state {
             leader.rounds.due = true;
         }
     }
@@ -150,7 +150,7 @@ impl Raft {
     /// Starts a round if one is needed, by sending a heartbeat to every peer.
     pub(super) fn flush_round(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
         let (term, incarnation) = (self.hard.term, self.config.incarnation);
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         if !leader.rounds.begin(now_ns) {
             return;
         }
@@ -179,7 +179,7 @@ impl Raft {
         out: &mut impl Sink<Raft>,
     ) {
         let resend_ns = self.resend_ns().saturating_add(self.allowance.at(now_ns));
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let newest = leader.rounds.newest;
         let Some(peer) = leader.peer_mut(from) else { return };
         peer.heard(round, newest, now_ns);
@@ -189,7 +189,7 @@ impl Raft {
 
     /// Computes the latest round that a quorum has acknowledged, and serves the reads that it confirms.
     pub(super) fn confirm_rounds(&mut self, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let answered = leader.peers.iter().map(|peer| (peer.seat(), peer.round()));
         let round = self.active.reached(leader.rounds.newest, answered);
         let has_advanced = leader.rounds.confirm(round);
@@ -213,7 +213,7 @@ impl Raft {
     #[must_use]
     #[inline]
     pub fn promise_of_quorum(&self) -> Option<Promise> {
-        let State::Leader(leader) = &self.state else { return None };
+        let RoleState::Leader(leader) = &self.state else { return None };
         let since_ns = leader.rounds.confirmed_since_ns?;
         let timeout_ns = self.config.election_timeout_ns() + ns(leader.rounds.extension_ms);
         let margin_ns = timeout_ns / 1_000_000 * self.config.drift_bound_ppm;
@@ -224,7 +224,7 @@ impl Raft {
     /// When the lease expires. `None` if this member is not the leader, has no confirmed round, or has sent
     /// `TimeoutNow`.
     pub(super) fn lease_until_ns(&self) -> Option<u64> {
-        let State::Leader(leader) = &self.state else { return None };
+        let RoleState::Leader(leader) = &self.state else { return None };
         if leader.lease_void {
             return None;
         }

@@ -145,7 +145,7 @@ pub struct Raft {
     commit: u64,
     /// The highest index delivered to the host.
     delivered: u64,
-    state: State,
+    state: RoleState,
     /// The leader of the current term, if known.
     leader: Option<NodeId>,
     /// When this member last received a message from a current leader, or else when it started.
@@ -178,7 +178,7 @@ pub struct Raft {
 
 /// The member's role, with the state specific to that role.
 #[derive(Debug)]
-enum State {
+enum RoleState {
     Follower,
     PreCandidate(Ballot),
     Candidate(Ballot),
@@ -258,19 +258,19 @@ impl Protocol for Raft {
         self.disk.assert_invariants();
         self.assert_membership();
         match &self.state {
-            State::Follower => {
+            RoleState::Follower => {
                 assert!(self.leader != Some(self.config.id), "a follower is not its own leader");
             }
-            State::PreCandidate(ballot) => {
+            RoleState::PreCandidate(ballot) => {
                 assert!(self.leader.is_none(), "a pre-candidate has no leader");
                 ballot.assert_invariants(&self.active);
             }
-            State::Candidate(ballot) => {
+            RoleState::Candidate(ballot) => {
                 assert!(self.leader.is_none(), "a candidate has no leader");
                 assert!(self.hard.voted_for == Some(self.config.id), "a candidate votes for itself");
                 ballot.assert_invariants(&self.active);
             }
-            State::Leader(leader) => {
+            RoleState::Leader(leader) => {
                 assert!(self.leader == Some(self.config.id), "a leader records itself as leader");
                 assert!(self.hard.voted_for == Some(self.config.id), "a leader voted for itself");
                 assert!(self.incoming.is_none(), "a leader receives no snapshot");
@@ -384,9 +384,9 @@ impl Raft {
         self.tail.durable(lsn);
         self.drop_log_if_safe(out);
         match &self.state {
-            State::Leader(_) => self.advance_commit(out),
-            State::Candidate(_) => self.count_own_vote(context, out),
-            State::Follower | State::PreCandidate(_) => {}
+            RoleState::Leader(_) => self.advance_commit(out),
+            RoleState::Candidate(_) => self.count_own_vote(context, out),
+            RoleState::Follower | RoleState::PreCandidate(_) => {}
         }
     }
 
@@ -427,7 +427,7 @@ impl Raft {
     }
 
     fn is_leader(&self) -> bool {
-        matches!(self.state, State::Leader(_))
+        matches!(self.state, RoleState::Leader(_))
     }
 
     /// Whether the host is replacing its state with a completely received snapshot.

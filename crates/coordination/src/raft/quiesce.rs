@@ -8,7 +8,7 @@ use keypact_log::Position;
 use keypact_protocol::{Input, ReadLevel, Request, Sink};
 
 use super::replication::Progress;
-use super::{Body, Raft, Seat, State, Timer};
+use super::{Body, Raft, RoleState, Seat, Timer};
 
 /// The round of the last heartbeat before quiescence.
 pub(super) const QUIESCE_ROUND: u64 = 0;
@@ -49,7 +49,7 @@ impl Raft {
     /// Called at each heartbeat. Quiesces if the group has no learners and every responsive voter has had the
     /// whole log for the idle time. Returns whether it did.
     pub(super) fn try_quiesce(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
+        let RoleState::Leader(leader) = &self.state else { return false };
         let (last, timeout_ns) = (self.tail.last(), self.election_timeout_ns());
         // A voter that returns wakes the group with its pre-vote; a learner would not.
         let needs_nothing = |peer: &Progress| {
@@ -112,7 +112,7 @@ impl Raft {
     pub(super) fn wake_for(&mut self, input: &Input<Raft>, now_ns: u64, out: &mut impl Sink<Raft>) {
         let Some(since_ns) = self.quiescence.since_ns.filter(|_| self.is_woken_by(input)) else { return };
         self.quiescence = Quiescence { after_ms: self.quiescence.after_ms, ..Quiescence::default() };
-        if let State::Leader(leader) = &mut self.state {
+        if let RoleState::Leader(leader) = &mut self.state {
             // No heartbeats were sent while quiesced, so that time does not count against the peers.
             for peer in &mut leader.peers {
                 peer.heard(0, 0, now_ns.min(peer.heard_ns() + now_ns.saturating_sub(since_ns)));

@@ -2,7 +2,7 @@
 
 use keypact_protocol::{NodeId, Plant, ReadLevel, Refusal, Reply, RequestId, Sink, planted};
 
-use super::{Raft, State};
+use super::{Raft, RoleState};
 
 /// A ReadIndex read that awaits confirmation of the leadership by a quorum.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +37,7 @@ impl Raft {
         }
         self.quiescence.note_request();
         let leader: Option<NodeId> = self.leader;
-        let State::Leader(state) = &self.state else {
+        let RoleState::Leader(state) = &self.state else {
             return self.refuse(id, Refusal::NotLeader { leader }, out);
         };
         let index = self.commit;
@@ -55,7 +55,7 @@ impl Raft {
             }
             self.counters.lease_fallbacks += 1;
         }
-        let State::Leader(state) = &mut self.state else { unreachable!("checked above") };
+        let RoleState::Leader(state) = &mut self.state else { unreachable!("checked above") };
         if state.reads.len() >= self.config.max_pending_reads {
             self.counters.refused_overload += 1;
             return self.refuse(id, Refusal::Overloaded, out);
@@ -68,7 +68,7 @@ impl Raft {
     /// Answers the pending reads whose round is confirmed, provided that an entry of the current term is
     /// committed.
     pub(super) fn answer_confirmed_reads(&mut self, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let plant = planted(Plant::ReadIndexBeforeOwnCommit);
         if self.commit < leader.term_start && !plant {
             return;

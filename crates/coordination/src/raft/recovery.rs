@@ -17,7 +17,7 @@ use super::membership::Active;
 use super::quiesce::Quiescence;
 use super::rng::Rng;
 use super::stall::{Allowance, Lag};
-use super::{Config, Counters, HardState, Membership, Raft, Record, State};
+use super::{Config, Counters, HardState, Membership, Raft, Record, RoleState};
 
 /// A Raft member during recovery. Pass it each stored record with [`Recover::replay`], then call
 /// [`Recover::finish`] to obtain the [`Raft`].
@@ -226,7 +226,7 @@ impl Recover<Raft> for Recovering {
             // A committed entry precedes its commit record in the log, or is in the checkpoint.
             commit: self.commit.clamp(base.index, last_index),
             delivered: base.index,
-            state: State::Follower,
+            state: RoleState::Follower,
             leader: None,
             last_contact_ns: 0,
             timeout_ns: 0,

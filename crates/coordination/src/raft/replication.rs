@@ -21,7 +21,7 @@ use keypact_protocol::{NodeId, Sink, SnapshotRead};
 use super::distance::split_round;
 use super::leader::Leader;
 use super::membership::Active;
-use super::{AppendOutcome, Body, Config, Member, Raft, Seat, State, Timer};
+use super::{AppendOutcome, Body, Config, Member, Raft, RoleState, Seat, Timer};
 
 /// The maximum number of appends per peer in one flush. Later flushes send the rest.
 const FRAMES_PER_FLUSH: usize = 4;
@@ -474,7 +474,7 @@ impl Raft {
         out: &mut impl Sink<Raft>,
     ) {
         let last_index = self.tail.last().index;
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let newest = leader.rounds.newest();
         let Some(peer) = leader.peer_mut(from) else { return };
         peer.heard(round, newest, now_ns);
@@ -500,7 +500,7 @@ impl Raft {
     /// Sends each peer its pending entries, subject to flow control and batching, or starts a snapshot if
     /// they are compacted.
     pub(super) fn flush_appends(&mut self, now_ns: u64, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let round = self.distances.request(leader.rounds.newest());
         let (base, last) = (self.tail.base(), self.tail.last());
         let config = &self.config;
@@ -564,7 +564,7 @@ impl Raft {
     /// Follows [`Raft::flush_appends`], which has delayed entries until `due_ns`.
     #[inline]
     fn end_appends(&mut self, due_ns: u64, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let (last_index, durable_index) = (self.tail.last().index, self.tail.durable_index());
         leader.shared_pacing.end_flush();
         leader.log_may_wait = due_ns < u64::MAX && {
@@ -581,7 +581,7 @@ impl Raft {
 
     /// Ends the batching delay of each peer that has yet to be sent the entry at `index`.
     pub(super) fn send_delayed_through(&mut self, index: u64, now_ns: u64, out: &mut impl Sink<Raft>) {
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let mut was_delayed = false;
         for peer in &mut leader.peers {
             if peer.state == ProgressState::Replicate && peer.next <= index {
@@ -595,7 +595,7 @@ impl Raft {
 
     /// Records that [`Timer::Gather`] has fired.
     pub(super) fn on_gather_timer(&mut self, now_ns: u64) {
-        if let State::Leader(leader) = &mut self.state {
+        if let RoleState::Leader(leader) = &mut self.state {
             leader.gather_due_ns = u64::MAX;
             leader.shared_pacing.on_timer(now_ns);
         }
@@ -606,14 +606,14 @@ impl Raft {
     /// after a flush; [`Timer::Gather`] triggers the next one.
     #[must_use]
     pub fn log_may_wait(&self) -> bool {
-        matches!(&self.state, State::Leader(leader) if leader.log_may_wait)
+        matches!(&self.state, RoleState::Leader(leader) if leader.log_may_wait)
     }
 
     /// The number of further proposals after which group commit sends the entries that it delays.
     #[doc(hidden)]
     #[must_use]
     pub fn awaited_entries(&self) -> u64 {
-        let State::Leader(leader) = &self.state else { return 0 };
+        let RoleState::Leader(leader) = &self.state else { return 0 };
         leader.group_commit.awaited(self.tail.last().index)
     }
 }

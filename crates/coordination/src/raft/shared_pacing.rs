@@ -7,7 +7,7 @@
 
 use keypact_protocol::NodeId;
 
-use super::{Raft, State};
+use super::{Raft, RoleState};
 
 /// Whether a leader's pacing is shared, and when its spare peers are served next.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl Raft {
     #[must_use]
     #[inline]
     pub fn has_unsent_entries(&self) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
+        let RoleState::Leader(leader) = &self.state else { return false };
         leader.peers.iter().any(|peer| peer.next() <= self.tail.last().index)
     }
 
@@ -62,7 +62,7 @@ impl Raft {
     #[doc(hidden)]
     #[inline]
     pub fn share_pacing(&mut self, mut preference: impl FnMut(NodeId, Option<u64>) -> u32) {
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         leader.shared_pacing.is_on = self.distances.has_spares(&self.config);
         for peer in &mut leader.peers {
             let rating = preference(peer.id(), peer.acknowledgement_ns.take());
@@ -75,7 +75,7 @@ impl Raft {
     #[doc(hidden)]
     #[inline]
     pub fn pace_alone(&mut self) {
-        if let State::Leader(leader) = &mut self.state
+        if let RoleState::Leader(leader) = &mut self.state
             && leader.shared_pacing.is_on
         {
             leader.shared_pacing = SharedPacing::default();

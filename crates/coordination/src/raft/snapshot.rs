@@ -21,7 +21,7 @@ use keypact_log::{CheckpointMeta, ChunkRead, Outgoing, Position};
 use keypact_protocol::{NodeId, Sink, SnapshotChunk, SnapshotInput, SnapshotRead};
 
 use super::checkpoint::Checkpoint;
-use super::{Body, Membership, Raft, Record, SnapshotOutcome, State};
+use super::{Body, Membership, Raft, Record, RoleState, SnapshotOutcome};
 
 /// The number of chunks in a batch, 4 MiB in total. Chunk 0 is a batch of its own, so the peer responds
 /// before the bulk of the data is sent.
@@ -71,7 +71,7 @@ impl Raft {
     }
 
     fn outgoing_mut(&mut self, to: NodeId) -> Option<&mut Outgoing> {
-        let State::Leader(leader) = &mut self.state else { return None };
+        let RoleState::Leader(leader) = &mut self.state else { return None };
         leader.peer_mut(to)?.outgoing.as_mut()
     }
 
@@ -106,7 +106,7 @@ impl Raft {
         let resend_ns = self.resend_ns();
         // A live peer's last contact may be its reply to the previous heartbeat.
         let window_ns = resend_ns.max(2 * self.config.heartbeat_ns());
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         for peer in &mut leader.peers {
             let to = peer.id();
             // Do not retransmit to an unresponsive peer.
@@ -132,7 +132,7 @@ impl Raft {
         out: &mut impl Sink<Raft>,
     ) {
         let last_index = self.tail.last().index;
-        let State::Leader(leader) = &mut self.state else { return };
+        let RoleState::Leader(leader) = &mut self.state else { return };
         let Some(peer) = leader.peer_mut(from) else { return };
         peer.heard(0, 0, now_ns);
         peer.acknowledged();

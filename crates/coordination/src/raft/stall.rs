@@ -8,7 +8,7 @@ use keypact_protocol::NodeId;
 
 use super::config::ns;
 use super::replication::Progress;
-use super::{Raft, State};
+use super::{Raft, RoleState};
 
 /// Replication has stalled after this many election timeouts without progress.
 const STALL_TIMEOUTS: u64 = 10;
@@ -88,7 +88,7 @@ impl Raft {
         let extra_ns = self.allowance.at(now_ns) + self.disk.quorum_wait_ns;
         let limit = self.stall_heartbeats() + 2 * extra_ns / self.config.heartbeat_ns();
         let last = self.tail.last().index;
-        let State::Leader(leader) = &mut self.state else { return false };
+        let RoleState::Leader(leader) = &mut self.state else { return false };
         leader.peers.iter_mut().for_each(|peer| peer.count_heartbeat(last, limit));
         let (commit, heartbeats) = leader.commit_wait;
         let waited = if commit == self.commit && commit < last { heartbeats + 1 } else { 0 };
@@ -125,7 +125,7 @@ impl Raft {
     }
 
     fn progress_of(&self, peer: NodeId) -> Option<&Progress> {
-        let State::Leader(leader) = &self.state else { return None };
+        let RoleState::Leader(leader) = &self.state else { return None };
         leader.peers.iter().find(|progress| progress.id() == peer)
     }
 

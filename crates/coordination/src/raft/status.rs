@@ -4,7 +4,7 @@ use keypact_log::{Position, Tail};
 use keypact_protocol::NodeId;
 
 use super::replication::Progress;
-use super::{Config, HardState, Membership, ProgressState, Raft, Seat, State};
+use super::{Config, HardState, Membership, ProgressState, Raft, RoleState, Seat};
 
 /// A member's current role in leader election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -152,10 +152,10 @@ impl Raft {
     #[must_use]
     pub fn role(&self) -> Role {
         match &self.state {
-            State::Follower => Role::Follower,
-            State::PreCandidate(_) => Role::PreCandidate,
-            State::Candidate(_) => Role::Candidate,
-            State::Leader(_) => Role::Leader,
+            RoleState::Follower => Role::Follower,
+            RoleState::PreCandidate(_) => Role::PreCandidate,
+            RoleState::Candidate(_) => Role::Candidate,
+            RoleState::Leader(_) => Role::Leader,
         }
     }
 
@@ -213,7 +213,7 @@ impl Raft {
     #[must_use]
     pub fn term_start(&self) -> Option<u64> {
         match &self.state {
-            State::Leader(leader) => Some(leader.term_start),
+            RoleState::Leader(leader) => Some(leader.term_start),
             _ => None,
         }
     }
@@ -228,7 +228,7 @@ impl Raft {
     #[must_use]
     pub fn pending_reads(&self) -> usize {
         match &self.state {
-            State::Leader(leader) => leader.reads.len(),
+            RoleState::Leader(leader) => leader.reads.len(),
             _ => 0,
         }
     }
@@ -236,7 +236,7 @@ impl Raft {
     /// The replication status of every other member; empty unless this member is the leader.
     pub fn peers(&self) -> impl Iterator<Item = PeerStatus> + '_ {
         let peers = match &self.state {
-            State::Leader(leader) => leader.peers.as_slice(),
+            RoleState::Leader(leader) => leader.peers.as_slice(),
             _ => &[],
         };
         peers.iter().map(|peer: &Progress| PeerStatus {

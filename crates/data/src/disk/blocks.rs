@@ -91,7 +91,7 @@ impl BlockStream {
             stream: Arc::clone(stream),
             number: pool.next_number.fetch_add(1, Relaxed),
             length: bytes.len(),
-            state: Lock::new(State { place: Place::Memory(bytes), pinned: Weak::new() }),
+            state: Lock::new(BlockLocation { place: Place::Memory(bytes), pinned: Weak::new() }),
         });
         lock(&pool.listed).insert(block.number, Arc::downgrade(&block));
         Block(Form::Movable(block))
@@ -111,7 +111,7 @@ enum Place {
     Disk(Extent),
 }
 
-struct State {
+struct BlockLocation {
     place: Place,
     pinned: Weak<Bytes>,
 }
@@ -120,7 +120,7 @@ struct Movable {
     stream: Arc<Stream>,
     number: u64,
     length: usize,
-    state: Lock<State>,
+    state: Lock<BlockLocation>,
 }
 
 impl Movable {

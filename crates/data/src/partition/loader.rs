@@ -65,7 +65,7 @@ impl fmt::Display for LoadError {
 
 impl core::error::Error for LoadError {}
 
-enum State {
+enum LoadPhase {
     Head,
     Entries { meta: SnapshotMeta, store: Store, expected: u64, hash_sum: u64 },
     Ended { meta: SnapshotMeta, store: Store },
@@ -73,7 +73,7 @@ enum State {
 
 /// Takes the chunks of one snapshot in order. Holds the partition so far and at most one entry's bytes.
 pub struct Loader {
-    state: State,
+    state: LoadPhase,
     sequence: u32,
     /// The part of the stream that is not yet understood.
     rest: BytesMut,
@@ -97,7 +97,7 @@ impl Loader {
     /// Before the first chunk.
     pub fn new() -> Loader {
         Loader {
-            state: State::Head,
+            state: LoadPhase::Head,
             sequence: 0,
             rest: BytesMut::new(),
             last_seen: false,
@@ -131,14 +131,14 @@ impl Loader {
     /// The values that should be written before the next chunk.
     #[doc(hidden)]
     pub fn plan_spill(&mut self) -> Option<Spill> {
-        let State::Entries { store, .. } = &mut self.state else { return None };
+        let LoadPhase::Entries { store, .. } = &mut self.state else { return None };
         self.arrivals.as_mut()?.plan_spill(store)
     }
 
     /// Takes the result of that write. Returns what it has replaced, which may take long to free.
     #[doc(hidden)]
     pub fn finish_spill(&mut self, spilled: Spilled) -> Option<impl Send + use<>> {
-        let State::Entries { store, .. } = &mut self.state else { return None };
+        let LoadPhase::Entries { store, .. } = &mut self.state else { return None };
         store.finish_spill(spilled);
         Some(core::mem::take(&mut store.garbage)).filter(|garbage| !garbage.is_empty())
     }
@@ -146,7 +146,9 @@ impl Loader {
     /// What state the snapshot has, once its first chunk is in.
     pub fn meta(&self) -> Option<SnapshotMeta> {
         match &self.state {
-            State::Entries { meta, .. } | State::Ended { meta, .. } if !self.has_failed => Some(*meta),
+            LoadPhase::Entries { meta, .. } | LoadPhase::Ended { meta, .. } if !self.has_failed => {
+                Some(*meta)
+            }
             _ => None,
         }
     }
@@ -170,7 +172,7 @@ impl Loader {
     pub fn finish(self) -> Result<Partition, LoadError> {
         match self.state {
             _ if self.has_failed => Err(LoadError::Failed),
-            State::Ended { meta, mut store } if self.last_seen && self.rest.is_empty() => {
+            LoadPhase::Ended { meta, mut store } if self.last_seen && self.rest.is_empty() => {
                 store.watches = self.watches;
                 Ok(Partition::restored(store, meta.applied_index, meta.applied_stamp_ms))
             }
@@ -202,7 +204,7 @@ impl Loader {
         self.sequence = self.sequence.checked_add(1).ok_or(LoadError::Sequence)?;
         self.rest.extend_from_slice(&chunk[CHUNK_HEADER_BYTES..]);
         self.understand()?;
-        match self.last_seen && !matches!(self.state, State::Ended { .. }) {
+        match self.last_seen && !matches!(self.state, LoadPhase::Ended { .. }) {
             true => Err(LoadError::Incomplete),
             false => Ok(()),
         }
@@ -210,13 +212,13 @@ impl Loader {
 
     /// Takes off `rest` all that is whole.
     fn understand(&mut self) -> Result<(), LoadError> {
-        if let State::Head = self.state {
+        if let LoadPhase::Head = self.state {
             if self.rest.len() < META_BYTES {
                 return Ok(());
             }
             self.state = head(self.rest.split_to(META_BYTES).freeze(), self.feed_area.as_ref())?;
         }
-        while let State::Entries { meta, store, expected, hash_sum } = &mut self.state {
+        while let LoadPhase::Entries { meta, store, expected, hash_sum } = &mut self.state {
             match self.rest.first() {
                 None => return Ok(()),
                 Some(&END) => {
@@ -228,11 +230,12 @@ impl Loader {
                     {
                         return Err(LoadError::Contents);
                     }
-                    let State::Entries { meta, store, .. } = core::mem::replace(&mut self.state, State::Head)
+                    let LoadPhase::Entries { meta, store, .. } =
+                        core::mem::replace(&mut self.state, LoadPhase::Head)
                     else {
                         unreachable!("just matched")
                     };
-                    self.state = State::Ended { meta, store };
+                    self.state = LoadPhase::Ended { meta, store };
                 }
                 Some(_) => {
                     check_lengths(&self.rest, meta.limits)?;
@@ -286,7 +289,7 @@ fn take_huge_string(rest: &mut BytesMut, store: &mut Store) -> Result<(), LoadEr
     Ok(())
 }
 
-fn head(mut bytes: Bytes, feed_area: Option<&SpillArea>) -> Result<State, LoadError> {
+fn head(mut bytes: Bytes, feed_area: Option<&SpillArea>) -> Result<LoadPhase, LoadError> {
     let applied_index = bytes.get_u64_le();
     let applied_stamp_ms = bytes.get_u64_le();
     let mut hash_key = [0; 16];
@@ -300,7 +303,7 @@ fn head(mut bytes: Bytes, feed_area: Option<&SpillArea>) -> Result<State, LoadEr
     let mut store = Store::new(hash_key, limits);
     feed_area.into_iter().for_each(|area| store.feed.move_to(area));
     store.local.observe_time(applied_stamp_ms);
-    Ok(State::Entries { meta, store, expected, hash_sum: 0 })
+    Ok(LoadPhase::Entries { meta, store, expected, hash_sum: 0 })
 }
 
 /// Refuses an oversize record by its header, before the rest is buffered.

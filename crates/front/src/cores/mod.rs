@@ -21,7 +21,7 @@ use crate::host::messages::MessageKind;
 /// Variants are encoded by position: only append. All take the same connection, and so keep their order.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Message {
-    State(State),
+    State(CoreReport),
     /// The sender has accepted `SHUTDOWN`.
     Stop {
         skips_checkpoints: bool,
@@ -37,7 +37,7 @@ pub(crate) enum Message {
 
 /// What a core tells its siblings about itself.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct State {
+pub(crate) struct CoreReport {
     /// The memory of its data that cannot go to disk.
     pinned_bytes: u64,
     /// The size of its data, in memory or on disk.
@@ -55,9 +55,9 @@ struct Assignment {
 }
 
 pub struct Cores {
-    own: State,
+    own: CoreReport,
     /// A sibling that is down keeps its last state, because it will need that memory again.
-    siblings: SortedMap<NodeId, State>,
+    siblings: SortedMap<NodeId, CoreReport>,
     /// The service's setting `cores`.
     count: u64,
     memory: MemoryDivision,
@@ -87,7 +87,7 @@ impl Cores {
         let count = own_core(&host.node).map_or(1, |core| core.count.into());
         let limit_bytes = host.node.options().memory_limit_bytes.saturating_mul(count);
         let mut cores = Cores {
-            own: State {
+            own: CoreReport {
                 pinned_bytes: 0,
                 stored_bytes: 0,
                 not_ready: Some("it is starting".to_owned()),
@@ -171,7 +171,12 @@ impl Cores {
     }
 
     /// Takes a sibling's state. Returns the parameters that this core must now set, with their values.
-    pub(crate) fn receive(&mut self, host: &mut Host, from: NodeId, state: State) -> Vec<(String, String)> {
+    pub(crate) fn receive(
+        &mut self,
+        host: &mut Host,
+        from: NodeId,
+        state: CoreReport,
+    ) -> Vec<(String, String)> {
         let mut changed = Vec::new();
         for (name, assignment) in &state.parameters {
             if self.own.parameters.get(name).is_none_or(|known| known < assignment) {

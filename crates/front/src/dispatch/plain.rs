@@ -1,7 +1,7 @@
 //! The short path of a [`Class::Fast`] command on a plain connection.
 //!
 //! A connection is plain if no feature has to see its commands or hold them back. No fast command changes that, so the dispatcher
-//! decides it once for a run of them. A read that the node answers at once takes no position in the order of replies.
+//! decides it once for a burst of them. A read that the node answers at once takes no position in the order of replies.
 
 use keypact_data::internal::ReadReply;
 use keypact_data::{Command, Flags};

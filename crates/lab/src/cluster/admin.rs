@@ -6,7 +6,7 @@ use keypact_resp::Value;
 use keypact_simulator::{Counters, Random};
 
 use super::history::{Outcome, field, items};
-use super::keyspace::{Keyspace, Replication, State};
+use super::keyspace::{Keyspace, KeyspacePhase, Replication};
 use super::regions::geography::Geography;
 
 /// One request. The numbers are indices of a keyspace and of a key in it.
@@ -61,12 +61,12 @@ pub(super) struct Admin {
 pub(super) fn unfinished(keyspaces: &[Keyspace]) -> Option<(Task, String)> {
     keyspaces.iter().enumerate().find_map(
         |(at, Keyspace { name, options, placement, state, .. })| match state {
-            State::Planned => {
+            KeyspacePhase::Planned => {
                 Some((Task::Create(at), format!("KEYSPACE CREATE {name} {options} {placement}")))
             }
-            State::Creating => Some((Task::Inspect(at), format!("KEYSPACE INFO {name}"))),
-            State::Dropping => Some((Task::Drop(at), format!("KEYSPACE DROP {name}"))),
-            State::Active | State::Dropped => None,
+            KeyspacePhase::Creating => Some((Task::Inspect(at), format!("KEYSPACE INFO {name}"))),
+            KeyspacePhase::Dropping => Some((Task::Drop(at), format!("KEYSPACE DROP {name}"))),
+            KeyspacePhase::Active | KeyspacePhase::Dropped => None,
         },
     )
 }
@@ -119,7 +119,7 @@ impl Admin {
             return Some((Task::Change("change-cancelled"), command));
         }
         let active: Vec<usize> =
-            (0..keyspaces.len()).filter(|at| keyspaces[*at].state == State::Active).collect();
+            (0..keyspaces.len()).filter(|at| keyspaces[*at].state == KeyspacePhase::Active).collect();
         let adoptable = active.iter().copied().find(|at| keyspaces[*at].is_in_default);
         let at = adoptable.filter(|_| random.chance(300_000)).unwrap_or_else(|| random.pick(&active));
         let keyspace = &mut keyspaces[at];
@@ -133,7 +133,7 @@ impl Admin {
         let [from, to] = [(); 2].map(|()| random.between(1, self.nodes));
         let (counter, words) = match random.below(20) {
             0 if at > 0 && !keyspace.may_be_in_default && !self.never_drops => {
-                keyspace.state = State::Dropping;
+                keyspace.state = KeyspacePhase::Dropping;
                 keyspace.dropped_ns = now_ns;
                 self.wanted.push(random.pick(&self.replications));
                 return unfinished(keyspaces);
@@ -178,18 +178,18 @@ impl Admin {
         let is_definite = !matches!(reply, Value::Error(error) if error.code != "ERR");
         match task {
             Task::Create(at) | Task::Inspect(at) if reply.is_ok() || has_state(reply, "active") => {
-                keyspaces[at].state = State::Active;
+                keyspaces[at].state = KeyspacePhase::Active;
                 self.counters.add("keyspace-created", 1);
             }
             Task::Create(at) => {
-                keyspaces[at].state = State::Creating;
+                keyspaces[at].state = KeyspacePhase::Creating;
                 if matches!(reply, Value::Error(error) if error.message.starts_with("SURVIVE")) {
                     keyspaces[at].placement.clear();
                 }
             }
-            Task::Inspect(at) if is_unknown => keyspaces[at].state = State::Planned,
+            Task::Inspect(at) if is_unknown => keyspaces[at].state = KeyspacePhase::Planned,
             Task::Drop(at) if reply.is_ok() || is_unknown => {
-                keyspaces[at].state = State::Dropped;
+                keyspaces[at].state = KeyspacePhase::Dropped;
                 self.counters.add("keyspace-dropped", 1);
             }
             Task::Change(counter) => self.counters.add(counter, u64::from(!is_error)),
@@ -214,7 +214,7 @@ fn plan_audit(keyspaces: &[Keyspace], loses_disks: bool) -> VecDeque<Task> {
     let mut tasks: VecDeque<Task> = cancels.chain([Task::AwaitMoves]).collect();
     for (at, keyspace) in keyspaces.iter().enumerate() {
         let keys = 0..keyspace.keys.len();
-        if keyspace.state == State::Dropped {
+        if keyspace.state == KeyspacePhase::Dropped {
             tasks.extend(keys.map(|key| Task::ReadDropped(at, key)));
             continue;
         }

@@ -6,7 +6,7 @@ use keypact_simulator::{Counters, MILLISECOND_NS, Random, SECOND_NS, Violation};
 
 use super::admin::{Admin, Task, unfinished};
 use super::history::{Operation, SCRIPT};
-use super::keyspace::{Keyspace, Replication, State};
+use super::keyspace::{Keyspace, KeyspacePhase, Replication};
 use super::removals;
 use crate::clients::{self, Answer, Workload, require};
 
@@ -80,7 +80,7 @@ impl ClusterWorkload {
     fn open_keys(&self) -> Vec<(usize, usize)> {
         let mut open = Vec::new();
         for (at, keyspace) in
-            self.keyspaces.iter().enumerate().filter(|(_, keyspace)| keyspace.state == State::Active)
+            self.keyspaces.iter().enumerate().filter(|(_, keyspace)| keyspace.state == KeyspacePhase::Active)
         {
             for (index, key) in keyspace.keys.iter().enumerate() {
                 let is_recent =
@@ -147,7 +147,7 @@ impl ClusterWorkload {
     /// The keyspace that this client writes to in a burst.
     fn burst_keyspace(&self, client: usize, now_ns: u64) -> Option<usize> {
         let (at, until_ns) = self.burst.filter(|_| client == BURST_CLIENT && self.healed_ns.is_none())?;
-        (now_ns < until_ns && self.keyspaces[at].state == State::Active).then_some(at)
+        (now_ns < until_ns && self.keyspaces[at].state == KeyspacePhase::Active).then_some(at)
     }
 
     fn draw_write(&mut self, client: &mut Client<'_>, at: usize) -> Pipeline {
@@ -190,12 +190,12 @@ impl ClusterWorkload {
         if let Some((at, key, index)) = awaited.operation {
             let Keyspace { state, keys, .. } = &mut self.keyspaces[at];
             let is_expected = keys[key].finish(index, &reply, now_ns).is_some();
-            require(is_expected || *state != State::Active, "expected-reply", || {
+            require(is_expected || *state != KeyspacePhase::Active, "expected-reply", || {
                 format!("{:?} on key {} got the reply {reply:?}", keys[key].operations[index], keys[key].name)
             })?;
         }
         if let Some((at, index, step)) = awaited.removal
-            && self.keyspaces[at].state == State::Active
+            && self.keyspaces[at].state == KeyspacePhase::Active
             && let Err(violation) = self.keyspaces[at].removals[index].answered(step, &reply)
             && self.keyspaces[at].contract.was_always_linearizable()
         {
@@ -292,7 +292,7 @@ impl Workload for ClusterWorkload {
             counters.add(if removal.expires { "key-expired" } else { "key-deleted" }, removal.is_gone.into());
             counters.add("field-expired", (removal.is_hash && removal.is_gone).into());
         }
-        let is_audited = |keyspace: &&Keyspace| self.is_audited() && keyspace.state == State::Active;
+        let is_audited = |keyspace: &&Keyspace| self.is_audited() && keyspace.state == KeyspacePhase::Active;
         for keyspace in self
             .keyspaces
             .iter()

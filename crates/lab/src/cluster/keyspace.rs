@@ -58,7 +58,7 @@ impl Replication {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum State {
+pub(super) enum KeyspacePhase {
     Planned,
     /// A `CREATE` may have been applied.
     Creating,
@@ -84,7 +84,7 @@ pub(super) struct Keyspace {
     pub(super) is_in_default: bool,
     /// A `KEEP` was sent, after which a `DROP` might not delete the keys.
     pub(super) may_be_in_default: bool,
-    pub(super) state: State,
+    pub(super) state: KeyspacePhase,
     pub(super) keys: Vec<Key>,
     pub(super) removals: Vec<Removal>,
     /// When the first `DROP` was sent. Nothing is promised of later operations.
@@ -108,7 +108,7 @@ impl Keyspace {
             is_ranged: false,
             is_in_default: false,
             may_be_in_default: false,
-            state: State::Planned,
+            state: KeyspacePhase::Planned,
             dropped_ns: u64::MAX,
             losses: Value::Array(Vec::new()),
         }
@@ -117,7 +117,7 @@ impl Keyspace {
     /// The keyspace that every cluster has.
     pub(super) fn initial() -> Keyspace {
         Keyspace {
-            state: State::Active,
+            state: KeyspacePhase::Active,
             ..Keyspace::new("default".to_owned(), Replication::Raft, &Kind::ALL[..2])
         }
     }
@@ -151,7 +151,7 @@ impl Keyspace {
 
     /// It is not created, so its keys are in `default` until it adopts them.
     pub(super) fn begin_in_default(&mut self) {
-        self.state = State::Active;
+        self.state = KeyspacePhase::Active;
         self.replication = Replication::Raft;
         self.is_ranged = false;
         self.is_in_default = true;
@@ -181,6 +181,6 @@ impl Keyspace {
         }
         // Only a keyspace that may have been asynchronous is asked for its losses; for the others none is allowed.
         let keys: Vec<Key> = self.keys.iter().map(|key| self.contract.accountable(key)).collect();
-        if self.state == State::Active { check_losses(&keys, &self.losses) } else { Ok(()) }
+        if self.state == KeyspacePhase::Active { check_losses(&keys, &self.losses) } else { Ok(()) }
     }
 }

@@ -3,7 +3,7 @@
 use keypact_node::CATALOG;
 use keypact_simulator::Costs;
 
-use super::keyspace::State;
+use super::keyspace::KeyspacePhase;
 use super::*;
 use crate::clients::WholeNode;
 
@@ -30,7 +30,7 @@ fn calm(nodes: usize, clients: u32, policies: &[(Replication, String)]) -> Clust
     let swarm = Swarm { costs: Costs { count_bytes: true, ..Costs::default() }, ..Swarm::calm(nodes) };
     let mut world = World::new(assemble(swarm, clients), 1);
     world.begin().unwrap();
-    while world.clients().workload.keyspaces.iter().any(|keyspace| keyspace.state != State::Active) {
+    while world.clients().workload.keyspaces.iter().any(|keyspace| keyspace.state != KeyspacePhase::Active) {
         assert!(world.now_ns() < 30 * SECOND_NS, "the keyspaces were not created");
         run(&mut world, 1);
     }

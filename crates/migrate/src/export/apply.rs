@@ -8,7 +8,7 @@ use keypact_resp::{Arguments, Value};
 
 use super::Stop;
 use super::standby::Standby;
-use super::state::State;
+use super::state::ExportState;
 use crate::link::{Link, Pipeline, error_in, items, number};
 use crate::output::note;
 use crate::seen::Seen;
@@ -74,7 +74,7 @@ fn lacks_each<const N: usize>(target: &mut Link, names: [&str; N]) -> io::Result
 }
 
 /// Repeats the warnings about the operations and values that were left out or replaced.
-pub(super) fn warn_of(state: &State) {
+pub(super) fn warn_of(state: &ExportState) {
     let used = OPTIONAL.iter().filter(|(name, _)| state.missing_operations.contains(*name));
     let skipped = state.skipped.causes().into_iter().map(Unsupported::reason);
     for warning in used.map(|(_, warning)| *warning).chain(skipped).collect::<SortedSet<_>>() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Stop;
 use super::apply::warn_of;
 use super::standby::{Standby, needs_replace};
-use super::state::{Stage, State};
+use super::state::{ExportState, Stage};
 use crate::compare::digest::{Digester, KEYS_PER_PIPELINE, hash};
 use crate::host::Instant;
 use crate::import::deadlines::Shift;
@@ -105,9 +105,9 @@ impl Standby {
     }
 
     /// Stops any export that still runs, and restores the deadlines. It can be repeated.
-    pub(super) fn promote(mut self) -> io::Result<State> {
+    pub(super) fn promote(mut self) -> io::Result<ExportState> {
         self.rewrite_state(|_, stored| match stored {
-            Some(state) => Ok(State { stage: Stage::Promoted, ..state }),
+            Some(state) => Ok(ExportState { stage: Stage::Promoted, ..state }),
             None => Err(permanent(
                 "no export has followed into the target; give the same URL as with --follow, with its database",
             )),

@@ -11,7 +11,7 @@ use keypact_node::internal::sorted::SortedSet;
 
 use super::keyspaces::Keyspaces;
 use super::snapshot::Snapshot;
-use super::state::{STATE_KEY, Stage, State};
+use super::state::{ExportState, STATE_KEY, Stage};
 use crate::clock::time_in;
 use crate::copy::Transfer;
 use crate::feeds::copier::Cancellation;
@@ -39,7 +39,7 @@ pub(super) struct PeriodicCopy {
     source: Server,
     target: Server,
     keyspaces: Keyspaces,
-    /// See [`State::owner`].
+    /// See [`ExportState::owner`].
     owner: (u64, u64),
     cancellation: Cancellation,
     /// For reading the state.
@@ -114,7 +114,7 @@ impl PeriodicCopy {
         }
         if self.checked_at.is_none_or(|time| time.elapsed() >= STATE_CHECK_INTERVAL) {
             self.link.select(self.home())?;
-            let state = State::parse(&self.link.require(&[b"GET", STATE_KEY.as_bytes()])?)?;
+            let state = ExportState::parse(&self.link.require(&[b"GET", STATE_KEY.as_bytes()])?)?;
             if !state.is_some_and(|state| state.owner == self.owner && state.stage == Stage::Following) {
                 return Err(io::Error::other("the target's state has changed"));
             }

@@ -9,7 +9,7 @@ use keypact_resp::{Arguments, CommandParser, Value};
 
 use super::keyspaces::Keyspaces;
 use super::skipped::Overflow;
-use super::state::{STATE_KEY, Stage, State};
+use super::state::{ExportState, STATE_KEY, Stage};
 use super::{FinishRequest, Stop};
 use crate::host::channel::{Receiver, sync_channel};
 use crate::host::{self, thread};
@@ -58,7 +58,7 @@ pub(super) struct Standby {
     pub(super) layout: Layout,
     journal: Journal,
     /// What the next commit stores.
-    pub(super) state: State,
+    pub(super) state: ExportState,
     /// The part of the last committed state that only this process knows.
     overflow: Overflow,
     pub(super) batch: Batch,
@@ -112,7 +112,7 @@ impl Standby {
             server: link.server().clone(),
             layout: Layout::read(&mut link, home)?,
             journal: Journal::new(link, home, STATE_KEY.into(), true),
-            state: State::default(),
+            state: ExportState::default(),
             overflow: Overflow::default(),
             batch: Batch::default(),
             seen: None,
@@ -137,9 +137,9 @@ impl Standby {
         database == self.journal.database && key == STATE_KEY.as_bytes()
     }
 
-    pub(super) fn stored_state(&mut self) -> io::Result<Option<State>> {
+    pub(super) fn stored_state(&mut self) -> io::Result<Option<ExportState>> {
         self.journal.link.select(self.journal.database)?;
-        State::parse(&self.journal.link.require(&[b"GET", STATE_KEY.as_bytes()])?)
+        ExportState::parse(&self.journal.link.require(&[b"GET", STATE_KEY.as_bytes()])?)
     }
 
     /// Fails if the cluster with this id may not be exported to the target. Changes nothing there.
@@ -165,13 +165,13 @@ impl Standby {
     }
 
     /// The state from which to continue.
-    fn admit(&self, stored: Option<State>) -> io::Result<State> {
+    fn admit(&self, stored: Option<ExportState>) -> io::Result<ExportState> {
         let (source, database) = (self.source.clone(), self.server.database);
         let Some(state) = stored else {
             if !self.replace {
                 self.require_empty()?;
             }
-            return Ok(State { source, database, ..State::default() });
+            return Ok(ExportState { source, database, ..ExportState::default() });
         };
         let obstacle = match state.stage {
             Stage::Promoted => {
@@ -190,7 +190,14 @@ impl Standby {
         let is_same_source = (&state.source, state.database) == (&source, database);
         let keyspaces = if is_same_source { state.keyspaces.clone() } else { Keyspaces::default() };
         match self.replace {
-            true => Ok(State { source, database, stage: Stage::Following, cursor: None, keyspaces, ..state }),
+            true => Ok(ExportState {
+                source,
+                database,
+                stage: Stage::Following,
+                cursor: None,
+                keyspaces,
+                ..state
+            }),
             false => Err(needs_replace(obstacle)),
         }
     }
@@ -230,12 +237,12 @@ impl Standby {
     /// Replaces the target's state with the result of `change`, even if another export stored it.
     pub(super) fn rewrite_state(
         &mut self,
-        mut change: impl FnMut(&mut Standby, Option<State>) -> io::Result<State>,
+        mut change: impl FnMut(&mut Standby, Option<ExportState>) -> io::Result<ExportState>,
     ) -> io::Result<()> {
         (self.batch, self.seen) = (Batch::default(), None);
         self.state = retry(&self.request.clone(), || {
-            let stored = State::parse(&self.journal.watch()?)?;
-            let state = State { serial: host::random()? >> 1, ..change(self, stored)? };
+            let stored = ExportState::parse(&self.journal.watch()?)?;
+            let state = ExportState { serial: host::random()? >> 1, ..change(self, stored)? };
             self.journal.overwrite(&state.encode()).map(|()| state)
         })?;
         self.overflow = Overflow::default();

@@ -32,7 +32,7 @@ pub(super) enum Stage {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct State {
+pub(super) struct ExportState {
     /// Counts the processes that have followed, with a random number for ties. The highest one may write.
     pub(super) owner: (u64, u64),
     /// Starts at random and counts the commits, so that no two values are equal.
@@ -61,13 +61,13 @@ pub(super) struct State {
     pub(super) allowed_missing: Vec<Unsupported>,
 }
 
-impl State {
-    pub(super) fn parse(stored: &Value) -> io::Result<Option<State>> {
+impl ExportState {
+    pub(super) fn parse(stored: &Value) -> io::Result<Option<ExportState>> {
         let state = stored.as_bytes().map(serde_json::from_slice).transpose();
-        let mut state: Option<State> =
+        let mut state: Option<ExportState> =
             state.map_err(|error| permanent(format!("the target's key {STATE_KEY} is damaged: {error}")))?;
         // An earlier release has recorded skipped Bloom filters in this way.
-        if let Some(State { skipped, missing_operations, .. }) = &mut state {
+        if let Some(ExportState { skipped, missing_operations, .. }) = &mut state {
             skipped
                 .unlisted
                 .extend(missing_operations.iter().filter_map(|name| Unsupported::of_operation(name)));

@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::copier::{Copier, Urgency};
 use super::indexes::Indexes;
 use super::layout::Layout;
-use super::state::State;
+use super::state::ImportState;
 use super::task::{Complaints, End, Key, Task};
 use crate::host::{Instant, thread};
 use crate::journal::Journal;
@@ -54,7 +54,7 @@ struct Round<'a> {
 pub(super) struct Scanner<'a> {
     task: &'a Task,
     journal: &'a mut Journal,
-    state: &'a mut State,
+    state: &'a mut ImportState,
     source: Link,
     copier: Copier<'a>,
     indexes: Indexes,
@@ -65,7 +65,7 @@ impl<'a> Scanner<'a> {
     pub(super) fn new(
         task: &'a Task,
         journal: &'a mut Journal,
-        state: &'a mut State,
+        state: &'a mut ImportState,
         layout: &Layout,
     ) -> Self {
         let copier = Copier::new(task, layout.max_argument_bytes);

@@ -4,7 +4,7 @@ use std::io;
 
 use keypact_resp::Arguments;
 
-use super::state::State;
+use super::state::ImportState;
 use super::task::Task;
 use crate::indexes::Mirror;
 use crate::indexes::logged::Logged;
@@ -29,12 +29,12 @@ impl Indexes {
     }
 
     /// For an event that matters only if the source has had indexes: a start, a snapshot or a flush.
-    pub(super) fn doubt(&mut self, state: &State) {
+    pub(super) fn doubt(&mut self, state: &ImportState) {
         self.is_stale |= state.aliases.is_some() || !state.indexes.is_empty();
     }
 
     /// Takes a command of the replication stream.
-    pub(super) fn observe(&mut self, logged: Logged, command: &Arguments, state: &mut State) {
+    pub(super) fn observe(&mut self, logged: Logged, command: &Arguments, state: &mut ImportState) {
         let name = command.get(1).unwrap_or_default();
         if matches!(logged, Logged::Synonyms | Logged::Dictionary) {
             return self.mirror.warn(format!("Keypact cannot hold {}", logged.subject(name)));
@@ -48,7 +48,7 @@ impl Indexes {
         &mut self,
         task: &Task,
         journal: &mut Journal,
-        state: &mut State,
+        state: &mut ImportState,
     ) -> io::Result<()> {
         // All shards of a cluster have the same definitions.
         if self.is_stale

@@ -54,7 +54,7 @@ use events::Scanner;
 use layout::Layout;
 use progress::{Phase, Progress, Status};
 use replay::{Replay, Stop};
-use state::{State, state_key};
+use state::{ImportState, state_key};
 use task::{Complaints, End, Key, PATIENCE, Task};
 
 const TICK: Duration = Duration::from_millis(20);
@@ -121,7 +121,7 @@ fn prepare(options: &mut Options) -> io::Result<()> {
         states = check_sides(options)?;
         Ok(())
     })?;
-    let is_fenced = |state: &State| state.is_registered && registration.is_some();
+    let is_fenced = |state: &ImportState| state.is_registered && registration.is_some();
     if states.iter().any(|state| state.may_be_copying() && !is_fenced(state))
         && !NodeBug::ImportOvertakesKilledRun.is_planted()
     {
@@ -134,10 +134,10 @@ fn prepare(options: &mut Options) -> io::Result<()> {
 
 /// Returns the shards' stored states, and adds the target's other nodes to its addresses. A run that resumes waits for its
 /// source instead of failing.
-fn check_sides(options: &mut Options) -> io::Result<Vec<State>> {
+fn check_sides(options: &mut Options) -> io::Result<Vec<ImportState>> {
     let mut target = Link::new(&options.target, None);
     target.select(options.database.unwrap_or(0))?;
-    let stored = State::parse(&target.require(&[b"GET", &state_key(0)])?)?;
+    let stored = ImportState::parse(&target.require(&[b"GET", &state_key(0)])?)?;
     if stored.as_ref().is_none_or(|state| state.database != options.database) {
         if !options.replace {
             scan_all(&options.target, options.database, |_, database, keys| match keys.is_empty() {
@@ -159,7 +159,7 @@ fn check_sides(options: &mut Options) -> io::Result<Vec<State>> {
     match stored {
         Some(first) if first.others_may_postpone => {
             target.select(options.database.unwrap_or(0))?;
-            State::read_all(&mut target)
+            ImportState::read_all(&mut target)
         }
         only => Ok(only.into_iter().collect()),
     }
@@ -372,7 +372,7 @@ fn clean_up(options: &Options, postponed: Postponed) -> io::Result<()> {
 fn try_clean_up(options: &Options, home: u64, postponed: Postponed) -> io::Result<()> {
     let mut target = Link::new(&options.target, None);
     target.select(home)?;
-    let mut states = State::read_all(&mut target)?;
+    let mut states = ImportState::read_all(&mut target)?;
     if postponed.is_any() {
         // A key may expire from now on, so a run that resumes must copy everything.
         for (shard, state) in states.iter_mut().enumerate() {

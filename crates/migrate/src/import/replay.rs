@@ -30,7 +30,7 @@ use super::moves::Window;
 use super::queue::Chunk;
 use super::recopy::Dump;
 use super::snapshot;
-use super::state::{Position, State};
+use super::state::{ImportState, Position};
 use super::task::{Complaints, End, Key, Task};
 use crate::host::Instant;
 use crate::host::channel::RecvTimeoutError;
@@ -75,7 +75,7 @@ enum Committed {
 pub(super) struct Replay<'a> {
     task: &'a Arc<Task>,
     journal: &'a mut Journal,
-    state: &'a mut State,
+    state: &'a mut ImportState,
     layout: Layout,
     source: Link,
     complaints: Complaints,
@@ -116,7 +116,7 @@ impl<'a> Replay<'a> {
     pub(super) fn new(
         task: &'a Arc<Task>,
         journal: &'a mut Journal,
-        state: &'a mut State,
+        state: &'a mut ImportState,
         layout: Layout,
     ) -> Self {
         let mut dirty = Dirty::default();

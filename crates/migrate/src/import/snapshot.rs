@@ -10,7 +10,7 @@ use keypact_node::internal::sorted::{SortedMap, SortedSet};
 use super::deadlines::Postponed;
 use super::queue::{Chunk, Reader};
 use super::recopy::for_each_command;
-use super::state::State;
+use super::state::ImportState;
 use super::task::Task;
 use crate::copy::QUEUED_BATCHES;
 use crate::host::channel::sync_channel;
@@ -34,7 +34,7 @@ pub(super) fn purge(
     task: &Task,
     database: Option<u64>,
     journal: &mut Journal,
-    state: &mut State,
+    state: &mut ImportState,
 ) -> io::Result<()> {
     task.retry(|| {
         scan_all(&task.options.target, database.or(task.options.database), |target, database, keys| {
@@ -52,7 +52,12 @@ pub(super) fn purge(
 /// Starts again if the target is away for long.
 ///
 /// Returns the database in which the stream continues. A replica passes on its primary's stream without a new `SELECT`.
-pub(super) fn load(task: &Task, file: &[Chunk], journal: &mut Journal, state: &mut State) -> io::Result<u64> {
+pub(super) fn load(
+    task: &Task,
+    file: &[Chunk],
+    journal: &mut Journal,
+    state: &mut ImportState,
+) -> io::Result<u64> {
     task.retry(|| {
         purge(task, None, journal, state)?;
         // A function may have moved to another library, which could not be loaded beside the old one.
@@ -130,7 +135,7 @@ fn copy_file(task: &Task, file: &[Chunk], writer: &mut Writer) -> io::Result<(u6
 }
 
 /// Postpones a batch's deadlines, and records its libraries.
-fn prepare(mut batch: Batch, postponed: &mut Postponed, state: &mut State) -> Batch {
+fn prepare(mut batch: Batch, postponed: &mut Postponed, state: &mut ImportState) -> Batch {
     for step in &mut batch.steps {
         // Expiry cannot explain the loss of a key whose deadline is postponed.
         if let Step::Key { expires_ms, .. } = step {

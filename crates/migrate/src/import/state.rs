@@ -41,7 +41,7 @@ pub(super) struct Position {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct State {
+pub(super) struct ImportState {
     /// Starts at random and counts the commits, so that no two values are equal.
     pub(super) serial: u64,
     pub(super) source: String,
@@ -80,16 +80,16 @@ pub(super) struct State {
     next_count_at: Option<Instant>,
 }
 
-impl State {
-    pub(super) fn parse(stored: &Value) -> io::Result<Option<State>> {
+impl ImportState {
+    pub(super) fn parse(stored: &Value) -> io::Result<Option<ImportState>> {
         let state = stored.as_bytes().map(serde_json::from_slice).transpose();
         state.map_err(|error| permanent(format!("a key {KEY_PREFIX}* of the target is damaged: {error}")))
     }
 
     /// The shards of one run, or of an earlier and larger cluster, have consecutive numbers.
-    pub(super) fn read_all(target: &mut Link) -> io::Result<Vec<State>> {
+    pub(super) fn read_all(target: &mut Link) -> io::Result<Vec<ImportState>> {
         let mut states = Vec::new();
-        while let Some(state) = State::parse(&target.require(&[b"GET", &state_key(states.len())])?)? {
+        while let Some(state) = ImportState::parse(&target.require(&[b"GET", &state_key(states.len())])?)? {
             states.push(state);
         }
         Ok(states)
@@ -142,11 +142,11 @@ impl State {
 
 impl Journal {
     /// Reads the state and writes it back.
-    pub(super) fn claim(task: &Task, is_transactional: bool) -> io::Result<(Journal, State)> {
+    pub(super) fn claim(task: &Task, is_transactional: bool) -> io::Result<(Journal, ImportState)> {
         let (database, key) = (task.options.database.unwrap_or(0), state_key(task.index));
         let mut journal = Journal::new(task.target(), database, key, is_transactional);
         let state = task.retry(|| {
-            let mut state = State::parse(&journal.watch()?)?.unwrap_or_default();
+            let mut state = ImportState::parse(&journal.watch()?)?.unwrap_or_default();
             state.serial = host::random()? >> 1;
             state.is_registered = task.options.target.registration.is_some();
             if (state.fingerprint, state.database) != (task.fingerprint, task.options.database) {
@@ -160,7 +160,12 @@ impl Journal {
     }
 
     /// Applies `batch` and stores `state`, both exactly once or neither.
-    pub(super) fn commit(&mut self, task: &Task, batch: &Pipeline, state: &mut State) -> io::Result<Outcome> {
+    pub(super) fn commit(
+        &mut self,
+        task: &Task,
+        batch: &Pipeline,
+        state: &mut ImportState,
+    ) -> io::Result<Outcome> {
         state.count_evictions_if_due(task)?;
         state.skipped = task.progress().left_out.causes().filter(|cause| !cause.needs_name()).collect();
         state.serial += 1;
@@ -197,11 +202,11 @@ impl Journal {
     }
 
     /// Shows the nodes that the import is running. The state's position must be the stored one.
-    pub(super) fn keep_alive(&mut self, task: &Task, state: &mut State) -> io::Result<()> {
+    pub(super) fn keep_alive(&mut self, task: &Task, state: &mut ImportState) -> io::Result<()> {
         if state.is_heartbeat_due() { self.store(task, state) } else { Ok(()) }
     }
 
-    pub(super) fn store(&mut self, task: &Task, state: &mut State) -> io::Result<()> {
+    pub(super) fn store(&mut self, task: &Task, state: &mut ImportState) -> io::Result<()> {
         match self.commit(task, &Pipeline::default(), state)? {
             Outcome::Refused(reason) => Err(refused(&reason)),
             _ => Ok(()),

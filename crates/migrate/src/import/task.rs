@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::progress::Progress;
-use super::state::{State, is_state_key};
+use super::state::{ImportState, is_state_key};
 use crate::finish::FinishRequest;
 use crate::host::thread;
 use crate::link::{Link, is_permanent, permanent};
@@ -120,7 +120,7 @@ impl Task {
     }
 
     /// Fails if a full copy would delete the keys of another source.
-    pub(super) fn allow_full_copy(&self, state: &mut State) -> io::Result<()> {
+    pub(super) fn allow_full_copy(&self, state: &mut ImportState) -> io::Result<()> {
         let addresses = &self.options.source.addresses;
         if !self.options.replace && !state.source.is_empty() && !addresses.contains(&state.source) {
             let other = state.source.escape_debug();

@@ -27,11 +27,11 @@ pub(super) struct Router {
     reader: Reader,
     /// The key of a huge record that is being passed on in pieces, and the number of bytes that it lacks.
     huge: (Vec<u8>, usize),
-    state: State,
+    state: RoutingState,
 }
 
 #[derive(Default)]
-struct State {
+struct RoutingState {
     database: u8,
     rows: Vec<(usize, RecordChange)>,
     rows_bytes: usize,
@@ -51,7 +51,7 @@ struct Dividing<'a> {
     catalog: &'a Catalog,
     /// In the restore of one keyspace, it takes all keys, whatever their database in the backup.
     only: Option<&'a KeyspaceDescriptor>,
-    state: &'a mut State,
+    state: &'a mut RoutingState,
     shares: Shares,
 }
 

@@ -6,10 +6,10 @@
 //! Each part of [`Shared`] is defined in a module of its own, which takes what it needs as arguments and does not import this one. Only
 //! the operations that combine several parts are here. State that belongs to one feature or layer does not go into `Shared`.
 
+pub(crate) mod burst;
 mod disks;
 mod keyspaces;
 pub(crate) mod lease_clock;
-pub(crate) mod run;
 
 use std::collections::VecDeque;
 
@@ -66,7 +66,7 @@ pub(crate) struct Shared {
     /// Every replica writes to these.
     pub(crate) tracking: Streams,
     pub(crate) arena: DraftArena,
-    pub(crate) run: run::Run,
+    pub(crate) burst: burst::Burst,
     /// The memory used by all replicas' data, as of their last flush, and by the definitions of indexes.
     pub(crate) used_memory: u64,
     /// The part of it that limits do not count.
@@ -112,7 +112,7 @@ impl Shared {
             large_frames: LargeFrames::default(),
             tracking: Streams::default(),
             arena: DraftArena::default(),
-            run: run::Run::default(),
+            burst: burst::Burst::default(),
             used_memory: 0,
             second_copies: SecondCopies::default(),
             spills: Default::default(),

@@ -12,7 +12,7 @@ use super::message::{Place, Window};
 use crate::sorted::SortedMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum State {
+pub(super) enum LanePhase {
     /// A target of the handoff with this index, which the consumer has yet to pass.
     Waiting(usize),
     Active,
@@ -31,7 +31,7 @@ pub(super) struct Lane {
     pub(super) group: GroupId,
     /// An index into the merge's keyspaces.
     pub(super) keyspace: usize,
-    pub(super) state: State,
+    pub(super) state: LanePhase,
     /// Whether the group still served its keyspace when the call looked at the catalog.
     pub(super) is_current: bool,
     pub(super) progress: Progress,
@@ -73,7 +73,7 @@ impl Lane {
     pub(super) fn new(
         group: GroupId,
         keyspace: usize,
-        state: State,
+        state: LanePhase,
         is_current: bool,
         progress: Progress,
     ) -> Lane {
@@ -134,7 +134,7 @@ impl Lane {
 
     /// Whether its next record is unknown, although it may have one.
     pub(super) fn is_starved(&self) -> bool {
-        self.state == State::Active
+        self.state == LanePhase::Active
             && self.records.is_empty()
             && self.end.is_none_or(|end| self.fetched < end)
     }
@@ -142,7 +142,7 @@ impl Lane {
     /// Whether to read more. That begins before the records run out, so that all logs are read in the same round.
     pub(super) fn wants_records(&self) -> bool {
         let is_low = self.fetched - self.position() <= self.read_bytes as u64 / 2;
-        self.state == State::Active
+        self.state == LanePhase::Active
             && self.end.is_none_or(|end| is_low && (self.is_stale || self.fetched < end))
     }
 

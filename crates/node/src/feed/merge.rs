@@ -19,7 +19,7 @@ use keypact_protocol::Bug;
 use keypact_resp::ErrorReply;
 use smallvec::SmallVec;
 
-use super::lane::{Lookup, State};
+use super::lane::{LanePhase, Lookup};
 use super::output::{Header, Output, Part};
 use super::plan::Plan;
 use super::request::{gap, lost};
@@ -91,7 +91,7 @@ impl Merge {
 
     /// Whether everything is delivered that had committed when the call first heard from each log.
     pub(super) fn is_caught_up(&self) -> bool {
-        let mut active = self.plan.lanes.iter().filter(|lane| lane.state == State::Active);
+        let mut active = self.plan.lanes.iter().filter(|lane| lane.state == LanePhase::Active);
         self.mode == Mode::Reading
             && self.passed == self.plan.handoffs.len()
             && active.all(|lane| lane.goal.is_some_and(|goal| goal <= lane.position()))
@@ -163,9 +163,9 @@ impl Merge {
         let sources: Vec<usize> = self.sources(self.passed).map(|(lane, _)| lane).collect();
         let time_ms = sources.iter().map(|lane| lanes[*lane].progress.time_ms).max().unwrap_or(0);
         let retired = if handoff.retires_sources { &sources[..] } else { &[] };
-        retired.iter().for_each(|lane| self.plan.lanes[*lane].state = State::Finished);
-        for lane in self.plan.lanes.iter_mut().filter(|lane| lane.state == State::Waiting(self.passed)) {
-            lane.state = State::Active;
+        retired.iter().for_each(|lane| self.plan.lanes[*lane].state = LanePhase::Finished);
+        for lane in self.plan.lanes.iter_mut().filter(|lane| lane.state == LanePhase::Waiting(self.passed)) {
+            lane.state = LanePhase::Active;
             lane.progress.time_ms = time_ms;
         }
         let followed = &mut self.plan.keyspaces[*keyspace];
@@ -178,11 +178,11 @@ impl Merge {
     /// Also extends what is skipped to the fences of the handoffs that must be passed.
     fn has_reached_start(&mut self) -> bool {
         let behind = || self.plan.lanes.iter().filter(|lane| lane.position() < lane.skip_to);
-        let handoffs =
-            behind().filter_map(|lane| if let State::Waiting(it) = lane.state { Some(it + 1) } else { None });
+        let handoffs = behind()
+            .filter_map(|lane| if let LanePhase::Waiting(it) = lane.state { Some(it + 1) } else { None });
         self.skipped_handoffs = handoffs.fold(self.skipped_handoffs, usize::max);
         if self.passed >= self.skipped_handoffs {
-            return behind().all(|lane| lane.state == State::Finished);
+            return behind().all(|lane| lane.state == LanePhase::Finished);
         }
         for (lane, fence) in self.sources(self.passed).collect::<Vec<_>>() {
             let lane = &mut self.plan.lanes[lane];
@@ -194,7 +194,7 @@ impl Merge {
     #[inline]
     fn enqueue(&self, index: usize, queue: &mut Queue) {
         let lane = &self.plan.lanes[index];
-        if lane.state == State::Active && (self.mode == Mode::Reading || lane.position() < lane.skip_to) {
+        if lane.state == LanePhase::Active && (self.mode == Mode::Reading || lane.position() < lane.skip_to) {
             queue.extend(lane.head().map(|head| Reverse((head.time_ms, index, head.start))));
         }
     }
@@ -268,22 +268,22 @@ impl Merge {
                 lane.share(id).and_then(|record| record.share.as_ref()).map(|it| it.prepared_at);
             match (lane.state, prepared_at, lane.lookups.get(&id)) {
                 _ if other == index => {}
-                (State::Waiting(handoff), ..) => {
+                (LanePhase::Waiting(handoff), ..) => {
                     self.skipped_handoffs =
                         self.skipped_handoffs.max(if is_reading { 0 } else { handoff + 1 });
                     wait = wait.or(Some(Wait::Outside));
                 }
-                (State::Active, Some(at), _)
+                (LanePhase::Active, Some(at), _)
                     if at <= lane.position() || Bug::FeedDependencySkipped.is_planted() =>
                 {
                     involved.push(other)
                 }
-                (State::Active, Some(at), _) => {
+                (LanePhase::Active, Some(at), _) => {
                     lane.skip_to = lane.skip_to.max(at);
                     wait = Some(Wait::Lane(other));
                 }
-                (State::Finished, ..) | (_, _, Some(Lookup::Absent)) if !is_reading => {}
-                (State::Finished, ..) | (_, _, Some(Lookup::Absent)) => {
+                (LanePhase::Finished, ..) | (_, _, Some(Lookup::Absent)) if !is_reading => {}
+                (LanePhase::Finished, ..) | (_, _, Some(Lookup::Absent)) => {
                     return Err(lost(self.plan.keyspace_of(other).name()));
                 }
                 (_, _, lookup) => {

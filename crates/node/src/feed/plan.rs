@@ -4,7 +4,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 
 use super::cursor::{Cursor, Progress};
-use super::lane::{Lane, State};
+use super::lane::{Lane, LanePhase};
 use super::output::Label;
 use super::request::{Selection, gap};
 use crate::Catalog;
@@ -93,7 +93,7 @@ impl Plan {
             selected.iter().flat_map(|keyspace| &keyspace.groups).copied().collect();
         for (index, (keyspace, handoff)) in plan.handoffs.iter().enumerate() {
             let lane = |group: &GroupId| {
-                Lane::new(*group, *keyspace, State::Waiting(index), false, Progress::default())
+                Lane::new(*group, *keyspace, LanePhase::Waiting(index), false, Progress::default())
             };
             plan.lanes.extend(handoff.targets.iter().map(lane));
         }
@@ -138,7 +138,7 @@ impl Plan {
         }
         let progress = logs.into_iter().flatten().cloned().chain(core::iter::repeat_with(Progress::default));
         self.lanes.extend(
-            groups.iter().zip(progress).map(|(it, at)| Lane::new(*it, index, State::Active, false, at)),
+            groups.iter().zip(progress).map(|(it, at)| Lane::new(*it, index, LanePhase::Active, false, at)),
         );
         self.handoffs.extend(lineage.handoffs_after(revision).iter().map(|handoff| (index, handoff.clone())));
         self.keyspaces.push(Followed {
@@ -179,7 +179,7 @@ impl Plan {
             logs: Vec::new(),
         };
         let mut all: Vec<_> = self.keyspaces.iter().map(|keyspace| (keyspace.id, at(keyspace))).collect();
-        for lane in self.lanes.iter().filter(|lane| lane.state == State::Active) {
+        for lane in self.lanes.iter().filter(|lane| lane.state == LanePhase::Active) {
             all[lane.keyspace].1.logs.push(lane.progress.clone());
         }
         Cursor { keyspaces: all.into_iter().collect(), ended_feeds: self.catalog.topology().ended_feeds() }

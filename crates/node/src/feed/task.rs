@@ -19,7 +19,7 @@ use keypact_resp::{ErrorReply, Value};
 
 use self::parking::Pace;
 use super::cursor::{Cursor, ScanCursor, Text};
-use super::lane::State;
+use super::lane::LanePhase;
 use super::link::Link;
 use super::merge::{Merge, Mode};
 use super::message::{Ask, Message, Question, Start, Subject, frontier_of, ids_of};
@@ -575,7 +575,7 @@ impl Task {
         }
         for index in 0..self.planned().plan.lanes.len() {
             let lane = &self.merge.as_ref().expect("no job has it").plan.lanes[index];
-            match lane.wanted.filter(|id| lane.state == State::Active && !lane.lookups.contains_key(id)) {
+            match lane.wanted.filter(|id| lane.state == LanePhase::Active && !lane.lookups.contains_key(id)) {
                 _ if self.questions.has(lane.group) => {}
                 Some(id) if !lane.is_starved() => {
                     self.ask(cx, link, index, Question::Find { id: id.into(), from: lane.place() }, None)

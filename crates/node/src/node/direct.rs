@@ -1,6 +1,6 @@
 //! The short path of a client's plain command, past the session layer and the router's planning.
 //!
-//! The node, the connection and each replica are checked once per [run](crate::env::run). A read is then answered at once, a write is
+//! The node, the connection and each replica are checked once per [burst](crate::env::burst). A read is then answered at once, a write is
 //! proposed, and a command for another node joins that node's batch. A feature that is in use only sends a command down the general path.
 
 use keypact_data::Command;
@@ -9,13 +9,13 @@ use keypact_protocol::{Context, GroupId};
 
 use super::Node;
 use crate::SessionId;
-use crate::env::run::is_plain;
+use crate::env::burst::is_plain;
 use crate::replica::Candidate;
 use crate::session::select_behaviour;
 
 /// The last connection that was found to need nothing from the session layer.
 pub(super) struct Checked {
-    run: u64,
+    burst: u64,
     session: SessionId,
     database: u8,
     /// The router has said that its reads have nothing to wait for.
@@ -23,7 +23,7 @@ pub(super) struct Checked {
 }
 
 impl Checked {
-    pub(super) const NONE: Checked = Checked { run: 0, session: SessionId(0), database: 0, is_idle: false };
+    pub(super) const NONE: Checked = Checked { burst: 0, session: SessionId(0), database: 0, is_idle: false };
 }
 
 impl Node {
@@ -40,45 +40,45 @@ impl Node {
         if command.spec().is_write() {
             return None;
         }
-        let group = self.resolve_in_run(session, command, context)?;
+        let group = self.resolve_in_burst(session, command, context)?;
         if !self.checked.is_idle {
             self.checked.is_idle = self.plane.router.is_plain(session);
         }
         let replica = self.plane.groups.get_mut(group).filter(|_| self.checked.is_idle)?;
-        let reply = replica.read_in_run(Candidate { session, command, context }, &mut self.shared)?;
+        let reply = replica.read_in_burst(Candidate { session, command, context }, &mut self.shared)?;
         self.shared.budgets.client_latency.record(context.now_ns, false, context);
         Some(reply)
     }
 
     /// The database and the group of a plain command, which must then go to the router.
     #[inline(always)]
-    pub(super) fn route_in_run(
+    pub(super) fn route_in_burst(
         &mut self,
         session: SessionId,
         command: &mut Command,
         context: Context,
     ) -> Option<(u8, GroupId)> {
-        let group = self.resolve_in_run(session, command, context)?;
+        let group = self.resolve_in_burst(session, command, context)?;
         self.checked.is_idle = false;
         Some((self.checked.database, group))
     }
 
     /// The group of a command's key, unless the command, its connection or the node needs the general path.
     #[inline(always)]
-    fn resolve_in_run(
+    fn resolve_in_burst(
         &mut self,
         session: SessionId,
         command: &mut Command,
         context: Context,
     ) -> Option<GroupId> {
-        if !is_plain(command) || !self.shared.enter_run(context) {
+        if !is_plain(command) || !self.shared.enter_burst(context) {
             return None;
         }
-        let run = self.shared.run.number();
+        let burst = self.shared.burst.number();
         let catalog = &self.shared.catalog;
-        if (self.checked.run, self.checked.session) != (run, session) {
+        if (self.checked.burst, self.checked.session) != (burst, session) {
             self.checked =
-                Checked { run, session, database: self.sessions.plain_database(session)?, is_idle: false };
+                Checked { burst, session, database: self.sessions.plain_database(session)?, is_idle: false };
         }
         select_behaviour(command, catalog, &self.shared.options, self.shared.memory.budget());
         let key = command.argument(1).filter(|_| catalog.version_awaited_by(command).is_none())?;

@@ -22,7 +22,7 @@ impl Node {
 
     #[cold]
     fn shorten_leases(&mut self, missed_ns: u64) {
-        self.shared.run.end();
+        self.shared.burst.end();
         self.shared.catalog_lease.shorten(missed_ns);
         self.controller.note_missed_time(missed_ns);
         for replica in self.plane.groups.unordered_mut() {

@@ -122,10 +122,10 @@ impl Node {
         context: Context,
         io: &mut dyn NodeIo,
     ) {
-        if let Some(place) = self.route_in_run(session, &mut command, context) {
+        if let Some(place) = self.route_in_burst(session, &mut command, context) {
             let env = &mut Env { shared: &mut self.shared, io, context };
-            self.plane.router.execute_in_run((session, seq), command, place, &mut self.plane.groups, env);
-            if self.shared.run.has_ended() {
+            self.plane.router.execute_in_burst((session, seq), command, place, &mut self.plane.groups, env);
+            if self.shared.burst.has_ended() {
                 self.settle(context, io);
             }
         } else if self.shared.fatal.is_none() {
@@ -310,10 +310,10 @@ impl Node {
         }
     }
 
-    /// Runs everything that was queued, and what that queues in turn. Every input ends with this, except the commands of a run.
+    /// Runs everything that was queued, and what that queues in turn. Every input ends with this, except the commands of a burst.
     #[inline]
     fn settle(&mut self, context: Context, io: &mut dyn NodeIo) {
-        self.shared.run.end();
+        self.shared.burst.end();
         loop {
             self.plane.settle(&mut Env { shared: &mut self.shared, io, context });
             let Some(call) = self.shared.calls.pop_front() else { return };

@@ -78,7 +78,7 @@ enum Stage {
 pub(super) enum Test {
     /// The reason cannot concern a command that the short path takes. For example, it takes no read that needs an entry.
     Never,
-    /// The answer is the same for all commands of a [run](crate::env::run), so it is cached.
+    /// The answer is the same for all commands of a [burst](crate::env::burst), so it is cached.
     PerRun,
     PerCommand,
 }

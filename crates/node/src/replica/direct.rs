@@ -1,7 +1,7 @@
-//! The short path at a replica, which caches the answers of [admission](super::admission) for the length of a [run](crate::env::run).
+//! The short path at a replica, which caches the answers of [admission](super::admission) for the length of a [burst](crate::env::burst).
 //!
 //! It never holds back or refuses a command. While any [`Reason`] applies, it leaves the command to the general path. Reads also need a
-//! [`Clearance`] from the protocol, which they share until the run ends or the replica takes a write.
+//! [`Clearance`] from the protocol, which they share until the burst ends or the replica takes a write.
 
 use keypact_data::internal::ReadReply;
 use keypact_data::{Command, Partition};
@@ -39,14 +39,18 @@ impl Clearance {
 }
 
 impl Replica {
-    /// Answers a read of a run, unless it needs the router. The protocol gets no input, so the replica need not be activated.
+    /// Answers a read of a burst, unless it needs the router. The protocol gets no input, so the replica need not be activated.
     #[inline(always)]
-    pub(crate) fn read_in_run(&mut self, read: Candidate<'_>, shared: &mut Shared) -> Option<ReadReply<'_>> {
+    pub(crate) fn read_in_burst(
+        &mut self,
+        read: Candidate<'_>,
+        shared: &mut Shared,
+    ) -> Option<ReadReply<'_>> {
         let clearance = match self.reads.cleared {
-            Some((run, clearance)) if run == shared.run.number() => clearance,
+            Some((burst, clearance)) if burst == shared.burst.number() => clearance,
             _ => {
                 let clearance = self.clear_for_reads(read, shared)?;
-                self.reads.cleared = Some((shared.run.number(), clearance));
+                self.reads.cleared = Some((shared.burst.number(), clearance));
                 clearance
             }
         };
@@ -91,16 +95,16 @@ impl Replica {
         self.reads.clearance(Freshness::Policy, &self.core, &self.staleness, read.context)
     }
 
-    /// Whether a client's write of a run can be proposed at once. The replica must have been activated.
+    /// Whether a client's write of a burst can be proposed at once. The replica must have been activated.
     #[inline(always)]
-    pub(crate) fn admits_in_run(
+    pub(crate) fn admits_in_burst(
         &mut self,
         origin: Origin,
         session: SessionId,
         command: &Command,
         env: &Env<'_>,
     ) -> bool {
-        if self.cleared_run != env.shared.run.number() && !self.clear_for_writes(session, command, env) {
+        if self.cleared_burst != env.shared.burst.number() && !self.clear_for_writes(session, command, env) {
             return false;
         }
         let write = Candidate::new(session, command, env);
@@ -126,7 +130,7 @@ impl Replica {
             },
         );
         if !is_declined {
-            self.cleared_run = env.shared.run.number();
+            self.cleared_burst = env.shared.burst.number();
         }
         !is_declined
     }

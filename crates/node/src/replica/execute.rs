@@ -48,9 +48,9 @@ impl Replica {
         Some(value)
     }
 
-    /// [`Replica::execute`] for a write that [`Replica::admits_in_run`] has accepted.
+    /// [`Replica::execute`] for a write that [`Replica::admits_in_burst`] has accepted.
     #[inline(always)]
-    pub(crate) fn write_in_run(
+    pub(crate) fn write_in_burst(
         &mut self,
         ticket: Ticket,
         client: Client,
@@ -187,7 +187,7 @@ impl Replica {
             return self.requests.push_without_lane(pending);
         }
         // The protocol has refused the entry or delivered it at once, or earlier entries wait for a job.
-        env.shared.run.end();
+        env.shared.burst.end();
         let (_, previous) = self.requests.begin_write(ticket.origin, pending);
         let is_redirect = |reply: &mut Reply| matches!(*reply, Reply::Refused { id: refused, why: Refusal::NotLeader { .. } | Refusal::NoQuorum } if refused == id);
         if self.core.output.replies.pop_if(is_redirect).is_some() {

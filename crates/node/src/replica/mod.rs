@@ -183,8 +183,8 @@ pub(crate) struct Replica {
     shipping: Shipping,
     pub(crate) staleness: Staleness,
     pub(crate) monitor: Monitor,
-    /// The last [run](crate::env::run) whose writes concerned no component.
-    cleared_run: u64,
+    /// The last [burst](crate::env::burst) whose writes concerned no component.
+    cleared_burst: u64,
     /// The protocol has had effects that the components have not been flushed for.
     has_effects: bool,
 }
@@ -223,7 +223,7 @@ impl Replica {
             shipping: Shipping::default(),
             staleness: Staleness::default(),
             monitor: Monitor::default(),
-            cleared_run: 0,
+            cleared_burst: 0,
             has_effects: false,
         }
     }

@@ -261,8 +261,8 @@ impl Quarantine {
         }));
         self.follow_version(&env.shared.catalog);
         env.shared.stopped.insert(core.group);
-        // The commands of a run assume that the partition stays.
-        env.shared.run.end();
+        // The commands of a burst assume that the partition stays.
+        env.shared.burst.end();
     }
 
     /// The entry at which the replica has stopped, if only for a reload.

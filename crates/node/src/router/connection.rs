@@ -267,9 +267,9 @@ impl Connection {
         }
     }
 
-    /// [`Connection::accept`] for a command of a run, which needs no plan.
+    /// [`Connection::accept`] for a command of a burst, which needs no plan.
     #[inline(always)]
-    pub(super) fn accept_in_run(
+    pub(super) fn accept_in_burst(
         &mut self,
         seq: u64,
         command: Command,
@@ -284,12 +284,12 @@ impl Connection {
             || (queue.has_session && !command.spec().is_write())
             || (queue.attachment.is_some() && scope.env.shared.catalog.awaits_late_fence(group))
         {
-            scope.env.shared.run.end();
+            scope.env.shared.burst.end();
             return self.accept(seq, command, routing, Recipient::Client, scope);
         }
         let header = self.next_header(seq, &command, routing, Recipient::Client, scope.env.now_ns());
         self.queue.milestones.on_accepted();
-        self.streams.of(group).push_in_run(header, command, &mut self.queue, scope);
+        self.streams.of(group).push_in_burst(header, command, &mut self.queue, scope);
     }
 
     /// Whether a new command for one group can go to its stream, because no earlier one waits for a route.

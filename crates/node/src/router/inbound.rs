@@ -15,7 +15,7 @@ use keypact_protocol::{GroupId, NodeId};
 use super::stream::RETENTION_MARGIN_MS;
 use crate::completion::Resume;
 use crate::env::Env;
-use crate::env::run::is_plain;
+use crate::env::burst::is_plain;
 use crate::groups::Groups;
 use crate::groups::holds::restore_refuses;
 use crate::notices::Module;
@@ -298,10 +298,10 @@ impl Inbound {
         );
     }
 
-    /// Starts a plain command as part of a [run](crate::env::run), if it is the next of its stream and has nothing to wait for. After
+    /// Starts a plain command as part of a [burst](crate::env::burst), if it is the next of its stream and has nothing to wait for. After
     /// `None`, it must go to [`Inbound::receive`].
     #[inline]
-    pub(crate) fn receive_in_run(
+    pub(crate) fn receive_in_burst(
         &mut self,
         (from, group): (NodeId, GroupId),
         forward: &Forward,
@@ -319,7 +319,7 @@ impl Inbound {
             && conditions.revision == env.shared.catalog.revision()
             && conditions.after.is_none()
             && !env.shared.tracking.has_subscribers();
-        if !is_candidate || !env.shared.enter_run(env.context) {
+        if !is_candidate || !env.shared.enter_burst(env.context) {
             return None;
         }
         let id = *self.ids.get(&Key { node: from, boot_id: forward.life, session: session.0, group })?;
@@ -328,16 +328,16 @@ impl Inbound {
             let origin = Origin::Remote(id);
             let replica = groups.activate(group, env.shared)?;
             if conditions.term != Some(replica.view().term)
-                || !replica.admits_in_run(origin, session, command, env)
+                || !replica.admits_in_burst(origin, session, command, env)
             {
                 return None;
             }
             stream.in_flight.push_back(place);
             env.shared.pacing.note_forwarded_write(from);
-            replica.write_in_run(Ticket { origin, number: place }, (from, session), command, env);
+            replica.write_in_burst(Ticket { origin, number: place }, (from, session), command, env);
         } else {
             let replica = groups.get_mut(group).filter(|_| stream.in_flight.is_empty())?;
-            let result = replica.read_in_run(Candidate::new(session, command, env), env.shared)?;
+            let result = replica.read_in_burst(Candidate::new(session, command, env), env.shared)?;
             stream.sender.answer(place, result, None, env);
         }
         stream.next_place = place + 1;

@@ -61,9 +61,9 @@ pub(super) struct Leaders {
     revision: u64,
     /// From this node to each member; empty in a cluster without regions.
     distances: Table<NodeId, Distance>,
-    /// The results of [`Leaders::target_in_run`] for the run with the number `run`.
+    /// The results of [`Leaders::target_in_burst`] for the burst with the number `burst`.
     targets: Table<GroupId, (Target, Option<u64>)>,
-    run: u64,
+    burst: u64,
 }
 
 impl Leaders {
@@ -87,13 +87,13 @@ impl Leaders {
 
     /// The leader and the [term to name](Leaders::term_for), if all plain commands for the group go to that other node.
     #[inline(always)]
-    pub(super) fn target_in_run(
+    pub(super) fn target_in_burst(
         &mut self,
         group: GroupId,
         groups: &Groups,
         shared: &Shared,
     ) -> Option<(Target, Option<u64>)> {
-        if core::mem::replace(&mut self.run, shared.run.number()) != shared.run.number() {
+        if core::mem::replace(&mut self.burst, shared.burst.number()) != shared.burst.number() {
             self.targets.clear();
         }
         self.targets.get(&group).copied().or_else(|| self.add_target(group, groups, shared))

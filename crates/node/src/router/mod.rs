@@ -185,10 +185,10 @@ impl Router {
         connection.join_if_busy(&mut self.busy);
     }
 
-    /// [`Router::execute`] for a client's command in a [run](crate::env::run), whose database and group are known. The run ends unless the
+    /// [`Router::execute`] for a client's command in a [burst](crate::env::burst), whose database and group are known. The burst ends unless the
     /// command takes the short path.
     #[inline(always)]
-    pub(crate) fn execute_in_run(
+    pub(crate) fn execute_in_burst(
         &mut self,
         (session, seq): (SessionId, u64),
         command: Command,
@@ -197,7 +197,7 @@ impl Router {
         env: &mut Env<'_>,
     ) {
         let connection = self.connections.entry(session).or_insert_with(|| Connection::new(session));
-        connection.accept_in_run(seq, command, place, &mut Scope { common: &mut self.common, groups, env });
+        connection.accept_in_burst(seq, command, place, &mut Scope { common: &mut self.common, groups, env });
         connection.join_if_busy(&mut self.busy);
     }
 

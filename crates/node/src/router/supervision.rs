@@ -18,7 +18,7 @@ use crate::jobs::{Jobs, Owner, QueryOwner};
 use crate::units::MS;
 
 #[derive(Debug)]
-enum State {
+enum QueryPhase {
     /// Dropping the guard ends a job that parses or merges for the query.
     Running {
         _guard: CancelGuard,
@@ -30,7 +30,7 @@ enum State {
 #[derive(Debug)]
 pub(super) struct Supervision {
     session: SessionId,
-    state: State,
+    state: QueryPhase,
     /// It holds the answers of the current round.
     answers: Account,
     keyspace: Option<KeyspaceId>,
@@ -43,7 +43,7 @@ pub(super) struct Supervision {
 impl Supervision {
     pub(super) fn new(session: SessionId, env: &Env<'_>) -> Supervision {
         let answers = env.shared.jobs.open_query().account();
-        let state = State::Running { _guard: answers.cancel_guard() };
+        let state = QueryPhase::Running { _guard: answers.cancel_guard() };
         Supervision {
             session,
             state,
@@ -76,7 +76,7 @@ impl Supervision {
         memory.contend(needed_bytes);
         memory.release_grant();
         self.answers = Account::private(0);
-        self.state = State::AwaitsMemory;
+        self.state = QueryPhase::AwaitsMemory;
         let owner = Owner::Connection(self.session);
         let job = jobs.await_memory(owner, self.keyspace, self.place, needed_bytes, is_growing);
         self.place = Some(job);
@@ -85,12 +85,12 @@ impl Supervision {
 
     /// The job that waits for its memory.
     pub(super) fn awaited_job(&self) -> Option<JobId> {
-        self.place.filter(|_| matches!(self.state, State::AwaitsMemory))
+        self.place.filter(|_| matches!(self.state, QueryPhase::AwaitsMemory))
     }
 
     pub(super) fn resume(&mut self, memory: &Arc<QueryMemory>) {
         self.answers = memory.account();
-        self.state = State::Running { _guard: self.answers.cancel_guard() };
+        self.state = QueryPhase::Running { _guard: self.answers.cancel_guard() };
     }
 
     /// Opens an account for work that must end with the query.
@@ -107,7 +107,7 @@ impl Supervision {
     /// Returns a partition's answer, or an error in its place if the query has failed or cannot keep it.
     pub(super) fn admit(&mut self, answer: Value, shared: &mut Shared) -> Value {
         let error = match (&self.state, &answer) {
-            (State::Failed(error), _) => error.clone(),
+            (QueryPhase::Failed(error), _) => error.clone(),
             _ if entry::is_wrong_partition(&answer) => return answer,
             (_, Value::Error(_)) if Bug::QueryOmitsPartition.is_planted() => return answer,
             (_, Value::Error(error)) => error.clone(),
@@ -117,24 +117,24 @@ impl Supervision {
             },
         };
         shared.discard_reply(answer);
-        self.state = State::Failed(error.clone());
+        self.state = QueryPhase::Failed(error.clone());
         error.into()
     }
 
     /// Enforces the deadline. Returns the time that the query has left, or why it has failed.
     pub(super) fn check(&mut self, now_ns: u64) -> Result<u64, ErrorReply> {
         let is_contended = self.answers.memory().is_some_and(|memory| memory.needed_bytes().is_some());
-        if is_contended && matches!(self.state, State::Running { .. }) {
-            self.state = State::Failed(CONTENDED);
+        if is_contended && matches!(self.state, QueryPhase::Running { .. }) {
+            self.state = QueryPhase::Failed(CONTENDED);
         }
         match (&self.state, self.deadline_ns.unwrap_or(u64::MAX).saturating_sub(now_ns)) {
-            (State::Failed(error), _) => Err(error.clone()),
-            (State::AwaitsMemory, 0) => Err(TIMED_OUT),
-            (State::Running { .. }, 0) => {
-                self.state = State::Failed(TIMED_OUT);
+            (QueryPhase::Failed(error), _) => Err(error.clone()),
+            (QueryPhase::AwaitsMemory, 0) => Err(TIMED_OUT),
+            (QueryPhase::Running { .. }, 0) => {
+                self.state = QueryPhase::Failed(TIMED_OUT);
                 Err(TIMED_OUT)
             }
-            (State::Running { .. } | State::AwaitsMemory, left_ns) => Ok(left_ns),
+            (QueryPhase::Running { .. } | QueryPhase::AwaitsMemory, left_ns) => Ok(left_ns),
         }
     }
 }

@@ -29,7 +29,7 @@ fn a_pipeline_of_plain_commands_is_one_run_at_each_node() {
     for (text, is_forwarded) in [("INCR n", false), ("INCR n", true), ("GET n", false), ("GET n", true)] {
         let (mut cluster, leader, follower) = warmed_up();
         let runs =
-            |cluster: &Cluster| [leader, follower].map(|node| cluster.nodes[&node].shared.run.number());
+            |cluster: &Cluster| [leader, follower].map(|node| cluster.nodes[&node].shared.burst.number());
         let before = runs(&cluster);
         let replies = pipeline(&mut cluster, if is_forwarded { follower } else { leader }, &[text; 40]);
         let expected = (1..=40).map(|count| if text == "GET n" { "0".into() } else { format!(":{count}") });

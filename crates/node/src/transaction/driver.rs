@@ -50,7 +50,7 @@ pub(super) enum Ending {
     Failed,
 }
 
-enum State {
+enum DriverPhase {
     Waiting {
         until_ns: u64,
     },
@@ -79,7 +79,7 @@ pub(super) struct Driver {
     request: Arc<Request>,
     /// A job's plan for the next attempt.
     planned: Option<Box<Planned>>,
-    state: State,
+    state: DriverPhase,
     /// The memory for the values that its attempts carry between rounds, if those are large.
     memory: Option<Reservation>,
     arrived_ns: u64,
@@ -113,7 +113,7 @@ impl Driver {
             parent_tag,
             request: Arc::new(request),
             planned: None,
-            state: State::Waiting { until_ns: 0 },
+            state: DriverPhase::Waiting { until_ns: 0 },
             memory: None,
             arrived_ns: cx.now_ns(),
             progress_ns: cx.now_ns(),
@@ -127,7 +127,7 @@ impl Driver {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        matches!(self.state, State::Done)
+        matches!(self.state, DriverPhase::Done)
     }
 
     pub(super) fn caller(&self) -> Caller {
@@ -137,11 +137,11 @@ impl Driver {
     /// The catalog has changed, so what waits for it need not wait longer.
     pub(super) fn follow_catalog(&mut self, cx: &mut Services<'_>, common: &mut Common) {
         match &mut self.state {
-            State::Waiting { until_ns } => {
+            DriverPhase::Waiting { until_ns } => {
                 *until_ns = 0;
                 self.wake(cx, common);
             }
-            State::Applying(barriers) => barriers.submit(cx),
+            DriverPhase::Applying(barriers) => barriers.submit(cx),
             _ => {}
         }
     }
@@ -149,15 +149,15 @@ impl Driver {
     /// Starts the next attempt if it is due, or looks for the confirmation that barriers wait for.
     pub(super) fn wake(&mut self, cx: &mut Services<'_>, common: &mut Common) {
         match self.state {
-            State::Waiting { until_ns } if cx.now_ns() < until_ns => self.wait(cx, until_ns),
-            State::Waiting { .. } if cx.now_ns() < cx.holds().transactions_until_ns => {
+            DriverPhase::Waiting { until_ns } if cx.now_ns() < until_ns => self.wait(cx, until_ns),
+            DriverPhase::Waiting { .. } if cx.now_ns() < cx.holds().transactions_until_ns => {
                 self.wait(cx, cx.now_ns() + MS)
             }
-            State::Waiting { .. } => {
+            DriverPhase::Waiting { .. } => {
                 let ending = self.start(cx, common).unwrap_or_else(|group| self.await_leader(cx, group));
                 self.end(cx, common, ending);
             }
-            State::Applying(ref mut barriers) => {
+            DriverPhase::Applying(ref mut barriers) => {
                 let ending = barriers.poll(cx);
                 self.end(cx, common, ending);
             }
@@ -166,26 +166,26 @@ impl Driver {
     }
 
     pub(super) fn planned(&mut self, cx: &mut Services<'_>, common: &mut Common, planned: Planned) {
-        assert!(matches!(self.state, State::Planning), "a driver waits for its plan");
+        assert!(matches!(self.state, DriverPhase::Planning), "a driver waits for its plan");
         if !core::mem::replace(&mut self.has_planned, true) {
             self.progress_ns = cx.now_ns();
         }
         self.planned = Some(Box::new(planned));
-        self.state = State::Waiting { until_ns: 0 };
+        self.state = DriverPhase::Waiting { until_ns: 0 };
         self.wake(cx, common);
     }
 
     /// Starts the next attempt with the memory that the last one lacked.
     pub(super) fn on_memory(&mut self, cx: &mut Services<'_>, common: &mut Common, memory: Reservation) {
-        assert!(matches!(self.state, State::AwaitingMemory), "a driver waits for its memory");
+        assert!(matches!(self.state, DriverPhase::AwaitingMemory), "a driver waits for its memory");
         self.memory = Some(memory);
         self.progress_ns = cx.now_ns();
-        self.state = State::Waiting { until_ns: 0 };
+        self.state = DriverPhase::Waiting { until_ns: 0 };
         self.wake(cx, common);
     }
 
     fn wait(&mut self, cx: &mut Services<'_>, until_ns: u64) {
-        self.state = State::Waiting { until_ns };
+        self.state = DriverPhase::Waiting { until_ns };
         super::wake_by(cx, tag::RETRY, until_ns);
     }
 
@@ -216,7 +216,7 @@ impl Driver {
             return Err(CATALOG);
         }
         let Some(plan) = planning::obtain(cx, self.id.driver, &self.request, self.planned.take()) else {
-            self.state = State::Planning;
+            self.state = DriverPhase::Planning;
             return Ok(None);
         };
         let mut plan = match plan {
@@ -242,7 +242,8 @@ impl Driver {
         }
         self.id.attempt += 1;
         if !plan.needs_locks {
-            self.state = State::Divided(Box::new(Shares::start(cx, self.id.driver, &self.request, plan)));
+            self.state =
+                DriverPhase::Divided(Box::new(Shares::start(cx, self.id.driver, &self.request, plan)));
             return Ok(None);
         }
         if self.needs_coordinator {
@@ -256,7 +257,7 @@ impl Driver {
         let mut attempt =
             Box::new(Attempt::new(cx, self.id, self.caller.session, plan, marker, self.is_ordered)?);
         let ending = attempt.advance(cx, &mut common.link, &self.request);
-        self.state = State::Locked(attempt);
+        self.state = DriverPhase::Locked(attempt);
         self.leaderless = None;
         Ok(ending)
     }
@@ -269,7 +270,7 @@ impl Driver {
         id: AttemptId,
         response: Response,
     ) {
-        if let State::Locked(attempt) = &mut self.state
+        if let DriverPhase::Locked(attempt) = &mut self.state
             && id == self.id
         {
             let ending = attempt
@@ -288,7 +289,7 @@ impl Driver {
         id: AttemptId,
         result: &mut Option<Computed>,
     ) {
-        if let State::Locked(attempt) = &mut self.state
+        if let DriverPhase::Locked(attempt) = &mut self.state
             && id == self.id
         {
             self.progress_ns = cx.now_ns();
@@ -301,23 +302,25 @@ impl Driver {
 
     pub(super) fn replied(&mut self, cx: &mut Services<'_>, common: &mut Common, tag: u64, reply: Value) {
         let ending = match &mut self.state {
-            State::Divided(shares) => {
+            DriverPhase::Divided(shares) => {
                 shares.replied(cx, self.caller.session, tag, reply, &mut common.remainders)
             }
-            State::Applying(barriers) => barriers.replied(cx, self.caller.session, tag, &reply),
-            State::InDoubt(attempt) => match attempt.marker.as_mut().and_then(|it| it.replied(cx, &reply)) {
-                Some(Finding::Committed) => attempt.committed(cx),
-                Some(Finding::Aborted) => Some(Ending::Failed),
-                Some(Finding::Unknown) => Some(Ending::Uncertain),
-                None => None,
-            },
+            DriverPhase::Applying(barriers) => barriers.replied(cx, self.caller.session, tag, &reply),
+            DriverPhase::InDoubt(attempt) => {
+                match attempt.marker.as_mut().and_then(|it| it.replied(cx, &reply)) {
+                    Some(Finding::Committed) => attempt.committed(cx),
+                    Some(Finding::Aborted) => Some(Ending::Failed),
+                    Some(Finding::Unknown) => Some(Ending::Uncertain),
+                    None => None,
+                }
+            }
             _ => None,
         };
         self.end(cx, common, ending);
     }
 
     pub(super) fn frames_lost(&mut self, peer: NodeId, now_ns: u64) {
-        if let State::Locked(attempt) = &mut self.state {
+        if let DriverPhase::Locked(attempt) = &mut self.state {
             attempt.frames_lost(peer, now_ns);
         }
     }
@@ -335,13 +338,15 @@ impl Driver {
 
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, common: &mut Common) {
         self.progress_ns = self.progress_ns.max(match &self.state {
-            State::Locked(attempt) => attempt.progress_ns(cx, |times| times.leader_ns),
-            State::Divided(shares) => shares.progress_ns(cx),
-            State::Applying(barriers) => barriers.progress_ns(cx),
-            State::InDoubt(attempt) => attempt.marker.as_ref().map_or(0, |marker| marker.progress_ns(cx)),
+            DriverPhase::Locked(attempt) => attempt.progress_ns(cx, |times| times.leader_ns),
+            DriverPhase::Divided(shares) => shares.progress_ns(cx),
+            DriverPhase::Applying(barriers) => barriers.progress_ns(cx),
+            DriverPhase::InDoubt(attempt) => {
+                attempt.marker.as_ref().map_or(0, |marker| marker.progress_ns(cx))
+            }
             // Those that hold the memory have deadlines of their own.
-            State::AwaitingMemory => cx.now_ns(),
-            State::Waiting { .. } | State::Planning | State::Done => 0,
+            DriverPhase::AwaitingMemory => cx.now_ns(),
+            DriverPhase::Waiting { .. } | DriverPhase::Planning | DriverPhase::Done => 0,
         });
         self.progress_ns = self.progress_ns.max(self.synced_ns(cx).min(cx.now_ns()));
         if self.progress_ns > self.arrived_ns {
@@ -349,21 +354,21 @@ impl Driver {
         }
         let is_late = self.is_late(cx);
         let ending = match &mut self.state {
-            State::Locked(attempt) if !is_late || attempt.is_committing() => {
+            DriverPhase::Locked(attempt) if !is_late || attempt.is_committing() => {
                 attempt.tick(cx, &mut common.link, is_late)
             }
-            State::Applying(barriers) if !is_late => {
+            DriverPhase::Applying(barriers) if !is_late => {
                 barriers.submit(cx);
                 barriers.poll(cx)
             }
-            State::InDoubt(attempt) if !is_late => {
+            DriverPhase::InDoubt(attempt) if !is_late => {
                 attempt.marker.iter_mut().for_each(|marker| marker.look_up(cx, self.id.driver));
                 None
             }
             _ if !is_late => None,
-            State::InDoubt(_) => Some(Ending::Uncertain),
-            State::Applying(_) => Some(unapplied(cx)),
-            State::Divided(_) => Some(Ending::Aborted(cx.write_timeout_error())),
+            DriverPhase::InDoubt(_) => Some(Ending::Uncertain),
+            DriverPhase::Applying(_) => Some(unapplied(cx)),
+            DriverPhase::Divided(_) => Some(Ending::Aborted(cx.write_timeout_error())),
             _ => Some(self.time_out(cx)),
         };
         self.end(cx, common, ending);
@@ -398,19 +403,19 @@ impl Driver {
     /// Returns the ending, unless the attempt has more to wait for.
     fn end_attempt(&mut self, cx: &mut Services<'_>, common: &mut Common, ending: Ending) -> Option<Ending> {
         assert!(!self.is_done(), "a transaction is answered once");
-        let attempt = match core::mem::replace(&mut self.state, State::Done) {
-            State::Locked(mut attempt) => {
+        let attempt = match core::mem::replace(&mut self.state, DriverPhase::Done) {
+            DriverPhase::Locked(mut attempt) => {
                 attempt.release(cx, &mut common.link);
                 if let (Ending::Uncertain, Some(marker), false) =
                     (&ending, &mut attempt.marker, self.is_late(cx))
                 {
                     marker.look_up(cx, self.id.driver);
-                    self.state = State::InDoubt(attempt);
+                    self.state = DriverPhase::InDoubt(attempt);
                     return None;
                 }
                 attempt
             }
-            State::InDoubt(attempt) => attempt,
+            DriverPhase::InDoubt(attempt) => attempt,
             _ => return Some(ending),
         };
         if matches!(ending, Ending::Failed) && attempt.meets_fence(cx) {
@@ -422,7 +427,7 @@ impl Driver {
             _ if self.is_late(cx) => Some(unapplied(cx)),
             barriers => {
                 let barriers = Barriers::start(cx, self.id.driver, barriers, attempt.witnesses(), ending);
-                self.state = State::Applying(Box::new(barriers));
+                self.state = DriverPhase::Applying(Box::new(barriers));
                 None
             }
         }
@@ -455,14 +460,14 @@ impl Driver {
             Ending::ShortOfMemory(lane, claim) => {
                 stats.retries += 1;
                 self.memory = None;
-                self.state = State::AwaitingMemory;
+                self.state = DriverPhase::AwaitingMemory;
                 return cx.await_turn(tag::MEMORY, lane, claim, self.id.driver);
             }
             Ending::Conflict | Ending::NoCoordinator => {
                 stats.retries += 1;
                 self.is_ordered |= matches!(ending, Ending::Conflict);
                 self.needs_coordinator |= matches!(ending, Ending::NoCoordinator);
-                self.state = State::Waiting { until_ns: 0 };
+                self.state = DriverPhase::Waiting { until_ns: 0 };
                 return self.wake(cx, common);
             }
         };

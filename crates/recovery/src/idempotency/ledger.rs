@@ -7,7 +7,7 @@ use core::fmt;
 use super::keys::Keys;
 use super::record::{Answer, Base, Ended, Record};
 use super::session::Session;
-use super::slot::{Slot, State};
+use super::slot::{Slot, SlotState};
 use super::ticket::{Fingerprint, Ticket, Token};
 use crate::plant::{Plant, planted};
 
@@ -325,7 +325,7 @@ impl<W> Ledger<W> {
     /// # Panics
     /// If the ticket is not in flight.
     pub fn end(&mut self, ticket: Ticket, answer: Answer) -> Vec<W> {
-        self.finish(ticket, State::Done(answer))
+        self.finish(ticket, SlotState::Done(answer))
     }
 
     /// Marks an operation in flight as having an unknown outcome, for example because its task was cancelled.
@@ -337,10 +337,10 @@ impl<W> Ledger<W> {
     /// # Panics
     /// If the ticket is not in flight.
     pub fn lose(&mut self, ticket: Ticket) -> Vec<W> {
-        self.finish(ticket, State::Lost)
+        self.finish(ticket, SlotState::Lost)
     }
 
-    fn finish(&mut self, ticket: Ticket, state: State<W>) -> Vec<W> {
+    fn finish(&mut self, ticket: Ticket, state: SlotState<W>) -> Vec<W> {
         let slot = self.slot_mut(ticket).expect("the ticket was begun");
         let waiters = slot.end(state);
         assert!(self.in_flight > 0, "a finished operation was in flight");
@@ -369,7 +369,7 @@ impl<W> Ledger<W> {
                 self.sessions.get_mut(&session).and_then(|session| session.slots.remove(&sequence))
             }
         };
-        let Some(Slot { state: State::InFlight { waiters }, .. }) = slot else {
+        let Some(Slot { state: SlotState::InFlight { waiters }, .. }) = slot else {
             panic!("an abandoned ticket must be in flight");
         };
         assert!(self.in_flight > 0, "an abandoned operation was counted as in flight");
@@ -567,7 +567,7 @@ impl<W> Ledger<W> {
     }
 
     fn replay_ended(&mut self, ended: &Ended) {
-        let slot = Slot { fingerprint: ended.fingerprint, state: State::Done(ended.answer.clone()) };
+        let slot = Slot { fingerprint: ended.fingerprint, state: SlotState::Done(ended.answer.clone()) };
         self.advance(ended.at_ms);
         match ended.ticket {
             Ticket::Free(token) if token.is_key() => {
@@ -612,8 +612,8 @@ impl<W> Ledger<W> {
         });
         let keys = self.keys.ended().map(|(token, slot, at_ms)| (Ticket::Free(token), slot, at_ms));
         let ended = free.chain(keys).chain(sequenced).filter_map(|(ticket, slot, at_ms)| match &slot.state {
-            State::InFlight { .. } | State::Lost => None,
-            State::Done(answer) => {
+            SlotState::InFlight { .. } | SlotState::Lost => None,
+            SlotState::Done(answer) => {
                 let (fingerprint, answer) = (slot.fingerprint, answer.clone());
                 Some(Record::Effect {
                     ended: Some(Ended { ticket, fingerprint, answer, at_ms }),

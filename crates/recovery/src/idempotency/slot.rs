@@ -11,11 +11,11 @@ use crate::plant::{Plant, planted};
 #[derive(Clone, Debug)]
 pub(super) struct Slot<W> {
     pub(super) fingerprint: Fingerprint,
-    pub(super) state: State<W>,
+    pub(super) state: SlotState<W>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum State<W> {
+pub(super) enum SlotState<W> {
     /// The operation is executing. Each waiting duplicate has a deadline in Unix milliseconds.
     InFlight { waiters: Vec<(W, u64)> },
     /// The operation finished with this answer.
@@ -26,12 +26,12 @@ pub(super) enum State<W> {
 
 impl<W> Slot<W> {
     pub(super) fn in_flight(fingerprint: Fingerprint) -> Slot<W> {
-        Slot { fingerprint, state: State::InFlight { waiters: Vec::new() } }
+        Slot { fingerprint, state: SlotState::InFlight { waiters: Vec::new() } }
     }
 
     /// Returns whether the operation is done or lost.
     pub(super) fn has_ended(&self) -> bool {
-        !matches!(self.state, State::InFlight { .. })
+        !matches!(self.state, SlotState::InFlight { .. })
     }
 
     /// Handles a duplicate request. If the operation is in flight, queues `waiter` until `until_ms`.
@@ -46,16 +46,16 @@ impl<W> Slot<W> {
             return Err(Refused::Mismatch);
         }
         match &mut self.state {
-            State::Done(answer) => {
+            SlotState::Done(answer) => {
                 let falsy = answer.as_deref().is_none_or(|bytes| bytes.is_empty() || bytes == b"0");
                 if falsy && planted(Plant::FalsyRunAgain) {
-                    self.state = State::InFlight { waiters: Vec::new() };
+                    self.state = SlotState::InFlight { waiters: Vec::new() };
                     return Ok(Begun::New);
                 }
                 Ok(Begun::Done(answer.clone()))
             }
-            State::Lost => Err(Refused::Uncertain),
-            State::InFlight { waiters } => {
+            SlotState::Lost => Err(Refused::Uncertain),
+            SlotState::InFlight { waiters } => {
                 if waiters.len() >= waiters_max {
                     return Err(Refused::TooManyWait);
                 }
@@ -67,24 +67,24 @@ impl<W> Slot<W> {
     }
 
     /// Moves to the final `state` and returns the waiters.
-    pub(super) fn end(&mut self, state: State<W>) -> Vec<W> {
-        assert!(!matches!(state, State::InFlight { .. }), "the new state is final");
+    pub(super) fn end(&mut self, state: SlotState<W>) -> Vec<W> {
+        assert!(!matches!(state, SlotState::InFlight { .. }), "the new state is final");
         match core::mem::replace(&mut self.state, state) {
-            State::InFlight { waiters } => waiters.into_iter().map(|(waiter, _)| waiter).collect(),
-            State::Done(_) | State::Lost => unreachable!("an operation ends once"),
+            SlotState::InFlight { waiters } => waiters.into_iter().map(|(waiter, _)| waiter).collect(),
+            SlotState::Done(_) | SlotState::Lost => unreachable!("an operation ends once"),
         }
     }
 
     /// Removes the waiters for which `is_gone` returns `true`.
     pub(super) fn forget_waiters(&mut self, mut is_gone: impl FnMut(&W) -> bool) {
-        if let State::InFlight { waiters } = &mut self.state {
+        if let SlotState::InFlight { waiters } = &mut self.state {
             waiters.retain(|(waiter, _)| !is_gone(waiter));
         }
     }
 
     /// Moves the waiters whose deadline has been reached to `given_up`.
     pub(super) fn give_up(&mut self, now_ms: u64, given_up: &mut Vec<W>) {
-        if let State::InFlight { waiters } = &mut self.state {
+        if let SlotState::InFlight { waiters } = &mut self.state {
             for (waiter, _) in waiters.extract_if(.., |(_, until_ms)| *until_ms <= now_ms) {
                 given_up.push(waiter);
             }

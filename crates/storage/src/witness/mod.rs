@@ -76,14 +76,14 @@ impl Peer {
 
 /// The contents of the `witness` file, except this node's synced position.
 #[derive(Debug, Default)]
-struct State {
+struct WitnessState {
     /// The node that proved this directory outdated.
     fenced_by: Option<NodeId>,
     history: History,
     peers: BTreeMap<NodeId, Peer>,
 }
 
-impl State {
+impl WitnessState {
     fn mark_of(&self, peer: NodeId) -> Mark {
         self.peers.get(&peer).map(Peer::mark).unwrap_or_default()
     }
@@ -94,21 +94,21 @@ impl State {
         encode_words(head.into_iter().chain(self.history.words()).chain(peers))
     }
 
-    fn decode(bytes: &[u8]) -> Option<(State, u64)> {
+    fn decode(bytes: &[u8]) -> Option<(WitnessState, u64)> {
         let words = decode_words(bytes)?;
         let (&[synced, fenced_by], words) = words.split_first_chunk()?;
         let (history, words) = History::take(words)?;
         let (peers, []) = words.as_chunks::<5>() else { return None };
         let peers = peers.iter().map(|&[id, mark @ ..]| (NodeId(id), Peer::new(Mark::from_words(mark))));
         let fenced_by = (fenced_by != 0).then_some(NodeId(fenced_by));
-        Some((State { fenced_by, history, peers: peers.collect() }, synced))
+        Some((WitnessState { fenced_by, history, peers: peers.collect() }, synced))
     }
 }
 
 #[derive(Debug)]
 struct Shared {
     synced: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<WitnessState>,
     /// The last saved contents. This lock is held during a save, so that `state` never waits for the disk.
     saved: Mutex<Vec<u8>>,
 }
@@ -132,7 +132,7 @@ impl<D: Disk> Witness<D> {
     /// [`StorageError::Damaged`] if the file is damaged or the directory was fenced.
     pub fn open(disk: D) -> Result<Self, StorageError> {
         let (state, synced) = match read_atomic(&disk, FILE, u32::MAX as usize)? {
-            Some(bytes) => State::decode(&bytes)
+            Some(bytes) => WitnessState::decode(&bytes)
                 .ok_or_else(|| StorageError::damaged(disk.describe(FILE), 0, "it cannot be decoded"))?,
             None => Default::default(),
         };

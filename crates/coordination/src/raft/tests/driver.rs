@@ -13,7 +13,7 @@ use keypact_protocol::{
 use crate::raft::{Body, Config, Message, Raft, RaftInvariants, Record, Role, Timer};
 
 /// The state machine: the applied commands, which a checkpoint stores.
-pub(super) type State = Vec<(u64, Bytes)>;
+pub(super) type AppliedCommands = Vec<(u64, Bytes)>;
 
 /// Small, so that snapshots have several chunks.
 const CHUNK_BYTES: usize = 64;
@@ -30,9 +30,9 @@ pub(super) struct Effects {
     pub(super) replies: Vec<Reply>,
     pub(super) deliveries: Vec<Delivery>,
     pub(super) timers: BTreeMap<Timer, u64>,
-    pub(super) state: State,
+    pub(super) state: AppliedCommands,
     /// The checkpoint in progress: its metadata, and the state when it was requested.
-    pub(super) checkpoint_asked: Option<(Bytes, State)>,
+    pub(super) checkpoint_asked: Option<(Bytes, AppliedCommands)>,
     snapshot_reads: Vec<SnapshotRead>,
     snapshot_chunks: Vec<SnapshotChunk>,
 }
@@ -82,7 +82,7 @@ pub(super) struct Node {
     /// Whether the disk syncs automatically after every step.
     pub(super) syncs: bool,
     /// The newest durable checkpoint.
-    pub(super) checkpoint: Option<(Bytes, State)>,
+    pub(super) checkpoint: Option<(Bytes, AppliedCommands)>,
     /// The chunks of a snapshot being received.
     arriving: Vec<u8>,
     lives: u64,
@@ -107,7 +107,7 @@ pub(super) struct World {
     reads: BTreeMap<(u64, RequestId), u64>,
 }
 
-fn state_bytes(state: &State) -> Vec<u8> {
+fn state_bytes(state: &AppliedCommands) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (index, command) in state {
         bytes.extend_from_slice(&index.to_le_bytes());
@@ -117,7 +117,7 @@ fn state_bytes(state: &State) -> Vec<u8> {
     bytes
 }
 
-fn bytes_state(mut bytes: &[u8]) -> State {
+fn bytes_state(mut bytes: &[u8]) -> AppliedCommands {
     let mut state = Vec::new();
     while !bytes.is_empty() {
         let index = u64::from_le_bytes(bytes[..8].try_into().unwrap());
@@ -470,7 +470,7 @@ impl World {
     }
 }
 
-fn read_chunk(checkpoint: Option<&(Bytes, State)>, read: SnapshotRead) -> SnapshotInput {
+fn read_chunk(checkpoint: Option<&(Bytes, AppliedCommands)>, read: SnapshotRead) -> SnapshotInput {
     let Some((meta, state)) = checkpoint else { return SnapshotInput::ReadFailed { to: read.to } };
     let bytes = state_bytes(state);
     let start = read.chunk as usize * CHUNK_BYTES;

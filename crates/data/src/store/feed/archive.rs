@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use keypact_protocol::GroupId;
 use keypact_resp::{Arguments, ErrorReply, Value};
 
-use super::State;
+use super::FeedState;
 use super::log::Log;
 use crate::Command;
 use crate::arguments::{Reply, argument};
@@ -93,7 +93,7 @@ pub fn export(group: GroupId, cursor: &[u8], max_bytes: usize) -> Command {
 pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
     let [own, max_bytes] = [0, 8].map(|offset| u64_at(argument(arguments, 1), offset));
     let [from, position] = [0, 8].map(|offset| u64_at(argument(arguments, 2), offset));
-    let Some(State { log: own_log, archives, .. }) = view.store.feed.state.as_deref() else {
+    let Some(FeedState { log: own_log, archives, .. }) = view.store.feed.state.as_deref() else {
         return Ok(Value::Array(vec![Value::bulk(""), Value::Null]));
     };
     // A group's predecessors have lower ids, so its own log comes last.
@@ -138,7 +138,7 @@ pub(crate) fn apply_import(write: &mut Write<'_>, arguments: &Arguments) -> Repl
     let header = (is_first == 1).then(|| Log::decode_header(&mut page).ok_or(MALFORMED)).transpose()?;
     let limit_bytes = store.feed.setting.limit_bytes;
     let stream = store.feed.stream.clone();
-    let Some(State { log: own, archives, .. }) = store.feed.active() else {
+    let Some(FeedState { log: own, archives, .. }) = store.feed.active() else {
         // The feed was turned off while the page was on its way.
         return Ok(Value::ok());
     };

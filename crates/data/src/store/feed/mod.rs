@@ -55,7 +55,7 @@ pub struct Setting {
 pub struct Feed {
     setting: Setting,
     /// `None` until the feed is first turned on.
-    state: Option<Box<State>>,
+    state: Option<Box<FeedState>>,
     /// Whether the entry in progress is recorded.
     is_recording: bool,
     /// Whether its scripts are separate transactions. Those in a share of a transaction are not.
@@ -70,7 +70,7 @@ pub struct Feed {
 }
 
 #[derive(Default)]
-struct State {
+struct FeedState {
     /// Empty while the feed is off.
     log: Log,
     /// For each prepared transaction, the end of the log and the Unix time at its prepare.
@@ -85,7 +85,7 @@ impl Feed {
     }
 
     #[inline]
-    fn active(&mut self) -> Option<&mut State> {
+    fn active(&mut self) -> Option<&mut FeedState> {
         self.state.as_deref_mut().filter(|_| self.setting.limit_bytes > 0)
     }
 
@@ -111,7 +111,7 @@ impl Feed {
 
     pub(crate) fn move_to(&mut self, area: &SpillArea) {
         self.stream = BlockStream::new(Some(area), BlockUse::Feed);
-        if let Some(State { log, archives, .. }) = self.state.as_deref_mut() {
+        if let Some(FeedState { log, archives, .. }) = self.state.as_deref_mut() {
             let archived = archives.by_group.values_mut().map(|archive| &mut archive.log);
             archived.chain([log]).for_each(|log| log.move_to(&self.stream));
         }
@@ -270,7 +270,7 @@ impl Store {
         let feed = &mut self.feed;
         if feed.changes.is_too_large || feed.changes.bytes.len() > record::RECORD_BYTES_MAX {
             self.restart_feed();
-        } else if let Some(State { log, archives, .. }) = feed.state.as_deref_mut() {
+        } else if let Some(FeedState { log, archives, .. }) = feed.state.as_deref_mut() {
             if log.append(time_ms, share, &feed.changes.bytes, tag, feed.setting.limit_bytes, &feed.stream) {
                 log.trim(feed.setting.limit_bytes, &mut feed.trimmed);
             }
@@ -299,7 +299,7 @@ impl Store {
             Some(state) => state.log.successor(tag, committed),
             None => Log::starting_at(Point { position: 0, tag }, committed),
         };
-        self.feed.state = Some(Box::new(State { log, ..State::default() }));
+        self.feed.state = Some(Box::new(FeedState { log, ..FeedState::default() }));
     }
 
     /// Notes where a transaction has taken its locks.
@@ -350,7 +350,7 @@ pub(crate) fn apply_configure(write: &mut Write<'_>, arguments: &Arguments) -> R
         store.feed.setting = Setting { version, limit_bytes };
         if !was_on || !store.feed.is_on() {
             store.restart_feed();
-        } else if let Some(State { log, archives, .. }) = store.feed.state.as_deref_mut() {
+        } else if let Some(FeedState { log, archives, .. }) = store.feed.state.as_deref_mut() {
             store.garbage.add_buffers(log.blocks());
             log.trim(limit_bytes, &mut store.feed.trimmed);
             archives.trim(log, limit_bytes, &mut store.garbage);

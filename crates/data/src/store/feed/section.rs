@@ -11,7 +11,7 @@ use keypact_protocol::GroupId;
 use super::archive::Archive;
 use super::log::Log;
 use super::record::{put_id, take_id};
-use super::{Feed, Setting, State};
+use super::{Feed, FeedState, Setting};
 use crate::containers::u64_at;
 use crate::disk::Block;
 use crate::integer::{put_number, take_number};
@@ -24,7 +24,7 @@ const OWN: GroupId = GroupId(0);
 impl Feed {
     /// The key and the value of each section. Sealed segments are shared.
     pub(crate) fn sections(&self) -> Vec<(Vec<u8>, Block)> {
-        let Some(State { log, prepared, archives }) = self.state.as_deref() else { return Vec::new() };
+        let Some(FeedState { log, prepared, archives }) = self.state.as_deref() else { return Vec::new() };
         let mut out = Vec::new();
         let numbers = [self.setting.version, self.setting.limit_bytes, prepared.len() as u64];
         numbers.into_iter().for_each(|number| put_number(&mut out, number));
@@ -53,7 +53,7 @@ impl Feed {
     /// Takes the next section. `None` if it is malformed.
     pub(crate) fn load(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
         let Some(is_sealed) = key.last().map(|flag| *flag == 1) else { return self.load_state(value) };
-        let State { log, archives, .. } = self.state.as_deref_mut()?;
+        let FeedState { log, archives, .. } = self.state.as_deref_mut()?;
         let group = GroupId(u64_at(key, 0));
         let log = if group == OWN { log } else { &mut archives.by_group.get_mut(&group)?.log };
         let is_whole = log.append_encoded(value, is_sealed, &self.stream) == value.len();
@@ -67,7 +67,7 @@ impl Feed {
     fn load_state(&mut self, mut bytes: &[u8]) -> Option<()> {
         let bytes = &mut bytes;
         self.setting = Setting { version: take_number(bytes)?, limit_bytes: take_number(bytes)? };
-        let mut state = State::default();
+        let mut state = FeedState::default();
         for _ in 0..take_number(bytes)? {
             state.prepared.insert(take_id(bytes)?, (take_number(bytes)?, take_number(bytes)?));
         }

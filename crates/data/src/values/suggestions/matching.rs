@@ -22,7 +22,7 @@ pub(super) type Run = (Range<usize>, Option<u8>);
 
 /// A Levenshtein automaton. Bit `n` says that the text so far matches the first `n` characters of the prefix.
 #[derive(Clone, Copy)]
-struct State {
+struct MatchedPrefixes {
     exactly: u128,
     /// With at most the edits that are allowed.
     nearly: u128,
@@ -62,7 +62,7 @@ impl Prefix {
             return (Some(texts.len()), Some(self.is_fuzzy.into()));
         }
         let whole = 1 << self.folded.len();
-        let mut state = State { exactly: 1, nearly: if self.is_fuzzy { 0b11 } else { 1 } };
+        let mut state = MatchedPrefixes { exactly: 1, nearly: if self.is_fuzzy { 0b11 } else { 1 } };
         let mut is_match = false;
         for (position, (offset, character)) in text.char_indices().enumerate() {
             let next = self.step(state, position, fold(character));
@@ -87,12 +87,12 @@ impl Prefix {
         forms.into_iter().find(|form| form.is_ascii() && *form > after).map_or(0x80, |form| form as u8)
     }
 
-    fn step(&self, state: State, position: usize, character: char) -> State {
+    fn step(&self, state: MatchedPrefixes, position: usize, character: char) -> MatchedPrefixes {
         // One edit shifts the text by at most one character.
         let nearby = position.saturating_sub(1)..self.folded.len().min(position + 2);
         let equal = nearby.filter(|at| self.folded[*at] == character).fold(0, |bits, at| bits | 1 << at);
         let exactly = (state.exactly & equal) << 1;
         let edited = if self.is_fuzzy { state.exactly | state.exactly << 1 | exactly << 1 } else { 0 };
-        State { exactly, nearly: (state.nearly & equal) << 1 | edited }
+        MatchedPrefixes { exactly, nearly: (state.nearly & equal) << 1 | edited }
     }
 }

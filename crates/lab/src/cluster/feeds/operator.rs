@@ -14,7 +14,7 @@ use super::scope::Scope;
 use crate::clients::Answer;
 use crate::cluster::admin::{Admin, Task, unfinished};
 use crate::cluster::history::{field, items};
-use crate::cluster::keyspace::State;
+use crate::cluster::keyspace::KeyspacePhase;
 
 /// A keyspace's size in a reply of `FEED INFO`; `None` if it is not listed.
 pub(super) fn feed_size(info: &Value, at: usize) -> Option<u64> {
@@ -75,7 +75,7 @@ impl Operator {
                 self.admin.wanted.clear();
                 if let Task::Drop(at @ ..CACHE) = task {
                     // The bank's keys must stay.
-                    facts.keyspaces[at].state = State::Active;
+                    facts.keyspaces[at].state = KeyspacePhase::Active;
                     facts.keyspaces[at].dropped_ns = u64::MAX;
                     return None;
                 }
@@ -135,7 +135,7 @@ impl Role for Operator {
         match std::mem::take(&mut self.awaited) {
             Awaited::Task(task) => {
                 self.admin.answered(task, answer.last(), &mut facts.keyspaces, answer.now_ns);
-                if facts.keyspaces[CACHE].state == State::Dropped {
+                if facts.keyspaces[CACHE].state == KeyspacePhase::Dropped {
                     facts.keyspaces[CACHE].begin_in_default();
                 }
             }

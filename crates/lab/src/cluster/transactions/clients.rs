@@ -10,7 +10,7 @@ use super::workload::{Order, Places, SCRATCH, Transactions, connect_for, total};
 use crate::clients::{self, Answer, Workload};
 use crate::cluster::admin::{Admin, Task, unfinished};
 use crate::cluster::history::items;
-use crate::cluster::keyspace::{Keyspace, State};
+use crate::cluster::keyspace::{Keyspace, KeyspacePhase};
 
 type Client<'a> = clients::Client<'a, Awaited>;
 
@@ -86,8 +86,8 @@ impl TransactionWorkload {
         }
         if let Some((Task::Drop(at @ ..SCRATCH), _)) = next {
             // Only the scratch keyspace may go.
-            self.keyspaces[at].state = State::Active;
-            self.keyspaces[SCRATCH].state = State::Dropping;
+            self.keyspaces[at].state = KeyspacePhase::Active;
+            self.keyspaces[SCRATCH].state = KeyspacePhase::Dropping;
             next = unfinished(&self.keyspaces);
         }
         next.map_or((Kind::Doubts, vec!["TXN LIST".to_owned()]), |(task, command)| {

@@ -13,7 +13,7 @@ use keypact_simulator::{Counters, Random, Violation};
 
 use crate::clients::{Answer, Client};
 use crate::cluster::history::{SCRIPT, items};
-use crate::cluster::keyspace::{Keyspace, State};
+use crate::cluster::keyspace::{Keyspace, KeyspacePhase};
 
 /// The index of the keyspace that may be dropped. Transactions write to it, but it is not judged.
 pub(in crate::cluster) const SCRATCH: usize = 3;
@@ -70,9 +70,11 @@ pub(in crate::cluster) struct Places {
 impl Places {
     /// The active keyspaces, and the scratch keyspace if `keyspaces` includes that.
     pub(in crate::cluster) fn of(keyspaces: &[Keyspace]) -> Places {
-        let active = || keyspaces[..SCRATCH].iter().filter(|keyspace| keyspace.state == State::Active);
-        let scratch =
-            keyspaces.get(SCRATCH).filter(|each| !matches!(each.state, State::Planned | State::Creating));
+        let active =
+            || keyspaces[..SCRATCH].iter().filter(|keyspace| keyspace.state == KeyspacePhase::Active);
+        let scratch = keyspaces
+            .get(SCRATCH)
+            .filter(|each| !matches!(each.state, KeyspacePhase::Planned | KeyspacePhase::Creating));
         Places {
             stems: active()
                 .flat_map(|keyspace| [0, 3].map(|key| format!("{}:k{key}", keyspace.name)))

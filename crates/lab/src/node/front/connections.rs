@@ -13,7 +13,7 @@ use keypact_simulator::{Counters, Random};
 
 use super::FrontModel;
 use super::library::{Handover, Library, Mode, is_verbatim, terminal_port};
-use super::socket::{Socket, State, Stream};
+use super::socket::{Socket, SocketState, Stream};
 use crate::node::driver::RESET;
 use crate::node::process::NodeRequest;
 
@@ -114,8 +114,8 @@ impl Connections {
         for connection in self.open.values() {
             let state = &mut connection.stream.borrow_mut().state;
             *state = match *state {
-                State::Open | State::Finished => State::Finished,
-                State::Full | State::Dropped => State::Dropped,
+                SocketState::Open | SocketState::Finished => SocketState::Finished,
+                SocketState::Full | SocketState::Dropped => SocketState::Dropped,
             };
         }
     }
@@ -137,13 +137,13 @@ impl Connections {
             }
             let is_idle = library.answered == library.sent;
             let first_unanswered = || Value::Integer(library.answered.cast_signed());
-            let is_open = matches!(stream.state, State::Open | State::Full);
+            let is_open = matches!(stream.state, SocketState::Open | SocketState::Full);
             if !stream.has_hung_up && is_idle && library.handover == Handover::Notified {
                 stream.has_hung_up = true;
                 self.ended.insert(*name, first_unanswered());
                 self.coverage.add("client-handed-over", 1);
             } else if !stream.has_hung_up && !is_open {
-                let is_drained = stream.state == State::Finished && front.stopping.is_requested;
+                let is_drained = stream.state == SocketState::Finished && front.stopping.is_requested;
                 assert!(
                     !is_drained || library.handover != Handover::Due,
                     "a client gets MOVING before its node stops"

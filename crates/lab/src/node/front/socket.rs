@@ -18,7 +18,7 @@ const SPLIT_PPM: u32 = 50_000;
 
 /// The state of the front end's side.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum SocketState {
     Open,
     /// It takes no output until the next step.
     Full,
@@ -37,7 +37,7 @@ pub(super) struct Stream {
     /// Whether the client has closed its side.
     pub(super) has_hung_up: bool,
     has_end_arrived: bool,
-    pub(super) state: State,
+    pub(super) state: SocketState,
     random: Random,
 }
 
@@ -49,7 +49,7 @@ impl Stream {
             replies: BytesMut::new(),
             has_hung_up: false,
             has_end_arrived: false,
-            state: State::Open,
+            state: SocketState::Open,
             random,
         }
     }
@@ -65,13 +65,13 @@ impl Stream {
 
     /// Whether [`Stream::advance`] has something to do.
     pub(super) fn is_busy(&self) -> bool {
-        self.state == State::Full || self.has_input_in_transit()
+        self.state == SocketState::Full || self.has_input_in_transit()
     }
 
     /// Moves bytes, and reports each change once, as an edge-triggered poll does.
     pub(super) fn advance(&mut self, id: SessionId, clients: &mut Clients, coverage: &mut Counters) {
-        if self.state == State::Full {
-            self.state = State::Open;
+        if self.state == SocketState::Full {
+            self.state = SocketState::Open;
             coverage.add("reply-split", 1);
             clients.on_writable(id, false);
         }
@@ -110,7 +110,7 @@ impl Socket {
     pub(super) fn finish(&self, last_output: &[u8]) {
         let stream = &mut *self.0.borrow_mut();
         stream.replies.extend_from_slice(last_output);
-        stream.state = State::Finished;
+        stream.state = SocketState::Finished;
     }
 }
 
@@ -122,12 +122,12 @@ impl Transport for Socket {
             _ if unsent.is_empty() => return Sent::Nothing,
             // The first writes to a client that has left may still succeed.
             _ if stream.has_end_arrived && stream.random.chance(500_000) => return Sent::Broken,
-            State::Full => return Sent::Full,
+            SocketState::Full => return Sent::Full,
             _ => {}
         }
         let bytes = stream.draw_part(unsent.len());
         if bytes < unsent.len() {
-            stream.state = State::Full;
+            stream.state = SocketState::Full;
         }
         stream.replies.extend_from_slice(&unsent[..bytes]);
         output.advance(bytes);
@@ -142,8 +142,8 @@ impl Transport for Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         let stream = &mut *self.0.borrow_mut();
-        if stream.state != State::Finished {
-            stream.state = State::Dropped;
+        if stream.state != SocketState::Finished {
+            stream.state = SocketState::Dropped;
         }
     }
 }

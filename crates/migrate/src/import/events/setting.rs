@@ -5,7 +5,7 @@ use std::io;
 use keypact_node::internal::sorted::SortedSet;
 
 use crate::host::{self};
-use crate::import::state::State;
+use crate::import::state::ImportState;
 use crate::import::task::Task;
 use crate::journal::Journal;
 use crate::link::{Link, Pipeline, error_in, item, items, permanent, text};
@@ -33,7 +33,7 @@ pub(super) fn enable(
     task: &Task,
     source: &mut Link,
     journal: &mut Journal,
-    state: &mut State,
+    state: &mut ImportState,
 ) -> io::Result<bool> {
     let reply = source.call(&[b"CONFIG", b"GET", NAME])?;
     if items(&reply).len() != 2 {
@@ -56,7 +56,7 @@ pub(super) fn enable(
 }
 
 /// Leaves a value that somebody else has set meanwhile.
-pub(super) fn restore(source: &mut Link, state: &State) {
+pub(super) fn restore(source: &mut Link, state: &ImportState) {
     let Some(flags) = &state.events_setting else { return };
     let restored = source.require(&[b"CONFIG", b"GET", NAME]).and_then(|reply| {
         match is_extension(&text(item(&reply, 1)), flags) {

@@ -61,7 +61,7 @@ impl Targets {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum State {
+enum CopyPhase {
     /// Other sources have their first pass.
     Waiting,
     Running,
@@ -75,7 +75,7 @@ pub(super) struct Copy {
     source: GroupDescriptor,
     /// The prefix that another source is giving back to this one's keyspace. Keys that have it here are left over.
     returning: Option<String>,
-    state: State,
+    state: CopyPhase,
     /// By the target's position.
     windows: SortedMap<usize, SendWindow>,
     first_target: u64,
@@ -113,7 +113,7 @@ impl Copy {
             history: (!relocation.edges.is_empty()).then(|| HistoryCopier::new(Renaming(source.id.0))),
             windows: fed.map(|(position, _)| (position, SendWindow::new(source.id.0, format))).collect(),
             source,
-            state: if is_lost { State::Failed(None) } else { State::Waiting },
+            state: if is_lost { CopyPhase::Failed(None) } else { CopyPhase::Waiting },
             first_target: relocation.attempt(),
             format,
             status: CopyStatus::default(),
@@ -128,11 +128,11 @@ impl Copy {
     }
 
     pub(super) fn is_waiting(&self) -> bool {
-        self.state == State::Waiting
+        self.state == CopyPhase::Waiting
     }
 
     pub(super) fn is_in_first_pass(&self) -> bool {
-        self.state == State::Running && self.status.walked_permille < 1_000
+        self.state == CopyPhase::Running && self.status.walked_permille < 1_000
     }
 
     pub(super) fn begin(&mut self, cx: &mut Services<'_>, relocation: &Relocation) {
@@ -142,7 +142,7 @@ impl Copy {
                 .replica_mut(self.source.id)
                 .map(|replica| replica.core.begin_copy(relocation.attempt(), selector, self.format))
                 .is_some();
-        self.state = if has_begun { State::Running } else { State::Failed(None) };
+        self.state = if has_begun { CopyPhase::Running } else { CopyPhase::Failed(None) };
     }
 
     fn unsent_bytes(&self) -> usize {
@@ -171,7 +171,7 @@ impl Copy {
         let was_first_pass = self.is_in_first_pass();
         let (spent, has_more) = self.fill_windows(cx, relocation, targets, budget);
         self.credit.spend(if is_exempt { spent } else { 0 });
-        if self.state == State::Running {
+        if self.state == CopyPhase::Running {
             self.credit.observe(self.status.backlog_bytes, if was_first_pass { 0 } else { spent });
         }
         // Each import costs a round of replication. Small steps over many targets would cause many tiny ones, so the targets take turns.
@@ -196,10 +196,10 @@ impl Copy {
         targets: &Targets,
         budget: usize,
     ) -> (usize, bool) {
-        if matches!(self.state, State::Sealing(epoch, _) if relocation.fence() != Some(epoch)) {
-            self.state = State::Running;
+        if matches!(self.state, CopyPhase::Sealing(epoch, _) if relocation.fence() != Some(epoch)) {
+            self.state = CopyPhase::Running;
         }
-        if self.state != State::Running || self.unsent_bytes() >= self.capacity(cx) {
+        if self.state != CopyPhase::Running || self.unsent_bytes() >= self.capacity(cx) {
             return (0, false);
         }
         let route = targets.route.as_ref().expect("a reader knows the targets");
@@ -234,10 +234,10 @@ impl Copy {
         match result {
             None => return (spent, false),
             Some(Ok(status)) => self.status = status,
-            Some(Err(CopyError::Unsupported(reason))) => self.state = State::Failed(Some(reason)),
-            Some(Err(CopyError::Lost)) => self.state = State::Failed(None),
+            Some(Err(CopyError::Unsupported(reason))) => self.state = CopyPhase::Failed(Some(reason)),
+            Some(Err(CopyError::Lost)) => self.state = CopyPhase::Failed(None),
         }
-        if self.state != State::Running {
+        if self.state != CopyPhase::Running {
             return (spent, false);
         }
         if !self.status.is_drained {
@@ -245,7 +245,7 @@ impl Copy {
             return (budget, true);
         }
         if let Some((epoch, mark)) = relocation.fence().zip(self.mark(cx, relocation)) {
-            self.state = State::Sealing(epoch, mark);
+            self.state = CopyPhase::Sealing(epoch, mark);
             for (position, window) in &mut self.windows {
                 window.seal(Seal {
                     epoch,
@@ -294,7 +294,7 @@ impl Copy {
         cx: &mut Services<'_>,
         submit: &mut dyn FnMut(&mut Services<'_>, usize, Sent, Command),
     ) {
-        if matches!(self.state, State::Waiting | State::Failed(_)) {
+        if matches!(self.state, CopyPhase::Waiting | CopyPhase::Failed(_)) {
             return;
         }
         let max_bytes = import_bytes(cx);
@@ -311,8 +311,8 @@ impl Copy {
         let window = self.windows.get_mut(&position).expect("only an outbox sends");
         match window.on_reply(sent, reply, cx.now_ns()) {
             Ok(bytes) => self.imported_bytes += bytes as u64,
-            Err(Broken) if matches!(self.state, State::Failed(_)) => {}
-            Err(Broken) => self.state = State::Failed(None),
+            Err(Broken) if matches!(self.state, CopyPhase::Failed(_)) => {}
+            Err(Broken) => self.state = CopyPhase::Failed(None),
         }
     }
 
@@ -322,7 +322,7 @@ impl Copy {
 
     /// Slows the source's writers if the copy does not catch up with them.
     pub(super) fn throttle(&mut self, cx: &mut Services<'_>, is_fenced: bool) {
-        if self.state != State::Running || self.is_in_first_pass() {
+        if self.state != CopyPhase::Running || self.is_in_first_pass() {
             return;
         }
         let was_caught_up = self.throttle.is_caught_up();
@@ -349,7 +349,7 @@ impl Copy {
             permille: self.status.walked_permille,
             imported_bytes: self.imported_bytes,
             backlog_bytes: self.backlog_bytes(),
-            is_caught_up: self.throttle.is_caught_up() && !matches!(self.state, State::Failed(_)),
+            is_caught_up: self.throttle.is_caught_up() && !matches!(self.state, CopyPhase::Failed(_)),
             is_slowing: self.throttle.is_slowing(),
         }
     }
@@ -357,8 +357,8 @@ impl Copy {
     /// What the catalog's leader must know.
     pub(super) fn outcome(&self, fence: Option<u64>) -> Option<Finding> {
         match &self.state {
-            State::Failed(reason) => Some(Finding::Failed(reason.clone())),
-            &State::Sealing(epoch, mark) if fence == Some(epoch) => {
+            CopyPhase::Failed(reason) => Some(Finding::Failed(reason.clone())),
+            &CopyPhase::Sealing(epoch, mark) if fence == Some(epoch) => {
                 let mut versions = Vec::new();
                 for (position, window) in &self.windows {
                     let version = Some(window.sealed(epoch)?).filter(|version| !version.is_empty());

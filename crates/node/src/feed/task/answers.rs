@@ -5,7 +5,7 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::ErrorReply;
 
 use super::{Phase, Purpose, Ran, Task};
-use crate::feed::lane::{Lookup, State};
+use crate::feed::lane::{LanePhase, Lookup};
 use crate::feed::link::Link;
 use crate::feed::merge::Mode;
 use crate::feed::message::{Answer, Ask, Question, Subject, Window};
@@ -141,7 +141,7 @@ impl Task {
             self.frontier.extend(window.frontier.iter().map(|id| (*id).into()));
             self.scan.iter_mut().for_each(|scan| scan.parts.push((lane.group, from)));
             // The sources' records would be followed by a gap.
-            if let State::Waiting(handoff) = lane.state
+            if let LanePhase::Waiting(handoff) = lane.state
                 && window.start.position > 0
             {
                 merge.skipped_handoffs = merge.skipped_handoffs.max(handoff + 1);

@@ -40,7 +40,7 @@ macro_rules! with_core {
 
 /// Effects, each with the record that must be synced first.
 #[derive(Default)]
-struct Gate {
+struct OutputGate {
     sends: VecDeque<(Lsn, NodeId, Body)>,
     outputs: VecDeque<(Lsn, Output)>,
     /// The positions of this node's own batches.
@@ -53,7 +53,7 @@ struct Gate {
 pub(super) struct Broadcaster {
     order: Order,
     core: Core,
-    gate: Gate,
+    gate: OutputGate,
     /// An unsynced checkpoint, and the oldest record that it needs.
     checkpoint: Option<(Lsn, Lsn)>,
     has_caught_up: bool,
@@ -82,7 +82,7 @@ impl Broadcaster {
             _ => Core::Causal(recover(cx, log)?),
         };
         let mut this =
-            Broadcaster { order, core, gate: Gate::default(), checkpoint: None, has_caught_up: false };
+            Broadcaster { order, core, gate: OutputGate::default(), checkpoint: None, has_caught_up: false };
         this.compact(cx, Lsn::ZERO);
         this.follow_roster(cx);
         this.drive(
@@ -217,7 +217,7 @@ fn send(cx: &mut Services<'_>, order: Order, to: NodeId, message: &Body) {
 struct Effects<'a, 'b> {
     cx: &'a mut Services<'b>,
     order: Order,
-    gate: &'a mut Gate,
+    gate: &'a mut OutputGate,
 }
 
 impl<O: broadcast::Order> Sink<Broadcast<O>> for Effects<'_, '_> {

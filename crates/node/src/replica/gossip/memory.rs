@@ -2,7 +2,7 @@
 
 use keypact_replication::gossip::Gossip;
 
-use super::state::State;
+use super::state::GossipState;
 use crate::memory::{Usage, remaining_work};
 use crate::replica::catch_up::STALL_NS;
 
@@ -14,12 +14,12 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    fn of(protocol: &Gossip<State>) -> Snapshot {
+    fn of(protocol: &Gossip<GossipState>) -> Snapshot {
         let store = &protocol.state().0;
         Snapshot { size: store.memory_bytes() as u64, removed_bytes: store.removed_bytes() }
     }
 
-    fn replaced_bytes(self, protocol: &Gossip<State>) -> u64 {
+    fn replaced_bytes(self, protocol: &Gossip<GossipState>) -> u64 {
         protocol.state().0.removed_bytes().saturating_sub(self.removed_bytes).min(self.size)
     }
 }
@@ -46,7 +46,7 @@ impl Retained {
     /// Called at each flush. Limits the recent deltas to `recent_bytes`.
     pub(super) fn update(
         &mut self,
-        protocol: &mut Gossip<State>,
+        protocol: &mut Gossip<GossipState>,
         is_checkpointing: bool,
         recent_bytes: u64,
         now_ns: u64,
@@ -68,7 +68,7 @@ impl Retained {
     }
 
     /// `copied` is what the snapshots of a relocation keep. It is not charged, since no checkpoint releases it.
-    pub(super) fn usage(&self, protocol: &Gossip<State>, copied: u64, now_ns: u64) -> Usage {
+    pub(super) fn usage(&self, protocol: &Gossip<GossipState>, copied: u64, now_ns: u64) -> Usage {
         let snapshots = self.checkpoint.into_iter().chain(self.repair.as_ref().map(|repair| repair.snapshot));
         let replaced = snapshots.map(|snapshot| snapshot.replaced_bytes(protocol)).max().unwrap_or(0);
         let progressing = self.repair.as_ref().filter(|repair| now_ns < repair.progress_ns + STALL_NS);

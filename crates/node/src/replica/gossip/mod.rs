@@ -40,7 +40,7 @@ use crate::wording::counted;
 use crate::{LogLevel, Traffic};
 use peers::Peers;
 use replies::Replies;
-use state::State;
+use state::GossipState;
 
 pub(crate) use handover::HandoverState;
 pub(super) use promises::Statement;
@@ -49,7 +49,7 @@ pub(crate) use recovery::{begin, first_view};
 /// A quiesced replica's timers fire at multiples of this, together with those of the node's other groups.
 const QUIESCED_ROUND_NS: u64 = 10_000_000_000;
 
-impl Hosted for Gossip<State> {
+impl Hosted for Gossip<GossipState> {
     fn traffic(message: &Message) -> Traffic {
         match message.body {
             Body::Deltas { .. } | Body::Part { .. } => Traffic::Bulk,
@@ -67,7 +67,7 @@ impl Hosted for Gossip<State> {
 }
 
 pub(crate) struct GossipAdapter {
-    host: Host<Gossip<State>>,
+    host: Host<Gossip<GossipState>>,
     peers: Peers,
     promises: promises::Promises,
     /// The view and the interval of time in which the links were last described.
@@ -107,7 +107,7 @@ impl GossipAdapter {
         self.host.protocol_mut().demand_checkpoint();
     }
 
-    fn new(protocol: Gossip<State>, durable: Lsn) -> GossipAdapter {
+    fn new(protocol: Gossip<GossipState>, durable: Lsn) -> GossipAdapter {
         GossipAdapter {
             peers: Peers::new(protocol.config().id),
             promises: promises::Promises::default(),

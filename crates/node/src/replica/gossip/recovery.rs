@@ -8,7 +8,7 @@ use keypact_protocol::{Incarnation, Lsn, NodeId, Protocol, Recover, Wire};
 use keypact_replication::gossip::{self, Config, Gossip, MEMBERS_MAX, Member, Record, View};
 
 use super::GossipAdapter;
-use super::state::State;
+use super::state::GossipState;
 use crate::catalog::GroupDescriptor;
 use crate::replica::adapter::{Adapter, Recovering, Setup};
 use crate::sorted::CompactSort;
@@ -27,7 +27,7 @@ pub(crate) fn first_view(descriptor: &GroupDescriptor) -> Option<View> {
 }
 
 struct GossipRecovery {
-    protocol: gossip::Recovering<State>,
+    protocol: gossip::Recovering<GossipState>,
     /// Present until the checkpoint is fully read.
     loader: Option<CheckpointLoader>,
     /// The parts of repairs that no record has committed yet. The protocol gets empty ones instead.
@@ -55,7 +55,7 @@ pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Re
     };
     let loader = meta.is_some().then(|| CheckpointLoader::new(node.hash_key));
     let mut protocol = Gossip::begin(config, meta, setup.seed).map_err(|error| error.to_string())?;
-    protocol.restore(State(Store::new(node.hash_key), None));
+    protocol.restore(GossipState(Store::new(node.hash_key), None));
     let stream = BlockStream::new(setup.options.spill_area.as_ref(), BlockUse::Copy);
     Ok(Box::new(GossipRecovery { protocol, loader, parts: Vec::new(), stream }))
 }
@@ -68,7 +68,7 @@ impl GossipRecovery {
         // Earlier parts belong to a repair that was abandoned.
         let parts = &parts[parts.len().saturating_sub(count as usize - 1)..];
         let bytes = parts.iter().map(Block::len_bytes).sum::<u64>();
-        let Some(State(store, _)) = self.protocol.state_for_parts(index, bytes as usize) else {
+        let Some(GossipState(store, _)) = self.protocol.state_for_parts(index, bytes as usize) else {
             return Ok(());
         };
         let decode = |part: &Block| {
@@ -84,7 +84,7 @@ impl GossipRecovery {
 
     fn finish_loading(&mut self) -> Result<(), String> {
         if let Some(loader) = self.loader.take() {
-            self.protocol.restore(State(loader.finish().map_err(|error| error.to_string())?, None));
+            self.protocol.restore(GossipState(loader.finish().map_err(|error| error.to_string())?, None));
         }
         Ok(())
     }

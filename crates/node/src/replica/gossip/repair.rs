@@ -10,7 +10,7 @@ use keypact_data::internal::spill::Spool;
 use keypact_protocol::Wire;
 
 use super::GossipAdapter;
-use super::state::State;
+use super::state::GossipState;
 use crate::LogLevel;
 use crate::plant::NodeBug;
 use crate::replica::adapter::Effects;
@@ -43,7 +43,7 @@ fn inserted_bytes(store: &Store) -> u64 {
 }
 
 /// A part that the disk refuses is merged in memory.
-fn merge_or_spool(State(store, spool): &mut State, part: &Bytes, delta: &Delta) {
+fn merge_or_spool(GossipState(store, spool): &mut GossipState, part: &Bytes, delta: &Delta) {
     match spool.as_mut().is_some_and(|spool| spool.push(part)) {
         true if NodeBug::SpooledPartCountsAsMerged.is_planted() => {
             store.apply(&Delta::without_items(delta));
@@ -54,7 +54,7 @@ fn merge_or_spool(State(store, spool): &mut State, part: &Bytes, delta: &Delta) 
 }
 
 /// After a failed read the store is incomplete, but the node then stops before it takes the result of any job.
-fn merge_spooled(State(store, spool): &mut State, last: &Delta) {
+fn merge_spooled(GossipState(store, spool): &mut GossipState, last: &Delta) {
     store.apply(last);
     drop(store.take_discarded());
     for part in spool.take().into_iter().flat_map(Spool::into_records) {
@@ -98,7 +98,7 @@ impl GossipAdapter {
     fn spool_if_large(&mut self, fx: &mut Effects<'_>) -> bool {
         let own_bytes = self.summary().bytes;
         let inserted = inserted_bytes(self.store());
-        let Some(State(staged, spool)) = self.host.protocol_mut().staged_mut() else { return false };
+        let Some(GossipState(staged, spool)) = self.host.protocol_mut().staged_mut() else { return false };
         // The values that the new ones replace may be named only by a later part.
         let duplicated = inserted_bytes(staged).saturating_sub(inserted).min(own_bytes);
         if spool.is_none()

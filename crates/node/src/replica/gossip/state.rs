@@ -16,37 +16,37 @@ const INLINE_PART_NS: u64 = 1_000_000;
 
 /// The staged state of a large repair also has the parts that wait on disk; see `repair`.
 #[derive(Debug, Default)]
-pub(super) struct State(pub(super) Store, pub(super) Option<Spool>);
+pub(super) struct GossipState(pub(super) Store, pub(super) Option<Spool>);
 
-impl Clone for State {
-    fn clone(&self) -> State {
+impl Clone for GossipState {
+    fn clone(&self) -> GossipState {
         assert!(self.1.is_none(), "a staged state is never copied");
-        State(self.0.clone(), None)
+        GossipState(self.0.clone(), None)
     }
 }
 
-impl PartialEq for State {
-    fn eq(&self, other: &State) -> bool {
+impl PartialEq for GossipState {
+    fn eq(&self, other: &GossipState) -> bool {
         self.0 == other.0
     }
 }
 
-impl Wire for State {
+impl Wire for GossipState {
     fn encode(&self, out: &mut Vec<u8>) {
         self.delta_since(&DotContext::new()).encode(out);
     }
 
-    fn decode(bytes: Bytes) -> Result<State, DecodeError> {
+    fn decode(bytes: Bytes) -> Result<GossipState, DecodeError> {
         let mut store = Store::default();
         store.apply(&Delta::decode(bytes)?);
-        Ok(State(store, None))
+        Ok(GossipState(store, None))
     }
 }
 
-impl Lattice for State {
+impl Lattice for GossipState {
     type Delta = Delta;
 
-    fn merge(&mut self, other: State) -> bool {
+    fn merge(&mut self, other: GossipState) -> bool {
         self.apply(other.delta_since(self.0.version()))
     }
 
@@ -77,7 +77,7 @@ impl Lattice for State {
     }
 }
 
-impl Replicated for State {
+impl Replicated for GossipState {
     const STREAMED: bool = true;
 
     fn carry_out(&mut self, command: Bytes, writer: Writer) -> Result<Delta, Refusal> {
@@ -100,7 +100,7 @@ impl Replicated for State {
         self.1.is_none() && self.0.merge_cost_ns(&part) <= INLINE_PART_NS && self.0.apply_step(&part)
     }
 
-    fn discard(&mut self, copy: State) {
+    fn discard(&mut self, copy: GossipState) {
         self.0.discard(copy.0);
     }
 }

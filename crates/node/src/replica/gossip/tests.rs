@@ -10,7 +10,7 @@ use keypact_protocol::{
 };
 use keypact_replication::gossip::{Config, Gossip, Message, Record, Timer, View};
 
-use super::state::State;
+use super::state::GossipState;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -20,13 +20,13 @@ struct Io {
     durable: usize,
     needed_from: Lsn,
     requested: Option<Bytes>,
-    checkpoint: Option<(Bytes, State)>,
+    checkpoint: Option<(Bytes, GossipState)>,
     sent: Vec<(NodeId, Message)>,
     /// Local writes with the log length that includes them.
     writes: Vec<(usize, Delta)>,
 }
 
-impl Outlet<Gossip<State>> for Io {
+impl Outlet<Gossip<GossipState>> for Io {
     fn append(&mut self, record: Record) -> Lsn {
         self.log.push(record);
         Lsn(self.log.len() as u64)
@@ -49,8 +49,8 @@ impl Outlet<Gossip<State>> for Io {
 }
 
 struct Member {
-    protocol: Gossip<State>,
-    gate: Gate<Gossip<State>>,
+    protocol: Gossip<GossipState>,
+    gate: Gate<Gossip<GossipState>>,
     io: Io,
 }
 
@@ -71,7 +71,7 @@ impl Member {
         Member { protocol: recovery.finish(), gate: Gate::new(Lsn(io.durable as u64)), io }
     }
 
-    fn input(&mut self, input: Input<Gossip<State>>, now: Context) {
+    fn input(&mut self, input: Input<Gossip<GossipState>>, now: Context) {
         self.protocol.handle(input, now, &mut self.gate.sink(&mut self.io));
         self.protocol.flush(now, &mut self.gate.sink(&mut self.io));
         self.protocol.assert_invariants();
@@ -101,7 +101,7 @@ impl Member {
 
 /// The state made by exactly those surviving writes that `include` accepts.
 fn expected(members: &[Member], include: impl Fn(&Delta) -> bool) -> u64 {
-    let mut state = State::default();
+    let mut state = GossipState::default();
     members
         .iter()
         .flat_map(|member| &member.io.writes)

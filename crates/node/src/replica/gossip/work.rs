@@ -14,7 +14,7 @@ use keypact_replication::gossip::{Body, Detached, Gossip, Message, Writer};
 use keypact_resp::{Bulks, Value};
 
 use super::GossipAdapter;
-use super::state::State;
+use super::state::GossipState;
 use crate::api::job::JobId;
 use crate::catalog::{DEFAULT_KEYSPACE, Feature, Fences};
 use crate::env::Env;
@@ -56,7 +56,7 @@ impl Input {
 }
 
 /// What remains to be done when a change returns from its job.
-pub(super) type Ending = Box<dyn FnOnce(&mut GossipAdapter, Detached<State>, &mut Effects<'_>) + Send>;
+pub(super) type Ending = Box<dyn FnOnce(&mut GossipAdapter, Detached<GossipState>, &mut Effects<'_>) + Send>;
 
 #[derive(Default)]
 pub(super) struct Work {
@@ -427,7 +427,7 @@ impl GossipAdapter {
         &mut self,
         cost_ns: u64,
         fx: &mut Effects<'_>,
-        change: impl FnOnce(&mut Detached<State>) -> Ending + Send + 'static,
+        change: impl FnOnce(&mut Detached<GossipState>) -> Ending + Send + 'static,
     ) {
         let mut change = Some(change);
         self.attempt_change(None, cost_ns, fx, move |copy| change.take().map(|change| change(copy)));
@@ -438,7 +438,7 @@ impl GossipAdapter {
         claim: Option<Claim>,
         cost_ns: u64,
         fx: &mut Effects<'_>,
-        mut attempt: impl FnMut(&mut Detached<State>) -> Option<Ending> + Send + 'static,
+        mut attempt: impl FnMut(&mut Detached<GossipState>) -> Option<Ending> + Send + 'static,
     ) {
         assert!(!self.work.is_changing(), "one job changes the store at a time");
         let mut copy = Some(self.host.protocol_mut().detach());
@@ -461,7 +461,7 @@ impl GossipAdapter {
         if !self.host.protocol().accepts(from, &message) || fx.shared.jobs.admit_inline(cost_ns) {
             return Some(message);
         }
-        if !admit_to_disk::<Gossip<State>>(&message, fx) {
+        if !admit_to_disk::<Gossip<GossipState>>(&message, fx) {
             return None;
         }
         let header = (from, *stamp, *answer);
@@ -482,7 +482,7 @@ impl GossipAdapter {
         } else if let Some((_, overdue_ns)) = self.work.change.take_if(|(running, _)| *running == job) {
             let taken_ns = fx.context.now_ns.min(overdue_ns) - self.work.change_began.now_ns;
             self.host.protocol_mut().expect_acks_at(fx.context.now_ns + PEER_TIME_FACTOR * taken_ns);
-            let (ending, copy): (Ending, Detached<State>) = output.take();
+            let (ending, copy): (Ending, Detached<GossipState>) = output.take();
             ending(self, copy, fx);
             self.drain(fx);
         } else {

@@ -41,7 +41,7 @@ pub(in crate::replica) trait Leased: Hosted {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-enum State {
+enum Activity {
     #[default]
     Awake,
     Quiesced,
@@ -52,7 +52,7 @@ enum State {
 
 #[derive(Default)]
 pub(in crate::replica) struct Quiescence {
-    state: State,
+    state: Activity,
     idle_at: Option<(u64, u64)>,
     active_ns: u64,
     held: Vec<Step>,
@@ -77,7 +77,7 @@ impl Quiescence {
     ) {
         match step {
             Step::Message { .. } if !P::HOLDS_MESSAGES => host.step(step, fx),
-            Step::Request(_) | Step::Message { .. } if self.state != State::Awake => {
+            Step::Request(_) | Step::Message { .. } if self.state != Activity::Awake => {
                 self.held_proposals += u64::from(matches!(step, Step::Request(Request::Propose { .. })));
                 self.held.push(step);
                 self.resume(host, fx);
@@ -89,10 +89,10 @@ impl Quiescence {
             Step::Order(order) if order == hint::RESUME => self.resume(host, fx),
             Step::Order(order) if order == hint::QUIESCE => {
                 if self.is_idle(fx) {
-                    self.state = State::Quiesced;
+                    self.state = Activity::Quiesced;
                 }
             }
-            Step::Timer if self.state == State::Quiesced => {}
+            Step::Timer if self.state == Activity::Quiesced => {}
             Step::Timer => {
                 host.step(step, fx);
                 if self.is_idle(fx) {
@@ -105,18 +105,18 @@ impl Quiescence {
 
     /// Whether the replica needs a lease that could end before its next renewal has been answered.
     pub(in crate::replica) fn is_lease_ending(&self, protocol: &impl Leased, now_ns: u64) -> bool {
-        self.state != State::Quiesced && protocol.lacks_lease(now_ns + 2 * RENEW_MS * MS)
+        self.state != Activity::Quiesced && protocol.lacks_lease(now_ns + 2 * RENEW_MS * MS)
     }
 
     fn is_idle(&self, fx: &Effects<'_>) -> bool {
-        self.state == State::Awake && self.idle_at.is_some() && may_quiesce(self.active_ns, fx)
+        self.state == Activity::Awake && self.idle_at.is_some() && may_quiesce(self.active_ns, fx)
     }
 
     fn resume(&mut self, host: &mut Host<impl Leased>, fx: &mut Effects<'_>) {
         self.active_ns = fx.context().now_ns;
-        if self.state == State::Quiesced {
+        if self.state == Activity::Quiesced {
             let wait_ns = LEASE_WAIT_NS + fx.shared.peers.cluster_patience_ms() * MS;
-            self.state = State::Resuming { until_ns: self.active_ns + wait_ns };
+            self.state = Activity::Resuming { until_ns: self.active_ns + wait_ns };
             host.protocol_mut().on_resume(self.active_ns);
             host.step(Step::Timer, fx);
         }
@@ -128,14 +128,14 @@ impl Quiescence {
         if std::mem::replace(&mut self.idle_at, idle_at) != idle_at {
             self.resume(host, fx);
         }
-        if matches!(self.state, State::Resuming { until_ns } if now_ns >= until_ns || !host.protocol().lacks_lease(now_ns))
+        if matches!(self.state, Activity::Resuming { until_ns } if now_ns >= until_ns || !host.protocol().lacks_lease(now_ns))
         {
-            self.state = State::Awake;
+            self.state = Activity::Awake;
             self.held_proposals = 0;
             std::mem::take(&mut self.held).into_iter().for_each(|step| host.step(step, fx));
         }
         assert!(
-            self.held.is_empty() || matches!(self.state, State::Resuming { .. }),
+            self.held.is_empty() || matches!(self.state, Activity::Resuming { .. }),
             "input is held only until a deadline"
         );
         host.flush(fx);
@@ -145,7 +145,7 @@ impl Quiescence {
     #[inline]
     pub(in crate::replica) fn adjust(&self, view: View) -> View {
         match self.state {
-            State::Awake => view,
+            Activity::Awake => view,
             _ => View { paused: self.held.len() >= HELD_MAX, last: view.last + self.held_proposals, ..view },
         }
     }

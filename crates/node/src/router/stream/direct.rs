@@ -1,7 +1,7 @@
-//! Starts a command of a [run](crate::env::run) in a stream that has nothing to wait for.
+//! Starts a command of a [burst](crate::env::burst) in a stream that has nothing to wait for.
 //!
-//! The result is the one that [`Stream::push`] would have. The replica and the leader's address are checked once per run, though, and the
-//! command is neither cloned nor moved on its way. If anything is unusual, the run ends and the command takes the general path.
+//! The result is the one that [`Stream::push`] would have. The replica and the leader's address are checked once per burst, though, and the
+//! command is neither cloned nor moved on its way. If anything is unusual, the burst ends and the command takes the general path.
 
 use keypact_data::Command;
 
@@ -21,7 +21,7 @@ enum Start {
 
 impl Stream {
     #[inline(always)]
-    pub(in crate::router) fn push_in_run(
+    pub(in crate::router) fn push_in_burst(
         &mut self,
         mut header: Header,
         mut command: Command,
@@ -30,7 +30,7 @@ impl Stream {
     ) {
         header.attempts = Attempts::at(self.last_position + 1);
         queue.routed += 1;
-        match self.start_in_run(&header, &mut command, queue, scope) {
+        match self.start_in_burst(&header, &mut command, queue, scope) {
             Some(Start::Proposed) => {
                 self.local.push_back(header);
                 if self.is_sequenced() {
@@ -51,7 +51,7 @@ impl Stream {
             Some(Start::Answered) => {}
             None => {
                 queue.routed -= 1;
-                scope.env.shared.run.end();
+                scope.env.shared.burst.end();
                 return self.push(Request { header, command }, queue, scope);
             }
         }
@@ -63,7 +63,7 @@ impl Stream {
 
     /// After `None`, the command has had no effect and has no trailer.
     #[inline(always)]
-    fn start_in_run(
+    fn start_in_burst(
         &mut self,
         header: &Header,
         command: &mut Command,
@@ -83,15 +83,15 @@ impl Stream {
         };
         match leader {
             Some(_) if !self.sent.is_empty() || !common.backpressured.is_empty() => None,
-            Some(replica) if header.is_write => self.write_in_run(header, command, replica, queue, env),
+            Some(replica) if header.is_write => self.write_in_burst(header, command, replica, queue, env),
             Some(replica) if self.local.is_empty() => {
                 let read = Candidate::new(queue.session, command, env);
-                let value = replica.read_in_run(read, env.shared)?.into_value();
+                let value = replica.read_in_burst(read, env.shared)?.into_value();
                 queue.answer(self.group, header, value, env);
                 Some(Start::Answered)
             }
             None if self.local.is_empty() && self.is_sequenced() => {
-                let (target, term) = common.leaders.target_in_run(self.group, groups, env.shared)?;
+                let (target, term) = common.leaders.target_in_burst(self.group, groups, env.shared)?;
                 self.route.as_ref().filter(|route| route.leads_to(target, term))?;
                 self.add_trailer(header, command, env);
                 Some(Start::Forwarded { place: self.send(command, None, queue, env) })
@@ -101,7 +101,7 @@ impl Stream {
     }
 
     #[inline(always)]
-    fn write_in_run(
+    fn write_in_burst(
         &mut self,
         header: &Header,
         command: &mut Command,
@@ -111,7 +111,7 @@ impl Stream {
     ) -> Option<Start> {
         let origin = Origin::Local(queue.session);
         let client = (env.id(), queue.session);
-        if !replica.admits_in_run(origin, queue.session, command, env) {
+        if !replica.admits_in_burst(origin, queue.session, command, env) {
             return None;
         }
         if self.local.is_empty()
@@ -121,7 +121,7 @@ impl Stream {
             return Some(Start::Answered);
         }
         self.add_trailer(header, command, env);
-        replica.write_in_run(Ticket { origin, number: header.order }, client, command, env);
+        replica.write_in_burst(Ticket { origin, number: header.order }, client, command, env);
         Some(Start::Proposed)
     }
 }

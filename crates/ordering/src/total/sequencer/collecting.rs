@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use keypact_protocol::{Context, Lsn, NodeId, Plant, Sink, planted};
 
-use super::{Body, Entry, Sequencer, State, Timer, Viewstamp};
+use super::{Body, Entry, Sequencer, SequencerRole, Timer, Viewstamp};
 
 /// The progress of a collection.
 #[derive(Debug)]
@@ -32,13 +32,13 @@ impl Sequencer {
         assert!(self.hard.sequencer == Some(self.config.id), "the assignment was recorded");
         assert!(self.disk.hard > Lsn::ZERO, "the promise was written");
         self.counters.collections += 1;
-        self.state = State::Collecting(Collection { holds: BTreeMap::new(), source: None });
+        self.state = SequencerRole::Collecting(Collection { holds: BTreeMap::new(), source: None });
         self.ask_members(out);
         out.set_timer(Timer::Heartbeat, now_ns.saturating_add(self.config.heartbeat_ns()));
     }
 
     fn ask_members(&mut self, out: &mut impl Sink<Self>) {
-        let State::Collecting(collection) = &self.state else { return };
+        let SequencerRole::Collecting(collection) = &self.state else { return };
         let silent = self.config.others().filter(|member| !collection.holds.contains_key(member));
         for member in silent.collect::<Vec<_>>() {
             // Not early: the assignment must be durable first, or a restart could collect twice in this
@@ -72,7 +72,7 @@ impl Sequencer {
     pub(super) fn count_own_hold(&mut self, context: Context, out: &mut impl Sink<Self>) {
         let (id, last) = (self.config.id, self.log.last());
         let is_written = self.disk.durable >= self.disk.last_append && !self.is_installing();
-        let State::Collecting(collection) = &mut self.state else { return };
+        let SequencerRole::Collecting(collection) = &mut self.state else { return };
         if !is_written {
             return;
         }
@@ -88,7 +88,7 @@ impl Sequencer {
         out: &mut impl Sink<Self>,
     ) {
         // An answer that arrives after the collection has ended is not needed.
-        let State::Collecting(collection) = &mut self.state else { return };
+        let SequencerRole::Collecting(collection) = &mut self.state else { return };
         if last.epoch > self.hard.epoch {
             self.counters.refused_contradictions += 1;
             return;
@@ -104,7 +104,7 @@ impl Sequencer {
         let majority = self.config.majority();
         assert!(majority * 2 > self.config.members.len(), "any two majorities intersect");
         let id = self.config.id;
-        let State::Collecting(collection) = &mut self.state else { return };
+        let SequencerRole::Collecting(collection) = &mut self.state else { return };
         let own = collection.holds.contains_key(&id);
         if !own || (collection.holds.len() < majority && !planted(Plant::OpensWithoutCollecting)) {
             return;
@@ -131,7 +131,7 @@ impl Sequencer {
     }
 
     fn fetch(&mut self, out: &mut impl Sink<Self>) {
-        let State::Collecting(Collection { source: Some(source), .. }) = &self.state else { return };
+        let SequencerRole::Collecting(Collection { source: Some(source), .. }) = &self.state else { return };
         // The logs are equal up to the committed or already matched position.
         let after = self.committed.max(self.agreed);
         assert!(*source != self.config.id, "the local log is not fetched");
@@ -141,7 +141,7 @@ impl Sequencer {
     }
 
     pub(super) fn on_fetch(&mut self, from: NodeId, after: u64, out: &mut impl Sink<Self>) {
-        assert!(matches!(self.state, State::Member), "only a follower answers a fetch");
+        assert!(matches!(self.state, SequencerRole::Member), "only a follower answers a fetch");
         let base = self.log.base().position;
         let body = match self.log.at(after) {
             Some(prev) => {
@@ -165,7 +165,7 @@ impl Sequencer {
         context: Context,
         out: &mut impl Sink<Self>,
     ) {
-        let State::Collecting(collection) = &self.state else { return };
+        let SequencerRole::Collecting(collection) = &self.state else { return };
         if collection.source != Some(from) || self.log.at(prev.position) != Some(prev) || self.is_installing()
         {
             return;
@@ -174,7 +174,7 @@ impl Sequencer {
         assert!(end >= prev.position, "fetched entries follow `prev`");
         let progress = end > self.agreed;
         self.agreed = self.agreed.max(end);
-        let State::Collecting(collection) = &self.state else { return };
+        let SequencerRole::Collecting(collection) = &self.state else { return };
         let latest = collection.holds.values().max().copied();
         if latest == Some(self.log.last()) {
             self.open_epoch(context, out);
@@ -186,7 +186,7 @@ impl Sequencer {
     /// Notes that the entries that this member needs are compacted. It keeps asking until the catalog assigns
     /// a more advanced member.
     pub(super) fn on_compacted(&mut self, from: NodeId, base: u64) {
-        if let State::Collecting(collection) = &self.state
+        if let SequencerRole::Collecting(collection) = &self.state
             && collection.source == Some(from)
             && base > self.committed
         {

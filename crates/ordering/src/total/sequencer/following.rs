@@ -20,7 +20,7 @@ impl Sequencer {
         committed: u64,
         out: &mut impl Sink<Self>,
     ) {
-        assert!(matches!(self.state, super::State::Member), "only a follower handles orders");
+        assert!(matches!(self.state, super::SequencerRole::Member), "only a follower handles orders");
         if self.incoming.as_ref().is_some_and(Incoming::is_complete) {
             // A snapshot is about to replace the log, and would discard anything acknowledged now. The
             // sequencer resends.

@@ -105,7 +105,7 @@ pub struct Sequencer {
     /// The position up to which this log is known to match the current sequencer's or, while collecting, the
     /// fetched log.
     agreed: u64,
-    state: State,
+    state: SequencerRole,
     incoming: Option<Incoming>,
     /// The members for which the host is reading a snapshot chunk.
     reading: Vec<NodeId>,
@@ -115,7 +115,7 @@ pub struct Sequencer {
 }
 
 #[derive(Debug)]
-enum State {
+enum SequencerRole {
     Member,
     Collecting(Collection),
     Sequencing(Box<Sequencing>),
@@ -178,12 +178,12 @@ impl Protocol for Sequencer {
         assert!(self.disk.hard <= self.disk.last_append, "the hard state was written");
         assert!(!(self.checkpoint_pending && self.is_installing()), "one checkpoint is written at a time");
         match &self.state {
-            State::Member => {}
-            State::Collecting(collection) => {
+            SequencerRole::Member => {}
+            SequencerRole::Collecting(collection) => {
                 assert!(self.hard.sequencer == Some(self.config.id), "a collector recorded its assignment");
                 collection.assert_invariants(self.config.members.len());
             }
-            State::Sequencing(sequencing) => {
+            SequencerRole::Sequencing(sequencing) => {
                 assert!(self.hard.sequencer == Some(self.config.id), "a sequencer recorded its assignment");
                 assert!(self.incoming.is_none(), "a sequencer receives no snapshot");
                 sequencing.assert_invariants(last.position);
@@ -220,8 +220,8 @@ impl Sequencer {
         }
         match (&self.state, self.hard.sequencer) {
             // A repeated assignment.
-            (State::Collecting(_) | State::Sequencing(_), _) => {}
-            (State::Member, Some(sequencer)) if sequencer == self.config.id => {
+            (SequencerRole::Collecting(_) | SequencerRole::Sequencing(_), _) => {}
+            (SequencerRole::Member, Some(sequencer)) if sequencer == self.config.id => {
                 if planted(Plant::SequencerResumes) && !self.is_installing() {
                     return self.open_epoch(context, out);
                 }
@@ -229,12 +229,12 @@ impl Sequencer {
                 // reuse their positions.
                 self.counters.refused_to_resume += 1;
             }
-            (State::Member, _) if planted(Plant::TwoSequencers) => {
+            (SequencerRole::Member, _) if planted(Plant::TwoSequencers) => {
                 self.write_hard(HardState { epoch, sequencer: Some(self.config.id) }, out);
                 self.collect(context.now_ns, out);
             }
             // The epoch already has another sequencer.
-            (State::Member, _) => self.counters.refused_contradictions += 1,
+            (SequencerRole::Member, _) => self.counters.refused_contradictions += 1,
         }
     }
 
@@ -256,12 +256,12 @@ impl Sequencer {
             }
             return self.on_sequencer(from, body, out);
         }
-        if epoch > self.hard.epoch || matches!(self.state, State::Member) {
+        if epoch > self.hard.epoch || matches!(self.state, SequencerRole::Member) {
             // A reply to a request that this process did not send.
             self.counters.refused_contradictions += 1;
             return;
         }
-        if let State::Sequencing(sequencing) = &mut self.state
+        if let SequencerRole::Sequencing(sequencing) = &mut self.state
             && let Some(peer) = sequencing.peer(from)
         {
             peer.last_contact_ns = context.now_ns;
@@ -282,7 +282,7 @@ impl Sequencer {
     /// Handles a message that only the current epoch's sequencer may send.
     fn on_sequencer(&mut self, from: NodeId, body: Body, out: &mut impl Sink<Self>) {
         let follows = self.hard.sequencer == Some(from) || planted(Plant::TwoSequencers);
-        if !follows || !matches!(self.state, State::Member) {
+        if !follows || !matches!(self.state, SequencerRole::Member) {
             // A second sequencer in the same epoch would give the same positions to different commands.
             self.counters.refused_contradictions += 1;
             return;
@@ -300,7 +300,7 @@ impl Sequencer {
     /// Moves to a newer epoch. From now on, this member rejects older epochs and follows only `sequencer`.
     fn adopt(&mut self, epoch: u64, sequencer: NodeId, out: &mut impl Sink<Self>) {
         assert!(epoch > self.hard.epoch, "epochs never decrease");
-        if !matches!(self.state, State::Member) {
+        if !matches!(self.state, SequencerRole::Member) {
             self.step_down(out);
         }
         self.agreed = 0;
@@ -308,12 +308,12 @@ impl Sequencer {
             self.incoming = None;
         }
         self.write_hard(HardState { epoch, sequencer: Some(sequencer) }, out);
-        assert!(matches!(self.state, State::Member), "a role ends with its epoch");
+        assert!(matches!(self.state, SequencerRole::Member), "a role ends with its epoch");
     }
 
     fn step_down(&mut self, out: &mut impl Sink<Self>) {
-        assert!(!matches!(self.state, State::Member), "only a collector or sequencer steps down");
-        self.state = State::Member;
+        assert!(!matches!(self.state, SequencerRole::Member), "only a collector or sequencer steps down");
+        self.state = SequencerRole::Member;
         self.counters.stepped_down += 1;
         out.cancel_timer(Timer::Heartbeat);
         for id in self.log.take_requests() {
@@ -323,7 +323,7 @@ impl Sequencer {
     }
 
     fn propose(&mut self, id: RequestId, command: Draft, context: Context, out: &mut impl Sink<Self>) {
-        let why = if !matches!(self.state, State::Sequencing(_)) {
+        let why = if !matches!(self.state, SequencerRole::Sequencing(_)) {
             let leader = self.hard.sequencer.filter(|node| *node != self.config.id);
             Some(Refusal::NotLeader { leader })
         } else if command.command_len() > self.config.max_command_bytes {

@@ -7,7 +7,7 @@ use keypact_protocol::{Lsn, Recover, RecoveryError, Wire};
 
 use super::log::Log;
 use super::record::Meta;
-use super::{Config, Counters, Disk, Entry, HardState, Record, Sequencer, State, Viewstamp};
+use super::{Config, Counters, Disk, Entry, HardState, Record, Sequencer, SequencerRole, Viewstamp};
 
 /// A [`Sequencer`] member during recovery. Replay its records with [`Recover::replay`], then call
 /// [`Recover::finish`].
@@ -112,7 +112,7 @@ impl Recover<Sequencer> for Recovering {
             committed: base,
             delivered: base,
             agreed: 0,
-            state: State::Member,
+            state: SequencerRole::Member,
             incoming: None,
             reading: Vec::new(),
             checkpoint_pending: false,

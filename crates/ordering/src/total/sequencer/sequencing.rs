@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use keypact_protocol::{Context, NodeId, Plant, RequestId, Sink, SnapshotRead, planted};
 
-use super::{Body, CATALOG, Entry, Record, Sequencer, State, Timer, Viewstamp};
+use super::{Body, CATALOG, Entry, Record, Sequencer, SequencerRole, Timer, Viewstamp};
 
 /// The maximum number of batches that one flush sends to a member.
 const FRAMES_PER_FLUSH: usize = 4;
@@ -92,7 +92,7 @@ impl Sequencer {
         };
         let peers: Vec<Peer> = self.config.others().map(peer).collect();
         assert!(peers.len() + 1 == self.config.members.len(), "the sequencer tracks every peer");
-        self.state = State::Sequencing(Box::new(Sequencing { opened_at: next, peers }));
+        self.state = SequencerRole::Sequencing(Box::new(Sequencing { opened_at: next, peers }));
         self.sequence(Bytes::new(), None, context.wall_ms, out);
         assert!(
             self.log.last() == Viewstamp { epoch: self.hard.epoch, position: next },
@@ -109,7 +109,7 @@ impl Sequencer {
         wall_ms: u64,
         out: &mut impl Sink<Self>,
     ) {
-        assert!(matches!(self.state, State::Sequencing(_)), "only the sequencer assigns positions");
+        assert!(matches!(self.state, SequencerRole::Sequencing(_)), "only the sequencer assigns positions");
         let at = Viewstamp { epoch: self.hard.epoch, position: self.log.last().position + 1 };
         let stamp_ms = self.log.last_stamp_ms().max(wall_ms.min(super::COUNT_MAX));
         assert!(at > self.log.last(), "viewstamps increase");
@@ -121,7 +121,7 @@ impl Sequencer {
 
     /// Sends each member its pending entries and any new commit position.
     pub(super) fn push_orders(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
-        let State::Sequencing(sequencing) = &mut self.state else { return };
+        let SequencerRole::Sequencing(sequencing) = &mut self.state else { return };
         let (log, config, committed) = (&self.log, &self.config, self.committed);
         let last = log.last().position;
         let base = log.base().position;
@@ -159,17 +159,17 @@ impl Sequencer {
     }
 
     pub(super) fn on_heartbeat(&mut self, now_ns: u64, out: &mut impl Sink<Self>) {
-        if matches!(self.state, State::Member) {
+        if matches!(self.state, SequencerRole::Member) {
             return;
         }
         out.set_timer(Timer::Heartbeat, now_ns.saturating_add(self.config.heartbeat_ns()));
-        if matches!(self.state, State::Collecting(_)) {
+        if matches!(self.state, SequencerRole::Collecting(_)) {
             return self.collect_again(out);
         }
         // Early: a crash cannot undo a commit.
         out.send_early(CATALOG, self.message(Body::Working { committed: self.committed }));
         let (resend_ns, heartbeat_ns) = (self.config.resend_ns(), self.config.heartbeat_ns());
-        let State::Sequencing(sequencing) = &mut self.state else {
+        let SequencerRole::Sequencing(sequencing) = &mut self.state else {
             unreachable!("other states returned above")
         };
         let base = self.log.base().position;
@@ -198,7 +198,7 @@ impl Sequencer {
 
     pub(super) fn on_accept(&mut self, from: NodeId, held: u64, now_ns: u64, out: &mut impl Sink<Self>) {
         let last = self.log.last().position;
-        let State::Sequencing(sequencing) = &mut self.state else { return };
+        let SequencerRole::Sequencing(sequencing) = &mut self.state else { return };
         let Some(peer) = sequencing.peer(from) else { return };
         if held > last {
             self.counters.refused_contradictions += 1;
@@ -219,7 +219,7 @@ impl Sequencer {
 
     pub(super) fn on_gap(&mut self, from: NodeId, last: u64) {
         let own_last = self.log.last().position;
-        let State::Sequencing(sequencing) = &mut self.state else { return };
+        let SequencerRole::Sequencing(sequencing) = &mut self.state else { return };
         let Some(peer) = sequencing.peer(from) else { return };
         // Ignore a delayed report that would not move `next` backwards.
         if last < peer.next - 1 && last <= own_last {
@@ -231,7 +231,7 @@ impl Sequencer {
 
     /// Commits up to the highest position that a majority holds, provided that its entry is from this epoch.
     pub(super) fn advance_committed(&mut self, out: &mut impl Sink<Self>) {
-        let State::Sequencing(sequencing) = &self.state else { return };
+        let SequencerRole::Sequencing(sequencing) = &self.state else { return };
         let mut held: Vec<u64> = sequencing.peers.iter().map(|peer| peer.held).collect();
         held.push(self.log.durable());
         assert!(held.len() == self.config.members.len(), "every member is counted once");

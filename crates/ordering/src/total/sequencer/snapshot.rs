@@ -16,7 +16,7 @@ use keypact_protocol::{Lsn, NodeId, Sink, SnapshotChunk, SnapshotInput, Snapshot
 
 use super::record::Meta;
 use super::sequencing::Peer;
-use super::{Body, Record, Sequencer, State};
+use super::{Body, Record, Sequencer, SequencerRole};
 
 /// A snapshot that is being received.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Sequencer {
         let has_capacity = self.log.bytes() < self.config.log_limit_bytes / 4 * 3;
         let patience_ns = self.config.resend_ns() * 4;
         if has_capacity
-            && matches!(&self.state, State::Sequencing(sequencing) if sequencing.sends_snapshot(now_ns, patience_ns))
+            && matches!(&self.state, SequencerRole::Sequencing(sequencing) if sequencing.sends_snapshot(now_ns, patience_ns))
         {
             return;
         }
@@ -112,7 +112,7 @@ impl Sequencer {
     /// member needs now; if it is another, reads the right one.
     fn was_read(&mut self, to: NodeId, chunk: Option<u32>, out: &mut impl Sink<Self>) -> bool {
         self.reading.retain(|other| *other != to);
-        let State::Sequencing(sequencing) = &mut self.state else { return false };
+        let SequencerRole::Sequencing(sequencing) = &mut self.state else { return false };
         let Some(Peer { snapshot: Some((wanted, _)), .. }) = sequencing.peer(to) else { return false };
         match chunk {
             Some(chunk) if chunk == *wanted => return true,
@@ -151,7 +151,7 @@ impl Sequencer {
         out: &mut impl Sink<Self>,
     ) {
         let base = self.log.base().position;
-        let State::Sequencing(sequencing) = &mut self.state else { return };
+        let SequencerRole::Sequencing(sequencing) = &mut self.state else { return };
         let Some(peer) = sequencing.peer(from) else { return };
         let Some((wanted, _)) = &mut peer.snapshot else { return };
         // An older checkpoint no longer exists, so restart with the current one.

@@ -3,7 +3,7 @@
 use keypact_protocol::NodeId;
 
 use super::log::Log;
-use super::{Config, Entry, HardState, Sequencer, State, Viewstamp};
+use super::{Config, Entry, HardState, Sequencer, SequencerRole, Viewstamp};
 
 /// A member's role in its current epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,9 +71,9 @@ impl Sequencer {
     #[must_use]
     pub fn role(&self) -> Role {
         match self.state {
-            State::Member => Role::Member,
-            State::Collecting(_) => Role::Collecting,
-            State::Sequencing(_) => Role::Sequencing,
+            SequencerRole::Member => Role::Member,
+            SequencerRole::Collecting(_) => Role::Collecting,
+            SequencerRole::Sequencing(_) => Role::Sequencing,
         }
     }
 
@@ -87,7 +87,7 @@ impl Sequencer {
     /// while collecting or after a restart.
     #[must_use]
     pub fn sequencer(&self) -> Option<NodeId> {
-        let own = matches!(self.state, State::Sequencing(_));
+        let own = matches!(self.state, SequencerRole::Sequencing(_));
         self.hard.sequencer.filter(|node| own || *node != self.config.id)
     }
 

@@ -54,12 +54,12 @@ pub(crate) struct Run {
     last_prefix: [u8; 16],
     /// The memory that its pages take.
     memory_bytes: u64,
-    state: Lock<State>,
+    state: Lock<RunLocation>,
     /// It is held during a read, so that concurrent misses share one.
     reading: Lock<()>,
 }
 
-struct State {
+struct RunLocation {
     place: Place,
     /// The branch of its leaves, for as long as the cache or anything else keeps that.
     pages: Weak<Node>,
@@ -94,7 +94,7 @@ impl Run {
             first_key: first_key[..first_key.len().min(FIRST_KEY_BYTES_MAX)].into(),
             last_prefix: prefix(last_key).to_ne_bytes(),
             memory_bytes: branch.memory_bytes() as u64,
-            state: Lock::new(State {
+            state: Lock::new(RunLocation {
                 pages: Arc::downgrade(&branch.node),
                 place: Place::Memory(branch.node),
                 ticket: Ticket::default(),

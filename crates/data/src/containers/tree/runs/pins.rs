@@ -24,7 +24,7 @@ const PIN_BYTES: u64 = 192;
 const TRIE_BITS: u32 = 2;
 
 #[derive(Default)]
-pub(in crate::containers::tree) struct Pins(OnceLock<Box<State>>);
+pub(in crate::containers::tree) struct Pins(OnceLock<Box<PinnedRuns>>);
 
 impl Clone for Pins {
     #[inline(always)]
@@ -34,7 +34,7 @@ impl Clone for Pins {
 }
 
 #[derive(Default)]
-struct State {
+struct PinnedRuns {
     /// The root of a hash trie. It only grows, so it can lend its leaves while it takes further ones.
     trie: OnceLock<Box<Pin>>,
     pinned_bytes: AtomicU64,
@@ -44,7 +44,7 @@ struct State {
     has_read_disk: AtomicBool,
 }
 
-impl Drop for State {
+impl Drop for PinnedRuns {
     fn drop(&mut self) {
         meter::refund(*self.pinned_bytes.get_mut() as usize);
     }
@@ -66,7 +66,7 @@ struct Pin {
 }
 
 impl Pins {
-    fn state(&self) -> &State {
+    fn state(&self) -> &PinnedRuns {
         self.0.get_or_init(Box::default)
     }
 

@@ -22,7 +22,7 @@ type Ranges = Arc<[(char, char)]>;
 type StateId = u16;
 
 /// Each state names its successors.
-enum State {
+enum AutomatonState {
     Character(char, StateId),
     Class(Ranges, StateId),
     Look(Look, StateId),
@@ -31,7 +31,7 @@ enum State {
 }
 
 pub(super) struct Automaton {
-    states: Vec<State>,
+    states: Vec<AutomatonState>,
     start: StateId,
     range_count: usize,
     /// Whether a match must begin at the start of the text.
@@ -42,7 +42,7 @@ impl Automaton {
     /// Returns `None` if it would be too large.
     pub(super) fn new(expression: &Hir) -> Option<Automaton> {
         let mut compiler = Compiler::default();
-        let end = compiler.push(State::Match)?;
+        let end = compiler.push(AutomatonState::Match)?;
         let start = compiler.compile(expression, end)?;
         let is_anchored = expression.properties().look_set_prefix().contains(hir::Look::Start);
         Some(Automaton { states: compiler.states, start, range_count: compiler.range_count, is_anchored })
@@ -76,15 +76,17 @@ impl Automaton {
                 }
                 visited_count += 1;
                 match (&self.states[id], character) {
-                    (State::Character(wanted, next), Some(found)) if *wanted == found => advanced.push(*next),
-                    (State::Class(ranges, next), Some(found)) if contains(ranges, found) => {
+                    (AutomatonState::Character(wanted, next), Some(found)) if *wanted == found => {
                         advanced.push(*next)
                     }
-                    (State::Look(look, next), _) if looks.matches(*look, text.as_bytes(), at) => {
+                    (AutomatonState::Class(ranges, next), Some(found)) if contains(ranges, found) => {
+                        advanced.push(*next)
+                    }
+                    (AutomatonState::Look(look, next), _) if looks.matches(*look, text.as_bytes(), at) => {
                         active.push(*next)
                     }
-                    (State::Split(first, second), _) => active.extend([*first, *second]),
-                    (State::Match, _) => return Ok(true),
+                    (AutomatonState::Split(first, second), _) => active.extend([*first, *second]),
+                    (AutomatonState::Match, _) => return Ok(true),
                     _ => {}
                 }
             }
@@ -102,7 +104,7 @@ fn contains(ranges: &[(char, char)], character: char) -> bool {
 
 #[derive(Default)]
 struct Compiler {
-    states: Vec<State>,
+    states: Vec<AutomatonState>,
     classes: BTreeSet<Ranges>,
     /// Spares a repetition the search in `classes`.
     classes_by_address: BTreeMap<*const Class, Ranges>,
@@ -110,7 +112,7 @@ struct Compiler {
 }
 
 impl Compiler {
-    fn push(&mut self, state: State) -> Option<StateId> {
+    fn push(&mut self, state: AutomatonState) -> Option<StateId> {
         let id = self.states.len();
         self.states.push(state);
         (id < STATES_MAX).then_some(id as StateId)
@@ -120,21 +122,22 @@ impl Compiler {
     /// and the parser bounds the recursion.
     fn compile(&mut self, expression: &Hir, next: StateId) -> Option<StateId> {
         match expression.kind() {
-            HirKind::Empty => self.push(State::Split(next, next)),
+            HirKind::Empty => self.push(AutomatonState::Split(next, next)),
             HirKind::Literal(literal) => {
                 let mut characters = str::from_utf8(&literal.0).ok()?.chars();
-                characters.try_rfold(next, |next, character| self.push(State::Character(character, next)))
+                characters
+                    .try_rfold(next, |next, character| self.push(AutomatonState::Character(character, next)))
             }
             HirKind::Class(class) => {
                 let ranges = self.share(class)?;
-                self.push(State::Class(ranges, next))
+                self.push(AutomatonState::Class(ranges, next))
             }
-            HirKind::Look(look) => self.push(State::Look(Look::from_repr(look.as_repr())?, next)),
+            HirKind::Look(look) => self.push(AutomatonState::Look(Look::from_repr(look.as_repr())?, next)),
             HirKind::Repetition(repetition) => self.repeat(repetition, next),
             // Without a state of their own, repeated groups within groups would take time that no size reflects.
             HirKind::Capture(group) => {
                 let first = self.compile(&group.sub, next)?;
-                self.push(State::Split(first, first))
+                self.push(AutomatonState::Split(first, first))
             }
             HirKind::Concat(parts) => parts.iter().try_rfold(next, |next, part| self.compile(part, next)),
             HirKind::Alternation(branches) => {
@@ -142,7 +145,7 @@ impl Compiler {
                 let mut start = self.compile(first, next)?;
                 for branch in others {
                     let branch = self.compile(branch, next)?;
-                    start = self.push(State::Split(start, branch))?;
+                    start = self.push(AutomatonState::Split(start, branch))?;
                 }
                 Some(start)
             }
@@ -155,12 +158,12 @@ impl Compiler {
         if let Some(max) = repetition.max {
             for _ in required..max {
                 let body = self.compile(&repetition.sub, start)?;
-                start = self.push(State::Split(body, next))?;
+                start = self.push(AutomatonState::Split(body, next))?;
             }
         } else {
-            let choice = self.push(State::Split(next, next))?;
+            let choice = self.push(AutomatonState::Split(next, next))?;
             let body = self.compile(&repetition.sub, choice)?;
-            self.states[usize::from(choice)] = State::Split(body, next);
+            self.states[usize::from(choice)] = AutomatonState::Split(body, next);
             start = if required == 0 { choice } else { body };
             required = required.saturating_sub(1);
         }

@@ -90,7 +90,7 @@ struct Stall {
     frozen: Option<Process>,
 }
 
-enum State {
+enum ToolPhase {
     Stopped {
         until_ns: u64,
     },
@@ -110,7 +110,7 @@ enum State {
 pub(in crate::cluster::swarm) struct Operator<F> {
     stage: Shared,
     follower: F,
-    state: State,
+    state: ToolPhase,
     gateway: Gateway,
     /// The chance that a connection to a node breaks after its commands have run.
     loss_ppm: u32,
@@ -133,7 +133,7 @@ impl<F: Follower> Operator<F> {
         Operator {
             stage,
             follower,
-            state: State::Stopped { until_ns: 0 },
+            state: ToolPhase::Stopped { until_ns: 0 },
             gateway: Gateway::default(),
             loss_ppm: random.pick(&[0, 0, 5_000, 30_000]),
             wall_start_ms: WALL_START_MS.saturating_add_signed(error_ms),
@@ -155,7 +155,7 @@ impl<F: Follower> Operator<F> {
     }
 
     fn stop(&mut self, client: &mut Client<'_>) {
-        self.state = State::Stopped { until_ns: client.now_ns + client.random.between(1, SECOND_NS / 3) };
+        self.state = ToolPhase::Stopped { until_ns: client.now_ns + client.random.between(1, SECOND_NS / 3) };
     }
 
     fn start(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
@@ -171,7 +171,7 @@ impl<F: Follower> Operator<F> {
             _ => (Some(end_ns), None),
         };
         let process = Process::start(program, now_ns, self.wall_start_ms, random.fork());
-        self.state = State::Running(Run { process, interrupt_at_ns, kill_at_ns, request: None });
+        self.state = ToolPhase::Running(Run { process, interrupt_at_ns, kill_at_ns, request: None });
         self.follower.started(now_ns);
         self.log(now_ns, "(started)");
     }
@@ -182,17 +182,17 @@ impl<F: Follower> Operator<F> {
         let is_healed = client.is_healed();
         let is_due = |at_ns: Option<u64>| at_ns.is_some_and(|at_ns| at_ns <= now_ns);
         match &mut self.state {
-            State::Stopped { until_ns } if *until_ns <= now_ns => self.start(client, stage),
-            State::Releasing { until_ns, is_last, .. } if *until_ns <= now_ns => {
-                self.state = State::Auditing { is_last: *is_last };
+            ToolPhase::Stopped { until_ns } if *until_ns <= now_ns => self.start(client, stage),
+            ToolPhase::Releasing { until_ns, is_last, .. } if *until_ns <= now_ns => {
+                self.state = ToolPhase::Auditing { is_last: *is_last };
                 client.wake(AUDITOR, now_ns);
             }
-            State::Running(run) if is_due(run.kill_at_ns) && !is_healed => {
+            ToolPhase::Running(run) if is_due(run.kill_at_ns) && !is_healed => {
                 stage.counters.add("follower-killed", 1);
                 self.log(now_ns, "(killed)");
                 self.stop(client);
             }
-            State::Running(run)
+            ToolPhase::Running(run)
                 if run.request.is_none()
                     && (is_healed || is_due(run.interrupt_at_ns))
                     && run.process.interrupt() =>
@@ -207,7 +207,7 @@ impl<F: Follower> Operator<F> {
     /// Sometimes has a node execute the keys that the process has just sent late. Returns whether it did.
     fn disturb_copy(&mut self, client: &mut Client<'_>, stage: &mut Stage) -> bool {
         let slot = client.index - FIRST_CONNECTION;
-        let is_possible = matches!(self.state, State::Running(_))
+        let is_possible = matches!(self.state, ToolPhase::Running(_))
             && self.stall.is_none()
             && !stage.have_faults_ended
             && !client.is_healed()
@@ -239,9 +239,9 @@ impl<F: Follower> Operator<F> {
             }
             _ => {
                 self.log(client.now_ns, "(frozen during a copy)");
-                let state = std::mem::replace(&mut self.state, State::Done);
+                let state = std::mem::replace(&mut self.state, ToolPhase::Done);
                 self.stop(client);
-                if let State::Running(run) = state {
+                if let ToolPhase::Running(run) = state {
                     return Some(run.process);
                 }
             }
@@ -276,17 +276,17 @@ impl<F: Follower> Operator<F> {
         if let Some(stall) = self.stall.take() {
             stage.counters.add("follower-stall-released", 1);
             let until_ns = client.now_ns + RELEASE_NS;
-            self.state = State::Releasing { process: stall.frozen, until_ns, is_last };
+            self.state = ToolPhase::Releasing { process: stall.frozen, until_ns, is_last };
             client.wake(stall.client, client.now_ns);
         } else if is_last || F::AUDITS_EACH_RUN {
-            self.state = State::Auditing { is_last };
+            self.state = ToolPhase::Auditing { is_last };
             client.wake(AUDITOR, client.now_ns);
         }
         self.follower.succeeded(requested_ns, stage, client.random)
     }
 
     fn run_process(&mut self, client: &mut Client<'_>, stage: &mut Stage) -> Result<(), Violation> {
-        let (State::Running(Run { process, .. }) | State::Releasing { process: Some(process), .. }) =
+        let (ToolPhase::Running(Run { process, .. }) | ToolPhase::Releasing { process: Some(process), .. }) =
             &self.state
         else {
             return Ok(());
@@ -306,10 +306,10 @@ impl<F: Follower> Operator<F> {
             }
         }
         match (activity.exit, &mut self.state) {
-            (Some(exit), &mut State::Running(Run { request, .. })) => {
+            (Some(exit), &mut ToolPhase::Running(Run { request, .. })) => {
                 self.exited(exit, request, client, stage)
             }
-            (Some(exit), State::Releasing { process, .. }) => {
+            (Some(exit), ToolPhase::Releasing { process, .. }) => {
                 *process = None;
                 clients::require(exit.is_err(), "success-is-complete", || {
                     "a superseded run has succeeded".to_owned()
@@ -328,12 +328,12 @@ impl<F: Follower> Operator<F> {
         let redis_ns = self.follower.redis().and_then(|redis| redis.receive(now_ns));
         self.gateway.take_ready().for_each(|slot| client.wake(FIRST_CONNECTION + slot, now_ns));
         let own_ns = match &self.state {
-            State::Stopped { until_ns } => [Some(*until_ns), None, None],
-            State::Running(run) => [run.process.deadline_ns(), run.interrupt_at_ns, run.kill_at_ns],
-            State::Releasing { process, until_ns, .. } => {
+            ToolPhase::Stopped { until_ns } => [Some(*until_ns), None, None],
+            ToolPhase::Running(run) => [run.process.deadline_ns(), run.interrupt_at_ns, run.kill_at_ns],
+            ToolPhase::Releasing { process, until_ns, .. } => {
                 [process.as_ref().and_then(Process::deadline_ns), Some(*until_ns), None]
             }
-            State::Auditing { .. } | State::Done => [None; 3],
+            ToolPhase::Auditing { .. } | ToolPhase::Done => [None; 3],
         };
         let next_ns = own_ns.into_iter().chain([redis_ns]).flatten().filter(|at_ns| *at_ns > now_ns).min();
         self.wake_ns.take_if(|wake_ns| *wake_ns <= now_ns);
@@ -348,13 +348,15 @@ impl<F: Follower> Operator<F> {
     fn is_writing(&self) -> bool {
         let is_checking = matches!(
             self.state,
-            State::Running(Run { request: Some(_), .. }) | State::Releasing { .. } | State::Auditing { .. }
+            ToolPhase::Running(Run { request: Some(_), .. })
+                | ToolPhase::Releasing { .. }
+                | ToolPhase::Auditing { .. }
         );
         !(F::AUDITS_EACH_RUN && is_checking)
     }
 
     fn read_snapshot(&mut self, client: &mut Client<'_>, stage: &Stage) {
-        if matches!(self.state, State::Auditing { .. }) {
+        if matches!(self.state, ToolPhase::Auditing { .. }) {
             let command = if self.snapshot.is_some() {
                 "BACKUP READ".to_owned()
             } else {
@@ -376,10 +378,10 @@ impl<F: Follower> Operator<F> {
             (_, None) => self.snapshot = Some(Snapshot::default()),
             (Value::Null, Some(mut snapshot)) => {
                 snapshot.finish()?;
-                let is_last = matches!(self.state, State::Auditing { is_last: true });
+                let is_last = matches!(self.state, ToolPhase::Auditing { is_last: true });
                 self.stop(client);
                 if self.follower.audit(&snapshot, client.now_ns, stage)? && is_last {
-                    self.state = State::Done;
+                    self.state = ToolPhase::Done;
                     rehearsal::run(F::REHEARSAL, client.random.clone().fork())?;
                     stage.counters.add("follower-rehearsed", 1);
                 }
@@ -439,7 +441,7 @@ impl<F: Follower> Workload for Operator<F> {
         match client.index {
             APPLICATION if client.is_healed() => self.log.is_empty().then_some(0),
             APPLICATION => think_ns(client, 60),
-            AUDITOR if matches!(self.state, State::Auditing { .. }) => {
+            AUDITOR if matches!(self.state, ToolPhase::Auditing { .. }) => {
                 think_ns(client, 100).filter(|_| self.snapshot.is_none()).or(Some(0))
             }
             _ => None,
@@ -447,6 +449,6 @@ impl<F: Follower> Workload for Operator<F> {
     }
 
     fn unfinished(&self) -> Option<String> {
-        (!matches!(self.state, State::Done)).then(|| self.with_log("the last run of a follower"))
+        (!matches!(self.state, ToolPhase::Done)).then(|| self.with_log("the last run of a follower"))
     }
 }

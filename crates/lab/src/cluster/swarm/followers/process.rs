@@ -39,7 +39,7 @@ impl Thread {
     }
 }
 
-struct State {
+struct ProcessState {
     now_ns: u64,
     random: Random,
     threads: BTreeMap<u64, Thread>,
@@ -54,7 +54,7 @@ struct State {
 }
 
 struct Scheduler {
-    state: Mutex<State>,
+    state: Mutex<ProcessState>,
     /// Notified when the simulator may continue.
     idle: Condvar,
     /// What the process's wall clock shows at time 0.
@@ -64,17 +64,27 @@ struct Scheduler {
 impl Scheduler {
     fn new(now_ns: u64, wall_start_ms: u64, random: Random) -> Arc<Scheduler> {
         let (threads, last_thread, running, turns, is_killed, defect, lines, opened) = Default::default();
-        let state =
-            State { now_ns, random, threads, last_thread, running, turns, is_killed, defect, lines, opened };
+        let state = ProcessState {
+            now_ns,
+            random,
+            threads,
+            last_thread,
+            running,
+            turns,
+            is_killed,
+            defect,
+            lines,
+            opened,
+        };
         Arc::new(Scheduler { state: Mutex::new(state), idle: Condvar::new(), wall_start_ms })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ProcessState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Gives the turn to a thread that is ready, or else to the simulator.
-    fn dispatch(&self, state: &mut State) {
+    fn dispatch(&self, state: &mut ProcessState) {
         state.turns += 1;
         if state.turns > TURNS_MAX {
             return self
@@ -87,7 +97,7 @@ impl Scheduler {
     }
 
     /// All threads then unwind at once. Their order does not matter, since unwinding only closes sockets.
-    fn kill(&self, state: &mut State, defect: Option<Violation>) {
+    fn kill(&self, state: &mut ProcessState, defect: Option<Violation>) {
         if !std::mem::replace(&mut state.is_killed, true) {
             state.defect = defect;
         }
@@ -95,7 +105,7 @@ impl Scheduler {
         self.idle.notify_one();
     }
 
-    fn await_turn(&self, state: MutexGuard<'_, State>, thread: u64) {
+    fn await_turn(&self, state: MutexGuard<'_, ProcessState>, thread: u64) {
         let turn = Arc::clone(&state.threads[&thread].turn);
         let state = turn.wait_while(state, |state| state.running != Some(thread) && !state.is_killed);
         if state.unwrap_or_else(PoisonError::into_inner).is_killed {

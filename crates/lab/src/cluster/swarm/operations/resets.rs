@@ -37,7 +37,7 @@ struct Absence {
 }
 
 #[derive(Debug)]
-enum State {
+enum ResetPhase {
     Preparing,
     /// The commands of a restore that are yet to be sent, in reverse order.
     Restoring(Vec<Command>),
@@ -50,7 +50,7 @@ enum State {
 
 struct Reset {
     plan: Plan,
-    state: State,
+    state: ResetPhase,
     /// When the request was sent.
     sent_ns: u64,
     /// When the last preparation ended.
@@ -81,7 +81,7 @@ impl Reset {
         let (prepared_ns, records, absence, attempts, is_in_doubt) = Default::default();
         Reset {
             plan,
-            state: State::Preparing,
+            state: ResetPhase::Preparing,
             sent_ns: 0,
             prepared_ns,
             records,
@@ -92,13 +92,13 @@ impl Reset {
         }
     }
 
-    fn restore_commands(&mut self, stage: &Stage) -> State {
+    fn restore_commands(&mut self, stage: &Stage) -> ResetPhase {
         self.attempts += 1;
         let name = &stage.keyspaces[self.plan.keyspaces[0]].name;
         let load =
             Command::from_parts(&[b"BACKUP", b"LOAD", &self.records]).expect("the command has its argument");
         let begin = parse_command(&format!("BACKUP RESTORE {FORMAT} KEYSPACE {name} REPLACE"));
-        State::Restoring(vec![parse_command("BACKUP FINISH"), load, begin])
+        ResetPhase::Restoring(vec![parse_command("BACKUP FINISH"), load, begin])
     }
 
     fn begin(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
@@ -114,7 +114,7 @@ impl Reset {
         self.state = if self.plan.feature == Feature::Restore {
             self.restore_commands(stage)
         } else {
-            State::Requested
+            ResetPhase::Requested
         };
         if let Some(Absence { follower, leader, other_leader, .. }) = self.absence {
             client.connect(other_leader);
@@ -135,10 +135,10 @@ impl Reset {
     /// Makes the next call, unless it has to wait.
     fn act(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
         let (database, commands) = match (&mut self.state, self.plan.preparations.last()) {
-            (State::Preparing, Some(Preparation::Write(database, command))) => {
+            (ResetPhase::Preparing, Some(Preparation::Write(database, command))) => {
                 (*database, vec![command.clone()])
             }
-            (State::Preparing, Some(Preparation::LoseFollower)) => (
+            (ResetPhase::Preparing, Some(Preparation::LoseFollower)) => (
                 0,
                 self.plan
                     .keyspaces
@@ -146,7 +146,7 @@ impl Reset {
                     .map(|at| format!("KEYSPACE INFO {}", stage.keyspaces[*at].name))
                     .collect(),
             ),
-            (State::Preparing, Some(Preparation::AwaitBackup)) => {
+            (ResetPhase::Preparing, Some(Preparation::AwaitBackup)) => {
                 let Some(backup) =
                     stage.backups.last().filter(|last| last.period_ns.start > self.prepared_ns)
                 else {
@@ -159,26 +159,26 @@ impl Reset {
                 self.plan.preparations.pop();
                 return;
             }
-            (State::Preparing, None)
+            (ResetPhase::Preparing, None)
                 if self.absence.is_some_and(|absence| client.now_ns < absence.end_ns) =>
             {
                 return;
             }
-            (State::Preparing, None) => {
+            (ResetPhase::Preparing, None) => {
                 self.begin(client, stage);
                 return self.act(client, stage);
             }
-            (State::Restoring(commands), _) => {
+            (ResetPhase::Restoring(commands), _) => {
                 let command = commands.pop().expect("a finished restore is being checked");
                 client.connect_anywhere(0);
                 return client.call_in(0, (), vec![command], 2 * stage.timeout_ns());
             }
-            (State::Requested, _) if self.plan.is_queued => {
+            (ResetPhase::Requested, _) if self.plan.is_queued => {
                 (self.plan.request.0, multi([self.plan.request.1.clone()]))
             }
-            (State::Requested, _) => (self.plan.request.0, vec![self.plan.request.1.clone()]),
-            (State::Aborting, _) => (0, vec!["BACKUP ABORT".to_owned()]),
-            (State::Checking(_), _) => {
+            (ResetPhase::Requested, _) => (self.plan.request.0, vec![self.plan.request.1.clone()]),
+            (ResetPhase::Aborting, _) => (0, vec!["BACKUP ABORT".to_owned()]),
+            (ResetPhase::Checking(_), _) => {
                 match self.absence {
                     Some(Absence { follower, .. }) => client.connect(follower),
                     None => _ = client.connect_anywhere(1_000_000),
@@ -214,7 +214,7 @@ impl Reset {
             // A keyspace that was added meanwhile has taken over an open flush, and keeps it.
             self.plan.keyspaces.iter().for_each(|at| _ = stage.keyspaces[*at].open_resets.pop());
         }
-        self.state = State::Checking(is_applied);
+        self.state = ResetPhase::Checking(is_applied);
         self.is_checked && !self.is_in_doubt
     }
 
@@ -228,33 +228,33 @@ impl Reset {
         let reply = answer.last();
         let is_error = answer.error().is_some();
         Ok(match &self.state {
-            State::Preparing => {
+            ResetPhase::Preparing => {
                 self.prepared_ns = answer.now_ns;
                 if let Some(Preparation::LoseFollower) = self.plan.preparations.pop() {
                     self.lose_follower(client, &answer.replies);
                 }
                 !is_error
             }
-            State::Requested => {
+            ResetPhase::Requested => {
                 self.is_in_doubt |= is_uncertain(reply);
                 self.end(!is_error, stage)
             }
-            State::Restoring(commands) if !is_error => !commands.is_empty() || self.end(true, stage),
-            State::Restoring(commands) => {
+            ResetPhase::Restoring(commands) if !is_error => !commands.is_empty() || self.end(true, stage),
+            ResetPhase::Restoring(commands) => {
                 // A later attempt displaces an earlier one, but not a request that has yet to begin one.
                 self.is_in_doubt |= commands.len() == 2 && answer.is_broken;
                 client.disconnect();
                 self.state = if self.attempts < RESTORE_ATTEMPTS {
                     self.restore_commands(stage)
                 } else {
-                    State::Aborting
+                    ResetPhase::Aborting
                 };
                 true
             }
-            State::Aborting => false,
+            ResetPhase::Aborting => false,
             // The follower that was absent is asked until it has returned.
-            State::Checking(_) if is_error && self.absence.is_some() && !stage.have_faults_ended => true,
-            State::Checking(is_applied) => {
+            ResetPhase::Checking(_) if is_error && self.absence.is_some() && !stage.have_faults_ended => true,
+            ResetPhase::Checking(is_applied) => {
                 let check = self.plan.checks.pop().expect("the call was a check");
                 let expected = Value::Integer(if *is_applied { check.if_applied } else { check.if_refused });
                 let matches = field(reply, "total_results");
@@ -306,7 +306,7 @@ impl Workload for Resets {
         }
         if self
             .current
-            .take_if(|reset| stage.have_faults_ended && matches!(reset.state, State::Preparing))
+            .take_if(|reset| stage.have_faults_ended && matches!(reset.state, ResetPhase::Preparing))
             .is_some()
         {
             stage.running_operations -= 1;

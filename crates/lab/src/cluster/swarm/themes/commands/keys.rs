@@ -12,7 +12,7 @@ use crate::cluster::feeds::change::parse;
 use crate::cluster::swarm::stage::Stage;
 
 /// A key's value and deadline, if it exists.
-pub(super) type State = Option<(Content, Option<u64>)>;
+pub(super) type KeyState = Option<(Content, Option<u64>)>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Key {
@@ -99,7 +99,7 @@ fn is_empty_collection(content: &Content) -> bool {
     }
 }
 
-pub(super) async fn read_states(link: &Link, keys: &[Key]) -> Result<Vec<State>, Stop> {
+pub(super) async fn read_states(link: &Link, keys: &[Key]) -> Result<Vec<KeyState>, Stop> {
     let types = link.run(keys.iter().flat_map(|key| key.commands(&["TYPE @"])).collect()).await?;
     let types: Vec<String> = types.iter().map(|reply| parse(reply).unwrap_or_default()).collect();
     let reads =

@@ -8,7 +8,7 @@ use keypact_resp::Value;
 use keypact_simulator::Violation;
 
 use super::forms::Case;
-use super::keys::{Key, State};
+use super::keys::{Key, KeyState};
 use super::ways::Way;
 use crate::clients::require;
 use crate::node::disk::WALL_START_MS;
@@ -22,10 +22,10 @@ pub(super) struct Run {
     pub(super) case: Rc<Case>,
     pub(super) way: Way,
     pub(super) keys: Vec<Key>,
-    pub(super) before: Vec<State>,
+    pub(super) before: Vec<KeyState>,
     /// Those to all commands of the way.
     pub(super) replies: Vec<Value>,
-    pub(super) after: Vec<State>,
+    pub(super) after: Vec<KeyState>,
 }
 
 impl fmt::Display for Run {
@@ -36,7 +36,7 @@ impl fmt::Display for Run {
 }
 
 /// Removes the moment of the run from the times that count from it.
-fn timeless(mut state: State) -> State {
+fn timeless(mut state: KeyState) -> KeyState {
     let round = |time_ms: &mut u64| {
         // A clock that is behind can put a time just before a whole unit, so this rounds to the nearest one.
         let shifted_ms = time_ms.saturating_add(TIME_UNIT_MS / 2);

@@ -1,7 +1,7 @@
-//! Numbers the runs of commands that take the short path.
+//! Numbers the bursts of commands that take the short path.
 //!
-//! A *run* is the plain commands between two other inputs, at one reading of the clocks. They only read, extend a log or leave for another
-//! node, so they turn no feature on. A component that finds all features off stores the run's number, and skips that check.
+//! A *burst* is the plain commands between two other inputs, at one reading of the clocks. They only read, extend a log or leave for another
+//! node, so they turn no feature on. A component that finds all features off stores the burst's number, and skips that check.
 
 use keypact_data::{Command, Flags, Place, transaction};
 use keypact_protocol::Context;
@@ -13,14 +13,14 @@ use crate::catalog::{Feature, Restoring};
 const PLAIN_BYTES_MAX: usize = 20 << 10;
 
 #[derive(Default)]
-pub(crate) struct Run {
+pub(crate) struct Burst {
     number: u64,
     /// Its monotonic and wall time. `None` once it has ended.
     clocks: Option<(u64, u64)>,
 }
 
-impl Run {
-    /// The first run has the number 1.
+impl Burst {
+    /// The first burst has the number 1.
     #[inline]
     pub(crate) fn number(&self) -> u64 {
         self.number
@@ -39,14 +39,14 @@ impl Run {
 }
 
 impl Shared {
-    /// Continues the run or begins one. Returns `false` if something concerns the commands of all connections.
+    /// Continues the burst or begins one. Returns `false` if something concerns the commands of all connections.
     #[inline(always)]
-    pub(crate) fn enter_run(&mut self, context: Context) -> bool {
-        self.run.clocks == Some((context.now_ns, context.wall_ms)) || self.begin_run(context)
+    pub(crate) fn enter_burst(&mut self, context: Context) -> bool {
+        self.burst.clocks == Some((context.now_ns, context.wall_ms)) || self.begin_burst(context)
     }
 
     #[inline(never)]
-    fn begin_run(&mut self, context: Context) -> bool {
+    fn begin_burst(&mut self, context: Context) -> bool {
         let is_clear = self.fatal.is_none()
             && self.lease_clock.uncounted_ns(context) == 0
             && self.catalog.supports(Feature::RevisedCommands)
@@ -55,15 +55,15 @@ impl Shared {
             && self.catalog.restoring() == Restoring::default()
             && !self.tracking.is_subscribed
             && self.completions.is_empty();
-        self.run = Run {
-            number: self.run.number + 1,
+        self.burst = Burst {
+            number: self.burst.number + 1,
             clocks: is_clear.then_some((context.now_ns, context.wall_ms)),
         };
         is_clear
     }
 }
 
-/// Whether a command may be part of a run: it is short, never blocks, and concerns only the key in its first argument.
+/// Whether a command may be part of a burst: it is short, never blocks, and concerns only the key in its first argument.
 #[inline(always)]
 pub(crate) fn is_plain(command: &Command) -> bool {
     let spec = command.spec();
