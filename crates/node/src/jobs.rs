@@ -470,7 +470,7 @@ impl Jobs {
         );
         let (position, queue) = ready.min_by_key(|(_, queue)| (queue.running, queue.served))?;
         (self.running, self.started) = (self.running + 1, self.started + 1);
-        queue.running = queue.running + 1;
+        queue.running += 1;
         queue.served = self.started;
         let job = queue.waiting.remove(position)?;
         if let bytes @ 1.. = ReplyMemory::expected_bytes(job.cost_ns) {
@@ -484,8 +484,8 @@ impl Jobs {
         let lane = self.entries.get(&id).expect("a job finishes once").lane;
         let queue = self.lanes.get_mut(&lane).expect("a running job has a lane");
         queue.replies.retain(|(job, _)| *job != id);
-        queue.running = queue.running - 1;
-        self.running = self.running - 1;
+        queue.running -= 1;
+        self.running -= 1;
         if queue.running == 0 && queue.waiting.is_empty() {
             self.lanes.remove(&lane);
         }

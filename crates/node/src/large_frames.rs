@@ -228,7 +228,7 @@ impl LargeFrames {
         }
         let part = Part::at(transfer.id, bytes, transfer.offset);
         let length = part.len();
-        transfer.offset = transfer.offset + length;
+        transfer.offset += length;
         transfer.sent_ns = link.now_ns;
         let is_expired = link.now_ns > *expires_ns;
         if !is_expired {

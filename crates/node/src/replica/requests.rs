@@ -139,7 +139,7 @@ impl Requests {
             };
             let lane = self.lanes.entry(ticket.origin).or_default();
             assert!(lane.unconfirmed.is_empty(), "a write waits for the reads before it");
-            lane.in_flight = lane.in_flight + 1;
+            lane.in_flight += 1;
             lane.last_write = Some(RequestId(id));
         }
     }

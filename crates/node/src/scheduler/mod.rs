@@ -160,7 +160,7 @@ pub struct Scheduler {
 impl Scheduler {
     /// Begins a turn, which gives every tenant its slice of time. O(tenants with waiting connections).
     pub fn begin_turn(&mut self, now_ns: u64) {
-        self.turn = self.turn + 1;
+        self.turn += 1;
         self.running = None;
         self.charged_ns = now_ns;
         self.pass = None;
@@ -196,7 +196,7 @@ impl Scheduler {
         };
         let mut has_pass = false;
         if let Some(pass) = self.pass.as_mut().filter(|pass| pass.session == session && pass.commands > 0) {
-            pass.commands = pass.commands - 1;
+            pass.commands -= 1;
             has_pass = true;
             if core::mem::take(&mut pass.is_late) && demand.may_shed {
                 self.figures.shed += 1;

@@ -101,7 +101,7 @@ pub(super) fn decode(mut bytes: Bytes) -> Result<Vec<PeerFrame>, DecodeError> {
     while !rest.is_empty() {
         let length = take_length(&mut rest)?;
         rest = &rest[length..];
-        count = count + 1;
+        count += 1;
         if count > MESSAGES_MAX {
             return Err(DecodeError::new("fewer messages in a batch"));
         }

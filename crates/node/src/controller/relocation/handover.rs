@@ -171,7 +171,7 @@ impl Handover {
             cx.take_handover_part(*target, (merge.index, cursor.is_none()), bytes.into());
             self.targets.entry(*target).or_default().1 = state_of(cx, *target)?.last_lsn;
         }
-        merge.index = merge.index + 1;
+        merge.index += 1;
         merge.cursor = cursor;
         Some(())
     }

@@ -96,7 +96,7 @@ mod tests {
             paused_ms += u64::from(now_ns < paused_until);
             backlog += if now_ns < paused_until { 0 } else { written };
             backlog = backlog.saturating_sub(copied);
-            imported = imported + copied;
+            imported += copied;
             if let Some(pause_ns) = throttle.observe(now_ns, backlog, 1_000, imported) {
                 paused_until = now_ns + pause_ns;
             }

@@ -24,7 +24,7 @@ pub(super) fn request(groups: &mut Groups, env: &mut Env<'_>) {
             // A job may keep the partition for long, so nothing waits for such a replica.
             if !replica.core.is_lent() {
                 surplus_bytes = surplus_bytes.saturating_sub(freed_bytes);
-                writers = writers + 1;
+                writers += 1;
             }
         } else if let Some(idle_ns) = replica.residency.idle_ns(now_ns).filter(|_| bytes > 0) {
             candidates.push((u128::from(bytes) * u128::from(idle_ns), replica.group(), bytes));

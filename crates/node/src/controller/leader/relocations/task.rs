@@ -348,7 +348,7 @@ impl Task {
         let limit_ns = first_ns << self.thaws.min(8);
         let has_senders = relocation.senders.iter().all(|sender| shared.nodes.is_alive(sender.node));
         (!has_senders || taken_ns > limit_ns.min(FENCE_NS_MAX)).then(|| {
-            self.thaws = self.thaws + 1;
+            self.thaws += 1;
             self.next_fence_ns = cx.now_ns() + REST_FACTOR * taken_ns;
             Transition::Thaw
         })
