@@ -18,8 +18,8 @@
 //! Invariant: a write is acknowledged only after its group committed it, and reported as not applied only if it had no effect. Every other
 //! outcome is `UNCERTAIN`.
 
-// Clippy accepts this exception only for a whole crate. It still checks the library without it.
-#![cfg_attr(test, allow(clippy::disallowed_macros, reason = "tests enable injected bugs per thread"))]
+// Clippy accepts this exception only for a whole crate.
+#![allow(clippy::disallowed_macros, reason = "tests enable injected bugs per thread")]
 
 mod acl;
 mod api;
@@ -27,6 +27,7 @@ pub mod backup;
 mod budgets;
 mod capacity;
 mod catalog;
+mod command;
 mod compat;
 mod completion;
 mod controller;
@@ -111,6 +112,9 @@ pub mod internal {
     pub use crate::catalog::check_region_name;
     pub use crate::catalog::option_table;
     pub use crate::catalog::policy::Storage;
+    pub use crate::catalog::views::claims::Claims;
+    pub use crate::catalog::views::layouts::GroupLayout;
+    pub use crate::catalog::views::relocations::RelocationState;
     pub use crate::catalog::{CORE_PORT_STRIDE, CORES_MAX, Core, CoreRow, core_address};
     pub use crate::controller::ChangeStatus;
     pub use crate::feed::{FeedReader, RetentionReport};
@@ -119,11 +123,8 @@ pub mod internal {
     pub use crate::node::account::{AccountFigures, AccountRequest, PurposeFigures};
     pub use crate::node::catalog_check::{CatalogCheck, CatalogVerdict};
     pub use crate::node::indexes::IndexName;
-    pub use crate::node::layouts::GroupLayout;
     pub use crate::node::members::Members;
     pub use crate::node::operations::{Save, SaveProgress};
-    pub use crate::node::profile::Claims;
-    pub use crate::node::relocations::RelocationState;
     pub use crate::node::replicas::Replicas;
     pub use crate::node::reports::NodeFigures;
     pub use crate::node::residency::{DefragmentationPass, ResidencyReport};

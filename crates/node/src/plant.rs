@@ -150,8 +150,7 @@ impl NodeBug {
     #[must_use]
     #[inline]
     pub fn is_planted(self) -> bool {
-        #[cfg(test)]
-        if scripted::ACTIVE.get() == Some(self) {
+        if cfg!(debug_assertions) && scripted::ACTIVE.get() == Some(self) {
             return true;
         }
         #[cfg(feature = "plant")]
@@ -167,8 +166,8 @@ impl NodeBug {
     }
 }
 
-/// Lets a scripted test show that it detects a bug, while other tests run without it.
-#[cfg(test)]
+/// Lets a scripted test show that it detects a bug, while other tests run without it. Those tests share this library with the
+/// unoptimized binary, so the switch exists wherever debug assertions do. Only tests use it.
 #[allow(clippy::disallowed_types, reason = "tests run in parallel, one per thread")]
 mod scripted {
     use core::cell::Cell;
@@ -181,8 +180,13 @@ mod scripted {
 
     impl NodeBug {
         /// Runs `script` with this bug enabled on the current thread.
+        ///
+        /// # Panics
+        ///
+        /// In a build without debug assertions.
         pub(crate) fn planted_in<R>(self, script: impl FnOnce() -> R) -> R {
             ACTIVE.set(Some(self));
+            assert!(self.is_planted(), "a scripted test can enable a bug only with debug assertions");
             let result = script();
             ACTIVE.set(None);
             result

@@ -228,7 +228,7 @@ impl NodeRecovery {
     }
 
     fn keeps_own_state(&self, group: GroupId) -> bool {
-        self.described.group(group).is_some_and(replica::keeps_own_state)
+        self.described.group(group).is_some_and(|group| group.keeps_own_state())
     }
 
     /// Takes the next chunk of the group's checkpoint.

@@ -63,7 +63,7 @@ pub(crate) fn admit(
     let connection = clients.current(id);
     let Some(account) = &connection.profile.account else { return Ok(()) };
     let mut demand =
-        node.catalog().demand(connection.next_database(), command, account.id, account.user.rate());
+        Demand::of(node.catalog(), connection.next_database(), command, account.id, account.user.rate());
     if connection.transaction.is_some() {
         demand = connection.demand_in_transaction(demand, class);
     } else if let Some(demand) = &mut demand {

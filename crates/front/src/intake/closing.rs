@@ -1,6 +1,7 @@
 //! Ends connections on the server's initiative: those that are idle or do not read their replies, and all of them when the node stops.
 
 use keypact_node::internal::NodeBug;
+use keypact_node::internal::scheduler::Demand;
 use keypact_node::{Event, SessionId};
 use keypact_resp::Value;
 
@@ -111,7 +112,7 @@ fn awaits_quota(host: &Host, connection: &Connection) -> bool {
     };
     let Some(account) = &connection.profile.account else { return false };
     let demand =
-        host.node.catalog().demand(connection.next_database(), command, account.id, account.user.rate());
+        Demand::of(host.node.catalog(), connection.next_database(), command, account.id, account.user.rate());
     let tenant = demand.map(|demand| demand.tenant).or(connection.standing.transaction);
     tenant.is_some_and(|tenant| host.world.clients.scheduler.lacks_quota(tenant, host.context.now_ns))
 }

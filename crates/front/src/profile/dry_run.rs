@@ -56,7 +56,7 @@ pub(crate) fn complete(
     caller: (SessionId, u64),
     plan: Value,
 ) -> Option<Value> {
-    let Some(change) = DryRun::of(&host.node, &plan) else { return Some(plan) };
+    let Some(change) = DryRun::of(&plan, host.node.catalog(), host.node.options()) else { return Some(plan) };
     let account = host.world.clients.current(caller.0).profile.account.clone();
     let queries: Result<Vec<Query>, String> =
         change.profile_names().iter().map(|name| query(host, account.as_ref(), name)).collect();

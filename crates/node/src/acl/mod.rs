@@ -9,9 +9,9 @@ use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
 use crate::catalog::{Catalog, Feature, RecordChange, Table, Update};
+use crate::command::require_upgrade;
 use crate::inquiry::Outstanding;
 use crate::services::{Notice, Services};
-use crate::session::{put, require_upgrade};
 use crate::sorted::SortedSet;
 use crate::{SessionId, Traffic};
 
@@ -122,7 +122,7 @@ fn set_user(catalog: &Catalog, command: &Command) -> Plan {
         false => user.with_stored_rules(rules)?,
     };
     catalog.check_user(&user)?;
-    Ok((vec![unchanged(catalog, name), put(Table::Users, name, &user.encode())], Value::ok()))
+    Ok((vec![unchanged(catalog, name), RecordChange::put(Table::Users, name, &user.encode())], Value::ok()))
 }
 
 fn delete_users(catalog: &Catalog, command: &Command) -> Plan {

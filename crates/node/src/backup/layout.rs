@@ -57,7 +57,7 @@ pub(super) fn database(catalog: &Catalog, group: GroupId) -> u8 {
 }
 
 pub(super) fn is_gossip(catalog: &Catalog, group: GroupId) -> bool {
-    catalog.group(group).is_some_and(crate::replica::keeps_own_state)
+    catalog.group(group).is_some_and(|group| group.keeps_own_state())
 }
 
 /// Names a group in a message.

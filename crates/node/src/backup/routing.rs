@@ -14,7 +14,6 @@ use super::marker::Scope;
 use crate::Catalog;
 use crate::catalog::{DATABASES, Feature, KeyspaceDescriptor, RecordChange, Table, quoted};
 use crate::plant::NodeBug;
-use crate::session::put;
 use crate::sorted::SortedMap;
 
 /// More than the catalog's tables can hold, counting [`ROW_BYTES`] for each row.
@@ -148,7 +147,7 @@ impl Sink for Dividing<'_> {
         if self.state.rows_bytes > ROWS_BYTES_MAX {
             return Err(ErrorReply::err("the backup's catalog is too large"));
         }
-        self.state.rows.push((size, put(table, key, value)));
+        self.state.rows.push((size, RecordChange::put(table, key, value)));
         Ok(())
     }
 

@@ -18,7 +18,6 @@ use crate::inquiry::Ids;
 use crate::jobs::{Lane, Output};
 use crate::plant::NodeBug;
 use crate::services::{Outcome, Services};
-use crate::session::leads;
 use crate::sorted::SortedMap;
 
 const LEASE_NS: u64 = 10 * SECOND_NS;
@@ -180,7 +179,7 @@ impl Sources {
             Question::Position => {
                 let version = encode_version(store.map(convergent::Store::version));
                 Some(Answer::Position {
-                    leads: leads(cx, group),
+                    leads: cx.leads(group),
                     catalog_index: cx.catalog().applied_index(),
                     version,
                 })

@@ -10,8 +10,7 @@ const WAITER_UNITS: usize = 7;
 pub(crate) struct Allowance {
     turn_ns: u64,
     used: usize,
-    /// The units of all turns.
-    #[cfg(test)]
+    /// The units of all turns, for tests.
     pub(crate) total: usize,
 }
 
@@ -30,10 +29,7 @@ impl Allowance {
 
     pub(crate) fn spend(&mut self, units: usize) {
         self.used += units;
-        #[cfg(test)]
-        {
-            self.total += units;
-        }
+        self.total = self.total.wrapping_add(units);
     }
 
     pub(crate) fn spend_on_waiter(&mut self, keys: usize) {

@@ -186,6 +186,12 @@ pub(crate) struct GroupDescriptor {
 }
 
 impl GroupDescriptor {
+    /// Whether each replica has a state of its own, which is not the result of one log.
+    #[inline]
+    pub(crate) fn keeps_own_state(&self) -> bool {
+        self.policy.replication == Replication::Gossip
+    }
+
     pub(crate) fn placement(&self, node: NodeId) -> Option<&Placement> {
         self.replicas.iter().find(|placement| placement.node == node)
     }

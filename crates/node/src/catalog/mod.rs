@@ -34,11 +34,13 @@ mod snapshot;
 mod store;
 mod system;
 mod temporary;
+pub(crate) mod testing;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod topology;
 mod update;
 mod version;
+pub(crate) mod views;
 
 use std::sync::Arc;
 

@@ -87,6 +87,12 @@ pub(crate) enum RecordChange {
     },
 }
 
+impl RecordChange {
+    pub(crate) fn put(table: Table, key: &[u8], value: &[u8]) -> RecordChange {
+        RecordChange::Put { table, key: key.to_vec().into(), value: value.to_vec().into() }
+    }
+}
+
 /// The row of [`Table::Topics`] that a channel belongs to, if there is such a row.
 pub(crate) fn topic_of(channel: &[u8]) -> &[u8] {
     channel.split(|&byte| byte == b':').next().unwrap_or_default()

@@ -13,8 +13,8 @@ use super::cursor::{Cursor, Text};
 use super::request::{Origin, Selection};
 use super::task::Lag;
 use crate::catalog::{Feature, RecordChange, Table, Update};
+use crate::command::Caller;
 use crate::services::Services;
-use crate::session::{Caller, put};
 
 /// Every node measures the lag of each.
 const CONSUMERS_MAX: usize = 1_024;
@@ -211,8 +211,11 @@ impl Save {
             value.extend_from_slice(owner);
         }
         self.attempts += 1;
-        let changes =
-            is_unchanged(cx, &self.key).into_iter().chain([put(Table::FeedReaders, &self.key, &value)]);
+        let changes = is_unchanged(cx, &self.key).into_iter().chain([RecordChange::put(
+            Table::FeedReaders,
+            &self.key,
+            &value,
+        )]);
         Ok(Update::Records(changes.collect()).encode())
     }
 

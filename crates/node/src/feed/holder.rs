@@ -18,7 +18,6 @@ use crate::catalog::Feature;
 use crate::inquiry::Outstanding;
 use crate::jobs::{Lane, Output};
 use crate::services::{Outcome, Services};
-use crate::session::leads;
 use crate::sorted::{SortedMap, SortedSet};
 
 /// Further questions are dropped, and their consumers ask again.
@@ -73,7 +72,7 @@ impl Holder {
         let is_page = matches!(ask.question, Question::Page { .. });
         let resume_ns =
             if let Question::Page { scan, .. } = ask.question { self.scans.resume_ns(scan) } else { 0 };
-        if !is_page && !leads(cx, group) {
+        if !is_page && !cx.leads(group) {
             let leader = cx.view(group).and_then(|view| view.leader);
             return link.send(from, Message::Answer(subject, Answer::Elsewhere(leader)), Vec::new());
         }
@@ -122,7 +121,7 @@ impl Holder {
         for (tag, loaded) in self.retention.take_finished() {
             let Some(waiting) = self.waiting.get_mut(tag) else { continue };
             let group = waiting.ask.keeper;
-            let may_answer = !loaded.is_empty() && leads(cx, group);
+            let may_answer = !loaded.is_empty() && cx.leads(group);
             waiting.loaded.extend(loaded);
             self.resume(
                 cx,
@@ -155,7 +154,7 @@ impl Holder {
         let Some(waiting) = self.waiting.get_mut(question) else { return };
         waiting.pinned.extend(pinned);
         let group = waiting.ask.keeper;
-        let outcome = if leads(cx, group) { Outcome::Applied(Value::ok()) } else { Outcome::NotApplied };
+        let outcome = if cx.leads(group) { Outcome::Applied(Value::ok()) } else { Outcome::NotApplied };
         self.resume(cx, link, group, question, outcome);
     }
 

@@ -45,9 +45,9 @@ pub use self::retention::RetentionReport;
 use self::shared_reads::{Overlap, SharedReads};
 use self::task::{Finished, Purpose, Ran, Task};
 use crate::catalog::{Feature, Table};
+use crate::command::Caller;
 use crate::inquiry::Ids;
 use crate::services::{Notice, Services};
-use crate::session::Caller;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::{LogLevel, SessionId, errors};
 

@@ -249,9 +249,9 @@ impl<'a> Members<'a> {
             && catalog.supports(Feature::Regions)
             && catalog.voting_nodes() > 0
             && (!catalog.is_edge(self.id())
-                || catalog.groups().any(|group| {
-                    !crate::replica::keeps_own_state(group) && group.placement(self.id()).is_some()
-                }))
+                || catalog
+                    .groups()
+                    .any(|group| !group.keeps_own_state() && group.placement(self.id()).is_some()))
     }
 
     /// The members by which a majority of the cluster is counted.

@@ -14,8 +14,8 @@ use super::distance::shares_census;
 use super::subscriptions::{KINDS, Kind, Subscriptions, weight};
 use crate::Traffic;
 use crate::catalog::repr;
+use crate::command::tag;
 use crate::services::{Notice, Services};
-use crate::session::tag;
 use crate::sorted::SortedMap;
 use crate::units::MS;
 

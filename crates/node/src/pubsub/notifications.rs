@@ -14,9 +14,9 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::{PubSub, peers};
-use crate::catalog::{Catalog, KeyspaceId, Table, Update};
+use crate::catalog::{Catalog, KeyspaceId, RecordChange, Table, Update};
+use crate::command::tag;
 use crate::services::Services;
-use crate::session::{leads, put, tag};
 use crate::wire::session::Message;
 
 const SETTING: &[u8] = b"notify-keyspace-events";
@@ -77,7 +77,7 @@ impl Notifications {
 
     pub(crate) fn save(&mut self, cx: &mut Services<'_>) {
         self.saving = Some(self.classes.bits());
-        let change = put(Table::Settings, SETTING, self.classes.to_string().as_bytes());
+        let change = RecordChange::put(Table::Settings, SETTING, self.classes.to_string().as_bytes());
         cx.change_catalog(tag::NOTIFICATIONS, Update::Records(vec![change]).encode());
     }
 
@@ -110,7 +110,7 @@ impl Notifications {
     }
 
     pub(crate) fn configure(&self, cx: &mut Services<'_>, group: GroupId) {
-        let classes = if leads(cx, group) { self.classes } else { EventClasses::default() };
+        let classes = if cx.leads(group) { self.classes } else { EventClasses::default() };
         if let Some(replica) = cx.replica_mut(group) {
             replica.core.partition.adjust(move |partition| partition.set_notifications(classes));
         }

@@ -15,11 +15,11 @@ use keypact_data::transaction::{conflicts, locks_of};
 use keypact_data::{Command, Partition, Statistics};
 use keypact_protocol::{Bug, Context, Draft, GroupId, Incarnation, Lsn, NodeId, ReadLevel, RequestId};
 
+use super::Freshness;
 use super::adapter::{Adapter, Effects, Output, View};
 use super::clock::ReplicaClock;
 use super::gossip::HandoverState;
 use super::loan::{Holding, Terms};
-use super::{Freshness, keeps_own_state};
 use crate::NodeConfig;
 use crate::api::job::JobId;
 use crate::catalog::{DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, PlacementState, ReadPolicy};
@@ -169,7 +169,7 @@ impl Core {
         self.descriptor.as_ref().is_none_or(|descriptor| {
             let is_active =
                 descriptor.placement(self.node).is_some_and(|own| own.state == PlacementState::Active);
-            is_active && !keeps_own_state(descriptor)
+            is_active && !descriptor.keeps_own_state()
         })
     }
 

@@ -131,7 +131,7 @@ pub(crate) fn empty_partition(
     descriptor: Option<&GroupDescriptor>,
     config: &NodeConfig,
 ) -> Option<Box<Partition>> {
-    if group == CATALOG || descriptor.is_some_and(keeps_own_state) {
+    if group == CATALOG || descriptor.is_some_and(|group| group.keeps_own_state()) {
         return None;
     }
     let mut partition = Box::new(Partition::new(config.hash_key));
@@ -151,10 +151,6 @@ pub(crate) fn empty_partition(
         assert!(reply.is_ok(), "an empty partition accepts any span: {reply:?}");
     }
     Some(partition)
-}
-
-pub(crate) fn keeps_own_state(descriptor: &GroupDescriptor) -> bool {
-    descriptor.policy.replication == Replication::Gossip
 }
 
 /// The layers above call a component directly for whatever does not step the protocol.

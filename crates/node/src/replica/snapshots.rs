@@ -185,7 +185,7 @@ impl Snapshots {
         self.install.is_some()
     }
 
-    #[cfg(test)]
+    /// For tests.
     pub(crate) fn abandoned_writes(&self) -> u32 {
         self.abandoned_writes
     }

@@ -844,7 +844,7 @@ fn may_stage(command: &Command, database: u8, shared: &Shared) -> bool {
     let group = command.keys().next().and_then(|key| catalog.group(catalog.resolve(database, key)?));
     command.is_revised_restore()
         || (shared.options.allows_large_values(catalog)
-            && !group.is_some_and(crate::replica::keeps_own_state)
+            && !group.is_some_and(|group| group.keeps_own_state())
             && (command.needs_staging(config.command_limit_bytes())
                 || keypact_data::script::is_call(command))
             && command.keys().all(|key| key.len() <= config.value_limit_bytes))

@@ -10,7 +10,7 @@ use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
 use crate::catalog::{DEFAULT_KEYSPACE, Feature, GROUPS_MAX, KeyspaceId};
 use crate::env::Env;
 use crate::plant::NodeBug;
-use crate::replica::{keeps_own_state, monitor};
+use crate::replica::monitor;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::units::MS;
 use crate::wire::{Frame, Signal, Token};
@@ -116,7 +116,7 @@ pub(super) fn heirs(catalog: &Catalog, keyspace: KeyspaceId) -> impl Iterator<It
     let keyspace = catalog.keyspace(keyspace).or_else(|| catalog.keyspace(DEFAULT_KEYSPACE));
     let groups =
         keyspace.into_iter().flat_map(|keyspace| &keyspace.groups).filter_map(|id| catalog.group(*id));
-    groups.filter(|group| group.is_split_off && !keeps_own_state(group)).map(|group| group.id)
+    groups.filter(|group| group.is_split_off && !group.keeps_own_state()).map(|group| group.id)
 }
 
 /// The keyspaces of the groups that are waited for.
@@ -167,7 +167,8 @@ impl Wait {
         }
         let writes = last_writes(streams, database, catalog).into_iter();
         let writes: Vec<_> = writes.map(|(group, token)| (group, token, None)).collect();
-        if writes.iter().any(|(group, ..)| catalog.group(*group).is_some_and(keeps_own_state)) {
+        if writes.iter().any(|(group, ..)| catalog.group(*group).is_some_and(|group| group.keeps_own_state()))
+        {
             return Err(Value::error(
                 "UNSUPPORTED",
                 "WAIT cannot count copies in a gossip keyspace; set its ACKS instead",

@@ -296,18 +296,15 @@ impl FanOut {
         let databases =
             if spec.name == "flushall" { 0..DATABASES as u8 } else { self.database..self.database + 1 };
         // Every gossip replica takes writes, so the first reachable one stands for the group.
-        let is_led_here = |group: &GroupId| match shared
-            .catalog
-            .group(*group)
-            .filter(|group| crate::replica::keeps_own_state(group))
-        {
-            Some(gossip) => {
-                let mut members = gossip.replicas.iter().map(|placement| placement.node);
-                members.find(|node| *node == scope.env.id() || shared.peers.is_reachable(*node))
-                    == Some(scope.env.id())
-            }
-            None => scope.groups.get(*group).is_some_and(|replica| replica.leads()),
-        };
+        let is_led_here =
+            |group: &GroupId| match shared.catalog.group(*group).filter(|group| group.keeps_own_state()) {
+                Some(gossip) => {
+                    let mut members = gossip.replicas.iter().map(|placement| placement.node);
+                    members.find(|node| *node == scope.env.id() || shared.peers.is_reachable(*node))
+                        == Some(scope.env.id())
+                }
+                None => scope.groups.get(*group).is_some_and(|replica| replica.leads()),
+            };
         // Chosen anew in each round: keys that change their keyspace move to higher ids, which a cursor has yet to reach.
         let mut groups = match pattern::literal_prefix(&self.command) {
             Some(prefix) => shared.catalog.routes().groups_under(self.database, &prefix),
@@ -316,7 +313,7 @@ impl FanOut {
             }
         };
         if self.is_atomic {
-            groups.retain(|group| shared.catalog.group(*group).is_some_and(crate::replica::keeps_own_state));
+            groups.retain(|group| shared.catalog.group(*group).is_some_and(|group| group.keeps_own_state()));
         }
         let is_local = shared.options.local_scans && self.database == 0 && !spec.is_write();
         let default = shared.catalog.database(shared.catalog.default_database());

@@ -277,7 +277,7 @@ pub(crate) struct Inbound {
 }
 
 impl Inbound {
-    #[cfg(test)]
+    /// The number of commands in flight in each stream, for tests.
     pub(crate) fn streams_in_flight(&self) -> Vec<usize> {
         self.streams.values().map(|stream| stream.in_flight.len()).collect()
     }

@@ -10,7 +10,7 @@ use crate::catalog::{Catalog, Feature, GroupDescriptor, Placement, PlacementStat
 use crate::env::Shared;
 use crate::groups::Groups;
 use crate::plant::NodeBug;
-use crate::replica::{Replica, keeps_own_state};
+use crate::replica::Replica;
 use crate::table::Table;
 
 /// Where commands are forwarded.
@@ -80,7 +80,7 @@ impl Leaders {
             self.guesses.get(&group).filter(|(_, named)| *named == descriptor.leader).map(|(node, _)| *node);
         let members = descriptor.replicas.iter().map(|placement| placement.node);
         let nearest =
-            self.nearest(descriptor.replicas.iter().filter(|_| keeps_own_state(descriptor)), shared);
+            self.nearest(descriptor.replicas.iter().filter(|_| descriptor.keeps_own_state()), shared);
         let mut candidates = guess.into_iter().chain(descriptor.leader).chain(nearest).chain(members);
         candidates.find(|node| shared.peers.is_alive(*node)).map(|node| (node, 0))
     }
@@ -124,7 +124,7 @@ impl Leaders {
     #[inline]
     pub(super) fn term_for(&self, group: &GroupDescriptor, target: Target, catalog: &Catalog) -> Option<u64> {
         let is_named = catalog.supports(Feature::ForwardedTerms)
-            && !keeps_own_state(group)
+            && !group.keeps_own_state()
             && !NodeBug::DelayedWriteAccepted.is_planted();
         is_named.then(|| target.term.max(self.terms.get(&group.id).copied().unwrap_or(FIRST_TERM)))
     }
@@ -174,7 +174,8 @@ impl Leaders {
         let own = shared.options.location.region();
         if !self.distances.is_empty() {
             // A nearer gossip replica may serve again.
-            self.guesses.retain(|group, _| !catalog.group(*group).is_some_and(keeps_own_state));
+            self.guesses
+                .retain(|group, _| !catalog.group(*group).is_some_and(|group| group.keeps_own_state()));
         }
         if core::mem::replace(&mut self.revision, catalog.revision()) == catalog.revision() {
             return;

@@ -12,7 +12,6 @@ use super::supervision::Supervision;
 use crate::catalog::{Catalog, Feature};
 use crate::cursors::{Bookmark, Page};
 use crate::env::Shared;
-use crate::replica::keeps_own_state;
 use crate::sorted::SortedMap;
 
 /// The command that drops indexes once `command` has deleted their keys, and has checked its caller's access to them. By then, an alias
@@ -143,7 +142,7 @@ impl Query {
 
 /// A gossip group has no documents. It is asked only to show that its keys have not gone to a group that this catalog lacks.
 fn part_for(group: GroupId, part: &Command, catalog: &Catalog) -> Result<Command, ErrorReply> {
-    if catalog.group(group).is_some_and(keeps_own_state) {
+    if catalog.group(group).is_some_and(|group| group.keeps_own_state()) {
         Command::from_parts(&[b"dbsize"])
     } else {
         Ok(part.clone())

@@ -240,7 +240,7 @@ impl Stream {
     /// and a partition that awaits a late fence could still apply an earlier epoch's write afterwards.
     #[cold]
     fn awaits_catalog(&self, env: &mut Env<'_>) -> bool {
-        match env.shared.catalog.group(self.group).is_some_and(crate::replica::keeps_own_state) {
+        match env.shared.catalog.group(self.group).is_some_and(|group| group.keeps_own_state()) {
             true => !env.shared.use_tool_lease(env.context.now_ns),
             false => env.shared.catalog.awaits_late_fence(self.group),
         }

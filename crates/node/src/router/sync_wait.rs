@@ -12,7 +12,6 @@ use super::connection::Streams;
 use super::consistency::{Written, deadline_ns, integer, last_writes, poll_interval_ns};
 use crate::catalog::{Durability, GroupDescriptor};
 use crate::env::Env;
-use crate::replica::keeps_own_state;
 use crate::sorted::SortedSet;
 use crate::wire::{Frame, Signal, Token};
 use crate::{Catalog, SessionId, Traffic};
@@ -53,7 +52,7 @@ fn lowest(a: Disks, b: Disks) -> Disks {
 /// What a group's policy alone says about an acknowledged write; `None` if its replicas must be asked.
 fn by_policy(group: &GroupDescriptor, wanted: Disks) -> Result<Option<Disks>, Value> {
     let acks = i64::from(group.policy.acks);
-    match (group.policy.durability, keeps_own_state(group)) {
+    match (group.policy.durability, group.keeps_own_state()) {
         (Durability::None, _) if wanted.0 > 0 => Err(Value::error(
             "ERR",
             "WAITAOF cannot be used when numlocal is set but appendonly is disabled.",

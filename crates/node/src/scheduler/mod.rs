@@ -13,6 +13,7 @@
 //! The scheduler reads no clock and holds no command. See `docs/decisions/0097-fair-shares.md`.
 
 mod activity;
+mod demand;
 mod quotas;
 mod shedding;
 mod slow_replies;

@@ -23,12 +23,12 @@ use self::vacancy::VacancyCheck;
 use crate::catalog::{
     Catalog, DATABASES, ExpiryMark, Indexes, RecordChange, Replication, Table, Update, index_key,
 };
+use crate::command::Caller;
 use crate::errors::has_code;
 use crate::inquiry::Outstanding;
 use crate::notices::IndexDrop;
 use crate::plant::NodeBug;
 use crate::services::{Notice, Services};
-use crate::session::Caller;
 use crate::sorted::SortedSet;
 
 const NAMES_MAX: usize = 4_096;

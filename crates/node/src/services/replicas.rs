@@ -123,6 +123,11 @@ impl Services<'_> {
         self.local(group).map(Replica::view)
     }
 
+    /// Whether this node takes the group's writes.
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
+        self.view(group).is_some_and(|view| view.leader == Some(self.id()))
+    }
+
     pub(crate) fn report(&self, group: GroupId) -> Option<ReplicaReport> {
         Some(self.local(group)?.report(self.env.shared, self.now_ns()))
     }

@@ -162,6 +162,6 @@ impl Sessions {
         cx: &mut Services<'_>,
         classes: EventClasses,
     ) -> Result<(), ErrorReply> {
-        super::require_upgrade(cx).map(|()| self.notifications.set(cx, classes))
+        crate::command::require_upgrade(cx).map(|()| self.notifications.set(cx, classes))
     }
 }

@@ -4,7 +4,7 @@ use keypact_data::Command;
 use keypact_data::internal::PLAIN_VALUE_BYTES;
 use keypact_resp::ErrorReply;
 
-use super::{Caller, Started, tag};
+use crate::command::{Caller, Started, tag};
 use crate::jobs::Lane;
 use crate::services::{Routing, Services};
 

@@ -9,8 +9,8 @@ use keypact_data::internal::COMPILE_NS_PER_BYTE;
 use keypact_data::script::{self, Digest, Engine};
 use keypact_resp::ErrorReply;
 
-use super::tag;
 use crate::SessionId;
+use crate::command::tag;
 use crate::jobs::{Lane, Output};
 use crate::services::Services;
 use crate::sorted::{SortedMap, SortedSet};

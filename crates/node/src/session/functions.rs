@@ -7,7 +7,7 @@ use keypact_data::{Command, glob, rdb};
 use keypact_resp::{ErrorReply, Value};
 use serde::{Deserialize, Serialize};
 
-use super::scripts::{Change, is_flush_mode, put};
+use super::scripts::{Change, is_flush_mode};
 use crate::catalog::{Catalog, Feature, RecordChange, Table};
 use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::value::memory_bytes;
@@ -235,7 +235,9 @@ impl Functions {
         let table = Table::Functions;
         let mut changes = vec![RecordChange::Expect { table, revision: self.revision }];
         changes.extend((existing == Existing::Flush).then_some(RecordChange::Clear { table }));
-        changes.extend(added.iter().map(|library| put(table, library.name.as_bytes(), &encode(library))));
+        changes.extend(
+            added.iter().map(|library| RecordChange::put(table, library.name.as_bytes(), &encode(library))),
+        );
         Ok(changes)
     }
 

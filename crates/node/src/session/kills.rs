@@ -7,9 +7,9 @@ use keypact_data::internal::Program;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
-use super::{Caller, Completion, tag};
 use crate::Member;
 use crate::catalog::Feature;
+use crate::command::{Caller, Completion, tag};
 use crate::inquiry::{Inquiry, Outstanding};
 use crate::interpreters::RunId;
 use crate::services::Services;

@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use keypact_data::script::Call;
 use keypact_data::{Command, Family, Flags, Place};
-use keypact_protocol::{GroupId, NodeId};
+use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
 pub use self::api::{ClientState, SessionStats};
@@ -36,13 +36,13 @@ pub use self::functions::library_source;
 use self::kills::Kills;
 use self::publications::{Publication, Publications, is_publish};
 use self::scripts::Scripts;
-pub(crate) use self::scripts::put;
 use self::tracking::Tracking;
 pub use self::tracking::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
 pub use self::transaction::EXEC_ABORTED;
 use self::transaction::{Execution, Transaction, discarded_because_of};
 use self::watch::Watches;
 use crate::catalog::{Catalog, Feature};
+use crate::command::{Caller, Completion, Started, require_upgrade, tag};
 use crate::memory::Budget;
 use crate::pubsub::{Notifications, PubSub};
 use crate::services::{Notice, Routing, Services};
@@ -50,44 +50,6 @@ use crate::wire::session::Message;
 use crate::{LogLevel, SessionId};
 
 const DATABASES: i64 = 16;
-
-/// Tags of timers and requests. Those from `FIRST_FREE` on are allocated: timers by [`Blocking`], requests by
-/// [`Scripts`].
-pub(crate) mod tag {
-    pub(crate) const BLOCKING: u64 = 0;
-    pub(crate) const WATCHES: u64 = 2;
-    pub(crate) const PUBSUB: u64 = 3;
-    pub(crate) const NOTIFICATIONS: u64 = 4;
-    pub(crate) const KILLS: u64 = 5;
-    pub(crate) const COMPILER: u64 = 6;
-    pub(crate) const EVENTS: u64 = 7;
-    pub(crate) const CENSUS: u64 = 8;
-    pub(crate) const ASSEMBLY: u64 = 9;
-    pub(crate) const SLICES: u64 = 10;
-    pub(crate) const HELD_MESSAGES: u64 = 11;
-    pub(crate) const TRACKING: u64 = 14;
-    pub(crate) const EVICTIONS: u64 = 15;
-    pub(crate) const FIRST_FREE: u64 = 16;
-}
-
-/// A client's command that is owed a reply.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Caller {
-    pub(crate) session: SessionId,
-    pub(crate) seq: u64,
-}
-
-/// A reply to a command that was [`Started::Pending`].
-pub(crate) type Completion = (Caller, Value);
-
-/// What starting a command led to.
-pub(crate) enum Started {
-    Answered(Value),
-    /// The router or the connection's [`Publications`] answer the client.
-    Routed,
-    /// A [`Completion`] follows.
-    Pending,
-}
 
 /// What a connection has sent.
 enum Input {
@@ -641,22 +603,4 @@ fn selected_database(cx: &Services<'_>, select: &Command) -> Result<u8, ErrorRep
         0 => Ok(0),
         index => require_upgrade(cx).map(|()| index),
     }
-}
-
-/// Refuses a feature while the cluster may contain nodes that do not know it.
-pub(crate) fn require_upgrade(cx: &Services<'_>) -> Result<(), ErrorReply> {
-    if !cx.catalog().supports(Feature::Sessions)
-        && (!Feature::Sessions.is_in(cx.options().format) || cx.catalog().is_founded())
-    {
-        return Err(ErrorReply::fixed(
-            "UNSUPPORTED",
-            "this command needs cluster version 2: upgrade all nodes first",
-        ));
-    }
-    Ok(())
-}
-
-/// Whether this node takes the group's writes.
-pub(crate) fn leads(cx: &Services<'_>, group: GroupId) -> bool {
-    cx.view(group).is_some_and(|view| view.leader == Some(cx.id()))
 }

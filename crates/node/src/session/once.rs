@@ -12,7 +12,7 @@ const NO_COMMAND: ErrorReply =
 
 /// The unbound token of a `ONCE`, and its command if it has one.
 pub(super) fn parse(cx: &Services<'_>, command: &Command) -> Result<(Token, Option<Command>), ErrorReply> {
-    super::require_upgrade(cx)?;
+    crate::command::require_upgrade(cx)?;
     let (token, inner) = once::parse(command)?;
     Ok((token.with_table_limit(cx.token_table_bytes()), inner))
 }

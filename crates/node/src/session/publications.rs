@@ -10,8 +10,9 @@ use std::collections::VecDeque;
 use keypact_data::{Command, Flags, Place, once};
 use keypact_resp::Value;
 
+use super::scripts;
 use super::transaction::Execution;
-use super::{Caller, Started, scripts};
+use crate::command::{Caller, Started};
 use crate::plant::NodeBug;
 use crate::pubsub::PubSub;
 use crate::services::{Milestone, Services};

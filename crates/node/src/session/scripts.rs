@@ -8,9 +8,9 @@ use keypact_resp::{ErrorReply, Value};
 
 use super::compiler::Compiler;
 use super::functions::{self, Functions, Loaded};
-use super::{Caller, Completion, Started, require_upgrade, tag};
 use crate::SessionId;
 use crate::catalog::{Catalog, DEFAULT_KEYSPACE, RecordChange, Table, Update};
+use crate::command::{Caller, Completion, Started, require_upgrade, tag};
 use crate::jobs::{Lane, Output};
 use crate::services::Services;
 use crate::sorted::{SortedMap, SortedSet};
@@ -258,7 +258,7 @@ impl Scripts {
                 let digest = self.cache(cx, arguments[0])?;
                 let is_new = cx.catalog().record(Table::Scripts, &digest).is_none();
                 let change = if is_new {
-                    Some(put(Table::Scripts, &digest, arguments[0]))
+                    Some(RecordChange::put(Table::Scripts, &digest, arguments[0]))
                 } else {
                     self.await_spread(cx)
                 };
@@ -280,7 +280,7 @@ impl Scripts {
                 Ok((
                     vec![
                         RecordChange::Clear { table: Table::Scripts },
-                        put(Table::Settings, FLUSH_MARK, &mark),
+                        RecordChange::put(Table::Settings, FLUSH_MARK, &mark),
                     ],
                     Value::ok(),
                 ))
@@ -301,10 +301,6 @@ fn running_function(cx: &Services<'_>) -> Option<(Bytes, u64)> {
         Program::Function(name) => Some((name.clone(), cx.now_ns().saturating_sub(running.since_ns) / MS)),
         Program::Script | Program::Transaction => None,
     })
-}
-
-pub(crate) fn put(table: Table, key: &[u8], value: &[u8]) -> RecordChange {
-    RecordChange::Put { table, key: key.to_vec().into(), value: value.to_vec().into() }
 }
 
 pub(super) fn is_flush_mode(arguments: &[&[u8]]) -> bool {

@@ -174,7 +174,7 @@ fn is_swap(command: &Command) -> bool {
 fn lacks_memory(cx: &Services<'_>, database: u8, command: &Command) -> bool {
     let key = command.keys().next().filter(|_| command.spec().flags.contains(Flags::DENYOOM));
     let group = key.and_then(|key| cx.catalog().resolve(database, key));
-    group.is_some_and(|group| super::leads(cx, group) && cx.is_out_of_memory(group))
+    group.is_some_and(|group| cx.leads(group) && cx.is_out_of_memory(group))
 }
 
 impl Transaction {

@@ -10,9 +10,10 @@ use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 
-use super::{Caller, Started, route, tag};
+use super::route;
 use crate::SessionId;
 use crate::catalog::{Catalog, Feature};
+use crate::command::{Caller, Started, tag};
 use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
 use crate::sorted::SortedMap;

@@ -4,6 +4,7 @@ use keypact_resp::Value;
 
 use super::cluster::{Cluster, command};
 use crate::Policy;
+use crate::scheduler::Demand;
 
 fn error(reply: &Value) -> &str {
     if let Value::Error(error) = reply { &error.message } else { "" }
@@ -11,7 +12,7 @@ fn error(reply: &Value) -> &str {
 
 /// The quota of the keyspace that a command is charged to, unless the command never waits.
 fn rate(cluster: &Cluster, text: &str) -> Option<u32> {
-    cluster.nodes[&1].catalog().demand(0, &command(text), 0, 0).map(|demand| demand.keyspace_rate)
+    Demand::of(cluster.nodes[&1].catalog(), 0, &command(text), 0, 0).map(|demand| demand.keyspace_rate)
 }
 
 #[test]

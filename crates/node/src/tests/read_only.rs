@@ -85,7 +85,7 @@ impl Reader {
         for (id, node) in &self.cluster.nodes {
             logs.push((CATALOG, node.catalog().applied_index()));
             logs.extend(node.partitions().map(|(group, partition)| (group, partition.applied_index())));
-            for group in node.catalog().groups().filter(|group| crate::replica::keeps_own_state(group)) {
+            for group in node.catalog().groups().filter(|group| group.keeps_own_state()) {
                 let records = self.cluster.worlds[id].log.iter().filter(|(owner, _)| *owner == group.id);
                 logs.push((group.id, records.count() as u64));
             }

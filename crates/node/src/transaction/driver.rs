@@ -18,9 +18,9 @@ use super::planning::{self, Planned};
 use super::shares::Shares;
 use super::{Common, tag};
 use crate::catalog::Attachment;
+use crate::command::Caller;
 use crate::jobs::{Claim, Lane};
 use crate::services::{Module, Notice, Services};
-use crate::session::Caller;
 use crate::units::MS;
 use crate::{CATALOG, errors};
 

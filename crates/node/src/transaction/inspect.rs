@@ -7,9 +7,9 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use serde::{Deserialize, Serialize};
 
+use crate::command::Caller;
 use crate::inquiry::Inquiry;
 use crate::services::Services;
-use crate::session::Caller;
 use crate::sorted::{SortedMap, SortedSet};
 
 const ROWS_MAX: usize = 1_024;

@@ -21,7 +21,6 @@ use super::calls::{Call, Calls};
 use super::{RETRY_NS, Shared};
 use crate::catalog::{Catalog, Change, Destination, Feature, LateFence, NewEpoch};
 use crate::controller::reply::integer;
-use crate::replica::keeps_own_state;
 use crate::services::Services;
 use crate::sorted::SortedMap;
 
@@ -105,7 +104,8 @@ impl Fencing {
     pub(super) fn new(cx: &Services<'_>, destination: Destination) -> Fencing {
         let catalog = cx.catalog();
         let groups = destination.databases().flat_map(|database| catalog.database_groups(database));
-        let logged = groups.filter(|group| !catalog.group(**group).is_some_and(keeps_own_state));
+        let logged =
+            groups.filter(|group| !catalog.group(**group).is_some_and(|group| group.keeps_own_state()));
         Fencing {
             destination,
             epoch: catalog.follower_epoch(destination),

@@ -22,7 +22,6 @@ use super::{RETRY_NS, Shared};
 use crate::catalog::{Catalog, Change, Feature, Swap, SwapStep};
 use crate::controller::{MILLISECOND_NS, heartbeat_interval_ns};
 use crate::plant::NodeBug;
-use crate::replica::keeps_own_state;
 use crate::services::Services;
 use crate::sorted::SortedSet;
 use crate::{LogLevel, Member};
@@ -57,7 +56,8 @@ impl Swaps {
         let swap = catalog.pending_swap()?;
         Some(self.0.get_or_insert_with(|| {
             let groups = swap.databases.into_iter().flat_map(|database| catalog.database_groups(database));
-            let logged = groups.filter(|group| !catalog.group(**group).is_some_and(keeps_own_state));
+            let logged =
+                groups.filter(|group| !catalog.group(**group).is_some_and(|group| group.keeps_own_state()));
             Task {
                 swap,
                 revision: catalog.revision(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::catalog::tests::member;
+use crate::catalog::testing::member;
 use crate::catalog::{CatalogCommand, Change, SYSTEM_DATABASE, System, Update};
 
 fn planner(catalog: &Catalog) -> Planner<'_> {

@@ -17,7 +17,6 @@ use super::window::{Broken, Seal, SendWindow, Sent};
 use crate::catalog::{Catalog, GroupDescriptor, Purpose, Relocation, Replication, Route};
 use crate::controller::message::Message;
 use crate::plant::NodeBug;
-use crate::replica::keeps_own_state;
 use crate::services::Services;
 use crate::sorted::SortedMap;
 
@@ -261,7 +260,7 @@ impl Copy {
     fn mark(&self, cx: &Services<'_>, relocation: &Relocation) -> Option<u64> {
         let epoch = relocation.fence()?;
         let group = cx.catalog().group(self.source.id)?;
-        if !keeps_own_state(group) {
+        if !group.keeps_own_state() {
             let fence = cx.partition(group.id)?.source().fence();
             return fence.filter(|fence| fence.epoch == epoch).map(|fence| fence.mark);
         }

@@ -27,7 +27,6 @@ use crate::Member;
 use crate::budgets::Work;
 use crate::catalog::{Durability, GroupDescriptor, Phase, Relocation};
 use crate::inquiry::Outstanding;
-use crate::replica::keeps_own_state;
 use crate::services::Services;
 use crate::sorted::{CompactSort, SortedMap};
 
@@ -46,7 +45,7 @@ const FENCED_REPORT_NS: u64 = 50 * MILLISECOND_NS;
 
 /// Whether a group can lose acknowledged writes, or has no log.
 pub(super) fn is_lossy(group: &GroupDescriptor) -> bool {
-    !group.policy.is_synchronous() || keeps_own_state(group)
+    !group.policy.is_synchronous() || group.keeps_own_state()
 }
 
 /// The local work for one attempt.
@@ -265,7 +264,7 @@ impl Attempt {
 fn filled_targets(cx: &Services<'_>, relocation: &Relocation) -> Vec<(GroupId, Finding)> {
     let Some(epoch) = relocation.fence() else { return Vec::new() };
     let finding = |group: &GroupDescriptor| {
-        if keeps_own_state(group) {
+        if group.keeps_own_state() {
             return Some(encode_version(&cx.replica(group.id)?.core.settled_gossip_version()?));
         }
         let is_synced = group.policy.durability == Durability::None

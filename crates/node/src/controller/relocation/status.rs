@@ -11,7 +11,6 @@ use crate::catalog::{
 use crate::controller::reply::{integer, map, optional, text};
 use crate::groups::holds::Holds;
 use crate::peers::Peers;
-use crate::replica::keeps_own_state;
 use crate::services::Services;
 
 /// The state from which a change's status is derived. A node also provides it between events, when there is no [`Services`].
@@ -138,7 +137,7 @@ fn obstacle(view: ClusterView<'_>, relocation: &Relocation) -> Option<String> {
     // The catalog's leader goes on without an absent edge, or cancels the change.
     let is_needed = |node: &u64| !view.catalog.is_edge(NodeId(*node));
     let of_source = |source: &GroupDescriptor| match down(source).into_iter().find(is_needed) {
-        Some(node) if keeps_own_state(source) => {
+        Some(node) if source.keeps_own_state() => {
             Some(format!("node {node} is down, and may have gossip writes that no other has"))
         }
         _ => None,

@@ -7,6 +7,7 @@ use super::{Traffic, upper};
 use crate::catalog::{Durability, Eviction, Partitioning, Policy, Replication};
 use crate::controller::reply::{integer, map, text};
 use crate::sorted::{CompactSort, SortedSet};
+use crate::{Catalog, NodeOptions};
 
 /// The options that decide which commands a policy serves, apart from the number of partitions.
 const DECISIVE: [&str; 10] = [
@@ -85,6 +86,12 @@ fn reason(crossing: &Crossing) -> String {
 }
 
 impl DryRun {
+    /// The change that `reply` describes, if it is a reply to `DRYRUN`. O(keyspaces).
+    #[must_use]
+    pub fn of(reply: &Value, catalog: &Catalog, options: &NodeOptions) -> Option<DryRun> {
+        DryRun::new(reply, &catalog.claims().keyspaces, options.maxmemory_policy)
+    }
+
     /// `keyspaces` are those other than `default`, with their databases. `None` if `plan` is no reply to `DRYRUN`.
     pub(crate) fn new(
         plan: &Value,

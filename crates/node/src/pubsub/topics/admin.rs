@@ -13,10 +13,10 @@ use super::wire::Frame;
 use super::{TICK_NS, deadline_ns, live_peers, tag};
 use crate::Catalog;
 use crate::catalog::{RecordChange, System, Table, Update};
+use crate::command::{Caller, Completion};
 use crate::inquiry::Retry;
 use crate::pubsub::distance::may_be_absent;
 use crate::services::Services;
-use crate::session::{Caller, Completion, put};
 use crate::sorted::SortedMap;
 use crate::units::MS;
 
@@ -94,7 +94,7 @@ impl Change {
                 cx.change_catalog(tag::CATALOG, System::Topics.request());
                 return Ok(());
             }
-            (Some(order), None) => put(table, &self.name, order.name().as_bytes()),
+            (Some(order), None) => RecordChange::put(table, &self.name, order.name().as_bytes()),
         };
         let revision = definitions::revision(catalog);
         self.stage = Stage::Proposed { revision: revision + 1 };

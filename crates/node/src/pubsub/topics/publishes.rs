@@ -12,12 +12,12 @@ use keypact_resp::Value;
 use super::definitions::Order;
 use super::wire::{Batch, put_part};
 use super::{batch_bytes, deadline_ns, is_alive, live_peers, takes_broadcasts};
+use crate::command::{Caller, Completion};
 use crate::inquiry::{Ids, Inquiry};
 use crate::pubsub::census::Census;
 use crate::pubsub::subscriptions::Kind;
 use crate::pubsub::{ANSWER_NS, distance};
 use crate::services::Services;
-use crate::session::{Caller, Completion};
 use crate::sorted::{SortedMap, SortedSet};
 
 /// Further publishes of an order wait while this much is unanswered.

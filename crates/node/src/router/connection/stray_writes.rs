@@ -10,7 +10,6 @@ use keypact_protocol::GroupId;
 use super::{Connection, Plan, offload};
 use crate::Catalog;
 use crate::plant::NodeBug;
-use crate::replica::keeps_own_state;
 use crate::router::Scope;
 use crate::router::queue::{Header, Recipient, Request};
 
@@ -49,7 +48,7 @@ fn may_write_to(group: GroupId, command: &Command, database: u8, catalog: &Catal
         || transaction_covers_keyspace(command)
         || transaction::names_database(command)
         || offload::has_many_keys(command);
-    catalog.group(group).is_some_and(|group| !keeps_own_state(group))
+    catalog.group(group).is_some_and(|group| !group.keeps_own_state())
         && catalog.is_routed(group)
         && (has_unlisted_keys || command.keys().any(|key| catalog.resolve(database, key) == Some(group)))
 }

@@ -5,8 +5,9 @@ use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use crate::catalog::Feature;
+use crate::command::Caller;
 use crate::services::{Routing, Services};
-use crate::session::{Caller, route};
+use crate::session::route;
 use crate::units::MS;
 use crate::wire::session::{Message, Position, Ticket};
 
@@ -205,7 +206,7 @@ impl Blocked {
         match target {
             Some((group, _)) => {
                 self.command.spec().family() == keypact_data::Family::Stream
-                    && cx.catalog().group(group).is_some_and(crate::replica::keeps_own_state)
+                    && cx.catalog().group(group).is_some_and(|group| group.keeps_own_state())
             }
             None => self.is_group_read() && self.is_swapped_out(cx),
         }

@@ -7,8 +7,9 @@ use keypact_data::{Command, Flags, Partition};
 
 use super::TICK_NS;
 use crate::SessionId;
+use crate::command::Caller;
 use crate::services::{Routing, Services};
-use crate::session::{Caller, route};
+use crate::session::route;
 use crate::table::Table;
 
 struct Held {

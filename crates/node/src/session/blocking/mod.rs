@@ -19,8 +19,9 @@ use keypact_resp::{ErrorReply, Value};
 use self::blocked::{Blocked, Evidence, Phase, error_code};
 use self::delayed::Delayed;
 use self::registrations::Registrations;
-use super::{Caller, Completion, Started, route, tag};
+use super::route;
 use crate::budgets::Allowance;
+use crate::command::{Caller, Completion, Started, tag};
 use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
 use crate::sorted::{SortedMap, SortedSet};
@@ -92,7 +93,7 @@ impl Blocking {
             }
             return Ok(route(cx, caller, command, routing));
         };
-        super::require_upgrade(cx)?;
+        crate::command::require_upgrade(cx)?;
         let id = tag::FIRST_FREE + self.issued;
         self.issued += 1;
         if timeout_ms > 0 {

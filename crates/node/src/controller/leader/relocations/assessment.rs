@@ -15,7 +15,6 @@ use crate::controller::message::Message;
 use crate::controller::relocation::headroom::{Headroom, size};
 use crate::controller::reply::{has_code, refusal};
 use crate::inquiry::Retry;
-use crate::replica::keeps_own_state;
 use crate::services::Services;
 use crate::sorted::SortedMap;
 
@@ -107,7 +106,7 @@ impl Assessment {
             estimates.push(source.id, relocation::estimate(&selector));
             if is_dry_run
                 && blueprint.layout.policy.replication == Replication::Gossip
-                && !keeps_own_state(source)
+                && !source.keeps_own_state()
             {
                 checks.push(source.id, relocation::check(&selector));
             }

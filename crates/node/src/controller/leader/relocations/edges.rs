@@ -7,11 +7,10 @@ use crate::catalog::{
 };
 use crate::controller::gossip::IDENTITIES_MAX;
 use crate::controller::leader::Shared;
-use crate::replica::keeps_own_state;
 use crate::sorted::SortedSet;
 
 fn gossip<'a>(catalog: &'a Catalog, ids: &'a [GroupId]) -> impl Iterator<Item = &'a GroupDescriptor> {
-    ids.iter().filter_map(|id| catalog.group(*id)).filter(|group| keeps_own_state(group))
+    ids.iter().filter_map(|id| catalog.group(*id)).filter(|group| group.keeps_own_state())
 }
 
 /// The edges that could hand their writes over after the switch. `targets` are the nodes of each target.

@@ -6,7 +6,6 @@ use crate::catalog::{GroupDescriptor, Relocation};
 use crate::controller::leader::nodes::Nodes;
 use crate::controller::relocation::is_lossy;
 use crate::controller::relocation::report::{Finding, decode_version};
-use crate::replica::keeps_own_state;
 use crate::services::Services;
 use crate::sorted::SortedMap;
 
@@ -47,7 +46,7 @@ impl Evidence {
         let group = |id: &GroupId| cx.catalog().group(*id).expect("it has not switched yet");
         // The marks differ if the sender applied a fence that a failover has replaced.
         let is_copied = |source: &GroupDescriptor| {
-            let committed = if keeps_own_state(source) { Some(&0) } else { self.committed.get(&source.id) };
+            let committed = if source.keeps_own_state() { Some(&0) } else { self.committed.get(&source.id) };
             committed.is_some() && self.sealed.get(&source.id) == committed
         };
         // A failover or a restart may then lose recent writes, as the policy allows, but not the copy.

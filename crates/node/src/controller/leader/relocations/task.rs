@@ -23,7 +23,6 @@ use crate::controller::relocation::report::Finding;
 use crate::controller::reply::has_code;
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::peers::builds::BuildState;
-use crate::replica::keeps_own_state;
 use crate::services::Services;
 
 /// The first fence is lifted after this long. Each further one may take twice as long as the last, up to the second limit.
@@ -150,7 +149,7 @@ impl Task {
             ..Stage::default()
         };
         if relocation.phase == Phase::Preparing && relocation.policy.replication == Replication::Gossip {
-            for source in groups(catalog, &relocation.sources).filter(|source| !keeps_own_state(source)) {
+            for source in groups(catalog, &relocation.sources).filter(|source| !source.keeps_own_state()) {
                 self.stage.checks.push(source.id, relocation::check(&relocation.purpose.selector()));
             }
         }
@@ -321,7 +320,7 @@ impl Task {
             !groups(cx.catalog(), &relocation.sources).any(is_lossy) || shared.nodes.have_reached(0, epoch);
         if commands.is_none() && is_safe {
             let round = commands.insert(Round::default());
-            for source in groups(cx.catalog(), &relocation.sources).filter(|source| !keeps_own_state(source))
+            for source in groups(cx.catalog(), &relocation.sources).filter(|source| !source.keeps_own_state())
             {
                 round.push(source.id, relocation::fence(epoch, &relocation.purpose.selector()));
             }
@@ -408,7 +407,7 @@ pub(in crate::controller::leader) fn obstacle(
 /// The process that should copy a source: its leader, or any replica of a gossip group.
 fn sender(cx: &Services<'_>, shared: &Shared, source: &GroupDescriptor) -> Option<Sender> {
     let is_fit = |node: &NodeId| shared.nodes.is_alive(*node);
-    let node = if keeps_own_state(source) {
+    let node = if source.keeps_own_state() {
         let active = source.replicas.iter().filter(|placement| placement.state == PlacementState::Active);
         active.map(|placement| placement.node).filter(is_fit).min_by_key(|node| cx.catalog().is_edge(*node))
     } else {

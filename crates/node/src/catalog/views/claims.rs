@@ -1,11 +1,7 @@
 //! What a server needs to attribute its clients' commands to keyspaces.
 
-use keypact_resp::Value;
-
-use super::Node;
 use crate::Catalog;
 use crate::catalog::{DATABASES, DEFAULT_KEYSPACE, KeyspaceState};
-use crate::controller::traffic::DryRun;
 
 /// Which keys belong to which keyspace. A *home* is a database as it was numbered before any `SWAPDB`.
 #[derive(Clone, Debug, Default)]
@@ -52,13 +48,5 @@ impl Catalog {
     #[must_use]
     pub fn key_has_feed(&self, database: u8, key: &[u8]) -> Option<bool> {
         Some(self.group(self.resolve(database, key)?)?.policy.feed_bytes() > 0)
-    }
-}
-
-impl DryRun {
-    /// The change that `reply` describes, if it is a reply to `DRYRUN`. O(keyspaces).
-    #[must_use]
-    pub fn of(node: &Node, reply: &Value) -> Option<DryRun> {
-        DryRun::new(reply, &node.catalog().claims().keyspaces, node.options().maxmemory_policy)
     }
 }

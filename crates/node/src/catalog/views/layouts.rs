@@ -3,7 +3,6 @@
 use keypact_protocol::{GroupId, NodeId};
 
 use crate::catalog::{DEFAULT_KEYSPACE, GroupDescriptor, Placement, PlacementState};
-use crate::replica::keeps_own_state;
 use crate::{Catalog, DEFAULT, Policy};
 
 /// The copies of one group.
@@ -42,14 +41,14 @@ impl Catalog {
         !self.topology().plan().is_empty() || self.groups().any(GroupDescriptor::is_moving)
     }
 
-    pub(super) fn default_groups(&self) -> &[GroupId] {
+    pub(crate) fn default_groups(&self) -> &[GroupId] {
         self.keyspace(DEFAULT_KEYSPACE).map_or(&[DEFAULT], |keyspace| &keyspace.groups)
     }
 
     /// The nodes that hold the first partition of `default`, if it is replicated by gossip and so has no leader.
     #[must_use]
     pub fn default_gossip_holders(&self) -> Option<Vec<NodeId>> {
-        let group = self.group(*self.default_groups().first()?).filter(|group| keeps_own_state(group))?;
+        let group = self.group(*self.default_groups().first()?).filter(|group| group.keeps_own_state())?;
         let holders = group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
         Some(holders.map(|placement| placement.node).collect())
     }
