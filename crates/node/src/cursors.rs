@@ -10,10 +10,10 @@ use keypact_data::Command;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::Cursor;
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
-use crate::sorted::SortedMap;
 use crate::timers::{TimerKey, Timers};
-use crate::units::MS;
 
 const CURSORS_MAX: usize = 16_384;
 /// The least time between two sweeps.

@@ -8,6 +8,8 @@ mod slowness;
 
 use keypact_coordination::raft;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedSet;
+use keypact_support::units::MS;
 
 use crate::api::job::JobId;
 use crate::catalog::Feature;
@@ -21,9 +23,7 @@ use crate::replica::adapter::Step;
 use crate::replica::{Replica, monitor};
 use crate::router::inbound::Inbound;
 use crate::router::{Input, Router};
-use crate::sorted::SortedSet;
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 use crate::wire::overlay::OverlayFrame;
 use crate::wire::{Frame, Signal};
 use crate::{

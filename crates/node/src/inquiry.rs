@@ -17,8 +17,7 @@
 //! ```
 
 use keypact_protocol::NodeId;
-
-use crate::sorted::SortedMap;
+use keypact_support::sorted::SortedMap;
 
 /// Consecutive ids, by default from 1 on.
 #[derive(Debug, Default)]

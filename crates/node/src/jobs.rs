@@ -18,6 +18,7 @@ use keypact_data::internal::account::{Account, Purpose, Reservation};
 use keypact_data::internal::spill::unless_read_fails;
 use keypact_protocol::GroupId;
 use keypact_search::QueryMemory;
+use keypact_support::sorted::SortedMap;
 
 use self::memory_queue::MemoryQueue;
 pub(crate) use self::memory_queue::{AccountReport, Claim, Holder, QueryOwner};
@@ -26,7 +27,6 @@ use self::turn_queue::TurnQueue;
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
 use crate::ids::Module;
-use crate::sorted::SortedMap;
 use crate::{NodeOptions, SessionId};
 
 /// The most jobs that run at once, and so the most threads that a driver needs.

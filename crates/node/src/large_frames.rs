@@ -13,15 +13,15 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use keypact_data::once;
 use keypact_protocol::NodeId;
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use self::flow_control::{Arrivals, Window};
 use crate::api::job::JobId;
 use crate::jobs::{Jobs, Lane, Output, Owner};
 use crate::outbox::Outbox;
 use crate::peers::Peers;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::timers::{TimerKey, Timers};
-use crate::units::MS;
 use crate::wire::parts::{self, Encoded, Flow, PART_BYTES, Part};
 use crate::wire::{Frame, value};
 use crate::{Catalog, ForwardReply, NodeIo, PeerFrame, Resolution, SessionId, Traffic};

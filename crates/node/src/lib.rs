@@ -18,9 +18,6 @@
 //! Invariant: a write is acknowledged only after its group committed it, and reported as not applied only if it had no effect. Every other
 //! outcome is `UNCERTAIN`.
 
-// Clippy accepts this exception only for a whole crate.
-#![allow(clippy::disallowed_macros, reason = "tests enable injected bugs per thread")]
-
 mod acl;
 mod api;
 pub mod backup;
@@ -40,7 +37,6 @@ mod groups;
 #[doc(hidden)]
 mod health;
 mod ids;
-mod input;
 mod inquiry;
 mod interpreters;
 mod jobs;
@@ -52,7 +48,6 @@ mod outbox;
 mod overlay;
 mod pacing;
 mod peers;
-mod plant;
 mod progress;
 mod pubsub;
 mod queries;
@@ -64,15 +59,10 @@ mod scheduler;
 mod search;
 mod services;
 mod session;
-#[doc(hidden)]
-mod sorted;
-mod table;
 mod timers;
 mod tracking;
 mod transaction;
-mod units;
 mod wire;
-mod wording;
 
 pub use api::config::{ConfigError, NodeConfig};
 pub use api::event::Event;
@@ -101,6 +91,9 @@ pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
+    pub use keypact_support::plant::NodeBug;
+    pub use keypact_support::wording::{agreeing, counted, grouped};
+
     pub use crate::api::feed_files::{BlockAddress, FeedFileEvent, FeedFileRequest};
     pub use crate::api::invalidation::{Cause as InvalidationCause, Invalidation, Redirect};
     pub use crate::api::job::{Job, JobId};
@@ -108,14 +101,13 @@ pub mod internal {
     pub use crate::backup::indexes::StoredIndex;
     pub use crate::budgets::background::BackgroundReport;
     pub use crate::capacity::spills::{MISS_BOUNDS_US, MissLatency, ResidencyFigures};
-    pub use crate::catalog::Feature;
-    pub use crate::catalog::check_region_name;
-    pub use crate::catalog::option_table;
     pub use crate::catalog::policy::Storage;
     pub use crate::catalog::views::claims::Claims;
     pub use crate::catalog::views::layouts::GroupLayout;
     pub use crate::catalog::views::relocations::RelocationState;
-    pub use crate::catalog::{CORE_PORT_STRIDE, CORES_MAX, Core, CoreRow, core_address};
+    pub use crate::catalog::{
+        CORE_PORT_STRIDE, CORES_MAX, Core, CoreRow, Feature, check_region_name, core_address, option_table,
+    };
     pub use crate::controller::ChangeStatus;
     pub use crate::feed::{FeedReader, RetentionReport};
     pub use crate::jobs::{JOBS_MAX, JobReport};
@@ -128,22 +120,19 @@ pub mod internal {
     pub use crate::node::replicas::Replicas;
     pub use crate::node::reports::NodeFigures;
     pub use crate::node::residency::{DefragmentationPass, ResidencyReport};
-    pub use crate::plant::NodeBug;
     pub use crate::recovery::loading::CheckpointLoad;
     pub use crate::replica::searches::SearchFigures;
     pub use crate::session::front_end::{AbortReason, FrontEnd, FrontStep, OpenTransaction, Remainder};
-    pub use crate::session::library_source;
-    pub use crate::session::{EXEC_ABORTED, NO_SUCH_TARGET, TrackingOptions, TrackingStats};
+    pub use crate::session::{EXEC_ABORTED, NO_SUCH_TARGET, TrackingOptions, TrackingStats, library_source};
     pub use crate::wire::blob::Blob;
     pub use crate::wire::capacity::DiskSpace;
-    pub use crate::wording::{agreeing, counted, grouped};
 
     pub mod health {
         pub use crate::health::*;
     }
 
     pub mod input {
-        pub use crate::input::*;
+        pub use keypact_support::input::*;
     }
 
     pub mod scheduler {
@@ -151,7 +140,7 @@ pub mod internal {
     }
 
     pub mod sorted {
-        pub use crate::sorted::*;
+        pub use keypact_support::sorted::*;
     }
 
     pub mod traffic {

@@ -6,10 +6,10 @@
 
 use keypact_coordination::raft::Raft;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::table::Table;
 use smallvec::SmallVec;
 
 use crate::api::raft_config::SPARE_US;
-use crate::table::Table;
 
 const PERIOD_NS: u64 = SPARE_US * 1_000;
 /// Pacing is shared in a period if this many groups had entries to send in the one before. Fewer gain little, and commit sooner alone.

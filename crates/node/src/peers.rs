@@ -13,11 +13,11 @@ mod witnesses;
 use bytes::Bytes;
 use keypact_coordination::raft;
 use keypact_protocol::{Context, GroupId, NodeId};
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use crate::catalog::{Feature, GroupDescriptor};
 use crate::overlay::{Change, Overlay};
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::wire::message::HEARTBEATS_LIMIT;
 use crate::wire::parts::{Assembly, Part};
 use crate::wire::{Frame, Signal, Versions};

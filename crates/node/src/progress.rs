@@ -3,10 +3,10 @@
 //! While jobs run, a periodic round (`data_plane/progress.rs`) records their groups here, and each leader tells the other nodes.
 
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedMap;
+use keypact_support::table::Table;
+use keypact_support::units::MS;
 
-use crate::sorted::SortedMap;
-use crate::table::Table;
-use crate::units::MS;
 pub(crate) use crate::wire::Cause;
 use crate::{Catalog, NodeOptions};
 

@@ -5,10 +5,10 @@
 
 use keypact_protocol::GroupId;
 use keypact_search::Account;
+use keypact_support::sorted::SortedSet;
+use keypact_support::units::MS;
 
-use crate::sorted::SortedSet;
 use crate::timers::{TimerKey, Timers};
-use crate::units::MS;
 
 const SWEEP_NS: u64 = 25 * MS;
 /// The interval while answers are being sent, because their memory should be free soon afterwards.

@@ -12,8 +12,9 @@ use keypact_coordination::raft;
 use keypact_data::{Loader, Partition};
 use keypact_log::Kind;
 use keypact_protocol::{GroupId, Incarnation, Lsn, Recover, RecoveryError, Wire};
+use keypact_support::sorted::SortedMap;
 
-use crate::catalog::Feature;
+use crate::catalog::{self, Feature};
 use crate::env::Shared;
 use crate::groups::Groups;
 use crate::groups::journal::{JOURNAL, Journal};
@@ -24,8 +25,7 @@ use crate::replica::hints::HINTS;
 use crate::replica::marks::{Label, MARKS, Marks};
 use crate::replica::snapshots::{Loaded, StateLoader};
 use crate::replica::{self, Replica};
-use crate::sorted::SortedMap;
-use crate::{CATALOG, Catalog, ConfigError, MANIFEST, Member, Node, NodeOptions, Roster, catalog};
+use crate::{CATALOG, Catalog, ConfigError, MANIFEST, Member, Node, NodeOptions, Roster};
 
 /// Why a node can't start. Nothing was written.
 #[derive(Clone, PartialEq, Eq, Debug)]

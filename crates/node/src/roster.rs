@@ -4,9 +4,8 @@
 //! be merged in any order and an old one does no harm: whatever it lacks is found out later, whatever it holds was true once.
 
 use keypact_protocol::{Incarnation, NodeId};
+use keypact_support::sorted::CompactSort;
 use serde::{Deserialize, Serialize};
-
-use crate::sorted::CompactSort;
 
 /// The most nodes of a cluster from version 2 on.
 pub const CLUSTER_NODES_MAX: usize = 128;

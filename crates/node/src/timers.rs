@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use keypact_protocol::GroupId;
+use keypact_support::table::Table;
 
 use crate::ids::Module;
-use crate::table::Table;
 
 /// Whose timer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

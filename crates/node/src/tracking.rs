@@ -6,9 +6,9 @@
 //! Invariant: between a group's `Begin` or `BeginCopy` and its `End`, a stream has every change that the sender's replica applies, ahead of its reply.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
-use crate::sorted::SortedMap;
-use crate::units::MS;
 use crate::wire::tracking::{Event, Report, StreamId};
 
 /// A subscription that is not renewed ends after this long.

@@ -7,12 +7,12 @@ use keypact_data::Command;
 use keypact_data::acl::{DEFAULT_USER, Denial, User};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::sorted::SortedSet;
 
 use crate::catalog::{Catalog, Feature, RecordChange, Table, Update};
 use crate::command::require_upgrade;
 use crate::inquiry::Outstanding;
 use crate::services::{Notice, Services};
-use crate::sorted::SortedSet;
 use crate::{SessionId, Traffic};
 
 const USERS_MAX: usize = 4_096;

@@ -3,10 +3,10 @@
 use core::fmt;
 
 use keypact_protocol::{Incarnation, NodeId};
+use keypact_support::sorted::CompactSort;
 
 use crate::Reads;
 use crate::roster::{Member, NODES_MAX};
-use crate::sorted::CompactSort;
 
 const HOUR_MS: u64 = 3_600_000;
 

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use keypact_data::{Command, describe};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::sorted::SortedMap;
 
 use self::capture::Capture;
 pub use self::layout::KeyspaceSummary;
@@ -30,7 +31,6 @@ use self::sources::Sources;
 use crate::catalog::{Feature, KeyspaceState, Restoring};
 use crate::inquiry::Ids;
 use crate::services::{Notice, Services};
-use crate::sorted::SortedMap;
 use crate::{LogLevel, SessionId, errors};
 
 /// Names the record stream that this release reads and writes.

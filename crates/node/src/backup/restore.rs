@@ -22,6 +22,8 @@ use keypact_data::backup::{self, Operation};
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
 
 use super::marker::Scope;
 use super::message::{Answer, Question, Subject};
@@ -30,9 +32,7 @@ use super::routing::{Router, batches};
 use super::{SECOND_NS, layout, wake_at};
 use crate::catalog::{Feature, RecordChange, System, Table, Update};
 use crate::inquiry::Ids;
-use crate::plant::NodeBug;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 use crate::{CATALOG, Catalog};
 
 const CLOSED: &[u8] = b"closed";

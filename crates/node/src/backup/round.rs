@@ -2,14 +2,14 @@
 
 use keypact_crdt::clock::DotContext;
 use keypact_protocol::{GroupId, NodeId, Wire};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 use super::message::{Message, Question, Subject};
 use super::{SECOND_NS, wake_at};
 use crate::catalog::PlacementState;
 use crate::inquiry::{Backoff, Retry};
 use crate::services::Services;
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 pub(super) type Questions = SortedMap<(GroupId, NodeId), Question>;
 

@@ -8,13 +8,13 @@ use keypact_data::{Command, Family};
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 use keypact_search::Row;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
 
 use super::layout::{self, TABLES};
 use super::marker::Scope;
 use crate::Catalog;
 use crate::catalog::{DATABASES, Feature, KeyspaceDescriptor, RecordChange, Table, quoted};
-use crate::plant::NodeBug;
-use crate::sorted::SortedMap;
 
 /// More than the catalog's tables can hold, counting [`ROW_BYTES`] for each row.
 const ROWS_BYTES_MAX: usize = 256 << 20;

@@ -7,6 +7,8 @@ use keypact_crdt::clock::DotContext;
 use keypact_data::backup::Page;
 use keypact_data::{Partition, convergent};
 use keypact_protocol::{GroupId, NodeId, Wire};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
 
 use super::gossip_export::GossipExport;
 use super::message::{Answer, Cut, Hold, Message, Question, Subject};
@@ -16,9 +18,7 @@ use crate::Catalog;
 use crate::catalog::{Span, Table};
 use crate::inquiry::Ids;
 use crate::jobs::{Lane, Output};
-use crate::plant::NodeBug;
 use crate::services::{Outcome, Services};
-use crate::sorted::SortedMap;
 
 const LEASE_NS: u64 = 10 * SECOND_NS;
 /// The longest that transactions wait for one attempt to start the snapshots. Renewals do not extend it.

@@ -7,10 +7,10 @@
 //! Invariant: no step waits longer than [`WAIT_NS_MAX`], whatever the load and the clocks, so all work finishes.
 
 use keypact_protocol::Context;
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 use super::client_latency::{LatencyReport, remaining_quiet_ms};
-use crate::plant::NodeBug;
-use crate::units::MS;
 
 /// The share, in thousandths, while there are clients. It begins at the minimum, so that no queue distorts the first baseline.
 const SHARE_MIN: u64 = 40;

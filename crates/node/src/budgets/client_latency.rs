@@ -7,10 +7,9 @@
 use std::ops::Range;
 
 use keypact_protocol::{Context, NodeId};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
-
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 /// Not a whole second, so that the quiet period does not keep meeting a client's periodic work.
 const CYCLE_MS: u64 = 1_024;

@@ -10,13 +10,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 pub(crate) use self::allowance::Allowance;
 pub(crate) use self::background::{BackgroundAllowance, Work};
 pub(crate) use self::client_latency::{ClientLatency, LatencyReport};
 use crate::NodeIo;
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 /// The size of a chunk of a checkpoint or snapshot.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;

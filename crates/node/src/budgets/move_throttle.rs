@@ -5,12 +5,12 @@
 use std::collections::VecDeque;
 
 use keypact_protocol::{GroupId, NodeId, SnapshotRead};
+use keypact_support::units::MS;
 
 use super::CHUNK_BYTES;
 use super::background::WAIT_NS_MAX;
 use crate::catalog::{Placement, PlacementState};
 use crate::timers::{TimerKey, Timers};
-use crate::units::MS;
 use crate::{Catalog, NodeIo};
 
 /// Unused bandwidth is kept for this long, which makes up for late timers.

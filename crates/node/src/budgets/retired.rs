@@ -6,10 +6,10 @@
 use std::collections::VecDeque;
 
 use keypact_data::internal::RetiredTable;
+use keypact_support::units::MS;
 
 use crate::jobs::{Jobs, Lane, Output, Owner};
 use crate::timers::{TimerKey, Timers};
-use crate::units::MS;
 
 /// Smaller partitions are freed at once.
 pub(crate) const RETIRED_BYTES_MIN: u64 = 16 << 20;

@@ -6,8 +6,8 @@
 //! A group that cannot bypass its full nodes replicates to them out of their reserve, and takes only writes that free space.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::{SortedMap, SortedSet};
 
-use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::capacity::DiskSpace;
 
 /// A message of this size is taken even by an exhausted disk: elections and `FLUSHALL` need no more.

@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedMap;
 
 use crate::memory::Budget;
-use crate::sorted::SortedMap;
 
 /// A write that adds less neither counts nor waits.
 const SMALL_BYTES: usize = 16 << 10;

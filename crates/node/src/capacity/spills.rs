@@ -6,11 +6,11 @@
 
 use keypact_data::internal::spill::EmptyTable;
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 use crate::NodeOptions;
 use crate::memory::Budget;
-use crate::sorted::SortedSet;
 
 /// The values may exceed their memory by a sixteenth of the limit, or by this much, before writes wait.
 const SLACK_BYTES_MIN: u64 = 8 << 20;

@@ -4,9 +4,9 @@
 
 use keypact_data::internal::Cohort;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
-use crate::sorted::SortedMap;
-use crate::units::MS;
 use crate::wire::capacity::GroupUsage;
 
 /// Polls are at least this far apart for each group that they cover.

@@ -4,11 +4,11 @@
 //! clocks are counted. A node without the setting `cores` is a service of its own.
 
 use keypact_protocol::NodeId;
+use keypact_support::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Location};
 use crate::Member;
-use crate::sorted::SortedSet;
 
 /// The most cores of one service.
 pub const CORES_MAX: u8 = 64;

@@ -4,9 +4,9 @@
 //! creations as it applies their entries. Nothing of this is stored or sent, and a catalog from a snapshot knows none.
 
 use bytes::Bytes;
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::{Catalog, RecordChange, Table};
-use crate::sorted::{SortedMap, SortedSet};
 
 /// The rows of [`Table::Indexes`] that were created after revision `first` of the table, up to revision `last`.
 #[derive(Clone, Debug, Default)]

@@ -4,9 +4,9 @@
 //! searched for keys with the prefix.
 
 use keypact_data::Command;
+use keypact_support::sorted::SortedSet;
 
 use super::{Catalog, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceState, NAME_BYTES_MAX};
-use crate::sorted::SortedSet;
 
 /// The prefixes under which a replica takes no commands.
 #[derive(Debug, Default)]

@@ -9,10 +9,10 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use keypact_protocol::GroupId;
+use keypact_support::plant::NodeBug;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, DATABASES, RecordChange, Table, Update};
-use crate::plant::NodeBug;
 
 /// The databases that a follower writes to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -2,12 +2,12 @@
 
 use core::fmt;
 
+use keypact_support::input::duration;
 use serde::{Deserialize, Serialize};
 
 use super::Location;
 use super::options::{named, quoted};
 use super::policy::{Policy, PolicyError, Replication, Survive};
-use crate::input::duration;
 
 pub(super) const OPTIONS: [&str; 5] = ["HOME", "REGIONS", "SURVIVE", "READERS", "MAXSTALENESS"];
 const REGION_BYTES_MAX: usize = 63;

@@ -3,9 +3,8 @@
 use core::ops::Range;
 
 use keypact_protocol::GroupId;
+use keypact_support::sorted::CompactSort;
 use serde::{Deserialize, Serialize};
-
-use crate::sorted::CompactSort;
 
 /// Invariant: the ranges are sorted, not empty, and separated by gaps.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use keypact_protocol::NodeId;
+use keypact_support::sorted::SortedMap;
 
 use super::{Catalog, Feature, Location, Policy, Replication};
 use crate::Member;
-use crate::sorted::SortedMap;
 
 /// A majority outlives the loss of any host only if it is spread over this many.
 pub(crate) const MAJORITY_HOSTS: usize = 3;

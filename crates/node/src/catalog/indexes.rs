@@ -7,9 +7,9 @@ use keypact_data::containment::contain;
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 use keypact_search::{Definition, Row};
+use keypact_support::sorted::{CompactSort, SortedMap};
 
 use super::{Catalog, Feature, LastUses, Replication, Table};
-use crate::sorted::{CompactSort, SortedMap};
 
 pub(crate) fn index_key(database: u8, name: &[u8]) -> Bytes {
     [&[database], name].concat().into()

@@ -3,9 +3,9 @@
 //! Invariant: while a node holds a lease, its catalog has every change that has been acknowledged to a client.
 
 use keypact_protocol::NodeId;
+use keypact_support::units::MS;
 
 use super::{Catalog, DEFAULT_KEYSPACE, Feature, KeyspaceDescriptor, ReadPolicy};
-use crate::units::MS;
 
 /// It outlasts most elections of the catalog's leader.
 const LEASE_NS: u64 = 1_000 * MS;

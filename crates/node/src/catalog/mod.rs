@@ -47,10 +47,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use keypact_protocol::{DecodeError, GroupId, Incarnation, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::{CompactSort, SortedMap};
 
+use crate::Member;
+pub(crate) use crate::roster::CLUSTER_NODES_MAX;
+use crate::roster::{NODES_MAX, Roster};
 pub use command::{CatalogCommand, Keyspace};
 pub(crate) use cores::Service;
 pub use cores::{CORE_PORT_STRIDE, CORES_MAX, Core, CoreRow, core_address};
+use creations::Creations;
+use databases::Databases;
 pub(crate) use databases::{Swap, SwapStep};
 pub use descriptor::partition_name;
 pub(crate) use descriptor::{
@@ -61,6 +67,7 @@ pub(crate) use fences::Fences;
 pub(crate) use followers::{Attachment, Destination, FollowerRun, LateFence, NewEpoch};
 pub use geography::check_region_name;
 pub(crate) use group_set::GroupSet;
+use history::History;
 pub(crate) use hosts::{Hosts, MAJORITY_HOSTS, host_name};
 pub(crate) use indexes::{Indexes, index_key};
 pub(crate) use lease::CatalogLease;
@@ -73,31 +80,23 @@ pub use policy::{
 };
 pub(crate) use policy::{REPLICAS_MAX, SPLIT_POINT_BYTES_MAX};
 pub use reads::Reads;
+use records::Records;
 pub(crate) use records::{RecordChange, Table, topic_of};
 pub(crate) use refusals::{EntryId, Refusal, Refusals, Remedy};
 pub(crate) use relocation::{
     Blueprint, Cancellation, Phase, Purpose, Relocation, RelocationStep, Sender, Transition,
 };
 pub(crate) use restoring::Restoring;
+pub(crate) use routes::{Route, Routes};
 pub(crate) use snapshot::{CatalogLoader, CatalogWriter};
 pub use store::{LeaseHolder, StoreEvent, StoreRequest};
 pub(crate) use system::{RegionalCoordinator, SYSTEM_DATABASE, System};
 pub(crate) use temporary::{ExpiryMark, IndexUse, LastUses};
 pub(crate) use topology::Handoff;
-pub(crate) use update::{Change, ControllerState, Layout, Update};
-pub use version::Feature;
-
-use crate::Member;
-pub(crate) use crate::roster::CLUSTER_NODES_MAX;
-use crate::roster::{NODES_MAX, Roster};
-use crate::sorted::{CompactSort, SortedMap};
-use creations::Creations;
-use databases::Databases;
-use history::History;
-use records::Records;
-pub(crate) use routes::{Route, Routes};
 use topology::Topology;
 use update::Entry;
+pub(crate) use update::{Change, ControllerState, Layout, Update};
+pub use version::Feature;
 use version::Version;
 
 /// The newest cluster version that this release supports.

@@ -8,6 +8,8 @@ pub mod table;
 mod text;
 mod values;
 
+use keypact_support::wording::{agreeing, counted};
+
 use self::table::{KeyspaceOption, OPTIONS, Scope};
 pub(super) use self::values::named;
 pub(crate) use self::values::{number, quoted};
@@ -16,7 +18,6 @@ use super::descriptor::Span;
 use super::policy::{
     DEFAULT_ACKS, Durability, KeyOrdering, PARTITIONS_MAX, Partitioning, Policy, PolicyError, Replication,
 };
-use crate::wording::{agreeing, counted};
 
 /// The options of one command with their values, in the order given. The values have not been checked yet.
 pub(crate) struct Options<'a>(Vec<(&'static KeyspaceOption, &'a [u8])>);

@@ -3,11 +3,11 @@
 use core::fmt;
 
 use keypact_partitioning::range::{KeyOrder, SplitPolicy};
+use keypact_support::wording::counted;
 use serde::{Deserialize, Serialize};
 
 use super::extensions::Extensions;
 use crate::Reads;
-use crate::wording::counted;
 
 /// The most partitions of one keyspace.
 pub(crate) const PARTITIONS_MAX: u32 = 1_024;

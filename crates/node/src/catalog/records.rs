@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::repr;
-use crate::sorted::SortedMap;
 
 /// The most bytes of keys and values in one table.
 const TABLE_BYTES_MAX: usize = 16 << 20;

@@ -13,10 +13,10 @@ use std::collections::VecDeque;
 use keypact_data::relocation::Selector;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use super::{KeyspaceId, Layout, Policy, Span, repr};
-use crate::sorted::{SortedMap, SortedSet};
 
 /// What a relocation is for.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

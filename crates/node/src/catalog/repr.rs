@@ -4,10 +4,9 @@ use bytes::Bytes;
 use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
+use keypact_support::sorted::SortedMap;
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::sorted::SortedMap;
 
 /// A type that is serialized as another one.
 pub(crate) trait Repr: Sized {

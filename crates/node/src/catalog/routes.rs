@@ -3,13 +3,13 @@
 use keypact_partitioning::hash::{SLOTS, Slot};
 use keypact_partitioning::range::{KeyOrder, RangeKey};
 use keypact_protocol::GroupId;
+use keypact_support::sorted::{CompactSort, SortedMap};
 
 use super::databases::Databases;
 use super::descriptor::{DEFAULT_KEYSPACE, KeyspaceId, KeyspaceState, Span};
 use super::topology::Topology;
 use super::{DATABASES, NAME_BYTES_MAX, Policy, Restoring};
 use crate::DEFAULT;
-use crate::sorted::{CompactSort, SortedMap};
 
 /// The partitions of one keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use keypact_protocol::DecodeError;
+use keypact_support::sorted::SortedMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::records::{Rows, Table};
 use super::relocation::Relocations;
 use super::{Catalog, Feature, Keyspace, Topology, Version};
-use crate::sorted::SortedMap;
 use crate::{Member, Roster};
 
 /// Version 1 cannot begin like this: its first field is a varint of at most ten bytes.

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keypact_support::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, RecordChange, Table};
-use crate::sorted::SortedMap;
 
 /// A mark is a row of [`Table::Indexes`]. It has the key of its index, with this bit set in the number of the database.
 const MARK_BIT: u8 = 0x80;

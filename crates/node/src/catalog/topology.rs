@@ -10,6 +10,7 @@ use bytes::Bytes;
 use keypact_partitioning::hash::SLOTS;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
+use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::feeds::Handoff;
@@ -25,7 +26,6 @@ use super::relocation::Relocations;
 use super::update::{Change, ControllerState, Layout};
 use super::version::{Feature, Version};
 use super::{Core, GROUPS_MAX, Hosts, KEYSPACES_MAX, SYSTEM_DATABASE, founders, repr, voters_wanted};
-use crate::sorted::{CompactSort, SortedMap, SortedSet};
 use crate::{DEFAULT, Member, Roster};
 
 /// Allocated generations begin here, above the directory incarnations that group 2 starts with.

@@ -11,13 +11,13 @@ use keypact_data::Command;
 use keypact_partitioning::hash::SLOTS;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
 
 use super::MILLISECOND_NS;
 use super::reply::{integer, map, text};
 use super::survey::Statuses;
 use crate::catalog::{Catalog, DEFAULT_KEYSPACE, Replication};
 use crate::services::Services;
-use crate::sorted::SortedMap;
 use crate::{DEFAULT, Member};
 
 /// A node id in Redis's form: 40 hexadecimal digits.

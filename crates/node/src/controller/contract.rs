@@ -3,11 +3,11 @@
 use keypact_data::table::TABLE;
 use keypact_data::{Support, convergent};
 use keypact_resp::Value;
+use keypact_support::sorted::CompactSort;
+use keypact_support::wording::counted;
 
 use super::reply::{map, text};
 use crate::catalog::{Atomicity, Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
-use crate::sorted::CompactSort;
-use crate::wording::counted;
 
 pub(super) fn contract(name: &str, policy: &Policy, replicas: usize, region_loss: Option<Value>) -> Value {
     let mut fields = vec![("keyspace", text(name)), ("replication", text(policy.replication.name()))];

@@ -1,12 +1,12 @@
 //! How the contracts of two policies differ.
 
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
+use keypact_support::wording::counted;
 
 use super::contract::{clauses, durability, refused_commands};
 use super::reply::{map, text};
 use crate::catalog::{Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication, Survive};
-use crate::sorted::SortedMap;
-use crate::wording::counted;
 
 /// A policy as it is applied, and the replicas of each partition.
 type Terms<'a> = (&'a Policy, usize);

@@ -6,12 +6,12 @@
 
 use keypact_coordination::raft::{Body, ChangeRefusal, Raft};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
+use keypact_support::sorted::SortedSet;
 
 use super::{MILLISECOND_NS, join, led_term};
 use crate::catalog::{CatalogCommand, PlacementState, Replication, Update};
 use crate::roster::{GONE_MAX, Roster};
 use crate::services::Services;
-use crate::sorted::SortedSet;
 use crate::{CATALOG, DEFAULT, Member};
 
 /// The tag of membership proposals. The leader's other tags are higher.

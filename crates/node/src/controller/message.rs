@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::{Limits, Value, ValueParser, Version};
+use keypact_support::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::relocation::headroom::Headroom;
@@ -10,7 +11,6 @@ use super::relocation::report::Report;
 use crate::catalog::repr::{self, Repr};
 use crate::catalog::{Catalog, Feature, Location, NewEpoch, Options, Swap, System};
 use crate::services::Services;
-use crate::sorted::SortedMap;
 use crate::{Member, Traffic};
 
 /// Longer messages take the bulk connection, so that they delay no vote.

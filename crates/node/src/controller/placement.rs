@@ -13,14 +13,14 @@ mod unmet;
 
 use keypact_partitioning::ring::{Point, Ring, RingConfig};
 use keypact_protocol::{Bug, GroupId, NodeId, Wire};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::{CompactSort, SortedMap};
 
 use self::lanes::Lanes;
 use crate::catalog::{
     Catalog, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
     PlacementState, Policy, REPLICAS_MAX, Replication, Service, Survive, voters_wanted,
 };
-use crate::plant::NodeBug;
-use crate::sorted::{CompactSort, SortedMap};
 use crate::{DEFAULT, Member};
 pub(crate) use unmet::unmet_placements;
 

@@ -5,10 +5,10 @@
 
 use keypact_coordination::raft::{Body, Change, ChangeRefusal, Member, Membership, Role, Seat};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
+use keypact_support::sorted::SortedSet;
 
 use crate::catalog::{Feature, GroupDescriptor, PlacementState};
 use crate::services::Services;
-use crate::sorted::SortedSet;
 use crate::{CATALOG, DEFAULT};
 
 #[derive(Debug, Default)]

@@ -7,6 +7,8 @@
 //! run without interruption for [`SETTLING_NS`]. While it is cut off, stalls only suspend that count, so that they cannot hold its commands for ever.
 
 use keypact_protocol::NodeId;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::message::{Message, send_catalog};
@@ -14,9 +16,7 @@ use super::{MILLISECOND_NS, SECOND_NS};
 use crate::Member;
 use crate::catalog::Feature;
 use crate::inquiry::Retry;
-use crate::plant::NodeBug;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// Enough to open the connections to the peers again, and to hear from them.
 const SETTLING_NS: u64 = SECOND_NS;

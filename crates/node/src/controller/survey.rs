@@ -1,6 +1,7 @@
 //! Collects the current status of replicas from the nodes that host them. Needs no catalog quorum.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedMap;
 
 use super::message::{Message, ReplicaStatus};
 use super::silence_limit_ns;
@@ -10,7 +11,6 @@ use crate::catalog::Feature;
 use crate::inquiry::{Inquiry, Outstanding};
 use crate::replica::quarantine::StoppedEntry;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// The replicas that answered, by group and node.
 #[derive(Debug, Default)]

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::message::{Envelope, Heartbeat, LedGroup, Message, send_batched, send_round_trips};
 use super::{MILLISECOND_NS, SECOND_NS, heartbeat_interval_ns, reconfigure, silence_limit_ns};
 use crate::catalog::{Catalog, Feature, GroupDescriptor, Location, Partitioning, Phase, Replication, Span};
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::{CATALOG, LogLevel};
 
 /// How often the statistics of range partitions are sent: they decide splits.

@@ -1,14 +1,14 @@
 //! Has the replicas give up their roles while this node's [breaker](crate::peers::slowness) is open, and take them back afterwards.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedSet;
 
 use super::DataPlane;
 use crate::catalog::{PlacementState, Replication};
 use crate::env::{Env, Shared};
-use crate::plant::NodeBug;
 use crate::replica::Replica;
 use crate::replica::chain::CHAIN_LENGTH_MIN;
-use crate::sorted::SortedSet;
 use crate::{CATALOG, LogLevel};
 
 /// A node with this much unsent for a peer is saturating its link.

@@ -7,9 +7,8 @@
 //! for another's lease to end uses the monotonic clock, so no step of its wall clock shortens the wait.
 
 use keypact_protocol::Context;
-
-use crate::plant::NodeBug;
-use crate::units::MS;
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 /// The wall clock is read in whole milliseconds.
 const RESOLUTION_NS: i128 = MS as i128;

@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 
 use keypact_data::script::Evaluation;
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId, SnapshotRead};
+use keypact_support::sorted::SortedSet;
 
 use crate::budgets::{Budgets, CHUNK_BYTES, Work, move_throttle};
 use crate::capacity::copies::SecondCopies;
@@ -31,7 +32,6 @@ use crate::outbox::Outbox;
 use crate::pacing::Pacing;
 use crate::peers::Peers;
 use crate::progress::{Cause, Progress, round_ns};
-use crate::sorted::SortedSet;
 use crate::timers::{TimerKey, Timers};
 use crate::tracking::Streams;
 use crate::wire::Frame;

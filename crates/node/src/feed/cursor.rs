@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use keypact_data::internal::feed::Point;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -13,7 +14,6 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use super::message::Id;
 use crate::catalog::{KeyspaceId, repr};
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 const CHECKSUM_BYTES: usize = 6;
 /// Longer than the cursor of a cluster with the most partitions.

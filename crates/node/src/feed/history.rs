@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use keypact_coordination::two_phase_commit::TransactionId;
 use keypact_data::internal::feed::{Frontier, Log, Missing, Point, SegmentHeader, SegmentView};
+use keypact_support::plant::NodeBug;
 
 use super::message::{Answer, Place};
 use super::retention::{Index, Loaded};
-use crate::plant::NodeBug;
 
 /// Why a question gets no result now.
 pub(super) enum Obstacle {

@@ -7,6 +7,7 @@ use keypact_data::internal::feed::{Log, Point};
 use keypact_data::internal::spill::{Block, PinnedBlock};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::history::{Chain, History, Obstacle};
 use super::link::Link;
@@ -18,7 +19,6 @@ use crate::catalog::Feature;
 use crate::inquiry::Outstanding;
 use crate::jobs::{Lane, Output};
 use crate::services::{Outcome, Services};
-use crate::sorted::{SortedMap, SortedSet};
 
 /// Further questions are dropped, and their consumers ask again.
 const WAITING_MAX: usize = 65_536;

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use keypact_coordination::two_phase_commit::TransactionId;
 use keypact_data::internal::feed::{self, Point, Record};
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedMap;
 
 use super::cursor::Progress;
 use super::message::{Place, Window};
-use crate::sorted::SortedMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LanePhase {

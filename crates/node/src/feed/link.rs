@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedMap;
 
 use super::message::{self, Envelope, Message};
 use super::tag;
 use crate::inquiry::Ids;
 use crate::jobs::{Lane, Output};
 use crate::services::Services;
-use crate::sorted::SortedMap;
 use crate::{Catalog, Traffic};
 
 /// A frame ends before it exceeds this many messages.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use keypact_data::internal::feed::{Point, Record, Share};
 use keypact_protocol::Bug;
 use keypact_resp::ErrorReply;
+use keypact_support::plant::NodeBug;
 use smallvec::SmallVec;
 
 use super::lane::{LanePhase, Lookup};
@@ -25,7 +26,6 @@ use super::plan::Plan;
 use super::request::{gap, lost};
 use super::shared_reads::ParkedConsumers;
 use crate::catalog::Feature;
-use crate::plant::NodeBug;
 
 /// A transaction's time is raised to that of its predecessors by at most this much, so that one wrong clock does not last.
 const RAISE_MS_MAX: u64 = 5_000;

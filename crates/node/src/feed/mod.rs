@@ -32,6 +32,7 @@ use bytes::Bytes;
 use keypact_data::{Command, describe};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 pub use self::consumers::FeedReader;
 use self::consumers::{Save, Survey, User};
@@ -48,7 +49,6 @@ use crate::catalog::{Feature, Table};
 use crate::command::Caller;
 use crate::inquiry::Ids;
 use crate::services::{Notice, Services};
-use crate::sorted::{SortedMap, SortedSet};
 use crate::{LogLevel, SessionId, errors};
 
 const SECOND_NS: u64 = 1_000_000_000;

@@ -3,9 +3,9 @@
 use bytes::{Bytes, BytesMut};
 use keypact_data::internal::feed::{self, Cause, Change, Operation};
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
 
 use super::request::Filter;
-use crate::sorted::SortedMap;
 
 /// A reply ends with the transaction that reaches this size.
 const REPLY_BYTES: usize = 4 << 20;

@@ -2,6 +2,7 @@
 
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
+use keypact_support::sorted::{CompactSort, SortedSet};
 
 use super::cursor::{Cursor, Progress};
 use super::lane::{Lane, LanePhase};
@@ -9,7 +10,6 @@ use super::output::Label;
 use super::request::{Selection, gap};
 use crate::Catalog;
 use crate::catalog::{GroupSet, Handoff, KeyspaceDescriptor, KeyspaceId};
-use crate::sorted::{CompactSort, SortedSet};
 
 /// A keyspace that a consumer follows.
 pub(super) struct Followed {

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use keypact_data::{Command, glob};
 use keypact_resp::ErrorReply;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedSet;
 
 use super::cursor::{Cursor, ScanCursor, Text};
 use crate::Catalog;
 use crate::catalog::{KEYSPACES_MAX, KeyspaceDescriptor, number, quoted};
-use crate::plant::NodeBug;
 use crate::services::Services;
-use crate::sorted::SortedSet;
 
 const COUNT_DEFAULT: usize = 1_000;
 const COUNT_MAX: u64 = 100_000;

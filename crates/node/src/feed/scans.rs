@@ -3,13 +3,13 @@
 use keypact_data::glob;
 use keypact_data::internal::feed::{Point, ScanPage};
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedMap;
 
 use super::message::Answer;
 use super::tag;
 use crate::budgets::Work;
 use crate::catalog::{Catalog, Feature};
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// Each open scan adds work to every write of its partition. Further ones wait briefly, and then fail.
 pub(super) const OPEN_MAX: usize = 64;

@@ -10,10 +10,10 @@
 use std::sync::Arc;
 
 use keypact_data::internal::feed::{self, Operation, Record};
+use keypact_support::sorted::SortedMap;
 
 use super::cursor::Cursor;
 use super::request::{Filter, Selection};
-use crate::sorted::SortedMap;
 
 /// The parked consumers of one shared read, by their tasks.
 #[derive(Clone, Debug, Default)]

@@ -16,6 +16,9 @@ use std::sync::Arc;
 use keypact_data::internal::feed::Frontier;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::CompactSort;
+use keypact_support::units::MS;
 
 use self::parking::Pace;
 use super::cursor::{Cursor, ScanCursor, Text};
@@ -31,10 +34,7 @@ use super::shared_reads::ParkedConsumers;
 use super::{SECOND_NS, consumers, info, tag};
 use crate::catalog::GroupSet;
 use crate::jobs::Lane as JobLane;
-use crate::plant::NodeBug;
 use crate::services::Services;
-use crate::sorted::CompactSort;
-use crate::units::MS;
 
 /// A waiting consumer asks again this often, in case a message was lost.
 const POLL_NS: u64 = SECOND_NS;

@@ -8,6 +8,7 @@
 
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn};
+use keypact_support::sorted::SortedMap;
 
 use super::Groups;
 use super::manifest::{Entry, Manifest};
@@ -18,7 +19,6 @@ use crate::notices::Notice;
 use crate::replica::adapter::{Setup, Step};
 use crate::replica::marks::Marks;
 use crate::replica::{self, Replica};
-use crate::sorted::SortedMap;
 use crate::{CATALOG, MANIFEST, Member};
 
 /// Checkpoint deletions in flight at once.

@@ -3,11 +3,12 @@
 
 use core::cmp::Reverse;
 
+use keypact_support::sorted::CompactSort;
+use keypact_support::units::MS;
+
 use super::Groups;
 use crate::env::Env;
 use crate::replica::replay::CHECKPOINT_OVERHEAD_BYTES;
-use crate::sorted::CompactSort;
-use crate::units::MS;
 
 /// The time between two choices, each of which looks at all groups, unless the logs grow fast.
 const INTERVAL_NS: u64 = 10 * MS;

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, Incarnation, Lsn};
+use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::KeyspaceId;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::{CATALOG, DEFAULT};
 
 const VERSION: u8 = 1;

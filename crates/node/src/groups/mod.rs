@@ -16,6 +16,9 @@ use std::collections::VecDeque;
 
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn, NodeId};
+use keypact_support::sorted::SortedSet;
+use keypact_support::table::Table;
+use keypact_support::units::MS;
 
 use self::holds::Holds;
 use self::journal::Journal;
@@ -24,10 +27,7 @@ use crate::capacity::usage::Usage;
 use crate::env::{Env, Shared};
 use crate::replica::Replica;
 use crate::replica::adapter::SyncNeed;
-use crate::sorted::SortedSet;
-use crate::table::Table;
 use crate::timers::TimerKey;
-use crate::units::MS;
 use crate::{CATALOG, Roster};
 
 /// Records that no reply depends on are synced after this long,

@@ -6,16 +6,16 @@
 //! Only the last step is recorded, so a restart repeats the others. The same steps rid the log of a damaged file.
 
 use keypact_protocol::Lsn;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedSet;
+use keypact_support::units::MS;
 
 use super::Groups;
 use super::manifest::Manifest;
 use crate::LogLevel;
 use crate::catalog::{KeyspaceId, KeyspaceState};
 use crate::env::Env;
-use crate::plant::NodeBug;
-use crate::sorted::SortedSet;
 use crate::timers::TimerKey;
-use crate::units::MS;
 
 const POLL_NS: u64 = 500 * MS;
 /// The pause between requests for checkpoints doubles up to this. A group without a quorum cannot release uncommitted entries.

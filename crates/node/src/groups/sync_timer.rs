@@ -1,8 +1,9 @@
 //! Times the syncs of the write-ahead log, by which the peers recognize a [slow disk](crate::peers::slowness), and which the
 //! [timeouts follow](crate::peers::delays).
 
+use keypact_support::units::MS;
+
 use crate::peers::slowness::Samples;
-use crate::units::MS;
 
 /// A large write is no sign of a slow disk, so each byte may take this long: 20 MB a second.
 const BYTE_NS: u64 = 50;

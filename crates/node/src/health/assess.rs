@@ -1,12 +1,13 @@
 //! Derives the conditions from the layout and the nodes' observations.
 
+use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
+use keypact_support::wording::counted;
+
 use super::{
     Condition, CrowdedHost, Fault, Health, KeyspaceLayout, Kind, Layout, Observation, PartitionLayout,
     Quorum, Symptom,
 };
 use crate::CATALOG;
-use crate::sorted::{CompactSort, SortedMap, SortedSet};
-use crate::wording::counted;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NodeState {

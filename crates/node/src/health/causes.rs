@@ -1,11 +1,11 @@
 //! Groups conditions by their cause, so that a lost node, host, zone or region is one line, however many partitions it affects.
 
+use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
+use keypact_support::wording::{agreeing, counted};
 use serde::Serialize;
 
 use super::condition::{runs, summarize};
 use super::{Condition, Kind, NodeState, PartitionLayout, Quorum, Severity, Snapshot, Summary};
-use crate::sorted::{CompactSort, SortedMap, SortedSet};
-use crate::wording::{agreeing, counted};
 
 /// The most keyspaces that a message names.
 const NAMED_MAX: usize = 4;

@@ -2,10 +2,11 @@
 
 use std::fmt::Display;
 
-use super::Cause;
-use crate::sorted::SortedMap;
-use crate::wording::counted;
+use keypact_support::sorted::SortedMap;
+use keypact_support::wording::counted;
 use serde::{Serialize, Serializer};
+
+use super::Cause;
 
 /// The most runs of partition numbers that a [`Summary`] spells out.
 const RUNS_MAX: usize = 8;

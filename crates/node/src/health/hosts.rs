@@ -1,13 +1,13 @@
 //! Partitions that would not survive the loss of one host.
 
 use keypact_protocol::NodeId;
+use keypact_support::sorted::CompactSort;
 use serde::{Deserialize, Serialize};
 
 use super::Kind;
 use super::assess::Verdict;
 use super::causes::numbered;
 use crate::catalog::{Hosts, Policy};
-use crate::sorted::CompactSort;
 
 /// The nodes that run on one host.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

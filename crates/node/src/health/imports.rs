@@ -4,10 +4,9 @@
 //! which it rewrites every two seconds and deletes at the end. A state that no longer changes therefore belongs to a stopped import.
 
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 /// The state of the source's first shard.
 pub(super) const STATE_KEY: &[u8] = b"keypact-import-follow-0";

@@ -1,6 +1,8 @@
 //! What the catalog says should exist, as far as health depends on it.
 
 use keypact_protocol::NodeId;
+use keypact_support::sorted::SortedSet;
+use keypact_support::wording::counted;
 use serde::{Deserialize, Serialize};
 
 use super::causes::numbered;
@@ -10,8 +12,6 @@ use crate::catalog::{
     MAJORITY_HOSTS, Placement, PlacementState, Replication, partition_name,
 };
 use crate::controller::{target_nodes, unmet_placements};
-use crate::sorted::SortedSet;
-use crate::wording::counted;
 use crate::{CATALOG, DEFAULT, Node};
 
 /// What `REPLICAS auto` means in a cluster with enough nodes.

@@ -1,6 +1,8 @@
 //! What one node can tell about itself and its groups. Nodes send observations to each other, encoded by position: only append variants.
 
 use keypact_protocol::{Context, GroupId, NodeId};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::imports::{Imports, STATE_KEY};
@@ -9,8 +11,6 @@ use crate::catalog::Feature;
 use crate::env::Shared;
 use crate::replica::Replica;
 use crate::replica::adapter::PeerProgress;
-use crate::sorted::SortedMap;
-use crate::units::MS;
 use crate::wire::slowness::Symptom;
 use crate::{CATALOG, Node};
 

@@ -1,9 +1,9 @@
 //! Whether nodes can stop without making a partition unavailable.
 
+use keypact_support::wording::counted;
 use serde::Serialize;
 
 use super::{PartitionLayout, Snapshot, builds};
-use crate::wording::counted;
 
 /// A partition that cannot do without the nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]

@@ -12,15 +12,15 @@ use keypact_data::internal::{Capacity, KillSwitch, LogEnd, Program, program};
 use keypact_data::script::{Attempt, Called, Engine, Evaluation};
 use keypact_data::{Command, Partition};
 use keypact_protocol::GroupId;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use self::scope::Scope;
 pub(crate) use self::scope::{Audience, SubscriptionKind};
 use crate::catalog::{Feature, Table};
 use crate::jobs::Jobs;
 use crate::memory::Memory;
-use crate::plant::NodeBug;
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::wire::script_messages;
 use crate::{Catalog, NodeOptions};
 

@@ -10,10 +10,10 @@ use keypact_data::script::{Attempt, Environment};
 use keypact_data::{Command, Limits};
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedSet;
 
 use crate::catalog::{Routes, topic_of};
-use crate::plant::NodeBug;
-use crate::sorted::SortedSet;
 
 /// What an entry may have beside the largest value.
 const ENTRY_MARGIN_BYTES: usize = 32 << 10;

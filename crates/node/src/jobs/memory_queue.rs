@@ -11,14 +11,14 @@ use std::sync::{Arc, Weak};
 use keypact_data::internal::account::{Account, Purpose, Reservation, Shortage, meter};
 use keypact_data::internal::spill::unless_read_fails;
 use keypact_search::QueryMemory;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 use super::{Lane, Output};
 use crate::SessionId;
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
-use crate::plant::NodeBug;
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 /// A job that was undone asks for this multiple of the memory that it lacked.
 const RETRY_FACTOR: usize = 4;

@@ -8,11 +8,11 @@
 //! read then gives the running ones a moment to end.
 
 use keypact_data::internal::account::{Account, Purpose, Reservation};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 use super::{Claim, Holder, Lane};
 use crate::api::job::{Job, JobId};
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 /// The work of one purpose shares this fraction of what one request may take.
 const SHARE_DIVISOR: usize = 8;

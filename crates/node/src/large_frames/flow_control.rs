@@ -7,12 +7,12 @@
 use std::collections::VecDeque;
 
 use keypact_protocol::NodeId;
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 use super::Link;
 use crate::catalog::Feature;
-use crate::sorted::SortedMap;
 use crate::timers::TimerKey;
-use crate::units::MS;
 use crate::wire::parts::Flow;
 use crate::wire::{Frame, Signal};
 use crate::{PeerFrame, Traffic};

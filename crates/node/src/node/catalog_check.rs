@@ -16,11 +16,11 @@ use keypact_data::{Command, Family, Flags, Place, once};
 use keypact_protocol::{Context, GroupId};
 use keypact_resp::ErrorReply;
 use keypact_search::Gather;
+use keypact_support::plant::NodeBug;
 
 use super::Node;
 use crate::catalog::{Feature, PlacementState, ReadPolicy, Replication, Table};
 use crate::env::Shared;
-use crate::plant::NodeBug;
 use crate::{NodeIo, Reads, SessionId};
 
 /// Only so many keys of a command are looked up, because a waiting command is judged repeatedly on the main thread.

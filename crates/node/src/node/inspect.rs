@@ -3,6 +3,7 @@
 use keypact_coordination::raft::{Raft, Seat};
 use keypact_data::Partition;
 use keypact_protocol::{Context, GroupId, Incarnation, NodeId};
+use keypact_support::sorted::CompactSort;
 
 use super::Node;
 use super::members::Members;
@@ -10,7 +11,6 @@ use super::replicas::Replicas;
 use crate::catalog::{Feature, PlacementState};
 use crate::feed::FeedReader;
 use crate::replica::Replica;
-use crate::sorted::CompactSort;
 use crate::{
     CATALOG, Catalog, Counters, DEFAULT, GoneStatus, Member, NodeConfig, NodeOptions, NodeStatus, Role,
     Roster, Status,

@@ -2,11 +2,11 @@
 
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::{CompactSort, SortedSet};
 
 use crate::catalog::{Core, CoreRow, Feature, PlacementState, System, host_name};
 use crate::env::Shared;
 use crate::health::Quorum;
-use crate::sorted::{CompactSort, SortedSet};
 use crate::wire::capacity::DiskSpace;
 use crate::{Member, NodeIo, NodeStatus, PeerFrame, Role, Traffic};
 

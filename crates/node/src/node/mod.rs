@@ -20,6 +20,7 @@ mod users;
 
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Context, NodeId};
+use keypact_support::units::MS;
 
 use crate::acl::Acl;
 use crate::api::job::JobId;
@@ -43,7 +44,6 @@ use crate::services::{Module, Notice, Services};
 use crate::session::Sessions;
 use crate::timers::TimerKey;
 use crate::transaction::{TransactionStats, Transactions};
-use crate::units::MS;
 use crate::wire::Timestamp;
 use crate::{Event, JoinProgress, LogLevel, MANIFEST, Member, NodeIo, Order, OrderRefusal, SessionId};
 

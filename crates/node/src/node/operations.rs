@@ -1,11 +1,11 @@
 //! What a server needs for `SAVE`, and what it tells a node about disks, links and gateways.
 
 use keypact_protocol::{Context, GroupId, NodeId};
+use keypact_support::units::MS;
 
 use super::Node;
 use crate::catalog::Durability;
 use crate::env::Env;
-use crate::units::MS;
 use crate::wire::capacity::DiskSpace;
 use crate::{JoinProgress, Member, NodeIo};
 

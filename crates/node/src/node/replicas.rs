@@ -3,6 +3,7 @@
 use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::SpillArea;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedMap;
 
 use super::residency::ResidencyReport;
 use crate::capacity::spills::ResidencyFigures;
@@ -11,7 +12,6 @@ use crate::controller::Controller;
 use crate::data_plane::DataPlane;
 use crate::env::Shared;
 use crate::replica::searches::SearchFigures;
-use crate::sorted::SortedMap;
 use crate::{DEFAULT, Eviction, SessionId};
 
 /// A read-only view of the local replicas.

@@ -13,9 +13,9 @@
 //! liveness: to a protocol, a wrong route is frames that are lost, late or reordered.
 
 use keypact_protocol::{Bug, NodeId, Wire};
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::wire::Frame;
 use crate::wire::overlay::{Envelope, LinkState, OverlayFrame, RELAYS_MAX, Route, Table};
 use crate::{PeerFrame, Traffic};

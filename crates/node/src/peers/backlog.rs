@@ -1,8 +1,7 @@
 //! Notices that the process has stood still, so that the frames which it reads next may have waited in its sockets for all that time.
 
 use keypact_protocol::Context;
-
-use crate::units::MS;
+use keypact_support::units::MS;
 
 /// A round of pings that is later than this shows a pause.
 const PAUSE_MS: u64 = 1_000;

@@ -4,12 +4,12 @@
 //! them. Each rule compares two replicas, so none applies while all are in the same state, as they are after `FT.CREATE`.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{GroupDescriptor, PlacementState};
-use crate::plant::NodeBug;
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 /// A report is forgotten unless it is repeated within this time.
 const EXPIRY_NS: u64 = 5_000 * MS;

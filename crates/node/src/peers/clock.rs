@@ -6,11 +6,11 @@
 //! Invariant: a confirmed time falls only if a majority of the wall clocks is more than twice the skew bound behind it.
 
 use keypact_protocol::{Context, NodeId, Plant, planted};
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 use super::witnesses::{Interval, Witnesses, offset_ns, wall_offset_ns};
 use crate::catalog::Feature;
-use crate::plant::NodeBug;
-use crate::units::MS;
 use crate::wire::{Frame, Signal, Timestamp};
 use crate::{Catalog, NodeConfig, PeerFrame, PeerMessage};
 

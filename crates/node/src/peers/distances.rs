@@ -1,10 +1,10 @@
 //! Probes the round trips to the peers, which the timeouts follow (`docs/decisions/0067-timeouts-follow-round-trips.md`).
 
 use keypact_protocol::NodeId;
+use keypact_support::units::MS;
 
 use super::{Peers, RARE_PING_ROUNDS};
 use crate::catalog::Feature;
-use crate::units::MS;
 use crate::wire::{Frame, Signal};
 use crate::{Catalog, Member, NodeIo, PeerFrame, Traffic};
 

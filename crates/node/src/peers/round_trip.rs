@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::units::MS;
+use keypact_support::units::MS;
 
 /// The configured timeouts cover shorter round trips.
 const DISTANT_MS: u64 = 25;

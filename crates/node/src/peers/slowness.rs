@@ -13,11 +13,11 @@ mod breaker;
 mod samples;
 
 use keypact_protocol::NodeId;
+use keypact_support::units::MS;
 
 use self::breaker::Breaker;
 pub(crate) use self::samples::Samples;
 use super::Peers;
-use crate::units::MS;
 use crate::wire::slowness::{Symptom, Timings};
 use crate::{Catalog, NodeOptions};
 

@@ -3,8 +3,9 @@
 //! Pings miss such stalls, because a throttled process settles into sending them while it runs. A *stall* is a timer that fires much too
 //! late, although the process has used little CPU time since it set the timer.
 
+use keypact_support::units::MS;
+
 use crate::NodeOptions;
-use crate::units::MS;
 
 /// The interval between probes while they are on time. It drifts through the usual periods of throttling.
 const RARE_PROBE_NS: u64 = 137 * MS;

@@ -4,10 +4,9 @@
 //! a peer's offset too small, never too large.
 
 use keypact_protocol::{Context, NodeId};
+use keypact_support::sorted::{CompactSort, SortedMap};
+use keypact_support::units::MS;
 use smallvec::SmallVec;
-
-use crate::sorted::{CompactSort, SortedMap};
-use crate::units::MS;
 
 /// A reading that differs by less from the last one can wait for the next round.
 const JITTER_NS: u64 = 5 * MS;

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keypact_data::internal::glob::Budget;
 use keypact_protocol::NodeId;
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use super::distance::shares_census;
@@ -16,8 +18,6 @@ use crate::Traffic;
 use crate::catalog::repr;
 use crate::command::tag;
 use crate::services::{Notice, Services};
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 /// The first byte of every message. No other message of the session module begins with it.
 const MARK: u8 = 0x7e;

@@ -18,6 +18,7 @@ use keypact_data::Command;
 use keypact_data::internal::glob::{Budget, TooCostly};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use self::census::Census;
 pub(crate) use self::notifications::Notifications;
@@ -28,7 +29,6 @@ use self::topics::{Delay, Topics};
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
 use crate::inquiry::{Inquiry, Outstanding};
 use crate::services::{Notice, Services};
-use crate::sorted::{SortedMap, SortedSet};
 use crate::wire::script_messages::Slice;
 use crate::wire::session::{Message, Tally};
 use crate::{Catalog, Member, SessionId};

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use keypact_data::Command;
 use keypact_data::internal::glob::Budget;
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use crate::SessionId;
 pub(super) use crate::interpreters::SubscriptionKind as Kind;
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// What one connection's subscriptions may take, each counted as its name plus [`OVERHEAD_BYTES`].
 const MAX_BYTES: usize = 64 << 20;

@@ -10,11 +10,11 @@
 use bytes::Bytes;
 use keypact_log::{CheckpointMeta, Position, Tail};
 use keypact_protocol::{GroupId, Lsn};
+use keypact_support::plant::NodeBug;
 
 use super::{GroupRecovery, NodeRecovery, StartError, spilling};
 use crate::CATALOG;
 use crate::catalog::Feature;
-use crate::plant::NodeBug;
 use crate::replica::marks::{Label, Marks};
 use crate::replica::{self, hints};
 

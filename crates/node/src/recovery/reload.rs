@@ -6,12 +6,12 @@
 use keypact_data::Partition;
 use keypact_log::Entry;
 use keypact_protocol::{GroupId, Lsn};
+use keypact_support::plant::NodeBug;
 
 use super::NodeRecovery;
 use crate::api::stored::StoredState;
 use crate::env::Env;
 use crate::groups::Groups;
-use crate::plant::NodeBug;
 use crate::replica::marks::MARKS;
 use crate::replica::quarantine::ReloadPlan;
 use crate::replica::{self, entries};

@@ -6,6 +6,7 @@ use keypact_replication::chain::{
     Body, Chain, Config, Managed, ManagedConfig, MemberState, Message, Record, Timer,
 };
 use keypact_replication::control::Frame;
+use keypact_support::plant::NodeBug;
 
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, View};
 use super::host::{Host, Hosted};
@@ -14,7 +15,6 @@ use super::leader_follower::quiescence::{Leased, Quiescence};
 use crate::Traffic;
 use crate::catalog::{GroupDescriptor, ReadPolicy};
 use crate::peers::delays::Delays;
-use crate::plant::NodeBug;
 
 /// A chain keeps this many members, however slow they are.
 pub(crate) const CHAIN_LENGTH_MIN: usize = 2;

@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use keypact_data::Partition;
 use keypact_log::CheckpointMeta;
+use keypact_support::units::MS;
 
 use super::Core;
 use super::adapter::View;
@@ -27,7 +28,6 @@ use crate::catalog::CatalogWriter;
 use crate::env::Env;
 use crate::memory::{Usage, remaining_work};
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 
 /// A checkpoint cannot read a lent partition, so each job encodes chunks first: one byte for this much of its estimated time.
 const JOB_NS_PER_BYTE: u64 = 8;

@@ -14,6 +14,7 @@ use keypact_data::relocation::{CopyError, CopyStatus, Format, Selector};
 use keypact_data::transaction::{conflicts, locks_of};
 use keypact_data::{Command, Partition, Statistics};
 use keypact_protocol::{Bug, Context, Draft, GroupId, Incarnation, Lsn, NodeId, ReadLevel, RequestId};
+use keypact_support::plant::NodeBug;
 
 use super::Freshness;
 use super::adapter::{Adapter, Effects, Output, View};
@@ -24,7 +25,6 @@ use crate::NodeConfig;
 use crate::api::job::JobId;
 use crate::catalog::{DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, PlacementState, ReadPolicy};
 use crate::env::{Env, Shared};
-use crate::plant::NodeBug;
 use crate::wire::Token;
 
 /// A read with more arguments is assumed to name an expired key if there is any, because looking them up would take long.

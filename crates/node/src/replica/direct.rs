@@ -5,6 +5,7 @@
 
 use keypact_data::internal::ReadReply;
 use keypact_data::{Command, Partition};
+use keypact_support::plant::NodeBug;
 
 use super::admission::{Candidate, Reason, Test};
 use super::reads::needs_general_path;
@@ -13,7 +14,6 @@ use super::{Freshness, Replica};
 use crate::SessionId;
 use crate::env::{Env, Shared};
 use crate::jobs::Jobs;
-use crate::plant::NodeBug;
 
 /// Shows that the protocol lets reads be answered from the current state.
 #[derive(Clone, Copy, Debug)]

@@ -13,6 +13,7 @@ use keypact_data::{Command, Partition, Place, entry};
 use keypact_log::{Entry, Kind};
 use keypact_protocol::{Bug, Delivery, RequestId};
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use super::Core;
 use super::checkpoint::Checkpoints;
@@ -22,7 +23,6 @@ use super::requests::Requests;
 use crate::catalog::{EntryId, Refusals};
 use crate::env::Env;
 use crate::jobs::Output;
-use crate::units::MS;
 
 /// The estimate for an entry without a command.
 const TICK_NS: u64 = 200;
@@ -87,7 +87,7 @@ pub(super) fn decode(
         return Ok(());
     }
     Command::decode_into(delivery.command.clone(), command).map_err(|error| error.to_string())?;
-    if crate::plant::NodeBug::FollowerIgnoresMark.is_planted() && delivery.request.is_none() {
+    if keypact_support::plant::NodeBug::FollowerIgnoresMark.is_planted() && delivery.request.is_none() {
         command.iter_mut().for_each(|command| command.mark_version_5(None));
     }
     if !refused.is_empty() {

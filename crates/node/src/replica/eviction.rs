@@ -9,6 +9,7 @@ use core::ops::ControlFlow;
 use keypact_data::internal::spill::Occupancy;
 use keypact_data::{Command, EvictionPolicy, transaction};
 use keypact_protocol::{GroupId, RequestId};
+use keypact_support::units::MS;
 
 use super::Core;
 use super::gossip::eviction::{Debt, Progress};
@@ -19,7 +20,6 @@ use crate::capacity::copies::SecondCopy;
 use crate::capacity::usage::Sample;
 use crate::catalog::{Eviction, KeyspaceId};
 use crate::env::{Env, Shared};
-use crate::units::MS;
 
 /// A sample is taken anew after this long, and after each eviction.
 const SAMPLE_LASTS_NS: u64 = 100 * MS;

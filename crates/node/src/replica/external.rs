@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_protocol::{Delivery, Incarnation, Lsn, NodeId, Refusal, Reply, Request, RequestId};
+use keypact_support::units::MS;
 
 use super::adapter::{Adapter, Effects, Recovering, Step, StorageRequest, View};
 use crate::env::Shared;
-use crate::units::MS;
 use crate::{Catalog, LeaseHolder, StoreEvent, StoreRequest};
 
 /// After this long without news from the store, the leader stops judging replicas. After twice as long, no leader is known.

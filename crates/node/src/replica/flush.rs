@@ -228,7 +228,7 @@ impl Replica {
             self.advance(env);
         }
         if self.core.partition().is_some_and(|partition| partition.walks().has_long_step()) {
-            let terms = Terms::new(Borrower::Checkpoint, crate::units::MS, &self.checkpoints, env);
+            let terms = Terms::new(Borrower::Checkpoint, keypact_support::units::MS, &self.checkpoints, env);
             self.core.lend(terms, env, |_| ());
         }
         self.checkpoints.lend_if_awaited(&mut self.core, env);

@@ -10,6 +10,7 @@ use keypact_data::internal::spill::Occupancy;
 use keypact_data::{ListingId, Partition, Statistics};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use super::checkpoint::{Checkpoints, Encoded, encode_ahead};
 use super::maintenance::catch_up_on_background_work;
@@ -23,7 +24,6 @@ use crate::interpreters::RunId;
 use crate::jobs::{Claim, Lane, Output, Owner};
 use crate::notices::{Call, Module, Notice};
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 
 /// A job is overdue after [`crate::NodeOptions::job_timeout_ms`] plus this multiple of its estimate.
 const ESTIMATE_FACTOR: u64 = 4;

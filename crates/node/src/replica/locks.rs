@@ -12,6 +12,7 @@ use keypact_coordination::two_phase_commit::{Lock, Locks, Mode, TransactionId};
 use keypact_data::transaction::{conflicts, locks_of, partition_lock};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Bug, GroupId, RequestId};
+use keypact_support::table::Table;
 
 use super::readers::staleness::Staleness;
 use super::requests::Origin;
@@ -20,7 +21,6 @@ use crate::catalog::Feature;
 use crate::completion::Resume;
 use crate::env::Env;
 use crate::notices::{Module, Notice};
-use crate::table::Table;
 
 enum Waiter {
     Stream(Origin),

@@ -8,6 +8,8 @@ use keypact_data::internal::feed;
 use keypact_data::{Command, ListingId, Partition, entry, once};
 use keypact_protocol::RequestId;
 use keypact_resp::Value;
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 use super::Core;
 use super::locks::locks_keys;
@@ -15,9 +17,7 @@ use super::reply_expiry::ReplyExpiry;
 use super::requests::{Pending, Requests};
 use crate::catalog::Feature;
 use crate::env::Env;
-use crate::plant::NodeBug;
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 
 /// A tick follows an expiry time by this much, so that it also removes the keys that expire meanwhile.
 const TICK_DELAY_NS: u64 = 1_000 * MS;

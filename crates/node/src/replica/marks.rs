@@ -18,6 +18,7 @@ use bytes::Bytes;
 use keypact_data::Partition;
 use keypact_log::Tail;
 use keypact_protocol::{GroupId, Lsn};
+use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use super::Core;
@@ -26,7 +27,6 @@ use super::entries::replay;
 use crate::catalog::{Durability, Feature, Refusals};
 use crate::env::{Env, Shared};
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 
 /// The group of the marks in the write-ahead log. The catalog never allocates this id.
 pub(crate) const MARKS: GroupId = GroupId(u32::MAX as u64 - 1);

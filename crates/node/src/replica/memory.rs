@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use keypact_log::Tail;
 use keypact_protocol::{NodeId, SnapshotChunk};
+use keypact_support::units::MS;
 
 use super::Core;
 use super::catch_up::CatchUps;
@@ -21,7 +22,6 @@ use crate::catalog::Durability;
 use crate::env::Env;
 use crate::memory::{Memory, Pacer, Usage};
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 
 /// How often the log is repacked, and how often a replica that is paced or retains its log looks again.
 const REVIEW_NS: u64 = 50 * MS;

@@ -17,6 +17,8 @@ use keypact_data::Command;
 use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::{Load, Loaded, Needs};
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedMap;
+use keypact_support::table::Table;
 
 use super::loan::overdue_ns;
 use super::requests::Origin;
@@ -26,8 +28,6 @@ use crate::completion::Resume;
 use crate::env::Env;
 use crate::jobs::{Claim, Lane, Output, Owner};
 use crate::notices::Notice;
-use crate::sorted::SortedMap;
-use crate::table::Table;
 
 /// A read with more arguments is not answered on clones.
 const DETACHED_ARGUMENTS_MAX: usize = 512;

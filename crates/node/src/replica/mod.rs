@@ -80,6 +80,7 @@ use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 
 pub(crate) use self::core::Core;
+use self::readers::staleness;
 use crate::catalog::{Feature, GroupDescriptor, Replication, Span};
 use crate::env::{Env, Shared};
 use crate::memory::Usage;
@@ -99,7 +100,7 @@ use marks::Marks;
 use memory::Account;
 use monitor::Monitor;
 use readers::shipping::Shipping;
-use readers::staleness::{self, Staleness};
+use readers::staleness::Staleness;
 pub(crate) use reads::Freshness;
 use reads::Reads;
 use reload::Reload;

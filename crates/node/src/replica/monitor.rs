@@ -4,6 +4,7 @@
 
 use keypact_data::Partition;
 use keypact_protocol::NodeId;
+use keypact_support::units::MS;
 
 use super::Core;
 use super::adapter::{PeerProgress, View};
@@ -14,7 +15,6 @@ use super::snapshots::Snapshots;
 use crate::catalog::PlacementState;
 use crate::env::{Env, Shared};
 use crate::notices::{Module, Notice};
-use crate::units::MS;
 use crate::wire::Token;
 use crate::{CATALOG, GroupStatus, PeerReport, ReplicaReport, SeatStatus};
 

@@ -1,11 +1,11 @@
 //! The streams that wait for the same thing.
 
 use keypact_protocol::GroupId;
+use keypact_support::table::Table;
 
 use super::requests::Origin;
 use crate::completion::Resume;
 use crate::env::Env;
-use crate::table::Table;
 
 /// A set that keeps the order of arrival.
 #[derive(Default)]

@@ -11,14 +11,16 @@
 //!
 //! Invariant: no reply, checkpoint or snapshot shows a half-applied entry.
 
-use keypact_data::containment;
 use keypact_data::internal::quarantine::{
     describe, discard_state, is_from_client, note_repeated, take_failed_expiry,
 };
-use keypact_data::{Command, Partition};
+use keypact_data::{Command, Partition, containment};
 use keypact_log::{Entry, Position};
 use keypact_protocol::{Delivery, GroupId, Lsn, NodeId};
 use keypact_resp::Value;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedSet;
+use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::Checkpoints;
@@ -30,9 +32,6 @@ use crate::api::job::JobId;
 use crate::catalog::{Catalog, EntryId, Feature, Refusal, Refusals};
 use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
-use crate::plant::NodeBug;
-use crate::sorted::SortedSet;
-use crate::units::MS;
 
 /// A failed reload is repeated after this long, and the pause doubles so many times.
 const RETRY_NS: u64 = 100 * MS;

@@ -9,14 +9,14 @@ use keypact_coordination::raft::{self, Body, ChangeRefusal, Message, Raft, Role,
 use keypact_protocol::{
     Draft, Incarnation, Input, Lsn, NodeId, Protocol, ReadLevel, Recover, RecoveryError, RequestId, Wire,
 };
+use keypact_support::sorted::CompactSort;
+use keypact_support::units::MS;
 
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, SyncNeed, View};
 use super::host::{Host, Hosted};
 use crate::api::raft_config::{config, founding_config};
 use crate::catalog::{Feature, GroupDescriptor};
 use crate::peers::delays::Delays;
-use crate::sorted::CompactSort;
-use crate::units::MS;
 use crate::{LogLevel, NodeConfig, PeerMessage, Traffic};
 
 /// Writes wait while a slow leader tries to hand over, so it tries only for the first part of each period.

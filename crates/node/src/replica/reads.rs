@@ -21,6 +21,8 @@ use keypact_data::{Command, ListingId, entry, is_listing};
 use keypact_protocol::{Bug, Context, RequestId};
 use keypact_resp::Value;
 use keypact_search::is_part;
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use super::Core;
 use super::checkpoint::Checkpoints;
@@ -33,8 +35,6 @@ use super::searches::Searches;
 use crate::api::job::JobId;
 use crate::env::Env;
 use crate::jobs::{Claim, Lane, Output, Owner};
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::wire::Token;
 
 /// How often a read goes through the protocol although it need not, so that a group that is only read keeps its lease.

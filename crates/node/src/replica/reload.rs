@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use keypact_data::{Loader, Partition};
 use keypact_protocol::SnapshotChunk;
+use keypact_support::units::MS;
 
 use super::adapter::View;
 use super::monitor::Monitor;
@@ -15,7 +16,6 @@ use crate::api::job::JobId;
 use crate::env::Env;
 use crate::jobs::Output;
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 
 /// Old entries freed for each chunk that is loaded: more than a chunk can hold, so memory is freed faster than it is taken.
 const FREE_ENTRIES: usize = 16_384;

@@ -9,6 +9,7 @@
 use keypact_data::internal::RetiredTable;
 use keypact_data::{Command, relocation};
 use keypact_protocol::{Bug, GroupId};
+use keypact_support::units::MS;
 
 use super::Core;
 use super::coverage::Coverage;
@@ -20,7 +21,6 @@ use crate::env::{Env, Shared};
 use crate::notices::Module;
 use crate::progress::{Cause, round_ns};
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 use crate::{Catalog, SessionId};
 
 /// Held commands do not time out for this long, which covers the election of another catalog leader.

@@ -3,7 +3,7 @@
 //! A router resends a command only within its timeout of a moment when it was not yet applied, by its monotonic clock.
 //! So the leader notes the latest reply, and waits that long by its own monotonic clock. Wall clocks play no part.
 
-use crate::units::MS;
+use keypact_support::units::MS;
 
 /// A late timer counts as one step only, because resends may be waiting in the sockets of a process that was paused.
 const STEP_MS: u64 = 5_000;

@@ -9,13 +9,13 @@ use std::collections::VecDeque;
 
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId, RequestId};
+use keypact_support::table::Table;
 
 use super::tracking::Client;
 use crate::completion::Resume;
 pub(crate) use crate::completion::{Completion, Ending, Origin, Ticket};
 use crate::env::Env;
 use crate::notices::Module;
-use crate::table::Table;
 use crate::wire::readers::Probe;
 
 pub(super) type Read = (Ticket, Command);

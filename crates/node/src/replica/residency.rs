@@ -7,6 +7,8 @@ use keypact_data::Loader;
 use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::internal::spill::{Loaded, Occupancy, Spill, Spilled};
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedSet;
+use keypact_support::units::MS;
 
 use super::Core;
 use super::misses::MissTally;
@@ -17,9 +19,7 @@ use crate::env::{Env, Shared};
 use crate::jobs::{Claim, Lane, Output, Owner};
 use crate::memory::blocks::BLOCK_WRITE_BYTES;
 use crate::notices::{Module, Notice};
-use crate::sorted::SortedSet;
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 
 /// About the most that one spill frees.
 const SPILL_BYTES: u64 = 2 << 20;

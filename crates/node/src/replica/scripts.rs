@@ -23,6 +23,8 @@ use keypact_data::script::{Evaluation, is_call};
 use keypact_data::{Command, entry};
 use keypact_protocol::{GroupId, Request, RequestId};
 use keypact_resp::Value;
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 pub(super) use self::batch::Answer;
 use self::batch::{Batch, Commit};
@@ -41,9 +43,7 @@ use crate::completion::Resume;
 use crate::env::{Env, Shared};
 use crate::interpreters::{RunId, Runner};
 use crate::notices::{Module, Notice, Outcome};
-use crate::plant::NodeBug;
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 
 const BATCH_REQUESTS_MAX: usize = 1_024;
 /// The first keys of this many requests are prefetched.

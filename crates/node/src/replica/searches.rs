@@ -18,6 +18,9 @@ use keypact_data::Command;
 use keypact_data::internal::spill::Occupancy;
 use keypact_resp::Value;
 use keypact_search::{CancelGuard, Definition, QueryMemory, Question, index_of_part};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
+use keypact_support::table::Table;
 
 use self::activity::{Activity, IndexMemory};
 use self::indexer::Indexer;
@@ -28,9 +31,6 @@ use crate::api::job::JobId;
 use crate::env::{Env, Shared};
 use crate::jobs::{Output, QueryOwner};
 use crate::peers::builds::{BuildState, ReplicaBuild};
-use crate::plant::NodeBug;
-use crate::sorted::SortedMap;
-use crate::table::Table;
 
 /// The keys that the main thread may collect in one step. Writes are paced at twice as many, and a query waits at four times as many.
 fn step_keys(shared: &Shared) -> usize {

@@ -5,6 +5,8 @@
 
 use keypact_data::internal::{Extent, KeyLog};
 use keypact_protocol::{Bug, GroupId, NodeId, RequestId};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 use super::readers::staleness::Staleness;
 use super::relocation::Ownership;
@@ -12,10 +14,8 @@ use super::requests::Requests;
 use super::{Core, Freshness};
 use crate::env::Env;
 use crate::notices::{Module, Notice};
-use crate::sorted::SortedMap;
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::tracking::Reporter;
-use crate::units::MS;
 use crate::wire::Frame;
 use crate::wire::blob::Blob;
 use crate::wire::session::Message;

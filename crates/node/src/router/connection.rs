@@ -14,6 +14,8 @@ use keypact_data::{Command, Family, Partition, Place, script, transaction};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_search::Gather;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedSet;
 
 use super::consistency::{self, Wait};
 use super::fan_out::{FanOut, Progress};
@@ -27,8 +29,6 @@ use crate::catalog::{Feature, Table};
 use crate::completion::{Ending, Resume};
 use crate::env::{Env, Shared};
 use crate::notices::{Call, IndexDrop, Module};
-use crate::plant::NodeBug;
-use crate::sorted::SortedSet;
 use crate::wire::Token;
 use crate::wire::script_messages::Slice;
 use crate::{CATALOG, Catalog, DEFAULT, ForwardReply, Reads, SessionId, errors};

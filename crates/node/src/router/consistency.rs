@@ -3,16 +3,16 @@
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use super::connection::Streams;
 use super::queue::Queue;
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
 use crate::catalog::{DEFAULT_KEYSPACE, Feature, GROUPS_MAX, KeyspaceId};
 use crate::env::Env;
-use crate::plant::NodeBug;
 use crate::replica::monitor;
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::wire::{Frame, Signal, Token};
 use crate::{Catalog, SessionId, Traffic, errors};
 

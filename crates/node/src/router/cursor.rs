@@ -6,10 +6,10 @@ use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::{Gather, unknown_index};
+use keypact_support::plant::NodeBug;
 
 use crate::cursors::{Bookmark, Page};
 use crate::env::{Env, Shared};
-use crate::plant::NodeBug;
 
 fn require_index(command: &Command, database: u8, shared: &mut Shared) -> Result<(), ErrorReply> {
     let index =

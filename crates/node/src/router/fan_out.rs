@@ -6,6 +6,8 @@ use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry}
 use keypact_protocol::{Bug, GroupId};
 use keypact_resp::{Bulks, Value};
 use keypact_search::{CONTENDED, Gather};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 use super::query::Query;
 use super::queue::Request;
@@ -15,8 +17,6 @@ use super::{Scope, pattern, scan_cursor};
 use crate::catalog::{DATABASES, KeyspaceState, Partitioning, Span};
 use crate::cursors::Page;
 use crate::env::Shared;
-use crate::sorted::SortedMap;
-use crate::units::MS;
 use crate::wire::resp_value::elements;
 use crate::wire::value;
 use crate::{Catalog, DEFAULT, ReadPolicy, errors};

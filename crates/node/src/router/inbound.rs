@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use keypact_data::internal::ReadReply;
 use keypact_data::{Command, once};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::table::Table;
+use keypact_support::units::MS;
 
 use super::stream::RETENTION_MARGIN_MS;
 use crate::completion::Resume;
@@ -22,9 +24,7 @@ use crate::notices::Module;
 use crate::replica::requests::{Ending, Origin, Ticket};
 use crate::replica::waiters::Turn;
 use crate::replica::{Admission, Candidate, Freshness, Replica, StreamHead};
-use crate::table::Table;
 use crate::timers::TimerKey;
-use crate::units::MS;
 use crate::wire::batch::SHORT_BYTES_MAX;
 use crate::wire::forwarding::{ForwardId, encode_before_value};
 use crate::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Token, value};

@@ -4,14 +4,14 @@
 //! Every gossip replica leads, so the first guess for such a group is the nearest.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::plant::NodeBug;
+use keypact_support::table::Table;
 
 use crate::DEFAULT;
 use crate::catalog::{Catalog, Feature, GroupDescriptor, Placement, PlacementState, ReadPolicy};
 use crate::env::Shared;
 use crate::groups::Groups;
-use crate::plant::NodeBug;
 use crate::replica::Replica;
-use crate::table::Table;
 
 /// Where commands are forwarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

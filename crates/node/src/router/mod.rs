@@ -29,6 +29,8 @@ mod temporary;
 
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::table::Table;
+use keypact_support::units::MS;
 
 pub(crate) use self::fan_out::goes_key_by_key;
 pub(crate) use self::milestones::Milestone;
@@ -40,9 +42,7 @@ use crate::env::{Env, Shared};
 use crate::groups::Groups;
 use crate::jobs::{Jobs, Output};
 use crate::replica::requests::Ending;
-use crate::table::Table;
 use crate::timers::TimerKey;
-use crate::units::MS;
 use crate::wire::script_messages::Slice;
 use crate::wire::{Inquiry, StreamStatus, Token};
 use crate::{ForwardReply, Resolution, SessionId};

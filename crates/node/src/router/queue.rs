@@ -358,7 +358,7 @@ impl Queue {
         if request.header.is_pinned {
             return self.answer(group, &request.header, errors::wrong_partition(), env);
         }
-        if crate::plant::NodeBug::SwitchRefusesCommands.is_planted() {
+        if keypact_support::plant::NodeBug::SwitchRefusesCommands.is_planted() {
             return self.answer(group, &request.header, errors::repartitioning(), env);
         }
         let at = self.unrouted.partition_point(|queued| queued.request.header.order < request.header.order);

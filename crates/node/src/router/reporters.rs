@@ -3,8 +3,7 @@
 //! The session module keeps these sets. The router needs them when it forwards a read: a reply from any other replica must not be cached.
 
 use keypact_protocol::{GroupId, NodeId};
-
-use crate::sorted::SortedSet;
+use keypact_support::sorted::SortedSet;
 
 #[derive(Debug, Default)]
 pub(crate) struct Reporters {

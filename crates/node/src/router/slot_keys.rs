@@ -7,8 +7,7 @@ use keypact_data::Command;
 use keypact_partitioning::hash::{SLOTS, Slot};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
-
-use crate::sorted::CompactSort;
+use keypact_support::sorted::CompactSort;
 
 const PAGE_KEYS: &[u8] = b"2048";
 

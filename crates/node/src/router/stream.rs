@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 pub(crate) use self::resend::RETENTION_MARGIN_MS;
 use super::leaders::Target;
@@ -29,7 +30,6 @@ use crate::env::Env;
 use crate::replica::requests::{Origin, Ticket};
 use crate::replica::waiters::Turn;
 use crate::replica::{Admission, Candidate, Freshness, Replica, StreamHead};
-use crate::units::MS;
 use crate::wire::batch::SHORT_BYTES_MAX;
 use crate::wire::forwarding::{ForwardId, encode_command};
 use crate::wire::{Conditions, Frame, Token};

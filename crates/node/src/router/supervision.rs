@@ -9,13 +9,13 @@ use keypact_data::entry;
 use keypact_protocol::Bug;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::{Account, CONTENDED, CancelGuard, QueryMemory, TIMED_OUT, answer_bytes};
+use keypact_support::units::MS;
 
 use crate::SessionId;
 use crate::api::job::JobId;
 use crate::catalog::KeyspaceId;
 use crate::env::{Env, Shared};
 use crate::jobs::{Jobs, Owner, QueryOwner};
-use crate::units::MS;
 
 #[derive(Debug)]
 enum QueryPhase {

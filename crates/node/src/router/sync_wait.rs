@@ -6,13 +6,13 @@
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::SortedSet;
 
 use super::Scope;
 use super::connection::Streams;
 use super::consistency::{Written, deadline_ns, integer, last_writes, poll_interval_ns};
 use crate::catalog::{Durability, GroupDescriptor};
 use crate::env::Env;
-use crate::sorted::SortedSet;
 use crate::wire::{Frame, Signal, Token};
 use crate::{Catalog, SessionId, Traffic};
 

@@ -23,6 +23,9 @@ mod window;
 
 use std::collections::VecDeque;
 
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use self::activity::Activity;
@@ -30,9 +33,6 @@ use self::quotas::Quotas;
 use self::shedding::Shedding;
 use self::window::{Mode, Window};
 use crate::SessionId;
-use crate::plant::NodeBug;
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 /// The time for which a turn takes the commands of the only active tenant.
 const SOLE_SLICE_NS: u64 = 3 * MS / 2;

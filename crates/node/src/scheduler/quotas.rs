@@ -1,8 +1,9 @@
 //! The quotas of keyspaces and users, as token buckets in the form of the generic cell rate algorithm (ITU-T I.371).
 
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
+
 use super::{Demand, Tenant};
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 const SECOND_NS: u64 = 1_000 * MS;
 /// An unused quota accumulates for this long.

@@ -1,7 +1,7 @@
 //! Decides when a queue of connections is overloaded. As in CoDel (Nichols and Jacobson, 2012), a burst is not: only a wait that stays
 //! above the target for a whole interval counts.
 
-use crate::units::MS;
+use keypact_support::units::MS;
 
 pub(super) const TARGET_NS: u64 = 500 * MS;
 const INTERVAL_NS: u64 = 1_000 * MS;

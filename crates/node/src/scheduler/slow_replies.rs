@@ -1,6 +1,6 @@
 //! Measures the rate at which a long queue drains. A stall ends in one burst of slow replies, whereas a queue keeps producing them.
 
-use crate::units::MS;
+use keypact_support::units::MS;
 
 /// A reply is slow from this latency on.
 pub(super) const SLOW_NS: u64 = 250 * MS;

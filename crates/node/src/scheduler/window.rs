@@ -9,8 +9,9 @@
 //! The smallest window suits cheap commands, and is itself a long queue of expensive ones. So the floor is lowered while [`SlowReplies`] shows
 //! such a queue, and the excess waits in the scheduler, where it can be shed.
 
+use keypact_support::units::MS;
+
 use super::slow_replies::{SLOW_NS, SlowReplies};
-use crate::units::MS;
 
 /// How tightly a window limits its tenant.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -7,10 +7,10 @@ use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 use keypact_search::{Definition, Gather, Next};
+use keypact_support::units::MS;
 
 use crate::inquiry::{Ids, Retry};
 use crate::services::Services;
-use crate::units::MS;
 
 const RETRY_NS: u64 = 200 * MS;
 

@@ -16,15 +16,15 @@ use bytes::Bytes;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_search::Definition;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use super::deletion::Deletion;
 use crate::catalog::{Catalog, ExpiryMark, RecordChange, Table, Update, index_key, quoted};
 use crate::inquiry::{Ids, Retry};
-use crate::plant::NodeBug;
 use crate::services::{Notice, Services};
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::{LogLevel, Member, Traffic};
 
 const TIMER: u64 = u64::MAX;

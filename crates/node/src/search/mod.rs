@@ -17,6 +17,8 @@ use keypact_data::containment::contain;
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::{Definition, Gather, Row, unknown_index};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedSet;
 
 use self::expiry::Expiry;
 use self::vacancy::VacancyCheck;
@@ -27,9 +29,7 @@ use crate::command::Caller;
 use crate::errors::has_code;
 use crate::inquiry::Outstanding;
 use crate::notices::IndexDrop;
-use crate::plant::NodeBug;
 use crate::services::{Notice, Services};
-use crate::sorted::SortedSet;
 
 const NAMES_MAX: usize = 4_096;
 const NAME_BYTES_MAX: usize = 1_024;

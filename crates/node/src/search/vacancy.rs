@@ -8,10 +8,10 @@ use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::Definition;
+use keypact_support::sorted::CompactSort;
 
 use crate::catalog::Catalog;
 use crate::errors;
-use crate::sorted::CompactSort;
 
 const FIRST_CURSOR: Bytes = Bytes::from_static(b"0");
 const OCCUPIED: ErrorReply = ErrorReply::fixed(

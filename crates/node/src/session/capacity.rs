@@ -4,6 +4,7 @@
 
 use keypact_data::{Command, Flags, script};
 use keypact_resp::ErrorReply;
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::memory::{INDEXED_NAME_BYTES, names_bytes};
 use super::transaction::{OUT_OF_MEMORY, Transaction};
@@ -11,7 +12,6 @@ use super::{Sessions, reply_limit, scripts};
 use crate::SessionId;
 use crate::catalog::{Catalog, Table};
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// An estimate of what a library's row takes besides its source. The names of its functions are known only once it has run.
 const LIBRARY_OVERHEAD_BYTES: usize = 1 << 10;

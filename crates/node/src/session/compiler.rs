@@ -8,12 +8,12 @@ use bytes::Bytes;
 use keypact_data::internal::COMPILE_NS_PER_BYTE;
 use keypact_data::script::{self, Digest, Engine};
 use keypact_resp::ErrorReply;
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use crate::SessionId;
 use crate::command::tag;
 use crate::jobs::{Lane, Output};
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// The oldest script leaves the cache beyond either limit.
 const MAX_CACHED_BYTES: usize = 64 << 20;

@@ -6,6 +6,7 @@
 use keypact_data::internal::Program;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::units::MS;
 
 use crate::Member;
 use crate::catalog::Feature;
@@ -13,7 +14,6 @@ use crate::command::{Caller, Completion, tag};
 use crate::inquiry::{Inquiry, Outstanding};
 use crate::interpreters::RunId;
 use crate::services::Services;
-use crate::units::MS;
 use crate::wire::session::Message;
 
 const GRACE_NS: u64 = 1_000 * MS;

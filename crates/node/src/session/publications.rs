@@ -9,14 +9,14 @@ use std::collections::VecDeque;
 
 use keypact_data::{Command, Flags, Place, once};
 use keypact_resp::Value;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
 
 use super::scripts;
 use super::transaction::Execution;
 use crate::command::{Caller, Started};
-use crate::plant::NodeBug;
 use crate::pubsub::PubSub;
 use crate::services::{Milestone, Services};
-use crate::sorted::SortedMap;
 
 pub(super) enum Publication {
     Publish(Command),

@@ -5,6 +5,8 @@ use keypact_data::internal::{COMPILE_NS_PER_BYTE, Program};
 use keypact_data::script::{self, Call, Digest, Engine};
 use keypact_data::{Command, Family, once};
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use super::compiler::Compiler;
 use super::functions::{self, Functions, Loaded};
@@ -13,8 +15,6 @@ use crate::catalog::{Catalog, DEFAULT_KEYSPACE, RecordChange, Table, Update};
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
 use crate::jobs::{Lane, Output};
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 
 /// A setting that every `SCRIPT FLUSH` changes, so that all nodes empty their local caches.
 const FLUSH_MARK: &[u8] = b"script-flush";

@@ -4,11 +4,13 @@
 use std::collections::VecDeque;
 
 use keypact_data::internal::whole_batch;
-use keypact_data::script::{Call, Digest};
+use keypact_data::script::{self, Call, Digest};
 use keypact_data::transaction::{Request, Watch, names_database};
-use keypact_data::{Command, Flags, Place, entry, once, script};
+use keypact_data::{Command, Flags, Place, entry, once};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedSet;
 
 use super::front_end::{AbortReason, FrontStep, Remainder, Turn};
 use super::publications::{is_publish, is_silent};
@@ -16,9 +18,7 @@ use super::reply_limit::{ReplyLimit, has_effect};
 use super::scripts::{self, Scripts};
 use super::selected_database;
 use crate::catalog::Feature;
-use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
-use crate::sorted::SortedSet;
 
 /// Largest transaction, the sources of its scripts included.
 const MAX_BYTES: usize = 32 << 20;

@@ -9,14 +9,14 @@ use keypact_data::transaction::Watch;
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
 
 use super::route;
 use crate::SessionId;
 use crate::catalog::{Catalog, Feature};
 use crate::command::{Caller, Started, tag};
-use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
-use crate::sorted::SortedMap;
 
 const TTL_MS: u64 = 120_000;
 const RENEW_NS: u64 = 30_000_000_000;

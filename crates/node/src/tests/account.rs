@@ -4,12 +4,12 @@ use keypact_data::Command;
 use keypact_data::internal::account::Purpose;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use super::cluster::{Cluster, members};
 use crate::api::job::{Job, JobId};
 use crate::catalog::KeyspaceId;
 use crate::jobs::{Claim, Jobs, Lane, Owner, QueryOwner};
-use crate::units::MS;
 use crate::{NodeConfig, NodeOptions, SessionId};
 
 const MIB: usize = 1 << 20;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use keypact_protocol::Lsn;
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use super::cluster::{Asked, Cluster, command};
 use crate::backup::FORMAT;
-use crate::units::MS;
 use crate::{Event, NodeInput};
 
 /// A sync takes this long, and one more millisecond for each so many bytes.

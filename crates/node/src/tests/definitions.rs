@@ -5,11 +5,11 @@
 use keypact_data::Command;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use super::cluster::{Cluster, command};
 use crate::catalog::Table;
 use crate::internal::{CatalogCheck, CatalogVerdict, NodeBug};
-use crate::units::MS;
 use crate::{CATALOG, Event, SessionId};
 
 /// One way to change a definition. A `~` in a command stands for a space within an argument.

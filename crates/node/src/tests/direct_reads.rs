@@ -2,10 +2,10 @@
 
 use keypact_protocol::Context;
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use super::cluster::{Cluster, command};
 use crate::internal::NodeBug;
-use crate::units::MS;
 use crate::{DEFAULT, SessionId};
 
 /// A cluster with a few keys, and the node that leads their group. A read has just renewed the time for direct ones.

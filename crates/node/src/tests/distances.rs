@@ -4,12 +4,12 @@ mod lease_horizon;
 
 use keypact_coordination::raft::Body;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::units::MS;
 
 use super::cluster::Cluster;
 use super::sizes::{scale, subset};
 use super::wan::Wan;
 use crate::catalog::Table;
-use crate::units::MS;
 use crate::{CATALOG, DEFAULT, Location, NodeOptions};
 
 const THREE: &[&str] = &["ap", "us", "eu"];

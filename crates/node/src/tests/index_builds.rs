@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use super::cluster::{Asked, Cluster, command};
 use super::sizes::subset;
@@ -11,7 +12,6 @@ use super::slow_nodes::leadership;
 use super::wan::Wan;
 use crate::health::awaited_build;
 use crate::internal::{NodeBug, SearchFigures};
-use crate::units::MS;
 use crate::wire::Frame;
 
 const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1 DURABILITY always"];

@@ -5,11 +5,11 @@ use keypact_data::containment::Panic;
 use keypact_data::containment::injected::{self, IN_EDIT, IN_EXPIRY, IN_UNDO};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_support::plant::NodeBug;
 
 use super::cluster::{Cluster, command};
 use crate::env::Env;
 use crate::health::{StoppedEntry, stopped_entries};
-use crate::plant::NodeBug;
 use crate::replica::marks::MARKS;
 use crate::{DEFAULT, Event, NodeOptions};
 

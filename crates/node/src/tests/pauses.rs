@@ -2,10 +2,10 @@
 
 use keypact_protocol::ReadLevel;
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use super::cluster::{Cluster, command};
 use crate::internal::{CatalogCheck, CatalogVerdict, NodeBug};
-use crate::units::MS;
 use crate::{CATALOG, Event, Reads, SessionId};
 
 const LEASED: [&str; 4] = ["raft", "chain", "chain READS any", "leader-follower ACKS 1"];

@@ -1,10 +1,10 @@
 //! The messages of scripts keep the order of their connection, and that of their partition.
 
 use keypact_resp::Value;
+use keypact_support::plant::NodeBug;
 
 use super::cluster::{Cluster, command};
 use super::wan::Wan;
-use crate::plant::NodeBug;
 
 const SUBSCRIBER: u64 = 9;
 const COUNT: &str = "EVAL redis.call('publish','c',redis.call('incr',KEYS[1])) 1 a:count";

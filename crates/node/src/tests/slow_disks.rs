@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use keypact_protocol::GroupId;
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 use super::cluster::Cluster;
 use super::sizes::{pairs, scale, subset};
 use super::slow_nodes::{cluster_with, has_opened, is_in_chain, leadership, sync_slowly};
-use crate::plant::NodeBug;
-use crate::units::MS;
 use crate::wire::Frame;
 
 const LED: [&str; 4] =

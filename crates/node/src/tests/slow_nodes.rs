@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 
 use keypact_coordination::raft::Body;
 use keypact_protocol::{GroupId, Lsn, NodeId};
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 use super::cluster::Cluster;
 use super::sizes::{pairs, scale, subset};
 use super::wan::Wan;
-use crate::health::Layout;
-use crate::health::{Kind, NodeState, Observer, Snapshot};
-use crate::plant::NodeBug;
-use crate::units::MS;
+use crate::health::{Kind, Layout, NodeState, Observer, Snapshot};
 use crate::{CATALOG, Event, Location, NodeOptions};
 
 const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1"];

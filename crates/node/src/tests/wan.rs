@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::units::MS;
+use keypact_support::units::MS;
 
 /// What Linux adds to the round trip for its retransmission timeout.
 const RETRANSMISSION_NS: u64 = 200 * MS;

@@ -14,6 +14,8 @@ use keypact_data::internal::account::refusal::TOO_LARGE;
 use keypact_data::transaction::{Program, Request, Step};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use super::barriers::Barrier;
 use super::computation::{Computation, Computed, TokenRecord};
@@ -27,8 +29,6 @@ use crate::catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceId};
 use crate::jobs::{self, Lane};
 use crate::progress::Times;
 use crate::services::{Module, Notice, Services};
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::{SessionId, errors};
 
 /// How long a participant has to answer a `Cancel` after its report may have been lost.

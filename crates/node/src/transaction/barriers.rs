@@ -9,13 +9,13 @@ use bytes::Bytes;
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use super::driver::Ending;
 use super::shares::POSITION_BITS;
 use crate::SessionId;
 use crate::catalog::{KeyspaceId, KeyspaceState};
 use crate::services::Services;
-use crate::units::MS;
 
 /// A partition in which the transaction's position is unknown.
 pub(super) struct Barrier {

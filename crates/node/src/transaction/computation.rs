@@ -8,9 +8,9 @@ use keypact_data::once::{self, Token};
 use keypact_data::transaction::{Program, Step};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::sorted::SortedMap;
 
 use super::message::Replies;
-use crate::sorted::SortedMap;
 
 /// The estimate for decoding or encoding one byte of replies.
 const CODEC_NS_PER_BYTE: u64 = 2;

@@ -6,6 +6,7 @@ use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::transaction::Request;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use super::attempt::Attempt;
 use super::barriers::Barriers;
@@ -21,7 +22,6 @@ use crate::catalog::Attachment;
 use crate::command::Caller;
 use crate::jobs::{Claim, Lane};
 use crate::services::{Module, Notice, Services};
-use crate::units::MS;
 use crate::{CATALOG, errors};
 
 /// The pause before a retry doubles up to 2 to this power, in milliseconds.

@@ -5,12 +5,12 @@ use keypact_data::Partition;
 use keypact_data::transaction::evaluated_at_ms;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Caller;
 use crate::inquiry::Inquiry;
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
 
 const ROWS_MAX: usize = 1_024;
 const KEY_NAMES_MAX: usize = 32;

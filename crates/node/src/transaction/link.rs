@@ -6,12 +6,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::message::{AttemptId, Message, Response};
 use super::tag;
 use crate::jobs::Lane;
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// Peer processes whose frames are tracked.
 const PROCESSES_MAX: usize = 1_024;

@@ -11,16 +11,16 @@ use bytes::Bytes;
 use keypact_data::once::{self, Token};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 use super::barriers::entry_behind;
 use super::message::AttemptId;
 use super::plan::Plan;
 use super::shares::POSITION_BITS;
 use crate::catalog::Feature;
-use crate::plant::NodeBug;
 use crate::router::RETENTION_MARGIN_MS;
 use crate::services::Services;
-use crate::units::MS;
 
 /// The slots of one node's drivers.
 #[derive(Default)]

@@ -35,6 +35,8 @@ use keypact_data::transaction::Request;
 use keypact_data::{Command, Partition};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use self::computation::Computed;
 use self::driver::Driver;
@@ -47,8 +49,6 @@ use crate::catalog::{Feature, System};
 use crate::command::Caller;
 use crate::inquiry::Ids;
 use crate::services::{Notice, Outcome, Services};
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::{Member, errors};
 
 /// The distinct keys of one transaction.

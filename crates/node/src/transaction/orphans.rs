@@ -4,8 +4,7 @@
 
 use keypact_coordination::two_phase_commit::{Attempt, TransactionId};
 use keypact_protocol::GroupId;
-
-use crate::sorted::{SortedMap, SortedSet};
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 /// Further inquiries are ignored, and their senders repeat them.
 const ORPHANS_MAX: usize = 4_096;

@@ -13,6 +13,7 @@ use keypact_data::internal::{STAGED_BYTES_MAX, Staging};
 use keypact_data::transaction::{Trial, partition_lock, token_lock};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
 
 use super::link::Link;
 use super::message::{AttemptId, Call, Claim, Reply, Response};
@@ -24,7 +25,6 @@ use crate::errors;
 use crate::inquiry::Ids;
 use crate::interpreters::RunId;
 use crate::services::{Cause, Services};
-use crate::sorted::SortedMap;
 
 /// A reservation ends after this many ticks without a renewal. Counting ticks excuses a stall of this node.
 const LEASE_TICKS: u32 = 10;

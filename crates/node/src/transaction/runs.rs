@@ -4,6 +4,7 @@ use keypact_coordination::two_phase_commit::TransactionId;
 use keypact_data::script::Evaluation;
 use keypact_data::{Command, Partition};
 use keypact_protocol::GroupId;
+use keypact_support::units::MS;
 
 use super::message::Response;
 use super::round::{Evaluated, Ran, Round};
@@ -11,7 +12,6 @@ use super::tag;
 use crate::interpreters::{RunId, Runner};
 use crate::jobs::Output;
 use crate::services::Services;
-use crate::units::MS;
 
 /// The result of a round.
 pub(super) struct Finished {

@@ -7,12 +7,12 @@ use keypact_data::transaction::{Program, Request};
 use keypact_data::{Command, entry, once, script};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
 
 use super::driver::Ending;
 use super::plan::{Plan, covers_keyspace};
 use crate::catalog::Feature;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 use crate::{SessionId, errors};
 
 /// A submitted share's tag is its driver's number, followed by this many bits of its position.

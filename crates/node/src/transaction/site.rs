@@ -15,6 +15,7 @@ use keypact_coordination::two_phase_commit::{
 };
 use keypact_data::transaction::{Record, TABLE_LIMITS};
 use keypact_protocol::{GroupId, Incarnation, NodeId, RequestId};
+use keypact_support::sorted::SortedMap;
 
 use super::inspect::Tables;
 use super::link::Link;
@@ -26,7 +27,6 @@ use super::{LOCKS_MAX, PARTITIONS_MAX};
 use crate::catalog::Feature;
 use crate::inquiry::Ids;
 use crate::services::{Cause, Outcome, Services};
-use crate::sorted::SortedMap;
 use crate::wire::Token;
 
 /// Inputs kept until the state machine leads. Further ones are lost, and their senders try again.

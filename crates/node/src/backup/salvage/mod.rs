@@ -15,13 +15,13 @@ use keypact_data::backup::put_database;
 use keypact_data::{Command, Partition, Place, convergent};
 use keypact_log::{Entry, Kind};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::Serialize;
 
 pub use self::transactions::TransactionReport;
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
 use crate::catalog::{Change, EntryId, Feature, GroupDescriptor, PlacementState, Refusals, Update};
-use crate::plant::NodeBug;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::{CATALOG, Catalog, Durability, Member, Replication};
 
 /// What a partition may have lost.

@@ -2,12 +2,12 @@
 //! relocation or a split.
 
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedSet;
 
 use super::Salvage;
 use crate::Partitioning;
 use crate::backup::layout;
 use crate::catalog::{Change, Feature, Phase, Relocation, RelocationStep, Transition, Update};
-use crate::sorted::SortedSet;
 
 impl Salvage {
     /// Switches the relocations of which a target was activated. That follows the switch, so the survivors' catalog is behind.

@@ -6,11 +6,11 @@ use keypact_data::transaction::{Record, Trial, placeholder_for, records_entry};
 use keypact_data::{Command, Partition};
 use keypact_log::{Entry, EntryHeader, Kind};
 use keypact_protocol::{Draft, GroupId};
+use keypact_support::sorted::SortedMap;
 
 use super::{Log, transactions};
 use crate::Catalog;
 use crate::catalog::Refusals;
-use crate::sorted::SortedMap;
 
 const WRITERS: [GroupId; 2] = [GroupId(2), GroupId(3)];
 

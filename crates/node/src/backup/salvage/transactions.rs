@@ -9,12 +9,12 @@ use keypact_coordination::two_phase_commit::{Attempt, CoordinatorBody, End, Part
 use keypact_data::Command;
 use keypact_data::transaction::{Record, records_of};
 use keypact_protocol::GroupId;
+use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::Serialize;
 
 use super::{Log, payload};
 use crate::Catalog;
 use crate::backup::layout;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// The most that is cut from the end of a log. Followers lag by milliseconds; a copy that is far behind is not worth matching.
 const CUT_MS_MAX: u64 = 1_000;

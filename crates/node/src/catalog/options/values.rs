@@ -2,9 +2,9 @@
 //! `PARTITIONS must be an integer between 1 and 1024, not 'many'`.
 
 use keypact_data::acl::{RATE_MAX, parse_rate};
+use keypact_support::input;
 
 use crate::catalog::policy::{PolicyError, ReadPolicy, Replication};
-use crate::input;
 
 /// Below this, a partition's fixed overhead exceeds its data.
 const SPLIT_BYTES_MIN: u64 = 16 << 10;

@@ -3,12 +3,12 @@
 //! A coordinator logs only the ids of transactions and groups, so `REGIONS` does not restrict its placement.
 
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedMap;
 
 use super::System;
 use crate::catalog::{
     Catalog, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Policy, Replication, Survive,
 };
-use crate::sorted::SortedMap;
 
 const PREFIX: &str = "$transactions@";
 

@@ -1,12 +1,12 @@
 //! The lineage of each keyspace's feed: which groups' logs continue which.
 
 use keypact_protocol::GroupId;
+use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use super::Topology;
 use crate::catalog::relocation::{Purpose, Relocation};
 use crate::catalog::{DEFAULT_KEYSPACE, GroupSet, KeyspaceId, KeyspaceState, Policy, repr};
-use crate::sorted::{SortedMap, SortedSet};
 
 /// A lineage forgets its oldest handoffs once they name more groups than this.
 const GROUPS_MAX: usize = 8_192;

@@ -4,11 +4,11 @@ use keypact_partitioning::Position;
 use keypact_partitioning::hash::SLOTS;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::NodeId;
+use keypact_support::sorted::CompactSort;
 
 use super::Topology;
 use crate::Roster;
 use crate::catalog::{GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Span};
-use crate::sorted::CompactSort;
 
 impl Topology {
     pub(in crate::catalog) fn assert_invariants(&self, roster: &Roster) {

@@ -1,11 +1,11 @@
 //! The part of the topology that follows from regions: locations, edge nodes and readers.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedMap;
 
 use super::Topology;
 use crate::catalog::version::Version;
 use crate::catalog::{GroupDescriptor, KeyspaceId, Location, Placement, PlacementState, Replication};
-use crate::sorted::SortedMap;
 use crate::{DEFAULT, Roster};
 
 /// The former region of each node whose change of region has put its copies of a keyspace outside that keyspace's options. Without it,

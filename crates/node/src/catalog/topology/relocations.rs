@@ -1,6 +1,7 @@
 //! Applies the steps of relocations. A step that is refused changes nothing.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedSet;
 
 use super::{Topology, members};
 use crate::catalog::policy::PARTITIONS_MAX;
@@ -11,7 +12,6 @@ use crate::catalog::{
     DEFAULT_KEYSPACE, GROUPS_MAX, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
     PlacementState, Policy, Span,
 };
-use crate::sorted::SortedSet;
 use crate::{Member, Roster};
 
 const CANCELLATIONS_KEPT: usize = 32;

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use keypact_protocol::{DecodeError, NodeId, Wire};
 use keypact_replication::chain::{Controller, Layout, MemberState, Message};
 use keypact_replication::control::{Decisions, FailoverError, Frame, Lease};
+use keypact_support::sorted::SortedSet;
 
 use super::monitor::Leasing;
 use super::{Transfer, all_stay, encoded, node_list, nodes, placements, send_orders};
 use crate::catalog::GroupDescriptor;
 use crate::controller::group::{GroupContext, GroupController};
-use crate::sorted::SortedSet;
 
 pub(super) struct ChainController {
     controller: Controller,

@@ -8,13 +8,13 @@
 use bytes::Bytes;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 use super::{LEASE_NS, distance_ms, lease_ns_at};
 use crate::catalog::{GroupDescriptor, Replication};
 use crate::controller::group::{GroupContext, GroupController};
 use crate::replica::leader_follower::quiescence::hint;
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 /// One and a half renewal intervals.
 const RECENT_NS: u64 = LEASE_NS * 3 / 8;

@@ -2,6 +2,8 @@
 
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::wording::{agreeing, counted};
 
 use super::fencing::Fencing;
 use super::relocations::assessment::Assessment;
@@ -19,8 +21,6 @@ use crate::controller::message::Message;
 use crate::controller::placement::{Moves, has_movable_leader, target_nodes};
 use crate::controller::reply::{integer, map, node_ids, optional, text};
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
-use crate::wording::{agreeing, counted};
 
 /// What must hold before a request is answered.
 #[derive(Clone, Debug)]

@@ -1,13 +1,13 @@
 //! Records in the catalog the round trips that the nodes have measured.
 
 use keypact_protocol::NodeId;
+use keypact_support::sorted::SortedMap;
 
 use super::calls::{Call, Calls};
 use super::nodes::Nodes;
 use crate::catalog::{RecordChange, Update};
 use crate::peers::distance_ms;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// Keeps an entry small when there are many regions. The rest follows in the next.
 const ROWS_PER_ENTRY: usize = 256;

@@ -15,6 +15,7 @@
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
 
 use super::admin::{Decision, Goal};
 use super::calls::{Call, Calls};
@@ -22,7 +23,6 @@ use super::{RETRY_NS, Shared};
 use crate::catalog::{Catalog, Change, Destination, Feature, LateFence, NewEpoch};
 use crate::controller::reply::integer;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// The most partitions that are fenced at a time.
 const PARTITIONS_MAX: usize = 256;

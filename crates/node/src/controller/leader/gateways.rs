@@ -1,11 +1,12 @@
 //! Removes the gateways that have been absent for a while. They come and go with their applications, and no operator follows that.
 
+use keypact_support::sorted::SortedMap;
+
 use super::calls::{Call, Calls};
 use crate::LogLevel;
 use crate::catalog::CatalogCommand;
 use crate::controller::SECOND_NS;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// A removed gateway that still runs must close its clients' connections to join again, so this outlasts a short outage.
 const ABSENCE_NS: u64 = 30 * SECOND_NS;

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
 
 use super::calls::Call;
 use super::leases::Announcement;
@@ -25,7 +26,6 @@ use crate::catalog::{
 use crate::controller::reply::has_code;
 use crate::controller::{RESUME_TIMER, SECOND_NS};
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// A keyspace that cannot be activated in this time is dropped.
 const CREATE_NS: u64 = 120 * SECOND_NS;

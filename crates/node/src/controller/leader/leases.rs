@@ -5,9 +5,9 @@
 //! nodes may take for unused, and a swap with such a database.
 
 use keypact_protocol::NodeId;
+use keypact_support::sorted::SortedMap;
 
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 const MILLION: u64 = 1_000_000;
 

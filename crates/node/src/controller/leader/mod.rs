@@ -27,6 +27,8 @@ mod version_2_splits;
 
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
+use keypact_support::wording::counted;
 
 use super::message::{Envelope, Heartbeat, Request};
 use super::placement::Planner;
@@ -38,8 +40,6 @@ use crate::catalog::{
     Catalog, CatalogCommand, Feature, GroupDescriptor, Keyspace, Layout, Policy, Swap, Update,
 };
 use crate::services::Services;
-use crate::sorted::SortedMap;
-use crate::wording::counted;
 use calls::{Call, Calls};
 use keyspaces::Keyspaces;
 use moves::Mover;

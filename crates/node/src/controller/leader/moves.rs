@@ -5,6 +5,7 @@
 
 use keypact_partitioning::placement::Throttle;
 use keypact_protocol::{GroupId, NodeId, Wire};
+use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
 
 use super::Shared;
 use super::calls::Call;
@@ -14,7 +15,6 @@ use crate::catalog::{
 use crate::controller::placement::{Moves, target_nodes};
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::services::Services;
-use crate::sorted::{CompactSort, SortedMap, SortedSet};
 use crate::{DEFAULT, LogLevel, Member};
 
 /// The most replicas that are added at a time, in the cluster and on one node.

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::calls::{Call, Calls};
 use crate::catalog::{ControllerState, GroupDescriptor, Replication, Update};
@@ -13,7 +14,6 @@ use crate::controller::group::{GroupContext, GroupController, GroupEffects};
 use crate::controller::message::{Envelope, Message, send_batched};
 use crate::controller::{failover, gossip, horizon};
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::{CATALOG, LogLevel};
 
 /// States are batched into catalog entries of about this size.

@@ -1,13 +1,13 @@
 //! Sends the catalog to the nodes that have no vote in it.
 
 use keypact_protocol::NodeId;
+use keypact_support::sorted::SortedMap;
 
 use super::nodes::Nodes;
 use crate::catalog::Feature;
 use crate::controller::message::{Message, send_catalog};
 use crate::controller::{SECOND_NS, heartbeat_interval_ns};
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// How long an update may stay unacknowledged before it is sent again. A snapshot gets this much per chunk.
 const RESEND_NS: u64 = SECOND_NS / 2;

@@ -15,15 +15,15 @@
 
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedSet;
 
 use super::calls::Call;
 use super::leases::Announcement;
 use super::{RETRY_NS, Shared};
 use crate::catalog::{Catalog, Change, Feature, Swap, SwapStep};
 use crate::controller::{MILLISECOND_NS, heartbeat_interval_ns};
-use crate::plant::NodeBug;
 use crate::services::Services;
-use crate::sorted::SortedSet;
 use crate::{LogLevel, Member};
 
 /// The most entries in flight.

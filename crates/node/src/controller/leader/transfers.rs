@@ -4,6 +4,7 @@
 //! So are leaders that must [build indexes](crate::peers::builds) which another replica has. A transfer waits for the build of its target.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::{Entry, SortedMap, SortedSet};
 
 use super::nodes::Nodes;
 use super::roles::Roles;
@@ -13,7 +14,6 @@ use crate::controller::message::Message;
 use crate::controller::placement::has_movable_leader;
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::services::Services;
-use crate::sorted::{Entry, SortedMap, SortedSet};
 
 const TRANSFER_NS: u64 = 5 * SECOND_NS;
 /// A node that returns gets its Raft leaderships back once it has stayed up this long.

@@ -14,6 +14,7 @@ use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
 
 use super::calls::Call;
 use super::keyspaces::default_has_fences;
@@ -25,7 +26,6 @@ use crate::catalog::{
 use crate::controller::SECOND_NS;
 use crate::controller::reply::has_code;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// Bytes of an import command reserved for everything but the page.
 const IMPORT_HEADER_BYTES: usize = 1 << 10;

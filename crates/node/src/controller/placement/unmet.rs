@@ -3,10 +3,10 @@
 //! The cause is often a misspelt setting, so such a keyspace gives up no copy that another node does not take over.
 
 use keypact_protocol::NodeId;
+use keypact_support::sorted::SortedMap;
 
 use super::{Planner, target_nodes};
 use crate::catalog::{Catalog, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, Location};
-use crate::sorted::SortedMap;
 
 /// Each user's keyspace whose options are not met, with the reason. O(replicas) if any keyspace has such options.
 pub(crate) fn unmet_placements(catalog: &Catalog) -> SortedMap<KeyspaceId, String> {

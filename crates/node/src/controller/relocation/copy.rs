@@ -8,6 +8,8 @@ use keypact_data::convergent::history::{HistoryCopier, Renaming};
 use keypact_data::relocation::{CopyError, CopyStatus, Format};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
 
 use super::credit::Credit;
 use super::is_lossy;
@@ -16,9 +18,7 @@ use super::throttle::{BACKLOG_BYTES_MIN, Throttle};
 use super::window::{Broken, Seal, SendWindow, Sent};
 use crate::catalog::{Catalog, GroupDescriptor, Purpose, Relocation, Replication, Route};
 use crate::controller::message::Message;
-use crate::plant::NodeBug;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// The most unconfirmed imports of one source. With more targets than that, each has one.
 const IMPORTS_MAX: usize = 8;

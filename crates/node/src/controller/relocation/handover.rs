@@ -7,6 +7,7 @@ use keypact_crdt::clock::{Dot, DotContext};
 use keypact_data::convergent::Store;
 use keypact_data::convergent::history::Renaming;
 use keypact_protocol::{GroupId, Lsn, NodeId, Wire};
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::REPORT_NS;
 use super::report::{Finding, Report};
@@ -15,7 +16,6 @@ use crate::controller::message::Message;
 use crate::controller::{MILLISECOND_NS, RESUME_TIMER};
 use crate::replica::gossip::HandoverState;
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// The size of one step through a source.
 const PART_BYTES: usize = 128 << 10;

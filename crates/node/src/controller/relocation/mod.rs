@@ -14,6 +14,7 @@ mod window;
 
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::{CompactSort, SortedMap};
 
 use self::copy::{Copy, Targets};
 use self::handover::Handovers;
@@ -28,7 +29,6 @@ use crate::budgets::Work;
 use crate::catalog::{Durability, GroupDescriptor, Phase, Relocation};
 use crate::inquiry::Outstanding;
 use crate::services::Services;
-use crate::sorted::{CompactSort, SortedMap};
 
 /// Marks the tags of imports. Those of the catalog's leader begin with its term.
 const TAG: u64 = 1 << 62;

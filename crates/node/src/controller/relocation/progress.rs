@@ -1,11 +1,11 @@
 //! The latest progress that the senders of each relocation have reported.
 
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedMap;
 
 use super::report::{Finding, Progress, Report};
 use crate::catalog::Relocation;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 #[derive(Debug, Default)]
 pub(in crate::controller) struct Board(SortedMap<(u64, GroupId), Progress>);

@@ -7,10 +7,9 @@ mod dry_run;
 
 use keypact_data::table::TABLE;
 use keypact_data::{Family, Spec, Support, convergent};
+use keypact_support::sorted::{CompactSort, SortedMap};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-
-use crate::sorted::{CompactSort, SortedMap};
 
 pub use crossing::{Boundary, Crossing, Holder, Situation};
 pub use dry_run::DryRun;

@@ -11,11 +11,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use keypact_data::internal::feed::{Segment, SegmentHeader};
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedMap;
 
 use crate::api::feed_files::{BlockAddress, FeedFileRequest};
 use crate::catalog::KeyspaceId;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 const FILE_BYTES_MAX: u64 = 8 << 20;
 /// A small limit is divided among about this many files.

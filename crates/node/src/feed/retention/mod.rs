@@ -23,6 +23,7 @@ mod searches;
 use bytes::Bytes;
 use keypact_data::internal::feed::{Point, SegmentHeader};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use self::files::Files;
 use self::index::Location;
@@ -40,7 +41,6 @@ use crate::api::feed_files::{FeedFileEvent, FeedFileRequest};
 use crate::catalog::{Feature, KeyspaceId, Table};
 use crate::notices::TrimmedSegments;
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// The period at which files that no consumer needs are deleted.
 const TICK_NS: u64 = SECOND_NS / 2;

@@ -1,6 +1,7 @@
 //! The position in each log from which on some named consumer has yet to read it.
 
 use keypact_protocol::GroupId;
+use keypact_support::sorted::SortedMap;
 
 use crate::catalog::Table;
 use crate::feed::SECOND_NS;
@@ -9,7 +10,6 @@ use crate::feed::cursor::{Cursor, Text};
 use crate::feed::plan::{Beginning, Plan};
 use crate::feed::request::Selection;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// A cursor that has had a gap for this long needs nothing any more. A shorter gap may end when a node returns.
 const GAP_PATIENCE_NS: u64 = 30 * SECOND_NS;

@@ -4,6 +4,8 @@
 //! search looks for the hole before it, if there is one. The consumers' repeated questions drive all of that.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use super::index::Anchor;
 use crate::feed::SECOND_NS;
@@ -11,8 +13,6 @@ use crate::feed::link::Link;
 use crate::feed::message::{Answer, Message};
 use crate::inquiry::Inquiry;
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 
 const RESEND_NS: u64 = 250 * MS;
 /// A result holds for this long, and a search that no consumer asks for is given up after it.

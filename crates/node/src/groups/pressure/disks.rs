@@ -1,6 +1,8 @@
 //! Has replicas leave their groups while this node's disk is full, and rejoin them afterwards.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedSet;
+use keypact_support::units::MS;
 
 use super::send;
 use crate::capacity;
@@ -10,8 +12,6 @@ use crate::env::{Env, Shared};
 use crate::groups::Groups;
 use crate::replica::Replica;
 use crate::replica::adapter::Step;
-use crate::sorted::SortedSet;
-use crate::units::MS;
 use crate::wire::capacity::{DiskSpace, Message};
 
 /// A peer counts as having space once it has not reported a full disk for this many election timeouts.

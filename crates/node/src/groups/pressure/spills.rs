@@ -1,8 +1,9 @@
 //! Chooses the replicas of disk keyspaces that write values to disk, when those take more than [their memory](crate::capacity::spills).
 
+use keypact_support::sorted::CompactSort;
+
 use crate::env::Env;
 use crate::groups::Groups;
-use crate::sorted::CompactSort;
 
 /// The most replicas that write at a time.
 const WRITERS_MAX: usize = 4;

@@ -1,6 +1,7 @@
 //! Polls other leaders for their partitions' sizes and key ages, and answers their polls.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedMap;
 
 use super::send;
 use crate::capacity;
@@ -9,7 +10,6 @@ use crate::catalog::Eviction;
 use crate::env::{Env, Shared};
 use crate::groups::Groups;
 use crate::replica::Replica;
-use crate::sorted::SortedMap;
 use crate::wire::capacity::{GroupUsage, Message};
 
 const GROUPS_PER_MESSAGE: usize = 256;

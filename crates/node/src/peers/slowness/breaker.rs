@@ -1,8 +1,8 @@
 //! The circuit breaker that a node keeps for itself. Each round of pings is one call, which fails if the peers find the node slow.
 
 use keypact_recovery::circuit_breaker::{CircuitBreaker, Config, Outcome, State, WindowKind};
+use keypact_support::units::MS;
 
-use crate::units::MS;
 use crate::wire::slowness::Symptom;
 
 /// The breaker opens once three quarters of a window of this many rounds have failed, for as many rounds again.

@@ -7,6 +7,8 @@ use keypact_data::Command;
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 use super::definitions::{self, Order};
 use super::wire::Frame;
@@ -17,8 +19,6 @@ use crate::command::{Caller, Completion};
 use crate::inquiry::Retry;
 use crate::pubsub::distance::may_be_absent;
 use crate::services::Services;
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 const TOPICS_MAX: usize = 4_096;
 const NAME_BYTES_MAX: usize = 64;

@@ -12,13 +12,13 @@ use keypact_protocol::{
     Bug, Delivery, Draft, Input, Lsn, NodeId, Protocol, Recover, RecoveryError, Reply, Request, RequestId,
     Sink, SnapshotChunk, SnapshotRead, Wire,
 };
+use keypact_support::sorted::CompactSort;
 
 use super::definitions::Order;
 use super::wire::Frame;
 use super::{Output, batch_bytes, retention_bytes, takes_broadcasts};
 use crate::groups::journal::Recovered;
 use crate::services::Services;
-use crate::sorted::CompactSort;
 use crate::{Member, Traffic};
 
 const CHECKPOINT_AFTER_BYTES: usize = 8 << 20;

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use keypact_protocol::Bug;
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
 
 use super::definitions::{self, Order};
 use super::wire::Batch;
 use crate::pubsub::subscriptions::{Kind, Subscriptions};
 use crate::services::Services;
-use crate::sorted::SortedMap;
 use crate::{Catalog, LogLevel};
 
 /// Counts since this node started.

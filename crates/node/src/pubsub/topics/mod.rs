@@ -19,6 +19,8 @@ use keypact_ordering::broadcast::Body;
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::{Bug, NodeId, Wire};
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 use self::admin::Admin;
 use self::broadcast::Broadcaster;
@@ -34,8 +36,6 @@ use super::distance;
 use super::subscriptions::Subscriptions;
 use crate::command::{Caller, Completion, Started};
 use crate::services::{Notice, Services};
-use crate::sorted::SortedMap;
-use crate::units::MS;
 use crate::{LogLevel, Member, SessionId};
 
 /// How often deadlines and retries are checked while anything waits.

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use keypact_data::Command;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::definitions::Order;
 use super::wire::{Batch, put_part};
@@ -18,7 +19,6 @@ use crate::pubsub::census::Census;
 use crate::pubsub::subscriptions::Kind;
 use crate::pubsub::{ANSWER_NS, distance};
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// Further publishes of an order wait while this much is unanswered.
 const PENDING_BYTES: usize = 4 << 20;

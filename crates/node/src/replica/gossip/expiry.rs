@@ -14,11 +14,11 @@
 
 use keypact_crdt::clock::{Dot, DotContext, ReplicaId};
 use keypact_protocol::NodeId;
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 use super::GossipAdapter;
-use crate::plant::NodeBug;
 use crate::replica::adapter::Effects;
-use crate::units::MS;
 
 /// When the node's memory is short, the time for which a connected peer's promise is awaited.
 const SHORT_PATIENCE_MS: u64 = 2_000;

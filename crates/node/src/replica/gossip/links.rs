@@ -1,12 +1,12 @@
 //! Tells the protocol where the members are, and which of them can be reached.
 
 use keypact_replication::gossip::{Link, Member};
+use keypact_support::sorted::CompactSort;
+use keypact_support::units::MS;
 
 use super::GossipAdapter;
 use crate::catalog::Feature;
 use crate::replica::adapter::Effects;
-use crate::sorted::CompactSort;
-use crate::units::MS;
 use crate::wire::capacity::DiskSpace;
 
 /// Links are described again after this long, and in each new view.

@@ -27,6 +27,8 @@ use keypact_data::convergent::relocation::{Copier, Relocation};
 use keypact_data::convergent::{CheckpointWriter, Settings, Stopwatches, Store};
 use keypact_protocol::{Input, Lsn, NodeId, RequestId};
 use keypact_replication::gossip::{Body, Gossip, Message};
+use keypact_support::sorted::SortedMap;
+use keypact_support::wording::counted;
 
 use super::adapter::{Adapter, Effects, OwnState, PeerProgress, Step, View};
 use super::host::{Host, Hosted, encoded};
@@ -35,16 +37,13 @@ use crate::api::job::JobId;
 use crate::catalog::{Durability, GroupDescriptor};
 use crate::jobs::Output;
 use crate::peers::delays::Delays;
-use crate::sorted::SortedMap;
-use crate::wording::counted;
 use crate::{LogLevel, Traffic};
-use peers::Peers;
-use replies::Replies;
-use state::GossipState;
-
 pub(crate) use handover::HandoverState;
+use peers::Peers;
 pub(super) use promises::Statement;
 pub(crate) use recovery::{begin, first_view};
+use replies::Replies;
+use state::GossipState;
 
 /// A quiesced replica's timers fire at multiples of this, together with those of the node's other groups.
 const QUIESCED_ROUND_NS: u64 = 10_000_000_000;

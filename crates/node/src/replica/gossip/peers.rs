@@ -3,8 +3,7 @@
 use keypact_crdt::clock::DotContext;
 use keypact_protocol::{Context, NodeId};
 use keypact_replication::gossip::{Link, Member, View};
-
-use crate::sorted::SortedMap;
+use keypact_support::sorted::SortedMap;
 
 /// Commands are not redirected to a peer that has been silent for this long.
 const SILENCE_NS: u64 = 3_000_000_000;

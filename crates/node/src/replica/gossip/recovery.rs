@@ -6,12 +6,12 @@ use keypact_data::convergent::{CheckpointLoader, Delta, Store};
 use keypact_data::internal::spill::{Block, BlockStream, BlockUse};
 use keypact_protocol::{Incarnation, Lsn, NodeId, Protocol, Recover, Wire};
 use keypact_replication::gossip::{self, Config, Gossip, MEMBERS_MAX, Member, Record, View};
+use keypact_support::sorted::CompactSort;
 
 use super::GossipAdapter;
 use super::state::GossipState;
 use crate::catalog::GroupDescriptor;
 use crate::replica::adapter::{Adapter, Recovering, Setup};
-use crate::sorted::CompactSort;
 
 /// The view with which a group starts; `None` if a node id is too large for a replica identity.
 pub(crate) fn first_view(descriptor: &GroupDescriptor) -> Option<View> {

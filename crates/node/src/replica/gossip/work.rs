@@ -12,6 +12,8 @@ use keypact_data::internal::account::{Purpose, meter, refusal};
 use keypact_protocol::{Context, NodeId, Refusal, RequestId};
 use keypact_replication::gossip::{Body, Detached, Gossip, Message, Writer};
 use keypact_resp::{Bulks, Value};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
 
 use super::GossipAdapter;
 use super::state::GossipState;
@@ -19,11 +21,9 @@ use crate::api::job::JobId;
 use crate::catalog::{DEFAULT_KEYSPACE, Feature, Fences};
 use crate::env::Env;
 use crate::jobs::{Claim, Lane, Output, Owner};
-use crate::plant::NodeBug;
 use crate::replica::adapter::{Effects, Step};
 use crate::replica::host::admit_to_disk;
 use crate::replica::loan::overdue_ns;
-use crate::sorted::SortedMap;
 use crate::wire::resp_value;
 
 /// Limits the queue, as does the memory budget. Further commands are refused; further messages are dropped, and a later round repairs

@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use keypact_protocol::Request;
+use keypact_support::units::MS;
 
 use super::RENEW_MS;
 use crate::replica::adapter::{Effects, Step, View};
 use crate::replica::host::{Host, Hosted};
-use crate::units::MS;
 
 /// Reports and orders of one byte, which no frame of the protocols can be.
 pub(crate) mod hint {

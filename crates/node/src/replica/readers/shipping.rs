@@ -5,6 +5,8 @@
 
 use keypact_log::CheckpointMeta;
 use keypact_protocol::{GroupId, NodeId, SnapshotChunk, SnapshotRead};
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use super::backlog::Backlog;
 use super::{flush_no_later, send};
@@ -16,8 +18,6 @@ use crate::replica::Core;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::memory::Account;
 use crate::replica::snapshots::Snapshots;
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::wire::Token;
 use crate::wire::readers::{ChunkHead, Pull, ReaderFrame, ReaderMessage, Sent, Status};
 

@@ -6,6 +6,7 @@
 
 use keypact_data::Command;
 use keypact_protocol::{Bug, NodeId, ReadLevel, Request};
+use keypact_support::units::MS;
 
 use super::{flush_no_later, send};
 use crate::Traffic;
@@ -14,7 +15,6 @@ use crate::env::{Env, Shared};
 use crate::replica::relocation::Ownership;
 use crate::replica::requests::{Pending, Requests};
 use crate::replica::{Core, Freshness};
-use crate::units::MS;
 use crate::wire::Token;
 use crate::wire::readers::{Probe, ReaderMessage};
 

@@ -4,10 +4,10 @@
 //! meter, where it can wait or be refused as a whole.
 
 use keypact_data::{Command, entry, script};
+use keypact_support::plant::NodeBug;
 
 use crate::catalog::Feature;
 use crate::env::{Env, Shared};
-use crate::plant::NodeBug;
 use crate::replica::Core;
 use crate::replica::misses::LOAD_BYTES_MAX;
 

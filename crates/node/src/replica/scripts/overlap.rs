@@ -4,14 +4,14 @@
 //! names the last of them as its base. A log that has the entry therefore has exactly those entries before it.
 
 use keypact_data::internal::{Footprint, LogEnd};
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 use super::{Front, Phase, Scripts, evaluate_briefly, flush_no_later, gather, reads_behind};
 use crate::env::Env;
-use crate::plant::NodeBug;
 use crate::replica::Core;
 use crate::replica::eviction::Evictions;
 use crate::replica::requests::Requests;
-use crate::units::MS;
 
 /// Beyond this many, requests gather for a larger batch.
 const BATCHES_IN_FLIGHT_MAX: usize = 16;

@@ -2,8 +2,9 @@
 //!
 //! Invariant: an idle indexer is built, has no queries, tasks or job, and does not change until it is woken.
 
+use keypact_support::sorted::{SortedMap, SortedSet};
+
 use super::indexer::Indexer;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// The memory of one or more indexes.
 #[derive(Clone, Copy, Default)]

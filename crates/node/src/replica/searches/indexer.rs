@@ -9,6 +9,8 @@ use keypact_data::{Command, Partition};
 use keypact_protocol::Bug;
 use keypact_resp::Value;
 use keypact_search::{Definition, Footprint, Index, Question, Update, index_of_part, needs_added_field};
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 use super::activity::IndexMemory;
 use super::parts::{Answered, Parts};
@@ -19,12 +21,10 @@ use crate::catalog::Indexes;
 use crate::env::{Env, Shared};
 use crate::jobs::{Lane, Owner, QueryOwner};
 use crate::peers::builds::BuildState;
-use crate::plant::NodeBug;
 use crate::replica::Core;
 use crate::replica::loan::overdue_ns;
 use crate::replica::requests::{Ending, Read, Requests, Ticket};
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 
 /// The estimated time of one update in the background.
 const UPDATE_NS: u64 = 20 * MS;

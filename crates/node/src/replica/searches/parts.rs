@@ -8,6 +8,8 @@ use std::sync::Arc;
 use keypact_data::Command;
 use keypact_resp::Value;
 use keypact_search::{Account, CONTENDED};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 use super::watch;
 use crate::api::job::JobId;
@@ -15,8 +17,6 @@ use crate::env::Env;
 use crate::jobs::{Owner, QueryOwner};
 use crate::replica::Core;
 use crate::replica::requests::{Ending, Origin, Read, Requests, Ticket};
-use crate::sorted::SortedMap;
-use crate::units::MS;
 
 /// A part that may have to yield waits at least this long.
 const PATIENCE_NS: u64 = 100 * MS;

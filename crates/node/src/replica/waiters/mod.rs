@@ -12,6 +12,7 @@ mod table;
 use keypact_data::internal::{Demand, Supplier};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::units::MS;
 
 use self::table::{Entry, Table};
 use super::Core;
@@ -20,7 +21,6 @@ use super::requests::Origin;
 use crate::env::Env;
 use crate::notices::{Module, Notice};
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::units::MS;
 use crate::wire::Frame;
 use crate::wire::session::{Message, Position, RENEW_NS, Ticket};
 use crate::{SessionId, Traffic};

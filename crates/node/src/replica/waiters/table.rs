@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, VecDeque};
 use keypact_data::internal::{Demand, Supplier, Supply};
 use keypact_data::{Command, blocking, once};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedMap;
+use keypact_support::units::MS;
 
 use super::queues::{QueueId, Queues, Rank, Tally};
 use super::{Client, Turn, send};
@@ -20,8 +22,6 @@ use crate::SessionId;
 use crate::completion::Resume;
 use crate::env::Env;
 use crate::replica::requests::Origin;
-use crate::sorted::SortedMap;
-use crate::units::MS;
 use crate::wire::session::{Message, Position, RENEW_NS, Ticket};
 
 /// A registration ends this long after its last renewal, and a turn this long after the wake-up.

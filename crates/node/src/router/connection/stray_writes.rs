@@ -6,10 +6,10 @@
 use keypact_data::internal::transaction_covers_keyspace;
 use keypact_data::{Command, entry, transaction};
 use keypact_protocol::GroupId;
+use keypact_support::plant::NodeBug;
 
 use super::{Connection, Plan, offload};
 use crate::Catalog;
-use crate::plant::NodeBug;
 use crate::router::Scope;
 use crate::router::queue::{Header, Recipient, Request};
 

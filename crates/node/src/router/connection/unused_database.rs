@@ -4,6 +4,7 @@ use keypact_data::internal::account::Purpose;
 use keypact_data::script::Evaluation;
 use keypact_data::{Command, Partition};
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use super::offload::Outcome;
 use super::{Barrier, Connection};
@@ -12,7 +13,6 @@ use crate::env::{Env, Shared};
 use crate::interpreters::Runner;
 use crate::jobs::{Claim, Lane, Owner};
 use crate::router::Scope;
-use crate::units::MS;
 
 impl Connection {
     /// A worker evaluates the call on an empty partition.

@@ -14,15 +14,15 @@
 
 use keypact_data::internal::sequence::{self, CarriedReads, Obstacle, Sequence};
 use keypact_data::{Command, Flags};
+use keypact_support::plant::NodeBug;
+use keypact_support::units::MS;
 
 use super::{Stream, unanswered};
 use crate::catalog::{Feature, Replication};
 use crate::env::{Env, Shared};
 use crate::notices::Module;
-use crate::plant::NodeBug;
 use crate::router::Scope;
 use crate::router::queue::{Header, Queue, Recipient, Request};
-use crate::units::MS;
 
 /// Replies are kept this much longer than a command can be resent, which covers clock drift and a resend's time in transit.
 pub(crate) const RETENTION_MARGIN_MS: u64 = 20_000;

@@ -2,11 +2,11 @@
 
 use keypact_protocol::{GroupId, NodeId};
 use keypact_search::is_part;
+use keypact_support::plant::NodeBug;
 
 use super::Stream;
 use crate::catalog::{GroupDescriptor, ReadPolicy, Replication};
 use crate::env::Shared;
-use crate::plant::NodeBug;
 use crate::router::Scope;
 use crate::router::leaders::Target;
 use crate::router::queue::{Queue, Recipient, Request};

@@ -3,12 +3,12 @@
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::units::MS;
 
 use crate::catalog::Feature;
 use crate::command::Caller;
 use crate::services::{Routing, Services};
 use crate::session::route;
-use crate::units::MS;
 use crate::wire::session::{Message, Position, Ticket};
 
 /// A group and its leader, as far as they are known.

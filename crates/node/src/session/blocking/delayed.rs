@@ -4,13 +4,13 @@
 use std::hash::BuildHasher;
 
 use keypact_data::{Command, Flags, Partition};
+use keypact_support::table::Table;
 
 use super::TICK_NS;
 use crate::SessionId;
 use crate::command::Caller;
 use crate::services::{Routing, Services};
 use crate::session::route;
-use crate::table::Table;
 
 struct Held {
     caller: Caller,

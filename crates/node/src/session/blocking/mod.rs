@@ -15,6 +15,9 @@ use std::collections::{BTreeMap, VecDeque};
 use keypact_data::{Command, Flags, blocking};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::plant::NodeBug;
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use self::blocked::{Blocked, Evidence, Phase, error_code};
 use self::delayed::Delayed;
@@ -22,10 +25,7 @@ use self::registrations::Registrations;
 use super::route;
 use crate::budgets::Allowance;
 use crate::command::{Caller, Completion, Started, tag};
-use crate::plant::NodeBug;
 use crate::services::{Routing, Services};
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::wire::session::{Message, Position, Ticket};
 use crate::{SessionId, errors};
 

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 use keypact_data::entry;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use super::blocked::{Blocked, Phase, Target, is_within_reach};
 use crate::budgets::Allowance;
 use crate::catalog::Feature;
 use crate::command::tag;
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::wire::session::{Message, RENEW_NS, Ticket};
 
 /// The pause between the slices of a pass. After a failover, all nodes register at one leader, which must keep up with them together.

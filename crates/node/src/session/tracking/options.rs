@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_resp::ErrorReply;
+use keypact_support::sorted::SortedSet;
 
 use crate::api::invalidation::Redirect;
 use crate::session::memory::INDEXED_NAME_BYTES;
-use crate::sorted::SortedSet;
 
 pub(super) const SYNTAX: ErrorReply = ErrorReply::fixed("ERR", "syntax error");
 /// The refusal of a `REDIRECT`.

@@ -1,13 +1,13 @@
 //! This node's subscription to the changes of all nodes: which groups are reported, and where reports may have been missed.
 
 use keypact_protocol::{Bug, GroupId, NodeId};
+use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use crate::Member;
 use crate::catalog::{Feature, Replication};
 use crate::services::Services;
 use crate::session::DATABASES;
-use crate::sorted::{SortedMap, SortedSet};
-use crate::units::MS;
 use crate::wire::session::Message;
 use crate::wire::tracking::{Event, Report};
 

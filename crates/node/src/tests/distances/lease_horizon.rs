@@ -1,10 +1,10 @@
 //! A group loses its leader together with the catalog's. The successor waits for the old lease, and no longer.
 
 use keypact_protocol::{GroupId, ReadLevel};
+use keypact_support::units::MS;
 
 use super::{KEYSPACES, THREE, continents, create, cut_off, lead_catalog, leadership, until_led_from};
 use crate::tests::cluster::Cluster;
-use crate::units::MS;
 
 /// A cluster in which this node leads the catalog and the keyspace's only group.
 fn led_by(node: u64, keyspace: (&str, &str)) -> (Cluster, GroupId) {

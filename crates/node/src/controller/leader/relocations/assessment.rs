@@ -5,6 +5,7 @@
 use keypact_data::relocation;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_support::sorted::SortedMap;
 
 use super::dry_run;
 use super::round::Round;
@@ -16,7 +17,6 @@ use crate::controller::relocation::headroom::{Headroom, size};
 use crate::controller::reply::{has_code, refusal};
 use crate::inquiry::Retry;
 use crate::services::Services;
-use crate::sorted::SortedMap;
 
 /// How often a node is asked for its headroom.
 const ASK_NS: u64 = 200 * MILLISECOND_NS;

@@ -1,13 +1,13 @@
 //! Which replicas of gossip sources a relocation needs. Any of them may have writes that the others lack.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::sorted::SortedSet;
 
 use crate::catalog::{
     Blueprint, Catalog, Feature, GroupDescriptor, Policy, Purpose, Relocation, Replication,
 };
 use crate::controller::gossip::IDENTITIES_MAX;
 use crate::controller::leader::Shared;
-use crate::sorted::SortedSet;
 
 fn gossip<'a>(catalog: &'a Catalog, ids: &'a [GroupId]) -> impl Iterator<Item = &'a GroupDescriptor> {
     ids.iter().filter_map(|id| catalog.group(*id)).filter(|group| group.keeps_own_state())

@@ -12,6 +12,7 @@ mod rows;
 mod task;
 
 use keypact_protocol::NodeId;
+use keypact_support::sorted::{SortedMap, SortedSet};
 
 pub(super) use self::rows::rows;
 use self::task::Task;
@@ -21,7 +22,6 @@ use super::calls::Call;
 use crate::catalog::{Change, Relocation, RelocationStep};
 use crate::controller::relocation::report::{Finding, Report};
 use crate::services::Services;
-use crate::sorted::{SortedMap, SortedSet};
 
 #[derive(Debug, Default)]
 pub(super) struct Relocations {

@@ -1,4 +1,4 @@
 //! Units of measurement.
 
 /// Nanoseconds per millisecond.
-pub(crate) const MS: u64 = 1_000_000;
+pub const MS: u64 = 1_000_000;

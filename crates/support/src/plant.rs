@@ -184,7 +184,7 @@ mod scripted {
         /// # Panics
         ///
         /// In a build without debug assertions.
-        pub(crate) fn planted_in<R>(self, script: impl FnOnce() -> R) -> R {
+        pub fn planted_in<R>(self, script: impl FnOnce() -> R) -> R {
             ACTIVE.set(Some(self));
             assert!(self.is_planted(), "a scripted test can enable a bug only with debug assertions");
             let result = script();
