@@ -1,9 +1,9 @@
 //! What the features need to answer a client's command.
 
+use keypact_catalog::Feature;
 use keypact_resp::{ErrorReply, Value};
 
 use crate::SessionId;
-use crate::catalog::Feature;
 use crate::services::Services;
 
 /// A client's command that is owed a reply.

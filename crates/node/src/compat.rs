@@ -1,14 +1,15 @@
 //! The cluster version 1 API, as adapters over [`Node::step`] and [`NodeIo`].
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, DEFAULT, Roster};
 use keypact_coordination::raft;
 use keypact_data::Command;
 use keypact_protocol::{Context, GroupId, Lsn, NodeId, SnapshotChunk};
 use keypact_resp::Value;
 
 use crate::{
-    CATALOG, DEFAULT, Event, LogEvent, Node, NodeConfig, NodeIo, NodeOptions, NodeRecovery, Order,
-    OrderRefusal, PeerFrame, PeerMessage, Roster, SessionId, StartError, Traffic,
+    Event, LogEvent, Node, NodeConfig, NodeIo, NodeOptions, NodeRecovery, Order, OrderRefusal, PeerFrame,
+    PeerMessage, SessionId, StartError, Traffic,
 };
 
 /// The groups of a node at cluster version 1.

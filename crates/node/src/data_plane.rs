@@ -6,13 +6,13 @@ mod queries;
 mod relay;
 mod slowness;
 
+use keypact_catalog::{CATALOG, DEFAULT, Feature};
 use keypact_coordination::raft;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
 
 use crate::api::job::JobId;
-use crate::catalog::Feature;
 use crate::completion::{Completion, Origin, Resume};
 use crate::env::Env;
 use crate::groups::lifecycle::Lifecycle;
@@ -26,9 +26,7 @@ use crate::router::{Input, Router};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::overlay::OverlayFrame;
 use crate::wire::{Frame, Signal};
-use crate::{
-    CATALOG, DEFAULT, ForwardReply, LogLevel, PeerFrame, PeerMessage, Resolution, SessionId, Traffic,
-};
+use crate::{ForwardReply, LogLevel, PeerFrame, PeerMessage, Resolution, SessionId, Traffic};
 
 /// An extension of the failure-detection timeouts lasts this long,
 const ALLOWANCE_LASTS_NS: u64 = 5_000 * MS;

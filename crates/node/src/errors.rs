@@ -58,7 +58,7 @@ pub(crate) fn no_leader(shared: &mut Shared, group: GroupId) -> Value {
         return removed();
     }
     let name = shared.keyspace_name(group);
-    let kind = if group == crate::CATALOG { "the" } else { "keyspace" };
+    let kind = if group == keypact_catalog::CATALOG { "the" } else { "keyspace" };
     let partition = match shared.partition_number(group) {
         Some((number, 2..)) => format!(" (partition {number})"),
         _ => String::new(),

@@ -14,6 +14,7 @@ use core::fmt;
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
 
+use keypact_catalog::KeyspaceId;
 use keypact_data::internal::account::{Account, Purpose, Reservation};
 use keypact_data::internal::spill::unless_read_fails;
 use keypact_protocol::GroupId;
@@ -25,7 +26,6 @@ pub(crate) use self::memory_queue::{AccountReport, Claim, Holder, QueryOwner};
 pub(crate) use self::reply_memory::ReplyMemory;
 use self::turn_queue::TurnQueue;
 use crate::api::job::{Job, JobId};
-use crate::catalog::KeyspaceId;
 use crate::ids::Module;
 use crate::{NodeOptions, SessionId};
 

@@ -11,6 +11,7 @@ mod flow_control;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::Catalog;
 use keypact_data::once;
 use keypact_protocol::NodeId;
 use keypact_support::sorted::{SortedMap, SortedSet};
@@ -24,7 +25,7 @@ use crate::peers::Peers;
 use crate::timers::{TimerKey, Timers};
 use crate::wire::parts::{self, Encoded, Flow, PART_BYTES, Part};
 use crate::wire::{Frame, value};
-use crate::{Catalog, ForwardReply, NodeIo, PeerFrame, Resolution, SessionId, Traffic};
+use crate::{ForwardReply, NodeIo, PeerFrame, Resolution, SessionId, Traffic};
 
 /// Cheaper frames are sent at once, whatever the turn has left.
 const DIRECT_NS: u64 = 20_000;

@@ -23,7 +23,6 @@ mod api;
 pub mod backup;
 mod budgets;
 mod capacity;
-mod catalog;
 mod command;
 mod compat;
 mod completion;
@@ -53,7 +52,6 @@ mod pubsub;
 mod queries;
 mod recovery;
 mod replica;
-mod roster;
 mod router;
 mod scheduler;
 mod search;
@@ -71,18 +69,18 @@ pub use api::options::NodeOptions;
 pub use api::status::{
     Counters, GoneStatus, GroupStatus, NodeStatus, PeerReport, ReplicaReport, Role, SeatStatus, Status,
 };
-pub use catalog::{
-    Atomicity, CLUSTER_VERSION, Catalog, CatalogCommand, Durability, Eviction, KeyOrdering, Keyspace,
-    Location, Partitioning, Policy, PolicyError, ReadPolicy, Reads, Replication, Survive,
-};
-pub use catalog::{LeaseHolder, StoreEvent, StoreRequest};
 pub use compat::{GROUPS, NodeInput, Outside};
 pub use controller::join::JoinProgress;
 pub use controller::members::{Order, OrderRefusal};
 pub use ids::SessionId;
+pub use keypact_catalog::{
+    Atomicity, CATALOG, CLUSTER_NODES_MAX, CLUSTER_VERSION, Catalog, CatalogCommand, DEFAULT, Durability,
+    Eviction, GONE_MAX, KeyOrdering, Keyspace, LeaseHolder, Location, MANIFEST, Member, NODES_MAX,
+    Partitioning, Policy, PolicyError, ReadPolicy, Reads, Replication, Roster, StoreEvent, StoreRequest,
+    Survive,
+};
 pub use node::Node;
 pub use recovery::{NodeRecovery, StartError};
-pub use roster::{CLUSTER_NODES_MAX, GONE_MAX, Member, NODES_MAX, Roster};
 pub use session::{ClientState, SessionStats};
 pub use transaction::TransactionStats;
 pub use wire::PeerFrame;
@@ -91,6 +89,11 @@ pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
+    pub use keypact_catalog::{
+        CORE_PORT_STRIDE, CORES_MAX, Claims, Core, CoreRow, Feature, GroupLayout, RelocationState, Storage,
+        check_region_name, core_address, option_table,
+    };
+    pub use keypact_support::blob::Blob;
     pub use keypact_support::plant::NodeBug;
     pub use keypact_support::wording::{agreeing, counted, grouped};
 
@@ -101,13 +104,6 @@ pub mod internal {
     pub use crate::backup::indexes::StoredIndex;
     pub use crate::budgets::background::BackgroundReport;
     pub use crate::capacity::spills::{MISS_BOUNDS_US, MissLatency, ResidencyFigures};
-    pub use crate::catalog::policy::Storage;
-    pub use crate::catalog::views::claims::Claims;
-    pub use crate::catalog::views::layouts::GroupLayout;
-    pub use crate::catalog::views::relocations::RelocationState;
-    pub use crate::catalog::{
-        CORE_PORT_STRIDE, CORES_MAX, Core, CoreRow, Feature, check_region_name, core_address, option_table,
-    };
     pub use crate::controller::ChangeStatus;
     pub use crate::feed::{FeedReader, RetentionReport};
     pub use crate::jobs::{JOBS_MAX, JobReport};
@@ -124,7 +120,6 @@ pub mod internal {
     pub use crate::replica::searches::SearchFigures;
     pub use crate::session::front_end::{AbortReason, FrontEnd, FrontStep, OpenTransaction, Remainder};
     pub use crate::session::{EXEC_ABORTED, NO_SUCH_TARGET, TrackingOptions, TrackingStats, library_source};
-    pub use crate::wire::blob::Blob;
     pub use crate::wire::capacity::DiskSpace;
 
     pub mod health {
@@ -147,15 +142,6 @@ pub mod internal {
         pub use crate::controller::traffic::*;
     }
 }
-
-use keypact_protocol::GroupId;
-
-/// The id under which the list of local replicas is stored as a checkpoint. It is not a group.
-pub const MANIFEST: GroupId = GroupId(0);
-/// The group that holds the catalog.
-pub const CATALOG: GroupId = GroupId(1);
-/// The group of keyspace `default`, unless the cluster was founded with another policy for it.
-pub const DEFAULT: GroupId = GroupId(2);
 
 #[cfg(test)]
 mod tests;

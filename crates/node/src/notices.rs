@@ -3,17 +3,17 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::{KeyspaceId, Member, Roster};
 use keypact_data::Command;
 use keypact_data::acl::{Denial, Origin};
 use keypact_data::internal::feed::Segment;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
+use crate::SessionId;
 use crate::api::feed_files::FeedFileEvent;
-use crate::catalog::KeyspaceId;
 pub(crate) use crate::ids::Module;
 use crate::jobs::Output;
-use crate::{Member, Roster, SessionId};
 
 /// How a proposal or read barrier ended.
 #[derive(Clone, Debug)]

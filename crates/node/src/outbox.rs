@@ -2,13 +2,13 @@
 //!
 //! Invariant: the frames that pass through here keep their order within a class. One that cannot join a batch ends it.
 
+use keypact_catalog::{Catalog, Feature};
 use keypact_protocol::NodeId;
 
-use crate::catalog::Feature;
 use crate::peers::Peers;
 use crate::wire::Frame;
 use crate::wire::batch::{self, EncodedBatch};
-use crate::{Catalog, NodeIo, PeerFrame, Traffic};
+use crate::{NodeIo, PeerFrame, Traffic};
 
 /// A link with this much unsent is congested.
 const CONGESTED_BYTES: usize = 512 << 10;

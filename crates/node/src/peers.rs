@@ -10,26 +10,26 @@ pub(crate) mod slowness;
 mod stalls;
 mod witnesses;
 
+use backlog::Backlog;
+use builds::Builds;
 use bytes::Bytes;
+use clock::ClusterClock;
+use delays::Delays;
+use keypact_catalog::{Catalog, Feature, GroupDescriptor, Member, Roster};
 use keypact_coordination::raft;
 use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
-
-use crate::catalog::{Feature, GroupDescriptor};
-use crate::overlay::{Change, Overlay};
-use crate::wire::message::HEARTBEATS_LIMIT;
-use crate::wire::parts::{Assembly, Part};
-use crate::wire::{Frame, Signal, Versions};
-use crate::{Catalog, Member, NodeIo, NodeOptions, PeerFrame, PeerMessage, Roster, Traffic};
-use backlog::Backlog;
-use builds::Builds;
-use clock::ClusterClock;
-use delays::Delays;
 use round_trip::RoundTrip;
 pub(crate) use round_trip::distance_ms;
 use slowness::{OwnSpeed, PeerSpeed};
 use stalls::StallMeter;
+
+use crate::overlay::{Change, Overlay};
+use crate::wire::message::HEARTBEATS_LIMIT;
+use crate::wire::parts::{Assembly, Part};
+use crate::wire::{Frame, Signal, Versions};
+use crate::{NodeIo, NodeOptions, PeerFrame, PeerMessage, Traffic};
 
 /// Peers that are not neighbors get one ping in this many rounds.
 const RARE_PING_ROUNDS: u64 = 10;

@@ -2,13 +2,14 @@
 //!
 //! While jobs run, a periodic round (`data_plane/progress.rs`) records their groups here, and each leader tells the other nodes.
 
+use keypact_catalog::Catalog;
 use keypact_protocol::GroupId;
 use keypact_support::sorted::SortedMap;
 use keypact_support::table::Table;
 use keypact_support::units::MS;
 
+use crate::NodeOptions;
 pub(crate) use crate::wire::Cause;
-use crate::{Catalog, NodeOptions};
 
 /// The shortest timeout covers this many rounds, so that a few lost messages do no harm.
 const ROUNDS_PER_TIMEOUT: u64 = 8;

@@ -8,13 +8,13 @@ mod spilling;
 use core::fmt;
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, Catalog, Feature, MANIFEST, Member, Roster};
 use keypact_coordination::raft;
 use keypact_data::{Loader, Partition};
 use keypact_log::Kind;
 use keypact_protocol::{GroupId, Incarnation, Lsn, Recover, RecoveryError, Wire};
 use keypact_support::sorted::SortedMap;
 
-use crate::catalog::{self, Feature};
 use crate::env::Shared;
 use crate::groups::Groups;
 use crate::groups::journal::{JOURNAL, Journal};
@@ -25,7 +25,7 @@ use crate::replica::hints::HINTS;
 use crate::replica::marks::{Label, MARKS, Marks};
 use crate::replica::snapshots::{Loaded, StateLoader};
 use crate::replica::{self, Replica};
-use crate::{CATALOG, Catalog, ConfigError, MANIFEST, Member, Node, NodeOptions, Roster};
+use crate::{ConfigError, Node, NodeOptions};
 
 /// Why a node can't start. Nothing was written.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -307,7 +307,7 @@ impl NodeRecovery {
             && let Ok(raft::Record::Entry(entry)) = raft::Record::decode(body.clone())
             && entry.header().kind == Kind::Command
         {
-            catalog::members_in_entry(&entry.command(), &mut self.mentioned);
+            keypact_catalog::members_in_entry(&entry.command(), &mut self.mentioned);
         }
         self.replay_in_group(lsn, group, body)
     }
@@ -400,8 +400,11 @@ fn initial_roster(options: &NodeOptions, catalog: &Catalog, mentioned: SortedMap
     let configured = config.members.iter().filter(|member| config.founder || member.node_id() != config.id);
     let mut roster = Roster::of(configured.cloned().collect());
     roster.merge(catalog.roster());
-    let nodes_max =
-        if Feature::Keyspaces.is_in(options.format) { catalog::CLUSTER_NODES_MAX } else { crate::NODES_MAX };
+    let nodes_max = if Feature::Keyspaces.is_in(options.format) {
+        keypact_catalog::CLUSTER_NODES_MAX
+    } else {
+        keypact_catalog::NODES_MAX
+    };
     for member in mentioned.into_values().filter(|member| member.node_id() != config.id) {
         if roster.nodes().len() < 2 * nodes_max {
             roster.admit(&member);

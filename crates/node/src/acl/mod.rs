@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
+use keypact_catalog::{Catalog, Feature, RecordChange, Table, Update};
 use keypact_data::Command;
 use keypact_data::acl::{DEFAULT_USER, Denial, User};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_support::sorted::SortedSet;
 
-use crate::catalog::{Catalog, Feature, RecordChange, Table, Update};
 use crate::command::require_upgrade;
 use crate::inquiry::Outstanding;
 use crate::services::{Notice, Services};

@@ -2,11 +2,9 @@
 
 use core::fmt;
 
+use keypact_catalog::{Member, NODES_MAX, Reads};
 use keypact_protocol::{Incarnation, NodeId};
 use keypact_support::sorted::CompactSort;
-
-use crate::Reads;
-use crate::roster::{Member, NODES_MAX};
 
 const HOUR_MS: u64 = 3_600_000;
 

@@ -1,11 +1,12 @@
 //! A node's inputs.
 
+use keypact_catalog::StoreEvent;
 use keypact_data::Command;
 use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk};
 
 use super::feed_files::FeedFileEvent;
 use super::job::JobId;
-use crate::{PeerFrame, SessionId, StoreEvent};
+use crate::{PeerFrame, SessionId};
 
 /// An input to [`Node::step`](crate::Node::step).
 #[derive(Clone, Debug)]

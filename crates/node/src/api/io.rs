@@ -3,6 +3,7 @@
 use core::fmt;
 
 use bytes::Bytes;
+use keypact_catalog::{Roster, StoreRequest};
 use keypact_coordination::raft;
 use keypact_protocol::{GroupId, Lsn, NodeId, SnapshotChunk};
 use keypact_resp::Value;
@@ -10,7 +11,7 @@ use keypact_resp::Value;
 use super::feed_files::FeedFileRequest;
 use super::invalidation::Invalidation;
 use super::job::Job;
-use crate::{PeerFrame, Roster, SessionId, StoreRequest};
+use crate::{PeerFrame, SessionId};
 
 /// Which of the two connections to a peer carries a frame. Frames of one class stay in order unless the connection breaks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,7 +1,8 @@
 //! A node's settings.
 
-use crate::catalog::{CLUSTER_NODES_MAX, CLUSTER_VERSION, Eviction, Feature, Location, Policy};
-use crate::{Catalog, ConfigError, NodeConfig};
+use keypact_catalog::{CLUSTER_NODES_MAX, CLUSTER_VERSION, Catalog, Eviction, Feature, Location, Policy};
+
+use crate::{ConfigError, NodeConfig};
 
 /// A node's settings. Start from [`NodeOptions::new`] and assign fields.
 #[derive(Clone, Debug)]

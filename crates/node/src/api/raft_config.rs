@@ -1,9 +1,10 @@
 //! Derives Raft's settings from a node's.
 
+use keypact_catalog::Member;
 use keypact_coordination::raft;
 use keypact_protocol::{Incarnation, NodeId, Plant, planted};
 
-use crate::{Member, NodeConfig, catalog};
+use crate::NodeConfig;
 
 /// How long small appends wait to be batched: `docs/decisions/0018-fewer-calls-for-many-clients.md`.
 const GATHER_US: u64 = 1_000;
@@ -16,7 +17,7 @@ const APPEND_BYTES: usize = 768 << 10;
 pub(crate) fn founding_config(node: &NodeConfig) -> raft::Config {
     let forgets_loss = planted(Plant::LostFolderFounds) && node.incarnation > Incarnation(1);
     let incarnation = |number: u64| Incarnation(if forgets_loss { 1 } else { number });
-    let founders = catalog::founders(&node.members);
+    let founders = keypact_catalog::founders(&node.members);
     let is_founder = (node.founder || forgets_loss) && founders.iter().any(|member| member.id == node.id.0);
     let member = |member: &Member| (member.node_id(), incarnation(member.incarnation));
     let members = founders.into_iter().filter(|_| is_founder).map(member).collect();

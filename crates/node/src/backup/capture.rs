@@ -247,7 +247,7 @@ impl Capture {
     /// For each member whose gossip writes may be missing: its id, its address, whether it is an edge, and the keyspaces.
     pub(super) fn describe_skipped(&self, cx: &Services<'_>) -> Value {
         let catalog = cx.catalog();
-        let describe = |member: &crate::Member| {
+        let describe = |member: &keypact_catalog::Member| {
             let groups = self.skipped.iter().filter(|(_, node)| *node == member.node_id());
             let names: SortedSet<&String> = groups
                 .filter_map(|(group, _)| Some(&catalog.keyspace(catalog.group(*group)?.keyspace)?.name))

@@ -1,12 +1,12 @@
 //! The definitions of indexes among a backup's rows.
 
 use bytes::Bytes;
+use keypact_catalog::Table;
 use keypact_data::Command;
 use keypact_data::containment::contain;
 use keypact_search::Row;
 
 use super::layout::TABLES;
-use crate::catalog::Table;
 
 /// An index or an alias in a backup.
 #[derive(Debug, Default)]

@@ -1,12 +1,14 @@
 //! What a backup takes from the catalog: the keyspaces, their partitions, and the record tables.
 
 use bytes::BytesMut;
+use keypact_catalog::{
+    Catalog, ExpiryMark, KeyOrdering, KeyspaceDescriptor, Options, Partitioning, Policy, Replication,
+    SPLIT_POINT_BYTES_MAX, Span, Table,
+};
 use keypact_data::backup::put_row;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
-
-use crate::catalog::{ExpiryMark, KeyspaceDescriptor, Options, SPLIT_POINT_BYTES_MAX, Span, Table};
-use crate::{Catalog, KeyOrdering, Partitioning, Policy, Replication};
+use keypact_support::unknown_variant;
 
 /// The tables in a backup, which names them by position: only append.
 pub(super) const TABLES: [Table; 6] =
@@ -80,6 +82,7 @@ pub(super) fn summaries(catalog: &Catalog, keys: &dyn Fn(GroupId) -> u64) -> Vec
 }
 
 /// `KEYSPACE CREATE` cannot express a boundary between keys with the same integer, so such partitions are merged.
+#[warn(clippy::wildcard_enum_match_arm)]
 fn portable_policy(catalog: &Catalog, keyspace: &KeyspaceDescriptor) -> Policy {
     let mut policy = keyspace.policy.clone();
     if policy.replication == Replication::LeaderFollower {
@@ -96,6 +99,7 @@ fn portable_policy(catalog: &Catalog, keyspace: &KeyspaceDescriptor) -> Policy {
                     Some(start.bytes().iter().copied().take(SPLIT_POINT_BYTES_MAX).collect())
                 }
                 KeyOrdering::Integer => Some(start.number()?.to_string().into_bytes()),
+                _ => unknown_variant(),
             }
         });
         policy.split_points = points.collect();

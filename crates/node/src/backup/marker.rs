@@ -5,14 +5,14 @@
 use core::fmt;
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, Feature, KeyspaceDescriptor, KeyspaceState, Restoring, Table, quoted};
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 
 use super::layout;
-use crate::catalog::{Feature, KeyspaceDescriptor, KeyspaceState, Restoring, Table, quoted};
+use crate::LogLevel;
 use crate::services::Services;
-use crate::{Catalog, LogLevel};
 
 const NAME_BYTES_MAX: usize = 64;
 

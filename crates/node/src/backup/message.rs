@@ -1,11 +1,12 @@
 //! Messages between the node that coordinates a backup or restore and the nodes that hold replicas. Any may be lost.
 
 use bytes::Bytes;
+use keypact_catalog::Span;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::repr;
 use serde::{Deserialize, Serialize};
 
 use crate::Traffic;
-use crate::catalog::{Span, repr};
 use crate::services::Services;
 
 /// Pairs an answer with its question.

@@ -15,6 +15,7 @@ mod salvage;
 mod sources;
 
 use bytes::Bytes;
+use keypact_catalog::{Feature, KeyspaceState, Restoring};
 use keypact_data::{Command, describe};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
@@ -28,7 +29,6 @@ use self::message::Message;
 use self::restore::Restore;
 pub use self::salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
 use self::sources::Sources;
-use crate::catalog::{Feature, KeyspaceState, Restoring};
 use crate::inquiry::Ids;
 use crate::services::{Notice, Services};
 use crate::{LogLevel, SessionId, errors};

@@ -18,6 +18,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, Catalog, Feature, RecordChange, System, Table, Update};
 use keypact_data::backup::{self, Operation};
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
@@ -30,10 +31,8 @@ use super::message::{Answer, Question, Subject};
 use super::round::{Round, Versions, to_replicas};
 use super::routing::{Router, batches};
 use super::{SECOND_NS, layout, wake_at};
-use crate::catalog::{Feature, RecordChange, System, Table, Update};
 use crate::inquiry::Ids;
 use crate::services::Services;
-use crate::{CATALOG, Catalog};
 
 const CLOSED: &[u8] = b"closed";
 const LOADING: &[u8] = b"loading";

@@ -1,5 +1,6 @@
 //! Questions to replicas, repeated until each is answered.
 
+use keypact_catalog::PlacementState;
 use keypact_crdt::clock::DotContext;
 use keypact_protocol::{GroupId, NodeId, Wire};
 use keypact_support::sorted::SortedMap;
@@ -7,7 +8,6 @@ use keypact_support::units::MS;
 
 use super::message::{Message, Question, Subject};
 use super::{SECOND_NS, wake_at};
-use crate::catalog::PlacementState;
 use crate::inquiry::{Backoff, Retry};
 use crate::services::Services;
 

@@ -1,5 +1,6 @@
 //! Divides a backup's records among the partitions of the cluster that restores it.
 
+use keypact_catalog::{Catalog, DATABASES, Feature, KeyspaceDescriptor, RecordChange, Table, quoted};
 use keypact_data::acl::User;
 use keypact_data::backup::{Reader, Sink, needs_upgrade};
 use keypact_data::containment::contain;
@@ -13,8 +14,6 @@ use keypact_support::sorted::SortedMap;
 
 use super::layout::{self, TABLES};
 use super::marker::Scope;
-use crate::Catalog;
-use crate::catalog::{DATABASES, Feature, KeyspaceDescriptor, RecordChange, Table, quoted};
 
 /// More than the catalog's tables can hold, counting [`ROW_BYTES`] for each row.
 const ROWS_BYTES_MAX: usize = 256 << 20;
@@ -133,7 +132,7 @@ impl Sink for Dividing<'_> {
         {
             self.catalog.check_user(&user)?;
         }
-        if table == Table::Indexes && !self.catalog.supports(crate::catalog::Feature::Indexes) {
+        if table == Table::Indexes && !self.catalog.supports(keypact_catalog::Feature::Indexes) {
             return Err(ErrorReply::err("the backup has search indexes; upgrade all nodes first"));
         }
         if table == Table::Indexes

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use keypact_catalog::{Catalog, Span, Table};
 use keypact_crdt::clock::DotContext;
 use keypact_data::backup::Page;
 use keypact_data::{Partition, convergent};
@@ -14,8 +15,6 @@ use super::gossip_export::GossipExport;
 use super::message::{Answer, Cut, Hold, Message, Question, Subject};
 use super::round::encode_version;
 use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
-use crate::Catalog;
-use crate::catalog::{Span, Table};
 use crate::inquiry::Ids;
 use crate::jobs::{Lane, Output};
 use crate::services::{Outcome, Services};

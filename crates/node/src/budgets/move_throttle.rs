@@ -4,14 +4,14 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::{Catalog, Placement, PlacementState};
 use keypact_protocol::{GroupId, NodeId, SnapshotRead};
 use keypact_support::units::MS;
 
 use super::CHUNK_BYTES;
 use super::background::WAIT_NS_MAX;
-use crate::catalog::{Placement, PlacementState};
+use crate::NodeIo;
 use crate::timers::{TimerKey, Timers};
-use crate::{Catalog, NodeIo};
 
 /// Unused bandwidth is kept for this long, which makes up for late timers.
 const BURST_NS: u64 = 20 * MS;

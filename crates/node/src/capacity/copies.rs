@@ -1,8 +1,7 @@
 //! The memory of keys that exist twice during a relocation. Limits count each key once, so a copy causes neither evictions nor `OOM`.
 
+use keypact_catalog::Catalog;
 use keypact_protocol::GroupId;
-
-use crate::Catalog;
 
 /// Why limits do not count a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,9 +1,9 @@
 //! Usage against the node's `maxmemory` and each keyspace's `MAXMEMORY`, and what it means for writes.
 
+use keypact_catalog::KeyspaceId;
 use keypact_support::sorted::SortedMap;
 
 use super::growth::Growth;
-use crate::catalog::KeyspaceId;
 
 /// Usage may exceed a limit by this much, or by an eighth of the limit, before writes are paced.
 const SLACK_BYTES: u64 = 1 << 20;

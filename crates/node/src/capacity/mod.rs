@@ -16,8 +16,7 @@ pub(crate) mod limits;
 pub(crate) mod spills;
 pub(crate) mod usage;
 
-use crate::Catalog;
-use crate::catalog::Feature;
+use keypact_catalog::{Catalog, Feature};
 
 /// Whether the nodes exchange [reports](crate::wire::capacity). Until they do, each evicts by itself, and any full disk stops all writes.
 pub(crate) fn is_supported(catalog: &Catalog) -> bool {

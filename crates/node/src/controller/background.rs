@@ -1,11 +1,11 @@
 //! While this node has background work, asks all nodes how their clients fare. The work also runs at other nodes than this one, and
 //! their clients wait for this one too.
 
+use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
 
 use super::message::Message;
 use crate::budgets::LatencyReport;
-use crate::catalog::Feature;
 use crate::services::Services;
 
 pub(super) fn tick(cx: &mut Services<'_>) {

@@ -1,10 +1,10 @@
 //! Tells the other nodes how far the local replicas have [built their indexes](crate::peers::builds). A node without indexes sends nothing.
 
+use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
 
 use super::SECOND_NS;
 use super::message::Message;
-use crate::catalog::Feature;
 use crate::peers::builds::BuildReport;
 use crate::services::Services;
 

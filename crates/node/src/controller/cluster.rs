@@ -7,6 +7,7 @@
 
 use std::fmt::Write;
 
+use keypact_catalog::{Catalog, DEFAULT, DEFAULT_KEYSPACE, Member, Replication};
 use keypact_data::Command;
 use keypact_partitioning::hash::SLOTS;
 use keypact_protocol::{GroupId, NodeId};
@@ -16,9 +17,7 @@ use keypact_support::sorted::SortedMap;
 use super::MILLISECOND_NS;
 use super::reply::{integer, map, text};
 use super::survey::Statuses;
-use crate::catalog::{Catalog, DEFAULT_KEYSPACE, Replication};
 use crate::services::Services;
-use crate::{DEFAULT, Member};
 
 /// A node id in Redis's form: 40 hexadecimal digits.
 pub(super) fn node_name(node: NodeId) -> String {

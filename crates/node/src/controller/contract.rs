@@ -1,13 +1,14 @@
 //! `KEYSPACE CONTRACT`: what a policy promises, in words.
 
+use keypact_catalog::{Atomicity, Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
 use keypact_data::table::TABLE;
 use keypact_data::{Support, convergent};
 use keypact_resp::Value;
 use keypact_support::sorted::CompactSort;
+use keypact_support::unknown_variant;
 use keypact_support::wording::counted;
 
 use super::reply::{map, text};
-use crate::catalog::{Atomicity, Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication};
 
 pub(super) fn contract(name: &str, policy: &Policy, replicas: usize, region_loss: Option<Value>) -> Value {
     let mut fields = vec![("keyspace", text(name)), ("replication", text(policy.replication.name()))];
@@ -56,6 +57,7 @@ pub(super) fn durability(policy: &Policy) -> Durability {
     }
 }
 
+#[warn(clippy::wildcard_enum_match_arm)]
 fn acknowledgement(policy: &Policy, replicas: usize) -> String {
     let acks = policy.acks;
     let others = replicas.saturating_sub(1);
@@ -64,6 +66,7 @@ fn acknowledgement(policy: &Policy, replicas: usize) -> String {
         Replication::Chain => format!("every serving member of the chain ({replicas} when all are up)"),
         Replication::LeaderFollower => format!("the leader and {acks} of {}", counted(others, "follower")),
         Replication::Gossip => format!("the replica that took it and {acks} of {}", counted(others, "other")),
+        _ => unknown_variant(),
     };
     match durability(policy) {
         Durability::Always => format!("The write is synced to disk at {holders}."),
@@ -71,9 +74,11 @@ fn acknowledgement(policy: &Policy, replicas: usize) -> String {
             format!("The write is in memory at {holders}, and is synced to disk within a second.")
         }
         Durability::None => format!("The write is in memory at {holders}. Only checkpoints reach the disk."),
+        _ => unknown_variant(),
     }
 }
 
+#[warn(clippy::wildcard_enum_match_arm)]
 fn reads(policy: &Policy) -> &'static str {
     match policy.reads {
         ReadPolicy::Lease => {
@@ -106,9 +111,11 @@ fn reads(policy: &Policy) -> &'static str {
         ReadPolicy::Stale => {
             "At any replica: a read may miss acknowledged writes, without bound while that replica is cut off."
         }
+        _ => unknown_variant(),
     }
 }
 
+#[warn(clippy::wildcard_enum_match_arm)]
 fn loss(policy: &Policy, replicas: usize) -> String {
     let copies = policy.acks + 1;
     let replicated = match policy.replication {
@@ -126,15 +133,18 @@ fn loss(policy: &Policy, replicas: usize) -> String {
             "A write that has not spread when all replicas that hold it (at least {copies}) are lost permanently, and all but one of \
              concurrent writes to a string or hash field."
         ),
-    };
+    _ => unknown_variant(),
+};
     let unsynced = match durability(policy) {
         Durability::Always => "",
         Durability::EverySec => " A replica that crashes loses up to its last second of writes.",
         Durability::None => " A replica that restarts loses everything since its last checkpoint.",
+        _ => unknown_variant(),
     };
     replicated + unsynced
 }
 
+#[warn(clippy::wildcard_enum_match_arm)]
 fn network_partition(policy: &Policy, replicas: usize) -> String {
     let acks = usize::from(policy.acks);
     let serving = match policy.replication {
@@ -158,11 +168,13 @@ fn network_partition(policy: &Policy, replicas: usize) -> String {
              replicas.",
             if acks == 0 { 1 } else { replicas.saturating_sub(acks).max(acks + 1) }
         ),
+        _ => unknown_variant(),
     };
     serving
         + " Elsewhere only stale reads succeed: other commands get CLUSTERDOWN (not applied) or UNCERTAIN."
 }
 
+#[warn(clippy::wildcard_enum_match_arm)]
 fn atomicity(policy: &Policy) -> String {
     let within = match policy.replication {
         Replication::Gossip => {
@@ -183,6 +195,7 @@ fn atomicity(policy: &Policy) -> String {
         (false, Atomicity::Global) => {
             "MGET, DEL, UNLINK, EXISTS and TOUCH run key by key, and other commands get UNSUPPORTED"
         }
+        _ => unknown_variant(),
     };
     format!(
         "{within}{layout} Across partitions, {across}. Scripts and blocking commands cannot span partitions."

@@ -8,13 +8,13 @@ mod monitor;
 use core::cmp::Reverse;
 
 use bytes::Bytes;
+use keypact_catalog::{GroupDescriptor, PlacementState, Replication};
 use keypact_protocol::{DecodeError, NodeId, Wire};
 use keypact_replication::control::{Decisions, Lease, Phase, Placement};
 use keypact_support::sorted::CompactSort;
 use keypact_support::units::MS;
 
 use super::group::{GroupContext, GroupController};
-use crate::catalog::{GroupDescriptor, PlacementState, Replication};
 use crate::peers::PATIENCE_ROUND_TRIPS;
 use crate::replica::leader_follower::RENEW_MS;
 

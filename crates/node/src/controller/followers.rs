@@ -1,12 +1,12 @@
 //! The `FOLLOWER` commands at the client's node. The catalog's leader runs a fence (`leader/fencing.rs`).
 
+use keypact_catalog::{Attachment, DATABASES, Destination, FollowerRun, NewEpoch, number};
 use keypact_data::{Command, describe};
 
 use super::message::Request;
 use super::reply::{integer, map, refusal};
 use super::requests::{Origin, Requests};
 use crate::SessionId;
-use crate::catalog::{Attachment, DATABASES, Destination, FollowerRun, NewEpoch, number};
 use crate::services::Services;
 
 /// The largest integer in a reply.

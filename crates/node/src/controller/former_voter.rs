@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, Feature};
 use keypact_coordination::raft::{self, Body};
 use keypact_log::CheckpointMeta;
 use keypact_protocol::{Incarnation, NodeId, SnapshotChunk};
@@ -16,8 +17,6 @@ use serde::{Deserialize, Serialize};
 
 use super::SECOND_NS;
 use super::message::Message;
-use crate::CATALOG;
-use crate::catalog::Feature;
 use crate::inquiry::Retry;
 use crate::services::Services;
 

@@ -1,11 +1,11 @@
 //! Keeps a gossip group's membership view in line with its descriptor.
 
 use bytes::Bytes;
+use keypact_catalog::{GroupDescriptor, Placement, PlacementState};
 use keypact_protocol::{DecodeError, NodeId, Wire};
 use keypact_replication::gossip::{Body, Member, Message, Roster, RosterConfig, RosterRecord};
 
 use super::group::{GroupContext, GroupController};
-use crate::catalog::{GroupDescriptor, Placement, PlacementState};
 use crate::replica::gossip::first_view;
 
 /// Replica identities whose writes one group can hold. Each move or replaced directory uses one, until its writes are overwritten.

@@ -3,11 +3,11 @@
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, GroupDescriptor};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use crate::NodeConfig;
-use crate::catalog::{Catalog, GroupDescriptor};
 use crate::peers::Peers;
 
 /// Runs at the catalog's leader. Each new leader rebuilds it from the state that was saved last.

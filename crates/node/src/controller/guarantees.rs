@@ -1,17 +1,19 @@
 //! How the contracts of two policies differ.
 
+use keypact_catalog::{Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication, Survive};
 use keypact_resp::Value;
 use keypact_support::sorted::SortedMap;
+use keypact_support::unknown_variant;
 use keypact_support::wording::counted;
 
 use super::contract::{clauses, durability, refused_commands};
 use super::reply::{map, text};
-use crate::catalog::{Durability, Eviction, Partitioning, Policy, ReadPolicy, Replication, Survive};
 
 /// A policy as it is applied, and the replicas of each partition.
 type Terms<'a> = (&'a Policy, usize);
 
 /// Every guarantee that some policy gives, and whether this one does.
+#[warn(clippy::wildcard_enum_match_arm)]
 fn guarantees((policy, replicas): Terms<'_>) -> [(&'static str, bool); 19] {
     let has_log = policy.replication != Replication::Gossip;
     let is_range = policy.partitioning == Partitioning::Range;
@@ -21,6 +23,7 @@ fn guarantees((policy, replicas): Terms<'_>) -> [(&'static str, bool); 19] {
         ReadPolicy::Lease | ReadPolicy::ReadIndex | ReadPolicy::Tail | ReadPolicy::Any => true,
         ReadPolicy::Leader => policy.is_synchronous() || replicas == 1,
         ReadPolicy::Local | ReadPolicy::Stale => false,
+        _ => unknown_variant(),
     };
     [
         ("Reads are linearizable: they see every acknowledged write.", is_linearizable),

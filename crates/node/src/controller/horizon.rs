@@ -4,6 +4,7 @@
 //! to the leader that granted it. Any other quorum has a voter that made the promise, so the latest horizon among a quorum's earlier
 //! promises bounds all such leases.
 
+use keypact_catalog::{CATALOG, Feature};
 use keypact_coordination::raft::{Promise, Raft, Seat};
 use keypact_protocol::NodeId;
 use keypact_support::sorted::SortedMap;
@@ -11,8 +12,6 @@ use keypact_support::units::MS;
 
 use super::failover::{LEASE_NS, lease_ns_at};
 use super::message::Message;
-use crate::CATALOG;
-use crate::catalog::Feature;
 use crate::services::Services;
 
 /// Voters that are close to each other make short promises, which are too short for a distant replica.

@@ -1,5 +1,9 @@
 //! Builds the replies of `KEYSPACE LIST` and `KEYSPACE INFO`. The fields that show a policy come from the table of options.
 
+use keypact_catalog::{
+    Catalog, DEFAULT_KEYSPACE, Effective, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, OPTIONS,
+    Placement, PlacementState, Policy, Replication, Scope, Span, quoted,
+};
 use keypact_partitioning::range::RangeKey;
 use keypact_resp::Value;
 
@@ -7,11 +11,6 @@ use super::relocation::progress::Board;
 use super::relocation::status::{cancellation, keyspace_fields};
 use super::reply::{integer, map, optional, text};
 use super::survey::Statuses;
-use crate::catalog::option_table::{Effective, OPTIONS, Scope};
-use crate::catalog::{
-    Catalog, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceState, Placement, PlacementState,
-    Policy, Replication, Span, quoted,
-};
 use crate::services::Services;
 
 pub(super) fn find_keyspace<'a>(catalog: &'a Catalog, name: &[u8]) -> Result<&'a KeyspaceDescriptor, String> {

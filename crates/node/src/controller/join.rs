@@ -3,14 +3,13 @@
 //! Invariant: no two directories get the same id and incarnation. The entry that admits a node records the random ticket of the process
 //! that asked, and only that process is told that it was admitted.
 
+use keypact_catalog::{Catalog, Feature, GroupDescriptor, Member, PlacementState, Replication};
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::NodeId;
 
 use super::members::{admission, check_addresses};
 use super::message::Message;
 use super::{Controller, SECOND_NS};
-use crate::Member;
-use crate::catalog::{Catalog, Feature, GroupDescriptor, PlacementState, Replication};
 use crate::services::Services;
 
 /// A refusal ends the joining process, so it needs a catalog that was current at most this long ago.

@@ -4,15 +4,15 @@
 //! or any more, learns the members from its peers: nodes exchange their [`Roster`]s when they connect, when a roster changes, and while
 //! they know no leader. A node with an empty directory asks to be admitted until the catalog lists it.
 
+use keypact_catalog::{
+    CATALOG, CatalogCommand, DEFAULT, GONE_MAX, Member, PlacementState, Replication, Roster, Update,
+};
 use keypact_coordination::raft::{Body, ChangeRefusal, Raft};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
 use keypact_support::sorted::SortedSet;
 
 use super::{MILLISECOND_NS, join, led_term};
-use crate::catalog::{CatalogCommand, PlacementState, Replication, Update};
-use crate::roster::{GONE_MAX, Roster};
 use crate::services::Services;
-use crate::{CATALOG, DEFAULT, Member};
 
 /// The tag of membership proposals. The leader's other tags are higher.
 pub(super) const PROPOSAL_TAG: u64 = 0;

@@ -1,17 +1,17 @@
 //! What the controllers of two nodes send each other. Variants are encoded by position: only append.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use keypact_catalog::{Catalog, Feature, Location, Member, NewEpoch, Options, Swap, System};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
-use keypact_resp::{Limits, Value, ValueParser, Version};
+use keypact_resp::Value;
+use keypact_support::repr;
 use keypact_support::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::relocation::headroom::Headroom;
 use super::relocation::report::Report;
-use crate::catalog::repr::{self, Repr};
-use crate::catalog::{Catalog, Feature, Location, NewEpoch, Options, Swap, System};
+use crate::Traffic;
 use crate::services::Services;
-use crate::{Member, Traffic};
 
 /// Longer messages take the bulk connection, so that they delay no vote.
 const CONTROL_BYTES_MAX: usize = 48 << 10;
@@ -134,7 +134,7 @@ pub(super) enum Message {
     /// From a [stopped](super::stops) replica to the members of its group.
     StoppedAt {
         group: u64,
-        entry: crate::catalog::EntryId,
+        entry: keypact_catalog::EntryId,
     },
     /// The answer of a member that has applied that entry.
     Applied {
@@ -320,20 +320,5 @@ impl Request {
         options.and_then(|options| options.create().ok()).map_or(0, |policy| {
             u64::from(policy.partitions.saturating_sub(NARROW_PARTITIONS_MAX)) * EXTRA_MS_PER_PARTITION
         })
-    }
-}
-
-impl Repr for Value {
-    type Raw = Vec<u8>;
-
-    fn to_raw(&self) -> Vec<u8> {
-        let mut text = BytesMut::new();
-        self.encode(Version::Resp3, &mut text);
-        text.into()
-    }
-
-    fn from_raw(raw: Vec<u8>) -> Option<Value> {
-        let limits = Limits { authenticated: true, ..Limits::default() };
-        ValueParser::new(limits).next(&mut BytesMut::from(&raw[..])).ok()?
     }
 }

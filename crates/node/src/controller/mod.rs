@@ -34,19 +34,15 @@ pub(crate) mod traffic;
 mod uplink;
 
 use bytes::Bytes;
+use cluster::SlotMap;
+use former_voter::FormerVoter;
+use horizon::Horizon;
+use keypact_catalog::{CATALOG, Feature, Member, RecordChange, System, Table, Update};
 use keypact_coordination::raft::{Body, ChangeRefusal};
 use keypact_data::{Command, describe};
 use keypact_partitioning::hash::Slot;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
-
-use crate::catalog::{Feature, RecordChange, System, Table, Update};
-use crate::replica::quarantine::StoppedEntry;
-use crate::services::{Notice, Outcome, Services};
-use crate::{CATALOG, Member, NodeOptions, Order, OrderRefusal, SessionId};
-use cluster::SlotMap;
-use former_voter::FormerVoter;
-use horizon::Horizon;
 use leader::Leader;
 use members::Members;
 use message::{Message, Request};
@@ -61,6 +57,10 @@ use renewal::{Comparison, Renewal};
 use requests::{Origin, Requests};
 use survey::{Query, Statuses, Surveys};
 use uplink::{CatalogLeader, Uplink};
+
+use crate::replica::quarantine::StoppedEntry;
+use crate::services::{Notice, Outcome, Services};
+use crate::{NodeOptions, Order, OrderRefusal, SessionId};
 
 const MILLISECOND_NS: u64 = 1_000_000;
 const SECOND_NS: u64 = 1_000 * MILLISECOND_NS;

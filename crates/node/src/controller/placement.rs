@@ -11,18 +11,17 @@ mod lanes;
 mod regions;
 mod unmet;
 
+use keypact_catalog::{
+    Catalog, DEFAULT, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState, Layout, Location, Member,
+    Partitioning, PlacementState, Policy, REPLICAS_MAX, Replication, Service, Survive, voters_wanted,
+};
 use keypact_partitioning::ring::{Point, Ring, RingConfig};
 use keypact_protocol::{Bug, GroupId, NodeId, Wire};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{CompactSort, SortedMap};
+pub(crate) use unmet::unmet_placements;
 
 use self::lanes::Lanes;
-use crate::catalog::{
-    Catalog, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState, Layout, Location, Partitioning,
-    PlacementState, Policy, REPLICAS_MAX, Replication, Service, Survive, voters_wanted,
-};
-use crate::{DEFAULT, Member};
-pub(crate) use unmet::unmet_placements;
 
 /// Replicas per partition, unless the policy names a number.
 pub(super) const DEFAULT_REPLICAS: usize = 3;

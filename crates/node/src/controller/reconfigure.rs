@@ -3,13 +3,12 @@
 //! The local catalog may be stale. That only delays steps: a replica is removed only for a reason that stays true, and the group itself
 //! decides whether a step is safe.
 
+use keypact_catalog::{CATALOG, DEFAULT, Feature, GroupDescriptor, PlacementState};
 use keypact_coordination::raft::{Body, Change, ChangeRefusal, Member, Membership, Role, Seat};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_support::sorted::SortedSet;
 
-use crate::catalog::{Feature, GroupDescriptor, PlacementState};
 use crate::services::Services;
-use crate::{CATALOG, DEFAULT};
 
 #[derive(Debug, Default)]
 pub(super) struct Reconfiguration {

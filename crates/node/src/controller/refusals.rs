@@ -5,6 +5,7 @@
 //!
 //! Invariant: an entry is never skipped if a replica is known to have applied it, because its client may have had a reply.
 
+use keypact_catalog::{Catalog, Feature, Refusal, Remedy, Update, quoted};
 use keypact_data::{Command, entry};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -14,7 +15,6 @@ use super::message::Request;
 use super::requests::{Origin, Requests};
 use super::survey::{Query, Statuses, Surveys};
 use super::{MILLISECOND_NS, reply};
-use crate::catalog::{Catalog, Feature, Refusal, Remedy, Update, quoted};
 use crate::inquiry::Ids;
 use crate::replica::quarantine::StoppedEntry;
 use crate::services::{Module, Services};

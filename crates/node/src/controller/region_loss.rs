@@ -1,10 +1,10 @@
 //! The part of `KEYSPACE CONTRACT` that says what losing each region does, given where the replicas are now.
 
+use keypact_catalog::{Catalog, GroupDescriptor, KeyspaceDescriptor, PlacementState, Policy, Replication};
 use keypact_resp::Value;
 use keypact_support::sorted::SortedSet;
 
 use super::reply::text;
-use crate::catalog::{Catalog, GroupDescriptor, KeyspaceDescriptor, PlacementState, Policy, Replication};
 use crate::services::Services;
 
 /// From the mildest to the gravest.

@@ -1,4 +1,4 @@
-//! Keeps this node's [lease on the catalog](crate::catalog::CatalogLease).
+//! Keeps this node's lease on the catalog.
 //!
 //! The catalog's leader renews it. Once half of it has passed, the node also compares its catalog with those of the *witnesses*, the nodes
 //! that could lead, and fetches what it lacks. So neither an election nor a hung disk leaves it behind the nodes that it reaches.
@@ -6,6 +6,7 @@
 //! A node that has just started or was stalled has not yet read what others have sent. It falls back on its own catalog only after it has
 //! run without interruption for [`SETTLING_NS`]. While it is cut off, stalls only suspend that count, so that they cannot hold its commands for ever.
 
+use keypact_catalog::{Feature, Member};
 use keypact_protocol::NodeId;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
@@ -13,8 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use super::message::{Message, send_catalog};
 use super::{MILLISECOND_NS, SECOND_NS};
-use crate::Member;
-use crate::catalog::Feature;
 use crate::inquiry::Retry;
 use crate::services::Services;
 

@@ -1,12 +1,12 @@
 //! Requests on their way from this node to the catalog's leader.
 
+use keypact_catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceState};
 use keypact_resp::Value;
 
 use super::MILLISECOND_NS;
 use super::message::{Message, Request};
 use super::uplink::CatalogLeader;
 use crate::SessionId;
-use crate::catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceState};
 use crate::inquiry::{Ids, Retry};
 use crate::services::{Module, Notice, Services};
 

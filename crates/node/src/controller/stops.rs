@@ -5,12 +5,12 @@
 //!
 //! Invariant: a replica is given up only while the members that have applied its entry can commit without it.
 
+use keypact_catalog::{EntryId, Feature};
 use keypact_protocol::{GroupId, NodeId};
 
 use super::message::{Message, Request};
 use super::requests::{Origin, Requests};
 use crate::LogLevel;
-use crate::catalog::{EntryId, Feature};
 use crate::inquiry::Retry;
 use crate::services::Services;
 

@@ -1,5 +1,6 @@
 //! Collects the current status of replicas from the nodes that host them. Needs no catalog quorum.
 
+use keypact_catalog::Feature;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::SortedMap;
 
@@ -7,7 +8,6 @@ use super::message::{Message, ReplicaStatus};
 use super::silence_limit_ns;
 use crate::SessionId;
 use crate::capacity::spills::ResidencyFigures;
-use crate::catalog::Feature;
 use crate::inquiry::{Inquiry, Outstanding};
 use crate::replica::quarantine::StoppedEntry;
 use crate::services::Services;

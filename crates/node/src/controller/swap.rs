@@ -1,12 +1,12 @@
 //! `SWAPDB` at every node. The catalog's leader runs the swap (`leader/swaps.rs`).
 
+use keypact_catalog::{DATABASES, Swap};
 use keypact_data::Command;
 use keypact_resp::Value;
 
 use super::message::Message;
 use super::uplink::CatalogLeader;
 use super::{MILLISECOND_NS, RESUME_TIMER};
-use crate::catalog::{DATABASES, Swap};
 use crate::services::Services;
 
 /// The command's databases, or its error.

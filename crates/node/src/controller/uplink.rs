@@ -1,15 +1,17 @@
 //! A node's link to the catalog's leader: heartbeats and reports go up; orders and, without a vote, catalog entries come down.
 
 use bytes::Bytes;
+use keypact_catalog::{
+    CATALOG, Catalog, Feature, GroupDescriptor, Location, Partitioning, Phase, Replication, Span,
+};
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::message::{Envelope, Heartbeat, LedGroup, Message, send_batched, send_round_trips};
 use super::{MILLISECOND_NS, SECOND_NS, heartbeat_interval_ns, reconfigure, silence_limit_ns};
-use crate::catalog::{Catalog, Feature, GroupDescriptor, Location, Partitioning, Phase, Replication, Span};
+use crate::LogLevel;
 use crate::services::Services;
-use crate::{CATALOG, LogLevel};
 
 /// How often the statistics of range partitions are sent: they decide splits.
 const RANGE_STATISTICS_NS: u64 = SECOND_NS;

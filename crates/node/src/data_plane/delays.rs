@@ -1,7 +1,8 @@
 //! Reports this node's [delays](crate::peers::delays) to its peers, and has the replicas' timeouts follow those of all nodes.
 
+use keypact_catalog::Feature;
+
 use crate::Traffic;
-use crate::catalog::Feature;
 use crate::env::Env;
 use crate::groups::Groups;
 use crate::timers::TimerKey;

@@ -1,8 +1,9 @@
 //! The round that finds the local groups that are working, and tells the other nodes of those that this one leads.
 
+use keypact_catalog::Feature;
+
 use super::DataPlane;
 use crate::Traffic;
-use crate::catalog::Feature;
 use crate::env::Env;
 use crate::progress::Cause;
 use crate::wire::{Frame, Signal};

@@ -1,10 +1,10 @@
 //! Connects the [overlay](crate::overlay) to the rest of the node.
 
 use bytes::Bytes;
+use keypact_catalog::Feature;
 use keypact_protocol::{NodeId, Wire};
 
 use super::DataPlane;
-use crate::catalog::Feature;
 use crate::env::Env;
 use crate::notices::Notice;
 use crate::overlay::Change;

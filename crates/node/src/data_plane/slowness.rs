@@ -1,15 +1,15 @@
 //! Has the replicas give up their roles while this node's [breaker](crate::peers::slowness) is open, and take them back afterwards.
 
+use keypact_catalog::{CATALOG, PlacementState, Replication};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 
 use super::DataPlane;
-use crate::catalog::{PlacementState, Replication};
+use crate::LogLevel;
 use crate::env::{Env, Shared};
 use crate::replica::Replica;
 use crate::replica::chain::CHAIN_LENGTH_MIN;
-use crate::{CATALOG, LogLevel};
 
 /// A node with this much unsent for a peer is saturating its link.
 const SATURATED_BYTES: usize = 64 << 10;

@@ -3,11 +3,11 @@
 //! A *burst* is the plain commands between two other inputs, at one reading of the clocks. They only read, extend a log or leave for another
 //! node, so they turn no feature on. A component that finds all features off stores the burst's number, and skips that check.
 
+use keypact_catalog::{Feature, Restoring};
 use keypact_data::{Command, Flags, Place, transaction};
 use keypact_protocol::Context;
 
 use super::Shared;
-use crate::catalog::{Feature, Restoring};
 
 /// A write of this size fits any log entry, however many arguments it has.
 const PLAIN_BYTES_MAX: usize = 20 << 10;

@@ -3,11 +3,11 @@
 //! The answer depends on the disks' reports, the peers' liveness and the catalog. For example, a Raft group of three bypasses one full
 //! node, but not while another member is down.
 
+use keypact_catalog::GroupDescriptor;
 use keypact_protocol::{GroupId, NodeId};
 
 use super::Shared;
 use crate::capacity;
-use crate::catalog::GroupDescriptor;
 use crate::wire::capacity::DiskSpace;
 
 impl Shared {

@@ -1,9 +1,9 @@
 //! Looks up a group's keyspace in the catalog: the name that messages use for it, and the eviction policy that applies on this node.
 
+use keypact_catalog::{Eviction, KeyspaceDescriptor, Replication};
 use keypact_protocol::GroupId;
 
 use super::Shared;
-use crate::catalog::{Eviction, KeyspaceDescriptor, Replication};
 
 impl Shared {
     /// The name of the group's keyspace, or `catalog`.
@@ -11,8 +11,8 @@ impl Shared {
         let keyspace = self.catalog.group(group).and_then(|group| self.catalog.keyspace(group.keyspace));
         match (keyspace, group) {
             (Some(keyspace), _) => &keyspace.name,
-            (None, crate::CATALOG) => "catalog",
-            (None, crate::DEFAULT) => "default",
+            (None, keypact_catalog::CATALOG) => "catalog",
+            (None, keypact_catalog::DEFAULT) => "default",
             (None, _) => "(dropped)",
         }
     }
@@ -30,7 +30,7 @@ impl Shared {
     pub(crate) fn partition_name(&self, group: GroupId) -> String {
         let keyspace = self.keyspace_name(group);
         match self.partition_number(group) {
-            Some((number, count)) => crate::catalog::partition_name(keyspace, number, count),
+            Some((number, count)) => keypact_catalog::partition_name(keyspace, number, count),
             None if self.catalog.group(group).is_some() => {
                 format!("{keyspace}/{}", self.unrouted_copy(group).unwrap_or("new"))
             }

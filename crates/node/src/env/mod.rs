@@ -13,6 +13,7 @@ pub(crate) mod lease_clock;
 
 use std::collections::VecDeque;
 
+use keypact_catalog::{Catalog, CatalogLease, Feature, Roster};
 use keypact_data::script::Evaluation;
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId, SnapshotRead};
 use keypact_support::sorted::SortedSet;
@@ -21,7 +22,6 @@ use crate::budgets::{Budgets, CHUNK_BYTES, Work, move_throttle};
 use crate::capacity::copies::SecondCopies;
 use crate::capacity::disks::Disks;
 use crate::capacity::limits::Limits;
-use crate::catalog::{CatalogLease, Feature};
 use crate::completion::{Completion, Resume};
 use crate::interpreters::{Interpreters, Runner};
 use crate::jobs::Jobs;
@@ -36,9 +36,7 @@ use crate::timers::{TimerKey, Timers};
 use crate::tracking::Streams;
 use crate::wire::Frame;
 use crate::wire::batch::EncodedBatch;
-use crate::{
-    Catalog, Counters, LogEvent, LogLevel, NodeConfig, NodeIo, NodeOptions, PeerFrame, Roster, Traffic,
-};
+use crate::{Counters, LogEvent, LogLevel, NodeConfig, NodeIo, NodeOptions, PeerFrame, Traffic};
 
 pub(crate) struct Shared {
     pub(crate) options: NodeOptions,
@@ -72,7 +70,7 @@ pub(crate) struct Shared {
     /// The part of it that limits do not count.
     pub(crate) second_copies: SecondCopies,
     pub(crate) spills: crate::capacity::spills::Spills,
-    pub(crate) indexes: crate::catalog::Indexes,
+    pub(crate) indexes: keypact_catalog::Indexes,
     pub(crate) queries: crate::queries::Queries,
     pub(crate) cursors: crate::cursors::Cursors,
     pub(crate) limits: Limits,

@@ -6,13 +6,13 @@
 //! From cluster version 4 on, a space and the name of the user who first saved it may follow.
 
 use bytes::Bytes;
+use keypact_catalog::{Feature, RecordChange, Table, Update};
 use keypact_data::Command;
 use keypact_resp::{ErrorReply, Value};
 
 use super::cursor::{Cursor, Text};
 use super::request::{Origin, Selection};
 use super::task::Lag;
-use crate::catalog::{Feature, RecordChange, Table, Update};
 use crate::command::Caller;
 use crate::services::Services;
 

@@ -1,6 +1,7 @@
 //! Answers consumers' questions from the logs of the partitions that this node leads.
 
 use bytes::Bytes;
+use keypact_catalog::Feature;
 use keypact_coordination::two_phase_commit::TransactionId;
 use keypact_data::Partition;
 use keypact_data::internal::feed::{Log, Point};
@@ -15,7 +16,6 @@ use super::message::{Answer, Ask, Message, Place, Question, Start, Subject, Wind
 use super::retention::{Anchor, Loaded, Retention};
 use super::scans::Scans;
 use super::tag;
-use crate::catalog::Feature;
 use crate::inquiry::Outstanding;
 use crate::jobs::{Lane, Output};
 use crate::services::{Outcome, Services};

@@ -3,15 +3,16 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::Catalog;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::SortedMap;
 
 use super::message::{self, Envelope, Message};
 use super::tag;
+use crate::Traffic;
 use crate::inquiry::Ids;
 use crate::jobs::{Lane, Output};
 use crate::services::Services;
-use crate::{Catalog, Traffic};
 
 /// A frame ends before it exceeds this many messages.
 const FRAME_MESSAGES_MAX: usize = 256;
@@ -24,7 +25,7 @@ pub(super) struct Link {
     outgoing: SortedMap<NodeId, Vec<Envelope>>,
     /// With their senders, which may be this node.
     pub(super) incoming: VecDeque<(NodeId, Envelope)>,
-    /// A catalog revision, and its [keepers](crate::catalog::Topology::log_keepers).
+    /// A catalog revision, and its keepers.
     keepers: (u64, SortedMap<GroupId, GroupId>),
     ids: Ids,
 }

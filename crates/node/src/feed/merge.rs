@@ -14,6 +14,7 @@ use core::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
+use keypact_catalog::Feature;
 use keypact_data::internal::feed::{Point, Record, Share};
 use keypact_protocol::Bug;
 use keypact_resp::ErrorReply;
@@ -25,7 +26,6 @@ use super::output::{Header, Output, Part};
 use super::plan::Plan;
 use super::request::{gap, lost};
 use super::shared_reads::ParkedConsumers;
-use crate::catalog::Feature;
 
 /// A transaction's time is raised to that of its predecessors by at most this much, so that one wrong clock does not last.
 const RAISE_MS_MAX: u64 = 5_000;

@@ -1,14 +1,14 @@
 //! Messages between the node of a feed's consumer and the leaders of its partitions. Any may be lost or repeated.
 
 use bytes::Bytes;
+use keypact_catalog::GroupSet;
 use keypact_coordination::two_phase_commit::TransactionId;
 use keypact_data::internal::feed::{Frontier, Point};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::repr;
 use serde::{Deserialize, Serialize};
 
 use super::retention::Anchor;
-use crate::catalog::GroupSet;
-use crate::catalog::repr::{self, Repr};
 
 /// The coordinator, the epoch and the number of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -34,18 +34,6 @@ pub(super) fn frontier_of(ids: &[Id]) -> Frontier {
     let mut frontier = Frontier::default();
     frontier.extend(ids.iter().copied().map(TransactionId::from));
     frontier
-}
-
-impl Repr for Point {
-    type Raw = (u64, u32);
-
-    fn to_raw(&self) -> (u64, u32) {
-        (self.position, self.tag)
-    }
-
-    fn from_raw((position, tag): (u64, u32)) -> Option<Point> {
-        Some(Point { position, tag })
-    }
 }
 
 /// Where a consumer goes on in a log, and the furthest point that it has seen there.

@@ -29,6 +29,7 @@ mod shared_reads;
 mod task;
 
 use bytes::Bytes;
+use keypact_catalog::{Feature, Table};
 use keypact_data::{Command, describe};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
@@ -45,7 +46,6 @@ use self::request::{Options, Origin, Selection, consumer_name};
 pub use self::retention::RetentionReport;
 use self::shared_reads::{Overlap, SharedReads};
 use self::task::{Finished, Purpose, Ran, Task};
-use crate::catalog::{Feature, Table};
 use crate::command::Caller;
 use crate::inquiry::Ids;
 use crate::services::{Notice, Services};
@@ -127,7 +127,7 @@ fn map<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
 fn info(cx: &Services<'_>, is_latest: bool) -> Value {
     let keyspaces = cx.catalog().topology().user_keyspaces().filter(|it| it.can_be_followed());
     let index_revision =
-        cx.catalog().has_indexes(None).then(|| cx.catalog().table_revision(crate::catalog::Table::Indexes));
+        cx.catalog().has_indexes(None).then(|| cx.catalog().table_revision(keypact_catalog::Table::Indexes));
     let rows = keyspaces.map(|keyspace| {
         let name = ("keyspace", Value::bulk(keyspace.name.clone()));
         let database = ("database", Value::Integer(cx.catalog().database_of(keyspace).into()));

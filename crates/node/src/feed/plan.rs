@@ -1,5 +1,6 @@
 //! Finds the logs that a consumer must follow, from its cursor and the catalog.
 
+use keypact_catalog::{Catalog, GroupSet, Handoff, KeyspaceDescriptor, KeyspaceId};
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 use keypact_support::sorted::{CompactSort, SortedSet};
@@ -8,8 +9,6 @@ use super::cursor::{Cursor, Progress};
 use super::lane::{Lane, LanePhase};
 use super::output::Label;
 use super::request::{Selection, gap};
-use crate::Catalog;
-use crate::catalog::{GroupSet, Handoff, KeyspaceDescriptor, KeyspaceId};
 
 /// A keyspace that a consumer follows.
 pub(super) struct Followed {

@@ -1,14 +1,13 @@
 //! The arguments of the `FEED` commands, and their errors.
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, KEYSPACES_MAX, KeyspaceDescriptor, number, quoted};
 use keypact_data::{Command, glob};
 use keypact_resp::ErrorReply;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 
 use super::cursor::{Cursor, ScanCursor, Text};
-use crate::Catalog;
-use crate::catalog::{KEYSPACES_MAX, KeyspaceDescriptor, number, quoted};
 use crate::services::Services;
 
 const COUNT_DEFAULT: usize = 1_000;

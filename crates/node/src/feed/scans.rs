@@ -1,5 +1,6 @@
 //! The scans of this node's replicas. All state belongs to a lease, so a consumer that leaves costs nothing for long.
 
+use keypact_catalog::{Catalog, Feature};
 use keypact_data::glob;
 use keypact_data::internal::feed::{Point, ScanPage};
 use keypact_protocol::GroupId;
@@ -8,7 +9,6 @@ use keypact_support::sorted::SortedMap;
 use super::message::Answer;
 use super::tag;
 use crate::budgets::Work;
-use crate::catalog::{Catalog, Feature};
 use crate::services::Services;
 
 /// Each open scan adds work to every write of its partition. Further ones wait briefly, and then fail.

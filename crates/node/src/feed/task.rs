@@ -13,6 +13,7 @@ mod parking;
 
 use std::sync::Arc;
 
+use keypact_catalog::GroupSet;
 use keypact_data::internal::feed::Frontier;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
@@ -32,7 +33,6 @@ use super::questions::Questions;
 use super::request::{Options, Origin, Selection, gap};
 use super::shared_reads::ParkedConsumers;
 use super::{SECOND_NS, consumers, info, tag};
-use crate::catalog::GroupSet;
 use crate::jobs::Lane as JobLane;
 use crate::services::Services;
 

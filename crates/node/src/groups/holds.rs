@@ -1,10 +1,10 @@
 //! What a backup, a restore or the consumer of a feed asks the rest of the node to put off.
 
+use keypact_catalog::{Catalog, GroupDescriptor, Relocation};
 use keypact_protocol::GroupId;
 
-use crate::catalog::{GroupDescriptor, Relocation};
+use crate::SessionId;
 use crate::notices::Module;
-use crate::{Catalog, SessionId};
 
 /// The deadlines are advisory and expire by themselves. A backup checks afterwards that nothing interfered.
 #[derive(Clone, Copy, Debug, Default)]

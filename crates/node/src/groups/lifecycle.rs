@@ -6,6 +6,7 @@
 //! ```
 //! After a crash at any step, recovery finds either a complete replica or one that it ignores.
 
+use keypact_catalog::{CATALOG, CatalogWriter, MANIFEST, Member, Refusal, Replication};
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn};
 use keypact_support::sorted::SortedMap;
@@ -13,13 +14,11 @@ use keypact_support::sorted::SortedMap;
 use super::Groups;
 use super::manifest::{Entry, Manifest};
 use super::purge::Purge;
-use crate::catalog::{CatalogWriter, Refusal, Replication};
 use crate::env::Env;
 use crate::notices::Notice;
 use crate::replica::adapter::{Setup, Step};
 use crate::replica::marks::Marks;
 use crate::replica::{self, Replica};
-use crate::{CATALOG, MANIFEST, Member};
 
 /// Checkpoint deletions in flight at once.
 const DELETIONS_MAX: usize = 16;
@@ -139,7 +138,7 @@ impl Lifecycle {
         if self.write.is_none()
             && (core::mem::take(&mut self.is_dirty) || revision != self.persisted_revision)
         {
-            if env.shared.catalog.supports(crate::catalog::Feature::ClusterTime) {
+            if env.shared.catalog.supports(keypact_catalog::Feature::ClusterTime) {
                 self.manifest.time_ms = env.shared.peers.clock.passed_ms();
             }
             let chunks = env.shared.catalog.to_chunks();

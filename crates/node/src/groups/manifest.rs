@@ -4,12 +4,10 @@
 //! and the catalog is the chunks. A directory without one holds groups 1 and 2.
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, DEFAULT, KeyspaceId};
 use keypact_protocol::{GroupId, Incarnation, Lsn};
 use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
-
-use crate::catalog::KeyspaceId;
-use crate::{CATALOG, DEFAULT};
 
 const VERSION: u8 = 1;
 

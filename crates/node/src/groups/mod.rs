@@ -14,6 +14,7 @@ mod sync_timer;
 
 use std::collections::VecDeque;
 
+use keypact_catalog::{CATALOG, Roster};
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn, NodeId};
 use keypact_support::sorted::SortedSet;
@@ -28,7 +29,6 @@ use crate::env::{Env, Shared};
 use crate::replica::Replica;
 use crate::replica::adapter::SyncNeed;
 use crate::timers::TimerKey;
-use crate::{CATALOG, Roster};
 
 /// Records that no reply depends on are synced after this long,
 const LAZY_SYNC_NS: u64 = 200 * MS;
@@ -202,7 +202,8 @@ impl Groups {
             for member in raft.membership().members().iter().filter(|member| roster.node(member.id).is_none())
             {
                 // Only in the founding groups is a member's generation its directory's incarnation.
-                removed.extend((group <= crate::DEFAULT).then_some((member.id, member.incarnation)));
+                removed
+                    .extend((group <= keypact_catalog::DEFAULT).then_some((member.id, member.incarnation)));
                 let last = roster.gone().iter().find(|(id, _)| *id == member.id.0 && group != CATALOG);
                 removed.extend(last.map(|(_, incarnation)| (member.id, Incarnation(*incarnation))));
             }

@@ -5,6 +5,7 @@
 //! ```
 //! Only the last step is recorded, so a restart repeats the others. The same steps rid the log of a damaged file.
 
+use keypact_catalog::{KeyspaceId, KeyspaceState};
 use keypact_protocol::Lsn;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
@@ -13,7 +14,6 @@ use keypact_support::units::MS;
 use super::Groups;
 use super::manifest::Manifest;
 use crate::LogLevel;
-use crate::catalog::{KeyspaceId, KeyspaceState};
 use crate::env::Env;
 use crate::timers::TimerKey;
 

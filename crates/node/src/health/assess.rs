@@ -1,5 +1,6 @@
 //! Derives the conditions from the layout and the nodes' observations.
 
+use keypact_catalog::CATALOG;
 use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
 use keypact_support::wording::counted;
 
@@ -7,7 +8,6 @@ use super::{
     Condition, CrowdedHost, Fault, Health, KeyspaceLayout, Kind, Layout, Observation, PartitionLayout,
     Quorum, Symptom,
 };
-use crate::CATALOG;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NodeState {

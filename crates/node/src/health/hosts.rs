@@ -1,5 +1,6 @@
 //! Partitions that would not survive the loss of one host.
 
+use keypact_catalog::{Hosts, Policy};
 use keypact_protocol::NodeId;
 use keypact_support::sorted::CompactSort;
 use serde::{Deserialize, Serialize};
@@ -7,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::Kind;
 use super::assess::Verdict;
 use super::causes::numbered;
-use crate::catalog::{Hosts, Policy};
 
 /// The nodes that run on one host.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,18 +1,19 @@
 //! What the catalog says should exist, as far as health depends on it.
 
+use keypact_catalog::{
+    CATALOG, Catalog, CoreRow, DEFAULT, Feature, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState,
+    Location, MAJORITY_HOSTS, Placement, PlacementState, Replication, partition_name,
+};
 use keypact_protocol::NodeId;
 use keypact_support::sorted::SortedSet;
+use keypact_support::unknown_variant;
 use keypact_support::wording::counted;
 use serde::{Deserialize, Serialize};
 
 use super::causes::numbered;
 use super::{CrowdedHost, HostLayout};
-use crate::catalog::{
-    Catalog, CoreRow, Feature, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState, Location,
-    MAJORITY_HOSTS, Placement, PlacementState, Replication, partition_name,
-};
+use crate::Node;
 use crate::controller::{target_nodes, unmet_placements};
-use crate::{CATALOG, DEFAULT, Node};
 
 /// What `REPLICAS auto` means in a cluster with enough nodes.
 const AUTO_REPLICAS: usize = 3;
@@ -35,6 +36,7 @@ pub enum Quorum {
 
 impl Quorum {
     /// For a protocol as [`Replication::name`] or a replica's report names it.
+    #[warn(clippy::wildcard_enum_match_arm)]
     pub fn of(replication: &str, acks: usize, replicas: usize) -> Quorum {
         match Replication::from_name(replication) {
             Some(Replication::Raft) => Quorum::Majority,
@@ -43,6 +45,7 @@ impl Quorum {
             Some(Replication::LeaderFollower) => Quorum::Leased((acks + 1).min(replicas.max(1))),
             Some(Replication::Gossip) => Quorum::Leaderless(acks + 1),
             None => Quorum::External,
+            _ => unknown_variant(),
         }
     }
 

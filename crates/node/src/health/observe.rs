@@ -1,5 +1,6 @@
 //! What one node can tell about itself and its groups. Nodes send observations to each other, encoded by position: only append variants.
 
+use keypact_catalog::{CATALOG, Feature};
 use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
@@ -7,12 +8,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::imports::{Imports, STATE_KEY};
 use super::tools::{Followers, ToolFault};
-use crate::catalog::Feature;
+use crate::Node;
 use crate::env::Shared;
 use crate::replica::Replica;
 use crate::replica::adapter::PeerProgress;
 use crate::wire::slowness::Symptom;
-use crate::{CATALOG, Node};
 
 /// A replica lags once it lacks an entry that was committed this many election timeouts ago. A group is stuck after the same time.
 const LIMIT_TIMEOUTS: u64 = 10;

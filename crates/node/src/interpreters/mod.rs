@@ -7,6 +7,7 @@ mod scope;
 
 use std::sync::Arc;
 
+use keypact_catalog::{Catalog, Feature, Table};
 use keypact_data::internal::account::{Account, meter};
 use keypact_data::internal::{Capacity, KillSwitch, LogEnd, Program, program};
 use keypact_data::script::{Attempt, Called, Engine, Evaluation};
@@ -18,11 +19,10 @@ use keypact_support::units::MS;
 
 use self::scope::Scope;
 pub(crate) use self::scope::{Audience, SubscriptionKind};
-use crate::catalog::{Feature, Table};
+use crate::NodeOptions;
 use crate::jobs::Jobs;
 use crate::memory::Memory;
 use crate::wire::script_messages;
-use crate::{Catalog, NodeOptions};
 
 /// The most that one script may write, counting each command's name and lengths.
 const WRITE_BYTES_MAX: usize = 768 << 20;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keypact_catalog::{Routes, topic_of};
 use keypact_data::internal::glob::Budget;
 use keypact_data::internal::{Capacity, LogEnd};
 use keypact_data::script::{Attempt, Environment};
@@ -12,8 +13,6 @@ use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
-
-use crate::catalog::{Routes, topic_of};
 
 /// What an entry may have beside the largest value.
 const ENTRY_MARGIN_BYTES: usize = 32 << 10;

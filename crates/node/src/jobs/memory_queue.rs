@@ -8,6 +8,7 @@
 
 use std::sync::{Arc, Weak};
 
+use keypact_catalog::KeyspaceId;
 use keypact_data::internal::account::{Account, Purpose, Reservation, Shortage, meter};
 use keypact_data::internal::spill::unless_read_fails;
 use keypact_search::QueryMemory;
@@ -18,7 +19,6 @@ use keypact_support::units::MS;
 use super::{Lane, Output};
 use crate::SessionId;
 use crate::api::job::{Job, JobId};
-use crate::catalog::KeyspaceId;
 
 /// A job that was undone asks for this multiple of the memory that it lacked.
 const RETRY_FACTOR: usize = 4;

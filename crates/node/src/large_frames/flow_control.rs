@@ -6,12 +6,12 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
 use super::Link;
-use crate::catalog::Feature;
 use crate::timers::TimerKey;
 use crate::wire::parts::Flow;
 use crate::wire::{Frame, Signal};

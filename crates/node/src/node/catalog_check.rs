@@ -2,7 +2,7 @@
 //!
 //! | the node | a command |
 //! |---|---|
-//! | holds a [lease](crate::catalog::CatalogLease) | runs |
+//! | holds a lease | runs |
 //! | has just started, was stalled, or knows of a newer catalog | waits |
 //! | cannot reach the catalog | runs by the last known definitions, unless it changes an index or its partitions are out of reach too |
 //!
@@ -12,6 +12,7 @@
 //! No lease notices a pause in which both clocks stand still. So under `read-index` a command [needs a round trip](CatalogCheck::needs_round_trip)
 //! instead: the catalog must have been confirmed after it arrived. If that still fails a second after the lease's end, the table applies again.
 
+use keypact_catalog::{Feature, PlacementState, ReadPolicy, Reads, Replication, Table};
 use keypact_data::{Command, Family, Flags, Place, once};
 use keypact_protocol::{Context, GroupId};
 use keypact_resp::ErrorReply;
@@ -19,9 +20,8 @@ use keypact_search::Gather;
 use keypact_support::plant::NodeBug;
 
 use super::Node;
-use crate::catalog::{Feature, PlacementState, ReadPolicy, Replication, Table};
 use crate::env::Shared;
-use crate::{NodeIo, Reads, SessionId};
+use crate::{NodeIo, SessionId};
 
 /// Only so many keys of a command are looked up, because a waiting command is judged repeatedly on the main thread.
 const KEYS_MAX: usize = 256;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use keypact_catalog::DATABASES;
 use keypact_data::Command;
 use keypact_search::{Definition, Gather};
 
 use super::Node;
-use crate::catalog::DATABASES;
 
 /// A name under which clients reach an index.
 #[derive(Clone)]

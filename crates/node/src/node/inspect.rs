@@ -1,5 +1,6 @@
 //! Read-only views of a node.
 
+use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature, Member, PlacementState, Roster};
 use keypact_coordination::raft::{Raft, Seat};
 use keypact_data::Partition;
 use keypact_protocol::{Context, GroupId, Incarnation, NodeId};
@@ -8,13 +9,9 @@ use keypact_support::sorted::CompactSort;
 use super::Node;
 use super::members::Members;
 use super::replicas::Replicas;
-use crate::catalog::{Feature, PlacementState};
 use crate::feed::FeedReader;
 use crate::replica::Replica;
-use crate::{
-    CATALOG, Catalog, Counters, DEFAULT, GoneStatus, Member, NodeConfig, NodeOptions, NodeStatus, Role,
-    Roster, Status,
-};
+use crate::{Counters, GoneStatus, NodeConfig, NodeOptions, NodeStatus, Role, Status};
 
 impl Node {
     /// The node's id.

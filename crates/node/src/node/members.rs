@@ -1,14 +1,14 @@
 //! The members of the cluster as one node sees them: where they are, which it reaches, and how full their disks are.
 
+use keypact_catalog::{Core, CoreRow, Feature, Member, PlacementState, System, host_name};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::{CompactSort, SortedSet};
 
-use crate::catalog::{Core, CoreRow, Feature, PlacementState, System, host_name};
 use crate::env::Shared;
 use crate::health::Quorum;
 use crate::wire::capacity::DiskSpace;
-use crate::{Member, NodeIo, NodeStatus, PeerFrame, Role, Traffic};
+use crate::{NodeIo, NodeStatus, PeerFrame, Role, Traffic};
 
 /// Answers from the catalog and the links to peers. It has no access to replicas or sessions.
 #[derive(Clone, Copy)]

@@ -18,6 +18,7 @@ mod sessions;
 mod tracking;
 mod users;
 
+use keypact_catalog::{Feature, MANIFEST, Member};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Context, NodeId};
 use keypact_support::units::MS;
@@ -25,7 +26,6 @@ use keypact_support::units::MS;
 use crate::acl::Acl;
 use crate::api::job::JobId;
 use crate::backup::Backups;
-use crate::catalog::Feature;
 use crate::command::Caller;
 use crate::controller::Controller;
 use crate::data_plane::DataPlane;
@@ -45,7 +45,7 @@ use crate::session::Sessions;
 use crate::timers::TimerKey;
 use crate::transaction::{TransactionStats, Transactions};
 use crate::wire::Timestamp;
-use crate::{Event, JoinProgress, LogLevel, MANIFEST, Member, NodeIo, Order, OrderRefusal, SessionId};
+use crate::{Event, JoinProgress, LogLevel, NodeIo, Order, OrderRefusal, SessionId};
 
 /// One node of a cluster. See the crate's documentation.
 pub struct Node {
@@ -533,7 +533,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
         }
         Event::LogLong(group) => _ = plane.with_replica(group, env, Replica::compact),
         Event::CatalogStore(event) => {
-            _ = plane.with_replica(crate::CATALOG, env, |replica, env| {
+            _ = plane.with_replica(keypact_catalog::CATALOG, env, |replica, env| {
                 replica.drive(env, |adapter, fx| adapter.on_store_event(event, fx))
             })
         }

@@ -1,13 +1,13 @@
 //! What a server needs for `SAVE`, and what it tells a node about disks, links and gateways.
 
+use keypact_catalog::{Durability, Member};
 use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_support::units::MS;
 
 use super::Node;
-use crate::catalog::Durability;
 use crate::env::Env;
 use crate::wire::capacity::DiskSpace;
-use crate::{JoinProgress, Member, NodeIo};
+use crate::{JoinProgress, NodeIo};
 
 /// A request for checkpoints of all data that the local replicas had when it began.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl Save {
         let is_durable = |group: &GroupId| {
             node.catalog()
                 .group(*group)
-                .map_or(*group == crate::DEFAULT, |it| it.policy.durability != Durability::None)
+                .map_or(*group == keypact_catalog::DEFAULT, |it| it.policy.durability != Durability::None)
         };
         let groups = node.plane.groups.iter().map(|replica| replica.group()).filter(is_durable);
         Save {

@@ -1,18 +1,18 @@
 //! Questions about the replicas that a node hosts.
 
+use keypact_catalog::{DEFAULT, Eviction, Feature, GroupDescriptor, Replication};
 use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::SpillArea;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::SortedMap;
 
 use super::residency::ResidencyReport;
+use crate::SessionId;
 use crate::capacity::spills::ResidencyFigures;
-use crate::catalog::{Feature, GroupDescriptor, Replication};
 use crate::controller::Controller;
 use crate::data_plane::DataPlane;
 use crate::env::Shared;
 use crate::replica::searches::SearchFigures;
-use crate::{DEFAULT, Eviction, SessionId};
 
 /// A read-only view of the local replicas.
 #[derive(Clone, Copy)]
@@ -88,7 +88,7 @@ impl Replicas<'_> {
     pub fn is_leaving(self, group: GroupId) -> bool {
         let placement =
             self.shared.catalog.group(group).and_then(|descriptor| descriptor.placement(self.id()));
-        placement.is_some_and(|placement| placement.state == crate::catalog::PlacementState::Leaving)
+        placement.is_some_and(|placement| placement.state == keypact_catalog::PlacementState::Leaving)
     }
 
     /// Whether a job has the group's partition, which `Node::partition` and `Node::partitions` then leave out.
@@ -162,7 +162,7 @@ impl Replicas<'_> {
 
     /// The sums over the local replicas' search indexes.
     pub fn search_figures(self) -> SearchFigures {
-        let rows = self.shared.catalog.records(crate::catalog::Table::Indexes);
+        let rows = self.shared.catalog.records(keypact_catalog::Table::Indexes);
         let defined = rows.filter(|(_, row)| keypact_search::Row::is_index(row)).count();
         let account = self.shared.jobs.account();
         let mut figures = SearchFigures {

@@ -4,6 +4,7 @@
 //! On a node that is not, they receive nothing, so their state says nothing about the group. The unused replica of group 2 is left
 //! out, and the catalog is reported as the node follows it without a vote.
 
+use keypact_catalog::{CATALOG, DEFAULT, Member};
 use keypact_protocol::Context;
 
 use super::Node;
@@ -13,7 +14,7 @@ use crate::feed::RetentionReport;
 use crate::jobs::JobReport;
 use crate::replica::{Replica, monitor};
 use crate::session::TrackingStats;
-use crate::{CATALOG, DEFAULT, GroupStatus, Member, ReplicaReport, SeatStatus};
+use crate::{GroupStatus, ReplicaReport, SeatStatus};
 
 /// The role in the catalog of a node without a vote.
 const SUBSCRIBER: &str = "subscriber";

@@ -1,10 +1,10 @@
 //! What a driver needs to enforce ACLs.
 
+use keypact_catalog::Table;
 use keypact_data::acl::{Denial, User};
 
 use super::Node;
 use crate::SessionId;
-use crate::catalog::Table;
 
 impl Node {
     /// The users in this node's copy of the catalog. One that cannot be decoded is off and may do nothing.

@@ -3,13 +3,12 @@
 //! The states are hints. They may be late or missing, and only postpone changes that are voluntary. No election and no commit depends on
 //! them. Each rule compares two replicas, so none applies while all are in the same state, as they are after `FT.CREATE`.
 
+use keypact_catalog::{GroupDescriptor, PlacementState};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
-
-use crate::catalog::{GroupDescriptor, PlacementState};
 
 /// A report is forgotten unless it is repeated within this time.
 const EXPIRY_NS: u64 = 5_000 * MS;

@@ -5,14 +5,14 @@
 //!
 //! Invariant: a confirmed time falls only if a majority of the wall clocks is more than twice the skew bound behind it.
 
+use keypact_catalog::{Catalog, Feature};
 use keypact_protocol::{Context, NodeId, Plant, planted};
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
 use super::witnesses::{Interval, Witnesses, offset_ns, wall_offset_ns};
-use crate::catalog::Feature;
 use crate::wire::{Frame, Signal, Timestamp};
-use crate::{Catalog, NodeConfig, PeerFrame, PeerMessage};
+use crate::{NodeConfig, PeerFrame, PeerMessage};
 
 const ROUND_NS: u64 = 90 * MS;
 /// The own clock counts as right if it is ahead of a majority by at most this and the distance, because the others' arrive late.

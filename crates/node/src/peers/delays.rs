@@ -2,13 +2,13 @@
 //!
 //! Timeouts that span a sync follow these sync times, so that slow disks are not taken for failed ones. No lease depends on them.
 
+use keypact_catalog::{GroupDescriptor, Replication};
 use keypact_protocol::NodeId;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
 use crate::NodeOptions;
-use crate::catalog::{GroupDescriptor, Replication};
 use crate::wire::slowness::DelayReport;
 
 /// A report counts for this many election timeouts, in case the one that withdraws it is lost.

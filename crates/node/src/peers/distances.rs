@@ -1,12 +1,12 @@
 //! Probes the round trips to the peers, which the timeouts follow (`docs/decisions/0067-timeouts-follow-round-trips.md`).
 
+use keypact_catalog::{Catalog, Feature, Member};
 use keypact_protocol::NodeId;
 use keypact_support::units::MS;
 
 use super::{Peers, RARE_PING_ROUNDS};
-use crate::catalog::Feature;
 use crate::wire::{Frame, Signal};
-use crate::{Catalog, Member, NodeIo, PeerFrame, Traffic};
+use crate::{NodeIo, PeerFrame, Traffic};
 
 /// A measured peer that shares no group with this node is probed once in this many ping rounds.
 const RARE_PROBE_ROUNDS: u64 = 5 * RARE_PING_ROUNDS;

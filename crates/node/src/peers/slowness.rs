@@ -12,14 +12,15 @@
 mod breaker;
 mod samples;
 
+use keypact_catalog::Catalog;
 use keypact_protocol::NodeId;
 use keypact_support::units::MS;
 
 use self::breaker::Breaker;
 pub(crate) use self::samples::Samples;
 use super::Peers;
+use crate::NodeOptions;
 use crate::wire::slowness::{Symptom, Timings};
-use crate::{Catalog, NodeOptions};
 
 /// A slow node's delay is at least this multiple of the others' median.
 const FACTOR: u64 = 4;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keypact_data::internal::glob::Budget;
 use keypact_protocol::NodeId;
+use keypact_support::repr;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use super::distance::shares_census;
 use super::subscriptions::{KINDS, Kind, Subscriptions, weight};
 use crate::Traffic;
-use crate::catalog::repr;
 use crate::command::tag;
 use crate::services::{Notice, Services};
 

@@ -1,8 +1,8 @@
 //! Which nodes a publisher waits for.
 
+use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
 
-use crate::catalog::Feature;
 use crate::services::Services;
 
 /// With more than this queued for another region or a gateway, publishers wait for it, so that they do not overrun the link.

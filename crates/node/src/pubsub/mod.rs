@@ -14,6 +14,7 @@ mod topics;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, Member};
 use keypact_data::Command;
 use keypact_data::internal::glob::{Budget, TooCostly};
 use keypact_protocol::NodeId;
@@ -26,12 +27,12 @@ use self::scripted::Scripted;
 use self::subscriptions::{Kind, Subscriptions};
 pub(crate) use self::topics::is_totally_ordered;
 use self::topics::{Delay, Topics};
+use crate::SessionId;
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
 use crate::inquiry::{Inquiry, Outstanding};
 use crate::services::{Notice, Services};
 use crate::wire::script_messages::Slice;
 use crate::wire::session::{Message, Tally};
-use crate::{Catalog, Member, SessionId};
 
 /// How long a node's answer is awaited.
 const ANSWER_NS: u64 = 1_000_000_000;

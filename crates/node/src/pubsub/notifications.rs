@@ -9,12 +9,12 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::{Catalog, KeyspaceId, RecordChange, Table, Update};
 use keypact_data::{Command, EventClasses, KeyEvent};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::{PubSub, peers};
-use crate::catalog::{Catalog, KeyspaceId, RecordChange, Table, Update};
 use crate::command::tag;
 use crate::services::Services;
 use crate::wire::session::Message;

@@ -6,6 +6,7 @@
 //! Invariant: a connection's held slices are of one group, and their places ascend in the order in which it has published them.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_support::blob::Blob;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
@@ -14,7 +15,6 @@ use super::subscriptions::Subscriptions;
 use crate::SessionId;
 use crate::command::tag;
 use crate::services::{Notice, Services};
-use crate::wire::blob::Blob;
 use crate::wire::script_messages::{Place, Slice};
 use crate::wire::session::Message;
 

@@ -8,13 +8,12 @@
 //! state is spoiled. Recovery then begins again, and ignores the group's hints up to that record.
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, Feature};
 use keypact_log::{CheckpointMeta, Position, Tail};
 use keypact_protocol::{GroupId, Lsn};
 use keypact_support::plant::NodeBug;
 
 use super::{GroupRecovery, NodeRecovery, StartError, spilling};
-use crate::CATALOG;
-use crate::catalog::Feature;
 use crate::replica::marks::{Label, Marks};
 use crate::replica::{self, hints};
 

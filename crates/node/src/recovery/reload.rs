@@ -3,19 +3,20 @@
 //! A job gives the manifest and that group's share of the data directory to a [`NodeRecovery`], as a start would. It keeps only the
 //! partition, because the replica's protocol is still running.
 
+use keypact_catalog::MANIFEST;
 use keypact_data::Partition;
 use keypact_log::Entry;
 use keypact_protocol::{GroupId, Lsn};
 use keypact_support::plant::NodeBug;
 
 use super::NodeRecovery;
+use crate::NodeOptions;
 use crate::api::stored::StoredState;
 use crate::env::Env;
 use crate::groups::Groups;
 use crate::replica::marks::MARKS;
 use crate::replica::quarantine::ReloadPlan;
 use crate::replica::{self, entries};
-use crate::{MANIFEST, NodeOptions};
 
 const INCOMPLETE: &str = "the checkpoint and the log do not lead to the entry";
 

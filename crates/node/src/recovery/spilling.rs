@@ -1,13 +1,14 @@
 //! Keeps disk keyspaces and feeds within memory while the node starts. Nothing is served yet, so this waits for the disk.
 
 use bytes::Bytes;
+use keypact_catalog::Catalog;
 use keypact_data::internal::spill::SpillArea;
 use keypact_data::{Loader, Partition};
 use keypact_protocol::GroupId;
 
+use crate::NodeOptions;
 use crate::groups::manifest::Manifest;
 use crate::memory::Budget;
-use crate::{Catalog, NodeOptions};
 
 /// The size of the other data is not known yet, so the values of all disk keyspaces get only this fraction of the limit.
 const LIMIT_DIVISOR: u64 = 4;

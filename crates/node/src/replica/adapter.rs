@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::{GroupDescriptor, StoreEvent};
 use keypact_coordination::raft::{self, ChangeRefusal, Raft};
 use keypact_data::Command;
 use keypact_protocol::{
@@ -16,14 +17,13 @@ use keypact_resp::Value;
 
 use super::gossip::{GossipAdapter, Statement};
 use crate::api::job::JobId;
-use crate::catalog::GroupDescriptor;
 use crate::env::Shared;
 use crate::notices::{Call, Module, Notice};
 use crate::peers::delays::Delays;
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::wire::readers::ReaderFrame;
 use crate::wire::{Frame, Token};
-use crate::{LogLevel, NodeIo, NodeOptions, PeerFrame, StoreEvent, Traffic};
+use crate::{LogLevel, NodeIo, NodeOptions, PeerFrame, Traffic};
 
 /// What a protocol is built from, both at recovery and when a replica is created.
 pub(crate) struct Setup<'a> {

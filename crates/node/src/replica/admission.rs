@@ -5,6 +5,7 @@
 //!
 //! To add a reason, add its row. The compiler then demands its condition, and its arm in `Replica::hold`.
 
+use keypact_catalog::ReadPolicy;
 use keypact_data::Command;
 use keypact_protocol::Context;
 use keypact_search::is_part;
@@ -16,7 +17,6 @@ use super::searches::can_ask_leader;
 use super::waiters::{Client, Turn};
 use super::{Freshness, Replica};
 use crate::SessionId;
-use crate::catalog::ReadPolicy;
 use crate::env::{Env, Shared};
 use crate::notices::Module;
 

@@ -5,6 +5,7 @@
 //!
 //! Invariant: an entry is applied only after the reads that must see the state before it, and after the checkpoint that ends before it.
 
+use keypact_catalog::CATALOG;
 use keypact_data::internal::account::Purpose;
 use keypact_data::{Command, Partition};
 use keypact_protocol::Bug;
@@ -14,7 +15,6 @@ use super::adapter::Output;
 use super::entries::{self, Applied, Progress, Undecodable};
 use super::loan::{Borrower, Holding, Loan, Results, STEP_DOWN_NS, Terms};
 use super::quarantine::Failure;
-use crate::CATALOG;
 use crate::api::job::JobId;
 use crate::env::Env;
 use crate::jobs;

@@ -1,6 +1,7 @@
 //! The adapter of chain replication.
 
 use bytes::Bytes;
+use keypact_catalog::{GroupDescriptor, ReadPolicy};
 use keypact_protocol::{Input, Lsn, NodeId, Protocol, ReadLevel, Recover, Wire};
 use keypact_replication::chain::{
     Body, Chain, Config, Managed, ManagedConfig, MemberState, Message, Record, Timer,
@@ -13,7 +14,6 @@ use super::host::{Host, Hosted};
 use super::leader_follower::RENEW_MS;
 use super::leader_follower::quiescence::{Leased, Quiescence};
 use crate::Traffic;
-use crate::catalog::{GroupDescriptor, ReadPolicy};
 use crate::peers::delays::Delays;
 
 /// A chain keeps this many members, however slow they are.

@@ -5,12 +5,12 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::{GroupDescriptor, KeyspaceId};
 use keypact_data::Command;
 use keypact_data::internal::feed::{self, Log, Segment, Setting};
 use keypact_protocol::GroupId;
 
 use super::Core;
-use crate::catalog::{GroupDescriptor, KeyspaceId};
 use crate::env::Env;
 use crate::notices::{Module, Notice, TrimmedSegments};
 

@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, CatalogWriter};
 use keypact_data::Partition;
 use keypact_log::CheckpointMeta;
 use keypact_support::units::MS;
@@ -22,9 +23,7 @@ use super::marks::Marks;
 use super::replay::Replay;
 use super::shrinking::Shrinking;
 use super::snapshots::Snapshots;
-use crate::CATALOG;
 use crate::budgets::{CHUNK_BYTES, Work};
-use crate::catalog::CatalogWriter;
 use crate::env::Env;
 use crate::memory::{Usage, remaining_work};
 use crate::timers::{ReplicaTimer, TimerKey};

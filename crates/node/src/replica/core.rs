@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use keypact_catalog::{DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, PlacementState, ReadPolicy};
 use keypact_coordination::raft::Raft;
 use keypact_crdt::clock::DotContext;
 use keypact_data::convergent::Store;
@@ -23,7 +24,6 @@ use super::gossip::HandoverState;
 use super::loan::{Holding, Terms};
 use crate::NodeConfig;
 use crate::api::job::JobId;
-use crate::catalog::{DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, PlacementState, ReadPolicy};
 use crate::env::{Env, Shared};
 use crate::wire::Token;
 
@@ -49,7 +49,7 @@ pub(crate) struct Core {
     /// The replica has [stopped](super::quarantine) at an entry that another has applied. It takes no entries and serves no reads.
     pub(super) is_left_behind: bool,
     /// The entries that are refused by the catalog in the durable manifest, so that recovery refuses them too.
-    pub(crate) refused: crate::catalog::Refusals,
+    pub(crate) refused: keypact_catalog::Refusals,
 }
 
 impl Core {

@@ -11,10 +11,8 @@
 //! A node that knows of a creation but not of its end passes this check, so it confirms its catalog first (`router/connection.rs`,
 //! `transaction/driver.rs`).
 
+use keypact_catalog::{Catalog, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, Span};
 use keypact_data::Partition;
-
-use crate::Catalog;
-use crate::catalog::{DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, Span};
 
 #[derive(Debug)]
 pub(super) struct Coverage {

@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::{EntryId, Refusals};
 use keypact_data::containment::contain;
 use keypact_data::internal::account::{Account, Purpose};
 use keypact_data::internal::quarantine::note_repeated;
@@ -20,7 +21,6 @@ use super::checkpoint::Checkpoints;
 use super::loan::{Borrower, Terms};
 use super::quarantine::Failure;
 use super::requests::Requests;
-use crate::catalog::{EntryId, Refusals};
 use crate::env::Env;
 use crate::jobs::Output;
 

@@ -6,6 +6,7 @@
 
 use core::ops::ControlFlow;
 
+use keypact_catalog::{Eviction, KeyspaceId};
 use keypact_data::internal::spill::Occupancy;
 use keypact_data::{Command, EvictionPolicy, transaction};
 use keypact_protocol::{GroupId, RequestId};
@@ -18,7 +19,6 @@ use super::requests::Requests;
 use super::searches::Searches;
 use crate::capacity::copies::SecondCopy;
 use crate::capacity::usage::Sample;
-use crate::catalog::{Eviction, KeyspaceId};
 use crate::env::{Env, Shared};
 
 /// A sample is taken anew after this long, and after each eviction.

@@ -235,7 +235,9 @@ impl Replica {
         let request = match entry {
             Some(command) => Request::Propose { id, command },
             // A confirmation of the catalog then rests on no clock, also if this node was paused.
-            None if self.core.group == crate::CATALOG && env.shared.catalog_lease.has_round_trips => {
+            None if self.core.group == keypact_catalog::CATALOG
+                && env.shared.catalog_lease.has_round_trips =>
+            {
                 Request::Read { id, level: ReadLevel::Linearizable }
             }
             None => Request::Read { id, level: self.core.barrier_level() },

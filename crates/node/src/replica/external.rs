@@ -6,12 +6,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, LeaseHolder, StoreEvent, StoreRequest};
 use keypact_protocol::{Delivery, Incarnation, Lsn, NodeId, Refusal, Reply, Request, RequestId};
 use keypact_support::units::MS;
+use keypact_support::unknown_variant;
 
 use super::adapter::{Adapter, Effects, Recovering, Step, StorageRequest, View};
 use crate::env::Shared;
-use crate::{Catalog, LeaseHolder, StoreEvent, StoreRequest};
 
 /// After this long without news from the store, the leader stops judging replicas. After twice as long, no leader is known.
 const SILENCE_NS: u64 = 1_000 * MS;
@@ -61,6 +62,7 @@ fn is_member(shared: &Shared, (node, incarnation): LeaseHolder) -> bool {
 }
 
 impl ExternalCatalog {
+    #[warn(clippy::wildcard_enum_match_arm)]
     fn on_event(&mut self, event: StoreEvent, fx: &mut Effects<'_>) {
         match event {
             StoreEvent::Entry { index, entry, appended_in } => self.on_entry(index, entry, appended_in, fx),
@@ -87,6 +89,7 @@ impl ExternalCatalog {
                 self.step_down(fx);
                 self.barred_term = None;
             }
+            _ => unknown_variant(),
         }
     }
 

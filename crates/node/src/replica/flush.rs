@@ -8,6 +8,7 @@
 
 use core::ops::ControlFlow;
 
+use keypact_catalog::Feature;
 use keypact_data::internal::provisional;
 use keypact_data::{Command, entry};
 use keypact_protocol::{Draft, Request, RequestId, SnapshotInput};
@@ -21,7 +22,6 @@ use super::requests::{Ending, Pending};
 use super::scripts::{Answer, Due, Front, can_evaluate, is_ready};
 use super::searches::Circumstances;
 use super::{Replica, draft, entries, maintenance, monitor};
-use crate::catalog::Feature;
 use crate::env::Env;
 use crate::notices::Notice;
 use crate::progress::Cause;

@@ -8,11 +8,11 @@
 //! ```
 
 use bytes::Buf;
+use keypact_catalog::{Durability, Feature};
 use keypact_log::Position;
 use keypact_protocol::GroupId;
 
 use super::Core;
-use crate::catalog::{Durability, Feature};
 use crate::env::Env;
 
 /// The group of the hints in the write-ahead log. The catalog never allocates this id.

@@ -47,7 +47,7 @@ pub(super) fn encoded(message: &impl Wire) -> Bytes {
 pub(super) fn admit_to_disk<P: Hosted>(message: &P::Message, fx: &mut Effects<'_>) -> bool {
     !fx.shared.disks.is_own_exhausted()
         || P::traffic(message) != Traffic::Bulk
-        || fx.group == crate::CATALOG
+        || fx.group == keypact_catalog::CATALOG
         || fx.shared.exhausted_disk_takes(encoded(message).len() as u64, P::is_snapshot(message))
 }
 

@@ -3,17 +3,18 @@
 pub(crate) mod quiescence;
 
 use bytes::Bytes;
+use keypact_catalog::{Durability, Feature};
 use keypact_protocol::{Input, Lsn, NodeId, Protocol, ReadLevel, Recover, Wire};
 use keypact_replication::control::Frame;
 use keypact_replication::leader_follower::{
     self, Body, Config, LeaderFollower, Managed, ManagedConfig, Message, Record, Timer,
 };
+use keypact_support::unknown_variant;
 
 use self::quiescence::{Leased, Quiescence, hint};
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, SyncNeed, View};
 use super::host::{Host, Hosted};
 use crate::Traffic;
-use crate::catalog::{Durability, Feature};
 use crate::peers::delays::Delays;
 use crate::wire::Token;
 
@@ -24,11 +25,13 @@ pub(crate) const LISTED_BYTES_MAX: usize = 48 * 1024;
 /// Enough for a follower to keep up with an asynchronous leader while its disk syncs.
 const INFLIGHT_ENTRIES_MAX: u64 = 16_384;
 
+#[warn(clippy::wildcard_enum_match_arm)]
 pub(crate) fn durability(policy: Durability) -> leader_follower::Durability {
     match policy {
         Durability::Always => leader_follower::Durability::Synced,
         Durability::EverySec => leader_follower::Durability::Deferred,
         Durability::None => leader_follower::Durability::Unlogged,
+        _ => unknown_variant(),
     }
 }
 

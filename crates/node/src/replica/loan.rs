@@ -5,6 +5,7 @@
 //!
 //! Invariant: lending changes no result. It only delays.
 
+use keypact_catalog::KeyspaceId;
 use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::Occupancy;
 use keypact_data::{ListingId, Partition, Statistics};
@@ -18,7 +19,6 @@ use super::origins::Origins;
 use super::requests::{Origin, Ticket};
 use crate::LogLevel;
 use crate::api::job::JobId;
-use crate::catalog::KeyspaceId;
 use crate::env::Env;
 use crate::interpreters::RunId;
 use crate::jobs::{Claim, Lane, Output, Owner};

@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::Feature;
 use keypact_coordination::two_phase_commit::{Lock, Locks, Mode, TransactionId};
 use keypact_data::transaction::{conflicts, locks_of, partition_lock};
 use keypact_data::{Command, Partition};
@@ -17,7 +18,6 @@ use keypact_support::table::Table;
 use super::readers::staleness::Staleness;
 use super::requests::Origin;
 use super::{Core, Freshness};
-use crate::catalog::Feature;
 use crate::completion::Resume;
 use crate::env::Env;
 use crate::notices::{Module, Notice};

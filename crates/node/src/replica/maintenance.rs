@@ -4,6 +4,7 @@
 //! chooses the entries, which the leader proposes one at a time. Listing, hashing and freeing are local, and run in slices between other
 //! work.
 
+use keypact_catalog::Feature;
 use keypact_data::internal::feed;
 use keypact_data::{Command, ListingId, Partition, entry, once};
 use keypact_protocol::RequestId;
@@ -15,7 +16,6 @@ use super::Core;
 use super::locks::locks_keys;
 use super::reply_expiry::ReplyExpiry;
 use super::requests::{Pending, Requests};
-use crate::catalog::Feature;
 use crate::env::Env;
 use crate::timers::{ReplicaTimer, TimerKey};
 

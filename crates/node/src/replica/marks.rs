@@ -15,6 +15,7 @@
 //! cover entries that a snapshot has since rolled back.
 
 use bytes::Bytes;
+use keypact_catalog::{Durability, Feature, Refusals};
 use keypact_data::Partition;
 use keypact_log::Tail;
 use keypact_protocol::{GroupId, Lsn};
@@ -24,7 +25,6 @@ use serde::{Deserialize, Serialize};
 use super::Core;
 use super::adapter::{PeerProgress, SyncNeed};
 use super::entries::replay;
-use crate::catalog::{Durability, Feature, Refusals};
 use crate::env::{Env, Shared};
 use crate::timers::{ReplicaTimer, TimerKey};
 

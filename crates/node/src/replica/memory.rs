@@ -5,6 +5,7 @@
 //! transfer ends before the log is full.
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, Durability};
 use keypact_log::Tail;
 use keypact_protocol::{NodeId, SnapshotChunk};
 use keypact_support::units::MS;
@@ -17,8 +18,6 @@ use super::old_values::OldValues;
 use super::readers::shipping::Shipping;
 use super::searches::Searches;
 use super::snapshots::Snapshots;
-use crate::CATALOG;
-use crate::catalog::Durability;
 use crate::env::Env;
 use crate::memory::{Memory, Pacer, Usage};
 use crate::timers::{ReplicaTimer, TimerKey};

@@ -72,28 +72,20 @@ pub(crate) mod waiters;
 
 use std::mem;
 
+use adapter::{Adapter, Effects, Recovering, Setup, Step, View};
+pub(crate) use admission::{Admission, Candidate, StreamHead};
 use bytes::Bytes;
+pub(crate) use change_feed::ChangeFeed;
+use checkpoint::Checkpoints;
+use eviction::Evictions;
+pub(crate) use execute::{draft, is_resent_write};
+use keypact_catalog::{CATALOG, DEFAULT, Feature, GroupDescriptor, Replication, Span};
 use keypact_coordination::raft::{Message, Raft};
 use keypact_data::{Partition, entry};
 use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
-
-pub(crate) use self::core::Core;
-use self::readers::staleness;
-use crate::catalog::{Feature, GroupDescriptor, Replication, Span};
-use crate::env::{Env, Shared};
-use crate::memory::Usage;
-use crate::timers::{ReplicaTimer, TimerKey};
-use crate::wire::readers::{ReaderFrame, ReaderMessage};
-use crate::wire::script_messages::Numbering;
-use crate::{CATALOG, DEFAULT, NodeConfig, ReplicaReport};
-use adapter::{Adapter, Effects, Recovering, Setup, Step, View};
-pub(crate) use admission::{Admission, Candidate, StreamHead};
-pub(crate) use change_feed::ChangeFeed;
-use checkpoint::Checkpoints;
-use eviction::Evictions;
-pub(crate) use execute::{draft, is_resent_write};
+use keypact_support::unknown_variant;
 pub(crate) use locks::LockQueue;
 use maintenance::Maintenance;
 use marks::Marks;
@@ -112,7 +104,17 @@ use snapshots::Snapshots;
 use tracking::Tracking;
 use waiters::Waiters;
 
+pub(crate) use self::core::Core;
+use self::readers::staleness;
+use crate::env::{Env, Shared};
+use crate::memory::Usage;
+use crate::timers::{ReplicaTimer, TimerKey};
+use crate::wire::readers::{ReaderFrame, ReaderMessage};
+use crate::wire::script_messages::Numbering;
+use crate::{NodeConfig, ReplicaReport};
+
 /// Begins to build the protocol that the group's policy names.
+#[warn(clippy::wildcard_enum_match_arm)]
 pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Recovering>, String> {
     let reader = setup.descriptor.reader(setup.options.config.id);
     match setup.descriptor.policy.replication {
@@ -123,6 +125,7 @@ pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Re
         Replication::LeaderFollower => leader_follower::begin(setup, meta),
         Replication::Raft => raft::begin(setup, meta),
         Replication::Gossip => gossip::begin(setup, meta),
+        _ => unknown_variant(),
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Nothing here changes what the replica does. At each flush, [`Monitor`] compares the protocol's view with that of the last one.
 
+use keypact_catalog::{CATALOG, PlacementState};
 use keypact_data::Partition;
 use keypact_protocol::NodeId;
 use keypact_support::units::MS;
@@ -12,11 +13,10 @@ use super::raft::seat_name;
 use super::readers::staleness::Staleness;
 use super::relocation::Ownership;
 use super::snapshots::Snapshots;
-use crate::catalog::PlacementState;
 use crate::env::{Env, Shared};
 use crate::notices::{Module, Notice};
 use crate::wire::Token;
-use crate::{CATALOG, GroupStatus, PeerReport, ReplicaReport, SeatStatus};
+use crate::{GroupStatus, PeerReport, ReplicaReport, SeatStatus};
 
 /// A replica that is behind counts as stalled after this many election timeouts without progress.
 const STALL_TIMEOUTS: u64 = 10;

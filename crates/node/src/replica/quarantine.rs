@@ -11,6 +11,7 @@
 //!
 //! Invariant: no reply, checkpoint or snapshot shows a half-applied entry.
 
+use keypact_catalog::{Catalog, EntryId, Feature, Refusal, Refusals};
 use keypact_data::internal::quarantine::{
     describe, discard_state, is_from_client, note_repeated, take_failed_expiry,
 };
@@ -29,7 +30,6 @@ use super::snapshots::Snapshots;
 use super::{Core, is_resent_write};
 use crate::LogLevel;
 use crate::api::job::JobId;
-use crate::catalog::{Catalog, EntryId, Feature, Refusal, Refusals};
 use crate::env::Env;
 use crate::jobs::{Lane, Output, Owner};
 

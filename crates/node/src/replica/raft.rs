@@ -5,6 +5,7 @@ mod distances;
 use core::cmp::Reverse;
 
 use bytes::Bytes;
+use keypact_catalog::{Feature, GroupDescriptor};
 use keypact_coordination::raft::{self, Body, ChangeRefusal, Message, Raft, Role, Seat};
 use keypact_protocol::{
     Draft, Incarnation, Input, Lsn, NodeId, Protocol, ReadLevel, Recover, RecoveryError, RequestId, Wire,
@@ -15,7 +16,6 @@ use keypact_support::units::MS;
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, SyncNeed, View};
 use super::host::{Host, Hosted};
 use crate::api::raft_config::{config, founding_config};
-use crate::catalog::{Feature, GroupDescriptor};
 use crate::peers::delays::Delays;
 use crate::{LogLevel, NodeConfig, PeerMessage, Traffic};
 
@@ -35,7 +35,8 @@ pub(super) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Re
     let node = &setup.options.config;
     let founders = &setup.descriptor.founders;
     // The founders of group 2 have had their replicas since the start, so one created from a descriptor always joins.
-    let is_founder = setup.group != crate::DEFAULT && founders.contains(&(node.id, setup.generation));
+    let is_founder =
+        setup.group != keypact_catalog::DEFAULT && founders.contains(&(node.id, setup.generation));
     let config = config(node, setup.generation, if is_founder { founders.clone() } else { Vec::new() });
     Ok(Box::new(Raft::begin(config, meta, setup.seed).map_err(|error| error.to_string())?))
 }
@@ -242,7 +243,7 @@ impl Adapter for RaftAdapter {
     }
 
     fn flush(&mut self, fx: &mut Effects<'_>) {
-        if fx.group == crate::CATALOG && fx.shared.catalog.supports(Feature::Keyspaces) {
+        if fx.group == keypact_catalog::CATALOG && fx.shared.catalog.supports(Feature::Keyspaces) {
             self.announce_commits();
         }
         self.follow_distances(fx);

@@ -1,12 +1,12 @@
 //! Answers writes that would change nothing as lease reads. A set that deduplicates, for example, gets mostly such `SADD`s.
 
+use keypact_catalog::ReadPolicy;
 use keypact_data::Command;
 use keypact_protocol::ReadLevel;
 use keypact_resp::Value;
 
 use super::Core;
 use super::eviction::Evictions;
-use crate::catalog::ReadPolicy;
 use crate::env::Env;
 use crate::wire::Token;
 

@@ -6,6 +6,7 @@
 //! The leader also logs what the catalog implies and its partition lacks. That ends fences and imports, and repeats the steps that an
 //! asynchronous failover has undone.
 
+use keypact_catalog::{Catalog, Feature, Fences, GroupDescriptor, Phase, Span};
 use keypact_data::internal::RetiredTable;
 use keypact_data::{Command, relocation};
 use keypact_protocol::{Bug, GroupId};
@@ -15,13 +16,12 @@ use super::Core;
 use super::coverage::Coverage;
 use super::origins::Origins;
 use super::requests::Origin;
+use crate::SessionId;
 use crate::budgets::retired::RETIRED_BYTES_MIN;
-use crate::catalog::{Feature, Fences, GroupDescriptor, Phase, Span};
 use crate::env::{Env, Shared};
 use crate::notices::Module;
 use crate::progress::{Cause, round_ns};
 use crate::timers::{ReplicaTimer, TimerKey};
-use crate::{Catalog, SessionId};
 
 /// Held commands do not time out for this long, which covers the election of another catalog leader.
 const PATIENCE_NS: u64 = 10_000 * MS;

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, Catalog, CatalogLoader};
 use keypact_data::{Loader, Partition};
 use keypact_protocol::{GroupId, SnapshotChunk};
 
@@ -14,11 +15,9 @@ use super::checkpoint::Checkpoints;
 use super::searches::Searches;
 use super::{Core, residency};
 use crate::api::job::JobId;
-use crate::catalog::CatalogLoader;
 use crate::env::Env;
 use crate::jobs::{Jobs, Output};
 use crate::memory::Usage;
-use crate::{CATALOG, Catalog};
 
 /// While the disk hangs, successive leaders may each start a snapshot. This bounds the writes queued for abandoned ones.
 const ABANDONED_WRITES_MAX: u32 = 8;

@@ -4,6 +4,7 @@
 //! state. This file gives them the requests and events, and tells the protocol the outcome.
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, Feature};
 use keypact_data::Partition;
 use keypact_protocol::{Bug, Lsn, NodeId, SnapshotChunk, SnapshotInput, SnapshotRead};
 
@@ -13,11 +14,10 @@ use super::marks::Label;
 use super::reload::Reload;
 use super::snapshots::{Loaded, Written};
 use super::{Replica, empty_partition};
-use crate::catalog::Feature;
 use crate::env::Env;
 use crate::notices::Notice;
 use crate::wire::{Frame, capacity};
-use crate::{CATALOG, LogLevel, Traffic};
+use crate::{LogLevel, Traffic};
 
 /// The log and the checkpoints.
 impl Replica {

@@ -5,6 +5,7 @@
 
 use keypact_data::internal::{Extent, KeyLog};
 use keypact_protocol::{Bug, GroupId, NodeId, RequestId};
+use keypact_support::blob::Blob;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
@@ -17,7 +18,6 @@ use crate::notices::{Module, Notice};
 use crate::timers::{ReplicaTimer, TimerKey};
 use crate::tracking::Reporter;
 use crate::wire::Frame;
-use crate::wire::blob::Blob;
 use crate::wire::session::Message;
 use crate::wire::tracking::{Event, Report, StreamId};
 use crate::{SessionId, Traffic};
@@ -123,7 +123,7 @@ impl Tracking {
         }
         let keyspace = core.descriptor.as_ref().and_then(|own| env.shared.catalog.keyspace(own.keyspace));
         let is_source = core.leads()
-            && core.group != crate::CATALOG
+            && core.group != keypact_catalog::CATALOG
             && ownership.is_in_service()
             && env.shared.tracking.has_subscribers()
             && keyspace.is_some_and(|keyspace| !keyspace.is_system());

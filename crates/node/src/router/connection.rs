@@ -9,6 +9,7 @@ mod stray_writes;
 mod swaps;
 mod unused_database;
 
+use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature, Reads, Table};
 use keypact_data::internal::{Owner, is_read_only_call, transaction_covers_keyspace};
 use keypact_data::{Command, Family, Partition, Place, script, transaction};
 use keypact_protocol::{GroupId, NodeId};
@@ -25,13 +26,12 @@ use super::supervision::Supervision;
 use super::sync_wait::SyncWait;
 use super::{Input, Milestone, Routing, SWEEP_NS, Scope};
 use crate::api::job::JobId;
-use crate::catalog::{Feature, Table};
 use crate::completion::{Ending, Resume};
 use crate::env::{Env, Shared};
 use crate::notices::{Call, IndexDrop, Module};
 use crate::wire::Token;
 use crate::wire::script_messages::Slice;
-use crate::{CATALOG, Catalog, DEFAULT, ForwardReply, Reads, SessionId, errors};
+use crate::{ForwardReply, SessionId, errors};
 
 /// The module that answers a command, if the router does not.
 fn module_of(command: &Command) -> Option<Module> {
@@ -150,7 +150,7 @@ pub(super) struct Connection {
     /// What is left of the barrier once it has deleted its keys.
     index_drop: Option<Box<IndexDrop>>,
     /// The barrier keeps its temporary index from expiring.
-    index_use: Option<crate::catalog::IndexUse>,
+    index_use: Option<keypact_catalog::IndexUse>,
 }
 
 impl Connection {

@@ -1,5 +1,6 @@
 //! `READONLY`, `READWRITE`, `SESSION` and `WAIT`. They rest on the position of the connection's last write in each group.
 
+use keypact_catalog::{Catalog, DEFAULT_KEYSPACE, Feature, GROUPS_MAX, KeyspaceId};
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -10,11 +11,10 @@ use keypact_support::units::MS;
 use super::connection::Streams;
 use super::queue::Queue;
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
-use crate::catalog::{DEFAULT_KEYSPACE, Feature, GROUPS_MAX, KeyspaceId};
 use crate::env::Env;
 use crate::replica::monitor;
 use crate::wire::{Frame, Signal, Token};
-use crate::{Catalog, SessionId, Traffic, errors};
+use crate::{SessionId, Traffic, errors};
 
 /// Begins every session token. Each written group adds `-group.term.index`.
 const TOKEN_PREFIX: &str = "s1";

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::{Catalog, DATABASES, DEFAULT, KeyspaceState, Partitioning, ReadPolicy, Span};
 use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
 use keypact_protocol::{Bug, GroupId};
 use keypact_resp::{Bulks, Value};
@@ -14,12 +15,11 @@ use super::queue::Request;
 use super::slot_keys::SlotScan;
 use super::supervision::Supervision;
 use super::{Scope, pattern, scan_cursor};
-use crate::catalog::{DATABASES, KeyspaceState, Partitioning, Span};
 use crate::cursors::Page;
 use crate::env::Shared;
+use crate::errors;
 use crate::wire::resp_value::elements;
 use crate::wire::value;
-use crate::{Catalog, DEFAULT, ReadPolicy, errors};
 
 /// One `SCAN` call continues into further partitions until it has found this many keys,
 const SCAN_KEYS: usize = 10;

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use keypact_catalog::CATALOG;
 use keypact_data::internal::ReadReply;
 use keypact_data::{Command, once};
 use keypact_protocol::{GroupId, NodeId};
@@ -28,7 +29,7 @@ use crate::timers::TimerKey;
 use crate::wire::batch::SHORT_BYTES_MAX;
 use crate::wire::forwarding::{ForwardId, encode_before_value};
 use crate::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Token, value};
-use crate::{CATALOG, Forward, ForwardReply, PeerMessage, Resolution, SessionId, Traffic, errors};
+use crate::{Forward, ForwardReply, PeerMessage, Resolution, SessionId, Traffic, errors};
 
 const STREAMS_MAX: usize = 65_536;
 /// Commands of one stream that wait for their turn. More are refused, and the sender tries again once these are answered.

@@ -3,12 +3,11 @@
 //! A local replica knows its leader. For other groups the router guesses, starting from the descriptor, and learns from redirects.
 //! Every gossip replica leads, so the first guess for such a group is the nearest.
 
+use keypact_catalog::{Catalog, DEFAULT, Feature, GroupDescriptor, Placement, PlacementState, ReadPolicy};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::plant::NodeBug;
 use keypact_support::table::Table;
 
-use crate::DEFAULT;
-use crate::catalog::{Catalog, Feature, GroupDescriptor, Placement, PlacementState, ReadPolicy};
 use crate::env::Shared;
 use crate::groups::Groups;
 use crate::replica::Replica;

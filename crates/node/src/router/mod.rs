@@ -27,16 +27,20 @@ mod supervision;
 mod sync_wait;
 mod temporary;
 
+use connection::Connection;
+use keypact_catalog::{Attachment, Catalog, Swap};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::table::Table;
 use keypact_support::units::MS;
+use leaders::Leaders;
+pub(crate) use queue::Recipient;
+pub(crate) use stream::RETENTION_MARGIN_MS;
 
 pub(crate) use self::fan_out::goes_key_by_key;
 pub(crate) use self::milestones::Milestone;
 use self::reporters::Reporters;
 use crate::api::job::JobId;
-use crate::catalog::{Attachment, Catalog, Swap};
 use crate::completion::{Completion, Origin, Resume};
 use crate::env::{Env, Shared};
 use crate::groups::Groups;
@@ -46,10 +50,6 @@ use crate::timers::TimerKey;
 use crate::wire::script_messages::Slice;
 use crate::wire::{Inquiry, StreamStatus, Token};
 use crate::{ForwardReply, Resolution, SessionId};
-use connection::Connection;
-use leaders::Leaders;
-pub(crate) use queue::Recipient;
-pub(crate) use stream::RETENTION_MARGIN_MS;
 
 /// How often waiting commands are retried and checked against their deadlines.
 const SWEEP_NS: u64 = 50 * MS;

@@ -21,6 +21,6 @@ pub(super) fn literal_prefix(command: &Command) -> Option<Vec<u8>> {
         byte => Some(byte),
     });
     // Only a keyspace's name and the colon after it matter.
-    let prefix: Vec<u8> = literals.take(crate::catalog::NAME_BYTES_MAX + 1).collect();
+    let prefix: Vec<u8> = literals.take(keypact_catalog::NAME_BYTES_MAX + 1).collect();
     (!prefix.is_empty()).then_some(prefix)
 }

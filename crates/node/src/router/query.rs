@@ -1,6 +1,7 @@
 //! The fan-out of a query. Every round goes to all partitions that can hold keys of the index, and fails if one of them does.
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, Feature};
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
@@ -10,7 +11,6 @@ use keypact_support::sorted::SortedMap;
 use super::cursor;
 use super::fan_out::Progress;
 use super::supervision::Supervision;
-use crate::catalog::{Catalog, Feature};
 use crate::cursors::{Bookmark, Page};
 use crate::env::Shared;
 

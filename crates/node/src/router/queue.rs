@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use keypact_catalog::{Attachment, Catalog, ReadPolicy};
 use keypact_data::internal::account::refusal::TOO_LARGE;
 use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::internal::sequence::{self, CarriedReads};
@@ -11,12 +12,11 @@ use keypact_resp::Value;
 
 use super::milestones::{Milestone, Milestones};
 use super::supervision::Supervision;
-use crate::catalog::{Attachment, ReadPolicy};
 use crate::completion::Resume;
 use crate::env::Env;
 use crate::notices::{Module, Notice};
 use crate::wire::script_messages::{self, Slice};
-use crate::{Catalog, SessionId, errors};
+use crate::{SessionId, errors};
 
 /// Codes that say that one attempt was not applied. They say nothing of an earlier one.
 const REFUSALS: [&str; 5] = ["CLUSTERDOWN", "TRYAGAIN", "OOM", "WRONGPARTITION", "LOADING"];

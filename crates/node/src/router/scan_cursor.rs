@@ -4,10 +4,9 @@
 //! is created, dropped or relocated. For JavaScript clients it stays below 2^53 for the first million groups. That leaves room for the
 //! whole position only in the first 1,024; in later ones it is rounded down, which can repeat a key but never skip one.
 
+use keypact_catalog::DEFAULT;
 use keypact_data::CURSOR_BITS;
 use keypact_protocol::GroupId;
-
-use crate::DEFAULT;
 
 const EXACT_GROUPS: u64 = 1 << 10;
 const ROUNDED: u64 = EXACT_GROUPS << CURSOR_BITS;

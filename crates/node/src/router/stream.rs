@@ -15,6 +15,7 @@ mod tracking;
 
 use std::collections::VecDeque;
 
+use keypact_catalog::{Catalog, Feature, KeyspaceId, ReadPolicy};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -24,7 +25,6 @@ pub(crate) use self::resend::RETENTION_MARGIN_MS;
 use super::leaders::Target;
 use super::queue::{Attempts, Header, Queue, Recipient, Request};
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
-use crate::catalog::{Catalog, Feature, KeyspaceId, ReadPolicy};
 use crate::completion::Resume;
 use crate::env::Env;
 use crate::replica::requests::{Origin, Ticket};

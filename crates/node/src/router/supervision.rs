@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use keypact_catalog::KeyspaceId;
 use keypact_data::entry;
 use keypact_protocol::Bug;
 use keypact_resp::{ErrorReply, Value};
@@ -13,7 +14,6 @@ use keypact_support::units::MS;
 
 use crate::SessionId;
 use crate::api::job::JobId;
-use crate::catalog::KeyspaceId;
 use crate::env::{Env, Shared};
 use crate::jobs::{Jobs, Owner, QueryOwner};
 

@@ -3,6 +3,7 @@
 //! A leader's `matched` would not do: under `DURABILITY everysec` followers acknowledge before they sync, and a Raft leader can commit
 //! without its own disk.
 
+use keypact_catalog::{Catalog, Durability, GroupDescriptor};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -11,10 +12,9 @@ use keypact_support::sorted::SortedSet;
 use super::Scope;
 use super::connection::Streams;
 use super::consistency::{Written, deadline_ns, integer, last_writes, poll_interval_ns};
-use crate::catalog::{Durability, GroupDescriptor};
 use crate::env::Env;
 use crate::wire::{Frame, Signal, Token};
-use crate::{Catalog, SessionId, Traffic};
+use crate::{SessionId, Traffic};
 
 /// The disks of leaders (0 or 1) and of other replicas.
 type Disks = (i64, i64);

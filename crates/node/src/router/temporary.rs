@@ -1,11 +1,11 @@
 //! Notes the uses of temporary indexes, and holds the commands for one that is expiring (`search/expiry.rs`).
 
 use bytes::Bytes;
+use keypact_catalog::{IndexUse, index_key};
 use keypact_data::{Command, Family};
 use keypact_search::Gather;
 
 use super::queue::Request;
-use crate::catalog::{IndexUse, index_key};
 use crate::env::{Env, Shared};
 
 /// The key of the temporary index that the command names, if it names one.

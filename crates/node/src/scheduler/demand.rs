@@ -1,9 +1,9 @@
 //! What a command asks of the scheduler, by its keyspace and its user.
 
+use keypact_catalog::Catalog;
 use keypact_data::{Command, Family, Place, once};
 
 use super::{Demand, Tenant, weight};
-use crate::Catalog;
 
 /// Stands for the keyspace of a database that has none yet.
 const NO_KEYSPACE: u32 = u32::MAX;

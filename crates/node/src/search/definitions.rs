@@ -1,10 +1,9 @@
 //! `FT._LIST`, and `FT._DEFINITIONS`, from which imports and standbys copy indexes exactly. The router has confirmed the catalog for them.
 
+use keypact_catalog::Indexes;
 use keypact_data::Command;
 use keypact_resp::Value;
 use keypact_search::Row;
-
-use crate::catalog::Indexes;
 
 pub(super) fn list(indexes: &Indexes, database: u8, request: &Command) -> Value {
     match request.spec().name {

@@ -13,6 +13,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, ExpiryMark, Member, RecordChange, Table, Update, index_key, quoted};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_search::Definition;
@@ -22,10 +23,9 @@ use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use super::deletion::Deletion;
-use crate::catalog::{Catalog, ExpiryMark, RecordChange, Table, Update, index_key, quoted};
 use crate::inquiry::{Ids, Retry};
 use crate::services::{Notice, Services};
-use crate::{LogLevel, Member, Traffic};
+use crate::{LogLevel, Traffic};
 
 const TIMER: u64 = u64::MAX;
 const FIRST_TAG: u64 = 1 << 62;

@@ -12,6 +12,9 @@ mod vacancy;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keypact_catalog::{
+    Catalog, DATABASES, ExpiryMark, Indexes, RecordChange, Replication, Table, Update, index_key,
+};
 use keypact_data::Command;
 use keypact_data::containment::contain;
 use keypact_protocol::GroupId;
@@ -22,9 +25,6 @@ use keypact_support::sorted::SortedSet;
 
 use self::expiry::Expiry;
 use self::vacancy::VacancyCheck;
-use crate::catalog::{
-    Catalog, DATABASES, ExpiryMark, Indexes, RecordChange, Replication, Table, Update, index_key,
-};
 use crate::command::Caller;
 use crate::errors::has_code;
 use crate::inquiry::Outstanding;

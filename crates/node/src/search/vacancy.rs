@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keypact_catalog::Catalog;
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::Definition;
 use keypact_support::sorted::CompactSort;
 
-use crate::catalog::Catalog;
 use crate::errors;
 
 const FIRST_CURSOR: Bytes = Bytes::from_static(b"0");

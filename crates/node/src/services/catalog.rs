@@ -1,10 +1,9 @@
 //! Reading and changing the catalog.
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, CatalogLease};
 
 use super::{Module, Notice, Services};
-use crate::Catalog;
-use crate::catalog::CatalogLease;
 use crate::env::lease_clock::LeaseClock;
 use crate::notices::Call;
 
@@ -14,17 +13,17 @@ impl Services<'_> {
     }
 
     /// The catalog, with its decoded table of search indexes.
-    pub(crate) fn indexes(&mut self) -> (&Catalog, &crate::catalog::Indexes) {
+    pub(crate) fn indexes(&mut self) -> (&Catalog, &keypact_catalog::Indexes) {
         let shared = &mut *self.env.shared;
         (&shared.catalog, shared.indexes.follow(&shared.catalog))
     }
 
     /// The indexes as of the last [`Notice::CatalogChanged`], or later.
-    pub(crate) fn known_indexes(&self) -> &crate::catalog::Indexes {
+    pub(crate) fn known_indexes(&self) -> &keypact_catalog::Indexes {
         &self.env.shared.indexes
     }
 
-    pub(crate) fn last_index_uses(&mut self) -> &mut crate::catalog::LastUses {
+    pub(crate) fn last_index_uses(&mut self) -> &mut keypact_catalog::LastUses {
         &mut self.env.shared.indexes.last_uses
     }
 

@@ -1,12 +1,12 @@
 //! Replies to clients, and the routing of commands.
 
+use keypact_catalog::Attachment;
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::{Milestone, Module, Routing, Services};
 use crate::api::invalidation::Invalidation;
-use crate::catalog::Attachment;
 use crate::env::Env;
 use crate::router::{Recipient, Router};
 use crate::wire::Token;
@@ -129,7 +129,7 @@ impl<'b> Services<'b> {
     }
 
     /// Whether no command that this node routed before the swap began is still in flight.
-    pub(crate) fn is_drained_for(&self, swap: crate::catalog::Swap) -> bool {
+    pub(crate) fn is_drained_for(&self, swap: keypact_catalog::Swap) -> bool {
         self.plane.router.is_drained_for(swap, self.catalog())
     }
 

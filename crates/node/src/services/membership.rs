@@ -1,10 +1,11 @@
 //! Changes this node's roster, and sends it to its peers.
 
+use keypact_catalog::{Member, Roster};
 use keypact_protocol::NodeId;
 
 use super::{Notice, Services};
+use crate::LogLevel;
 use crate::env::Env;
-use crate::{LogLevel, Member, Roster};
 
 pub(crate) struct Membership<'a, 'b> {
     env: &'a mut Env<'b>,

@@ -1,14 +1,14 @@
 //! The cluster's members, their liveness, and messages to them.
 
 use bytes::Bytes;
+use keypact_catalog::{Feature, Roster};
 use keypact_protocol::NodeId;
 
 use super::{Notice, Services};
-use crate::catalog::Feature;
+use crate::Traffic;
 use crate::peers::Peers;
 use crate::peers::builds::Builds;
 use crate::wire::Frame;
-use crate::{Roster, Traffic};
 
 impl Services<'_> {
     pub(crate) fn peers(&self) -> &Peers {

@@ -3,13 +3,13 @@
 //! A feature may call a replica's components, but it steps the protocol and lends the partition only through the methods here.
 
 use bytes::Bytes;
+use keypact_catalog::Placement;
 use keypact_coordination::raft::{self, Body, ChangeRefusal, Raft};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
 
 use super::{Notice, Outcome, Services};
 use crate::ReplicaReport;
-use crate::catalog::Placement;
 use crate::replica::adapter::{Step, View};
 use crate::replica::quarantine::StoppedEntry;
 use crate::replica::{self, ChangeFeed, Core, LockQueue, Ownership, Replica};

@@ -1,11 +1,11 @@
 //! The node's memory and disks.
 
+use keypact_catalog::{Eviction, KeyspaceDescriptor};
 use keypact_protocol::NodeId;
 
 use super::Services;
-use crate::catalog::KeyspaceDescriptor;
+use crate::capacity;
 use crate::wire::capacity::DiskSpace;
-use crate::{Eviction, capacity};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Resources {

@@ -1,13 +1,14 @@
 //! The state of client sessions as a driver sees it. `node/sessions.rs` has the public methods.
 
 use bytes::Bytes;
+use keypact_catalog::Catalog;
 use keypact_data::{Command, EventClasses};
 use keypact_resp::{ErrorReply, Value};
 
 use super::transaction::Transaction;
 use super::{Sessions, TrackingOptions, TrackingStats};
+use crate::SessionId;
 use crate::services::Services;
-use crate::{Catalog, SessionId};
 
 /// One connection, for `CLIENT LIST` and subscribed mode.
 #[derive(Clone, Copy, Default, Debug)]

@@ -2,6 +2,7 @@
 //!
 //! Those cannot undo the commit. So if a subscription, a library or a report would be refused for its memory, `EXEC` is refused instead.
 
+use keypact_catalog::{Catalog, Table};
 use keypact_data::{Command, Flags, script};
 use keypact_resp::ErrorReply;
 use keypact_support::sorted::{SortedMap, SortedSet};
@@ -10,7 +11,6 @@ use super::memory::{INDEXED_NAME_BYTES, names_bytes};
 use super::transaction::{OUT_OF_MEMORY, Transaction};
 use super::{Sessions, reply_limit, scripts};
 use crate::SessionId;
-use crate::catalog::{Catalog, Table};
 use crate::services::Services;
 
 /// An estimate of what a library's row takes besides its source. The names of its functions are known only once it has run.

@@ -2,6 +2,7 @@
 //! running Lua.
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, Feature, RecordChange, Table};
 use keypact_data::script::{self, Digest, Engine};
 use keypact_data::{Command, glob, rdb};
 use keypact_resp::{ErrorReply, Value};
@@ -9,7 +10,6 @@ use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use super::scripts::{Change, is_flush_mode};
-use crate::catalog::{Catalog, Feature, RecordChange, Table};
 use crate::wire::value::memory_bytes;
 
 /// A dump of cluster version 2 is this, the libraries, and the digest of both.

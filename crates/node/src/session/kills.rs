@@ -3,13 +3,12 @@
 //! A kill concerns the scripts that are on workers when it arrives. It stops those that have run for [`GRACE_NS`], and waits that long if
 //! none has yet, so that it does not hit an ordinary script that happens to be running.
 
+use keypact_catalog::{Feature, Member};
 use keypact_data::internal::Program;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_support::units::MS;
 
-use crate::Member;
-use crate::catalog::Feature;
 use crate::command::{Caller, Completion, tag};
 use crate::inquiry::{Inquiry, Outstanding};
 use crate::interpreters::RunId;

@@ -24,6 +24,7 @@ mod watch;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, Feature};
 use keypact_data::script::Call;
 use keypact_data::{Command, Family, Flags, Place};
 use keypact_protocol::NodeId;
@@ -41,7 +42,6 @@ pub use self::tracking::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
 pub use self::transaction::EXEC_ABORTED;
 use self::transaction::{Execution, Transaction, discarded_because_of};
 use self::watch::Watches;
-use crate::catalog::{Catalog, Feature};
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
 use crate::memory::Budget;
 use crate::pubsub::{Notifications, PubSub};

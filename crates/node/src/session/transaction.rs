@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::Feature;
 use keypact_data::internal::whole_batch;
 use keypact_data::script::{self, Call, Digest};
 use keypact_data::transaction::{Request, Watch, names_database};
@@ -17,7 +18,6 @@ use super::publications::{is_publish, is_silent};
 use super::reply_limit::{ReplyLimit, has_effect};
 use super::scripts::{self, Scripts};
 use super::selected_database;
-use crate::catalog::Feature;
 use crate::services::{Routing, Services};
 
 /// Largest transaction, the sources of its scripts included.

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, Feature};
 use keypact_data::transaction::Watch;
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
@@ -14,7 +15,6 @@ use keypact_support::sorted::SortedMap;
 
 use super::route;
 use crate::SessionId;
-use crate::catalog::{Catalog, Feature};
 use crate::command::{Caller, Started, tag};
 use crate::services::{Routing, Services};
 

@@ -1,5 +1,6 @@
 //! Requests share one account of memory: each is served whole, waits, or changes nothing.
 
+use keypact_catalog::KeyspaceId;
 use keypact_data::Command;
 use keypact_data::internal::account::Purpose;
 use keypact_protocol::{GroupId, NodeId};
@@ -8,7 +9,6 @@ use keypact_support::units::MS;
 
 use super::cluster::{Cluster, members};
 use crate::api::job::{Job, JobId};
-use crate::catalog::KeyspaceId;
 use crate::jobs::{Claim, Jobs, Lane, Owner, QueryOwner};
 use crate::{NodeConfig, NodeOptions, SessionId};
 

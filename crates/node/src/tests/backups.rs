@@ -1,16 +1,16 @@
 //! The start of a backup, while replicas wrongly believe that they lead.
 
+use keypact_catalog::CATALOG;
 use keypact_coordination::raft::{Body, Raft};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::deadlines::cluster;
-
+use crate::NodeInput;
 use crate::backup::FORMAT;
 use crate::notices::Module;
 use crate::wire::Frame;
-use crate::{CATALOG, NodeInput};
 
 /// Gives keyspace `a` a leader that does not lead the catalog, and keeps all orders from it. Returns that node.
 fn lose_orders_to_leader(cluster: &mut Cluster) -> u64 {

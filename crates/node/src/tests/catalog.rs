@@ -4,8 +4,9 @@ mod control;
 mod cores;
 mod hosts;
 
+use keypact_catalog::{CATALOG, Catalog, CatalogCommand, Keyspace, Reads};
+
 use super::cluster::{Cluster, Fate};
-use crate::{CATALOG, Catalog, CatalogCommand, Keyspace, Reads};
 
 fn catalog(cluster: &Cluster, id: u64) -> &Catalog {
     cluster.nodes[&id].catalog()

@@ -260,7 +260,7 @@ fn the_oldest_start_cuts_no_transaction_of_a_keyspace_that_was_gossip_in_between
     assert_eq!(parse(&cluster.call(2, READER, "FEED READ * 0")).1, ["k:b set 1", "b:a set 2, k:a set 2"]);
     assert_eq!(read_all(cluster, &mut "0".to_owned(), 10), ["k:a set 1", "k:b set 1", "k:a set 2"]);
     let catalog = cluster.nodes[&1].catalog();
-    let stored = crate::Catalog::from_chunk(&catalog.to_chunk()).expect("it decodes");
+    let stored = keypact_catalog::Catalog::from_chunk(&catalog.to_chunk()).expect("it decodes");
     assert_eq!(stored.topology().retired_groups(), catalog.topology().retired_groups());
     ok(cluster, "KEYSPACE DROP b");
     cluster.until(|it| it.nodes[&1].catalog().topology().retired_groups().is_empty());
@@ -651,7 +651,9 @@ fn expiry_times_are_repeated_after_all_clocks_were_set_back() {
 /// The leader's catalog decides which keys a scan shows, and it had not seen the keyspace become active.
 #[test]
 fn a_scan_waits_until_its_leader_knows_that_the_keyspace_is_active() {
-    use crate::{CATALOG, DEFAULT, PeerMessage};
+    use keypact_catalog::{CATALOG, DEFAULT};
+
+    use crate::PeerMessage;
 
     let cluster = &mut Cluster::current(3, |_| ());
     cluster.advance(5_000);

@@ -1,12 +1,13 @@
 //! Guards checkpoints and snapshots: what a node forgets of its log it has in a checkpoint; what a peer sends becomes state only if it is
 //! whole, understood and durable.
 
+use keypact_catalog::{CATALOG, DEFAULT, Reads};
 use keypact_coordination::raft::{self, Body};
 use keypact_log::CheckpointMeta;
 use keypact_protocol::{NodeId, SnapshotChunk};
 
 use super::cluster::{Cluster, Fate, Packet};
-use crate::{CATALOG, DEFAULT, NodeInput, PeerMessage, Reads};
+use crate::{NodeInput, PeerMessage};
 
 fn small(count: u64) -> Cluster {
     Cluster::with(count, |config| {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use keypact_catalog::{DEFAULT, Member, Reads, Roster};
 use keypact_coordination::raft::{self, Raft};
 use keypact_data::Command;
 use keypact_protocol::{Context, GroupId, Incarnation, Lsn, NodeId, SnapshotChunk, Wire};
@@ -13,8 +14,8 @@ use super::wan::Wan;
 use crate::api::stored::StoredState;
 use crate::internal::{FeedFileEvent, FeedFileRequest, Job};
 use crate::{
-    DEFAULT, Event, LogEvent, Member, Node, NodeConfig, NodeInput, NodeIo, NodeOptions, NodeRecovery,
-    Outside, PeerFrame, PeerMessage, Reads, Roster, SessionId, StartError, Traffic,
+    Event, LogEvent, Node, NodeConfig, NodeInput, NodeIo, NodeOptions, NodeRecovery, Outside, PeerFrame,
+    PeerMessage, SessionId, StartError, Traffic,
 };
 
 /// A checkpoint: its meta and its chunks.

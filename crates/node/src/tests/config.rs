@@ -1,9 +1,10 @@
 //! Guards the settings: what can't work is named before anything starts.
 
+use keypact_catalog::Reads;
 use keypact_protocol::{Incarnation, NodeId};
 
 use super::cluster::members;
-use crate::{NodeConfig, Reads};
+use crate::NodeConfig;
 
 fn valid() -> NodeConfig {
     NodeConfig::new(NodeId(1), members(3))

@@ -2,15 +2,15 @@
 //!
 //! [`rule_for`] does not compile until it covers every table of the catalog, and each of its cases runs at a node that was stalled.
 
+use keypact_catalog::{CATALOG, Table};
 use keypact_data::Command;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_support::units::MS;
 
 use super::cluster::{Cluster, command};
-use crate::catalog::Table;
 use crate::internal::{CatalogCheck, CatalogVerdict, NodeBug};
-use crate::{CATALOG, Event, SessionId};
+use crate::{Event, SessionId};
 
 /// One way to change a definition. A `~` in a command stands for a space within an argument.
 struct Case {

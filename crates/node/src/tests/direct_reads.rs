@@ -1,12 +1,13 @@
 //! The short path of reads: what it answers, and what it leaves to the router.
 
+use keypact_catalog::DEFAULT;
 use keypact_protocol::Context;
 use keypact_resp::Value;
 use keypact_support::units::MS;
 
 use super::cluster::{Cluster, command};
+use crate::SessionId;
 use crate::internal::NodeBug;
-use crate::{DEFAULT, SessionId};
 
 /// A cluster with a few keys, and the node that leads their group. A read has just renewed the time for direct ones.
 fn with_keys() -> (Cluster, u64) {

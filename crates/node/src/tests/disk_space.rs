@@ -1,13 +1,13 @@
 //! Nodes whose disk is full.
 
+use keypact_catalog::{CATALOG, Feature};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, command};
 use super::sizes::subset;
-use crate::catalog::Feature;
+use crate::Event;
 use crate::internal::DiskSpace::{self, Ample, Exhausted, Full};
-use crate::{CATALOG, Event};
 
 const REPLICATIONS: [&str; 5] =
     ["raft", "chain", "leader-follower", "leader-follower ACKS 0 READS stale", "gossip ACKS 1"];

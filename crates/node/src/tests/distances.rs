@@ -2,6 +2,7 @@
 
 mod lease_horizon;
 
+use keypact_catalog::{CATALOG, DEFAULT, Location, Table};
 use keypact_coordination::raft::Body;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::units::MS;
@@ -9,8 +10,7 @@ use keypact_support::units::MS;
 use super::cluster::Cluster;
 use super::sizes::{scale, subset};
 use super::wan::Wan;
-use crate::catalog::Table;
-use crate::{CATALOG, DEFAULT, Location, NodeOptions};
+use crate::NodeOptions;
 
 const THREE: &[&str] = &["ap", "us", "eu"];
 const FIVE: &[&str] = &["ap", "us", "eu", "us", "eu"];

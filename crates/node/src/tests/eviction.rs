@@ -1,12 +1,13 @@
 //! Memory limits over several partitions and nodes.
 
+use keypact_catalog::Eviction;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::sizes::subset;
+use crate::NodeOptions;
 use crate::errors::has_code;
-use crate::{Eviction, NodeOptions};
 
 const KB: u64 = 1_000;
 

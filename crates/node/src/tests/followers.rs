@@ -1,14 +1,13 @@
 //! The epochs of followers: a command of an earlier one never takes effect after a fence.
 
+use keypact_catalog::{CATALOG, Destination};
 use keypact_coordination::raft::Raft;
 use keypact_data::Command;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::deadlines::cluster;
-use crate::CATALOG;
 use crate::backup::FORMAT;
-use crate::catalog::Destination;
 use crate::internal::NodeBug;
 
 const OLD: u64 = 7;

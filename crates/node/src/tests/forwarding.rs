@@ -1,13 +1,13 @@
 //! Guards forwarded commands: each is carried out at most once, in its stream's order, whatever the network does to messages, and those
 //! whose outcome can't be known are called uncertain and never sent again.
 
+use keypact_catalog::{DEFAULT, Reads};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::{Asked, Cluster, Fate, Packet, command, is_forward, is_forward_reply};
 use super::sizes::scale;
-use crate::{DEFAULT, NodeInput, Order, Reads, SessionId};
-use crate::{Forward, ForwardReply, PeerMessage, Resolution};
+use crate::{Forward, ForwardReply, NodeInput, Order, PeerMessage, Resolution, SessionId};
 
 const STRANGE_LIFE: u64 = 77;
 

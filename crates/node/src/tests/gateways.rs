@@ -1,11 +1,12 @@
 //! Gateways: members without data or a vote, which come and go.
 
+use keypact_catalog::{CATALOG, Catalog, Member};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, World};
 use crate::health::Layout;
-use crate::{CATALOG, Catalog, JoinProgress, Member, NodeConfig, NodeInput, NodeOptions};
+use crate::{JoinProgress, NodeConfig, NodeInput, NodeOptions};
 
 /// A member at the addresses of this host, before it is offered an id.
 fn at_host(host: u64) -> Member {
@@ -172,7 +173,7 @@ fn an_absent_gateway_does_not_hold_the_cluster_version_back() {
     cluster.crash(4, true);
     cluster.advance(1_000);
     for node in cluster.nodes.values() {
-        assert_eq!(node.shared.peers.lowest_directory_version(), crate::CLUSTER_VERSION);
+        assert_eq!(node.shared.peers.lowest_directory_version(), keypact_catalog::CLUSTER_VERSION);
     }
 }
 

@@ -1,5 +1,6 @@
 //! One gossip replica extends a deadline, and the others learn of that only after the old one has passed.
 
+use keypact_catalog::{CLUSTER_VERSION, Location};
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
@@ -7,7 +8,6 @@ use super::sizes::subset;
 use super::wan::Wan;
 use crate::internal::NodeBug;
 use crate::wire::Frame;
-use crate::{CLUSTER_VERSION, Location};
 
 const HOUR_MS: u64 = 3_600_000;
 /// The size of `g:old`, which nobody extends.

@@ -3,14 +3,13 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use keypact_catalog::{Catalog, Location, Phase};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, encoded};
 use super::restart::add_members;
 use super::sizes::subset;
-use crate::catalog::Phase;
-use crate::{Catalog, Location};
 
 const EDGE: u64 = 5;
 

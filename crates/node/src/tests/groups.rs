@@ -3,13 +3,14 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use keypact_catalog::{CATALOG, DEFAULT, MANIFEST};
 use keypact_protocol::Lsn;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, command};
 use super::sizes::scale;
+use crate::Event;
 use crate::errors::has_code;
-use crate::{CATALOG, DEFAULT, Event, MANIFEST};
 
 fn restart(cluster: &mut Cluster, id: u64) {
     cluster.crash(id, true);

@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::KeyspaceId;
 use keypact_protocol::{GroupId, NodeId};
 
 use super::cluster::members;
 use crate::api::job::Job;
-use crate::catalog::KeyspaceId;
 use crate::jobs::{JOBS_MAX, Jobs, Lane, Owner};
 use crate::{NodeConfig, NodeOptions};
 

@@ -1,10 +1,11 @@
 //! Clusters of nine, in which nodes 6 to 9 have no vote in the catalog and no replica of `default`.
 
+use keypact_catalog::CATALOG;
 use keypact_coordination::raft::ChangeRefusal;
 use keypact_protocol::{Context, NodeId};
 
 use super::cluster::Cluster;
-use crate::{CATALOG, Node};
+use crate::Node;
 
 fn nine_nodes() -> Cluster {
     let mut cluster = Cluster::current(9, |_| ());

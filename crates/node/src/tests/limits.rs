@@ -1,9 +1,10 @@
 //! Guards what happens at limits: commands beyond them are refused with "not applied", once, and nothing goes round in circles.
 
+use keypact_catalog::Reads;
 use keypact_protocol::{NodeId, Wire};
 
 use super::cluster::{Asked, Cluster, Fate, encoded};
-use crate::{NodeInput, PeerMessage, Reads};
+use crate::{NodeInput, PeerMessage};
 
 #[test]
 fn commands_beyond_a_connections_limit_are_refused() {

@@ -1,7 +1,9 @@
 //! Guards `KEYS` in slices: it sees the moment of its place in the connection, other commands go on meanwhile, and it is answered once.
 
+use keypact_catalog::Reads;
+
 use super::cluster::{Asked, Cluster};
-use crate::{NodeInput, Reads, SessionId};
+use crate::{NodeInput, SessionId};
 
 const KEYS: usize = 40;
 

@@ -197,7 +197,7 @@ fn replanning_does_not_extend_the_deadline_while_the_catalog_cannot_commit() {
     }
     // The coordinator's group cannot be created.
     cluster.loses = Box::new(
-        |_, _, frame| matches!(frame.0, Frame::Message(PeerMessage::Group { group, .. }) if group == crate::CATALOG),
+        |_, _, frame| matches!(frame.0, Frame::Message(PeerMessage::Group { group, .. }) if group == keypact_catalog::CATALOG),
     );
     let asked = cluster.ask(1, 2, &format!("MSET{}", " a:k 1 b:k 1".repeat(1_100)));
     cluster.advance(3_000);

@@ -1,14 +1,11 @@
 //! Guards who belongs to the cluster: nodes come and go by an operator's wish, a lost folder comes back by itself and never votes empty.
 
+use keypact_catalog::{CATALOG, DEFAULT, Member, NODES_MAX, Reads, Roster};
 use keypact_coordination::raft::{Body, ChangeRefusal, Message, OPERATOR, Seat};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 
 use super::cluster::{Asked, Cluster, Fate, World, members};
-use crate::roster::NODES_MAX;
-use crate::{
-    CATALOG, DEFAULT, GROUPS, JoinProgress, Member, NodeConfig, NodeInput, Order, OrderRefusal, PeerMessage,
-    Reads, Roster,
-};
+use crate::{GROUPS, JoinProgress, NodeConfig, NodeInput, Order, OrderRefusal, PeerMessage};
 
 impl Cluster {
     /// A folder for a node that joins, under a life of its own; it asks the founders.
@@ -343,7 +340,7 @@ fn leaders_are_removed_one_after_another() {
 /// Seed 3089767803 of `node`. The default group can commit nothing for a while, so the old node stays a voter there.
 #[test]
 fn the_upgrade_waits_until_a_removed_old_node_has_left_the_groups() {
-    let mut cluster = Cluster::new(3, crate::Reads::Lease);
+    let mut cluster = Cluster::new(3, keypact_catalog::Reads::Lease);
     for id in [2, 3] {
         cluster.crash(id, true);
         let options = crate::NodeOptions::new(cluster.configs[&id].clone());
@@ -361,7 +358,7 @@ fn the_upgrade_waits_until_a_removed_old_node_has_left_the_groups() {
     assert!(cluster.nodes.values().all(|node| node.cluster_version() == 1 && node.fatal().is_none()));
     cluster.loses = Box::new(|_, _, _| false);
     cluster.until(|cluster| {
-        [2, 3].iter().all(|id| cluster.nodes[id].cluster_version() == crate::CLUSTER_VERSION)
+        [2, 3].iter().all(|id| cluster.nodes[id].cluster_version() == keypact_catalog::CLUSTER_VERSION)
     });
     assert!(cluster.is_made_of(&[2, 3]) && cluster.nodes[&1].fatal().is_none());
 }

@@ -1,10 +1,9 @@
 //! Commands for a whole database, at a node that has missed the creation of a keyspace.
 
+use keypact_catalog::{CATALOG, DEFAULT, KeyspaceState};
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, command};
-use crate::catalog::KeyspaceState;
-use crate::{CATALOG, DEFAULT};
 
 /// Five nodes, in which the leader and a follower of `default` do not lead the catalog.
 struct Setup {

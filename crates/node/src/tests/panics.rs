@@ -1,5 +1,6 @@
 //! A panic costs a command, a reload or at most a partition, and an operator can get a stopped partition going again.
 
+use keypact_catalog::DEFAULT;
 use keypact_data::Command;
 use keypact_data::containment::Panic;
 use keypact_data::containment::injected::{self, IN_EDIT, IN_EXPIRY, IN_UNDO};
@@ -11,7 +12,7 @@ use super::cluster::{Cluster, command};
 use crate::env::Env;
 use crate::health::{StoppedEntry, stopped_entries};
 use crate::replica::marks::MARKS;
-use crate::{DEFAULT, Event, NodeOptions};
+use crate::{Event, NodeOptions};
 
 const RAFT: &str = "REPLICATION raft";
 const POLICIES: [&str; 3] = [RAFT, "REPLICATION chain", "REPLICATION leader-follower ACKS 1"];

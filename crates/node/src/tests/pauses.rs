@@ -1,12 +1,13 @@
 //! A machine is paused while its monotonic clock stands still, or its wall clock merely steps.
 
+use keypact_catalog::{CATALOG, Reads};
 use keypact_protocol::ReadLevel;
 use keypact_resp::Value;
 use keypact_support::units::MS;
 
 use super::cluster::{Cluster, command};
 use crate::internal::{CatalogCheck, CatalogVerdict, NodeBug};
-use crate::{CATALOG, Event, Reads, SessionId};
+use crate::{Event, SessionId};
 
 const LEASED: [&str; 4] = ["raft", "chain", "chain READS any", "leader-follower ACKS 1"];
 const BOUNDED: &str = "raft READS stale MAXSTALENESS 1000";

@@ -1,8 +1,9 @@
 //! Guards the order of one connection: commands take effect in the order in which they were asked, wherever they are carried out, and
 //! each is answered once with the truth about what happened to it.
 
+use keypact_catalog::Reads;
+
 use super::cluster::{Asked, Cluster, Fate, Packet, is_forward, is_forward_reply};
-use crate::Reads;
 
 /// Where a story's client is connected: to the leader or to another node.
 fn places() -> impl Iterator<Item = (Cluster, u64)> {

@@ -1,11 +1,12 @@
 //! Every group releases the log, so that a node which `REGIONS` excludes ends up with none of the keyspace's values.
 
+use keypact_catalog::CATALOG;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::regional_placement::{cut_off, located, ok, until_placed};
 use super::sizes::subset;
-use crate::{CATALOG, Event};
+use crate::Event;
 
 fn has_secret(cluster: &Cluster, node: u64) -> bool {
     let world = &cluster.worlds[&node];

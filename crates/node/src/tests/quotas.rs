@@ -1,9 +1,9 @@
 //! The option `RATE` and the rule `rate=`, as the catalog stores them and as they reach the scheduler.
 
+use keypact_catalog::Policy;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, command};
-use crate::Policy;
 use crate::scheduler::Demand;
 
 fn error(reply: &Value) -> &str {

@@ -1,5 +1,6 @@
 //! No read-only command adds to any log. The commands come from the command table, so a new one fails until it has an example.
 
+use keypact_catalog::CATALOG;
 use keypact_data::table::TABLE;
 use keypact_data::{Command, Flags};
 use keypact_protocol::GroupId;
@@ -7,7 +8,6 @@ use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::definitions::Scene;
-use crate::CATALOG;
 
 /// It has an example of every command with keys.
 const SHARED_EXAMPLES: &str = include_str!("../../../../tests/e2e/support_examples.txt");

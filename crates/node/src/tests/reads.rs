@@ -1,7 +1,8 @@
 //! Guards what reads see: expiry by the entries' stamps, stale reads, and leaders that lost their majority.
 
+use keypact_catalog::Reads;
+
 use super::cluster::{Cluster, Fate};
-use crate::Reads;
 
 /// A read that meets a deadline commits a tick first, so that no later reader sees the key again.
 #[test]

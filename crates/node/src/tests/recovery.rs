@@ -1,10 +1,11 @@
 //! Guards recovery: what makes no sense is a typed error, and nothing starts on it.
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, DEFAULT, Reads};
 use keypact_protocol::{GroupId, Lsn, NodeId};
 
 use super::cluster::{Cluster, members};
-use crate::{CATALOG, DEFAULT, NodeConfig, NodeRecovery, Reads, StartError};
+use crate::{NodeConfig, NodeRecovery, StartError};
 
 fn begin() -> NodeRecovery {
     NodeRecovery::begin(NodeConfig::new(NodeId(1), members(1)), 1).expect("the defaults fit together")

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use keypact_catalog::Catalog;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
@@ -9,9 +10,7 @@ use super::cluster::Cluster;
 use super::regional_placement::{
     admit, catalog, cut_off, groups, located, location, ok, placement, until_placed,
 };
-use crate::Catalog;
-use crate::health::Layout;
-use crate::health::{Health, Kind, NodeState, Observer, Snapshot};
+use crate::health::{Health, Kind, Layout, NodeState, Observer, Snapshot};
 
 fn restart_in(cluster: &mut Cluster, node: u64, region: &str) {
     cluster.crash(node, true);

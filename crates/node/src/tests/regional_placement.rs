@@ -1,14 +1,13 @@
 //! Placement by region, and edge nodes, on whole nodes.
 
+use keypact_catalog::{CATALOG, Catalog, DEFAULT, GroupDescriptor, Location, Policy};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::{Cluster, World, members};
 use super::sizes::subset;
-use crate::catalog::GroupDescriptor;
-use crate::health::Layout;
-use crate::health::{NodeState, Observer, Snapshot};
-use crate::{CATALOG, Catalog, DEFAULT, JoinProgress, Location, NodeConfig, NodeOptions, Policy};
+use crate::health::{Layout, NodeState, Observer, Snapshot};
+use crate::{JoinProgress, NodeConfig, NodeOptions};
 
 pub(super) fn location(region: &str) -> Location {
     Location::default().with_region(region).with_edge(region == "ship")

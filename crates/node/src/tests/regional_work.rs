@@ -4,11 +4,12 @@ mod pubsub;
 mod reads;
 mod transactions;
 
+use keypact_catalog::Location;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
-use crate::{Location, NodeOptions};
+use crate::NodeOptions;
 
 /// One node for each of these regions. That of `shop` is an edge.
 fn cluster_in(regions: &[&str]) -> Cluster {

@@ -1,12 +1,11 @@
 //! Relocations on whole nodes: under writers, across crashes, and with a node that learns of the switch late.
 
+use keypact_catalog::{CATALOG, Catalog, DEFAULT_KEYSPACE, Phase, Relocation, System};
 use keypact_resp::Value;
 
 use super::cluster::{Asked, Cluster};
 use super::sizes::pairs;
-use crate::catalog::{DEFAULT_KEYSPACE, Phase, Relocation, System};
 use crate::wire::Frame;
-use crate::{CATALOG, Catalog};
 
 const COUNTERS: [&str; 4] = ["k:a", "k:m", "k:z", "other"];
 

@@ -3,6 +3,7 @@
 use std::cell::OnceCell;
 use std::rc::Rc;
 
+use keypact_catalog::CATALOG;
 use keypact_coordination::raft::Raft;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -13,7 +14,7 @@ use crate::errors::has_code;
 use crate::notices::Module;
 use crate::replica::leader_follower::quiescence::hint;
 use crate::wire::Frame;
-use crate::{CATALOG, Event, PeerMessage};
+use crate::{Event, PeerMessage};
 
 const LEASED: [&str; 2] = ["chain", "leader-follower ACKS 1"];
 
@@ -362,8 +363,9 @@ fn a_script_waits_until_its_leader_knows_that_the_keyspace_is_active() {
     cluster.until(|cluster| cluster.nodes[&behind].catalog().groups().count() == 4);
     withhold_catalog(&mut cluster, behind);
     cluster.worlds.get_mut(&origin).unwrap().checkpoints_hang = false;
-    let is_active =
-        |cluster: &Cluster, id| cluster.nodes[&id].catalog().resolve(0, b"a:0") != Some(crate::DEFAULT);
+    let is_active = |cluster: &Cluster, id| {
+        cluster.nodes[&id].catalog().resolve(0, b"a:0") != Some(keypact_catalog::DEFAULT)
+    };
     cluster.until(|cluster| is_active(cluster, origin));
     assert!(!is_active(&cluster, behind));
     let script = |key| format!("EVAL return(redis.call('INCR',KEYS[1])) 1 a:{key}");
@@ -391,7 +393,7 @@ fn withhold_catalog(cluster: &mut Cluster, node: u64) {
 /// The old replica can never return to its group. It stayed on its node, outdated, for as long as the new node was down.
 #[test]
 fn a_replaced_replica_is_dropped_although_the_new_node_has_gone_down() {
-    use crate::catalog::PlacementState::{Active, Joining, Leaving};
+    use keypact_catalog::PlacementState::{Active, Joining, Leaving};
 
     for replication in LEASED {
         let mut cluster = Cluster::current(5, |_| ());

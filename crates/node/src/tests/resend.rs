@@ -1,11 +1,11 @@
 //! Writes that are resent because their reply was lost.
 
+use keypact_catalog::{CATALOG, DEFAULT, Feature};
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
-use crate::catalog::Feature;
+use crate::PeerMessage;
 use crate::wire::Frame;
-use crate::{CATALOG, DEFAULT, PeerMessage};
 
 /// The last cluster version whose resends travel in envelopes.
 pub(super) const ENVELOPE_VERSION: u32 = Feature::Trailers.version() - 1;

@@ -293,10 +293,10 @@ fn partitions_with_stuck_jobs_do_not_block_other_checkpoints() {
     }
     cluster.hold_jobs(1);
     groups.iter().for_each(|group| cluster.input(1, Event::LogLong(*group)));
-    cluster.input(1, Event::LogLong(crate::CATALOG));
+    cluster.input(1, Event::LogLong(keypact_catalog::CATALOG));
     cluster.settle();
     assert!(groups.iter().all(|group| cluster.nodes[&1].replicas().is_lent(*group)));
-    assert!(cluster.worlds[&1].checkpoints.contains_key(&crate::CATALOG));
+    assert!(cluster.worlds[&1].checkpoints.contains_key(&keypact_catalog::CATALOG));
     cluster.release_jobs(1);
     assert!(groups.iter().all(|group| cluster.worlds[&1].checkpoints.contains_key(group)));
 }
@@ -328,7 +328,7 @@ fn a_worker_frees_a_long_log() {
 
 #[test]
 fn catalog_writes_need_no_timer_at_any_node() {
-    let mut cluster = Cluster::current(crate::NODES_MAX as u64 + 1, |_| ());
+    let mut cluster = Cluster::current(keypact_catalog::NODES_MAX as u64 + 1, |_| ());
     cluster.advance(3_000);
     assert!(
         cluster.nodes.keys().any(|id| !cluster.nodes[&1].catalog().is_voter(keypact_protocol::NodeId(*id)))

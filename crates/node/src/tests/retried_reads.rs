@@ -3,10 +3,11 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use keypact_catalog::{DEFAULT, Reads};
 use keypact_protocol::NodeId;
 
 use super::cluster::Cluster;
-use crate::{DEFAULT, Event, Reads};
+use crate::Event;
 
 /// Clusters with and without trailers, in which every command is a job and the key `a` is `old`.
 fn clusters() -> impl Iterator<Item = Cluster> {

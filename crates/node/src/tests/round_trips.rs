@@ -1,12 +1,13 @@
 //! A pipeline shares its round trips, whatever its commands, and keeps its order. All times are virtual.
 
+use keypact_catalog::Location;
 use keypact_resp::Value;
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
 use super::cluster::{Asked, Cluster, command};
 use super::wan::Wan;
-use crate::{Event, Location, SessionId};
+use crate::{Event, SessionId};
 
 const ROUND_TRIP_MS: u64 = 80;
 const REQUESTS: usize = 40;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use keypact_catalog::DEFAULT;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use crate::errors::has_code;
 use crate::wire::Frame;
-use crate::{DEFAULT, Event, PeerMessage, SessionId};
+use crate::{Event, PeerMessage, SessionId};
 
 fn cluster_with(nodes: u64, keyspaces: &[&str]) -> Cluster {
     let mut cluster = Cluster::current(nodes, |_| ());

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use keypact_catalog::Feature;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::resend::ENVELOPE_VERSION;
 use super::slow_nodes::{cluster_with, leadership};
 use crate::NodeOptions;
-use crate::catalog::Feature;
 
 fn text(value: &Value) -> String {
     String::from_utf8_lossy(value.as_bytes().expect("a string")).into_owned()
@@ -130,7 +130,7 @@ fn check_writes_behind_a_script(version: u32, replies: [&str; 2], value: &'stati
     cluster.hold_jobs(leader);
     cluster.ask(leader, 1, &format!("{FILL} list"));
     let last = |cluster: &Cluster| {
-        cluster.nodes[&leader].plane.groups.get(crate::DEFAULT).expect("it leads").view().last
+        cluster.nodes[&leader].plane.groups.get(keypact_catalog::DEFAULT).expect("it leads").view().last
     };
     let before = last(&cluster);
     while last(&cluster) == before {

@@ -3,6 +3,7 @@
 use core::sync::atomic::{AtomicU64, Ordering};
 use std::collections::BTreeMap;
 
+use keypact_catalog::{CATALOG, Location};
 use keypact_coordination::raft::Body;
 use keypact_protocol::{GroupId, Lsn, NodeId};
 use keypact_support::plant::NodeBug;
@@ -12,7 +13,7 @@ use super::cluster::Cluster;
 use super::sizes::{pairs, scale, subset};
 use super::wan::Wan;
 use crate::health::{Kind, Layout, NodeState, Observer, Snapshot};
-use crate::{CATALOG, Event, Location, NodeOptions};
+use crate::{Event, NodeOptions};
 
 const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1"];
 

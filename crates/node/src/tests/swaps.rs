@@ -1,14 +1,15 @@
 //! `SWAPDB` with a node that is cut off before the swap, and returns to a partition but not to the catalog.
 
+use keypact_catalog::CATALOG;
 use keypact_coordination::raft::Body;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
+use crate::NodeInput;
 use crate::internal::NodeBug;
 use crate::replica::Replica;
 use crate::wire::Frame;
-use crate::{CATALOG, NodeInput};
 
 fn replica(cluster: &Cluster, node: u64, group: GroupId) -> &Replica {
     cluster.nodes[&node].plane.groups.get(group).expect("the node has a replica")

@@ -1,9 +1,9 @@
 //! A temporary index expires with its documents, but never while a node may be using it.
 
+use keypact_catalog::{ExpiryMark, Table};
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
-use crate::catalog::{ExpiryMark, Table};
 use crate::errors::has_code;
 use crate::ids::Module;
 use crate::internal::NodeBug;

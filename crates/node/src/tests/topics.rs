@@ -1,11 +1,12 @@
 //! Ordered topics. Scenario `topics` checks the orders themselves.
 
+use keypact_catalog::CATALOG;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
+use crate::PeerMessage;
 use crate::services::Module;
 use crate::wire::Frame;
-use crate::{CATALOG, PeerMessage};
 
 const ORDERS: [&str; 3] = ["fifo", "causal", "total"];
 

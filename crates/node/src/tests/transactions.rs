@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use keypact_catalog::System;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use super::change_feeds::{items, ok, text};
 use super::cluster::Cluster;
 use super::sizes::{pairs, subset};
-use crate::catalog::System;
 use crate::internal::NodeBug;
 use crate::services::Module;
 use crate::wire::Frame;

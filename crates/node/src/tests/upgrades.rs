@@ -1,12 +1,13 @@
 //! Clusters whose nodes support different versions.
 
+use keypact_catalog::{CATALOG, CLUSTER_VERSION, Catalog, Reads};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use crate::errors::has_code;
 use crate::wire::Frame;
-use crate::{CATALOG, CLUSTER_VERSION, Catalog, NodeOptions, Order, PeerMessage, Reads};
+use crate::{NodeOptions, Order, PeerMessage};
 
 impl Cluster {
     /// Restarts a node with a release that supports up to `highest_version`, on a directory that began at `format`.
@@ -90,7 +91,7 @@ fn the_upgrade_waits_until_a_removed_node_has_left_every_raft_group() {
     (1..=3).for_each(|id| cluster.install(id, 2, 3));
     cluster.hand_over(CATALOG, 1);
     cluster.loses = Box::new(
-        |_, _, frame| matches!(frame.0, Frame::Message(PeerMessage::Group { group, .. }) if group > crate::DEFAULT),
+        |_, _, frame| matches!(frame.0, Frame::Message(PeerMessage::Group { group, .. }) if group > keypact_catalog::DEFAULT),
     );
     cluster.operate(&Order::Remove(NodeId(4)));
     cluster.advance(3_000);

@@ -1,14 +1,13 @@
 //! The cluster version, and the behaviour that depends on version 2 but not on keyspaces.
 
+use keypact_catalog::{CATALOG, CLUSTER_VERSION, DEFAULT, Reads};
 use keypact_protocol::{Draft, NodeId};
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use crate::errors::has_code;
 use crate::wire::{Frame, value};
-use crate::{
-    CATALOG, CLUSTER_VERSION, DEFAULT, Event, NodeInput, NodeOptions, PeerMessage, Reads, SessionId,
-};
+use crate::{Event, NodeInput, NodeOptions, PeerMessage, SessionId};
 
 #[test]
 fn a_rolling_upgrade_raises_the_version_after_the_last_node() {

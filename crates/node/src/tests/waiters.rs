@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use keypact_catalog::DEFAULT;
 use keypact_coordination::raft::Body;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
@@ -11,7 +12,7 @@ use super::sizes::scale;
 use crate::errors::has_code;
 use crate::wire::Frame;
 use crate::wire::session::Message;
-use crate::{DEFAULT, Event, PeerMessage, SessionId};
+use crate::{Event, PeerMessage, SessionId};
 
 /// The connection of the first waiter. The others follow.
 const FIRST: u64 = 100;

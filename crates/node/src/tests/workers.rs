@@ -2,8 +2,10 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::DEFAULT;
+
 use super::cluster::{Cluster, World};
-use crate::{DEFAULT, Event};
+use crate::Event;
 
 impl Cluster {
     fn world(&mut self, id: u64) -> &mut World {

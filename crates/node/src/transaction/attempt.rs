@@ -8,6 +8,7 @@
 //! If they released earlier, a client could overwrite what it read, and then miss its write at a chain's tail, which sees no reservations.
 
 use bytes::Bytes;
+use keypact_catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceId};
 use keypact_data::Command;
 use keypact_data::internal::account::Purpose;
 use keypact_data::internal::account::refusal::TOO_LARGE;
@@ -25,7 +26,6 @@ use super::marker::Marker;
 use super::message::{AttemptId, Call, Claim, Message, Replies, Reply, Response};
 use super::plan::Plan;
 use super::tag;
-use crate::catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceId};
 use crate::jobs::{self, Lane};
 use crate::progress::Times;
 use crate::services::{Module, Notice, Services};

@@ -6,6 +6,7 @@
 //! its locks until it has applied the commit, so the barrier follows the commit in the log.
 
 use bytes::Bytes;
+use keypact_catalog::{KeyspaceId, KeyspaceState};
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -14,7 +15,6 @@ use keypact_support::units::MS;
 use super::driver::Ending;
 use super::shares::POSITION_BITS;
 use crate::SessionId;
-use crate::catalog::{KeyspaceId, KeyspaceState};
 use crate::services::Services;
 
 /// A partition in which the transaction's position is unknown.

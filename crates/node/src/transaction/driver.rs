@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use keypact_catalog::{Attachment, CATALOG};
 use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::transaction::Request;
 use keypact_protocol::{GroupId, NodeId};
@@ -18,11 +19,10 @@ use super::plan::{Obstacle, covers_keyspace};
 use super::planning::{self, Planned};
 use super::shares::Shares;
 use super::{Common, tag};
-use crate::catalog::Attachment;
 use crate::command::Caller;
+use crate::errors;
 use crate::jobs::{Claim, Lane};
 use crate::services::{Module, Notice, Services};
-use crate::{CATALOG, errors};
 
 /// The pause before a retry doubles up to 2 to this power, in milliseconds.
 const BACKOFF_DOUBLINGS: u16 = 5;

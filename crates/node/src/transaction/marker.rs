@@ -8,6 +8,7 @@
 //! releases the earlier one of its slot, so a partition keeps no more of them than transactions run at once.
 
 use bytes::Bytes;
+use keypact_catalog::Feature;
 use keypact_data::once::{self, Token};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -18,7 +19,6 @@ use super::barriers::entry_behind;
 use super::message::AttemptId;
 use super::plan::Plan;
 use super::shares::POSITION_BITS;
-use crate::catalog::Feature;
 use crate::router::RETENTION_MARGIN_MS;
 use crate::services::Services;
 

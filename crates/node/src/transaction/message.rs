@@ -1,16 +1,17 @@
 //! What the transaction modules of two nodes send each other.
 
-use bytes::{Bytes, BytesMut};
-use keypact_coordination::two_phase_commit::{self, Attempt, Lock, Mode, TransactionId};
+use bytes::Bytes;
+use keypact_coordination::two_phase_commit::{self, Attempt, Lock, TransactionId};
 use keypact_data::{Command, once};
-use keypact_protocol::{GroupId, NodeId, Wire};
+use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{Value, binary};
+use keypact_support::blob::Blob;
+use keypact_support::repr;
+use keypact_support::repr::Repr;
 use serde::{Deserialize, Serialize};
 
 use super::inspect::Row;
-use crate::catalog::repr::{self, Repr};
 use crate::wire::Token;
-use crate::wire::blob::Blob;
 
 /// One attempt of one driver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -173,72 +174,6 @@ impl Message {
             ) => replies.len() + of(messages),
             _ => 0,
         }
-    }
-}
-
-impl Repr for Command {
-    type Raw = Blob;
-
-    fn to_raw(&self) -> Blob {
-        let mut out = BytesMut::new();
-        self.encode(&mut out);
-        Blob(out.freeze())
-    }
-
-    fn from_raw(raw: Blob) -> Option<Command> {
-        Command::decode(raw.0).ok()
-    }
-}
-
-impl Repr for Attempt {
-    type Raw = ([u64; 3], u32);
-
-    fn to_raw(&self) -> Self::Raw {
-        let TransactionId { coordinator, epoch, number } = self.transaction;
-        ([coordinator.0, epoch, number], self.number)
-    }
-
-    fn from_raw(([group, epoch, number], attempt): Self::Raw) -> Option<Attempt> {
-        let transaction = TransactionId { coordinator: GroupId(group), epoch, number };
-        (attempt > 0).then_some(Attempt { transaction, number: attempt })
-    }
-}
-
-impl Repr for Lock {
-    type Raw = (Blob, bool);
-
-    fn to_raw(&self) -> (Blob, bool) {
-        (Blob(self.key.clone()), self.mode == Mode::Exclusive)
-    }
-
-    fn from_raw((key, is_exclusive): (Blob, bool)) -> Option<Lock> {
-        Some(Lock { key: key.0, mode: if is_exclusive { Mode::Exclusive } else { Mode::Shared } })
-    }
-}
-
-impl Repr for once::Token {
-    type Raw = Vec<u8>;
-
-    fn to_raw(&self) -> Vec<u8> {
-        self.to_bytes()
-    }
-
-    fn from_raw(raw: Vec<u8>) -> Option<once::Token> {
-        once::Token::from_bytes(&raw)
-    }
-}
-
-impl Repr for two_phase_commit::Message {
-    type Raw = Blob;
-
-    fn to_raw(&self) -> Blob {
-        let mut out = Vec::with_capacity(128);
-        self.encode(&mut out);
-        Blob(out.into())
-    }
-
-    fn from_raw(raw: Blob) -> Option<two_phase_commit::Message> {
-        Wire::decode(raw.0).ok()
     }
 }
 

@@ -31,6 +31,7 @@ mod site;
 
 use std::collections::BTreeMap;
 
+use keypact_catalog::{Feature, Member, System};
 use keypact_data::transaction::Request;
 use keypact_data::{Command, Partition};
 use keypact_protocol::{GroupId, NodeId};
@@ -45,11 +46,10 @@ use self::inspect::{Survey, Tables};
 use self::link::Link;
 use self::message::{AttemptId, Call, Message, Response};
 use self::site::Site;
-use crate::catalog::{Feature, System};
 use crate::command::Caller;
+use crate::errors;
 use crate::inquiry::Ids;
 use crate::services::{Notice, Outcome, Services};
-use crate::{Member, errors};
 
 /// The distinct keys of one transaction.
 const LOCKS_MAX: usize = 131_072;

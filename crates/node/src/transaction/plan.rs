@@ -1,6 +1,9 @@
 //! Decides which partitions a request touches, and whether they can commit together.
 
 use bytes::Bytes;
+use keypact_catalog::{
+    Atomicity, Catalog, DATABASES, Feature, GroupDescriptor, MANIFEST, Partitioning, Replication,
+};
 use keypact_coordination::two_phase_commit::{Lock, Mode};
 use keypact_data::transaction::{Layout, Program, Request};
 use keypact_protocol::GroupId;
@@ -9,9 +12,7 @@ use keypact_support::sorted::SortedMap;
 
 use super::message::Claim;
 use super::{DEPENDENT_COMMANDS_MAX, LOCKS_MAX, PARTITIONS_MAX};
-use crate::catalog::{Atomicity, DATABASES, Feature, GroupDescriptor};
 use crate::router::goes_key_by_key;
-use crate::{Catalog, MANIFEST, Partitioning, Replication};
 
 pub(super) struct Plan {
     pub(super) program: Program,

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use keypact_catalog::Feature;
 use keypact_coordination::two_phase_commit::{Lock, Mode, TransactionId, Work};
 use keypact_data::Command;
 use keypact_data::internal::account::{self, Purpose};
@@ -20,7 +21,6 @@ use super::message::{AttemptId, Call, Claim, Reply, Response};
 use super::proposals::StagedWrites;
 use super::round::{self, Encoding, Evaluated, Round, Start};
 use super::runs::{self, Finished, Started};
-use crate::catalog::Feature;
 use crate::errors;
 use crate::inquiry::Ids;
 use crate::interpreters::RunId;

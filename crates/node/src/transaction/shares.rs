@@ -2,6 +2,7 @@
 //!
 //! If a partition turns its share away because keys have moved, and others have applied theirs, that share becomes a request of its own.
 
+use keypact_catalog::Feature;
 use keypact_data::internal::whole_batch;
 use keypact_data::transaction::{Program, Request};
 use keypact_data::{Command, entry, once, script};
@@ -11,7 +12,6 @@ use keypact_support::sorted::SortedMap;
 
 use super::driver::Ending;
 use super::plan::{Plan, covers_keyspace};
-use crate::catalog::Feature;
 use crate::services::Services;
 use crate::{SessionId, errors};
 

@@ -8,6 +8,7 @@ mod early;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use keypact_catalog::Feature;
 use keypact_coordination::two_phase_commit::{
     self as protocol, Attempt, Body, Coordinator, CoordinatorConfig, CoordinatorRecord, Effect, End, Input,
     Lock, Mode, Outlet, Part, Participant, ParticipantBody, ParticipantConfig, ParticipantRecord, Refusal,
@@ -24,7 +25,6 @@ use super::orphans::Orphans;
 use super::proposals::{Proposals, Queue, ended};
 use super::reservations::Reservations;
 use super::{LOCKS_MAX, PARTITIONS_MAX};
-use crate::catalog::Feature;
 use crate::inquiry::Ids;
 use crate::services::{Cause, Outcome, Services};
 use crate::wire::Token;

@@ -10,6 +10,7 @@
 //! ```
 
 use bytes::{Buf, Bytes};
+use keypact_catalog::{Member, Roster};
 use keypact_coordination::raft;
 use keypact_data::Command;
 use keypact_protocol::{DecodeError, GroupId, NodeId, Wire};
@@ -18,7 +19,6 @@ use serde::{Deserialize, Serialize};
 
 use super::varint::Writer;
 use super::{forwarding, resp_value};
-use crate::{Member, Roster};
 
 /// A message between nodes.
 #[derive(Clone, Debug)]

@@ -4,7 +4,6 @@
 //! roster, so that is where a node advertises its versions. All other kinds are sent only from cluster version 2 on.
 
 pub(crate) mod batch;
-pub(crate) mod blob;
 pub(crate) mod capacity;
 pub(crate) mod forwarding;
 pub(crate) mod message;
@@ -21,10 +20,10 @@ mod varint;
 
 use bytes::{Buf, Bytes};
 use keypact_protocol::{DecodeError, GroupId, NodeId, Wire};
+use message::{Forward, ForwardReply, PeerMessage, encode_head, take_head, take_u64};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Module;
-use message::{Forward, ForwardReply, PeerMessage, encode_head, take_head, take_u64};
 
 const SIGNAL: u8 = 5;
 const REPLICA: u8 = 6;

@@ -1,11 +1,11 @@
 //! The frames of the [overlay](crate::overlay).
 
 use bytes::Bytes;
+use keypact_catalog::CLUSTER_NODES_MAX;
 use keypact_protocol::DecodeError;
 use serde::{Deserialize, Serialize};
 
 use super::message::{encode_head, take_head};
-use crate::roster::CLUSTER_NODES_MAX;
 
 /// The most nodes between two others. Seven voters in a line need five.
 pub(crate) const RELAYS_MAX: usize = 5;

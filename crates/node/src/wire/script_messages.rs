@@ -13,9 +13,8 @@ use keypact_data::Command;
 use keypact_data::script::Evaluation;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_support::blob::Blob;
 use serde::{Deserialize, Serialize};
-
-use super::blob::Blob;
 
 /// A slice ends once it has this many messages or bytes.
 const SLICE_MESSAGES: usize = 1_024;

@@ -1,8 +1,7 @@
 //! The messages by which a node with tracking clients learns of changed keys. They need `Feature::Tracking`.
 
+use keypact_support::blob::Blob;
 use serde::{Deserialize, Serialize};
-
-use super::blob::Blob;
 
 /// The ids of a client's node and session.
 pub(crate) type Writer = (u64, u64);

@@ -11,18 +11,21 @@ mod transactions;
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use keypact_catalog::{
+    CATALOG, Catalog, Change, Durability, EntryId, Feature, GroupDescriptor, Member, PlacementState,
+    Refusals, Replication, Update,
+};
 use keypact_data::backup::put_database;
 use keypact_data::{Command, Partition, Place, convergent};
 use keypact_log::{Entry, Kind};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::unknown_variant;
 use serde::Serialize;
 
 pub use self::transactions::TransactionReport;
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
-use crate::catalog::{Change, EntryId, Feature, GroupDescriptor, PlacementState, Refusals, Update};
-use crate::{CATALOG, Catalog, Durability, Member, Replication};
 
 /// What a partition may have lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -241,6 +244,7 @@ impl Salvage {
         found.map(|placement| placement.node.0).collect()
     }
 
+    #[warn(clippy::wildcard_enum_match_arm)]
     fn loss(&self, group: &GroupDescriptor) -> Loss {
         let policy = &group.policy;
         let replicas = group.replicas.len();
@@ -251,6 +255,7 @@ impl Salvage {
             // The chain may have gone on without the survivors.
             Replication::Chain => 1,
             Replication::LeaderFollower | Replication::Gossip => usize::from(policy.acks) + 1,
+            _ => unknown_variant(),
         };
         let has_entries = self.logs.get(&group.id).is_some_and(|log| log.last.1 > 0);
         if survivors + copies > replicas {

@@ -1,13 +1,12 @@
 //! Decides whose copy supplies each partition's keys. The survivors' catalog and logs may have stopped at different steps of a
 //! relocation or a split.
 
+use keypact_catalog::{Change, Feature, Partitioning, Phase, Relocation, RelocationStep, Transition, Update};
 use keypact_protocol::GroupId;
 use keypact_support::sorted::SortedSet;
 
 use super::Salvage;
-use crate::Partitioning;
 use crate::backup::layout;
-use crate::catalog::{Change, Feature, Phase, Relocation, RelocationStep, Transition, Update};
 
 impl Salvage {
     /// Switches the relocations of which a target was activated. That follows the switch, so the survivors' catalog is behind.

@@ -1,4 +1,5 @@
 use bytes::{Bytes, BytesMut};
+use keypact_catalog::{Catalog, Refusals};
 use keypact_coordination::two_phase_commit::{
     Attempt, Lock, Mode, ParticipantBody, ParticipantRecord, TransactionId, Work,
 };
@@ -9,8 +10,6 @@ use keypact_protocol::{Draft, GroupId};
 use keypact_support::sorted::SortedMap;
 
 use super::{Log, transactions};
-use crate::Catalog;
-use crate::catalog::Refusals;
 
 const WRITERS: [GroupId; 2] = [GroupId(2), GroupId(3)];
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use keypact_catalog::Catalog;
 use keypact_coordination::two_phase_commit::{Attempt, CoordinatorBody, End, ParticipantBody};
 use keypact_data::Command;
 use keypact_data::transaction::{Record, records_of};
@@ -13,7 +14,6 @@ use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::Serialize;
 
 use super::{Log, payload};
-use crate::Catalog;
 use crate::backup::layout;
 
 /// The most that is cut from the end of a log. Followers lag by milliseconds; a copy that is far behind is not worth matching.

@@ -1,6 +1,7 @@
 //! The [`GroupController`] of a chain.
 
 use bytes::Bytes;
+use keypact_catalog::GroupDescriptor;
 use keypact_protocol::{DecodeError, NodeId, Wire};
 use keypact_replication::chain::{Controller, Layout, MemberState, Message};
 use keypact_replication::control::{Decisions, FailoverError, Frame, Lease};
@@ -8,7 +9,6 @@ use keypact_support::sorted::SortedSet;
 
 use super::monitor::Leasing;
 use super::{Transfer, all_stay, encoded, node_list, nodes, placements, send_orders};
-use crate::catalog::GroupDescriptor;
 use crate::controller::group::{GroupContext, GroupController};
 
 pub(super) struct ChainController {

@@ -1,6 +1,7 @@
 //! The [`GroupController`] of a leader-follower group.
 
 use bytes::Bytes;
+use keypact_catalog::GroupDescriptor;
 use keypact_protocol::{DecodeError, NodeId, Wire};
 use keypact_replication::control::{Decisions, FailoverError, Frame, Lease};
 use keypact_replication::leader_follower::{Controller, Message, Succession, SuccessionConfig};
@@ -8,7 +9,6 @@ use keypact_resp::Value;
 
 use super::monitor::Leasing;
 use super::{Transfer, all_stay, distance_ms, encoded, losses, node_list, nodes, placements, send_orders};
-use crate::catalog::GroupDescriptor;
 use crate::controller::group::{GroupContext, GroupController};
 use crate::replica::leader_follower::{LISTED_BYTES_MAX, durability};
 

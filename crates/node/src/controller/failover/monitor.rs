@@ -6,13 +6,13 @@
 //! To the controller both look like delayed ticks and lost messages, which it tolerates anyway.
 
 use bytes::Bytes;
+use keypact_catalog::{GroupDescriptor, Replication};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
 use super::{LEASE_NS, distance_ms, lease_ns_at};
-use crate::catalog::{GroupDescriptor, Replication};
 use crate::controller::group::{GroupContext, GroupController};
 use crate::replica::leader_follower::quiescence::hint;
 

@@ -1,8 +1,14 @@
 //! Turns the `KEYSPACE` subcommands that need the catalog's leader into catalog changes.
 
+use keypact_catalog::{
+    Catalog, Change, DEFAULT_KEYSPACE, Destination, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceId,
+    KeyspaceState, NAME_BYTES_MAX, Options, PlacementState, Policy, RegionalCoordinator, Replication,
+    SYSTEM_DATABASE, Span, Swap, SwapStep, System, Table, host_name, number, quoted,
+};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::unknown_variant;
 use keypact_support::wording::{agreeing, counted};
 
 use super::fencing::Fencing;
@@ -10,11 +16,6 @@ use super::relocations::assessment::Assessment;
 use super::relocations::{blueprints, commands, dry_run};
 use super::transfers::{current_leader, displaced_leader, unreported_leader};
 use super::{Shared, consumers, coordinators, keyspaces, moves};
-use crate::catalog::{
-    Catalog, Change, DEFAULT_KEYSPACE, Destination, Feature, GroupDescriptor, KeyspaceDescriptor, KeyspaceId,
-    KeyspaceState, NAME_BYTES_MAX, Options, PlacementState, Policy, RegionalCoordinator, Replication,
-    SYSTEM_DATABASE, Span, Swap, SwapStep, System, Table, host_name, number, quoted,
-};
 use crate::controller::info::{find_keyspace, stored_policy};
 use crate::controller::members::removal_obstacle;
 use crate::controller::message::Message;
@@ -356,6 +357,7 @@ fn losses(shared: &Shared, keyspace: &KeyspaceDescriptor) -> Value {
     Value::Array(all)
 }
 
+#[warn(clippy::wildcard_enum_match_arm)]
 fn failover(
     cx: &mut Services<'_>,
     shared: &mut Shared,
@@ -385,6 +387,7 @@ fn failover(
         Replication::Raft => true,
         Replication::LeaderFollower | Replication::Chain => false,
         Replication::Gossip => return Err("gossip keyspaces have no leader".to_owned()),
+        _ => unknown_variant(),
     };
     to.filter(|_| !force).map_or(Ok(()), |to| check_home(catalog, &keyspace.policy, to))?;
     groups.retain(|group| to.is_none() || current_leader(&shared.nodes, group) != to);

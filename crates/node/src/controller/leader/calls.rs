@@ -1,11 +1,10 @@
 //! Proposals and commands that the catalog's leader has in flight. Its tasks poll for their results.
 
+use keypact_catalog::{CATALOG, Change, Update};
 use keypact_data::Command;
 use keypact_protocol::{Draft, GroupId};
 use keypact_resp::Value;
 
-use crate::CATALOG;
-use crate::catalog::{Change, Update};
 use crate::controller::SECOND_NS;
 use crate::inquiry::Outstanding;
 use crate::services::Services;

@@ -1,6 +1,6 @@
 //! What the named consumers of change feeds mean for creating and dropping keyspaces (`docs/decisions/0085`).
 
-use crate::catalog::{
+use keypact_catalog::{
     Catalog, DEFAULT_KEYSPACE, Feature, KeyspaceDescriptor, KeyspaceState, Policy, Replication, Table,
 };
 

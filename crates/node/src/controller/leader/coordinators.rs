@@ -1,13 +1,13 @@
 //! Creates the regional coordinators of transactions together with the keyspaces that need them. A region that is cut off could not create
 //! one at its first transaction.
 
+use keypact_catalog::{
+    Catalog, Change, KeyspaceDescriptor, KeyspaceState, RegionalCoordinator, SYSTEM_DATABASE,
+};
 use keypact_data::transaction::TABLE_LIMITS;
 
 use super::Shared;
 use super::calls::Call;
-use crate::catalog::{
-    Catalog, Change, KeyspaceDescriptor, KeyspaceState, RegionalCoordinator, SYSTEM_DATABASE,
-};
 use crate::controller::SECOND_NS;
 use crate::services::Services;
 

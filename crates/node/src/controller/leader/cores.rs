@@ -1,12 +1,12 @@
 //! Removes the surplus cores of a service once they are drained, so that lowering `cores` needs no further command.
 
+use keypact_catalog::{CATALOG, CatalogCommand};
 use keypact_protocol::NodeId;
 
 use super::calls::{Call, Calls};
 use super::nodes::Nodes;
-use crate::catalog::CatalogCommand;
+use crate::LogLevel;
 use crate::services::Services;
-use crate::{CATALOG, LogLevel};
 
 #[derive(Debug, Default)]
 pub(super) struct SurplusCores {

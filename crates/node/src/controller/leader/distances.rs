@@ -1,11 +1,11 @@
 //! Records in the catalog the round trips that the nodes have measured.
 
+use keypact_catalog::{RecordChange, Update};
 use keypact_protocol::NodeId;
 use keypact_support::sorted::SortedMap;
 
 use super::calls::{Call, Calls};
 use super::nodes::Nodes;
-use crate::catalog::{RecordChange, Update};
 use crate::peers::distance_ms;
 use crate::services::Services;
 

@@ -12,6 +12,7 @@
 //!
 //! Nothing else is stored. After a failover the request is repeated, and begins another epoch.
 
+use keypact_catalog::{Catalog, Change, Destination, Feature, LateFence, NewEpoch};
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -20,7 +21,6 @@ use keypact_support::sorted::SortedMap;
 use super::admin::{Decision, Goal};
 use super::calls::{Call, Calls};
 use super::{RETRY_NS, Shared};
-use crate::catalog::{Catalog, Change, Destination, Feature, LateFence, NewEpoch};
 use crate::controller::reply::integer;
 use crate::services::Services;
 

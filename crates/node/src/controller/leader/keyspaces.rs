@@ -9,6 +9,10 @@
 //! Only the keyspace's state is in the catalog. Every step is idempotent, so a new leader starts from the first.
 
 use bytes::Bytes;
+use keypact_catalog::{
+    Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
+    PlacementState, Replication,
+};
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -19,10 +23,6 @@ use super::leases::Announcement;
 use super::version_2_splits::{is_splitting, set_range};
 use super::{RETRY_NS, STRAGGLER_NS, Shared};
 use crate::LogLevel;
-use crate::catalog::{
-    Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState,
-    PlacementState, Replication,
-};
 use crate::controller::reply::has_code;
 use crate::controller::{RESUME_TIMER, SECOND_NS};
 use crate::services::Services;
@@ -83,7 +83,7 @@ pub(super) struct Keyspaces {
     tasks: SortedMap<KeyspaceId, Task>,
 }
 
-/// Whether `default` keeps fences in its log. Otherwise see [`Fences`](crate::catalog::Fences).
+/// Whether `default` keeps fences in its log. Otherwise see `Fences`.
 pub(super) fn default_has_fences(catalog: &Catalog) -> bool {
     catalog.keyspace(DEFAULT_KEYSPACE).is_some_and(|default| !default.policy.replication.is_tunable())
 }

@@ -1,4 +1,4 @@
-//! The [leases on the catalog](crate::catalog::CatalogLease) that nodes may hold.
+//! The leases on the catalog that nodes may hold.
 //!
 //! A confirmation includes every change that the leader has applied. So a change is in force at a node once the node has reported it, or
 //! once the leases that began before it have expired. Three things wait for that: the reply to a change, the activation of a database that

@@ -25,22 +25,14 @@ mod transfers;
 mod upgrade;
 mod version_2_splits;
 
+use calls::{Call, Calls};
+use keypact_catalog::{
+    Catalog, CatalogCommand, Feature, GroupDescriptor, Keyspace, Layout, Policy, Swap, Update,
+};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_support::sorted::SortedMap;
 use keypact_support::wording::counted;
-
-use super::message::{Envelope, Heartbeat, Request};
-use super::placement::Planner;
-use super::relocation::headroom::Headroom;
-use super::relocation::progress::Board;
-use super::relocation::report::Report;
-use super::{MILLISECOND_NS, SECOND_NS, silence_limit_ns};
-use crate::catalog::{
-    Catalog, CatalogCommand, Feature, GroupDescriptor, Keyspace, Layout, Policy, Swap, Update,
-};
-use crate::services::Services;
-use calls::{Call, Calls};
 use keyspaces::Keyspaces;
 use moves::Mover;
 use nodes::Nodes;
@@ -52,6 +44,14 @@ use roles::Roles;
 use subscribers::Subscribers;
 use transfers::Transfers;
 use version_2_splits::Splits;
+
+use super::message::{Envelope, Heartbeat, Request};
+use super::placement::Planner;
+use super::relocation::headroom::Headroom;
+use super::relocation::progress::Board;
+use super::relocation::report::Report;
+use super::{MILLISECOND_NS, SECOND_NS, silence_limit_ns};
+use crate::services::Services;
 
 /// The pause before a failed step is repeated.
 const RETRY_NS: u64 = 50 * MILLISECOND_NS;
@@ -77,7 +77,7 @@ impl Shared {
     }
 
     fn planner_without<'a>(&self, catalog: &'a Catalog, excluded: &[NodeId]) -> Planner<'a> {
-        let leader = self.nodes.sample(crate::DEFAULT).map(|sample| sample.leader);
+        let leader = self.nodes.sample(keypact_catalog::DEFAULT).map(|sample| sample.leader);
         Planner::new(catalog, &|node| self.nodes.is_alive(node), excluded).with_fixed_leader(leader)
     }
 

@@ -3,19 +3,20 @@
 //! A move is a change of a group's members, made by its own protocol while it serves. Queue and progress are in the catalog, so a new
 //! leader continues them.
 
+use keypact_catalog::{
+    Catalog, Change, DEFAULT, Feature, GroupDescriptor, Location, Member, Partitioning, Placement,
+    PlacementState, Replication,
+};
 use keypact_partitioning::placement::Throttle;
 use keypact_protocol::{GroupId, NodeId, Wire};
 use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
 
 use super::Shared;
 use super::calls::Call;
-use crate::catalog::{
-    Catalog, Change, Feature, GroupDescriptor, Location, Partitioning, Placement, PlacementState, Replication,
-};
+use crate::LogLevel;
 use crate::controller::placement::{Moves, target_nodes};
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::services::Services;
-use crate::{DEFAULT, LogLevel, Member};
 
 /// The most replicas that are added at a time, in the cluster and on one node.
 const MOVES_MAX: usize = 32;

@@ -1,9 +1,9 @@
 //! What the catalog's leader learns from heartbeats: which nodes are alive, how far they have followed the catalog, who leads each group.
 
+use keypact_catalog::Location;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::SortedMap;
 
-use crate::catalog::Location;
 use crate::controller::message::{Heartbeat, LedGroup};
 use crate::controller::{MILLISECOND_NS, heartbeat_interval_ns, silence_limit_ns};
 use crate::services::Services;

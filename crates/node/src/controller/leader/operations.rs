@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::{Change, Feature, KeyspaceState, Replication, Update};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_support::plant::NodeBug;
@@ -16,7 +17,6 @@ use super::relocations::Relocations;
 use super::relocations::assessment::{Assessment, Verdict};
 use super::transfers::current_leader;
 use super::{STRAGGLER_NS, Shared};
-use crate::catalog::{Change, Feature, KeyspaceState, Replication, Update};
 use crate::controller::message::{Message, Request};
 use crate::controller::reply::{has_code, refusal};
 use crate::controller::requests::{awaited_progress_ns, uncertain};

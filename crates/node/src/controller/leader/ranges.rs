@@ -1,5 +1,8 @@
 //! Decides when range partitions split and merge, from their leaders' samples.
 
+use keypact_catalog::{
+    Blueprint, Catalog, Change, Feature, GroupDescriptor, Partitioning, RelocationStep, SPLIT_POINT_BYTES_MAX,
+};
 use keypact_data::entry;
 use keypact_partitioning::range::{KeyOrder, SplitPolicy, SplitReason};
 use keypact_protocol::GroupId;
@@ -10,9 +13,6 @@ use super::Shared;
 use super::calls::Call;
 use super::nodes::Sample;
 use super::relocations::blueprints;
-use crate::catalog::{
-    Blueprint, Catalog, Change, Feature, GroupDescriptor, Partitioning, RelocationStep, SPLIT_POINT_BYTES_MAX,
-};
 use crate::controller::SECOND_NS;
 use crate::services::Services;
 

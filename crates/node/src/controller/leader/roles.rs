@@ -4,17 +4,17 @@
 //! the catalog was confirmed. So a later leader knows every decision that a replica has acted on, and no deposed leader extends a lease.
 
 use bytes::Bytes;
+use keypact_catalog::{CATALOG, ControllerState, GroupDescriptor, Replication, Update};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::calls::{Call, Calls};
-use crate::catalog::{ControllerState, GroupDescriptor, Replication, Update};
+use crate::LogLevel;
 use crate::controller::group::{GroupContext, GroupController, GroupEffects};
 use crate::controller::message::{Envelope, Message, send_batched};
 use crate::controller::{failover, gossip, horizon};
 use crate::services::Services;
-use crate::{CATALOG, LogLevel};
 
 /// States are batched into catalog entries of about this size.
 const ENTRY_BYTES: usize = 48 << 10;

@@ -1,10 +1,10 @@
 //! Sends the catalog to the nodes that have no vote in it.
 
+use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
 use keypact_support::sorted::SortedMap;
 
 use super::nodes::Nodes;
-use crate::catalog::Feature;
 use crate::controller::message::{Message, send_catalog};
 use crate::controller::{SECOND_NS, heartbeat_interval_ns};
 use crate::services::Services;

@@ -9,10 +9,11 @@
 //! were routed by an earlier one, whatever their own catalog says. A node that has that revision holds its commands until the swap ends.
 //!
 //! Below cluster version 4 the entries are empty. They only keep such a node from leading, and a leader refuses its commands once it has
-//! applied `Finish` ([`Catalog::is_renumbered_since`](crate::Catalog::is_renumbered_since)).
+//! applied `Finish` (`Catalog::is_renumbered_since`).
 //!
 //! Only the swap itself is in the catalog, so a new leader starts from the first step.
 
+use keypact_catalog::{Catalog, Change, Feature, Member, Swap, SwapStep};
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::plant::NodeBug;
@@ -21,10 +22,9 @@ use keypact_support::sorted::SortedSet;
 use super::calls::Call;
 use super::leases::Announcement;
 use super::{RETRY_NS, Shared};
-use crate::catalog::{Catalog, Change, Feature, Swap, SwapStep};
+use crate::LogLevel;
 use crate::controller::{MILLISECOND_NS, heartbeat_interval_ns};
 use crate::services::Services;
-use crate::{LogLevel, Member};
 
 /// The most entries in flight.
 const CALLS_MAX: usize = 256;

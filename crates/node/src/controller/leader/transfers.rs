@@ -3,12 +3,12 @@
 //! Leaders outside their `HOME` and chains out of order are found by comparison with the catalog, so those attempts are repeated.
 //! So are leaders that must [build indexes](crate::peers::builds) which another replica has. A transfer waits for the build of its target.
 
+use keypact_catalog::{GroupDescriptor, PlacementState, Replication};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::{Entry, SortedMap, SortedSet};
 
 use super::nodes::Nodes;
 use super::roles::Roles;
-use crate::catalog::{GroupDescriptor, PlacementState, Replication};
 use crate::controller::cluster::default_groups;
 use crate::controller::message::Message;
 use crate::controller::placement::has_movable_leader;

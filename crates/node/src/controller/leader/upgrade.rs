@@ -1,6 +1,7 @@
 //! Decides when the cluster version rises.
 
-use crate::catalog::{Feature, Update};
+use keypact_catalog::{Feature, Update};
+
 use crate::controller::reconfigure::have_removed_nodes_left;
 use crate::services::Services;
 

@@ -9,6 +9,9 @@
 //! target if the source may have taken writes again, and each later leader of either half is told its range once more.
 
 use bytes::Bytes;
+use keypact_catalog::{
+    Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceId, KeyspaceState, Span, Split,
+};
 use keypact_data::{Command, entry};
 use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
@@ -20,9 +23,6 @@ use super::calls::Call;
 use super::keyspaces::default_has_fences;
 use super::{RETRY_NS, Shared};
 use crate::LogLevel;
-use crate::catalog::{
-    Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceId, KeyspaceState, Span, Split,
-};
 use crate::controller::SECOND_NS;
 use crate::controller::reply::has_code;
 use crate::services::Services;

@@ -5,11 +5,11 @@
 
 use core::cmp::Reverse;
 
+use keypact_catalog::{Feature, GroupDescriptor, Policy, Replication, Survive, System, voters_wanted};
 use keypact_protocol::NodeId;
 
 use super::regions::MAJORITY_REGIONS;
 use super::{DEFAULT_REPLICAS, Planner, target_nodes};
-use crate::catalog::{Feature, GroupDescriptor, Policy, Replication, Survive, System, voters_wanted};
 
 fn is_shared(keyspace: &str) -> bool {
     System::ALL.iter().any(|system| system.name() == keyspace)

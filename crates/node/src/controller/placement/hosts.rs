@@ -1,11 +1,11 @@
 //! Keeps every host from having so many of a group's replicas that its loss would stop the group, or lose its writes.
 
+use keypact_catalog::{MAJORITY_HOSTS, Policy};
 use keypact_protocol::NodeId;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::{Partition, Planner};
-use crate::catalog::{MAJORITY_HOSTS, Policy};
 
 impl Planner<'_> {
     /// The partition's other replicas on the node's host.

@@ -3,11 +3,11 @@
 //! A node then replicates with as few peers as without cores, so its messages stay large. The hosts of a partition are chosen like those of
 //! any other, and a change of lane keeps them.
 
+use keypact_catalog::Core;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 
 use super::{Candidate, Load, Partition, Planner};
-use crate::catalog::Core;
 
 /// The candidates that are the cores of each service, by lane. A service is missing while one of its cores is down, drained or has yet to
 /// join, so that partitions change their lane once and not after each start.

@@ -1,11 +1,11 @@
 //! What a policy's regional options mean for placement, and which placements are impossible.
 
+use keypact_catalog::{Catalog, Feature, Policy, Replication, Survive};
 use keypact_protocol::NodeId;
 use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
 use keypact_support::wording::counted;
 
 use super::{Candidate, Moves, Partition, Planner, target_nodes};
-use crate::catalog::{Catalog, Feature, Policy, Replication, Survive};
 
 /// Round trips that differ by less than this are no reason to move a replica.
 const DISTANCE_STEP_MS: u32 = 20;

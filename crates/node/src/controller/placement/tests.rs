@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use keypact_catalog::testing::member;
+use keypact_catalog::{CatalogCommand, Change, SYSTEM_DATABASE, System, Update};
+
 use super::*;
-use crate::catalog::testing::member;
-use crate::catalog::{CatalogCommand, Change, SYSTEM_DATABASE, System, Update};
 
 fn planner(catalog: &Catalog) -> Planner<'_> {
     Planner::new(catalog, &|_| true, &[])

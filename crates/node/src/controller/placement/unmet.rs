@@ -2,11 +2,11 @@
 //!
 //! The cause is often a misspelt setting, so such a keyspace gives up no copy that another node does not take over.
 
+use keypact_catalog::{Catalog, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, Location};
 use keypact_protocol::NodeId;
 use keypact_support::sorted::SortedMap;
 
 use super::{Planner, target_nodes};
-use crate::catalog::{Catalog, GroupDescriptor, KeyspaceDescriptor, KeyspaceId, Location};
 
 /// Each user's keyspace whose options are not met, with the reason. O(replicas) if any keyspace has such options.
 pub(crate) fn unmet_placements(catalog: &Catalog) -> SortedMap<KeyspaceId, String> {

@@ -2,6 +2,7 @@
 //!
 //! Invariant: after its seals, a copy sends nothing until the catalog has lifted that fence. So no import is in flight at the switch.
 
+use keypact_catalog::{Catalog, GroupDescriptor, Purpose, Relocation, Replication, Route};
 use keypact_crdt::clock::DotContext;
 use keypact_data::Command;
 use keypact_data::convergent::history::{HistoryCopier, Renaming};
@@ -16,7 +17,6 @@ use super::is_lossy;
 use super::report::{Finding, Progress, decode_version};
 use super::throttle::{BACKLOG_BYTES_MIN, Throttle};
 use super::window::{Broken, Seal, SendWindow, Sent};
-use crate::catalog::{Catalog, GroupDescriptor, Purpose, Relocation, Replication, Route};
 use crate::controller::message::Message;
 use crate::services::Services;
 

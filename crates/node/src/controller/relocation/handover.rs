@@ -3,6 +3,7 @@
 //! That needs no network, and repeating it changes nothing, so its progress is not stored. Anti-entropy then spreads the writes that
 //! only this edge had, and the catalog drops its sources. See `docs/decisions/0066-gossip-across-regions.md`.
 
+use keypact_catalog::{Phase, Relocation, Route};
 use keypact_crdt::clock::{Dot, DotContext};
 use keypact_data::convergent::Store;
 use keypact_data::convergent::history::Renaming;
@@ -11,7 +12,6 @@ use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::REPORT_NS;
 use super::report::{Finding, Report};
-use crate::catalog::{Phase, Relocation, Route};
 use crate::controller::message::Message;
 use crate::controller::{MILLISECOND_NS, RESUME_TIMER};
 use crate::replica::gossip::HandoverState;

@@ -12,6 +12,7 @@ pub(super) mod status;
 mod throttle;
 mod window;
 
+use keypact_catalog::{Durability, GroupDescriptor, Member, Phase, Relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_support::sorted::{CompactSort, SortedMap};
@@ -24,9 +25,7 @@ pub(super) use self::throttle::PAUSE_NS_MAX;
 use self::window::Sent;
 use super::message::Message;
 use super::{MILLISECOND_NS, RESUME_TIMER};
-use crate::Member;
 use crate::budgets::Work;
-use crate::catalog::{Durability, GroupDescriptor, Phase, Relocation};
 use crate::inquiry::Outstanding;
 use crate::services::Services;
 
@@ -206,7 +205,7 @@ impl Attempt {
         let own: Vec<_> = senders.filter(|(_, sender)| sender.node == cx.id()).collect();
         let targets =
             if own.is_empty() { Targets::default() } else { Targets::new(cx.catalog(), relocation) };
-        let copy = |(source, sender): (&GroupId, &crate::catalog::Sender)| {
+        let copy = |(source, sender): (&GroupId, &keypact_catalog::Sender)| {
             // An earlier process may have copied a part, and its changed keys are unknown.
             (*source, Copy::new(cx.catalog(), relocation, *source, sender.boot_id != cx.boot_id()))
         };

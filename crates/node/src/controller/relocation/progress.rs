@@ -1,10 +1,10 @@
 //! The latest progress that the senders of each relocation have reported.
 
+use keypact_catalog::Relocation;
 use keypact_protocol::GroupId;
 use keypact_support::sorted::SortedMap;
 
 use super::report::{Finding, Progress, Report};
-use crate::catalog::Relocation;
 use crate::services::Services;
 
 #[derive(Debug, Default)]

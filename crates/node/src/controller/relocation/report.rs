@@ -2,9 +2,8 @@
 
 use keypact_crdt::clock::DotContext;
 use keypact_protocol::{GroupId, Wire};
+use keypact_support::repr;
 use serde::{Deserialize, Serialize};
-
-use crate::catalog::repr;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::controller) struct Report {

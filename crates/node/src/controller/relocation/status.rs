@@ -1,13 +1,13 @@
 //! What operators see of relocations, at any node.
 
+use keypact_catalog::{
+    Cancellation, Catalog, GroupDescriptor, KeyspaceDescriptor, Phase, Purpose, Relocation,
+};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use serde::Serialize;
 
 use super::progress::Board;
-use crate::catalog::{
-    Cancellation, Catalog, GroupDescriptor, KeyspaceDescriptor, Phase, Purpose, Relocation,
-};
 use crate::controller::reply::{integer, map, optional, text};
 use crate::groups::holds::Holds;
 use crate::peers::Peers;

@@ -1,10 +1,10 @@
 //! Requests whose keys can be in different partitions, and the policies that refuse them.
 
+use keypact_catalog::{Atomicity, Partitioning, Policy, Replication};
 use keypact_data::internal::Across;
 use keypact_data::{Family, Flags, Spec};
 
 use super::{Traffic, lists, upper};
-use crate::catalog::{Atomicity, Partitioning, Policy, Replication};
 
 /// In a script or inside `MULTI`, these cannot go from partition to partition.
 const SCANS: [&str; 3] = ["keys", "scan", "randomkey"];

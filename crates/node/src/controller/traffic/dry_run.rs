@@ -1,13 +1,13 @@
 //! The part of the reply to `DRYRUN` that names the commands in use which the change would break.
 
+use keypact_catalog::{Catalog, Durability, Eviction, Partitioning, Policy, Replication};
 use keypact_resp::Value;
 use keypact_support::sorted::{CompactSort, SortedSet};
 
 use super::crossing::{Boundary, Crossing, Holder, Reach, Situation};
 use super::{Traffic, upper};
-use crate::catalog::{Durability, Eviction, Partitioning, Policy, Replication};
+use crate::NodeOptions;
 use crate::controller::reply::{integer, map, text};
-use crate::{Catalog, NodeOptions};
 
 /// The options that decide which commands a policy serves, apart from the number of partitions.
 const DECISIVE: [&str; 10] = [

@@ -9,12 +9,12 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::KeyspaceId;
 use keypact_data::internal::feed::{Segment, SegmentHeader};
 use keypact_protocol::GroupId;
 use keypact_support::sorted::SortedMap;
 
 use crate::api::feed_files::{BlockAddress, FeedFileRequest};
-use crate::catalog::KeyspaceId;
 use crate::services::Services;
 
 const FILE_BYTES_MAX: u64 = 8 << 20;

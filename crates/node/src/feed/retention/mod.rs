@@ -21,6 +21,7 @@ mod repair;
 mod searches;
 
 use bytes::Bytes;
+use keypact_catalog::{Feature, KeyspaceId, Table};
 use keypact_data::internal::feed::{Point, SegmentHeader};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::{SortedMap, SortedSet};
@@ -38,7 +39,6 @@ use super::message::{Answer, Message};
 use super::{SECOND_NS, tag};
 use crate::LogLevel;
 use crate::api::feed_files::{FeedFileEvent, FeedFileRequest};
-use crate::catalog::{Feature, KeyspaceId, Table};
 use crate::notices::TrimmedSegments;
 use crate::services::Services;
 

@@ -1,9 +1,9 @@
 //! The position in each log from which on some named consumer has yet to read it.
 
+use keypact_catalog::Table;
 use keypact_protocol::GroupId;
 use keypact_support::sorted::SortedMap;
 
-use crate::catalog::Table;
 use crate::feed::SECOND_NS;
 use crate::feed::consumers::{self, FeedReader};
 use crate::feed::cursor::{Cursor, Text};

@@ -3,13 +3,13 @@
 //! A segment that cannot be read is requested from each other node in turn. If none has it, it is dropped.
 
 use bytes::Bytes;
+use keypact_catalog::Member;
 use keypact_data::internal::feed::{Segment, SegmentHeader};
 use keypact_protocol::{GroupId, NodeId};
 
 use super::Retention;
 use super::index::Location;
 use super::loads::{Load, Requester};
-use crate::Member;
 use crate::feed::link::Link;
 use crate::services::Services;
 

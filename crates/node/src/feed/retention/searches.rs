@@ -65,7 +65,7 @@ impl Searches {
             }
             setbacks = search.setbacks + u32::from(hole > search.hole);
         }
-        let nodes = cx.roster().nodes().iter().map(crate::Member::node_id);
+        let nodes = cx.roster().nodes().iter().map(keypact_catalog::Member::node_id);
         let nodes = nodes.filter(|node| !cx.catalog().is_gateway(*node));
         let awaited: SortedSet<_> = nodes.filter(|node| *node != cx.id() && cx.is_alive(*node)).collect();
         if awaited.is_empty() {

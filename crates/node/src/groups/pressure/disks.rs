@@ -1,5 +1,6 @@
 //! Has replicas leave their groups while this node's disk is full, and rejoin them afterwards.
 
+use keypact_catalog::PlacementState;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
@@ -7,7 +8,6 @@ use keypact_support::units::MS;
 use super::send;
 use crate::capacity;
 use crate::capacity::disks::FullPeer;
-use crate::catalog::PlacementState;
 use crate::env::{Env, Shared};
 use crate::groups::Groups;
 use crate::replica::Replica;
@@ -92,7 +92,7 @@ fn shrunk_groups(groups: &Groups, shared: &Shared) -> SortedSet<GroupId> {
 fn follow_disk(replica: &mut Replica, env: &mut Env<'_>) {
     let group = replica.group();
     let shared = &*env.shared;
-    if group == crate::CATALOG {
+    if group == keypact_catalog::CATALOG {
         // The node keeps following the catalog, which is small and which it needs for routing.
         if shared.disks.is_own_full() && replica.leads() {
             let successors: Vec<NodeId> =

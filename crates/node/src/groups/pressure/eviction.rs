@@ -7,14 +7,13 @@
 
 use core::cmp::Reverse;
 
+use keypact_catalog::Eviction;
 use keypact_protocol::{GroupId, NodeId};
 
-use super::limits;
-use super::send;
+use super::{limits, send};
 use crate::capacity;
 use crate::capacity::limits::Scope;
 use crate::capacity::usage::Sample;
-use crate::catalog::Eviction;
 use crate::env::Env;
 use crate::groups::Groups;
 use crate::timers::TimerKey;

@@ -1,10 +1,10 @@
 //! Adds up the size of each keyspace that has a memory limit.
 
+use keypact_catalog::{KeyspaceDescriptor, Purpose};
 use keypact_protocol::GroupId;
 
 use crate::capacity;
 use crate::capacity::usage::Usage;
-use crate::catalog::{KeyspaceDescriptor, Purpose};
 use crate::env::{Env, Shared};
 use crate::groups::Groups;
 

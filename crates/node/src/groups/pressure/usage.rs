@@ -1,12 +1,12 @@
 //! Polls other leaders for their partitions' sizes and key ages, and answers their polls.
 
+use keypact_catalog::Eviction;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::SortedMap;
 
 use super::send;
 use crate::capacity;
 use crate::capacity::limits::Scope;
-use crate::catalog::Eviction;
 use crate::env::{Env, Shared};
 use crate::groups::Groups;
 use crate::replica::Replica;

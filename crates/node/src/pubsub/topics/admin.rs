@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::{Catalog, RecordChange, System, Table, Update};
 use keypact_data::Command;
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
@@ -13,8 +14,6 @@ use keypact_support::units::MS;
 use super::definitions::{self, Order};
 use super::wire::Frame;
 use super::{TICK_NS, deadline_ns, live_peers, tag};
-use crate::Catalog;
-use crate::catalog::{RecordChange, System, Table, Update};
 use crate::command::{Caller, Completion};
 use crate::inquiry::Retry;
 use crate::pubsub::distance::may_be_absent;

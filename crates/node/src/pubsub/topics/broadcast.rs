@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::Member;
 use keypact_ordering::Envelope;
 use keypact_ordering::broadcast::{self, Body, Broadcast, Config, MEMBERS_MAX, Record, Timer};
 use keypact_ordering::causal::Causal;
@@ -17,9 +18,9 @@ use keypact_support::sorted::CompactSort;
 use super::definitions::Order;
 use super::wire::Frame;
 use super::{Output, batch_bytes, retention_bytes, takes_broadcasts};
+use crate::Traffic;
 use crate::groups::journal::Recovered;
 use crate::services::Services;
-use crate::{Member, Traffic};
 
 const CHECKPOINT_AFTER_BYTES: usize = 8 << 20;
 

@@ -1,10 +1,9 @@
 //! Topic names and orders, as the catalog stores them.
 
+pub(super) use keypact_catalog::topic_of;
+use keypact_catalog::{Catalog, Table};
 use keypact_data::Command;
 
-use crate::Catalog;
-use crate::catalog::Table;
-pub(super) use crate::catalog::topic_of;
 pub(super) use crate::groups::journal::Order;
 
 impl Order {

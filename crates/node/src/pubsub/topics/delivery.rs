@@ -1,15 +1,16 @@
 //! Hands ordered messages to this node's subscribers, or disconnects those that would miss some.
 
 use bytes::Bytes;
+use keypact_catalog::Catalog;
 use keypact_protocol::Bug;
 use keypact_resp::Value;
 use keypact_support::sorted::SortedMap;
 
 use super::definitions::{self, Order};
 use super::wire::Batch;
+use crate::LogLevel;
 use crate::pubsub::subscriptions::{Kind, Subscriptions};
 use crate::services::Services;
-use crate::{Catalog, LogLevel};
 
 /// Counts since this node started.
 #[derive(Default)]

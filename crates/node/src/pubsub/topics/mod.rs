@@ -14,6 +14,7 @@ mod total;
 mod wire;
 
 use bytes::Bytes;
+use keypact_catalog::Member;
 use keypact_data::{Command, describe};
 use keypact_ordering::broadcast::Body;
 use keypact_ordering::clock::ReplicaId;
@@ -36,7 +37,7 @@ use super::distance;
 use super::subscriptions::Subscriptions;
 use crate::command::{Caller, Completion, Started};
 use crate::services::{Notice, Services};
-use crate::{LogLevel, Member, SessionId};
+use crate::{LogLevel, SessionId};
 
 /// How often deadlines and retries are checked while anything waits.
 const TICK_NS: u64 = 20 * MS;
@@ -476,7 +477,7 @@ fn takes_broadcasts(cx: &Services<'_>, node: NodeId) -> bool {
     node == cx.id() || (is_alive(cx, node) && !cx.has_full_disk(node))
 }
 
-pub(crate) fn is_totally_ordered(catalog: &crate::Catalog, publish: &Command) -> bool {
+pub(crate) fn is_totally_ordered(catalog: &keypact_catalog::Catalog, publish: &Command) -> bool {
     order_of(catalog, publish) == Some(Order::Total)
 }
 

@@ -1,11 +1,11 @@
 //! Tells the protocol where the members are, and which of them can be reached.
 
+use keypact_catalog::Feature;
 use keypact_replication::gossip::{Link, Member};
 use keypact_support::sorted::CompactSort;
 use keypact_support::units::MS;
 
 use super::GossipAdapter;
-use crate::catalog::Feature;
 use crate::replica::adapter::Effects;
 use crate::wire::capacity::DiskSpace;
 

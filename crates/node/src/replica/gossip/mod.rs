@@ -21,6 +21,8 @@ mod tests;
 mod work;
 
 use bytes::Bytes;
+pub(crate) use handover::HandoverState;
+use keypact_catalog::{Durability, GroupDescriptor};
 use keypact_crdt::clock::{Dot, DotContext};
 use keypact_data::Command;
 use keypact_data::convergent::relocation::{Copier, Relocation};
@@ -29,21 +31,19 @@ use keypact_protocol::{Input, Lsn, NodeId, RequestId};
 use keypact_replication::gossip::{Body, Gossip, Message};
 use keypact_support::sorted::SortedMap;
 use keypact_support::wording::counted;
-
-use super::adapter::{Adapter, Effects, OwnState, PeerProgress, Step, View};
-use super::host::{Host, Hosted, encoded};
-use super::leader_follower::quiescence::may_quiesce;
-use crate::api::job::JobId;
-use crate::catalog::{Durability, GroupDescriptor};
-use crate::jobs::Output;
-use crate::peers::delays::Delays;
-use crate::{LogLevel, Traffic};
-pub(crate) use handover::HandoverState;
 use peers::Peers;
 pub(super) use promises::Statement;
 pub(crate) use recovery::{begin, first_view};
 use replies::Replies;
 use state::GossipState;
+
+use super::adapter::{Adapter, Effects, OwnState, PeerProgress, Step, View};
+use super::host::{Host, Hosted, encoded};
+use super::leader_follower::quiescence::may_quiesce;
+use crate::api::job::JobId;
+use crate::jobs::Output;
+use crate::peers::delays::Delays;
+use crate::{LogLevel, Traffic};
 
 /// A quiesced replica's timers fire at multiples of this, together with those of the node's other groups.
 const QUIESCED_ROUND_NS: u64 = 10_000_000_000;

@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
+use keypact_catalog::Feature;
 use keypact_crdt::clock::{COUNTER_MAX, Dot, DotContext, Span, varint};
 use keypact_protocol::{Context, DecodeError, Lsn, NodeId, Wire};
 use keypact_replication::gossip::{Member, Message};
@@ -17,7 +18,6 @@ use keypact_support::plant::NodeBug;
 use super::GossipAdapter;
 use super::peers::Claim;
 use super::relocation::is_routed;
-use crate::catalog::Feature;
 use crate::replica::adapter::{Adapter, Effects};
 
 /// Begins a digest with a statement. Any other message begins with a varint, which is never encoded like this.

@@ -1,6 +1,7 @@
 //! Builds a gossip replica from its descriptor, checkpoint and log.
 
 use bytes::Bytes;
+use keypact_catalog::GroupDescriptor;
 use keypact_crdt::clock::ReplicaId;
 use keypact_data::convergent::{CheckpointLoader, Delta, Store};
 use keypact_data::internal::spill::{Block, BlockStream, BlockUse};
@@ -10,7 +11,6 @@ use keypact_support::sorted::CompactSort;
 
 use super::GossipAdapter;
 use super::state::GossipState;
-use crate::catalog::GroupDescriptor;
 use crate::replica::adapter::{Adapter, Recovering, Setup};
 
 /// The view with which a group starts; `None` if a node id is too large for a replica identity.

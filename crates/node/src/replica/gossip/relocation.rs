@@ -1,5 +1,6 @@
 //! A gossip replica as a source or a target of a relocation.
 
+use keypact_catalog::KeyspaceState;
 use keypact_crdt::clock::DotContext;
 use keypact_data::Command;
 use keypact_data::convergent::relocation::{Context, Copier, Next};
@@ -9,7 +10,6 @@ use keypact_resp::Value;
 
 use super::GossipAdapter;
 use super::work::busy;
-use crate::catalog::KeyspaceState;
 use crate::replica::adapter::Effects;
 
 /// Whether the catalog routes keys to the group, which a target does not before the switch.

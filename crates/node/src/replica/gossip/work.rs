@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use keypact_catalog::{DEFAULT_KEYSPACE, Feature, Fences};
 use keypact_data::Command;
 use keypact_data::convergent::relocation::Relocation;
 use keypact_data::convergent::{Delta, KeyListing, Origin, Settings, Store};
@@ -18,7 +19,6 @@ use keypact_support::sorted::SortedMap;
 use super::GossipAdapter;
 use super::state::GossipState;
 use crate::api::job::JobId;
-use crate::catalog::{DEFAULT_KEYSPACE, Feature, Fences};
 use crate::env::Env;
 use crate::jobs::{Claim, Lane, Output, Owner};
 use crate::replica::adapter::{Effects, Step};

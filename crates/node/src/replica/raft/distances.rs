@@ -1,9 +1,9 @@
 //! Tells Raft how far apart a group's members are, and ranks them as candidates.
 
+use keypact_catalog::Catalog;
 use keypact_coordination::raft::{Distances, Raft};
 use keypact_protocol::{GroupId, NodeId};
 
-use crate::Catalog;
 use crate::env::Shared;
 
 /// What a preferred candidate gets besides the round trip to it: time to store its vote.

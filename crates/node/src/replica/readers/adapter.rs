@@ -5,13 +5,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keypact_catalog::{GroupDescriptor, Replication};
 use keypact_log::{Entry, Tail};
 use keypact_protocol::{Bug, Lsn, NodeId, ReadLevel, Refusal, Reply, Request, SnapshotChunk, SnapshotInput};
 use keypact_support::units::MS;
 
 use super::log::Log;
 use super::shipping::WINDOW_CHUNKS;
-use crate::catalog::{GroupDescriptor, Replication};
 use crate::replica::adapter::{Adapter, Effects, Recovering, Setup, Step, StorageRequest, SyncNeed, View};
 use crate::wire::readers::{ChunkHead, Pull, ReaderFrame, ReaderMessage, Sent, Status};
 use crate::wire::{Frame, Token};

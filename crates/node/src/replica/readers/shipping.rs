@@ -3,6 +3,7 @@
 //! A pull names the end of the reader's log. If the backlog continues from there, the leader sends entries, up to a window. Otherwise it
 //! sends its checkpoint, and first writes a new one if the backlog does not continue that either.
 
+use keypact_catalog::GroupDescriptor;
 use keypact_log::CheckpointMeta;
 use keypact_protocol::{GroupId, NodeId, SnapshotChunk, SnapshotRead};
 use keypact_support::sorted::{SortedMap, SortedSet};
@@ -12,7 +13,6 @@ use super::backlog::Backlog;
 use super::{flush_no_later, send};
 use crate::Traffic;
 use crate::budgets::CHUNK_BYTES;
-use crate::catalog::GroupDescriptor;
 use crate::env::Env;
 use crate::replica::Core;
 use crate::replica::checkpoint::Checkpoints;

@@ -4,13 +4,13 @@
 //! that position, it has every write acknowledged before the noted time. Only its own [lease time](crate::env::lease_clock) is involved,
 //! so the least staleness that it can prove is its round trip to the leader.
 
+use keypact_catalog::{GroupDescriptor, ReadPolicy, Replication};
 use keypact_data::Command;
 use keypact_protocol::{Bug, NodeId, ReadLevel, Request};
 use keypact_support::units::MS;
 
 use super::{flush_no_later, send};
 use crate::Traffic;
-use crate::catalog::{GroupDescriptor, ReadPolicy, Replication};
 use crate::env::{Env, Shared};
 use crate::replica::relocation::Ownership;
 use crate::replica::requests::{Pending, Requests};

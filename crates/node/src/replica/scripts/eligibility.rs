@@ -3,10 +3,10 @@
 //! No replica may refuse a committed entry for reasons of its own. So a write that may need much memory first runs under the leader's
 //! meter, where it can wait or be refused as a whole.
 
+use keypact_catalog::Feature;
 use keypact_data::{Command, entry, script};
 use keypact_support::plant::NodeBug;
 
-use crate::catalog::Feature;
 use crate::env::{Env, Shared};
 use crate::replica::Core;
 use crate::replica::misses::LOAD_BYTES_MAX;

@@ -1,10 +1,10 @@
 //! Answers scripts that write nothing as lease reads. They neither wait for the log nor hold back other clients' writes.
 
+use keypact_catalog::ReadPolicy;
 use keypact_data::{Command, entry};
 use keypact_protocol::ReadLevel;
 
 use super::{Scripts, borrow_runner};
-use crate::catalog::ReadPolicy;
 use crate::env::Env;
 use crate::replica::Core;
 use crate::replica::eviction::Evictions;

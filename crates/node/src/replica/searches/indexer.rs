@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use keypact_catalog::Indexes;
 use keypact_data::{Command, Partition};
 use keypact_protocol::Bug;
 use keypact_resp::Value;
@@ -17,7 +18,6 @@ use super::parts::{Answered, Parts};
 use super::{Circumstances, Job, Running, SearchFigures, can_ask_leader, lacks_memory, step_keys};
 use crate::LogLevel;
 use crate::api::job::JobId;
-use crate::catalog::Indexes;
 use crate::env::{Env, Shared};
 use crate::jobs::{Lane, Owner, QueryOwner};
 use crate::peers::builds::BuildState;

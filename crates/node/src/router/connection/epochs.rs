@@ -3,8 +3,9 @@
 //! Invariant: a connection never routes by a catalog revision in which its epoch has ended. So replicas refuse the commands that it has
 //! routed already, and its later ones cannot take the short path, which needs the current revision.
 
+use keypact_catalog::Attachment;
+
 use super::{Barrier, Connection, swaps};
-use crate::catalog::Attachment;
 use crate::env::Env;
 use crate::errors;
 use crate::router::fan_out::partly_applied;

@@ -1,12 +1,12 @@
 //! The steps of routing that take time in proportion to a command or its replies. They run in jobs, while the connection routes nothing else.
 
+use keypact_catalog::Table;
 use keypact_data::Command;
 use keypact_data::script::Evaluation;
 use keypact_search::Gather;
 
 use super::{Barrier, Connection, Plan, plan_by_keys};
 use crate::api::job::JobId;
-use crate::catalog::Table;
 use crate::interpreters::Runner;
 use crate::jobs::{Jobs, Lane, Output, Owner};
 use crate::router::Scope;

@@ -3,13 +3,13 @@
 //! A later write in the same stream makes the leader ignore the stray one (`inbound.rs`). A transaction across partitions does not travel in
 //! the connection's streams, so an empty write goes ahead of it.
 
+use keypact_catalog::Catalog;
 use keypact_data::internal::transaction_covers_keyspace;
 use keypact_data::{Command, entry, transaction};
 use keypact_protocol::GroupId;
 use keypact_support::plant::NodeBug;
 
 use super::{Connection, Plan, offload};
-use crate::Catalog;
 use crate::router::Scope;
 use crate::router::queue::{Header, Recipient, Request};
 

@@ -1,11 +1,10 @@
 //! The router's part of `SWAPDB`: while a swap is pending, it holds new commands for its databases and lets the others finish.
 
+use keypact_catalog::{Catalog, Swap};
 use keypact_data::Command;
 use keypact_data::internal::Owner;
 
 use super::{Barrier, Connection, Plan};
-use crate::Catalog;
-use crate::catalog::Swap;
 use crate::router::queue::{Recipient, Request};
 
 #[inline]

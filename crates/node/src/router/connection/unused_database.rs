@@ -1,5 +1,6 @@
 //! Runs a read-only script for a database that has no keyspace. There is no partition to send it to, and a read must not create one.
 
+use keypact_catalog::DEFAULT;
 use keypact_data::internal::account::Purpose;
 use keypact_data::script::Evaluation;
 use keypact_data::{Command, Partition};
@@ -8,7 +9,6 @@ use keypact_support::units::MS;
 
 use super::offload::Outcome;
 use super::{Barrier, Connection};
-use crate::DEFAULT;
 use crate::env::{Env, Shared};
 use crate::interpreters::Runner;
 use crate::jobs::{Claim, Lane, Owner};

@@ -3,11 +3,11 @@
 //! For commands that are here, that is in [`crate::progress`]. For forwarded ones the stream asks, because a busy group says nothing
 //! about whether a command or its reply was lost.
 
+use keypact_catalog::Feature;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
 
 use super::{Route, Sent, Stream};
-use crate::catalog::Feature;
 use crate::env::{Env, Shared};
 use crate::progress::round_ns;
 use crate::replica::{Admission, Candidate, Replica};

@@ -3,12 +3,12 @@
 //! They are sent in an envelope that names their stream and position. The partition stores the reply with the effect, so
 //! a second copy returns that reply instead of running again. An envelope is too slow for all writes, which [`super::resend`] covers.
 
+use keypact_catalog::Replication;
 use keypact_data::once::{self, Token};
 use keypact_data::{Command, Family, Flags};
 use keypact_support::plant::NodeBug;
 
 use super::{RETENTION_MARGIN_MS, Stream, take};
-use crate::catalog::Replication;
 use crate::env::Env;
 use crate::router::queue::{Header, Queue, Recipient, Request};
 

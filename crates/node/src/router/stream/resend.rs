@@ -12,13 +12,13 @@
 //!
 //! Invariant: a resent write leaves its stream only with the partition's answer, or as `UNCERTAIN`. No other partition knows its first copy.
 
+use keypact_catalog::{Feature, Replication};
 use keypact_data::internal::sequence::{self, CarriedReads, Obstacle, Sequence};
 use keypact_data::{Command, Flags};
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
 use super::{Stream, unanswered};
-use crate::catalog::{Feature, Replication};
 use crate::env::{Env, Shared};
 use crate::notices::Module;
 use crate::router::Scope;

@@ -1,11 +1,11 @@
 //! Chooses the node that a command is forwarded to.
 
+use keypact_catalog::{GroupDescriptor, ReadPolicy, Replication};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_search::is_part;
 use keypact_support::plant::NodeBug;
 
 use super::Stream;
-use crate::catalog::{GroupDescriptor, ReadPolicy, Replication};
 use crate::env::Shared;
 use crate::router::Scope;
 use crate::router::leaders::Target;

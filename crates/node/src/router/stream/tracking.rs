@@ -1,9 +1,9 @@
 //! Keeps tracking clients from caching a value whose replacement may have been reported already.
 
+use keypact_catalog::ReadPolicy;
 use keypact_protocol::NodeId;
 
 use super::Stream;
-use crate::catalog::ReadPolicy;
 use crate::notices::{Module, Notice};
 use crate::router::Scope;
 use crate::router::queue::{Queue, Request};

@@ -1,11 +1,11 @@
 //! One blocking command: its attempts, and its registration at the leader.
 
+use keypact_catalog::Feature;
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_support::units::MS;
 
-use crate::catalog::Feature;
 use crate::command::Caller;
 use crate::services::{Routing, Services};
 use crate::session::route;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use keypact_catalog::Feature;
 use keypact_data::entry;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::{SortedMap, SortedSet};
@@ -12,7 +13,6 @@ use keypact_support::units::MS;
 
 use super::blocked::{Blocked, Phase, Target, is_within_reach};
 use crate::budgets::Allowance;
-use crate::catalog::Feature;
 use crate::command::tag;
 use crate::services::Services;
 use crate::wire::session::{Message, RENEW_NS, Ticket};

@@ -15,9 +15,11 @@ mod subscription;
 mod table;
 
 use bytes::Bytes;
+use keypact_catalog::Feature;
 use keypact_data::{Command, Flags, blocking, once};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_support::blob::Blob;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
@@ -29,10 +31,8 @@ use self::table::{KeyTable, PrefixTable};
 use super::scripts;
 use super::transaction::Transaction;
 use crate::api::invalidation::{Cause, Invalidation};
-use crate::catalog::Feature;
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
 use crate::services::{Notice, Services};
-use crate::wire::blob::Blob;
 use crate::wire::tracking::{Event, Report, Writer};
 use crate::{SessionId, errors};
 

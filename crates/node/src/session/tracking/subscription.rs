@@ -1,11 +1,10 @@
 //! This node's subscription to the changes of all nodes: which groups are reported, and where reports may have been missed.
 
+use keypact_catalog::{Feature, Member, Replication};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
-use crate::Member;
-use crate::catalog::{Feature, Replication};
 use crate::services::Services;
 use crate::session::DATABASES;
 use crate::wire::session::Message;

@@ -1,13 +1,13 @@
 //! Creating, dropping, moving and splitting on whole nodes, with the catalog's leader cut off at each point.
 
+use keypact_catalog::{CATALOG, KeyspaceState};
 use keypact_coordination::raft::Role;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
-use crate::catalog::KeyspaceState;
 use crate::tests::cluster::{Cluster, World};
 use crate::tests::sizes::{pairs, scale};
-use crate::{CATALOG, Node, Order};
+use crate::{Node, Order};
 
 fn catalog_leader(cluster: &Cluster) -> Option<u64> {
     let leads = |node: &Node| node.raft(CATALOG).is_some_and(|raft| raft.role() == Role::Leader);
@@ -234,7 +234,7 @@ fn nodes_without_a_vote_follow_the_catalog_and_replace_a_removed_voter() {
 #[test]
 fn the_catalog_and_default_leave_a_zone_that_held_their_majority() {
     let mut cluster = Cluster::current(9, |options| {
-        options.location = crate::Location::new(&options.config.id.0.div_ceil(3).to_string(), "")
+        options.location = keypact_catalog::Location::new(&options.config.id.0.div_ceil(3).to_string(), "")
     });
     ok(&mut cluster, 1, "SET key v");
     cluster.advance(5_000);

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keypact_catalog::{CATALOG, Core, Location, Member, core_address};
 use keypact_protocol::{Incarnation, NodeId};
 use keypact_resp::Value;
 
 use super::control::{ok, until_quiet};
-use crate::catalog::{Core, core_address};
 use crate::health::{Layout, NodeState, Snapshot};
 use crate::tests::cluster::{Cluster, World};
-use crate::{CATALOG, JoinProgress, Location, Member, NodeConfig, NodeOptions};
+use crate::{JoinProgress, NodeConfig, NodeOptions};
 
 const KEYSPACES: [(&str, &str); 5] = [
     ("raft", ""),

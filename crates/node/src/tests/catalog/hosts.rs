@@ -1,5 +1,6 @@
 //! Whole nodes that share hosts. Each letter of a layout is the host of one node.
 
+use keypact_catalog::{CATALOG, Location};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
@@ -7,7 +8,6 @@ use super::control::{ok, until_quiet};
 use crate::health::{Kind, Layout, NodeState, Snapshot};
 use crate::tests::cluster::Cluster;
 use crate::tests::sizes::subset;
-use crate::{CATALOG, Location};
 
 const KEYSPACES: [&str; 4] = [
     "raft PARTITIONS 4",

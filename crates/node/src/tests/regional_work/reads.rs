@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use keypact_catalog::CATALOG;
 use keypact_resp::Value;
 
 use super::{Cluster, cluster_in, isolate, succeed};
-use crate::CATALOG;
 
 #[test]
 fn an_unused_database_is_read_locally_until_it_may_have_keys() {

@@ -157,7 +157,7 @@ fn a_coordinator_survives_what_any_participant_does_and_logs_no_keys() {
     let policy = &cluster.nodes[&1].catalog().group(coordinator).expect("it exists").policy;
     assert_eq!(
         (policy.home(), policy.survive(), policy.replicas),
-        (Some("us"), Some(crate::Survive::Region), Some(5))
+        (Some("us"), Some(keypact_catalog::Survive::Region), Some(5))
     );
     let records = cluster.worlds.values().flat_map(|world| &world.log);
     let mut holders: Vec<GroupId> = records
@@ -180,7 +180,7 @@ fn the_coordinator_of_a_lost_region_can_be_dropped() {
     cluster.crash(4, true);
     cluster.advance(10_000);
     succeed(&mut cluster, 1, &[drop]);
-    assert_eq!(crate::catalog::RegionalCoordinator::count(cluster.nodes[&1].catalog()), 0);
+    assert_eq!(keypact_catalog::RegionalCoordinator::count(cluster.nodes[&1].catalog()), 0);
 }
 
 #[test]

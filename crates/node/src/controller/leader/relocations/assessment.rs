@@ -2,6 +2,7 @@
 //!
 //! The leaders' samples are seconds old, so the sources and nodes are asked. Only what does not answer in time is judged by its sample.
 
+use keypact_catalog::{Blueprint, Eviction, Partitioning, Policy, Purpose, Replication, Span};
 use keypact_data::relocation;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -9,7 +10,6 @@ use keypact_support::sorted::SortedMap;
 
 use super::dry_run;
 use super::round::Round;
-use crate::catalog::{Blueprint, Eviction, Partitioning, Policy, Purpose, Replication, Span};
 use crate::controller::MILLISECOND_NS;
 use crate::controller::leader::Shared;
 use crate::controller::message::Message;
@@ -146,7 +146,7 @@ impl Assessment {
             }
             _ => !matches!(reply, Value::Error(_)),
         });
-        let members = cx.catalog().data_nodes().map(crate::Member::node_id);
+        let members = cx.catalog().data_nodes().map(keypact_catalog::Member::node_id);
         let is_awaited = |node: &NodeId| {
             shared.nodes.is_alive(*node) && shared.headrooms.since(*node, self.began_ns).is_none()
         };

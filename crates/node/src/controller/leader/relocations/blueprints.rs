@@ -1,13 +1,12 @@
 //! Plans the targets of each kind of relocation.
 
+use keypact_catalog::{
+    Blueprint, Catalog, DEFAULT, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, Layout, Partitioning,
+    Policy, Purpose, REPLICAS_MAX, Relocation, Span,
+};
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::NodeId;
 
-use crate::DEFAULT;
-use crate::catalog::{
-    Blueprint, Catalog, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceDescriptor, Layout, Partitioning, Policy,
-    Purpose, REPLICAS_MAX, Relocation, Span,
-};
 use crate::controller::leader::Shared;
 use crate::controller::placement::DEFAULT_REPLICAS;
 

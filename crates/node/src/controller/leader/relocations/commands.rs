@@ -1,14 +1,14 @@
 //! The `KEYSPACE` subcommands that begin or cancel a relocation.
 
+use keypact_catalog::{
+    Blueprint, Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceDescriptor, Partitioning,
+    Phase, Policy, Purpose, RelocationStep, Span, quoted,
+};
 use keypact_partitioning::range::RangeKey;
 use keypact_resp::Value;
 
 use super::assessment::Assessment;
 use super::blueprints;
-use crate::catalog::{
-    Blueprint, Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceDescriptor, Partitioning,
-    Phase, Policy, Purpose, RelocationStep, Span, quoted,
-};
 use crate::controller::MILLISECOND_NS;
 use crate::controller::info::stored_policy;
 use crate::controller::leader::Shared;

@@ -1,9 +1,9 @@
 //! The reply to `DRYRUN`: what a change copies, whether it fits, and how the contract changes.
 
+use keypact_catalog::{Blueprint, DEFAULT_KEYSPACE, KeyspaceDescriptor, Policy, Purpose, Replication};
 use keypact_resp::Value;
 
 use super::assessment::{Estimate, Need};
-use crate::catalog::{Blueprint, DEFAULT_KEYSPACE, KeyspaceDescriptor, Policy, Purpose, Replication};
 use crate::controller::guarantees::Difference;
 use crate::controller::info::{effective_policy, stored_policy};
 use crate::controller::placement::DEFAULT_REPLICAS;
@@ -43,7 +43,7 @@ fn index_note(cx: &Services<'_>, keyspace: &str) -> Option<String> {
     let indexes = cx.known_indexes().all();
     let mut names = indexes
         .filter(|(database, index)| cx.catalog().index_covers(*database, index, keyspace.as_bytes()))
-        .map(|(_, index)| crate::catalog::quoted(index.name()));
+        .map(|(_, index)| keypact_catalog::quoted(index.name()));
     let named = names.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
     let others = if names.next().is_some() { " and others" } else { "" };
     (!named.is_empty()).then(|| {

@@ -1,11 +1,11 @@
 //! Which replicas of gossip sources a relocation needs. Any of them may have writes that the others lack.
 
+use keypact_catalog::{
+    Blueprint, Catalog, Feature, GroupDescriptor, Policy, Purpose, Relocation, Replication,
+};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::SortedSet;
 
-use crate::catalog::{
-    Blueprint, Catalog, Feature, GroupDescriptor, Policy, Purpose, Relocation, Replication,
-};
 use crate::controller::gossip::IDENTITIES_MAX;
 use crate::controller::leader::Shared;
 

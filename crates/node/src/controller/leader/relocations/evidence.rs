@@ -1,9 +1,9 @@
 //! What must be known before a fenced relocation may switch.
 
+use keypact_catalog::{GroupDescriptor, Relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::SortedMap;
 
-use crate::catalog::{GroupDescriptor, Relocation};
 use crate::controller::leader::nodes::Nodes;
 use crate::controller::relocation::is_lossy;
 use crate::controller::relocation::report::{Finding, decode_version};

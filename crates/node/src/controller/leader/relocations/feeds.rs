@@ -1,12 +1,12 @@
 //! After a switch, copies the feeds of the retired sources into the targets, where consumers that are behind can finish them.
 
 use bytes::Bytes;
+use keypact_catalog::Relocation;
 use keypact_data::internal::feed;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 
 use crate::LogLevel;
-use crate::catalog::Relocation;
 use crate::controller::leader::calls::{Call, Calls};
 use crate::controller::reply::has_code;
 use crate::controller::{MILLISECOND_NS, RESUME_TIMER, SECOND_NS};

@@ -11,6 +11,7 @@ mod round;
 mod rows;
 mod task;
 
+use keypact_catalog::{Change, Relocation, RelocationStep};
 use keypact_protocol::NodeId;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
@@ -19,7 +20,6 @@ use self::task::Task;
 pub(super) use self::task::obstacle;
 use super::Shared;
 use super::calls::Call;
-use crate::catalog::{Change, Relocation, RelocationStep};
 use crate::controller::relocation::report::{Finding, Report};
 use crate::services::Services;
 

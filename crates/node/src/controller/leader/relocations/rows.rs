@@ -1,10 +1,10 @@
 //! The relocations' rows in `KEYSPACE MOVES`.
 
+use keypact_catalog::{Purpose, Relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_support::sorted::SortedSet;
 
-use crate::catalog::{Purpose, Relocation};
 use crate::controller::leader::Shared;
 use crate::controller::relocation::status::{ChangeStatus, ClusterView, only_lingers};
 use crate::controller::reply::{integer, map, node_ids, text};

@@ -1,5 +1,9 @@
 //! Takes one relocation from phase to phase. Everything here can be found out again, so a new leader starts with the current phase.
 
+use keypact_catalog::{
+    Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceState, Phase, PlacementState, Purpose,
+    Relocation, RelocationStep, Replication, Sender, Span, System, Transition,
+};
 use keypact_data::relocation;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -10,10 +14,6 @@ use super::evidence::Evidence;
 use super::feeds::FeedCopies;
 use super::round::Round;
 use crate::LogLevel;
-use crate::catalog::{
-    Catalog, Change, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceState, Phase, PlacementState, Purpose,
-    Relocation, RelocationStep, Replication, Sender, Span, System, Transition,
-};
 use crate::controller::leader::calls::Call;
 use crate::controller::leader::keyspaces::is_settled;
 use crate::controller::leader::transfers::{current_leader, unreported_leader};

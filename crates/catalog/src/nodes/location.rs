@@ -1,0 +1,136 @@
+//! Where a node runs.
+
+use keypact_protocol::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::cores::Core;
+use crate::catalog::Catalog;
+
+const LABEL_CHARS_MAX: usize = 255;
+
+/// The failure domains of a node. Replicas of a partition are placed in distinct zones and on distinct hosts where possible, and in the
+/// regions that their keyspace's policy asks for.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Stored", into = "Stored")]
+pub struct Location {
+    zone: String,
+    host: String,
+    region: String,
+    is_edge: bool,
+    core: Option<Core>,
+}
+
+fn label(text: &str) -> String {
+    text.chars().take(LABEL_CHARS_MAX).collect()
+}
+
+impl Location {
+    /// An empty `host` stands for the host of the node's peer address. Only the first 255 characters of each name count.
+    #[must_use]
+    pub fn new(zone: &str, host: &str) -> Location {
+        Location { zone: label(zone), host: label(host), ..Location::default() }
+    }
+
+    /// The same zone and host within a region.
+    #[must_use]
+    pub fn with_region(self, region: &str) -> Location {
+        Location { region: label(region), ..self }
+    }
+
+    /// Marks a site that may be offline for long. An edge node never votes, and hosts only gossip replicas and readers.
+    #[must_use]
+    pub fn with_edge(self, is_edge: bool) -> Location {
+        Location { is_edge, ..self }
+    }
+
+    /// The same location for one core of a service.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_core(self, core: Option<Core>) -> Location {
+        Location { core, ..self }
+    }
+
+    /// The node's place in its service, if that uses several cores.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn core(&self) -> Option<&Core> {
+        self.core.as_ref()
+    }
+
+    /// The zone; empty if none was given.
+    #[must_use]
+    pub fn zone(&self) -> &str {
+        &self.zone
+    }
+
+    /// The host; empty if none was given.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// The region; empty if none was given.
+    #[must_use]
+    pub fn region(&self) -> &str {
+        &self.region
+    }
+
+    /// Whether the node is an [edge](Location::with_edge).
+    #[must_use]
+    pub fn is_edge(&self) -> bool {
+        self.is_edge
+    }
+}
+
+/// The format of cluster version 2, which cannot grow. Later fields follow the host, each after a marker.
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "Location")]
+struct Stored {
+    zone: String,
+    host: String,
+}
+
+const REGION_MARKER: &str = "\n\0region=";
+const EDGE_MARKER: &str = "\n\0edge=";
+const CORE_MARKER: &str = "\n\0core=";
+
+impl From<Location> for Stored {
+    fn from(Location { zone, mut host, region, is_edge, core }: Location) -> Stored {
+        if is_edge || !region.is_empty() {
+            host.extend([if is_edge { EDGE_MARKER } else { REGION_MARKER }, &region]);
+        }
+        if let Some(core) = core {
+            host.extend([CORE_MARKER, &core.encode()]);
+        }
+        Stored { zone, host }
+    }
+}
+
+impl From<Stored> for Location {
+    fn from(Stored { zone, host }: Stored) -> Location {
+        let (host, core) = host.rsplit_once(CORE_MARKER).unwrap_or((&host, ""));
+        let core = Core::decode(core);
+        let edge = host.split_once(EDGE_MARKER);
+        let (host, region) = edge.or_else(|| host.split_once(REGION_MARKER)).unwrap_or((host, ""));
+        Location { zone, host: host.to_owned(), region: region.to_owned(), is_edge: edge.is_some(), core }
+    }
+}
+
+impl Catalog {
+    /// A member's region; empty if it has none, or has not reported it yet.
+    #[doc(hidden)]
+    pub fn region_of(&self, node: NodeId) -> &str {
+        self.topology.location(node).map_or("", Location::region)
+    }
+
+    #[doc(hidden)]
+    pub fn is_edge(&self, node: NodeId) -> bool {
+        self.topology.is_edge(node)
+    }
+
+    /// The number of members that [count for a majority](Catalog::counts_for_majority).
+    #[doc(hidden)]
+    pub fn voting_nodes(&self) -> usize {
+        self.nodes().iter().filter(|member| self.counts_for_majority(member.node_id())).count()
+    }
+}

@@ -1,0 +1,8 @@
+//! The nodes of the cluster: who belongs to it, where each one runs, and which of them share a host.
+
+pub(crate) mod cores;
+pub(crate) mod distances;
+pub(crate) mod gateways;
+pub(crate) mod hosts;
+pub(crate) mod location;
+pub(crate) mod roster;
