@@ -2,8 +2,8 @@
 
 use keypact_catalog::Feature;
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::ids::SessionId;
 
-use crate::SessionId;
 use crate::services::Services;
 
 /// A client's command that is owed a reply.

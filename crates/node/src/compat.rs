@@ -6,11 +6,14 @@ use keypact_coordination::raft;
 use keypact_data::Command;
 use keypact_protocol::{Context, GroupId, Lsn, NodeId, SnapshotChunk};
 use keypact_resp::Value;
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::api::io::{LogEvent, NodeIo, Traffic};
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::PeerFrame;
+use keypact_shared::wire::message::PeerMessage;
 
-use crate::{
-    Event, LogEvent, Node, NodeConfig, NodeIo, NodeOptions, NodeRecovery, Order, OrderRefusal, PeerFrame,
-    PeerMessage, SessionId, StartError, Traffic,
-};
+use crate::{Event, Node, NodeRecovery, Order, OrderRefusal, StartError};
 
 /// The groups of a node at cluster version 1.
 pub const GROUPS: [GroupId; 2] = [CATALOG, DEFAULT];
@@ -191,7 +194,9 @@ impl NodeRecovery {
     /// [`StartError::Config`] if the settings are inconsistent.
     pub fn begin(config: NodeConfig, seed: u64) -> Result<NodeRecovery, StartError> {
         config.validate().map_err(StartError::Config)?;
-        let options = NodeOptions { format: 1, highest_version: 1, ..NodeOptions::new(config) };
+        let mut options = NodeOptions::new(config);
+        options.format = 1;
+        options.highest_version = 1;
         NodeRecovery::begin_with(options, seed)
     }
 }

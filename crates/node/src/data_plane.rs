@@ -9,24 +9,26 @@ mod slowness;
 use keypact_catalog::{CATALOG, DEFAULT, Feature};
 use keypact_coordination::raft;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::io::{LogLevel, Traffic};
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::{Completion, Origin, Resume};
+use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::Output;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
+use keypact_shared::wire::message::{ForwardReply, PeerMessage, Resolution};
+use keypact_shared::wire::overlay::OverlayFrame;
+use keypact_shared::wire::{Frame, PeerFrame, Signal};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
 
-use crate::api::job::JobId;
-use crate::completion::{Completion, Origin, Resume};
-use crate::env::Env;
 use crate::groups::lifecycle::Lifecycle;
 use crate::groups::{self, Groups};
-use crate::jobs::Output;
-use crate::notices::{Module, Notice};
 use crate::replica::adapter::Step;
 use crate::replica::{Replica, monitor};
 use crate::router::inbound::Inbound;
 use crate::router::{Input, Router};
-use crate::timers::{ReplicaTimer, TimerKey};
-use crate::wire::overlay::OverlayFrame;
-use crate::wire::{Frame, Signal};
-use crate::{ForwardReply, LogLevel, PeerFrame, PeerMessage, Resolution, SessionId, Traffic};
 
 /// An extension of the failure-detection timeouts lasts this long,
 const ALLOWANCE_LASTS_NS: u64 = 5_000 * MS;
@@ -341,8 +343,8 @@ impl DataPlane {
         &self,
         session: u64,
         group: u64,
-        token: crate::wire::Token,
-        shared: &crate::env::Shared,
+        token: keypact_shared::wire::Token,
+        shared: &keypact_shared::env::Shared,
     ) -> Signal {
         let replica = self.groups.get(GroupId(group));
         match replica.and_then(|replica| monitor::copies(token, &replica.core, &replica.ownership, shared)) {

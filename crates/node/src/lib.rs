@@ -19,37 +19,18 @@
 //! outcome is `UNCERTAIN`.
 
 mod acl;
-mod api;
 pub mod backup;
-mod budgets;
-mod capacity;
 mod command;
 mod compat;
-mod completion;
 mod controller;
-mod cursors;
 mod data_plane;
-mod env;
-mod errors;
+mod event;
 mod feed;
 mod groups;
 #[doc(hidden)]
 mod health;
-mod ids;
-mod inquiry;
-mod interpreters;
-mod jobs;
-mod large_frames;
-mod memory;
 mod node;
-mod notices;
-mod outbox;
-mod overlay;
-mod pacing;
-mod peers;
-mod progress;
 mod pubsub;
-mod queries;
 mod recovery;
 mod replica;
 mod router;
@@ -57,34 +38,33 @@ mod scheduler;
 mod search;
 mod services;
 mod session;
-mod timers;
-mod tracking;
 mod transaction;
-mod wire;
 
-pub use api::config::{ConfigError, NodeConfig};
-pub use api::event::Event;
-pub use api::io::{LogEvent, LogLevel, NodeIo, Traffic};
-pub use api::options::NodeOptions;
-pub use api::status::{
-    Counters, GoneStatus, GroupStatus, NodeStatus, PeerReport, ReplicaReport, Role, SeatStatus, Status,
-};
 pub use compat::{GROUPS, NodeInput, Outside};
 pub use controller::join::JoinProgress;
 pub use controller::members::{Order, OrderRefusal};
-pub use ids::SessionId;
+pub use event::Event;
 pub use keypact_catalog::{
     Atomicity, CATALOG, CLUSTER_NODES_MAX, CLUSTER_VERSION, Catalog, CatalogCommand, DEFAULT, Durability,
     Eviction, GONE_MAX, KeyOrdering, Keyspace, LeaseHolder, Location, MANIFEST, Member, NODES_MAX,
     Partitioning, Policy, PolicyError, ReadPolicy, Reads, Replication, Roster, StoreEvent, StoreRequest,
     Survive,
 };
+pub use keypact_shared::api::config::{ConfigError, NodeConfig};
+pub use keypact_shared::api::io::{LogEvent, LogLevel, NodeIo, Traffic};
+pub use keypact_shared::api::options::NodeOptions;
+pub use keypact_shared::api::status::{
+    Counters, GoneStatus, GroupStatus, NodeStatus, Role, SeatStatus, Status,
+};
+pub use keypact_shared::ids::SessionId;
+pub use keypact_shared::wire::PeerFrame;
+pub use keypact_shared::wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 pub use node::Node;
 pub use recovery::{NodeRecovery, StartError};
 pub use session::{ClientState, SessionStats};
 pub use transaction::TransactionStats;
-pub use wire::PeerFrame;
-pub use wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
+
+pub use crate::replica::report::{PeerReport, ReplicaReport};
 
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
@@ -93,21 +73,22 @@ pub mod internal {
         CORE_PORT_STRIDE, CORES_MAX, Claims, Core, CoreRow, Feature, GroupLayout, RelocationState, Storage,
         check_region_name, core_address, option_table,
     };
+    pub use keypact_shared::api::feed_files::{BlockAddress, FeedFileEvent, FeedFileRequest};
+    pub use keypact_shared::api::invalidation::{Cause as InvalidationCause, Invalidation, Redirect};
+    pub use keypact_shared::api::job::{Job, JobId};
+    pub use keypact_shared::api::stored::StoredState;
+    pub use keypact_shared::jobs::{JOBS_MAX, JobReport};
+    pub use keypact_shared::resources::budgets::background::BackgroundReport;
+    pub use keypact_shared::resources::capacity::spills::{MISS_BOUNDS_US, MissLatency, ResidencyFigures};
+    pub use keypact_shared::resources::memory::{Budget, MemoryReport};
+    pub use keypact_shared::wire::capacity::DiskSpace;
     pub use keypact_support::blob::Blob;
     pub use keypact_support::plant::NodeBug;
     pub use keypact_support::wording::{agreeing, counted, grouped};
 
-    pub use crate::api::feed_files::{BlockAddress, FeedFileEvent, FeedFileRequest};
-    pub use crate::api::invalidation::{Cause as InvalidationCause, Invalidation, Redirect};
-    pub use crate::api::job::{Job, JobId};
-    pub use crate::api::stored::StoredState;
     pub use crate::backup::indexes::StoredIndex;
-    pub use crate::budgets::background::BackgroundReport;
-    pub use crate::capacity::spills::{MISS_BOUNDS_US, MissLatency, ResidencyFigures};
     pub use crate::controller::ChangeStatus;
     pub use crate::feed::{FeedReader, RetentionReport};
-    pub use crate::jobs::{JOBS_MAX, JobReport};
-    pub use crate::memory::{Budget, MemoryReport};
     pub use crate::node::account::{AccountFigures, AccountRequest, PurposeFigures};
     pub use crate::node::catalog_check::{CatalogCheck, CatalogVerdict};
     pub use crate::node::indexes::IndexName;
@@ -120,7 +101,6 @@ pub mod internal {
     pub use crate::replica::searches::SearchFigures;
     pub use crate::session::front_end::{AbortReason, FrontEnd, FrontStep, OpenTransaction, Remainder};
     pub use crate::session::{EXEC_ABORTED, NO_SUCH_TARGET, TrackingOptions, TrackingStats, library_source};
-    pub use crate::wire::capacity::DiskSpace;
 
     pub mod health {
         pub use crate::health::*;

@@ -13,9 +13,12 @@ use keypact_coordination::raft;
 use keypact_data::{Loader, Partition};
 use keypact_log::Kind;
 use keypact_protocol::{GroupId, Incarnation, Lsn, Recover, RecoveryError, Wire};
+use keypact_shared::api::config::ConfigError;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::env::Shared;
 use keypact_support::sorted::SortedMap;
 
-use crate::env::Shared;
+use crate::Node;
 use crate::groups::Groups;
 use crate::groups::journal::{JOURNAL, Journal};
 use crate::groups::lifecycle::{Lifecycle, group_seed};
@@ -25,7 +28,6 @@ use crate::replica::hints::HINTS;
 use crate::replica::marks::{Label, MARKS, Marks};
 use crate::replica::snapshots::{Loaded, StateLoader};
 use crate::replica::{self, Replica};
-use crate::{ConfigError, Node, NodeOptions};
 
 /// Why a node can't start. Nothing was written.
 #[derive(Clone, PartialEq, Eq, Debug)]

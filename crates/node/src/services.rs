@@ -26,15 +26,16 @@ mod tracking;
 mod waiters;
 
 use keypact_protocol::{Context, GroupId, NodeId};
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::api::status::Counters;
+use keypact_shared::env::Env;
+pub(crate) use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::timers::TimerKey;
 
 use crate::data_plane::DataPlane;
-use crate::env::Env;
 use crate::groups::holds::Holds;
-pub(crate) use crate::notices::{Module, Notice, Outcome};
-pub(crate) use crate::progress::Cause;
 pub(crate) use crate::router::{Milestone, Routing};
-use crate::timers::TimerKey;
-use crate::{Counters, LogLevel, NodeOptions};
 
 /// A feature's only access to the layers below it. The fields must stay private.
 pub(crate) struct Services<'a> {
@@ -71,7 +72,7 @@ impl<'a> Services<'a> {
         self.env.context
     }
 
-    pub(crate) fn memory_budget(&self) -> &crate::memory::Budget {
+    pub(crate) fn memory_budget(&self) -> &keypact_shared::resources::memory::Budget {
         self.env.shared.memory.budget()
     }
 

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use keypact_catalog::Span;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::io::Traffic;
 use keypact_support::repr;
 use serde::{Deserialize, Serialize};
 
-use crate::Traffic;
 use crate::services::Services;
 
 /// Pairs an answer with its question.

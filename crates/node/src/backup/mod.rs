@@ -15,23 +15,26 @@ mod salvage;
 mod sources;
 
 use bytes::Bytes;
+use capture::Capture;
 use keypact_catalog::{Feature, KeyspaceState, Restoring};
 use keypact_data::{Command, describe};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::env::notices::Notice;
+use keypact_shared::errors;
+use keypact_shared::ids::SessionId;
+use keypact_shared::peers::inquiry::Ids;
 use keypact_support::sorted::SortedMap;
+pub use layout::KeyspaceSummary;
+use marker::Scope;
+pub(crate) use marker::is_unfinished as is_restore_unfinished;
+use message::Message;
+use restore::Restore;
+pub use salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
+use sources::Sources;
 
-use self::capture::Capture;
-pub use self::layout::KeyspaceSummary;
-use self::marker::Scope;
-pub(crate) use self::marker::is_unfinished as is_restore_unfinished;
-use self::message::Message;
-use self::restore::Restore;
-pub use self::salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
-use self::sources::Sources;
-use crate::inquiry::Ids;
-use crate::services::{Notice, Services};
-use crate::{LogLevel, SessionId, errors};
+use crate::services::Services;
 
 /// Names the record stream that this release reads and writes.
 pub const FORMAT: &str = "keypact-backup-1";

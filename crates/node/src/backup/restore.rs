@@ -23,6 +23,7 @@ use keypact_data::backup::{self, Operation};
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::peers::inquiry::Ids;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 
@@ -31,7 +32,6 @@ use super::message::{Answer, Question, Subject};
 use super::round::{Round, Versions, to_replicas};
 use super::routing::{Router, batches};
 use super::{SECOND_NS, layout, wake_at};
-use crate::inquiry::Ids;
 use crate::services::Services;
 
 const CLOSED: &[u8] = b"closed";

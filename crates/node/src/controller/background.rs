@@ -3,9 +3,9 @@
 
 use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
+use keypact_shared::resources::budgets::LatencyReport;
 
 use super::message::Message;
-use crate::budgets::LatencyReport;
 use crate::services::Services;
 
 pub(super) fn tick(cx: &mut Services<'_>) {

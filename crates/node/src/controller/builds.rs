@@ -1,11 +1,11 @@
-//! Tells the other nodes how far the local replicas have [built their indexes](crate::peers::builds). A node without indexes sends nothing.
+//! Tells the other nodes how far the local replicas have [built their indexes](keypact_shared::peers::builds). A node without indexes sends nothing.
 
 use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
+use keypact_shared::peers::builds::BuildReport;
 
 use super::SECOND_NS;
 use super::message::Message;
-use crate::peers::builds::BuildReport;
 use crate::services::Services;
 
 /// An unchanged report is repeated after this long, since frames can be lost.

@@ -2,11 +2,11 @@
 
 use keypact_catalog::{Attachment, DATABASES, Destination, FollowerRun, NewEpoch, number};
 use keypact_data::{Command, describe};
+use keypact_shared::ids::SessionId;
 
 use super::message::Request;
 use super::reply::{integer, map, refusal};
 use super::requests::{Origin, Requests};
-use crate::SessionId;
 use crate::services::Services;
 
 /// The largest integer in a reply.

@@ -6,9 +6,8 @@ use bytes::Bytes;
 use keypact_catalog::{Catalog, GroupDescriptor};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
-
-use crate::NodeConfig;
-use crate::peers::Peers;
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::peers::Peers;
 
 /// Runs at the catalog's leader. Each new leader rebuilds it from the state that was saved last.
 pub(crate) trait GroupController: Send + Sync + UnwindSafe + RefUnwindSafe {

@@ -90,7 +90,7 @@ pub(super) fn info(
     fields.push(("keys", optional(freshest().map(|status| Some(status?.keys)).sum())));
     fields.push(("bytes", optional(freshest().map(|status| Some(status?.bytes)).sum())));
     if keyspace.policy.is_on_disk() {
-        let sum: Option<crate::capacity::spills::ResidencyFigures> =
+        let sum: Option<keypact_shared::resources::capacity::spills::ResidencyFigures> =
             keyspace.groups.iter().map(|group| statuses.residency(*group)).sum();
         fields.extend([
             ("resident_bytes", optional(sum.map(|sum| sum.resident_bytes))),

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use keypact_catalog::{Catalog, Feature, Location, Member, NewEpoch, Options, Swap, System};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::Value;
+use keypact_shared::api::io::Traffic;
 use keypact_support::repr;
 use keypact_support::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::relocation::headroom::Headroom;
 use super::relocation::report::Report;
-use crate::Traffic;
 use crate::services::Services;
 
 /// Longer messages take the bulk connection, so that they delay no vote.
@@ -105,7 +105,7 @@ pub(super) enum Message {
     SnapshotHead(super::former_voter::SnapshotHead),
     /// From a node with [background work](super::background) to all nodes.
     AskLatency,
-    Latency(crate::budgets::LatencyReport),
+    Latency(keypact_shared::resources::budgets::LatencyReport),
     /// [`Message::Join`] for a gateway.
     JoinGateway {
         member: Member,
@@ -122,13 +122,13 @@ pub(super) enum Message {
     SurveyReplyWithResidency {
         id: u64,
         replicas: Vec<ReplicaStatus>,
-        residency: Vec<(u64, crate::capacity::spills::ResidencyFigures)>,
+        residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
     },
     /// [`Message::SurveyReplyWithResidency`] from a node with replicas that have stopped.
     SurveyReplyWithStops {
         id: u64,
         replicas: Vec<ReplicaStatus>,
-        residency: Vec<(u64, crate::capacity::spills::ResidencyFigures)>,
+        residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
         stops: Vec<crate::replica::quarantine::StoppedEntry>,
     },
     /// From a [stopped](super::stops) replica to the members of its group.
@@ -144,12 +144,12 @@ pub(super) enum Message {
     /// Between a node whose lease on the catalog is running out and its witnesses.
     Comparison(super::renewal::Comparison),
     /// From a node with search indexes to all nodes.
-    Builds(crate::peers::builds::BuildReport),
+    Builds(keypact_shared::peers::builds::BuildReport),
     /// [`Message::SurveyReplyWithStops`] if the expiry of a key has stopped a replica. Each entry comes with the number of its key.
     SurveyReplyWithExpiries {
         id: u64,
         replicas: Vec<ReplicaStatus>,
-        residency: Vec<(u64, crate::capacity::spills::ResidencyFigures)>,
+        residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
         stops: Vec<(crate::replica::quarantine::StoppedEntry, Option<u64>)>,
     },
     /// [`Message::StoppedAt`] from a replica that cannot reload. It is answered even if the entry was refused.

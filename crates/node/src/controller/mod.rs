@@ -43,6 +43,9 @@ use keypact_data::{Command, describe};
 use keypact_partitioning::hash::Slot;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::env::notices::{Notice, Outcome};
+use keypact_shared::ids::SessionId;
 use leader::Leader;
 use members::Members;
 use message::{Message, Request};
@@ -59,8 +62,8 @@ use survey::{Query, Statuses, Surveys};
 use uplink::{CatalogLeader, Uplink};
 
 use crate::replica::quarantine::StoppedEntry;
-use crate::services::{Notice, Outcome, Services};
-use crate::{NodeOptions, Order, OrderRefusal, SessionId};
+use crate::services::Services;
+use crate::{Order, OrderRefusal};
 
 const MILLISECOND_NS: u64 = 1_000_000;
 const SECOND_NS: u64 = 1_000 * MILLISECOND_NS;
@@ -207,7 +210,7 @@ impl Controller {
         }
     }
 
-    /// Takes note of time that the monotonic clock has [missed](crate::env::lease_clock).
+    /// Takes note of time that the monotonic clock has [missed](keypact_shared::env::lease_clock).
     pub(crate) fn note_missed_time(&mut self, missed_ns: u64) {
         self.renewal.note_missed_time(missed_ns);
     }

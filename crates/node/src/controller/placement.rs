@@ -19,9 +19,8 @@ use keypact_partitioning::ring::{Point, Ring, RingConfig};
 use keypact_protocol::{Bug, GroupId, NodeId, Wire};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{CompactSort, SortedMap};
+use lanes::Lanes;
 pub(crate) use unmet::unmet_placements;
-
-use self::lanes::Lanes;
 
 /// Replicas per partition, unless the policy names a number.
 pub(super) const DEFAULT_REPLICAS: usize = 3;

@@ -8,13 +8,13 @@
 
 use keypact_catalog::{Feature, Member};
 use keypact_protocol::NodeId;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::message::{Message, send_catalog};
 use super::{MILLISECOND_NS, SECOND_NS};
-use crate::inquiry::Retry;
 use crate::services::Services;
 
 /// Enough to open the connections to the peers again, and to hear from them.
@@ -41,7 +41,7 @@ pub(super) enum Comparison {
     },
 }
 
-/// How far a witness's catalog was, some time after `asked_ns` in the [lease time](crate::env::lease_clock) of the node that asked.
+/// How far a witness's catalog was, some time after `asked_ns` in the [lease time](keypact_shared::env::lease_clock) of the node that asked.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Position {
     asked_ns: u64,

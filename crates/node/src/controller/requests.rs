@@ -2,13 +2,14 @@
 
 use keypact_catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceState};
 use keypact_resp::Value;
+use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::ids::SessionId;
+use keypact_shared::peers::inquiry::{Ids, Retry};
 
 use super::MILLISECOND_NS;
 use super::message::{Message, Request};
 use super::uplink::CatalogLeader;
-use crate::SessionId;
-use crate::inquiry::{Ids, Retry};
-use crate::services::{Module, Notice, Services};
+use crate::services::Services;
 
 /// The most requests that wait at one node.
 const REQUESTS_MAX: usize = 4_096;
@@ -62,7 +63,7 @@ struct Pending {
     /// Executing it twice does no harm.
     is_idempotent: bool,
     began_ns: u64,
-    /// The same in [lease time](crate::env::lease_clock).
+    /// The same in [lease time](keypact_shared::env::lease_clock).
     began_lease_time_ns: u64,
     /// When the work that it waits for last showed progress.
     progress_ns: u64,
@@ -208,7 +209,7 @@ pub(super) fn unavailable(cx: &Services<'_>) -> Value {
         );
     }
     if cx.is_removed() {
-        return crate::errors::removed();
+        return keypact_shared::errors::removed();
     }
     Value::error(
         "CLUSTERDOWN",

@@ -7,11 +7,11 @@
 
 use keypact_catalog::{EntryId, Feature};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::peers::inquiry::Retry;
 
 use super::message::{Message, Request};
 use super::requests::{Origin, Requests};
-use crate::LogLevel;
-use crate::inquiry::Retry;
 use crate::services::Services;
 
 /// How often a stopped replica asks the others about its entry.

@@ -2,13 +2,13 @@
 
 use keypact_catalog::Feature;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::ids::SessionId;
+use keypact_shared::peers::inquiry::{Inquiry, Outstanding};
+use keypact_shared::resources::capacity::spills::ResidencyFigures;
 use keypact_support::sorted::SortedMap;
 
 use super::message::{Message, ReplicaStatus};
 use super::silence_limit_ns;
-use crate::SessionId;
-use crate::capacity::spills::ResidencyFigures;
-use crate::inquiry::{Inquiry, Outstanding};
 use crate::replica::quarantine::StoppedEntry;
 use crate::services::Services;
 

@@ -1,13 +1,13 @@
-//! Reports this node's [delays](crate::peers::delays) to its peers, and has the replicas' timeouts follow those of all nodes.
+//! Reports this node's [delays](keypact_shared::peers::delays) to its peers, and has the replicas' timeouts follow those of all nodes.
 
 use keypact_catalog::Feature;
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::Env;
+use keypact_shared::timers::TimerKey;
+use keypact_shared::wire::slowness::DelayReport;
+use keypact_shared::wire::{Frame, Signal};
 
-use crate::Traffic;
-use crate::env::Env;
 use crate::groups::Groups;
-use crate::timers::TimerKey;
-use crate::wire::slowness::DelayReport;
-use crate::wire::{Frame, Signal};
 
 pub(crate) fn probe_for_stalls(env: &mut Env<'_>) {
     if let Some(due_ns) = env.shared.peers.stalls.probe(env.context.now_ns) {

@@ -1,12 +1,12 @@
 //! The round that finds the local groups that are working, and tells the other nodes of those that this one leads.
 
 use keypact_catalog::Feature;
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::Env;
+use keypact_shared::jobs::progress::Cause;
+use keypact_shared::wire::{Frame, Signal};
 
 use super::DataPlane;
-use crate::Traffic;
-use crate::env::Env;
-use crate::progress::Cause;
-use crate::wire::{Frame, Signal};
 
 impl DataPlane {
     /// O(jobs + working groups · nodes). Rounds stop when no group is working.

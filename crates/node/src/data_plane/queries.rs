@@ -1,12 +1,13 @@
-//! The sweep that ends the parts of [queries](crate::queries) for which nobody waits.
+//! The sweep that ends the parts of [queries](keypact_shared::queries) for which nobody waits.
 //!
 //! It also keeps queries from waiting for each other across nodes. A query holds memory at its client's node while its parts wait for
 //! memory elsewhere. So a part from a node with a higher id is refused if a query of this node holds memory and waits. Its own query then
 //! drops everything and starts over. Waits that last lead only to higher ids, and cannot form a cycle.
 
+use keypact_shared::env::completion::{Origin, Ticket};
+use keypact_shared::env::{Env, Shared};
+
 use super::DataPlane;
-use crate::completion::{Origin, Ticket};
-use crate::env::{Env, Shared};
 
 impl DataPlane {
     /// O(unanswered parts).

@@ -1,16 +1,16 @@
-//! Connects the [overlay](crate::overlay) to the rest of the node.
+//! Connects the [overlay](keypact_shared::peers::overlay) to the rest of the node.
 
 use bytes::Bytes;
 use keypact_catalog::Feature;
 use keypact_protocol::{NodeId, Wire};
+use keypact_shared::api::io::{LogLevel, Traffic};
+use keypact_shared::env::Env;
+use keypact_shared::env::notices::Notice;
+use keypact_shared::peers::overlay::Change;
+use keypact_shared::wire::overlay::{Envelope, OverlayFrame};
+use keypact_shared::wire::{Frame, PeerFrame, Signal};
 
 use super::DataPlane;
-use crate::env::Env;
-use crate::notices::Notice;
-use crate::overlay::Change;
-use crate::wire::overlay::{Envelope, OverlayFrame};
-use crate::wire::{Frame, Signal};
-use crate::{LogLevel, PeerFrame, Traffic};
 
 impl DataPlane {
     /// Takes a frame that has arrived on the direct link to `from`.

@@ -1,13 +1,13 @@
-//! Has the replicas give up their roles while this node's [breaker](crate::peers::slowness) is open, and take them back afterwards.
+//! Has the replicas give up their roles while this node's [breaker](keypact_shared::peers::slowness) is open, and take them back afterwards.
 
 use keypact_catalog::{CATALOG, PlacementState, Replication};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::env::{Env, Shared};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 
 use super::DataPlane;
-use crate::LogLevel;
-use crate::env::{Env, Shared};
 use crate::replica::Replica;
 use crate::replica::chain::CHAIN_LENGTH_MIN;
 

@@ -8,6 +8,9 @@ use keypact_data::internal::feed::{Log, Point};
 use keypact_data::internal::spill::{Block, PinnedBlock};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::env::notices::Outcome;
+use keypact_shared::jobs::{Lane, Output};
+use keypact_shared::peers::inquiry::Outstanding;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::history::{Chain, History, Obstacle};
@@ -16,9 +19,7 @@ use super::message::{Answer, Ask, Message, Place, Question, Start, Subject, Wind
 use super::retention::{Anchor, Loaded, Retention};
 use super::scans::Scans;
 use super::tag;
-use crate::inquiry::Outstanding;
-use crate::jobs::{Lane, Output};
-use crate::services::{Outcome, Services};
+use crate::services::Services;
 
 /// Further questions are dropped, and their consumers ask again.
 const WAITING_MAX: usize = 65_536;
@@ -168,7 +169,7 @@ impl Holder {
         outcome: Outcome,
     ) {
         if cx.is_lent(group) {
-            return cx.postpone(group, crate::services::Notice::Done { group, tag, outcome });
+            return cx.postpone(group, keypact_shared::env::notices::Notice::Done { group, tag, outcome });
         }
         let Some(waiting) = self.waiting.end(tag) else { return };
         self.subjects.remove(&(waiting.from, waiting.ask.subject));

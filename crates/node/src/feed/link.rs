@@ -5,13 +5,13 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use keypact_catalog::Catalog;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::io::Traffic;
+use keypact_shared::jobs::{Lane, Output};
+use keypact_shared::peers::inquiry::Ids;
 use keypact_support::sorted::SortedMap;
 
 use super::message::{self, Envelope, Message};
 use super::tag;
-use crate::Traffic;
-use crate::inquiry::Ids;
-use crate::jobs::{Lane, Output};
 use crate::services::Services;
 
 /// A frame ends before it exceeds this many messages.

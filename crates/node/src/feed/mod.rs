@@ -29,27 +29,30 @@ mod shared_reads;
 mod task;
 
 use bytes::Bytes;
+pub use consumers::FeedReader;
+use consumers::{Save, Survey, User};
+use cursor::Cursor;
+pub(crate) use cursor::cursor_at;
+use holder::Holder;
 use keypact_catalog::{Feature, Table};
 use keypact_data::{Command, describe};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::env::notices::Notice;
+use keypact_shared::errors;
+use keypact_shared::ids::SessionId;
+use keypact_shared::peers::inquiry::Ids;
 use keypact_support::sorted::{SortedMap, SortedSet};
+use link::Link;
+use message::{Envelope, Message};
+use request::{Options, Origin, Selection, consumer_name};
+pub use retention::RetentionReport;
+use shared_reads::{Overlap, SharedReads};
+use task::{Finished, Purpose, Ran, Task};
 
-pub use self::consumers::FeedReader;
-use self::consumers::{Save, Survey, User};
-use self::cursor::Cursor;
-pub(crate) use self::cursor::cursor_at;
-use self::holder::Holder;
-use self::link::Link;
-use self::message::{Envelope, Message};
-use self::request::{Options, Origin, Selection, consumer_name};
-pub use self::retention::RetentionReport;
-use self::shared_reads::{Overlap, SharedReads};
-use self::task::{Finished, Purpose, Ran, Task};
 use crate::command::Caller;
-use crate::inquiry::Ids;
-use crate::services::{Notice, Services};
-use crate::{LogLevel, SessionId, errors};
+use crate::services::Services;
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// The period at which a node measures the lag of the named consumers.

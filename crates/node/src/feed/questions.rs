@@ -1,13 +1,13 @@
 //! One call's questions in flight, at most one for each log, each repeated until it is answered.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::peers::inquiry::{Backoff, Retry};
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
 use super::SECOND_NS;
 use super::link::Link;
 use super::message::{Answer, Ask, Message, Subject};
-use crate::inquiry::{Backoff, Retry};
 use crate::services::Services;
 
 /// The pauses after refusals.

@@ -4,11 +4,11 @@ use keypact_catalog::{Catalog, Feature};
 use keypact_data::glob;
 use keypact_data::internal::feed::{Point, ScanPage};
 use keypact_protocol::GroupId;
+use keypact_shared::resources::budgets::Work;
 use keypact_support::sorted::SortedMap;
 
 use super::message::Answer;
 use super::tag;
-use crate::budgets::Work;
 use crate::services::Services;
 
 /// Each open scan adds work to every write of its partition. Further ones wait briefly, and then fail.

@@ -17,11 +17,12 @@ use keypact_catalog::GroupSet;
 use keypact_data::internal::feed::Frontier;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::jobs::Lane as JobLane;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::CompactSort;
 use keypact_support::units::MS;
+use parking::Pace;
 
-use self::parking::Pace;
 use super::cursor::{Cursor, ScanCursor, Text};
 use super::lane::LanePhase;
 use super::link::Link;
@@ -33,7 +34,6 @@ use super::questions::Questions;
 use super::request::{Options, Origin, Selection, gap};
 use super::shared_reads::ParkedConsumers;
 use super::{SECOND_NS, consumers, info, tag};
-use crate::jobs::Lane as JobLane;
 use crate::services::Services;
 
 /// A waiting consumer asks again this often, in case a message was lost.

@@ -2,9 +2,8 @@
 
 use keypact_catalog::{Catalog, GroupDescriptor, Relocation};
 use keypact_protocol::GroupId;
-
-use crate::SessionId;
-use crate::notices::Module;
+use keypact_shared::env::notices::Module;
+use keypact_shared::ids::SessionId;
 
 /// The deadlines are advisory and expire by themselves. A backup checks afterwards that nothing interfered.
 #[derive(Clone, Copy, Debug, Default)]

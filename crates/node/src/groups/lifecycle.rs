@@ -9,13 +9,13 @@
 use keypact_catalog::{CATALOG, CatalogWriter, MANIFEST, Member, Refusal, Replication};
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn};
+use keypact_shared::env::Env;
+use keypact_shared::env::notices::Notice;
 use keypact_support::sorted::SortedMap;
 
 use super::Groups;
 use super::manifest::{Entry, Manifest};
 use super::purge::Purge;
-use crate::env::Env;
-use crate::notices::Notice;
 use crate::replica::adapter::{Setup, Step};
 use crate::replica::marks::Marks;
 use crate::replica::{self, Replica};

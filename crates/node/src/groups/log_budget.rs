@@ -3,11 +3,11 @@
 
 use core::cmp::Reverse;
 
+use keypact_shared::env::Env;
 use keypact_support::sorted::CompactSort;
 use keypact_support::units::MS;
 
 use super::Groups;
-use crate::env::Env;
 use crate::replica::replay::CHECKPOINT_OVERHEAD_BYTES;
 
 /// The time between two choices, each of which looks at all groups, unless the logs grow fast.

@@ -14,21 +14,21 @@ mod sync_timer;
 
 use std::collections::VecDeque;
 
+use holds::Holds;
+use journal::Journal;
 use keypact_catalog::{CATALOG, Roster};
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn, NodeId};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::resources::capacity::usage::Usage;
+use keypact_shared::timers::TimerKey;
 use keypact_support::sorted::SortedSet;
 use keypact_support::table::Table;
 use keypact_support::units::MS;
+use sync_timer::SyncTimer;
 
-use self::holds::Holds;
-use self::journal::Journal;
-use self::sync_timer::SyncTimer;
-use crate::capacity::usage::Usage;
-use crate::env::{Env, Shared};
 use crate::replica::Replica;
 use crate::replica::adapter::SyncNeed;
-use crate::timers::TimerKey;
 
 /// Records that no reply depends on are synced after this long,
 const LAZY_SYNC_NS: u64 = 200 * MS;
@@ -383,7 +383,11 @@ impl Groups {
     }
 
     /// If the local replica has this write on disk, whether it leads. Otherwise the log is synced without the usual delay.
-    pub(crate) fn check_synced(&mut self, group: GroupId, token: crate::wire::Token) -> Option<bool> {
+    pub(crate) fn check_synced(
+        &mut self,
+        group: GroupId,
+        token: keypact_shared::wire::Token,
+    ) -> Option<bool> {
         let replica = self.get(group)?;
         if replica.core.has_synced(token) {
             return Some(replica.leads());

@@ -7,15 +7,15 @@
 
 use keypact_catalog::{KeyspaceId, KeyspaceState};
 use keypact_protocol::Lsn;
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::env::Env;
+use keypact_shared::timers::TimerKey;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
 
 use super::Groups;
 use super::manifest::Manifest;
-use crate::LogLevel;
-use crate::env::Env;
-use crate::timers::TimerKey;
 
 const POLL_NS: u64 = 500 * MS;
 /// The pause between requests for checkpoints doubles up to this. A group without a quorum cannot release uncommitted entries.

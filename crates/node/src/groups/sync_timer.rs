@@ -1,9 +1,8 @@
-//! Times the syncs of the write-ahead log, by which the peers recognize a [slow disk](crate::peers::slowness), and which the
-//! [timeouts follow](crate::peers::delays).
+//! Times the syncs of the write-ahead log, by which the peers recognize a [slow disk](keypact_shared::peers::slowness), and which the
+//! [timeouts follow](keypact_shared::peers::delays).
 
+use keypact_shared::peers::slowness::Samples;
 use keypact_support::units::MS;
-
-use crate::peers::slowness::Samples;
 
 /// A large write is no sign of a slow disk, so each byte may take this long: 20 MB a second.
 const BYTE_NS: u64 = 50;

@@ -1,12 +1,13 @@
 //! Derives the conditions from the layout and the nodes' observations.
 
 use keypact_catalog::CATALOG;
+use keypact_shared::wire::slowness::Symptom;
 use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
+use keypact_support::unknown_variant;
 use keypact_support::wording::counted;
 
 use super::{
-    Condition, CrowdedHost, Fault, Health, KeyspaceLayout, Kind, Layout, Observation, PartitionLayout,
-    Quorum, Symptom,
+    Condition, CrowdedHost, Fault, Health, KeyspaceLayout, Kind, Layout, Observation, PartitionLayout, Quorum,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -343,10 +344,12 @@ impl Snapshot {
     }
 }
 
+#[warn(clippy::wildcard_enum_match_arm)]
 fn slow_node(node: u64, symptom: Symptom) -> Condition {
     let suspects = match symptom {
         Symptom::Responses => "CPU limit, its host and its network",
         Symptom::Disk => "disk",
+        _ => unknown_variant(),
     };
     let message = format!(
         "node {node} {}, so it gives up its roles where it can; check its {suspects}",

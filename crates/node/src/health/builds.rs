@@ -1,12 +1,12 @@
 //! What unbuilt search indexes mean for readiness, and for stopping a node.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::peers::builds::{BuildReport, BuildState};
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
-use super::{BuildState, PartitionLayout, Snapshot};
+use super::{PartitionLayout, Snapshot};
 use crate::Node;
-use crate::peers::builds::BuildReport;
 
 /// A replica that has not heard its leader yet looks like one of an unavailable partition. It gets this long to do so.
 const CONTACT_NS: u64 = 5_000 * MS;

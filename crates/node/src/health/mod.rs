@@ -25,12 +25,12 @@ pub use causes::Cause;
 pub use condition::{Condition, Health, Kind, Severity, Summary};
 pub use hosts::{CrowdedHost, HostLayout};
 pub use keypact_catalog::partition_name;
+pub use keypact_shared::peers::builds::BuildState;
+pub use keypact_shared::wire::slowness::Symptom;
 pub use layout::{KeyspaceLayout, Layout, PartitionLayout, Quorum, Site};
 pub use observe::{Fault, Finding, Observation, Observer, is_rebuilding_role};
 pub use quarantine::stopped_entries;
 pub use stop::Obstacle;
 pub use tools::ToolFault;
 
-pub use crate::peers::builds::BuildState;
 pub use crate::replica::quarantine::StoppedEntry;
-pub use crate::wire::slowness::Symptom;

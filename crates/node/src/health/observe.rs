@@ -2,6 +2,8 @@
 
 use keypact_catalog::{CATALOG, Feature};
 use keypact_protocol::{Context, GroupId, NodeId};
+use keypact_shared::env::Shared;
+use keypact_shared::wire::slowness::Symptom;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -9,10 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::imports::{Imports, STATE_KEY};
 use super::tools::{Followers, ToolFault};
 use crate::Node;
-use crate::env::Shared;
 use crate::replica::Replica;
 use crate::replica::adapter::PeerProgress;
-use crate::wire::slowness::Symptom;
 
 /// A replica lags once it lacks an entry that was committed this many election timeouts ago. A group is stuck after the same time.
 const LIMIT_TIMEOUTS: u64 = 10;
@@ -71,7 +71,7 @@ pub struct Observation {
     pub stopped: Vec<super::StoppedEntry>,
     /// The groups whose replicas have not built their search indexes, in ascending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
-    pub indexes: Vec<(u64, super::BuildState)>,
+    pub indexes: Vec<(u64, keypact_shared::peers::builds::BuildState)>,
 }
 
 /// An encoding by position ends before a last field that is empty.

@@ -3,11 +3,11 @@
 use core::cmp::Reverse;
 
 use keypact_data::internal::account::Purpose;
+use keypact_shared::jobs::{AccountReport, Holder};
 use keypact_support::units::MS;
 use serde::Serialize;
 
 use super::Node;
-use crate::jobs::{AccountReport, Holder};
 
 /// So many holders and waiters are listed.
 const LISTED_MAX: usize = 8;

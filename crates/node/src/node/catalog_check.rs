@@ -17,11 +17,12 @@ use keypact_data::{Command, Family, Flags, Place, once};
 use keypact_protocol::{Context, GroupId};
 use keypact_resp::ErrorReply;
 use keypact_search::Gather;
+use keypact_shared::api::io::NodeIo;
+use keypact_shared::env::Shared;
+use keypact_shared::ids::SessionId;
 use keypact_support::plant::NodeBug;
 
 use super::Node;
-use crate::env::Shared;
-use crate::{NodeIo, SessionId};
 
 /// Only so many keys of a command are looked up, because a waiting command is judged repeatedly on the main thread.
 const KEYS_MAX: usize = 256;

@@ -1,15 +1,15 @@
 //! The short path of a client's plain command, past the session layer and the router's planning.
 //!
-//! The node, the connection and each replica are checked once per [burst](crate::env::burst). A read is then answered at once, a write is
+//! The node, the connection and each replica are checked once per [burst](keypact_shared::env::burst). A read is then answered at once, a write is
 //! proposed, and a command for another node joins that node's batch. A feature that is in use only sends a command down the general path.
 
 use keypact_data::Command;
 use keypact_data::internal::ReadReply;
 use keypact_protocol::{Context, GroupId};
+use keypact_shared::env::burst::is_plain;
+use keypact_shared::ids::SessionId;
 
 use super::Node;
-use crate::SessionId;
-use crate::env::burst::is_plain;
 use crate::replica::Candidate;
 use crate::session::select_behaviour;
 

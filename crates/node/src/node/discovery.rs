@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use keypact_protocol::Context;
+use keypact_shared::api::io::NodeIo;
 
 use super::Node;
-use crate::NodeIo;
 
 #[doc(hidden)]
 impl Node {

@@ -4,6 +4,9 @@ use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature, Member, PlacementState
 use keypact_coordination::raft::{Raft, Seat};
 use keypact_data::Partition;
 use keypact_protocol::{Context, GroupId, Incarnation, NodeId};
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::api::status::{Counters, GoneStatus, NodeStatus, Role, Status};
 use keypact_support::sorted::CompactSort;
 
 use super::Node;
@@ -11,7 +14,6 @@ use super::members::Members;
 use super::replicas::Replicas;
 use crate::feed::FeedReader;
 use crate::replica::Replica;
-use crate::{Counters, GoneStatus, NodeConfig, NodeOptions, NodeStatus, Role, Status};
 
 impl Node {
     /// The node's id.
@@ -165,7 +167,7 @@ impl Node {
     /// The memory budget, and what the replicas use of it. O(1).
     #[doc(hidden)]
     #[must_use]
-    pub fn memory_report(&self) -> crate::memory::MemoryReport {
+    pub fn memory_report(&self) -> keypact_shared::resources::memory::MemoryReport {
         self.shared.memory.report(&self.shared.options)
     }
 

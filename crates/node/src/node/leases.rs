@@ -1,12 +1,12 @@
-//! Charges the time that the monotonic clock has [missed](crate::env::lease_clock) to every lease that this node holds.
+//! Charges the time that the monotonic clock has [missed](keypact_shared::env::lease_clock) to every lease that this node holds.
 //!
 //! The holders keep the ends of their leases in monotonic time, so a command's check of a lease costs nothing more.
 
 use keypact_protocol::Context;
+use keypact_shared::api::io::NodeIo;
+use keypact_shared::env::Env;
 
 use super::Node;
-use crate::NodeIo;
-use crate::env::Env;
 use crate::replica::Replica;
 
 impl Node {

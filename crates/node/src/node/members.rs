@@ -3,12 +3,14 @@
 use keypact_catalog::{Core, CoreRow, Feature, Member, PlacementState, System, host_name};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::io::{NodeIo, Traffic};
+use keypact_shared::api::status::{NodeStatus, Role};
+use keypact_shared::env::Shared;
+use keypact_shared::wire::PeerFrame;
+use keypact_shared::wire::capacity::DiskSpace;
 use keypact_support::sorted::{CompactSort, SortedSet};
 
-use crate::env::Shared;
 use crate::health::Quorum;
-use crate::wire::capacity::DiskSpace;
-use crate::{NodeIo, NodeStatus, PeerFrame, Role, Traffic};
 
 /// Answers from the catalog and the links to peers. It has no access to replicas or sessions.
 #[derive(Clone, Copy)]

@@ -21,31 +21,33 @@ mod users;
 use keypact_catalog::{Feature, MANIFEST, Member};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Context, NodeId};
+use keypact_shared::api::io::{LogLevel, NodeIo};
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::notices::{Call, Module, Notice};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::Owner;
+use keypact_shared::jobs::progress::Cause;
+use keypact_shared::timers::TimerKey;
+use keypact_shared::transport::large_frames::LargeFrames;
+use keypact_shared::wire::Timestamp;
 use keypact_support::units::MS;
 
 use crate::acl::Acl;
-use crate::api::job::JobId;
 use crate::backup::Backups;
 use crate::command::Caller;
 use crate::controller::Controller;
 use crate::data_plane::DataPlane;
-use crate::env::{Env, Shared};
 use crate::feed::Feeds;
 use crate::groups::Groups;
 use crate::groups::lifecycle::Lifecycle;
-use crate::jobs::Owner;
-use crate::large_frames::LargeFrames;
-use crate::notices::Call;
-use crate::progress::Cause;
 use crate::replica::Replica;
 use crate::replica::adapter::Step;
 use crate::search::Search;
-use crate::services::{Module, Notice, Services};
+use crate::services::Services;
 use crate::session::Sessions;
-use crate::timers::TimerKey;
 use crate::transaction::{TransactionStats, Transactions};
-use crate::wire::Timestamp;
-use crate::{Event, JoinProgress, LogLevel, NodeIo, Order, OrderRefusal, SessionId};
+use crate::{Event, JoinProgress, Order, OrderRefusal};
 
 /// One node of a cluster. See the crate's documentation.
 pub struct Node {
@@ -444,7 +446,7 @@ impl Node {
         Ok(())
     }
 
-    /// Changes [`NodeOptions::maxmemory_bytes`](crate::NodeOptions::maxmemory_bytes). Evictions start with the next batch.
+    /// Changes [`NodeOptions::maxmemory_bytes`](keypact_shared::api::options::NodeOptions::maxmemory_bytes). Evictions start with the next batch.
     pub fn set_maxmemory(&mut self, bytes: u64) {
         self.shared.options.maxmemory_bytes = bytes;
         self.shared.limits.set_maxmemory(bytes, self.shared.counted_memory());
@@ -464,7 +466,7 @@ impl Node {
         self.plane.groups.schedule_flush(&self.shared, &|_| true);
     }
 
-    /// Changes [`NodeOptions::local_scans`](crate::NodeOptions::local_scans). A gateway, which leads nothing, keeps it off.
+    /// Changes [`NodeOptions::local_scans`](keypact_shared::api::options::NodeOptions::local_scans). A gateway, which leads nothing, keeps it off.
     pub fn set_local_scans(&mut self, is_local: bool) {
         self.shared.options.local_scans = is_local && !self.shared.options.gateway;
     }

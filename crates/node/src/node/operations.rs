@@ -2,12 +2,13 @@
 
 use keypact_catalog::{Durability, Member};
 use keypact_protocol::{Context, GroupId, NodeId};
+use keypact_shared::api::io::NodeIo;
+use keypact_shared::env::Env;
+use keypact_shared::wire::capacity::DiskSpace;
 use keypact_support::units::MS;
 
 use super::Node;
-use crate::env::Env;
-use crate::wire::capacity::DiskSpace;
-use crate::{JoinProgress, NodeIo};
+use crate::JoinProgress;
 
 /// A request for checkpoints of all data that the local replicas had when it began.
 #[derive(Debug)]

@@ -4,14 +4,14 @@ use keypact_catalog::{DEFAULT, Eviction, Feature, GroupDescriptor, Replication};
 use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::SpillArea;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::env::Shared;
+use keypact_shared::ids::SessionId;
+use keypact_shared::resources::capacity::spills::ResidencyFigures;
 use keypact_support::sorted::SortedMap;
 
 use super::residency::ResidencyReport;
-use crate::SessionId;
-use crate::capacity::spills::ResidencyFigures;
 use crate::controller::Controller;
 use crate::data_plane::DataPlane;
-use crate::env::Shared;
 use crate::replica::searches::SearchFigures;
 
 /// A read-only view of the local replicas.
@@ -123,7 +123,7 @@ impl Replicas<'_> {
             estimates.cost_ns(command)
                 + partition.storage().needs(command).bytes().max(shared_bytes as u64 / 2)
         });
-        crate::jobs::ReplyMemory::expected_bytes(cost_ns)
+        keypact_shared::jobs::ReplyMemory::expected_bytes(cost_ns)
     }
 
     /// Whether `Node::replica_reports` reflects the writes that a connection has been answered. O(groups that it has written to).

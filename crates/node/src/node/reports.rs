@@ -6,15 +6,16 @@
 
 use keypact_catalog::{CATALOG, DEFAULT, Member};
 use keypact_protocol::Context;
+use keypact_shared::api::status::{GroupStatus, SeatStatus};
+use keypact_shared::jobs::JobReport;
+use keypact_shared::resources::budgets::background::BackgroundReport;
 
 use super::Node;
 use super::replicas::Replicas;
-use crate::budgets::background::BackgroundReport;
 use crate::feed::RetentionReport;
-use crate::jobs::JobReport;
+use crate::replica::report::ReplicaReport;
 use crate::replica::{Replica, monitor};
 use crate::session::TrackingStats;
-use crate::{GroupStatus, ReplicaReport, SeatStatus};
 
 /// The role in the catalog of a node without a vote.
 const SUBSCRIBER: &str = "subscriber";
@@ -51,14 +52,19 @@ impl Node {
     #[must_use]
     pub fn replica_reports(&self, context: Context) -> Vec<ReplicaReport> {
         let report = |replica: &Replica| {
-            let report = replica.report(&self.shared, context.now_ns);
+            let mut report = replica.report(&self.shared, context.now_ns);
             let Some(Subscription { term, leader, applied }) = self.replicas().subscription(replica) else {
                 return report;
             };
-            let role = SUBSCRIBER;
-            let last = applied;
-            let commit = applied;
-            ReplicaReport { role, term, leader, last, commit, applied, lag: 0, stalled_ms: 0, ..report }
+            report.role = SUBSCRIBER;
+            report.term = term;
+            report.leader = leader;
+            report.last = applied;
+            report.commit = applied;
+            report.applied = applied;
+            report.lag = 0;
+            report.stalled_ms = 0;
+            report
         };
         self.replicas().used_replicas().map(report).collect()
     }

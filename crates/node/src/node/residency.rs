@@ -3,10 +3,10 @@
 use keypact_data::internal::Defragmentation;
 use keypact_data::internal::spill::SpillCounts;
 use keypact_protocol::GroupId;
+use keypact_shared::resources::capacity::spills::{MissLatency, ResidencyFigures};
 use keypact_support::sorted::SortedMap;
 
 use super::Node;
-use crate::capacity::spills::{MissLatency, ResidencyFigures};
 
 /// The local replicas of disk keyspaces.
 #[derive(Clone, Debug, Default)]

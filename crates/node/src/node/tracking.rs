@@ -2,10 +2,11 @@
 
 use keypact_protocol::Context;
 use keypact_resp::ErrorReply;
+use keypact_shared::api::io::NodeIo;
+use keypact_shared::ids::SessionId;
 
 use super::Node;
 use crate::session::TrackingOptions;
-use crate::{NodeIo, SessionId};
 
 impl Node {
     /// Turns a connection's tracking on or off. If this returns `true`, the leaders do not report to this node yet: give the

@@ -2,9 +2,9 @@
 
 use keypact_catalog::Table;
 use keypact_data::acl::{Denial, User};
+use keypact_shared::ids::SessionId;
 
 use super::Node;
-use crate::SessionId;
 
 impl Node {
     /// The users in this node's copy of the catalog. One that cannot be decoded is off and may do nothing.

@@ -8,16 +8,18 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keypact_data::internal::glob::Budget;
 use keypact_protocol::NodeId;
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::notices::Notice;
+use keypact_shared::interpreters::SubscriptionKind as Kind;
 use keypact_support::repr;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use super::distance::shares_census;
-use super::subscriptions::{KINDS, Kind, Subscriptions, weight};
-use crate::Traffic;
+use super::subscriptions::{KINDS, Subscriptions, weight};
 use crate::command::tag;
-use crate::services::{Notice, Services};
+use crate::services::Services;
 
 /// The first byte of every message. No other message of the session module begins with it.
 const MARK: u8 = 0x7e;

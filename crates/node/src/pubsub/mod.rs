@@ -14,25 +14,28 @@ mod topics;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use census::Census;
 use keypact_catalog::{Catalog, Member};
 use keypact_data::Command;
 use keypact_data::internal::glob::{Budget, TooCostly};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::env::notices::Notice;
+use keypact_shared::ids::SessionId;
+use keypact_shared::interpreters::SubscriptionKind as Kind;
+use keypact_shared::peers::inquiry::{Inquiry, Outstanding};
+use keypact_shared::wire::script_messages::Slice;
+use keypact_shared::wire::session::{Message, Tally};
 use keypact_support::sorted::{SortedMap, SortedSet};
+pub(crate) use notifications::Notifications;
+use scripted::Scripted;
+use subscriptions::Subscriptions;
+pub(crate) use topics::is_totally_ordered;
+use topics::{Delay, Topics};
 
-use self::census::Census;
-pub(crate) use self::notifications::Notifications;
-use self::scripted::Scripted;
-use self::subscriptions::{Kind, Subscriptions};
-pub(crate) use self::topics::is_totally_ordered;
-use self::topics::{Delay, Topics};
-use crate::SessionId;
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
-use crate::inquiry::{Inquiry, Outstanding};
-use crate::services::{Notice, Services};
-use crate::wire::script_messages::Slice;
-use crate::wire::session::{Message, Tally};
+use crate::services::Services;
+use crate::session::message::send_message;
 
 /// How long a node's answer is awaited.
 const ANSWER_NS: u64 = 1_000_000_000;
@@ -209,9 +212,9 @@ impl PubSub {
         let unasked: Vec<NodeId> = awaited.extract_if(.., |node| !distance::is_awaited(cx, *node)).collect();
         if name.ends_with("publish") {
             self.scripted.release_from(cx, &self.subscriptions, cx.id());
-            Message::Ask { id: None }.send(cx, &unasked, Some(command));
+            send_message(cx, &Message::Ask { id: None }, &unasked, Some(command));
         }
-        Message::Ask { id: Some(id) }.send(cx, &awaited, Some(command));
+        send_message(cx, &Message::Ask { id: Some(id) }, &awaited, Some(command));
         awaited.retain(|node| !self.silent.contains(node));
         let deadline_ns = cx.now_ns() + ANSWER_NS;
         let query = Query {
@@ -232,7 +235,7 @@ impl PubSub {
 
     /// Publishes without counting the receivers.
     pub(crate) fn broadcast(&self, cx: &mut Services<'_>, publish: &Command) {
-        Message::Ask { id: None }.send(cx, &peers(cx), Some(publish));
+        send_message(cx, &Message::Ask { id: None }, &peers(cx), Some(publish));
         self.subscriptions.deliver_command(cx, publish);
     }
 
@@ -255,7 +258,7 @@ impl PubSub {
         self.scripted.release_from(cx, &self.subscriptions, from);
         let tally = self.run(cx, command, &[]);
         if let Some(id) = id {
-            Message::Answer { id, tally }.send(cx, &[from], None);
+            send_message(cx, &Message::Answer { id, tally }, &[from], None);
         }
     }
 

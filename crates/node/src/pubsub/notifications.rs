@@ -13,11 +13,12 @@ use keypact_catalog::{Catalog, KeyspaceId, RecordChange, Table, Update};
 use keypact_data::{Command, EventClasses, KeyEvent};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::wire::session::Message;
 
 use super::{PubSub, peers};
 use crate::command::tag;
 use crate::services::Services;
-use crate::wire::session::Message;
+use crate::session::message::send_message;
 
 const SETTING: &[u8] = b"notify-keyspace-events";
 const RETRY_NS: u64 = 1_000_000_000;
@@ -69,7 +70,7 @@ impl Notifications {
 
     pub(crate) fn set(&mut self, cx: &mut Services<'_>, classes: EventClasses) {
         self.adopt(cx, classes.bits());
-        Message::Notifications { classes: classes.bits() }.send(cx, &peers(cx), None);
+        send_message(cx, &Message::Notifications { classes: classes.bits() }, &peers(cx), None);
         if self.saving.is_none() {
             self.save(cx);
         }

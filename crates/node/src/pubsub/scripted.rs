@@ -6,17 +6,19 @@
 //! Invariant: a connection's held slices are of one group, and their places ascend in the order in which it has published them.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::env::notices::Notice;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::script_messages::{Place, Slice};
+use keypact_shared::wire::session::Message;
 use keypact_support::blob::Blob;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
 use super::peers;
 use super::subscriptions::Subscriptions;
-use crate::SessionId;
 use crate::command::tag;
-use crate::services::{Notice, Services};
-use crate::wire::script_messages::{Place, Slice};
-use crate::wire::session::Message;
+use crate::services::Services;
+use crate::session::message::send_message;
 
 /// How long a slice waits for earlier ones, which may have been lost.
 const HOLD_NS: u64 = 100 * MS;
@@ -72,7 +74,7 @@ impl Scripted {
     fn publish(&mut self, cx: &mut Services<'_>, subscriptions: &Subscriptions, session: SessionId) {
         while let Some((slice, has_more)) = cx.client(session).take_messages() {
             let copy = Slice { place: slice.place, encoded: Blob(slice.encoded.0.clone()) };
-            Message::Scripted { session: session.0, slice: copy }.send(cx, &peers(cx), None);
+            send_message(cx, &Message::Scripted { session: session.0, slice: copy }, &peers(cx), None);
             self.receive(cx, subscriptions, (cx.id(), session.0), slice);
             if has_more {
                 self.paused.insert(session);

@@ -7,12 +7,12 @@ use keypact_catalog::MANIFEST;
 use keypact_data::Partition;
 use keypact_log::Entry;
 use keypact_protocol::{GroupId, Lsn};
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::api::stored::StoredState;
+use keypact_shared::env::Env;
 use keypact_support::plant::NodeBug;
 
 use super::NodeRecovery;
-use crate::NodeOptions;
-use crate::api::stored::StoredState;
-use crate::env::Env;
 use crate::groups::Groups;
 use crate::replica::marks::MARKS;
 use crate::replica::quarantine::ReloadPlan;

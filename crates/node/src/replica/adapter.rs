@@ -14,16 +14,17 @@ use keypact_protocol::{
     SnapshotChunk, SnapshotInput, SnapshotRead,
 };
 use keypact_resp::Value;
+use keypact_shared::api::io::{LogLevel, NodeIo, Traffic};
+use keypact_shared::api::job::JobId;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::env::Shared;
+use keypact_shared::env::notices::{Call, Module, Notice};
+use keypact_shared::peers::delays::Delays;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
+use keypact_shared::wire::readers::ReaderFrame;
+use keypact_shared::wire::{Frame, PeerFrame, Token};
 
 use super::gossip::{GossipAdapter, Statement};
-use crate::api::job::JobId;
-use crate::env::Shared;
-use crate::notices::{Call, Module, Notice};
-use crate::peers::delays::Delays;
-use crate::timers::{ReplicaTimer, TimerKey};
-use crate::wire::readers::ReaderFrame;
-use crate::wire::{Frame, Token};
-use crate::{LogLevel, NodeIo, NodeOptions, PeerFrame, Traffic};
 
 /// What a protocol is built from, both at recovery and when a replica is created.
 pub(crate) struct Setup<'a> {
@@ -154,7 +155,7 @@ pub(crate) trait Adapter: Send {
         false
     }
 
-    /// Counts time that the monotonic clock has [missed](crate::env::lease_clock) against the protocol's lease, and against its requests for one.
+    /// Counts time that the monotonic clock has [missed](keypact_shared::env::lease_clock) against the protocol's lease, and against its requests for one.
     fn shorten_lease(&mut self, _missed_ns: u64) {}
 
     /// Whether a lease from the catalog could end before its next renewal.
@@ -296,7 +297,7 @@ pub(crate) trait OwnState {
     fn execute(&mut self, id: RequestId, command: &Command, fx: &mut Effects<'_>);
 
     /// Takes the result of a job of this group.
-    fn on_job_done(&mut self, job: JobId, output: crate::jobs::Output, fx: &mut Effects<'_>);
+    fn on_job_done(&mut self, job: JobId, output: keypact_shared::jobs::Output, fx: &mut Effects<'_>);
 
     /// Whether commands wait for jobs that can be expected to end.
     fn is_working(&self, now_ns: u64) -> bool;
@@ -314,7 +315,7 @@ pub(crate) trait OwnState {
     fn bytes(&self) -> u64;
 
     /// What it uses of the memory budget besides its data.
-    fn usage(&self, now_ns: u64) -> crate::memory::Usage;
+    fn usage(&self, now_ns: u64) -> keypact_shared::resources::memory::Usage;
 
     fn state_hash(&self) -> u64;
 }

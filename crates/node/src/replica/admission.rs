@@ -9,16 +9,16 @@ use keypact_catalog::ReadPolicy;
 use keypact_data::Command;
 use keypact_protocol::Context;
 use keypact_search::is_part;
+use keypact_shared::env::completion::Origin;
+use keypact_shared::env::notices::Module;
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::ids::SessionId;
 
 use super::eviction::awaits_growth;
-use super::requests::Origin;
 use super::scripts::may_exceed_limits;
 use super::searches::can_ask_leader;
 use super::waiters::{Client, Turn};
 use super::{Freshness, Replica};
-use crate::SessionId;
-use crate::env::{Env, Shared};
-use crate::notices::Module;
 
 /// A command that has yet to start.
 #[derive(Clone, Copy)]
@@ -78,7 +78,7 @@ enum Stage {
 pub(super) enum Test {
     /// The reason cannot concern a command that the short path takes. For example, it takes no read that needs an entry.
     Never,
-    /// The answer is the same for all commands of a [burst](crate::env::burst), so it is cached.
+    /// The answer is the same for all commands of a [burst](keypact_shared::env::burst), so it is cached.
     PerRun,
     PerCommand,
 }

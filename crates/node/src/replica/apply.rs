@@ -9,17 +9,17 @@ use keypact_catalog::CATALOG;
 use keypact_data::internal::account::Purpose;
 use keypact_data::{Command, Partition};
 use keypact_protocol::Bug;
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::Env;
+use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::jobs;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 
 use super::Replica;
 use super::adapter::Output;
 use super::entries::{self, Applied, Progress, Undecodable};
 use super::loan::{Borrower, Holding, Loan, Results, STEP_DOWN_NS, Terms};
 use super::quarantine::Failure;
-use crate::api::job::JobId;
-use crate::env::Env;
-use crate::jobs;
-use crate::notices::{Module, Notice};
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// The keys of this many deliveries are prefetched together.
 const LOOK_AHEAD: usize = 16;

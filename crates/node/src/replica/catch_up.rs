@@ -5,10 +5,9 @@
 
 use bytes::Bytes;
 use keypact_protocol::{NodeId, SnapshotChunk};
+use keypact_shared::resources::budgets::CHUNK_BYTES;
+use keypact_shared::resources::memory::remaining_work;
 use keypact_support::units::MS;
-
-use crate::budgets::CHUNK_BYTES;
-use crate::memory::remaining_work;
 
 /// No log is retained for a peer without progress for this long. Paced writes wait meanwhile, so it is less than the default `hold_ms`.
 pub(super) const STALL_NS: u64 = 2_500 * MS;

@@ -7,14 +7,14 @@ use keypact_replication::chain::{
     Body, Chain, Config, Managed, ManagedConfig, MemberState, Message, Record, Timer,
 };
 use keypact_replication::control::Frame;
+use keypact_shared::api::io::Traffic;
+use keypact_shared::peers::delays::Delays;
 use keypact_support::plant::NodeBug;
 
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, View};
 use super::host::{Host, Hosted};
 use super::leader_follower::RENEW_MS;
 use super::leader_follower::quiescence::{Leased, Quiescence};
-use crate::Traffic;
-use crate::peers::delays::Delays;
 
 /// A chain keeps this many members, however slow they are.
 pub(crate) const CHAIN_LENGTH_MIN: usize = 2;

@@ -9,10 +9,10 @@ use keypact_catalog::{GroupDescriptor, KeyspaceId};
 use keypact_data::Command;
 use keypact_data::internal::feed::{self, Log, Segment, Setting};
 use keypact_protocol::GroupId;
+use keypact_shared::env::Env;
+use keypact_shared::env::notices::{Module, Notice, TrimmedSegments};
 
 use super::Core;
-use crate::env::Env;
-use crate::notices::{Module, Notice, TrimmedSegments};
 
 #[derive(Default)]
 pub(crate) struct ChangeFeed {

@@ -14,6 +14,10 @@ use bytes::Bytes;
 use keypact_catalog::{CATALOG, CatalogWriter};
 use keypact_data::Partition;
 use keypact_log::CheckpointMeta;
+use keypact_shared::env::Env;
+use keypact_shared::resources::budgets::{CHUNK_BYTES, Work};
+use keypact_shared::resources::memory::{Usage, remaining_work};
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 
 use super::Core;
@@ -23,10 +27,6 @@ use super::marks::Marks;
 use super::replay::Replay;
 use super::shrinking::Shrinking;
 use super::snapshots::Snapshots;
-use crate::budgets::{CHUNK_BYTES, Work};
-use crate::env::Env;
-use crate::memory::{Usage, remaining_work};
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// A checkpoint cannot read a lent partition, so each job encodes chunks first: one byte for this much of its estimated time.
 const JOB_NS_PER_BYTE: u64 = 8;

@@ -6,12 +6,11 @@ use core::cell::Cell;
 
 use keypact_data::internal::provisional::LEAP_MS;
 use keypact_protocol::{Context, GroupId};
+use keypact_shared::env::Env;
+use keypact_shared::peers::Peers;
+use keypact_shared::peers::clock::TimeBase;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
-
-use crate::env::Env;
-use crate::peers::Peers;
-use crate::peers::clock::TimeBase;
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// A provisional time advances only with entries, so an idle leader logs a tick this often.
 const TICK_NS: u64 = LEAP_MS / 2 * MS;

@@ -15,6 +15,10 @@ use keypact_data::relocation::{CopyError, CopyStatus, Format, Selector};
 use keypact_data::transaction::{conflicts, locks_of};
 use keypact_data::{Command, Partition, Statistics};
 use keypact_protocol::{Bug, Context, Draft, GroupId, Incarnation, Lsn, NodeId, ReadLevel, RequestId};
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::wire::Token;
 use keypact_support::plant::NodeBug;
 
 use super::Freshness;
@@ -22,10 +26,6 @@ use super::adapter::{Adapter, Effects, Output, View};
 use super::clock::ReplicaClock;
 use super::gossip::HandoverState;
 use super::loan::{Holding, Terms};
-use crate::NodeConfig;
-use crate::api::job::JobId;
-use crate::env::{Env, Shared};
-use crate::wire::Token;
 
 /// A read with more arguments is assumed to name an expired key if there is any, because looking them up would take long.
 const LOOKED_UP_KEYS_MAX: usize = 4_096;
@@ -183,7 +183,7 @@ impl Core {
         self.adapter.is_reader()
     }
 
-    /// Whether the group continues without this replica, because its [disk is full](crate::capacity::disks). It then serves no reads.
+    /// Whether the group continues without this replica, because its [disk is full](keypact_shared::resources::capacity::disks). It then serves no reads.
     #[inline]
     pub(crate) fn is_bypassed(&self) -> bool {
         self.is_bypassed

@@ -1,19 +1,19 @@
-//! The short path at a replica, which caches the answers of [admission](super::admission) for the length of a [burst](crate::env::burst).
+//! The short path at a replica, which caches the answers of [admission](super::admission) for the length of a [burst](keypact_shared::env::burst).
 //!
 //! It never holds back or refuses a command. While any [`Reason`] applies, it leaves the command to the general path. Reads also need a
 //! [`Clearance`] from the protocol, which they share until the burst ends or the replica takes a write.
 
 use keypact_data::internal::ReadReply;
 use keypact_data::{Command, Partition};
+use keypact_shared::env::completion::Origin;
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::Jobs;
 use keypact_support::plant::NodeBug;
 
 use super::admission::{Candidate, Reason, Test};
 use super::reads::needs_general_path;
-use super::requests::Origin;
 use super::{Freshness, Replica};
-use crate::SessionId;
-use crate::env::{Env, Shared};
-use crate::jobs::Jobs;
 
 /// Shows that the protocol lets reads be answered from the current state.
 #[derive(Clone, Copy, Debug)]

@@ -14,6 +14,8 @@ use keypact_data::{Command, Partition, Place, entry};
 use keypact_log::{Entry, Kind};
 use keypact_protocol::{Bug, Delivery, RequestId};
 use keypact_resp::Value;
+use keypact_shared::env::Env;
+use keypact_shared::jobs::Output;
 use keypact_support::units::MS;
 
 use super::Core;
@@ -21,8 +23,6 @@ use super::checkpoint::Checkpoints;
 use super::loan::{Borrower, Terms};
 use super::quarantine::Failure;
 use super::requests::Requests;
-use crate::env::Env;
-use crate::jobs::Output;
 
 /// The estimate for an entry without a command.
 const TICK_NS: u64 = 200;

@@ -10,6 +10,9 @@ use keypact_catalog::{Eviction, KeyspaceId};
 use keypact_data::internal::spill::Occupancy;
 use keypact_data::{Command, EvictionPolicy, transaction};
 use keypact_protocol::{GroupId, RequestId};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::resources::capacity::copies::SecondCopy;
+use keypact_shared::resources::capacity::usage::Sample;
 use keypact_support::units::MS;
 
 use super::Core;
@@ -17,9 +20,6 @@ use super::gossip::eviction::{Debt, Progress};
 use super::locks::{HeldWrites, LockQueue};
 use super::requests::Requests;
 use super::searches::Searches;
-use crate::capacity::copies::SecondCopy;
-use crate::capacity::usage::Sample;
-use crate::env::{Env, Shared};
 
 /// A sample is taken anew after this long, and after each eviction.
 const SAMPLE_LASTS_NS: u64 = 100 * MS;

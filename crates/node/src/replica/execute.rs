@@ -11,20 +11,21 @@ use keypact_data::{Command, Flags, Partition, once, script};
 use keypact_protocol::{Draft, DraftArena, ReadLevel, Refusal, Reply, Request, RequestId};
 use keypact_resp::Value;
 use keypact_search::is_part;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::{Completion, Ending, Origin, Ticket};
+use keypact_shared::env::notices::{Module, Notice, Outcome};
+use keypact_shared::errors;
+use keypact_shared::wire::Token;
 
 use super::adapter::Step;
 use super::admission::{Candidate, Reason};
 use super::entries::Applied;
 use super::readers::staleness::answer_probe;
 use super::reads::is_incremental;
-use super::requests::{Admitted, Completion, Ending, Origin, Pending, Read, Ticket};
+use super::requests::{Admitted, Pending, Read};
 use super::scripts::is_evaluated;
 use super::tracking::Client;
 use super::{Freshness, Replica, redundant};
-use crate::env::Env;
-use crate::errors;
-use crate::notices::{Module, Notice, Outcome};
-use crate::wire::Token;
 
 /// A larger command gets its own buffer, which the shared arena would keep alive.
 const ARENA_BYTES_MAX: usize = 64 << 10;

@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use keypact_catalog::{Catalog, LeaseHolder, StoreEvent, StoreRequest};
 use keypact_protocol::{Delivery, Incarnation, Lsn, NodeId, Refusal, Reply, Request, RequestId};
+use keypact_shared::env::Shared;
 use keypact_support::units::MS;
 use keypact_support::unknown_variant;
 
 use super::adapter::{Adapter, Effects, Recovering, Step, StorageRequest, View};
-use crate::env::Shared;
 
 /// After this long without news from the store, the leader stops judging replicas. After twice as long, no leader is known.
 const SILENCE_NS: u64 = 1_000 * MS;

@@ -12,20 +12,22 @@ use keypact_catalog::Feature;
 use keypact_data::internal::provisional;
 use keypact_data::{Command, entry};
 use keypact_protocol::{Draft, Request, RequestId, SnapshotInput};
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::Ending;
+use keypact_shared::env::notices::Notice;
+use keypact_shared::errors;
+use keypact_shared::jobs::progress::Cause;
 
 use super::adapter::{Step, View};
 use super::gossip::eviction::Progress;
 use super::loan::{Borrower, Terms};
 use super::readers::staleness::expire_by_clock_without_leader;
 use super::reads::ending_of;
-use super::requests::{Ending, Pending};
+use super::requests::Pending;
 use super::scripts::{Answer, Due, Front, can_evaluate, is_ready};
 use super::searches::Circumstances;
 use super::{Replica, draft, entries, maintenance, monitor};
-use crate::env::Env;
-use crate::notices::Notice;
-use crate::progress::Cause;
-use crate::{LogLevel, errors};
 
 /// The phases.
 impl Replica {

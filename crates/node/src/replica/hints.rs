@@ -11,9 +11,9 @@ use bytes::Buf;
 use keypact_catalog::{Durability, Feature};
 use keypact_log::Position;
 use keypact_protocol::GroupId;
+use keypact_shared::env::Env;
 
 use super::Core;
-use crate::env::Env;
 
 /// The group of the hints in the write-ahead log. The catalog never allocates this id.
 pub(crate) const HINTS: GroupId = GroupId(u32::MAX as u64 - 2);

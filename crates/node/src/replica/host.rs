@@ -5,11 +5,11 @@ use keypact_protocol::{
     Context, Delivery, Gate, Gated, Input, Lsn, NodeId, Outlet, Protocol, Reply, SnapshotChunk, SnapshotRead,
     Wire,
 };
+use keypact_shared::api::io::{LogLevel, Traffic};
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use smallvec::SmallVec;
 
 use super::adapter::{Effects, Step, StorageRequest};
-use crate::timers::{ReplicaTimer, TimerKey};
-use crate::{LogLevel, Traffic};
 
 /// How a protocol's records and messages leave the node.
 pub(crate) trait Hosted: Protocol {

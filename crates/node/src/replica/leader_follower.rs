@@ -9,14 +9,14 @@ use keypact_replication::control::Frame;
 use keypact_replication::leader_follower::{
     self, Body, Config, LeaderFollower, Managed, ManagedConfig, Message, Record, Timer,
 };
+use keypact_shared::api::io::Traffic;
+use keypact_shared::peers::delays::Delays;
+use keypact_shared::wire::Token;
 use keypact_support::unknown_variant;
+use quiescence::{Leased, Quiescence, hint};
 
-use self::quiescence::{Leased, Quiescence, hint};
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, SyncNeed, View};
 use super::host::{Host, Hosted};
-use crate::Traffic;
-use crate::peers::delays::Delays;
-use crate::wire::Token;
 
 /// How often a leader or chain member renews its lease.
 pub(crate) const RENEW_MS: u64 = 250;

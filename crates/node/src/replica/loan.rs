@@ -11,21 +11,21 @@ use keypact_data::internal::spill::Occupancy;
 use keypact_data::{ListingId, Partition, Statistics};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::{Origin, Ticket};
+use keypact_shared::env::notices::{Call, Module, Notice};
+use keypact_shared::interpreters::RunId;
+use keypact_shared::jobs::{Claim, Lane, Output, Owner};
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 
 use super::checkpoint::{Checkpoints, Encoded, encode_ahead};
 use super::maintenance::catch_up_on_background_work;
 use super::origins::Origins;
-use super::requests::{Origin, Ticket};
-use crate::LogLevel;
-use crate::api::job::JobId;
-use crate::env::Env;
-use crate::interpreters::RunId;
-use crate::jobs::{Claim, Lane, Output, Owner};
-use crate::notices::{Call, Module, Notice};
-use crate::timers::{ReplicaTimer, TimerKey};
 
-/// A job is overdue after [`crate::NodeOptions::job_timeout_ms`] plus this multiple of its estimate.
+/// A job is overdue after [`keypact_shared::api::options::NodeOptions::job_timeout_ms`] plus this multiple of its estimate.
 const ESTIMATE_FACTOR: u64 = 4;
 /// How often a leader with an overdue job tries to transfer its leadership.
 pub(super) const STEP_DOWN_NS: u64 = 1_000 * MS;
@@ -253,7 +253,8 @@ impl Holding {
     ) -> JobId {
         let partition = self.take().expect("only a partition that is here can be lent");
         let summary = Summary::of(&partition);
-        let chunk_bytes = env.shared.options.checkpoint_chunk_bytes.min(crate::budgets::CHUNK_BYTES);
+        let chunk_bytes =
+            env.shared.options.checkpoint_chunk_bytes.min(keypact_shared::resources::budgets::CHUNK_BYTES);
         let mut lent = Some(partition);
         let mut background = None;
         let mut work = move || {

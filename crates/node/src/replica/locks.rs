@@ -13,14 +13,13 @@ use keypact_coordination::two_phase_commit::{Lock, Locks, Mode, TransactionId};
 use keypact_data::transaction::{conflicts, locks_of, partition_lock};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Bug, GroupId, RequestId};
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::{Origin, Resume};
+use keypact_shared::env::notices::{Module, Notice};
 use keypact_support::table::Table;
 
 use super::readers::staleness::Staleness;
-use super::requests::Origin;
 use super::{Core, Freshness};
-use crate::completion::Resume;
-use crate::env::Env;
-use crate::notices::{Module, Notice};
 
 enum Waiter {
     Stream(Origin),

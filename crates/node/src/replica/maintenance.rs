@@ -9,6 +9,8 @@ use keypact_data::internal::feed;
 use keypact_data::{Command, ListingId, Partition, entry, once};
 use keypact_protocol::RequestId;
 use keypact_resp::Value;
+use keypact_shared::env::Env;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
@@ -16,8 +18,6 @@ use super::Core;
 use super::locks::locks_keys;
 use super::reply_expiry::ReplyExpiry;
 use super::requests::{Pending, Requests};
-use crate::env::Env;
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// A tick follows an expiry time by this much, so that it also removes the keys that expire meanwhile.
 const TICK_DELAY_NS: u64 = 1_000 * MS;

@@ -19,14 +19,14 @@ use keypact_catalog::{Durability, Feature, Refusals};
 use keypact_data::Partition;
 use keypact_log::Tail;
 use keypact_protocol::{GroupId, Lsn};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use super::Core;
 use super::adapter::{PeerProgress, SyncNeed};
 use super::entries::replay;
-use crate::env::{Env, Shared};
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// The group of the marks in the write-ahead log. The catalog never allocates this id.
 pub(crate) const MARKS: GroupId = GroupId(u32::MAX as u64 - 1);

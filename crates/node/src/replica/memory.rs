@@ -8,6 +8,9 @@ use bytes::Bytes;
 use keypact_catalog::{CATALOG, Durability};
 use keypact_log::Tail;
 use keypact_protocol::{NodeId, SnapshotChunk};
+use keypact_shared::env::Env;
+use keypact_shared::resources::memory::{Memory, Pacer, Usage};
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 
 use super::Core;
@@ -18,9 +21,6 @@ use super::old_values::OldValues;
 use super::readers::shipping::Shipping;
 use super::searches::Searches;
 use super::snapshots::Snapshots;
-use crate::env::Env;
-use crate::memory::{Memory, Pacer, Usage};
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// How often the log is repacked, and how often a replica that is paced or retains its log looks again.
 const REVIEW_NS: u64 = 50 * MS;
@@ -60,7 +60,7 @@ impl Account {
         &mut self,
         core: &mut Core,
         searches: &Searches,
-        shared: &crate::env::Shared,
+        shared: &keypact_shared::env::Shared,
     ) {
         let leads = core.leads();
         let memory = &shared.memory;
@@ -261,7 +261,7 @@ impl Account {
 }
 
 #[cold]
-fn seems_to_hang(shared: &crate::env::Shared) -> bool {
+fn seems_to_hang(shared: &keypact_shared::env::Shared) -> bool {
     shared.peers.delays.hangs_alone(shared.options.config.disk_hang_ms / 2)
 }
 
@@ -269,7 +269,7 @@ fn seems_to_hang(shared: &crate::env::Shared) -> bool {
 ///
 /// Such a disk releases no memory, and a protocol gives up its role only when a write of its own is overdue.
 #[cold]
-fn needs_entry_to_notice_hang(core: &Core, shared: &crate::env::Shared) -> bool {
+fn needs_entry_to_notice_hang(core: &Core, shared: &keypact_shared::env::Shared) -> bool {
     seems_to_hang(shared)
         && (core.leads() || core.adapter.chain_position().is_some())
         && !core.is_left_behind

@@ -17,17 +17,16 @@ use keypact_data::Command;
 use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::{Load, Loaded, Needs};
 use keypact_protocol::GroupId;
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::{Origin, Resume};
+use keypact_shared::env::notices::Notice;
+use keypact_shared::jobs::{Claim, Lane, Output, Owner};
 use keypact_support::sorted::SortedMap;
 use keypact_support::table::Table;
 
 use super::loan::overdue_ns;
-use super::requests::Origin;
 use super::{Core, entries};
-use crate::api::job::JobId;
-use crate::completion::Resume;
-use crate::env::Env;
-use crate::jobs::{Claim, Lane, Output, Owner};
-use crate::notices::Notice;
 
 /// A read with more arguments is not answered on clones.
 const DETACHED_ARGUMENTS_MAX: usize = 512;

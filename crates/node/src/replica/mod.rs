@@ -60,6 +60,7 @@ mod reload;
 mod relocation;
 pub(crate) mod replay;
 mod reply_expiry;
+pub(crate) mod report;
 pub(crate) mod requests;
 mod residency;
 pub(crate) mod scripts;
@@ -70,6 +71,7 @@ mod storage;
 pub(crate) mod tracking;
 pub(crate) mod waiters;
 
+pub(crate) use core::Core;
 use std::mem;
 
 use adapter::{Adapter, Effects, Recovering, Setup, Step, View};
@@ -85,6 +87,13 @@ use keypact_data::{Partition, entry};
 use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::env::completion::Ending;
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::resources::memory::Usage;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
+use keypact_shared::wire::readers::{ReaderFrame, ReaderMessage};
+use keypact_shared::wire::script_messages::Numbering;
 use keypact_support::unknown_variant;
 pub(crate) use locks::LockQueue;
 use maintenance::Maintenance;
@@ -92,26 +101,20 @@ use marks::Marks;
 use memory::Account;
 use monitor::Monitor;
 use readers::shipping::Shipping;
+use readers::staleness;
 use readers::staleness::Staleness;
 pub(crate) use reads::Freshness;
 use reads::Reads;
 use reload::Reload;
 pub(crate) use relocation::Ownership;
-use requests::{Ending, Requests};
+use requests::Requests;
 use scripts::Scripts;
 use searches::Searches;
 use snapshots::Snapshots;
 use tracking::Tracking;
 use waiters::Waiters;
 
-pub(crate) use self::core::Core;
-use self::readers::staleness;
-use crate::env::{Env, Shared};
-use crate::memory::Usage;
-use crate::timers::{ReplicaTimer, TimerKey};
-use crate::wire::readers::{ReaderFrame, ReaderMessage};
-use crate::wire::script_messages::Numbering;
-use crate::{NodeConfig, ReplicaReport};
+use crate::replica::report::ReplicaReport;
 
 /// Begins to build the protocol that the group's policy names.
 #[warn(clippy::wildcard_enum_match_arm)]
@@ -183,7 +186,7 @@ pub(crate) struct Replica {
     shipping: Shipping,
     pub(crate) staleness: Staleness,
     pub(crate) monitor: Monitor,
-    /// The last [burst](crate::env::burst) whose writes concerned no component.
+    /// The last [burst](keypact_shared::env::burst) whose writes concerned no component.
     cleared_burst: u64,
     /// The protocol has had effects that the components have not been flushed for.
     has_effects: bool,
@@ -309,7 +312,9 @@ impl Replica {
         self.monitor.report(&self.core, &self.staleness, self.is_working(now_ns), shared, now_ns)
     }
 
-    pub(crate) fn residency_figures(&self) -> Option<crate::capacity::spills::ResidencyFigures> {
+    pub(crate) fn residency_figures(
+        &self,
+    ) -> Option<keypact_shared::resources::capacity::spills::ResidencyFigures> {
         self.residency.figures(
             self.searches.occupancy_with(&self.core),
             self.monitor.operations,

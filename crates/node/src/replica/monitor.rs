@@ -5,6 +5,10 @@
 use keypact_catalog::{CATALOG, PlacementState};
 use keypact_data::Partition;
 use keypact_protocol::NodeId;
+use keypact_shared::api::status::{GroupStatus, SeatStatus};
+use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::wire::Token;
 use keypact_support::units::MS;
 
 use super::Core;
@@ -13,10 +17,7 @@ use super::raft::seat_name;
 use super::readers::staleness::Staleness;
 use super::relocation::Ownership;
 use super::snapshots::Snapshots;
-use crate::env::{Env, Shared};
-use crate::notices::{Module, Notice};
-use crate::wire::Token;
-use crate::{GroupStatus, PeerReport, ReplicaReport, SeatStatus};
+use crate::replica::report::{PeerReport, ReplicaReport};
 
 /// A replica that is behind counts as stalled after this many election timeouts without progress.
 const STALL_TIMEOUTS: u64 = 10;

@@ -3,9 +3,10 @@
 //! Once the node has too many, jobs copy the partition ahead of those readers, into blocks that can move to disk. If writes outrun that
 //! too, they are paced: each byte that they add must be earned by copying.
 
+use keypact_shared::env::Env;
+use keypact_shared::resources::budgets::CHUNK_BYTES;
+
 use super::Core;
-use crate::budgets::CHUNK_BYTES;
-use crate::env::Env;
 
 /// Writes never wait for more copying than this, because the size of an old collection can be far above what it really takes.
 const OWED_BYTES_MAX: u64 = 16 << 20;

@@ -1,11 +1,9 @@
 //! The streams that wait for the same thing.
 
 use keypact_protocol::GroupId;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::{Origin, Resume};
 use keypact_support::table::Table;
-
-use super::requests::Origin;
-use crate::completion::Resume;
-use crate::env::Env;
 
 /// A set that keeps the order of arrival.
 #[derive(Default)]

@@ -19,6 +19,10 @@ use keypact_data::{Command, Partition, containment};
 use keypact_log::{Entry, Position};
 use keypact_protocol::{Delivery, GroupId, Lsn, NodeId};
 use keypact_resp::Value;
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::Env;
+use keypact_shared::jobs::{Lane, Output, Owner};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
@@ -28,10 +32,6 @@ use super::checkpoint::Checkpoints;
 use super::loan::{Loan, Summary, overdue_ns};
 use super::snapshots::Snapshots;
 use super::{Core, is_resent_write};
-use crate::LogLevel;
-use crate::api::job::JobId;
-use crate::env::Env;
-use crate::jobs::{Lane, Output, Owner};
 
 /// A failed reload is repeated after this long, and the pause doubles so many times.
 const RETRY_NS: u64 = 100 * MS;

@@ -10,14 +10,16 @@ use keypact_coordination::raft::{self, Body, ChangeRefusal, Message, Raft, Role,
 use keypact_protocol::{
     Draft, Incarnation, Input, Lsn, NodeId, Protocol, ReadLevel, Recover, RecoveryError, RequestId, Wire,
 };
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::api::io::{LogLevel, Traffic};
+use keypact_shared::api::raft_config::{config, founding_config};
+use keypact_shared::peers::delays::Delays;
+use keypact_shared::wire::message::PeerMessage;
 use keypact_support::sorted::CompactSort;
 use keypact_support::units::MS;
 
 use super::adapter::{Adapter, Effects, PeerProgress, Recovering, Setup, Step, SyncNeed, View};
 use super::host::{Host, Hosted};
-use crate::api::raft_config::{config, founding_config};
-use crate::peers::delays::Delays;
-use crate::{LogLevel, NodeConfig, PeerMessage, Traffic};
 
 /// Writes wait while a slow leader tries to hand over, so it tries only for the first part of each period.
 const YIELD_ATTEMPT_NS: u64 = 1_500 * MS;

@@ -21,6 +21,11 @@ use keypact_data::{Command, ListingId, entry, is_listing};
 use keypact_protocol::{Bug, Context, RequestId};
 use keypact_resp::Value;
 use keypact_search::is_part;
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::{Ending, Ticket};
+use keypact_shared::jobs::{Claim, Lane, Output, Owner};
+use keypact_shared::wire::Token;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
@@ -30,12 +35,8 @@ use super::direct::Clearance;
 use super::loan::{Borrower, Terms, overdue_ns};
 use super::misses::MissTally;
 use super::readers::staleness::Staleness;
-use super::requests::{Ending, Read, Requests, Ticket};
+use super::requests::{Read, Requests};
 use super::searches::Searches;
-use crate::api::job::JobId;
-use crate::env::Env;
-use crate::jobs::{Claim, Lane, Output, Owner};
-use crate::wire::Token;
 
 /// How often a read goes through the protocol although it need not, so that a group that is only read keeps its lease.
 const KEEP_AWAKE_NS: u64 = 100 * MS;

@@ -4,11 +4,11 @@ use keypact_catalog::ReadPolicy;
 use keypact_data::Command;
 use keypact_protocol::ReadLevel;
 use keypact_resp::Value;
+use keypact_shared::env::Env;
+use keypact_shared::wire::Token;
 
 use super::Core;
 use super::eviction::Evictions;
-use crate::env::Env;
-use crate::wire::Token;
 
 /// Checking a longer command would hold up the main thread.
 const ARGUMENTS_MAX: usize = 256;

@@ -7,15 +7,15 @@
 use bytes::Bytes;
 use keypact_data::{Loader, Partition};
 use keypact_protocol::SnapshotChunk;
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::Env;
+use keypact_shared::jobs::Output;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 
 use super::adapter::View;
 use super::monitor::Monitor;
 use super::{Core, residency};
-use crate::api::job::JobId;
-use crate::env::Env;
-use crate::jobs::Output;
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// Old entries freed for each chunk that is loaded: more than a chunk can hold, so memory is freed faster than it is taken.
 const FREE_ENTRIES: usize = 16_384;

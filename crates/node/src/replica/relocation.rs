@@ -10,18 +10,18 @@ use keypact_catalog::{Catalog, Feature, Fences, GroupDescriptor, Phase, Span};
 use keypact_data::internal::RetiredTable;
 use keypact_data::{Command, relocation};
 use keypact_protocol::{Bug, GroupId};
+use keypact_shared::env::completion::Origin;
+use keypact_shared::env::notices::Module;
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::progress::{Cause, round_ns};
+use keypact_shared::resources::budgets::retired::RETIRED_BYTES_MIN;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 
 use super::Core;
 use super::coverage::Coverage;
 use super::origins::Origins;
-use super::requests::Origin;
-use crate::SessionId;
-use crate::budgets::retired::RETIRED_BYTES_MIN;
-use crate::env::{Env, Shared};
-use crate::notices::Module;
-use crate::progress::{Cause, round_ns};
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// Held commands do not time out for this long, which covers the election of another catalog leader.
 const PATIENCE_NS: u64 = 10_000 * MS;

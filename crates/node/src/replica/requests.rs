@@ -9,14 +9,14 @@ use std::collections::VecDeque;
 
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId, RequestId};
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::Resume;
+pub(crate) use keypact_shared::env::completion::{Completion, Ending, Origin, Ticket};
+use keypact_shared::env::notices::Module;
+use keypact_shared::wire::readers::Probe;
 use keypact_support::table::Table;
 
 use super::tracking::Client;
-use crate::completion::Resume;
-pub(crate) use crate::completion::{Completion, Ending, Origin, Ticket};
-use crate::env::Env;
-use crate::notices::Module;
-use crate::wire::readers::Probe;
 
 pub(super) type Read = (Ticket, Command);
 

@@ -7,19 +7,19 @@ use keypact_data::Loader;
 use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::internal::spill::{Loaded, Occupancy, Spill, Spilled};
 use keypact_protocol::GroupId;
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::jobs::{Claim, Lane, Output, Owner};
+use keypact_shared::resources::capacity::spills::ResidencyFigures;
+use keypact_shared::resources::memory::blocks::BLOCK_WRITE_BYTES;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
 
 use super::Core;
 use super::misses::MissTally;
-use crate::LogLevel;
-use crate::api::job::JobId;
-use crate::capacity::spills::ResidencyFigures;
-use crate::env::{Env, Shared};
-use crate::jobs::{Claim, Lane, Output, Owner};
-use crate::memory::blocks::BLOCK_WRITE_BYTES;
-use crate::notices::{Module, Notice};
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// About the most that one spill frees.
 const SPILL_BYTES: u64 = 2 << 20;

@@ -17,33 +17,33 @@ mod overlap;
 
 use std::collections::VecDeque;
 
+pub(super) use batch::Answer;
+use batch::{Batch, Commit};
+pub(super) use eligibility::{is_evaluated, may_exceed_limits};
 use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::internal::{LogEnd, stated_bytes_of};
 use keypact_data::script::{Evaluation, is_call};
 use keypact_data::{Command, entry};
 use keypact_protocol::{GroupId, Request, RequestId};
 use keypact_resp::Value;
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::env::completion::{Origin, Resume};
+use keypact_shared::env::notices::{Module, Notice, Outcome};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::interpreters::{RunId, Runner};
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
-pub(super) use self::batch::Answer;
-use self::batch::{Batch, Commit};
-pub(super) use self::eligibility::{is_evaluated, may_exceed_limits};
 use super::checkpoint::Checkpoints;
 use super::entries::limit_guess;
 use super::eviction::Evictions;
 use super::loan::{Borrower, Terms};
 use super::locks::HeldWrites;
 use super::reads::Reads;
-use super::requests::{Origin, Pending, Read, Requests};
+use super::requests::{Pending, Read, Requests};
 use super::tracking::{Client, report_script_reads};
 use super::{Core, draft};
-use crate::LogLevel;
-use crate::completion::Resume;
-use crate::env::{Env, Shared};
-use crate::interpreters::{RunId, Runner};
-use crate::notices::{Module, Notice, Outcome};
-use crate::timers::{ReplicaTimer, TimerKey};
 
 const BATCH_REQUESTS_MAX: usize = 1_024;
 /// The first keys of this many requests are prefetched.
@@ -351,7 +351,8 @@ impl Scripts {
     fn reserve_for_entry(&mut self, core: &Core, env: &Env<'_>) {
         let account = env.shared.jobs.account();
         let batch = self.batch.as_mut().expect("a batch is staging");
-        let reply_bytes: usize = batch.evaluation.replies.iter().map(crate::wire::value::memory_bytes).sum();
+        let reply_bytes: usize =
+            batch.evaluation.replies.iter().map(keypact_shared::wire::value::memory_bytes).sum();
         let Some((entry, partition)) = batch.evaluation.entry.as_ref().zip(core.partition()) else { return };
         let replay_bytes = partition.evaluated_bytes().max(stated_bytes_of(entry));
         // The values that the evaluation found in memory may be on disk by then.

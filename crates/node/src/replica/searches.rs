@@ -4,7 +4,7 @@
 //! it was confirmed. Updates run one at a time. A query that is not short runs in a job, on a clone of the index.
 //!
 //! A query that needs a build goes to the leader, and waits only there. It is then routed again, because the partition may have given keys
-//! away meanwhile. The replica [reports](crate::peers::builds) its builds, so that one with complete indexes leads.
+//! away meanwhile. The replica [reports](keypact_shared::peers::builds) its builds, so that one with complete indexes leads.
 //!
 //! Invariant: the log takes no entries while many keys or bytes wait for an index. So a follower, or the target of a relocation, is never far behind.
 
@@ -14,23 +14,24 @@ mod parts;
 
 use std::sync::Arc;
 
+use activity::{Activity, IndexMemory};
+use indexer::Indexer;
 use keypact_data::Command;
 use keypact_data::internal::spill::Occupancy;
 use keypact_resp::Value;
 use keypact_search::{CancelGuard, Definition, QueryMemory, Question, index_of_part};
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::completion::{Ending, Origin, Ticket};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::jobs::{Output, QueryOwner};
+use keypact_shared::peers::builds::{BuildState, ReplicaBuild};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 use keypact_support::table::Table;
+use parts::{Answered, Parts};
 
-use self::activity::{Activity, IndexMemory};
-use self::indexer::Indexer;
-use self::parts::{Answered, Parts};
 use super::Core;
-use super::requests::{Ending, Origin, Read, Requests, Ticket};
-use crate::api::job::JobId;
-use crate::env::{Env, Shared};
-use crate::jobs::{Output, QueryOwner};
-use crate::peers::builds::{BuildState, ReplicaBuild};
+use super::requests::{Read, Requests};
 
 /// The keys that the main thread may collect in one step. Writes are paced at twice as many, and a query waits at four times as many.
 fn step_keys(shared: &Shared) -> usize {

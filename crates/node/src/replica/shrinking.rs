@@ -3,11 +3,11 @@
 //! Otherwise only the growth of the log causes a checkpoint, and a few deletes can remove gigabytes. A queue that is being drained would
 //! outdate one checkpoint after the other, so the replica waits until its data has stopped shrinking quickly.
 
+use keypact_shared::env::Env;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 
 use super::Core;
-use crate::env::Env;
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// The data is shrinking quickly if it loses over `1 / QUICK_DIVISOR` of its size in this time.
 const INTERVAL_NS: u64 = 2_000 * MS;

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use keypact_catalog::{CATALOG, Catalog, CatalogLoader};
 use keypact_data::{Loader, Partition};
 use keypact_protocol::{GroupId, SnapshotChunk};
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::Env;
+use keypact_shared::jobs::{Jobs, Output};
+use keypact_shared::resources::memory::Usage;
 
 use super::checkpoint::Checkpoints;
 use super::searches::Searches;
 use super::{Core, residency};
-use crate::api::job::JobId;
-use crate::env::Env;
-use crate::jobs::{Jobs, Output};
-use crate::memory::Usage;
 
 /// While the disk hangs, successive leaders may each start a snapshot. This bounds the writes queued for abandoned ones.
 const ABANDONED_WRITES_MAX: u32 = 8;

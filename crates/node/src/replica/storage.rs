@@ -7,6 +7,10 @@ use bytes::Bytes;
 use keypact_catalog::{CATALOG, Feature};
 use keypact_data::Partition;
 use keypact_protocol::{Bug, Lsn, NodeId, SnapshotChunk, SnapshotInput, SnapshotRead};
+use keypact_shared::api::io::{LogLevel, Traffic};
+use keypact_shared::env::Env;
+use keypact_shared::env::notices::Notice;
+use keypact_shared::wire::{Frame, capacity};
 
 use super::adapter::{Step, StorageRequest};
 use super::loan::Holding;
@@ -14,10 +18,6 @@ use super::marks::Label;
 use super::reload::Reload;
 use super::snapshots::{Loaded, Written};
 use super::{Replica, empty_partition};
-use crate::env::Env;
-use crate::notices::Notice;
-use crate::wire::{Frame, capacity};
-use crate::{LogLevel, Traffic};
 
 /// The log and the checkpoints.
 impl Replica {
@@ -106,8 +106,8 @@ impl Replica {
     /// Takes the result of a read or write of spill files, and continues what has waited for it.
     pub(crate) fn on_spill_job_done(
         &mut self,
-        job: crate::api::job::JobId,
-        output: crate::jobs::Output,
+        job: keypact_shared::api::job::JobId,
+        output: keypact_shared::jobs::Output,
         env: &mut Env<'_>,
     ) {
         if self.misses.has_job(job) {
@@ -248,7 +248,7 @@ impl Replica {
         for id in
             core::mem::take(&mut self.core.output.deliveries).into_iter().filter_map(|entry| entry.request)
         {
-            self.fail(id, Some(super::requests::Ending::Uncertain), env);
+            self.fail(id, Some(keypact_shared::env::completion::Ending::Uncertain), env);
         }
         self.install(loaded, meta, needs_reload, env);
         self.end_loan(*loan, env);

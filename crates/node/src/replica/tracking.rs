@@ -1,10 +1,19 @@
-//! Reports a replica's changed keys to the nodes with tracking clients ([`crate::tracking`]).
+//! Reports a replica's changed keys to the nodes with tracking clients ([`keypact_shared::transport::tracking`]).
 //!
 //! A leader reports to all of them. A follower or reader reports to each node from which it has answered a stale read, because the
 //! leader's report may arrive before it has the write.
 
 use keypact_data::internal::{Extent, KeyLog};
 use keypact_protocol::{Bug, GroupId, NodeId, RequestId};
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::Env;
+use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::ids::SessionId;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
+use keypact_shared::transport::tracking::Reporter;
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::session::Message;
+use keypact_shared::wire::tracking::{Event, Report, StreamId};
 use keypact_support::blob::Blob;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
@@ -13,14 +22,6 @@ use super::readers::staleness::Staleness;
 use super::relocation::Ownership;
 use super::requests::Requests;
 use super::{Core, Freshness};
-use crate::env::Env;
-use crate::notices::{Module, Notice};
-use crate::timers::{ReplicaTimer, TimerKey};
-use crate::tracking::Reporter;
-use crate::wire::Frame;
-use crate::wire::session::Message;
-use crate::wire::tracking::{Event, Report, StreamId};
-use crate::{SessionId, Traffic};
 
 /// How often a gossip replica looks for expired keys while it has deadlines. The upper limit covers jumps of the wall clock.
 const EXPIRY_CHECK_MS: (u64, u64) = (10, 1_000);

@@ -15,6 +15,15 @@ use keypact_data::{Command, Family, Partition, Place, script, transaction};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_search::Gather;
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::completion::{Ending, Resume};
+use keypact_shared::env::notices::{Call, IndexDrop, Module};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::errors;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::Token;
+use keypact_shared::wire::message::ForwardReply;
+use keypact_shared::wire::script_messages::Slice;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 
@@ -25,13 +34,6 @@ use super::stream::Stream;
 use super::supervision::Supervision;
 use super::sync_wait::SyncWait;
 use super::{Input, Milestone, Routing, SWEEP_NS, Scope};
-use crate::api::job::JobId;
-use crate::completion::{Ending, Resume};
-use crate::env::{Env, Shared};
-use crate::notices::{Call, IndexDrop, Module};
-use crate::wire::Token;
-use crate::wire::script_messages::Slice;
-use crate::{ForwardReply, SessionId, errors};
 
 /// The module that answers a command, if the router does not.
 fn module_of(command: &Command) -> Option<Module> {
@@ -670,7 +672,7 @@ impl Connection {
         self.queue.end_gathering();
         self.has_stalled = false;
         if self.queue.query.take().is_some() {
-            env.shared.jobs.forget_query(crate::jobs::QueryOwner::Session(self.queue.session));
+            env.shared.jobs.forget_query(keypact_shared::jobs::QueryOwner::Session(self.queue.session));
         }
         if let Some(drop) = self.index_drop.take().filter(|_| reply.is_ok()) {
             let Header { seq, database, .. } = header;

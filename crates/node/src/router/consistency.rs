@@ -4,6 +4,11 @@ use keypact_catalog::{Catalog, DEFAULT_KEYSPACE, Feature, GROUPS_MAX, KeyspaceId
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::Env;
+use keypact_shared::errors;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::{Frame, Signal, Token};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
@@ -11,10 +16,7 @@ use keypact_support::units::MS;
 use super::connection::Streams;
 use super::queue::Queue;
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
-use crate::env::Env;
 use crate::replica::monitor;
-use crate::wire::{Frame, Signal, Token};
-use crate::{SessionId, Traffic, errors};
 
 /// Begins every session token. Each written group adds `-group.term.index`.
 const TOKEN_PREFIX: &str = "s1";

@@ -1,4 +1,4 @@
-//! Joins `FT.CURSOR` to the node's [cursors](crate::cursors). A read is a [query](super::query) that begins at a cursor's position.
+//! Joins `FT.CURSOR` to the node's [cursors](keypact_shared::queries::cursors). A read is a [query](super::query) that begins at a cursor's position.
 
 use std::sync::Arc;
 
@@ -6,10 +6,9 @@ use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::{Gather, unknown_index};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::queries::cursors::{Bookmark, Page};
 use keypact_support::plant::NodeBug;
-
-use crate::cursors::{Bookmark, Page};
-use crate::env::{Env, Shared};
 
 fn require_index(command: &Command, database: u8, shared: &mut Shared) -> Result<(), ErrorReply> {
     let index =

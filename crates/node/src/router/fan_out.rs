@@ -7,6 +7,11 @@ use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry}
 use keypact_protocol::{Bug, GroupId};
 use keypact_resp::{Bulks, Value};
 use keypact_search::{CONTENDED, Gather};
+use keypact_shared::env::Shared;
+use keypact_shared::errors;
+use keypact_shared::queries::cursors::Page;
+use keypact_shared::wire::resp_value::elements;
+use keypact_shared::wire::value;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
@@ -15,11 +20,6 @@ use super::queue::Request;
 use super::slot_keys::SlotScan;
 use super::supervision::Supervision;
 use super::{Scope, pattern, scan_cursor};
-use crate::cursors::Page;
-use crate::env::Shared;
-use crate::errors;
-use crate::wire::resp_value::elements;
-use crate::wire::value;
 
 /// One `SCAN` call continues into further partitions until it has found this many keys,
 const SCAN_KEYS: usize = 10;

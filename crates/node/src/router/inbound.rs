@@ -12,24 +12,26 @@ use keypact_catalog::CATALOG;
 use keypact_data::internal::ReadReply;
 use keypact_data::{Command, once};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::Env;
+use keypact_shared::env::burst::is_plain;
+use keypact_shared::env::completion::{Ending, Origin, Resume, Ticket};
+use keypact_shared::env::notices::Module;
+use keypact_shared::errors;
+use keypact_shared::ids::SessionId;
+use keypact_shared::timers::TimerKey;
+use keypact_shared::wire::batch::SHORT_BYTES_MAX;
+use keypact_shared::wire::forwarding::{ForwardId, encode_before_value};
+use keypact_shared::wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
+use keypact_shared::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Token, value};
 use keypact_support::table::Table;
 use keypact_support::units::MS;
 
 use super::stream::RETENTION_MARGIN_MS;
-use crate::completion::Resume;
-use crate::env::Env;
-use crate::env::burst::is_plain;
 use crate::groups::Groups;
 use crate::groups::holds::restore_refuses;
-use crate::notices::Module;
-use crate::replica::requests::{Ending, Origin, Ticket};
 use crate::replica::waiters::Turn;
 use crate::replica::{Admission, Candidate, Freshness, Replica, StreamHead};
-use crate::timers::TimerKey;
-use crate::wire::batch::SHORT_BYTES_MAX;
-use crate::wire::forwarding::{ForwardId, encode_before_value};
-use crate::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Token, value};
-use crate::{Forward, ForwardReply, PeerMessage, Resolution, SessionId, Traffic, errors};
 
 const STREAMS_MAX: usize = 65_536;
 /// Commands of one stream that wait for their turn. More are refused, and the sender tries again once these are answered.
@@ -299,7 +301,7 @@ impl Inbound {
         );
     }
 
-    /// Starts a plain command as part of a [burst](crate::env::burst), if it is the next of its stream and has nothing to wait for. After
+    /// Starts a plain command as part of a [burst](keypact_shared::env::burst), if it is the next of its stream and has nothing to wait for. After
     /// `None`, it must go to [`Inbound::receive`].
     #[inline]
     pub(crate) fn receive_in_burst(

@@ -5,10 +5,10 @@
 
 use keypact_catalog::{Catalog, DEFAULT, Feature, GroupDescriptor, Placement, PlacementState, ReadPolicy};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::env::Shared;
 use keypact_support::plant::NodeBug;
 use keypact_support::table::Table;
 
-use crate::env::Shared;
 use crate::groups::Groups;
 use crate::replica::Replica;
 

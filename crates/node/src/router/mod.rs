@@ -28,28 +28,28 @@ mod sync_wait;
 mod temporary;
 
 use connection::Connection;
+pub(crate) use fan_out::goes_key_by_key;
 use keypact_catalog::{Attachment, Catalog, Swap};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::completion::{Completion, Ending, Origin, Resume};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::{Jobs, Output};
+use keypact_shared::timers::TimerKey;
+use keypact_shared::wire::message::{ForwardReply, Resolution};
+use keypact_shared::wire::script_messages::Slice;
+use keypact_shared::wire::{Inquiry, StreamStatus, Token};
 use keypact_support::table::Table;
 use keypact_support::units::MS;
 use leaders::Leaders;
+pub(crate) use milestones::Milestone;
 pub(crate) use queue::Recipient;
+use reporters::Reporters;
 pub(crate) use stream::RETENTION_MARGIN_MS;
 
-pub(crate) use self::fan_out::goes_key_by_key;
-pub(crate) use self::milestones::Milestone;
-use self::reporters::Reporters;
-use crate::api::job::JobId;
-use crate::completion::{Completion, Origin, Resume};
-use crate::env::{Env, Shared};
 use crate::groups::Groups;
-use crate::jobs::{Jobs, Output};
-use crate::replica::requests::Ending;
-use crate::timers::TimerKey;
-use crate::wire::script_messages::Slice;
-use crate::wire::{Inquiry, StreamStatus, Token};
-use crate::{ForwardReply, Resolution, SessionId};
 
 /// How often waiting commands are retried and checked against their deadlines.
 const SWEEP_NS: u64 = 50 * MS;
@@ -185,7 +185,7 @@ impl Router {
         connection.join_if_busy(&mut self.busy);
     }
 
-    /// [`Router::execute`] for a client's command in a [burst](crate::env::burst), whose database and group are known. The burst ends unless the
+    /// [`Router::execute`] for a client's command in a [burst](keypact_shared::env::burst), whose database and group are known. The burst ends unless the
     /// command takes the short path.
     #[inline(always)]
     pub(crate) fn execute_in_burst(

@@ -6,13 +6,13 @@ use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::{Account, Gather, Next, unknown_index};
+use keypact_shared::env::Shared;
+use keypact_shared::queries::cursors::{Bookmark, Page};
 use keypact_support::sorted::SortedMap;
 
 use super::cursor;
 use super::fan_out::Progress;
 use super::supervision::Supervision;
-use crate::cursors::{Bookmark, Page};
-use crate::env::Shared;
 
 /// The command that drops indexes once `command` has deleted their keys, and has checked its caller's access to them. By then, an alias
 /// may stand for another index.

@@ -9,14 +9,16 @@ use keypact_data::internal::sequence::{self, CarriedReads};
 use keypact_data::{Command, script};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::Resume;
+use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::errors;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::script_messages;
+use keypact_shared::wire::script_messages::Slice;
 
 use super::milestones::{Milestone, Milestones};
 use super::supervision::Supervision;
-use crate::completion::Resume;
-use crate::env::Env;
-use crate::notices::{Module, Notice};
-use crate::wire::script_messages::{self, Slice};
-use crate::{SessionId, errors};
 
 /// Codes that say that one attempt was not applied. They say nothing of an earlier one.
 const REFUSALS: [&str; 5] = ["CLUSTERDOWN", "TRYAGAIN", "OOM", "WRONGPARTITION", "LOADING"];
@@ -244,7 +246,7 @@ impl Queue {
 
     /// Each partition checks only its own reply, so this refuses a command whose replies do not fit together.
     fn admit_part(&mut self, value: Value, env: &mut Env<'_>) -> Value {
-        self.gathered_bytes += crate::wire::value::memory_bytes(&value);
+        self.gathered_bytes += keypact_shared::wire::value::memory_bytes(&value);
         let account = env.shared.jobs.account();
         // The whole reply exists twice while it is encoded.
         if 2 * self.gathered_bytes > account.request_bytes_max() {

@@ -19,21 +19,22 @@ use keypact_catalog::{Catalog, Feature, KeyspaceId, ReadPolicy};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::{Origin, Resume, Ticket};
+use keypact_shared::errors;
+use keypact_shared::wire::batch::SHORT_BYTES_MAX;
+use keypact_shared::wire::forwarding::{ForwardId, encode_command};
+use keypact_shared::wire::message::{Forward, PeerMessage};
+use keypact_shared::wire::{Conditions, Frame, Token};
 use keypact_support::units::MS;
+pub(crate) use resend::RETENTION_MARGIN_MS;
 
-pub(crate) use self::resend::RETENTION_MARGIN_MS;
 use super::leaders::Target;
 use super::queue::{Attempts, Header, Queue, Recipient, Request};
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
-use crate::completion::Resume;
-use crate::env::Env;
-use crate::replica::requests::{Origin, Ticket};
 use crate::replica::waiters::Turn;
 use crate::replica::{Admission, Candidate, Freshness, Replica, StreamHead};
-use crate::wire::batch::SHORT_BYTES_MAX;
-use crate::wire::forwarding::{ForwardId, encode_command};
-use crate::wire::{Conditions, Frame, Token};
-use crate::{Forward, PeerMessage, Traffic, errors};
 
 /// The pause before a node that refused commands is asked again in the same term.
 const BACKOFF_NS: u64 = 20 * MS;

@@ -10,12 +10,11 @@ use keypact_data::entry;
 use keypact_protocol::Bug;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::{Account, CONTENDED, CancelGuard, QueryMemory, TIMED_OUT, answer_bytes};
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::{Jobs, Owner, QueryOwner};
 use keypact_support::units::MS;
-
-use crate::SessionId;
-use crate::api::job::JobId;
-use crate::env::{Env, Shared};
-use crate::jobs::{Jobs, Owner, QueryOwner};
 
 #[derive(Debug)]
 enum QueryPhase {

@@ -7,14 +7,15 @@ use keypact_catalog::{Catalog, Durability, GroupDescriptor};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::Env;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::{Frame, Signal, Token};
 use keypact_support::sorted::SortedSet;
 
 use super::Scope;
 use super::connection::Streams;
 use super::consistency::{Written, deadline_ns, integer, last_writes, poll_interval_ns};
-use crate::env::Env;
-use crate::wire::{Frame, Signal, Token};
-use crate::{SessionId, Traffic};
 
 /// The disks of leaders (0 or 1) and of other replicas.
 type Disks = (i64, i64);

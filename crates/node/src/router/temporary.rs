@@ -4,9 +4,9 @@ use bytes::Bytes;
 use keypact_catalog::{IndexUse, index_key};
 use keypact_data::{Command, Family};
 use keypact_search::Gather;
+use keypact_shared::env::{Env, Shared};
 
 use super::queue::Request;
-use crate::env::{Env, Shared};
 
 /// The key of the temporary index that the command names, if it names one.
 fn named_by(Request { header, command }: &Request, shared: &mut Shared) -> Option<Bytes> {

@@ -23,16 +23,15 @@ mod window;
 
 use std::collections::VecDeque;
 
+use activity::Activity;
+use keypact_shared::ids::SessionId;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
+use quotas::Quotas;
 use serde::{Deserialize, Serialize};
-
-use self::activity::Activity;
-use self::quotas::Quotas;
-use self::shedding::Shedding;
-use self::window::{Mode, Window};
-use crate::SessionId;
+use shedding::Shedding;
+use window::{Mode, Window};
 
 /// The time for which a turn takes the commands of the only active tenant.
 const SOLE_SLICE_NS: u64 = 3 * MS / 2;

@@ -7,9 +7,9 @@ use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 use keypact_search::{Definition, Gather, Next};
+use keypact_shared::peers::inquiry::{Ids, Retry};
 use keypact_support::units::MS;
 
-use crate::inquiry::{Ids, Retry};
 use crate::services::Services;
 
 const RETRY_NS: u64 = 200 * MS;

@@ -17,15 +17,16 @@ use keypact_catalog::{Catalog, ExpiryMark, Member, RecordChange, Table, Update, 
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_search::Definition;
+use keypact_shared::api::io::{LogLevel, Traffic};
+use keypact_shared::env::notices::Notice;
+use keypact_shared::peers::inquiry::{Ids, Retry};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use super::deletion::Deletion;
-use crate::inquiry::{Ids, Retry};
-use crate::services::{Notice, Services};
-use crate::{LogLevel, Traffic};
+use crate::services::Services;
 
 const TIMER: u64 = u64::MAX;
 const FIRST_TAG: u64 = 1 << 62;

@@ -12,6 +12,7 @@ mod vacancy;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use expiry::Expiry;
 use keypact_catalog::{
     Catalog, DATABASES, ExpiryMark, Indexes, RecordChange, Replication, Table, Update, index_key,
 };
@@ -20,16 +21,15 @@ use keypact_data::containment::contain;
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::{Definition, Gather, Row, unknown_index};
+use keypact_shared::env::notices::{IndexDrop, Notice};
+use keypact_shared::errors::has_code;
+use keypact_shared::peers::inquiry::Outstanding;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
+use vacancy::VacancyCheck;
 
-use self::expiry::Expiry;
-use self::vacancy::VacancyCheck;
 use crate::command::Caller;
-use crate::errors::has_code;
-use crate::inquiry::Outstanding;
-use crate::notices::IndexDrop;
-use crate::services::{Notice, Services};
+use crate::services::Services;
 
 const NAMES_MAX: usize = 4_096;
 const NAME_BYTES_MAX: usize = 1_024;

@@ -9,9 +9,8 @@ use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::Definition;
+use keypact_shared::errors;
 use keypact_support::sorted::CompactSort;
-
-use crate::errors;
 
 const FIRST_CURSOR: Bytes = Bytes::from_static(b"0");
 const OCCUPIED: ErrorReply = ErrorReply::fixed(
@@ -66,7 +65,7 @@ impl VacancyCheck {
             self.prefixes[..after].last().is_some_and(|prefix| key.starts_with(prefix))
         };
         if fields
-            .flat_map(crate::wire::resp_value::elements)
+            .flat_map(keypact_shared::wire::resp_value::elements)
             .any(|key| key.as_bytes().is_some_and(is_document))
         {
             return Err(OCCUPIED.into());

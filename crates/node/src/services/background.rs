@@ -1,7 +1,8 @@
 //! The allowance for background work, and the measurement that it follows.
 
+use keypact_shared::resources::budgets::{BackgroundAllowance, ClientLatency, Work};
+
 use super::Services;
-use crate::budgets::{BackgroundAllowance, ClientLatency, Work};
 
 impl Services<'_> {
     /// Charges a step of background work that has been made. Returns when its task may make the next.

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use keypact_catalog::{Catalog, CatalogLease};
+use keypact_shared::env::lease_clock::LeaseClock;
+use keypact_shared::env::notices::{Call, Module, Notice};
 
-use super::{Module, Notice, Services};
-use crate::env::lease_clock::LeaseClock;
-use crate::notices::Call;
+use super::Services;
 
 impl Services<'_> {
     pub(crate) fn catalog(&self) -> &Catalog {
@@ -51,7 +51,7 @@ impl Services<'_> {
         self.env.shared.calls.push_back(Call::ConfirmCatalog);
     }
 
-    /// See [`Shared::use_tool_lease`](crate::env::Shared::use_tool_lease).
+    /// See [`Shared::use_tool_lease`](keypact_shared::env::Shared::use_tool_lease).
     pub(crate) fn use_tool_lease(&mut self) -> bool {
         let now_ns = self.now_ns();
         self.env.shared.use_tool_lease(now_ns)
@@ -73,7 +73,7 @@ impl Services<'_> {
         &self.env.shared.lease_clock
     }
 
-    /// The present [lease time](crate::env::lease_clock).
+    /// The present [lease time](keypact_shared::env::lease_clock).
     pub(crate) fn lease_time_ns(&self) -> u64 {
         self.lease_clock().lease_time_ns(self.now_ns())
     }

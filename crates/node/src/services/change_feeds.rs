@@ -1,10 +1,10 @@
 //! The change feeds of the local replicas.
 
 use keypact_protocol::GroupId;
+use keypact_shared::api::feed_files::FeedFileRequest;
+use keypact_shared::env::notices::TrimmedSegments;
 
 use super::Services;
-use crate::api::feed_files::FeedFileRequest;
-use crate::notices::TrimmedSegments;
 
 impl Services<'_> {
     /// Takes the segments that have left the local feeds, including those that `group` would pass on only at its next flush.
@@ -21,7 +21,7 @@ impl Services<'_> {
         self.env.shared.memory.is_retention_behind = is_behind;
     }
 
-    /// Answered by [`Notice::FeedFiles`](super::Notice::FeedFiles).
+    /// Answered by [`Notice::FeedFiles`](keypact_shared::env::notices::Notice::FeedFiles).
     pub(crate) fn ask_feed_files(&mut self, request: FeedFileRequest) {
         self.env.io.feed_files(request);
     }

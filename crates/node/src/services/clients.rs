@@ -4,14 +4,16 @@ use keypact_catalog::Attachment;
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::api::invalidation::Invalidation;
+use keypact_shared::env::Env;
+use keypact_shared::env::notices::Module;
+use keypact_shared::errors;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::Token;
+use keypact_shared::wire::script_messages::Slice;
 
-use super::{Milestone, Module, Routing, Services};
-use crate::api::invalidation::Invalidation;
-use crate::env::Env;
+use super::{Milestone, Routing, Services};
 use crate::router::{Recipient, Router};
-use crate::wire::Token;
-use crate::wire::script_messages::Slice;
-use crate::{SessionId, errors};
 
 /// One client connection.
 pub(crate) struct Client<'a, 'b> {
@@ -35,7 +37,7 @@ impl Client<'_, '_> {
     }
 
     /// Sets a milestone behind the commands that the router has. Unless it is reached already, a
-    /// [`Notice::Milestone`](super::Notice::Milestone) follows once it is.
+    /// [`Notice::Milestone`](keypact_shared::env::notices::Notice::Milestone) follows once it is.
     pub(crate) fn add_milestone(self) -> Milestone {
         self.router.add_milestone(self.session)
     }
@@ -46,7 +48,7 @@ impl Client<'_, '_> {
     }
 
     /// The next messages of a script that are due, and whether it has more. Call it after each
-    /// [`Notice::Milestone`](super::Notice::Milestone) until it returns `None`, because that also answers the scripts.
+    /// [`Notice::Milestone`](keypact_shared::env::notices::Notice::Milestone) until it returns `None`, because that also answers the scripts.
     pub(crate) fn take_messages(self) -> Option<(Slice, bool)> {
         self.router.take_messages(self.session, self.env)
     }

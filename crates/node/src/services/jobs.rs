@@ -2,10 +2,10 @@
 
 use keypact_data::Partition;
 use keypact_protocol::GroupId;
+use keypact_shared::env::notices::Notice;
+use keypact_shared::jobs::{Claim, Jobs, Lane, Owner};
 
 use super::Services;
-use crate::jobs::{Claim, Jobs, Lane, Owner};
-use crate::notices::Notice;
 use crate::replica::{Replica, loan};
 
 impl Services<'_> {

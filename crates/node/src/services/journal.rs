@@ -3,9 +3,9 @@
 use bytes::BufMut;
 use keypact_ordering::broadcast::Record;
 use keypact_protocol::{Lsn, Wire};
+use keypact_shared::env::Env;
 
 use super::Services;
-use crate::env::Env;
 use crate::groups::Groups;
 use crate::groups::journal::{CHECKPOINT, JOURNAL, Order, RECORD, Recovered};
 

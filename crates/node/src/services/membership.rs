@@ -2,10 +2,11 @@
 
 use keypact_catalog::{Member, Roster};
 use keypact_protocol::NodeId;
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::env::Env;
+use keypact_shared::env::notices::Notice;
 
-use super::{Notice, Services};
-use crate::LogLevel;
-use crate::env::Env;
+use super::Services;
 
 pub(crate) struct Membership<'a, 'b> {
     env: &'a mut Env<'b>,

@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use keypact_catalog::{Feature, Roster};
 use keypact_protocol::NodeId;
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::notices::Notice;
+use keypact_shared::peers::Peers;
+use keypact_shared::peers::builds::Builds;
+use keypact_shared::wire::Frame;
 
-use super::{Notice, Services};
-use crate::Traffic;
-use crate::peers::Peers;
-use crate::peers::builds::Builds;
-use crate::wire::Frame;
+use super::Services;
 
 impl Services<'_> {
     pub(crate) fn peers(&self) -> &Peers {
@@ -60,6 +61,6 @@ impl Services<'_> {
 
     /// Tells a peer whose boot id is known that a large message for it is being prepared.
     pub(crate) fn send_keepalive(&mut self, to: NodeId) {
-        self.env.send(to, Traffic::Bulk, Frame::Part(crate::wire::parts::Part::keepalive()));
+        self.env.send(to, Traffic::Bulk, Frame::Part(keypact_shared::wire::parts::Part::keepalive()));
     }
 }

@@ -1,9 +1,9 @@
 //! Signs of progress on long work, from which deadlines count. Times are on this node's monotonic clock, and 0 means never.
 
 use keypact_protocol::GroupId;
+use keypact_shared::jobs::progress::{Cause, Times, round_ns};
 
 use super::Services;
-use crate::progress::{Cause, Times, round_ns};
 
 /// Work counts as current for this many rounds after its last sign.
 const RECENT_ROUNDS: u64 = 3;

@@ -7,11 +7,12 @@ use keypact_catalog::Placement;
 use keypact_coordination::raft::{self, Body, ChangeRefusal, Raft};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
+use keypact_shared::env::notices::{Notice, Outcome};
 
-use super::{Notice, Outcome, Services};
-use crate::ReplicaReport;
+use super::Services;
 use crate::replica::adapter::{Step, View};
 use crate::replica::quarantine::StoppedEntry;
+use crate::replica::report::ReplicaReport;
 use crate::replica::{self, ChangeFeed, Core, LockQueue, Ownership, Replica};
 
 /// The parts of a local replica that features may read.

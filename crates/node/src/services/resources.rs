@@ -2,10 +2,10 @@
 
 use keypact_catalog::{Eviction, KeyspaceDescriptor};
 use keypact_protocol::NodeId;
+use keypact_shared::resources::capacity;
+use keypact_shared::wire::capacity::DiskSpace;
 
 use super::Services;
-use crate::capacity;
-use crate::wire::capacity::DiskSpace;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Resources {

@@ -2,9 +2,9 @@
 
 use keypact_data::script::{Engine, Evaluation};
 use keypact_protocol::GroupId;
+use keypact_shared::interpreters::{Interpreters, Runner};
 
 use super::Services;
-use crate::interpreters::{Interpreters, Runner};
 use crate::replica::scripts::borrow_runner;
 
 impl Services<'_> {

@@ -2,12 +2,12 @@
 
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::env::Env;
+use keypact_shared::wire::session::{Message, Position, Ticket};
 
 use super::Services;
-use crate::env::Env;
 use crate::groups::Groups;
 use crate::replica::{Replica, waiters};
-use crate::wire::session::{Message, Position, Ticket};
 
 pub(crate) struct LocalWaiters<'a, 'b> {
     groups: &'a mut Groups,

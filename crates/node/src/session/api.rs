@@ -4,10 +4,10 @@ use bytes::Bytes;
 use keypact_catalog::Catalog;
 use keypact_data::{Command, EventClasses};
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::ids::SessionId;
 
 use super::transaction::Transaction;
 use super::{Sessions, TrackingOptions, TrackingStats};
-use crate::SessionId;
 use crate::services::Services;
 
 /// One connection, for `CLIENT LIST` and subscribed mode.

@@ -3,9 +3,9 @@
 use keypact_data::Command;
 use keypact_data::internal::PLAIN_VALUE_BYTES;
 use keypact_resp::ErrorReply;
+use keypact_shared::jobs::Lane;
 
 use crate::command::{Caller, Started, tag};
-use crate::jobs::Lane;
 use crate::services::{Routing, Services};
 
 /// What the job returns.

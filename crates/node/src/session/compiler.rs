@@ -8,11 +8,11 @@ use bytes::Bytes;
 use keypact_data::internal::COMPILE_NS_PER_BYTE;
 use keypact_data::script::{self, Digest, Engine};
 use keypact_resp::ErrorReply;
+use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::{Lane, Output};
 use keypact_support::sorted::{SortedMap, SortedSet};
 
-use crate::SessionId;
 use crate::command::tag;
-use crate::jobs::{Lane, Output};
 use crate::services::Services;
 
 /// The oldest script leaves the cache beyond either limit.

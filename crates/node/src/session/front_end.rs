@@ -6,11 +6,11 @@
 
 use keypact_data::Command;
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::ids::SessionId;
 
 use super::reply_limit::{ReplyLimit, excess_bytes, is_report};
 use super::transaction::{EXEC_ABORTED, Transaction, discarded_because_of};
 use super::{Backlog, Input, Sessions};
-use crate::SessionId;
 
 const PERMISSIONS_CHANGED: ErrorReply = ErrorReply::fixed(
     "NOPERM",

@@ -6,11 +6,11 @@ use keypact_catalog::{Catalog, Feature, RecordChange, Table};
 use keypact_data::script::{self, Digest, Engine};
 use keypact_data::{Command, glob, rdb};
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::wire::value::memory_bytes;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use super::scripts::{Change, is_flush_mode};
-use crate::wire::value::memory_bytes;
 
 /// A dump of cluster version 2 is this, the libraries, and the digest of both.
 const DUMP_MAGIC: &[u8] = b"KPFN1";

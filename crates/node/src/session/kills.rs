@@ -7,13 +7,14 @@ use keypact_catalog::{Feature, Member};
 use keypact_data::internal::Program;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::interpreters::RunId;
+use keypact_shared::peers::inquiry::{Inquiry, Outstanding};
+use keypact_shared::wire::session::Message;
 use keypact_support::units::MS;
 
 use crate::command::{Caller, Completion, tag};
-use crate::inquiry::{Inquiry, Outstanding};
-use crate::interpreters::RunId;
 use crate::services::Services;
-use crate::wire::session::Message;
+use crate::session::message::send_message;
 
 const GRACE_NS: u64 = 1_000 * MS;
 /// How long the other nodes' answers are awaited.
@@ -51,7 +52,7 @@ impl Kills {
         let nodes = cx.roster().nodes().iter().map(Member::node_id);
         let awaited: Vec<NodeId> =
             nodes.filter(|node| asks_others && cx.is_reachable(*node)).chain([cx.id()]).collect();
-        Message::Kill { id, is_function }.send(cx, &awaited, None);
+        send_message(cx, &Message::Kill { id, is_function }, &awaited, None);
         self.queries.insert(id, Query { caller, inquiry: Inquiry::new(awaited, cx.now_ns() + ANSWER_NS) });
     }
 
@@ -90,7 +91,7 @@ impl Kills {
                 old.into_iter().fold(false, |any, (run, _)| cx.interpreters_mut().kill(run) || any);
             let is_waiting = !has_killed && !young.is_empty();
             if !is_waiting {
-                Message::Killed { id: order.id, has_killed }.send(cx, &[order.from], None);
+                send_message(cx, &Message::Killed { id: order.id, has_killed }, &[order.from], None);
             }
             is_waiting
         });

@@ -5,9 +5,9 @@
 
 use keypact_data::Command;
 use keypact_resp::ErrorReply;
+use keypact_shared::ids::SessionId;
 
 use super::Sessions;
-use crate::SessionId;
 use crate::services::Services;
 
 /// What a watched key takes besides its name.

@@ -1,21 +1,24 @@
-//! Sends the [messages](crate::wire::session) of the session module.
+//! Sends the [messages](keypact_shared::wire::session) of the session module.
 
 use keypact_data::Command;
 use keypact_protocol::NodeId;
+use keypact_shared::api::io::Traffic;
+use keypact_shared::wire::session::Message;
 
-use crate::Traffic;
 use crate::services::Services;
-use crate::wire::session::Message;
 
-impl Message {
-    /// All of them use the bulk connection, which orders them with forwarded commands and replies.
-    pub(crate) fn send(&self, cx: &mut Services<'_>, to: &[NodeId], command: Option<&Command>) {
-        if to.is_empty() {
-            return;
-        }
-        let bytes = self.encode(command);
-        for &node in to {
-            cx.send(node, Traffic::Bulk, bytes.clone());
-        }
+/// All messages use the bulk connection, which orders them with forwarded commands and replies.
+pub(crate) fn send_message(
+    cx: &mut Services<'_>,
+    message: &Message,
+    to: &[NodeId],
+    command: Option<&Command>,
+) {
+    if to.is_empty() {
+        return;
+    }
+    let bytes = message.encode(command);
+    for &node in to {
+        cx.send(node, Traffic::Bulk, bytes.clone());
     }
 }

@@ -12,7 +12,7 @@ pub(crate) mod front_end;
 mod functions;
 mod kills;
 mod memory;
-mod message;
+pub(crate) mod message;
 mod once;
 mod publications;
 mod reply_limit;
@@ -23,31 +23,33 @@ mod watch;
 
 use std::collections::{BTreeMap, VecDeque};
 
+pub use api::{ClientState, SessionStats};
+use blocking::Blocking;
 use bytes::Bytes;
+use front_end::{FrontStep, Remainder};
+pub use functions::library_source;
 use keypact_catalog::{Catalog, Feature};
 use keypact_data::script::Call;
 use keypact_data::{Command, Family, Flags, Place};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::env::notices::Notice;
+use keypact_shared::ids::SessionId;
+use keypact_shared::resources::memory::Budget;
+use keypact_shared::wire::session::Message;
+use kills::Kills;
+use publications::{Publication, Publications, is_publish};
+use scripts::Scripts;
+use tracking::Tracking;
+pub use tracking::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
+pub use transaction::EXEC_ABORTED;
+use transaction::{Execution, Transaction, discarded_because_of};
+use watch::Watches;
 
-pub use self::api::{ClientState, SessionStats};
-use self::blocking::Blocking;
-use self::front_end::{FrontStep, Remainder};
-pub use self::functions::library_source;
-use self::kills::Kills;
-use self::publications::{Publication, Publications, is_publish};
-use self::scripts::Scripts;
-use self::tracking::Tracking;
-pub use self::tracking::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
-pub use self::transaction::EXEC_ABORTED;
-use self::transaction::{Execution, Transaction, discarded_because_of};
-use self::watch::Watches;
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
-use crate::memory::Budget;
 use crate::pubsub::{Notifications, PubSub};
-use crate::services::{Notice, Routing, Services};
-use crate::wire::session::Message;
-use crate::{LogLevel, SessionId};
+use crate::services::{Routing, Services};
 
 const DATABASES: i64 = 16;
 
@@ -335,7 +337,7 @@ impl Sessions {
             Family::Scripting
                 if spec.flags.contains(Flags::DENYOOM) && !routing.capture && scripts::lacks_memory(cx) =>
             {
-                Ok(Started::Answered(crate::errors::out_of_memory()))
+                Ok(Started::Answered(keypact_shared::errors::out_of_memory()))
             }
             Family::Scripting => self.scripts.command(cx, caller, command),
             _ => self.blocking.command(cx, caller, command, routing),
@@ -571,7 +573,7 @@ impl Sessions {
 pub(crate) fn select_behaviour(
     command: &mut Command,
     catalog: &Catalog,
-    options: &crate::NodeOptions,
+    options: &keypact_shared::api::options::NodeOptions,
     budget: &Budget,
 ) {
     if catalog.supports(Feature::RevisedCommands) {

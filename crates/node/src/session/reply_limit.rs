@@ -47,7 +47,7 @@ pub(super) fn has_effect(command: &Command) -> bool {
 
 /// The part of a reply's memory that counts towards the limit.
 pub(super) fn excess_bytes(command_bytes: usize, reply: &Value) -> usize {
-    crate::wire::value::memory_bytes(reply).saturating_sub(command_bytes + LARGE_BYTES)
+    keypact_shared::wire::value::memory_bytes(reply).saturating_sub(command_bytes + LARGE_BYTES)
 }
 
 /// What is left for the replies of one transaction.

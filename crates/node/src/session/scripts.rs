@@ -6,14 +6,14 @@ use keypact_data::internal::{COMPILE_NS_PER_BYTE, Program};
 use keypact_data::script::{self, Call, Digest, Engine};
 use keypact_data::{Command, Family, once};
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::{Lane, Output};
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
 use super::compiler::Compiler;
 use super::functions::{self, Functions, Loaded};
-use crate::SessionId;
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
-use crate::jobs::{Lane, Output};
 use crate::services::Services;
 
 /// A setting that every `SCRIPT FLUSH` changes, so that all nodes empty their local caches.
@@ -217,7 +217,7 @@ impl Scripts {
         }
         if let Some(attachment) = request.attachment {
             if attachment.is_fenced(cx.catalog()) {
-                return Some((request.caller, crate::errors::fenced()));
+                return Some((request.caller, keypact_shared::errors::fenced()));
             }
             // This node may not know yet that the follower's epoch has ended.
             let table = Table::Followers;

@@ -10,11 +10,11 @@ use keypact_data::transaction::Watch;
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::ids::SessionId;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 
 use super::route;
-use crate::SessionId;
 use crate::command::{Caller, Started, tag};
 use crate::services::{Routing, Services};
 
@@ -151,7 +151,7 @@ impl Watches {
         watcher.awaited -= 1;
         watcher.is_incomplete |= !reply.is_ok();
         // A split has separated the keys. Like any other change, that only makes the transaction abort.
-        if !reply.is_ok() && !crate::errors::has_code(&reply, "CROSSSLOT") {
+        if !reply.is_ok() && !keypact_shared::errors::has_code(&reply, "CROSSSLOT") {
             watcher.error.get_or_insert(reply);
         }
         (watcher.awaited == 0).then(|| watcher.error.take().unwrap_or(Value::ok()))

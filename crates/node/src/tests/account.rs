@@ -5,12 +5,14 @@ use keypact_data::Command;
 use keypact_data::internal::account::Purpose;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::api::job::{Job, JobId};
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::{Claim, Jobs, Lane, Owner, QueryOwner};
 use keypact_support::units::MS;
 
 use super::cluster::{Cluster, members};
-use crate::api::job::{Job, JobId};
-use crate::jobs::{Claim, Jobs, Lane, Owner, QueryOwner};
-use crate::{NodeConfig, NodeOptions, SessionId};
 
 const MIB: usize = 1 << 20;
 
@@ -124,7 +126,7 @@ fn a_transaction_that_does_not_fit_applies_nothing() {
             assert_eq!(cluster.call(1, 1, "SADD a:set 1"), Value::Integer(1));
             let reply = transfer(&mut cluster, other, &commands);
             let shown = format!("{other}, {}: {:.200}", commands[0], format!("{reply:?}"));
-            assert!(crate::errors::has_code(&reply, "OOM"), "{shown}");
+            assert!(keypact_shared::errors::has_code(&reply, "OOM"), "{shown}");
             assert_eq!(cluster.call(1, 1, &format!("EXISTS a:n a:copy0 {other}")), Value::Integer(0));
             assert!(matches!(transfer(&mut cluster, other, &copies(40)), Value::Array(_)));
             assert_eq!(cluster.call(1, 1, &format!("EXISTS a:n a:copy39 {other}")), Value::Integer(3));

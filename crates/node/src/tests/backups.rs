@@ -4,13 +4,13 @@ use keypact_catalog::CATALOG;
 use keypact_coordination::raft::{Body, Raft};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::env::notices::Module;
+use keypact_shared::wire::Frame;
 
 use super::cluster::Cluster;
 use super::deadlines::cluster;
 use crate::NodeInput;
 use crate::backup::FORMAT;
-use crate::notices::Module;
-use crate::wire::Frame;
 
 /// Gives keyspace `a` a leader that does not lead the catalog, and keeps all orders from it. Returns that node.
 fn lose_orders_to_leader(cluster: &mut Cluster) -> u64 {

@@ -5,10 +5,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use keypact_protocol::Wire;
+use keypact_shared::wire::{Frame, PeerFrame};
 
 use super::cluster::{Cluster, command, encoded};
-use crate::PeerFrame;
-use crate::wire::Frame;
 
 type Sent = Rc<RefCell<Vec<PeerFrame>>>;
 

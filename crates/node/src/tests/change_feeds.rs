@@ -6,12 +6,13 @@ use std::rc::Rc;
 use keypact_data::acl::{Caller, User};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::env::notices::Module;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::Frame;
 
 use super::cluster::{Cluster, command};
+use crate::Event;
 use crate::backup::FORMAT;
-use crate::notices::Module;
-use crate::wire::Frame;
-use crate::{Event, SessionId};
 
 const READER: u64 = 7;
 
@@ -652,8 +653,7 @@ fn expiry_times_are_repeated_after_all_clocks_were_set_back() {
 #[test]
 fn a_scan_waits_until_its_leader_knows_that_the_keyspace_is_active() {
     use keypact_catalog::{CATALOG, DEFAULT};
-
-    use crate::PeerMessage;
+    use keypact_shared::wire::message::PeerMessage;
 
     let cluster = &mut Cluster::current(3, |_| ());
     cluster.advance(5_000);

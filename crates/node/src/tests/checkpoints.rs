@@ -5,9 +5,10 @@ use keypact_catalog::{CATALOG, DEFAULT, Reads};
 use keypact_coordination::raft::{self, Body};
 use keypact_log::CheckpointMeta;
 use keypact_protocol::{NodeId, SnapshotChunk};
+use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::{Cluster, Fate, Packet};
-use crate::{NodeInput, PeerMessage};
+use crate::NodeInput;
 
 fn small(count: u64) -> Cluster {
     Cluster::with(count, |config| {

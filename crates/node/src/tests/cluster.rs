@@ -8,15 +8,19 @@ use keypact_coordination::raft::{self, Raft};
 use keypact_data::Command;
 use keypact_protocol::{Context, GroupId, Incarnation, Lsn, NodeId, SnapshotChunk, Wire};
 use keypact_resp::{Arguments, Value, Version};
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::api::feed_files::{FeedFileEvent, FeedFileRequest};
+use keypact_shared::api::io::{LogEvent, NodeIo, Traffic};
+use keypact_shared::api::job::Job;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::api::stored::StoredState;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::PeerFrame;
+use keypact_shared::wire::message::PeerMessage;
 
 use super::sizes::scale;
 use super::wan::Wan;
-use crate::api::stored::StoredState;
-use crate::internal::{FeedFileEvent, FeedFileRequest, Job};
-use crate::{
-    Event, LogEvent, Node, NodeConfig, NodeInput, NodeIo, NodeOptions, NodeRecovery, Outside, PeerFrame,
-    PeerMessage, SessionId, StartError, Traffic,
-};
+use crate::{Event, Node, NodeInput, NodeRecovery, Outside, StartError};
 
 /// A checkpoint: its meta and its chunks.
 type Checkpoint = (Bytes, Vec<Bytes>);
@@ -188,12 +192,12 @@ impl NodeIo for World {
     }
 
     fn send(&mut self, to: NodeId, _: Traffic, frame: PeerFrame) {
-        use crate::wire::Frame;
+        use keypact_shared::wire::Frame;
 
         match frame.0 {
             Frame::Timed(time, inner) => {
                 let first = self.frames.len();
-                crate::NodeIo::send(self, to, Traffic::Bulk, *inner);
+                keypact_shared::api::io::NodeIo::send(self, to, Traffic::Bulk, *inner);
                 for (_, frame) in self.frames.iter_mut().skip(first) {
                     *frame = PeerFrame(Frame::Timed(time, Box::new(frame.clone())));
                 }
@@ -482,10 +486,10 @@ impl Cluster {
         let seed = self.lives * 1_000 + id;
         let world = &self.worlds[&id];
         let mut recovery = match self.options.get(&id).cloned() {
-            Some(options) => NodeRecovery::begin_with(
-                NodeOptions { format: options.format.max(world.format), ..options },
-                seed,
-            )?,
+            Some(mut options) => {
+                options.format = options.format.max(world.format);
+                NodeRecovery::begin_with(options, seed)?
+            }
             None => NodeRecovery::begin(self.configs[&id].clone(), seed)?,
         };
         for (group, (meta, chunks)) in &world.checkpoints {
@@ -683,9 +687,10 @@ impl Cluster {
             };
             let mut frame = frame.expect("the receiver understands it");
             // Only a command in a batch can take the receiver's short path, as nearly all do in a server.
-            if matches!(frame.0, crate::wire::Frame::Forward { .. }) && crate::wire::batch::may_join(&frame.0)
+            if matches!(frame.0, keypact_shared::wire::Frame::Forward { .. })
+                && keypact_shared::wire::batch::may_join(&frame.0)
             {
-                frame = PeerFrame(crate::wire::Frame::Batch(vec![frame]));
+                frame = PeerFrame(keypact_shared::wire::Frame::Batch(vec![frame]));
             }
             self.input(to, Event::Peer { from: NodeId(from), frame });
             return true;
@@ -824,5 +829,5 @@ pub(super) fn is_forward_reply(packet: &Packet) -> bool {
 }
 
 fn without_time(frame: &PeerFrame) -> &PeerFrame {
-    if let crate::wire::Frame::Timed(_, inner) = &frame.0 { inner } else { frame }
+    if let keypact_shared::wire::Frame::Timed(_, inner) = &frame.0 { inner } else { frame }
 }

@@ -114,7 +114,7 @@ fn fields_scripts_transactions_and_tokens_get_provisional_deadlines() {
     run_all(cluster, 1, &["EVAL return(redis.call('setex',KEYS[1],1800,1)) 1 script"]);
     run_all(cluster, 1, &["MULTI", "SET k:left v EX 1800", "SET right v EX 1800", "EXEC"]);
     run_all(cluster, 1, &["SET k:moving v EX 1799"]);
-    assert!(crate::errors::has_code(&cluster.call(1, 1, "RENAME k:moving moved"), "TRYAGAIN"));
+    assert!(keypact_shared::errors::has_code(&cluster.call(1, 1, "RENAME k:moving moved"), "TRYAGAIN"));
     start_all(cluster);
     run_all(cluster, 1, &["RENAME k:moving moved"]);
     for text in ["HTTL k:hash FIELDS 1 f", "TTL script", "TTL k:left", "TTL right", "TTL moved"] {

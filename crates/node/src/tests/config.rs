@@ -2,9 +2,9 @@
 
 use keypact_catalog::Reads;
 use keypact_protocol::{Incarnation, NodeId};
+use keypact_shared::api::config::NodeConfig;
 
 use super::cluster::members;
-use crate::NodeConfig;
 
 fn valid() -> NodeConfig {
     NodeConfig::new(NodeId(1), members(3))

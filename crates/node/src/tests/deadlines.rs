@@ -2,11 +2,11 @@
 
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::wire::Frame;
 
 use super::cluster::{Asked, Cluster};
 use super::sizes::{scale, subset};
-use crate::NodeOptions;
-use crate::wire::Frame;
 
 const MINUTE_MS: u64 = 60_000;
 const TIMEOUT_MS: u64 = 10_000;

@@ -6,11 +6,12 @@ use keypact_catalog::{CATALOG, Table};
 use keypact_data::Command;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::ids::SessionId;
 use keypact_support::units::MS;
 
 use super::cluster::{Cluster, command};
+use crate::Event;
 use crate::internal::{CatalogCheck, CatalogVerdict, NodeBug};
-use crate::{Event, SessionId};
 
 /// One way to change a definition. A `~` in a command stands for a space within an argument.
 struct Case {

@@ -5,12 +5,12 @@ use std::rc::Rc;
 
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::wire::{Frame, PeerFrame};
 
 use super::cluster::{Cluster, command};
 use super::sizes::pairs;
+use crate::Event;
 use crate::internal::NodeBug;
-use crate::wire::Frame;
-use crate::{Event, PeerFrame};
 
 const SESSION: u64 = 7;
 

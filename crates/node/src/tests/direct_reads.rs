@@ -3,10 +3,10 @@
 use keypact_catalog::DEFAULT;
 use keypact_protocol::Context;
 use keypact_resp::Value;
+use keypact_shared::ids::SessionId;
 use keypact_support::units::MS;
 
 use super::cluster::{Cluster, command};
-use crate::SessionId;
 use crate::internal::NodeBug;
 
 /// A cluster with a few keys, and the node that leads their group. A read has just renewed the time for direct ones.

@@ -3,11 +3,12 @@
 use keypact_catalog::{CATALOG, Feature};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::wire::capacity::DiskSpace;
+use keypact_shared::wire::capacity::DiskSpace::{Ample, Exhausted, Full};
 
 use super::cluster::{Cluster, command};
 use super::sizes::subset;
 use crate::Event;
-use crate::internal::DiskSpace::{self, Ample, Exhausted, Full};
 
 const REPLICATIONS: [&str; 5] =
     ["raft", "chain", "leader-follower", "leader-follower ACKS 0 READS stale", "gossip ACKS 1"];

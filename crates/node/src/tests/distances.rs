@@ -5,12 +5,12 @@ mod lease_horizon;
 use keypact_catalog::{CATALOG, DEFAULT, Location, Table};
 use keypact_coordination::raft::Body;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::options::NodeOptions;
 use keypact_support::units::MS;
 
 use super::cluster::Cluster;
 use super::sizes::{scale, subset};
 use super::wan::Wan;
-use crate::NodeOptions;
 
 const THREE: &[&str] = &["ap", "us", "eu"];
 const FIVE: &[&str] = &["ap", "us", "eu", "us", "eu"];

@@ -3,11 +3,11 @@
 use keypact_catalog::Eviction;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::errors::has_code;
 
 use super::cluster::Cluster;
 use super::sizes::subset;
-use crate::NodeOptions;
-use crate::errors::has_code;
 
 const KB: u64 = 1_000;
 
@@ -202,7 +202,7 @@ fn a_cluster_at_version_2_keeps_its_limits_without_reports() {
     let at_version_2 = |options: &mut NodeOptions| (options.format, options.highest_version) = (2, 2);
     let mut cluster = Cluster::current(3, at_version_2);
     cluster.loses = Box::new(|_, _, frame| {
-        assert!(!matches!(frame.0, crate::wire::Frame::Capacity(_)), "version 2 cannot decode it");
+        assert!(!matches!(frame.0, keypact_shared::wire::Frame::Capacity(_)), "version 2 cannot decode it");
         false
     });
     create(&mut cluster, "spread PARTITIONS 3 REPLICAS 1 MAXMEMORY 300k EVICTION lru");
@@ -227,7 +227,8 @@ fn a_gossip_replica_that_is_behind_and_has_no_clients_evicts_nothing() {
     for number in 0..100 {
         assert!(cluster.call(2, 1, &format!("SET g:{number} {}", "x".repeat(2_000))).is_ok());
     }
-    cluster.loses = Box::new(|_, to, frame| to == 3 && matches!(frame.0, crate::wire::Frame::Replica { .. }));
+    cluster.loses =
+        Box::new(|_, to, frame| to == 3 && matches!(frame.0, keypact_shared::wire::Frame::Replica { .. }));
     assert!(cluster.call(2, 1, "KEYSPACE ALTER g MAXMEMORY 100k").is_ok());
     cluster.advance(4_000);
     cluster.loses = Box::new(|_, _, _| false);

@@ -2,13 +2,14 @@
 
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::ids::SessionId;
 
 use super::change_feeds::{items, now, ok, parse, text, with_feed};
 use super::cluster::{Asked, Cluster};
+use crate::Event;
 use crate::backup::{DRAINED, FORMAT};
 use crate::health::{Observer, ToolFault};
 use crate::internal::NodeBug;
-use crate::{Event, SessionId};
 
 fn watch(cluster: &mut Cluster, node: u64, count: u64, block_ms: u64) -> Vec<Asked> {
     let cursor = now(cluster);

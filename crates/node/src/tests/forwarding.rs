@@ -4,10 +4,12 @@
 use keypact_catalog::{DEFAULT, Reads};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 
 use super::cluster::{Asked, Cluster, Fate, Packet, command, is_forward, is_forward_reply};
 use super::sizes::scale;
-use crate::{Forward, ForwardReply, NodeInput, Order, PeerMessage, Resolution, SessionId};
+use crate::{NodeInput, Order};
 
 const STRANGE_LIFE: u64 = 77;
 

@@ -2,10 +2,11 @@
 
 use keypact_data::Command;
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::ids::SessionId;
 
 use super::cluster::{Cluster, command};
+use crate::Node;
 use crate::internal::{AbortReason, FrontEnd, FrontStep, OpenTransaction};
-use crate::{Node, SessionId};
 
 const SESSION: SessionId = SessionId(1);
 

@@ -3,10 +3,12 @@
 use keypact_catalog::{CATALOG, Catalog, Member};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::api::options::NodeOptions;
 
 use super::cluster::{Cluster, World};
 use crate::health::Layout;
-use crate::{JoinProgress, NodeConfig, NodeInput, NodeOptions};
+use crate::{JoinProgress, NodeInput};
 
 /// A member at the addresses of this host, before it is offered an id.
 fn at_host(host: u64) -> Member {

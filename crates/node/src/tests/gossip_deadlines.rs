@@ -2,12 +2,12 @@
 
 use keypact_catalog::{CLUSTER_VERSION, Location};
 use keypact_resp::Value;
+use keypact_shared::wire::Frame;
 
 use super::cluster::Cluster;
 use super::sizes::subset;
 use super::wan::Wan;
 use crate::internal::NodeBug;
-use crate::wire::Frame;
 
 const HOUR_MS: u64 = 3_600_000;
 /// The size of `g:old`, which nobody extends.

@@ -6,11 +6,11 @@ use std::rc::Rc;
 use keypact_catalog::{CATALOG, DEFAULT, MANIFEST};
 use keypact_protocol::Lsn;
 use keypact_resp::Value;
+use keypact_shared::errors::has_code;
 
 use super::cluster::{Cluster, command};
 use super::sizes::scale;
 use crate::Event;
-use crate::errors::has_code;
 
 fn restart(cluster: &mut Cluster, id: u64) {
     cluster.crash(id, true);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::wire::Frame;
 use keypact_support::units::MS;
 
 use super::cluster::{Asked, Cluster, command};
@@ -12,7 +13,6 @@ use super::slow_nodes::leadership;
 use super::wan::Wan;
 use crate::health::awaited_build;
 use crate::internal::{NodeBug, SearchFigures};
-use crate::wire::Frame;
 
 const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1 DURABILITY always"];
 /// A step of a build takes 40 of them.

@@ -4,15 +4,18 @@ use std::collections::VecDeque;
 
 use keypact_catalog::KeyspaceId;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::api::job::Job;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::jobs::{JOBS_MAX, Jobs, Lane, Owner};
 
 use super::cluster::members;
-use crate::api::job::Job;
-use crate::jobs::{JOBS_MAX, Jobs, Lane, Owner};
-use crate::{NodeConfig, NodeOptions};
 
 fn jobs(workers: usize) -> Jobs {
-    let options = NodeOptions::new(NodeConfig::new(NodeId(1), members(1)));
-    Jobs::new(&NodeOptions { workers, inline_budget_ns: 4_000, ..options })
+    let mut options = NodeOptions::new(NodeConfig::new(NodeId(1), members(1)));
+    options.workers = workers;
+    options.inline_budget_ns = 4_000;
+    Jobs::new(&options)
 }
 
 /// The estimate carries the keyspace, and the result the job's number within it.

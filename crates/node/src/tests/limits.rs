@@ -2,9 +2,10 @@
 
 use keypact_catalog::Reads;
 use keypact_protocol::{NodeId, Wire};
+use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::{Asked, Cluster, Fate, encoded};
-use crate::{NodeInput, PeerMessage};
+use crate::NodeInput;
 
 #[test]
 fn commands_beyond_a_connections_limit_are_refused() {

@@ -1,9 +1,10 @@
 //! Guards `KEYS` in slices: it sees the moment of its place in the connection, other commands go on meanwhile, and it is answered once.
 
 use keypact_catalog::Reads;
+use keypact_shared::ids::SessionId;
 
 use super::cluster::{Asked, Cluster};
-use crate::{NodeInput, SessionId};
+use crate::NodeInput;
 
 const KEYS: usize = 40;
 

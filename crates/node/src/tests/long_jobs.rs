@@ -2,10 +2,11 @@
 
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::api::options::NodeOptions;
 
 use super::cluster::Cluster;
 use super::sizes::{pairs, subset};
-use crate::{NodeOptions, ReplicaReport};
+use crate::replica::report::ReplicaReport;
 
 const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1"];
 const UNION: &str = "ZUNIONSTORE a:union 2 a:ranks a:ranks";

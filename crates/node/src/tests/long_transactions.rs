@@ -1,11 +1,11 @@
 //! Transactions across partitions whose work runs in jobs, or waits for them.
 
 use keypact_resp::Value;
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::{Asked, Cluster, encoded};
 use super::deadlines::cluster;
-use crate::PeerMessage;
-use crate::wire::Frame;
 
 const MINUTE_MS: u64 = 60_000;
 /// Longer than every timeout.

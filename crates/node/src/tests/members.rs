@@ -3,9 +3,11 @@
 use keypact_catalog::{CATALOG, DEFAULT, Member, NODES_MAX, Reads, Roster};
 use keypact_coordination::raft::{Body, ChangeRefusal, Message, OPERATOR, Seat};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::{Asked, Cluster, Fate, World, members};
-use crate::{GROUPS, JoinProgress, NodeConfig, NodeInput, Order, OrderRefusal, PeerMessage};
+use crate::{GROUPS, JoinProgress, NodeInput, Order, OrderRefusal};
 
 impl Cluster {
     /// A folder for a node that joins, under a life of its own; it asks the founders.
@@ -164,7 +166,9 @@ fn every_node_votes_up_to_seven_and_the_eighth_subscribes() {
     let mut cluster = Cluster::current(3, |_| ());
     for id in 4..=8 {
         let member = cluster.furnish(id, 1);
-        cluster.options.insert(id, crate::NodeOptions::new(cluster.configs[&id].clone()));
+        cluster
+            .options
+            .insert(id, keypact_shared::api::options::NodeOptions::new(cluster.configs[&id].clone()));
         cluster.start(id);
         cluster.operate(&Order::Add(member));
         cluster.until_ready();
@@ -343,15 +347,16 @@ fn the_upgrade_waits_until_a_removed_old_node_has_left_the_groups() {
     let mut cluster = Cluster::new(3, keypact_catalog::Reads::Lease);
     for id in [2, 3] {
         cluster.crash(id, true);
-        let options = crate::NodeOptions::new(cluster.configs[&id].clone());
-        cluster.options.insert(id, crate::NodeOptions { format: 1, ..options });
+        let mut options = crate::NodeOptions::new(cluster.configs[&id].clone());
+        options.format = 1;
+        cluster.options.insert(id, options);
         cluster.start(id);
         cluster.advance(2_000);
     }
     cluster.hand_over(CATALOG, 2);
     cluster.hand_over(DEFAULT, 3);
     cluster.loses = Box::new(|_, _, frame| {
-        matches!(frame.0, crate::wire::Frame::Message(PeerMessage::Group { group: DEFAULT, .. }))
+        matches!(frame.0, keypact_shared::wire::Frame::Message(PeerMessage::Group { group: DEFAULT, .. }))
     });
     cluster.operate(&Order::Remove(NodeId(1)));
     cluster.advance(1_000);

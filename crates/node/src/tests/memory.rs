@@ -2,11 +2,12 @@
 
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::resources::memory::Budget;
 
 use super::cluster::{Asked, Cluster, members};
 use super::sizes::subset;
-use crate::memory::Budget;
-use crate::{NodeConfig, NodeOptions};
 
 const MIB: u64 = 1 << 20;
 const LOGGED: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1"];

@@ -6,13 +6,14 @@ use keypact_data::containment::Panic;
 use keypact_data::containment::injected::{self, IN_EDIT, IN_EXPIRY, IN_UNDO};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::env::Env;
 use keypact_support::plant::NodeBug;
 
 use super::cluster::{Cluster, command};
-use crate::env::Env;
+use crate::Event;
 use crate::health::{StoppedEntry, stopped_entries};
 use crate::replica::marks::MARKS;
-use crate::{Event, NodeOptions};
 
 const RAFT: &str = "REPLICATION raft";
 const POLICIES: [&str; 3] = [RAFT, "REPLICATION chain", "REPLICATION leader-follower ACKS 1"];

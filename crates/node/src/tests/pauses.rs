@@ -3,11 +3,12 @@
 use keypact_catalog::{CATALOG, Reads};
 use keypact_protocol::ReadLevel;
 use keypact_resp::Value;
+use keypact_shared::ids::SessionId;
 use keypact_support::units::MS;
 
 use super::cluster::{Cluster, command};
+use crate::Event;
 use crate::internal::{CatalogCheck, CatalogVerdict, NodeBug};
-use crate::{Event, SessionId};
 
 const LEASED: [&str; 4] = ["raft", "chain", "chain READS any", "leader-follower ACKS 1"];
 const BOUNDED: &str = "raft READS stale MAXSTALENESS 1000";

@@ -5,11 +5,12 @@ use std::rc::Rc;
 
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::parts::PART_BYTES;
+use keypact_shared::wire::{Frame, PeerFrame, Signal};
 
 use super::cluster::{Cluster, encoded};
-use crate::wire::parts::PART_BYTES;
-use crate::wire::{Frame, Signal};
-use crate::{Event, PeerFrame, SessionId};
+use crate::Event;
 
 fn words(prefix: &str, count: usize) -> String {
     (0..count).map(|number| format!("{prefix}{number}")).collect::<Vec<_>>().join(" ")

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use keypact_catalog::{CATALOG, DEFAULT, Reads};
 use keypact_protocol::{GroupId, Lsn, NodeId};
+use keypact_shared::api::config::NodeConfig;
 
 use super::cluster::{Cluster, members};
-use crate::{NodeConfig, NodeRecovery, StartError};
+use crate::{NodeRecovery, StartError};
 
 fn begin() -> NodeRecovery {
     NodeRecovery::begin(NodeConfig::new(NodeId(1), members(1)), 1).expect("the defaults fit together")

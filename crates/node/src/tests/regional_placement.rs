@@ -3,11 +3,13 @@
 use keypact_catalog::{CATALOG, Catalog, DEFAULT, GroupDescriptor, Location, Policy};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::api::options::NodeOptions;
 
 use super::cluster::{Cluster, World, members};
 use super::sizes::subset;
+use crate::JoinProgress;
 use crate::health::{Layout, NodeState, Observer, Snapshot};
-use crate::{JoinProgress, NodeConfig, NodeOptions};
 
 pub(super) fn location(region: &str) -> Location {
     Location::default().with_region(region).with_edge(region == "ship")
@@ -246,7 +248,9 @@ fn an_edge_that_joins_never_votes() {
     ok(&mut cluster, 1, "KEYSPACE CREATE g REPLICATION gossip");
     admit(&mut cluster, 4);
     let config = NodeConfig { founder: false, ..NodeConfig::new(NodeId(4), members(4)) };
-    cluster.options.insert(4, NodeOptions { location: location("ship"), ..NodeOptions::new(config) });
+    let mut options = NodeOptions::new(config);
+    options.location = location("ship");
+    cluster.options.insert(4, options);
     cluster.worlds.insert(4, World::default());
     cluster.start(4);
     until_placed(&mut cluster);

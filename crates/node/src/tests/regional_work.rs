@@ -7,9 +7,9 @@ mod transactions;
 use keypact_catalog::Location;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::api::options::NodeOptions;
 
 use super::cluster::Cluster;
-use crate::NodeOptions;
 
 /// One node for each of these regions. That of `shop` is an edge.
 fn cluster_in(regions: &[&str]) -> Cluster {

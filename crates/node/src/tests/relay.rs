@@ -5,12 +5,12 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use keypact_protocol::{NodeId, Wire};
+use keypact_shared::peers::overlay::Overlay;
+use keypact_shared::wire::overlay::{Envelope, LinkState, OverlayFrame, RELAYS_MAX};
+use keypact_shared::wire::{Frame, PeerFrame};
 
 use super::cluster::{Cluster, encoded};
-use crate::overlay::Overlay;
-use crate::wire::Frame;
-use crate::wire::overlay::{Envelope, LinkState, OverlayFrame, RELAYS_MAX};
-use crate::{Event, PeerFrame};
+use crate::Event;
 
 type Captured = Rc<RefCell<Vec<(u64, u64, PeerFrame)>>>;
 

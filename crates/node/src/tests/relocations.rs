@@ -2,10 +2,10 @@
 
 use keypact_catalog::{CATALOG, Catalog, DEFAULT_KEYSPACE, Phase, Relocation, System};
 use keypact_resp::Value;
+use keypact_shared::wire::Frame;
 
 use super::cluster::{Asked, Cluster};
 use super::sizes::pairs;
-use crate::wire::Frame;
 
 const COUNTERS: [&str; 4] = ["k:a", "k:m", "k:z", "other"];
 
@@ -164,7 +164,7 @@ fn commands_that_a_failed_fence_has_held_run_in_order() {
     cluster.ask(1, 9, "KEYSPACE CREATE k ADOPT");
     until_phase(&mut cluster, |phase| phase == Phase::Fenced);
     let target = relocation(&cluster, catalog_leader(&cluster)).expect("it is fenced").targets[0];
-    cluster.loses = Box::new(move |_, _, frame| frame.0.group() == Some(target));
+    cluster.loses = Box::new(move |_, _, frame| group_of(&frame.0) == Some(target));
     cluster.advance(50);
     let pipeline = ["MSET k:a 5 other 5", "INCR other", "INCR k:a", "DBSIZE"];
     let asked = pipeline.map(|text| cluster.ask(2, 2, text));
@@ -187,7 +187,7 @@ fn a_node_that_misses_the_switch_neither_hides_keys_nor_reorders_commands() {
     let late = (1..=3).find(|node| !busy.contains(node)).expect("three nodes");
     cluster.ask(busy[0], 9, "KEYSPACE CREATE k ADOPT REPLICAS 3");
     until_phase(&mut cluster, |phase| phase == Phase::Fenced);
-    cluster.loses = Box::new(move |_, to, frame| to == late && frame.0.group() == Some(CATALOG));
+    cluster.loses = Box::new(move |_, to, frame| to == late && group_of(&frame.0) == Some(CATALOG));
     until_phase(&mut cluster, |phase| matches!(phase, Phase::Switched(_)));
     cluster.advance(50);
     assert_eq!(cluster.nodes[&late].catalog().keyspaces().len(), 1);
@@ -202,7 +202,7 @@ fn a_gossip_write_that_only_a_cut_off_replica_has_is_kept() {
     let mut cluster = Cluster::current(3, |_| ());
     ok(&mut cluster, "KEYSPACE CREATE k REPLICATION gossip");
     let source = cluster.group_of("k:a");
-    cluster.loses = Box::new(move |_, _, frame| frame.0.group() == Some(source));
+    cluster.loses = Box::new(move |_, _, frame| group_of(&frame.0) == Some(source));
     (1..=3).for_each(|node| assert_eq!(cluster.call(node, 2, "INCR k:a"), Value::Integer(1)));
     ok(&mut cluster, "KEYSPACE ALTER k REPLICATION raft");
     cluster.advance(3_000);
@@ -225,7 +225,7 @@ fn an_asynchronous_source_that_loses_its_steps_ends_with_each_key_once() {
         cluster.advance(600);
         let source = cluster.group_of("k:a");
         let leader = cluster.key_leader("k:a");
-        cluster.loses = Box::new(move |from, _, frame| from == leader && frame.0.group() == Some(source));
+        cluster.loses = Box::new(move |from, _, frame| from == leader && group_of(&frame.0) == Some(source));
         cluster.ask(leader % 3 + 1, 9, "KEYSPACE SPLIT k m");
         until_phase(&mut cluster, phase);
         cluster.crash(leader, true);
@@ -239,15 +239,13 @@ fn an_asynchronous_source_that_loses_its_steps_ends_with_each_key_once() {
     }
 }
 
-impl Frame {
-    /// The group whose protocol sent the frame.
-    fn group(&self) -> Option<keypact_protocol::GroupId> {
-        match self {
-            Frame::Replica { group, .. } | Frame::Message(crate::PeerMessage::Group { group, .. }) => {
-                Some(*group)
-            }
-            _ => None,
+/// The group whose protocol sent the frame.
+fn group_of(frame: &Frame) -> Option<keypact_protocol::GroupId> {
+    match frame {
+        Frame::Replica { group, .. } | Frame::Message(crate::PeerMessage::Group { group, .. }) => {
+            Some(*group)
         }
+        _ => None,
     }
 }
 
@@ -288,7 +286,7 @@ fn nothing_is_logged_behind_a_fence_that_commits_after_its_thaw() {
     let leader = cluster.key_leader("k:a");
     cluster.ask(1, 9, "KEYSPACE ALTER k REPLICATION leader-follower");
     until_phase(&mut cluster, |phase| phase == Phase::Fenced);
-    cluster.loses = Box::new(move |_, _, frame| frame.0.group() == Some(source));
+    cluster.loses = Box::new(move |_, _, frame| group_of(&frame.0) == Some(source));
     let view = |cluster: &Cluster| cluster.nodes[&leader].plane.groups.get(source).unwrap().view();
     cluster.until(|cluster| view(cluster).last > view(cluster).applied);
     cluster.until(|cluster| relocation(cluster, leader).is_some_and(|each| each.phase == Phase::Copying));

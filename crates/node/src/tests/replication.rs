@@ -7,14 +7,15 @@ use keypact_catalog::CATALOG;
 use keypact_coordination::raft::Raft;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::env::notices::Module;
+use keypact_shared::errors::has_code;
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::{Cluster, encoded};
 use super::sizes::pairs;
-use crate::errors::has_code;
-use crate::notices::Module;
+use crate::Event;
 use crate::replica::leader_follower::quiescence::hint;
-use crate::wire::Frame;
-use crate::{Event, PeerMessage};
 
 const LEASED: [&str; 2] = ["chain", "leader-follower ACKS 1"];
 

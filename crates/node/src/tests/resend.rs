@@ -2,10 +2,10 @@
 
 use keypact_catalog::{CATALOG, DEFAULT, Feature};
 use keypact_resp::Value;
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::Cluster;
-use crate::PeerMessage;
-use crate::wire::Frame;
 
 /// The last cluster version whose resends travel in envelopes.
 pub(super) const ENVELOPE_VERSION: u32 = Feature::Trailers.version() - 1;

@@ -2,11 +2,11 @@
 
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::{Asked, Cluster, command};
-use crate::PeerMessage;
 use crate::internal::NodeBug;
-use crate::wire::Frame;
 
 const SESSION: u64 = 7;
 const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1"];
@@ -108,7 +108,7 @@ fn a_local_pipeline_survives_when_its_node_is_deposed() {
         let group = script.group;
         assert_eq!(script.cluster.call(leader, SESSION, "SET k:n 0"), Value::ok());
         let cut = move |is_one_way: bool| {
-            Box::new(move |from, to, frame: &crate::PeerFrame| {
+            Box::new(move |from, to, frame: &keypact_shared::wire::PeerFrame| {
                 matches!(frame.0, Frame::Message(PeerMessage::Group { group: of, .. }) if of == group)
                     && (to == leader || (from == leader && !is_one_way))
             })

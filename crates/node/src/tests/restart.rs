@@ -2,12 +2,13 @@
 
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::env::Env;
 
 use super::cluster::Cluster;
 use super::sizes::{pairs, scale, subset};
-use crate::env::Env;
+use crate::Event;
 use crate::replica::marks::MARKS;
-use crate::{Event, NodeOptions};
 
 const LOGGED: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1"];
 

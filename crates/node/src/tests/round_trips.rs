@@ -2,12 +2,13 @@
 
 use keypact_catalog::Location;
 use keypact_resp::Value;
+use keypact_shared::ids::SessionId;
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
 use super::cluster::{Asked, Cluster, command};
 use super::wan::Wan;
-use crate::{Event, SessionId};
+use crate::Event;
 
 const ROUND_TRIP_MS: u64 = 80;
 const REQUESTS: usize = 40;

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use keypact_catalog::DEFAULT;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::errors::has_code;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::Cluster;
-use crate::errors::has_code;
-use crate::wire::Frame;
-use crate::{Event, PeerMessage, SessionId};
+use crate::Event;
 
 fn cluster_with(nodes: u64, keyspaces: &[&str]) -> Cluster {
     let mut cluster = Cluster::current(nodes, |_| ());

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use keypact_catalog::Feature;
 use keypact_resp::Value;
+use keypact_shared::api::options::NodeOptions;
 
 use super::cluster::Cluster;
 use super::resend::ENVELOPE_VERSION;
 use super::slow_nodes::{cluster_with, leadership};
-use crate::NodeOptions;
 
 fn text(value: &Value) -> String {
     String::from_utf8_lossy(value.as_bytes().expect("a string")).into_owned()

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use keypact_protocol::GroupId;
+use keypact_shared::wire::Frame;
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
 use super::cluster::Cluster;
 use super::sizes::{pairs, scale, subset};
 use super::slow_nodes::{cluster_with, has_opened, is_in_chain, leadership, sync_slowly};
-use crate::wire::Frame;
 
 const LED: [&str; 4] =
     ["raft", "chain", "leader-follower ACKS 1", "leader-follower ACKS 0 DURABILITY always"];

@@ -6,14 +6,15 @@ use std::collections::BTreeMap;
 use keypact_catalog::{CATALOG, Location};
 use keypact_coordination::raft::Body;
 use keypact_protocol::{GroupId, Lsn, NodeId};
+use keypact_shared::api::options::NodeOptions;
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
 use super::cluster::Cluster;
 use super::sizes::{pairs, scale, subset};
 use super::wan::Wan;
+use crate::Event;
 use crate::health::{Kind, Layout, NodeState, Observer, Snapshot};
-use crate::{Event, NodeOptions};
 
 const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1"];
 

@@ -2,12 +2,12 @@
 
 use keypact_catalog::{ExpiryMark, Table};
 use keypact_resp::Value;
+use keypact_shared::errors::has_code;
+use keypact_shared::ids::Module;
+use keypact_shared::wire::Frame;
 
 use super::cluster::Cluster;
-use crate::errors::has_code;
-use crate::ids::Module;
 use crate::internal::NodeBug;
-use crate::wire::Frame;
 
 const CREATE: &str = "FT.CREATE i TEMPORARY 2 PREFIX 1 d: SCHEMA n NUMERIC";
 const QUERY: &str = "FT.SEARCH i * LIMIT 0 0";

@@ -2,11 +2,11 @@
 
 use keypact_catalog::CATALOG;
 use keypact_resp::Value;
+use keypact_shared::env::notices::Module;
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::Cluster;
-use crate::PeerMessage;
-use crate::services::Module;
-use crate::wire::Frame;
 
 const ORDERS: [&str; 3] = ["fifo", "causal", "total"];
 

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use keypact_catalog::System;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::env::notices::Module;
+use keypact_shared::wire::Frame;
 
 use super::change_feeds::{items, ok, text};
 use super::cluster::Cluster;
 use super::sizes::{pairs, subset};
 use crate::internal::NodeBug;
-use crate::services::Module;
-use crate::wire::Frame;
 
 const POLICIES: [&str; 4] = ["raft", "raft READS stale", "chain", "leader-follower ACKS 1"];
 const SESSION: u64 = 5;
@@ -229,8 +229,7 @@ fn an_early_commit_whose_only_evidence_is_dropped_is_not_acknowledged() {
     let group = cluster.nodes[&1].catalog().system_groups(System::Transactions)[0];
     let mut withholds = core::mem::replace(&mut cluster.loses, Box::new(|_, _, _| false));
     cluster.loses = Box::new(move |from, to, frame| {
-        let is_decision =
-            matches!(frame.0, Frame::Message(crate::PeerMessage::Group { group: of, .. }) if of == group);
+        let is_decision = matches!(frame.0, Frame::Message(keypact_shared::wire::message::PeerMessage::Group { group: of, .. }) if of == group);
         is_decision || withholds(from, to, frame)
     });
     let asked = cluster.ask(client, SESSION, "MSET a:k new b:k new");

@@ -3,18 +3,22 @@
 use keypact_catalog::{CATALOG, CLUSTER_VERSION, Catalog, Reads};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::errors::has_code;
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::Cluster;
-use crate::errors::has_code;
-use crate::wire::Frame;
-use crate::{NodeOptions, Order, PeerMessage};
+use crate::Order;
 
 impl Cluster {
     /// Restarts a node with a release that supports up to `highest_version`, on a directory that began at `format`.
     fn install(&mut self, id: u64, format: u32, highest_version: u32) {
         self.crash(id, true);
-        let options = NodeOptions::new(self.configs[&id].clone());
-        self.options.insert(id, NodeOptions { format, highest_version, ..options });
+        let mut options = NodeOptions::new(self.configs[&id].clone());
+        options.format = format;
+        options.highest_version = highest_version;
+        self.options.insert(id, options);
         self.start(id);
         self.advance(2_000);
     }

@@ -3,11 +3,14 @@
 use keypact_catalog::{CATALOG, CLUSTER_VERSION, DEFAULT, Reads};
 use keypact_protocol::{Draft, NodeId};
 use keypact_resp::Value;
+use keypact_shared::api::options::NodeOptions;
+use keypact_shared::errors::has_code;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::message::PeerMessage;
+use keypact_shared::wire::{Frame, value};
 
 use super::cluster::Cluster;
-use crate::errors::has_code;
-use crate::wire::{Frame, value};
-use crate::{Event, NodeInput, NodeOptions, PeerMessage, SessionId};
+use crate::{Event, NodeInput};
 
 #[test]
 fn a_rolling_upgrade_raises_the_version_after_the_last_node() {
@@ -16,9 +19,9 @@ fn a_rolling_upgrade_raises_the_version_after_the_last_node() {
         assert!(has_code(&cluster.call(1, 1, "HSET h f v"), "UNSUPPORTED"));
         assert!(cluster.worlds.values().all(|world| world.format == 0), "a downgrade is still possible");
         cluster.crash(id, true);
-        cluster
-            .options
-            .insert(id, NodeOptions { format: 1, ..NodeOptions::new(cluster.configs[&id].clone()) });
+        let mut options = NodeOptions::new(cluster.configs[&id].clone());
+        options.format = 1;
+        cluster.options.insert(id, options);
         cluster.start(id);
         cluster.advance(2_000);
         for node in 1..=3 {
@@ -209,8 +212,8 @@ proptest::proptest! {
     #[test]
     fn arbitrary_frames_never_panic(kind in 4..11u8, rest in proptest::collection::vec(proptest::num::u8::ANY, 0..64)) {
         use keypact_protocol::Wire;
-        if let Ok(frame) = crate::PeerFrame::decode([vec![kind], rest].concat().into()) {
-            assert!(crate::PeerFrame::decode(super::cluster::encoded(&frame)).is_ok());
+        if let Ok(frame) = keypact_shared::wire::PeerFrame::decode([vec![kind], rest].concat().into()) {
+            assert!(keypact_shared::wire::PeerFrame::decode(super::cluster::encoded(&frame)).is_ok());
         }
     }
 }

@@ -6,13 +6,15 @@ use keypact_catalog::DEFAULT;
 use keypact_coordination::raft::Body;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::errors::has_code;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::message::PeerMessage;
+use keypact_shared::wire::session::Message;
 
 use super::cluster::{Asked, Cluster};
 use super::sizes::scale;
-use crate::errors::has_code;
-use crate::wire::Frame;
-use crate::wire::session::Message;
-use crate::{Event, PeerMessage, SessionId};
+use crate::Event;
 
 /// The connection of the first waiter. The others follow.
 const FIRST: u64 = 100;
@@ -200,7 +202,7 @@ fn idle_waiters_are_renewed_in_batches_and_time_out_without_log_entries() {
             counter.get()
                 + usize::from(matches!(
                     frame.0,
-                    Frame::Module { module: crate::notices::Module::Session, .. }
+                    Frame::Module { module: keypact_shared::env::notices::Module::Session, .. }
                 )),
         );
         false
@@ -262,7 +264,7 @@ fn a_lost_message_only_delays_a_waiter() {
         let mut cluster = three_nodes();
         let (leader, follower, _) = roles(&cluster);
         cluster.loses = Box::new(move |_, _, frame| match &frame.0 {
-            Frame::Module { module: crate::notices::Module::Session, bytes } => {
+            Frame::Module { module: keypact_shared::env::notices::Module::Session, bytes } => {
                 Message::decode(bytes).is_some_and(|(message, _)| is_lost(&message))
             }
             _ => false,
@@ -326,7 +328,7 @@ fn waiters_work_while_the_partition_is_lent() {
 fn a_cluster_at_version_2_keeps_the_order_with_the_messages_of_that_version() {
     let mut cluster = Cluster::current(3, |options| (options.format, options.highest_version) = (2, 2));
     cluster.loses = Box::new(|_, _, frame| {
-        if let Frame::Module { module: crate::notices::Module::Session, bytes } = &frame.0 {
+        if let Frame::Module { module: keypact_shared::env::notices::Module::Session, bytes } = &frame.0 {
             assert!(bytes[0] <= 8, "{:?} is unknown at version 2", Message::decode(bytes));
         }
         false
@@ -425,7 +427,7 @@ fn a_withdrawal_does_not_affect_a_later_read_that_does_not_block() {
     transact(&mut cluster, ["XADD s 1 f e0", "XGROUP CREATE s g 0"].map(String::from));
     // The leader gives up on an attempt that is never made.
     cluster.loses = Box::new(|_, _, frame| match &frame.0 {
-        Frame::Module { module: crate::notices::Module::Session, bytes } => {
+        Frame::Module { module: keypact_shared::env::notices::Module::Session, bytes } => {
             matches!(Message::decode(bytes), Some((Message::Wake { .. }, _)))
         }
         _ => false,

@@ -6,11 +6,11 @@ use keypact_data::Command;
 use keypact_log::Position;
 use keypact_protocol::{GroupId, Incarnation, NodeId, Wire};
 use keypact_resp::{Arguments, Value};
+use keypact_shared::wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
+use keypact_shared::wire::resp_value as value;
 use proptest::prelude::*;
 
 use super::cluster::{command, encoded};
-use crate::wire::resp_value as value;
-use crate::{Forward, ForwardReply, PeerMessage, Resolution};
 
 fn values() -> impl Strategy<Value = Value> {
     let bytes = || prop::collection::vec(any::<u8>(), 0..40);

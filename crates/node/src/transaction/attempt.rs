@@ -15,6 +15,11 @@ use keypact_data::internal::account::refusal::TOO_LARGE;
 use keypact_data::transaction::{Program, Request, Step};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::Lane;
+use keypact_shared::jobs::progress::Times;
+use keypact_shared::{errors, jobs};
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
@@ -26,10 +31,7 @@ use super::marker::Marker;
 use super::message::{AttemptId, Call, Claim, Message, Replies, Reply, Response};
 use super::plan::Plan;
 use super::tag;
-use crate::jobs::{self, Lane};
-use crate::progress::Times;
-use crate::services::{Module, Notice, Services};
-use crate::{SessionId, errors};
+use crate::services::Services;
 
 /// How long a participant has to answer a `Cancel` after its report may have been lost.
 const LOST_REPORT_NS: u64 = 1_000 * MS;

@@ -7,6 +7,9 @@ use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::transaction::Request;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::errors;
+use keypact_shared::jobs::{Claim, Lane};
 use keypact_support::units::MS;
 
 use super::attempt::Attempt;
@@ -20,9 +23,7 @@ use super::planning::{self, Planned};
 use super::shares::Shares;
 use super::{Common, tag};
 use crate::command::Caller;
-use crate::errors;
-use crate::jobs::{Claim, Lane};
-use crate::services::{Module, Notice, Services};
+use crate::services::Services;
 
 /// The pause before a retry doubles up to 2 to this power, in milliseconds.
 const BACKOFF_DOUBLINGS: u16 = 5;

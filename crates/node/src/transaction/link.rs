@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::jobs::Lane;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::message::{AttemptId, Message, Response};
 use super::tag;
-use crate::jobs::Lane;
 use crate::services::Services;
 
 /// Peer processes whose frames are tracked.

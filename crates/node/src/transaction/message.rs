@@ -5,13 +5,13 @@ use keypact_coordination::two_phase_commit::{self, Attempt, Lock, TransactionId}
 use keypact_data::{Command, once};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{Value, binary};
+use keypact_shared::wire::Token;
 use keypact_support::blob::Blob;
 use keypact_support::repr;
 use keypact_support::repr::Repr;
 use serde::{Deserialize, Serialize};
 
 use super::inspect::Row;
-use crate::wire::Token;
 
 /// One attempt of one driver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -207,7 +207,7 @@ impl Replies {
     /// About the memory that they take.
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
-            Replies::Decoded(replies) => crate::wire::value::memory_bytes(replies),
+            Replies::Decoded(replies) => keypact_shared::wire::value::memory_bytes(replies),
             Replies::Encoded(bytes) => bytes.len(),
         }
     }

@@ -31,25 +31,26 @@ mod site;
 
 use std::collections::BTreeMap;
 
+use computation::Computed;
+use driver::Driver;
+pub use inspect::TransactionStats;
+use inspect::{Survey, Tables};
 use keypact_catalog::{Feature, Member, System};
 use keypact_data::transaction::Request;
 use keypact_data::{Command, Partition};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::env::notices::{Notice, Outcome};
+use keypact_shared::errors;
+use keypact_shared::peers::inquiry::Ids;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
+use link::Link;
+use message::{AttemptId, Call, Message, Response};
+use site::Site;
 
-use self::computation::Computed;
-use self::driver::Driver;
-pub use self::inspect::TransactionStats;
-use self::inspect::{Survey, Tables};
-use self::link::Link;
-use self::message::{AttemptId, Call, Message, Response};
-use self::site::Site;
 use crate::command::Caller;
-use crate::errors;
-use crate::inquiry::Ids;
-use crate::services::{Notice, Outcome, Services};
+use crate::services::Services;
 
 /// The distinct keys of one transaction.
 const LOCKS_MAX: usize = 131_072;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use keypact_data::transaction::Request;
+use keypact_shared::jobs::Lane;
 
 use super::plan::{Obstacle, Plan, plan};
 use super::tag;
-use crate::jobs::Lane;
 use crate::services::Services;
 
 /// The main thread plans a request with up to this many arguments.

@@ -7,10 +7,11 @@ use keypact_data::internal::Staging;
 use keypact_data::internal::account::Reservation;
 use keypact_data::transaction::{Record, records_entry};
 use keypact_protocol::GroupId;
+use keypact_shared::jobs::progress::Cause;
+use keypact_shared::peers::inquiry::Ids;
 use keypact_support::units::MS;
 
-use crate::inquiry::Ids;
-use crate::services::{Cause, Services};
+use crate::services::Services;
 
 /// Records share an entry up to this size.
 const ENTRY_BYTES: usize = 32 << 10;

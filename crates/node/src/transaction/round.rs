@@ -8,10 +8,10 @@ use keypact_data::transaction::Trial;
 use keypact_data::{Command, Partition, entry};
 use keypact_protocol::Bug;
 use keypact_resp::Value;
+use keypact_shared::errors;
+use keypact_shared::interpreters::Runner;
 
 use super::message::{Claim, Replies, Reply, Response};
-use crate::errors;
-use crate::interpreters::Runner;
 
 /// The estimate for checking one key before the first round.
 const KEY_NS: u64 = 200;

@@ -23,8 +23,8 @@ use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::unknown_variant;
 use serde::Serialize;
+pub use transactions::TransactionReport;
 
-pub use self::transactions::TransactionReport;
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
 
 /// What a partition may have lost.

@@ -2,10 +2,10 @@
 
 use keypact_catalog::{CATALOG, CatalogCommand};
 use keypact_protocol::NodeId;
+use keypact_shared::api::io::LogLevel;
 
 use super::calls::{Call, Calls};
 use super::nodes::Nodes;
-use crate::LogLevel;
 use crate::services::Services;
 
 #[derive(Debug, Default)]

@@ -2,11 +2,11 @@
 
 use keypact_catalog::{RecordChange, Update};
 use keypact_protocol::NodeId;
+use keypact_shared::peers::distance_ms;
 use keypact_support::sorted::SortedMap;
 
 use super::calls::{Call, Calls};
 use super::nodes::Nodes;
-use crate::peers::distance_ms;
 use crate::services::Services;
 
 /// Keeps an entry small when there are many regions. The rest follows in the next.

@@ -1,10 +1,10 @@
 //! Removes the gateways that have been absent for a while. They come and go with their applications, and no operator follows that.
 
 use keypact_catalog::CatalogCommand;
+use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::SortedMap;
 
 use super::calls::{Call, Calls};
-use crate::LogLevel;
 use crate::controller::SECOND_NS;
 use crate::services::Services;
 

@@ -16,13 +16,13 @@ use keypact_catalog::{
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::SortedMap;
 
 use super::calls::Call;
 use super::leases::Announcement;
 use super::version_2_splits::{is_splitting, set_range};
 use super::{RETRY_NS, STRAGGLER_NS, Shared};
-use crate::LogLevel;
 use crate::controller::reply::has_code;
 use crate::controller::{RESUME_TIMER, SECOND_NS};
 use crate::services::Services;

@@ -9,11 +9,11 @@ use keypact_catalog::{
 };
 use keypact_partitioning::placement::Throttle;
 use keypact_protocol::{GroupId, NodeId, Wire};
+use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
 
 use super::Shared;
 use super::calls::Call;
-use crate::LogLevel;
 use crate::controller::placement::{Moves, target_nodes};
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
 use crate::services::Services;

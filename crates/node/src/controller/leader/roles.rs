@@ -7,10 +7,10 @@ use bytes::Bytes;
 use keypact_catalog::{CATALOG, ControllerState, GroupDescriptor, Replication, Update};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::calls::{Call, Calls};
-use crate::LogLevel;
 use crate::controller::group::{GroupContext, GroupController, GroupEffects};
 use crate::controller::message::{Envelope, Message, send_batched};
 use crate::controller::{failover, gossip, horizon};

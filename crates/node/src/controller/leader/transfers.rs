@@ -1,7 +1,7 @@
 //! Moves the leadership of groups to chosen nodes. Best effort: each attempt has a deadline, and none outlives this catalog leader.
 //!
 //! Leaders outside their `HOME` and chains out of order are found by comparison with the catalog, so those attempts are repeated.
-//! So are leaders that must [build indexes](crate::peers::builds) which another replica has. A transfer waits for the build of its target.
+//! So are leaders that must [build indexes](keypact_shared::peers::builds) which another replica has. A transfer waits for the build of its target.
 
 use keypact_catalog::{GroupDescriptor, PlacementState, Replication};
 use keypact_protocol::{GroupId, NodeId};

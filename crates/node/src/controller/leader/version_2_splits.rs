@@ -17,12 +17,12 @@ use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::SortedMap;
 
 use super::calls::Call;
 use super::keyspaces::default_has_fences;
 use super::{RETRY_NS, Shared};
-use crate::LogLevel;
 use crate::controller::SECOND_NS;
 use crate::controller::reply::has_code;
 use crate::services::Services;

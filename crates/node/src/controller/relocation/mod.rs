@@ -12,21 +12,21 @@ pub(super) mod status;
 mod throttle;
 mod window;
 
+use copy::{Copy, Targets};
+use handover::Handovers;
 use keypact_catalog::{Durability, GroupDescriptor, Member, Phase, Relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::peers::inquiry::Outstanding;
+use keypact_shared::resources::budgets::Work;
 use keypact_support::sorted::{CompactSort, SortedMap};
+use progress::Board;
+use report::{Finding, Report, encode_version};
+pub(super) use throttle::PAUSE_NS_MAX;
+use window::Sent;
 
-use self::copy::{Copy, Targets};
-use self::handover::Handovers;
-use self::progress::Board;
-use self::report::{Finding, Report, encode_version};
-pub(super) use self::throttle::PAUSE_NS_MAX;
-use self::window::Sent;
 use super::message::Message;
 use super::{MILLISECOND_NS, RESUME_TIMER};
-use crate::budgets::Work;
-use crate::inquiry::Outstanding;
 use crate::services::Services;
 
 /// Marks the tags of imports. Those of the catalog's leader begin with its term.

@@ -2,11 +2,11 @@
 
 use keypact_catalog::{Catalog, Durability, Eviction, Partitioning, Policy, Replication};
 use keypact_resp::Value;
+use keypact_shared::api::options::NodeOptions;
 use keypact_support::sorted::{CompactSort, SortedSet};
 
 use super::crossing::{Boundary, Crossing, Holder, Reach, Situation};
 use super::{Traffic, upper};
-use crate::NodeOptions;
 use crate::controller::reply::{integer, map, text};
 
 /// The options that decide which commands a policy serves, apart from the number of partitions.

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use keypact_catalog::KeyspaceId;
 use keypact_data::internal::feed::{Segment, SegmentHeader};
 use keypact_protocol::GroupId;
+use keypact_shared::api::feed_files::{BlockAddress, FeedFileRequest};
 use keypact_support::sorted::SortedMap;
 
-use crate::api::feed_files::{BlockAddress, FeedFileRequest};
 use crate::services::Services;
 
 const FILE_BYTES_MAX: u64 = 8 << 20;

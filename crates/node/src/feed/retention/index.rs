@@ -5,10 +5,9 @@
 
 use keypact_data::internal::feed::{Point, SegmentHeader};
 use keypact_protocol::NodeId;
+use keypact_shared::api::feed_files::BlockAddress;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
-
-use crate::api::feed_files::BlockAddress;
 
 /// Names the segment with which a chain ends. Of two anchors in one log, the later is the greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

@@ -21,25 +21,25 @@ mod repair;
 mod searches;
 
 use bytes::Bytes;
+use files::Files;
+use index::Location;
+pub(super) use index::{Anchor, Index};
 use keypact_catalog::{Feature, KeyspaceId, Table};
 use keypact_data::internal::feed::{Point, SegmentHeader};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::feed_files::{FeedFileEvent, FeedFileRequest};
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::env::notices::TrimmedSegments;
 use keypact_support::sorted::{SortedMap, SortedSet};
+use loads::{Load, Loads, Requester};
+use needs::Needs;
+use repair::Repair;
+use searches::Searches;
 
-use self::files::Files;
-use self::index::Location;
-pub(super) use self::index::{Anchor, Index};
-use self::loads::{Load, Loads, Requester};
-use self::needs::Needs;
-use self::repair::Repair;
-use self::searches::Searches;
 use super::consumers::FeedReader;
 use super::link::Link;
 use super::message::{Answer, Message};
 use super::{SECOND_NS, tag};
-use crate::LogLevel;
-use crate::api::feed_files::{FeedFileEvent, FeedFileRequest};
-use crate::notices::TrimmedSegments;
 use crate::services::Services;
 
 /// The period at which files that no consumer needs are deleted.

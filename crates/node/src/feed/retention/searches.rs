@@ -4,6 +4,7 @@
 //! search looks for the hole before it, if there is one. The consumers' repeated questions drive all of that.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::peers::inquiry::Inquiry;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
@@ -11,7 +12,6 @@ use super::index::Anchor;
 use crate::feed::SECOND_NS;
 use crate::feed::link::Link;
 use crate::feed::message::{Answer, Message};
-use crate::inquiry::Inquiry;
 use crate::services::Services;
 
 const RESEND_NS: u64 = 250 * MS;

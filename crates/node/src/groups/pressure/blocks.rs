@@ -1,9 +1,9 @@
-//! Starts the jobs that write [blocks](crate::memory::blocks) to spill files.
+//! Starts the jobs that write [blocks](keypact_shared::resources::memory::blocks) to spill files.
 
-use crate::LogLevel;
-use crate::env::Env;
-use crate::jobs::{Lane, Output, Owner};
-use crate::memory::blocks::BLOCK_WRITE_BYTES;
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::env::Env;
+use keypact_shared::jobs::{Lane, Output, Owner};
+use keypact_shared::resources::memory::blocks::BLOCK_WRITE_BYTES;
 
 #[inline]
 pub(super) fn spill(env: &mut Env<'_>) {

@@ -2,17 +2,17 @@
 
 use keypact_catalog::PlacementState;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::resources::capacity;
+use keypact_shared::resources::capacity::disks::FullPeer;
+use keypact_shared::wire::capacity::{DiskSpace, Message};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
 
 use super::send;
-use crate::capacity;
-use crate::capacity::disks::FullPeer;
-use crate::env::{Env, Shared};
 use crate::groups::Groups;
 use crate::replica::Replica;
 use crate::replica::adapter::Step;
-use crate::wire::capacity::{DiskSpace, Message};
 
 /// A peer counts as having space once it has not reported a full disk for this many election timeouts.
 const REPORT_LASTS_TIMEOUTS: u64 = 5;

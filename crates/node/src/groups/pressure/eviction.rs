@@ -9,15 +9,15 @@ use core::cmp::Reverse;
 
 use keypact_catalog::Eviction;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::env::Env;
+use keypact_shared::resources::capacity;
+use keypact_shared::resources::capacity::limits::Scope;
+use keypact_shared::resources::capacity::usage::Sample;
+use keypact_shared::timers::TimerKey;
+use keypact_shared::wire::capacity::Message;
 
 use super::{limits, send};
-use crate::capacity;
-use crate::capacity::limits::Scope;
-use crate::capacity::usage::Sample;
-use crate::env::Env;
 use crate::groups::Groups;
-use crate::timers::TimerKey;
-use crate::wire::capacity::Message;
 
 /// Partitions that evict at once. Each entry costs its leader about a millisecond.
 const EVICTING_MAX: usize = 8;

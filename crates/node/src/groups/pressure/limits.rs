@@ -2,10 +2,10 @@
 
 use keypact_catalog::{KeyspaceDescriptor, Purpose};
 use keypact_protocol::GroupId;
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::resources::capacity;
+use keypact_shared::resources::capacity::usage::Usage;
 
-use crate::capacity;
-use crate::capacity::usage::Usage;
-use crate::env::{Env, Shared};
 use crate::groups::Groups;
 
 /// The partitions whose sizes add up to the keyspace's. During a split the moving keys exist twice, and count at the source.

@@ -1,4 +1,4 @@
-//! Applies the node's [memory and disk limits](crate::capacity) to its replicas, and exchanges the reports with peers.
+//! Applies the node's [memory and disk limits](keypact_shared::resources::capacity) to its replicas, and exchanges the reports with peers.
 
 mod blocks;
 mod disks;
@@ -7,16 +7,16 @@ mod limits;
 mod spills;
 mod usage;
 
+pub(crate) use blocks::on_blocks_spilled;
+pub(crate) use disks::greet;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::Env;
+use keypact_shared::resources::capacity::is_supported;
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::capacity::Message;
 
-pub(crate) use self::blocks::on_blocks_spilled;
-pub(crate) use self::disks::greet;
 use super::Groups;
-use crate::Traffic;
-use crate::capacity::is_supported;
-use crate::env::Env;
-use crate::wire::Frame;
-use crate::wire::capacity::Message;
 
 fn send(to: NodeId, message: Message, env: &mut Env<'_>) {
     assert!(is_supported(&env.shared.catalog), "every member can decode it");

@@ -1,8 +1,8 @@
-//! Chooses the replicas of disk keyspaces that write values to disk, when those take more than [their memory](crate::capacity::spills).
+//! Chooses the replicas of disk keyspaces that write values to disk, when those take more than [their memory](keypact_shared::resources::capacity::spills).
 
+use keypact_shared::env::Env;
 use keypact_support::sorted::CompactSort;
 
-use crate::env::Env;
 use crate::groups::Groups;
 
 /// The most replicas that write at a time.

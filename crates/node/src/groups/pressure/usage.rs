@@ -2,15 +2,15 @@
 
 use keypact_catalog::Eviction;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::resources::capacity;
+use keypact_shared::resources::capacity::limits::Scope;
+use keypact_shared::wire::capacity::{GroupUsage, Message};
 use keypact_support::sorted::SortedMap;
 
 use super::send;
-use crate::capacity;
-use crate::capacity::limits::Scope;
-use crate::env::{Env, Shared};
 use crate::groups::Groups;
 use crate::replica::Replica;
-use crate::wire::capacity::{GroupUsage, Message};
 
 const GROUPS_PER_MESSAGE: usize = 256;
 

@@ -8,6 +8,7 @@ use keypact_data::Command;
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
@@ -15,7 +16,6 @@ use super::definitions::{self, Order};
 use super::wire::Frame;
 use super::{TICK_NS, deadline_ns, live_peers, tag};
 use crate::command::{Caller, Completion};
-use crate::inquiry::Retry;
 use crate::pubsub::distance::may_be_absent;
 use crate::services::Services;
 

@@ -13,31 +13,33 @@ mod tokens;
 mod total;
 mod wire;
 
+use admin::Admin;
+use broadcast::Broadcaster;
 use bytes::Bytes;
+use definitions::Order;
+pub(super) use definitions::order_of;
+use delivery::Deliveries;
 use keypact_catalog::Member;
 use keypact_data::{Command, describe};
 use keypact_ordering::broadcast::Body;
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::{Bug, NodeId, Wire};
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::env::notices::Notice;
+use keypact_shared::ids::SessionId;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
+use publishes::Publishes;
+use tokens::Tokens;
+use total::TotalOrder;
+use wire::{Batch, Frame};
 
-use self::admin::Admin;
-use self::broadcast::Broadcaster;
-use self::definitions::Order;
-pub(super) use self::definitions::order_of;
-use self::delivery::Deliveries;
-use self::publishes::Publishes;
-use self::tokens::Tokens;
-use self::total::TotalOrder;
-use self::wire::{Batch, Frame};
 use super::census::Census;
 use super::distance;
 use super::subscriptions::Subscriptions;
 use crate::command::{Caller, Completion, Started};
-use crate::services::{Notice, Services};
-use crate::{LogLevel, SessionId};
+use crate::services::Services;
 
 /// How often deadlines and retries are checked while anything waits.
 const TICK_NS: u64 = 20 * MS;

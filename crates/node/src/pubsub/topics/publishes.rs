@@ -8,15 +8,15 @@ use std::collections::VecDeque;
 use keypact_data::Command;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_shared::interpreters::SubscriptionKind as Kind;
+use keypact_shared::peers::inquiry::{Ids, Inquiry};
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::definitions::Order;
 use super::wire::{Batch, put_part};
 use super::{batch_bytes, deadline_ns, is_alive, live_peers, takes_broadcasts};
 use crate::command::{Caller, Completion};
-use crate::inquiry::{Ids, Inquiry};
 use crate::pubsub::census::Census;
-use crate::pubsub::subscriptions::Kind;
 use crate::pubsub::{ANSWER_NS, distance};
 use crate::services::Services;
 

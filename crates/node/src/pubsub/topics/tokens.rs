@@ -5,9 +5,8 @@ use keypact_data::Command;
 use keypact_ordering::broadcast::STREAMS_MAX;
 use keypact_ordering::clock::{COUNTER_MAX, ReplicaId, VectorClock};
 use keypact_resp::Value;
+use keypact_shared::ids::SessionId;
 use keypact_support::sorted::SortedMap;
-
-use crate::SessionId;
 
 #[derive(Default)]
 pub(super) struct Tokens {

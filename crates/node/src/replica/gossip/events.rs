@@ -4,11 +4,11 @@
 use keypact_crdt::clock::ReplicaId;
 use keypact_data::convergent::Store;
 use keypact_data::{EventClasses, KeyEvent};
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 
 use super::GossipAdapter;
 use crate::replica::adapter::Effects;
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// A later deadline is checked again after this long, because the wall clock may be set.
 const HORIZON_MS: u64 = 60_000;

@@ -8,12 +8,12 @@ use core::ops::ControlFlow;
 use keypact_data::internal::Cohort;
 use keypact_data::{EvictionPolicy, Statistics};
 use keypact_protocol::{Context, GroupId};
+use keypact_shared::env::Env;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 
 use super::GossipAdapter;
-use crate::env::Env;
 use crate::replica::adapter::Effects;
-use crate::timers::{ReplicaTimer, TimerKey};
 
 /// A replica has clients for this long after a command.
 const IN_USE_NS: u64 = 2_000 * MS;

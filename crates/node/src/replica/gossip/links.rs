@@ -2,12 +2,12 @@
 
 use keypact_catalog::Feature;
 use keypact_replication::gossip::{Link, Member};
+use keypact_shared::wire::capacity::DiskSpace;
 use keypact_support::sorted::CompactSort;
 use keypact_support::units::MS;
 
 use super::GossipAdapter;
 use crate::replica::adapter::Effects;
-use crate::wire::capacity::DiskSpace;
 
 /// Links are described again after this long, and in each new view.
 const REFRESH_NS: u64 = 50 * MS;

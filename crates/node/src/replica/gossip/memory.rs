@@ -1,9 +1,9 @@
 //! What a gossip replica holds besides its data: recent deltas, and the old values that its copy-on-write snapshots keep.
 
 use keypact_replication::gossip::Gossip;
+use keypact_shared::resources::memory::{Usage, remaining_work};
 
 use super::state::GossipState;
-use crate::memory::{Usage, remaining_work};
 use crate::replica::catch_up::STALL_NS;
 
 /// The store as it was when a snapshot was taken.

@@ -29,6 +29,10 @@ use keypact_data::convergent::relocation::{Copier, Relocation};
 use keypact_data::convergent::{CheckpointWriter, Settings, Stopwatches, Store};
 use keypact_protocol::{Input, Lsn, NodeId, RequestId};
 use keypact_replication::gossip::{Body, Gossip, Message};
+use keypact_shared::api::io::{LogLevel, Traffic};
+use keypact_shared::api::job::JobId;
+use keypact_shared::jobs::Output;
+use keypact_shared::peers::delays::Delays;
 use keypact_support::sorted::SortedMap;
 use keypact_support::wording::counted;
 use peers::Peers;
@@ -40,10 +44,6 @@ use state::GossipState;
 use super::adapter::{Adapter, Effects, OwnState, PeerProgress, Step, View};
 use super::host::{Host, Hosted, encoded};
 use super::leader_follower::quiescence::may_quiesce;
-use crate::api::job::JobId;
-use crate::jobs::Output;
-use crate::peers::delays::Delays;
-use crate::{LogLevel, Traffic};
 
 /// A quiesced replica's timers fire at multiples of this, together with those of the node's other groups.
 const QUIESCED_ROUND_NS: u64 = 10_000_000_000;
@@ -453,11 +453,14 @@ impl OwnState for GossipAdapter {
         self.summary().bytes
     }
 
-    fn usage(&self, now_ns: u64) -> crate::memory::Usage {
+    fn usage(&self, now_ns: u64) -> keypact_shared::resources::memory::Usage {
         let copy = self.copy.as_ref().zip(self.convergent_store());
         let copied = copy.map_or(0, |((_, copier), store)| copier.retained_bytes(store));
         let usage = self.retained.usage(self.host.protocol(), copied, now_ns);
-        crate::memory::Usage { resident: usage.resident + self.work.queued_bytes(), ..usage }
+        keypact_shared::resources::memory::Usage {
+            resident: usage.resident + self.work.queued_bytes(),
+            ..usage
+        }
     }
 
     fn state_hash(&self) -> u64 {

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use keypact_data::convergent::{Delta, Store};
 use keypact_data::internal::spill::Spool;
 use keypact_protocol::Wire;
+use keypact_shared::api::io::LogLevel;
 use keypact_support::plant::NodeBug;
 
 use super::GossipAdapter;
 use super::state::GossipState;
-use crate::LogLevel;
 use crate::replica::adapter::Effects;
 
 /// The estimated time to replace a byte of the store.

@@ -13,18 +13,18 @@ use keypact_data::internal::account::{Purpose, meter, refusal};
 use keypact_protocol::{Context, NodeId, Refusal, RequestId};
 use keypact_replication::gossip::{Body, Detached, Gossip, Message, Writer};
 use keypact_resp::{Bulks, Value};
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::Env;
+use keypact_shared::jobs::{Claim, Lane, Output, Owner};
+use keypact_shared::wire::resp_value;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 
 use super::GossipAdapter;
 use super::state::GossipState;
-use crate::api::job::JobId;
-use crate::env::Env;
-use crate::jobs::{Claim, Lane, Output, Owner};
 use crate::replica::adapter::{Effects, Step};
 use crate::replica::host::admit_to_disk;
 use crate::replica::loan::overdue_ns;
-use crate::wire::resp_value;
 
 /// Limits the queue, as does the memory budget. Further commands are refused; further messages are dropped, and a later round repairs
 /// the loss.
@@ -118,7 +118,7 @@ fn stamping_context(fx: &Effects<'_>) -> Context {
     Context { wall_ms, ..fx.context }
 }
 
-/// Returns the job and the time at which it becomes overdue. With a claim, the job is [metered](crate::jobs::Jobs::submit_metered).
+/// Returns the job and the time at which it becomes overdue. With a claim, the job is [metered](keypact_shared::jobs::Jobs::submit_metered).
 fn submit<T: Send + 'static>(
     claim: Option<Claim>,
     cost_ns: u64,

@@ -3,8 +3,7 @@
 use keypact_catalog::Catalog;
 use keypact_coordination::raft::{Distances, Raft};
 use keypact_protocol::{GroupId, NodeId};
-
-use crate::env::Shared;
+use keypact_shared::env::Shared;
 
 /// What a preferred candidate gets besides the round trip to it: time to store its vote.
 const HEAD_START_MS: u64 = 40;

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use keypact_catalog::{GroupDescriptor, Replication};
 use keypact_log::{Entry, Tail};
 use keypact_protocol::{Bug, Lsn, NodeId, ReadLevel, Refusal, Reply, Request, SnapshotChunk, SnapshotInput};
+use keypact_shared::api::io::Traffic;
+use keypact_shared::wire::readers::{ChunkHead, Pull, ReaderFrame, ReaderMessage, Sent, Status};
+use keypact_shared::wire::{Frame, PeerFrame, Token};
 use keypact_support::units::MS;
 
 use super::log::Log;
 use super::shipping::WINDOW_CHUNKS;
 use crate::replica::adapter::{Adapter, Effects, Recovering, Setup, Step, StorageRequest, SyncNeed, View};
-use crate::wire::readers::{ChunkHead, Pull, ReaderFrame, ReaderMessage, Sent, Status};
-use crate::wire::{Frame, Token};
-use crate::{PeerFrame, Traffic};
 
 /// The time between pulls while nothing arrives,
 const IDLE_PULL_NS: u64 = 1_000 * MS;

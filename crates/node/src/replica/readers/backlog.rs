@@ -7,8 +7,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use keypact_log::Entry;
 use keypact_protocol::Bug;
-
-use crate::wire::Token;
+use keypact_shared::wire::Token;
 
 /// Smaller entries are copied into segments of this size. They share their buffers with other data, which they would keep in memory.
 const SEGMENT_BYTES: usize = 64 << 10;

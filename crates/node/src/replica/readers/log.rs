@@ -7,10 +7,10 @@
 use bytes::{Buf, Bytes};
 use keypact_log::{CheckpointMeta, Entry, Kind, Position, Tail};
 use keypact_protocol::{Delivery, Lsn};
+use keypact_shared::api::config::NodeConfig;
+use keypact_shared::wire::Token;
 
-use crate::NodeConfig;
 use crate::replica::adapter::{Effects, StorageRequest, SyncNeed};
-use crate::wire::Token;
 
 pub(super) struct Log {
     pub(super) tail: Tail,

@@ -17,12 +17,11 @@ pub(super) mod shipping;
 pub(super) mod staleness;
 
 use keypact_protocol::{GroupId, NodeId};
-
-use crate::Traffic;
-use crate::env::Env;
-use crate::timers::{ReplicaTimer, TimerKey};
-use crate::wire::Frame;
-use crate::wire::readers::ReaderFrame;
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::Env;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::readers::ReaderFrame;
 
 fn send(group: GroupId, to: NodeId, traffic: Traffic, frame: ReaderFrame, env: &mut Env<'_>) {
     env.send(to, traffic, Frame::Reader { group, frame });

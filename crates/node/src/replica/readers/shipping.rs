@@ -6,20 +6,20 @@
 use keypact_catalog::GroupDescriptor;
 use keypact_log::CheckpointMeta;
 use keypact_protocol::{GroupId, NodeId, SnapshotChunk, SnapshotRead};
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::Env;
+use keypact_shared::resources::budgets::CHUNK_BYTES;
+use keypact_shared::wire::Token;
+use keypact_shared::wire::readers::{ChunkHead, Pull, ReaderFrame, ReaderMessage, Sent, Status};
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
 use super::backlog::Backlog;
 use super::{flush_no_later, send};
-use crate::Traffic;
-use crate::budgets::CHUNK_BYTES;
-use crate::env::Env;
 use crate::replica::Core;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::memory::Account;
 use crate::replica::snapshots::Snapshots;
-use crate::wire::Token;
-use crate::wire::readers::{ChunkHead, Pull, ReaderFrame, ReaderMessage, Sent, Status};
 
 /// The most unacknowledged data per reader: 40 MiB a second at a round trip of 400 ms.
 const WINDOW_BYTES: u64 = 16 << 20;

@@ -1,22 +1,22 @@
 //! Measures how old the data of a reader or follower is, and enforces `MAXSTALENESS`.
 //!
 //! The replica notes the time and probes the leader, which passes a read barrier and names its position. Once the replica has applied
-//! that position, it has every write acknowledged before the noted time. Only its own [lease time](crate::env::lease_clock) is involved,
+//! that position, it has every write acknowledged before the noted time. Only its own [lease time](keypact_shared::env::lease_clock) is involved,
 //! so the least staleness that it can prove is its round trip to the leader.
 
 use keypact_catalog::{GroupDescriptor, ReadPolicy, Replication};
 use keypact_data::Command;
 use keypact_protocol::{Bug, NodeId, ReadLevel, Request};
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::wire::Token;
+use keypact_shared::wire::readers::{Probe, ReaderMessage};
 use keypact_support::units::MS;
 
 use super::{flush_no_later, send};
-use crate::Traffic;
-use crate::env::{Env, Shared};
 use crate::replica::relocation::Ownership;
 use crate::replica::requests::{Pending, Requests};
 use crate::replica::{Core, Freshness};
-use crate::wire::Token;
-use crate::wire::readers::{Probe, ReaderMessage};
 
 /// Probes per `MAXSTALENESS`, within the bounds on their interval.
 const PROBES_PER_BOUND: u64 = 5;

@@ -7,9 +7,9 @@ use keypact_data::internal::account::Reservation;
 use keypact_data::script::Evaluation;
 use keypact_protocol::RequestId;
 use keypact_resp::Value;
+use keypact_shared::env::notices::Outcome;
 
 use super::{refused, uncertain};
-use crate::notices::Outcome;
 use crate::replica::is_resent_write;
 
 /// What a batch has for one held request.

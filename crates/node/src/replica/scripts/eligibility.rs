@@ -5,9 +5,9 @@
 
 use keypact_catalog::Feature;
 use keypact_data::{Command, entry, script};
+use keypact_shared::env::{Env, Shared};
 use keypact_support::plant::NodeBug;
 
-use crate::env::{Env, Shared};
 use crate::replica::Core;
 use crate::replica::misses::LOAD_BYTES_MAX;
 

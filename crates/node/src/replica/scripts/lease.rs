@@ -3,12 +3,12 @@
 use keypact_catalog::ReadPolicy;
 use keypact_data::{Command, entry};
 use keypact_protocol::ReadLevel;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::Ending;
 
 use super::{Scripts, borrow_runner};
-use crate::env::Env;
 use crate::replica::Core;
 use crate::replica::eviction::Evictions;
-use crate::replica::requests::Ending;
 use crate::replica::tracking::Tracking;
 
 impl Scripts {

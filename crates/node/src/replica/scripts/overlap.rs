@@ -4,11 +4,11 @@
 //! names the last of them as its base. A log that has the entry therefore has exactly those entries before it.
 
 use keypact_data::internal::{Footprint, LogEnd};
+use keypact_shared::env::Env;
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
 use super::{Front, Phase, Scripts, evaluate_briefly, flush_no_later, gather, reads_behind};
-use crate::env::Env;
 use crate::replica::Core;
 use crate::replica::eviction::Evictions;
 use crate::replica::requests::Requests;

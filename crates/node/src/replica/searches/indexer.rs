@@ -10,21 +10,22 @@ use keypact_data::{Command, Partition};
 use keypact_protocol::Bug;
 use keypact_resp::Value;
 use keypact_search::{Definition, Footprint, Index, Question, Update, index_of_part, needs_added_field};
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::completion::{Ending, Ticket};
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::jobs::{Lane, Owner, QueryOwner};
+use keypact_shared::peers::builds::BuildState;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
 use super::activity::IndexMemory;
 use super::parts::{Answered, Parts};
 use super::{Circumstances, Job, Running, SearchFigures, can_ask_leader, lacks_memory, step_keys};
-use crate::LogLevel;
-use crate::api::job::JobId;
-use crate::env::{Env, Shared};
-use crate::jobs::{Lane, Owner, QueryOwner};
-use crate::peers::builds::BuildState;
 use crate::replica::Core;
 use crate::replica::loan::overdue_ns;
-use crate::replica::requests::{Ending, Read, Requests, Ticket};
-use crate::timers::{ReplicaTimer, TimerKey};
+use crate::replica::requests::{Read, Requests};
 
 /// The estimated time of one update in the background.
 const UPDATE_NS: u64 = 20 * MS;

@@ -8,15 +8,16 @@ use std::sync::Arc;
 use keypact_data::Command;
 use keypact_resp::Value;
 use keypact_search::{Account, CONTENDED};
+use keypact_shared::api::job::JobId;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::{Ending, Origin, Ticket};
+use keypact_shared::jobs::{Owner, QueryOwner};
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
 use super::watch;
-use crate::api::job::JobId;
-use crate::env::Env;
-use crate::jobs::{Owner, QueryOwner};
 use crate::replica::Core;
-use crate::replica::requests::{Ending, Origin, Read, Requests, Ticket};
+use crate::replica::requests::{Read, Requests};
 
 /// A part that may have to yield waits at least this long.
 const PATIENCE_NS: u64 = 100 * MS;

@@ -4,7 +4,7 @@
 //! as there are elements for, on all nodes at once, and lets their attempts enter the log oldest first ([`table`]).
 //!
 //! Nothing here is logged or replicated: the clients' nodes renew their registrations, and repeat them at a new leader. Work that grows
-//! with the number of waiters is spread over turns by the node's [`Allowance`](crate::budgets::Allowance).
+//! with the number of waiters is spread over turns by the node's [`Allowance`](keypact_shared::resources::budgets::Allowance).
 
 mod queues;
 mod table;
@@ -12,18 +12,19 @@ mod table;
 use keypact_data::internal::{Demand, Supplier};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::Origin;
+use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::ids::SessionId;
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
+use keypact_shared::wire::Frame;
+use keypact_shared::wire::session::{Message, Position, RENEW_NS, Ticket};
 use keypact_support::units::MS;
+use table::{Entry, Table};
 
-use self::table::{Entry, Table};
 use super::Core;
 use super::locks::LockQueue;
-use super::requests::Origin;
-use crate::env::Env;
-use crate::notices::{Module, Notice};
-use crate::timers::{ReplicaTimer, TimerKey};
-use crate::wire::Frame;
-use crate::wire::session::{Message, Position, RENEW_NS, Ticket};
-use crate::{SessionId, Traffic};
 
 /// A new leader wakes no waiter for this long, so that all have registered again and the oldest comes first.
 const RECOVERY_NS: u64 = 150 * MS;
@@ -41,7 +42,7 @@ pub(crate) enum Turn {
     Now,
     /// Its stream is resumed later. For example, it is a woken waiter's attempt, and an older waiter's comes first.
     Later,
-    /// It is the attempt of a waiter that has left. Answer it with [`attempt_withdrawn`](crate::errors::attempt_withdrawn).
+    /// It is the attempt of a waiter that has left. Answer it with [`attempt_withdrawn`](keypact_shared::errors::attempt_withdrawn).
     Withdrawn,
 }
 

@@ -7,11 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use keypact_data::internal::{Supplier, Supply, Wanted};
+use keypact_shared::resources::budgets::Allowance;
+use keypact_shared::wire::session::{Position, Ticket};
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
-
-use crate::budgets::Allowance;
-use crate::wire::session::{Position, Ticket};
 
 /// The order of waiters. Two leaders may have assigned the same position.
 pub(super) type Rank = (Position, Ticket);

@@ -13,16 +13,15 @@ use std::collections::{BTreeMap, VecDeque};
 use keypact_data::internal::{Demand, Supplier, Supply};
 use keypact_data::{Command, blocking, once};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::{Origin, Resume};
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::session::{Message, Position, RENEW_NS, Ticket};
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
 use super::queues::{QueueId, Queues, Rank, Tally};
 use super::{Client, Turn, send};
-use crate::SessionId;
-use crate::completion::Resume;
-use crate::env::Env;
-use crate::replica::requests::Origin;
-use crate::wire::session::{Message, Position, RENEW_NS, Ticket};
 
 /// A registration ends this long after its last renewal, and a turn this long after the wake-up.
 const EXPIRY_NS: u64 = 2 * RENEW_NS;

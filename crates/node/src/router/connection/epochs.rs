@@ -4,10 +4,10 @@
 //! routed already, and its later ones cannot take the short path, which needs the current revision.
 
 use keypact_catalog::Attachment;
+use keypact_shared::env::Env;
+use keypact_shared::errors;
 
 use super::{Barrier, Connection, swaps};
-use crate::env::Env;
-use crate::errors;
 use crate::router::fan_out::partly_applied;
 
 impl Connection {

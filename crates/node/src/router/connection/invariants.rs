@@ -1,7 +1,8 @@
 //! What holds in a connection between batches.
 
+use keypact_shared::ids::SessionId;
+
 use super::Connection;
-use crate::SessionId;
 use crate::router::stream::Stream;
 
 impl Connection {

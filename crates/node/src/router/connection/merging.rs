@@ -6,12 +6,12 @@
 use keypact_data::transaction::{self, names_database};
 use keypact_data::{Command, Family, entry};
 use keypact_resp::Value;
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::errors;
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
 use super::{Connection, Plan, plan};
-use crate::env::{Env, Shared};
-use crate::errors;
 use crate::router::fan_out::{FanOut, goes_key_by_key};
 use crate::router::queue::{Queued, Request};
 

@@ -4,11 +4,11 @@ use keypact_catalog::Table;
 use keypact_data::Command;
 use keypact_data::script::Evaluation;
 use keypact_search::Gather;
+use keypact_shared::api::job::JobId;
+use keypact_shared::interpreters::Runner;
+use keypact_shared::jobs::{Jobs, Lane, Output, Owner};
 
 use super::{Barrier, Connection, Plan, plan_by_keys};
-use crate::api::job::JobId;
-use crate::interpreters::Runner;
-use crate::jobs::{Jobs, Lane, Output, Owner};
 use crate::router::Scope;
 use crate::router::fan_out::{FanOut, Progress};
 use crate::router::queue::{Header, Request};

@@ -3,10 +3,10 @@
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
 use keypact_search::TIMED_OUT;
+use keypact_shared::env::Env;
+use keypact_shared::jobs::QueryOwner;
 
 use super::{Barrier, Connection};
-use crate::env::Env;
-use crate::jobs::QueryOwner;
 use crate::router::{SWEEP_NS, Scope};
 
 impl Connection {

@@ -5,13 +5,13 @@ use keypact_data::internal::account::Purpose;
 use keypact_data::script::Evaluation;
 use keypact_data::{Command, Partition};
 use keypact_resp::Value;
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::interpreters::Runner;
+use keypact_shared::jobs::{Claim, Lane, Owner};
 use keypact_support::units::MS;
 
 use super::offload::Outcome;
 use super::{Barrier, Connection};
-use crate::env::{Env, Shared};
-use crate::interpreters::Runner;
-use crate::jobs::{Claim, Lane, Owner};
 use crate::router::Scope;
 
 impl Connection {

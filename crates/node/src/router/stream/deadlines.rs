@@ -1,20 +1,21 @@
 //! A stream's timeouts. They count from the last sign that the replica which a stream waits for is working.
 //!
-//! For commands that are here, that is in [`crate::progress`]. For forwarded ones the stream asks, because a busy group says nothing
+//! For commands that are here, that is in [`keypact_shared::jobs::progress`]. For forwarded ones the stream asks, because a busy group says nothing
 //! about whether a command or its reply was lost.
 
 use keypact_catalog::Feature;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::api::io::Traffic;
+use keypact_shared::env::{Env, Shared};
+use keypact_shared::errors;
+use keypact_shared::jobs::progress::round_ns;
+use keypact_shared::wire::{Frame, Inquiry, Signal, StreamStatus};
 
 use super::{Route, Sent, Stream};
-use crate::env::{Env, Shared};
-use crate::progress::round_ns;
 use crate::replica::{Admission, Candidate, Replica};
 use crate::router::Scope;
 use crate::router::queue::{Header, Queue};
-use crate::wire::{Frame, Inquiry, Signal, StreamStatus};
-use crate::{Traffic, errors};
 
 /// A forwarded command is asked about after this many rounds, and then as often.
 const ROUNDS_PER_INQUIRY: u64 = 2;

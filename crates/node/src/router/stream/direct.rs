@@ -1,13 +1,13 @@
-//! Starts a command of a [burst](crate::env::burst) in a stream that has nothing to wait for.
+//! Starts a command of a [burst](keypact_shared::env::burst) in a stream that has nothing to wait for.
 //!
 //! The result is the one that [`Stream::push`] would have. The replica and the leader's address are checked once per burst, though, and the
 //! command is neither cloned nor moved on its way. If anything is unusual, the burst ends and the command takes the general path.
 
 use keypact_data::Command;
+use keypact_shared::env::Env;
+use keypact_shared::env::completion::{Origin, Ticket};
 
 use super::{BACKOFF_NS, Sent, Stream};
-use crate::env::Env;
-use crate::replica::requests::{Origin, Ticket};
 use crate::replica::{Candidate, Replica};
 use crate::router::queue::{Attempts, Header, Queue, Request};
 use crate::router::{SWEEP_NS, Scope};

@@ -6,10 +6,10 @@
 use keypact_catalog::Replication;
 use keypact_data::once::{self, Token};
 use keypact_data::{Command, Family, Flags};
+use keypact_shared::env::Env;
 use keypact_support::plant::NodeBug;
 
 use super::{RETENTION_MARGIN_MS, Stream, take};
-use crate::env::Env;
 use crate::router::queue::{Header, Queue, Recipient, Request};
 
 /// An envelope is a copy that the main thread makes, so larger commands get none.

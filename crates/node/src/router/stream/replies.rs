@@ -2,15 +2,16 @@
 
 use keypact_data::entry;
 use keypact_protocol::NodeId;
+use keypact_shared::env::completion::Ending;
+use keypact_shared::errors;
+use keypact_shared::wire::Token;
+use keypact_shared::wire::message::{ForwardReply, Resolution};
 
 use super::deadlines::read_retry_ms;
 use super::{Sent, Stream, envelope, unanswered};
 use crate::replica::Replica;
-use crate::replica::requests::Ending;
 use crate::router::queue::{Header, Queue, Request};
 use crate::router::{Scope, discard_ending, discard_forwarded};
-use crate::wire::Token;
-use crate::{ForwardReply, Resolution, errors};
 
 /// A write in an envelope is resent at most this often.
 const ENVELOPE_RESENDS_MAX: u8 = 4;

@@ -15,12 +15,12 @@
 use keypact_catalog::{Feature, Replication};
 use keypact_data::internal::sequence::{self, CarriedReads, Obstacle, Sequence};
 use keypact_data::{Command, Flags};
+use keypact_shared::env::notices::Module;
+use keypact_shared::env::{Env, Shared};
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
 use super::{Stream, unanswered};
-use crate::env::{Env, Shared};
-use crate::notices::Module;
 use crate::router::Scope;
 use crate::router::queue::{Header, Queue, Recipient, Request};
 

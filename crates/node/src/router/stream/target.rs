@@ -3,10 +3,10 @@
 use keypact_catalog::{GroupDescriptor, ReadPolicy, Replication};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_search::is_part;
+use keypact_shared::env::Shared;
 use keypact_support::plant::NodeBug;
 
 use super::Stream;
-use crate::env::Shared;
 use crate::router::Scope;
 use crate::router::leaders::Target;
 use crate::router::queue::{Queue, Recipient, Request};

@@ -2,9 +2,9 @@
 
 use keypact_catalog::ReadPolicy;
 use keypact_protocol::NodeId;
+use keypact_shared::env::notices::{Module, Notice};
 
 use super::Stream;
-use crate::notices::{Module, Notice};
 use crate::router::Scope;
 use crate::router::queue::{Queue, Request};
 

@@ -4,12 +4,13 @@ use keypact_catalog::Feature;
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::wire::session::{Message, Position, Ticket};
 use keypact_support::units::MS;
 
 use crate::command::Caller;
 use crate::services::{Routing, Services};
+use crate::session::message::send_message;
 use crate::session::route;
-use crate::wire::session::{Message, Position, Ticket};
 
 /// A group and its leader, as far as they are known.
 pub(super) type Target = Option<(GroupId, Option<NodeId>)>;
@@ -111,7 +112,7 @@ impl Blocked {
                     true => Message::Enter { group, ticket, session: caller.session.0 },
                     false => Message::Arrive { group, ticket },
                 };
-                message.send(cx, &[leader], Some(&blocked.command));
+                send_message(cx, &message, &[leader], Some(&blocked.command));
                 blocked.registered = Some((group, leader));
             }
             _ => blocked.attempt(cx),
@@ -185,19 +186,19 @@ impl Blocked {
             true => Message::Register { group, ticket, position, session: self.caller.session.0 },
             false => Message::Wait { group, ticket, position },
         };
-        message.send(cx, &[leader], Some(&self.command));
+        send_message(cx, &message, &[leader], Some(&self.command));
     }
 
     pub(super) fn leave(&mut self, cx: &mut Services<'_>) {
         if let Some((group, node)) = self.registered.take() {
-            Message::Leave { group, ticket: self.ticket }.send(cx, &[node], None);
+            send_message(cx, &Message::Leave { group, ticket: self.ticket }, &[node], None);
         }
     }
 
     /// Asks the leader not to start the attempt in flight, which may be waiting for its turn or for the partition.
     pub(super) fn withdraw(&self, cx: &mut Services<'_>) {
         if let Some((group, node)) = self.registered.filter(|_| self.has_turns) {
-            Message::Withdraw { group, ticket: self.ticket }.send(cx, &[node], None);
+            send_message(cx, &Message::Withdraw { group, ticket: self.ticket }, &[node], None);
         }
     }
 

@@ -12,22 +12,23 @@ mod registrations;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use blocked::{Blocked, Evidence, Phase, error_code};
+use delayed::Delayed;
 use keypact_data::{Command, Flags, blocking};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::errors;
+use keypact_shared::ids::SessionId;
+use keypact_shared::resources::budgets::Allowance;
+use keypact_shared::wire::session::{Message, Position, Ticket};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
+use registrations::Registrations;
 
-use self::blocked::{Blocked, Evidence, Phase, error_code};
-use self::delayed::Delayed;
-use self::registrations::Registrations;
 use super::route;
-use crate::budgets::Allowance;
 use crate::command::{Caller, Completion, Started, tag};
 use crate::services::{Routing, Services};
-use crate::wire::session::{Message, Position, Ticket};
-use crate::{SessionId, errors};
 
 /// How often waiters look for a new leader.
 const TICK_NS: u64 = 100 * MS;

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use keypact_catalog::Feature;
 use keypact_data::entry;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_shared::resources::budgets::Allowance;
+use keypact_shared::wire::session::{Message, RENEW_NS, Ticket};
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
 use super::blocked::{Blocked, Phase, Target, is_within_reach};
-use crate::budgets::Allowance;
 use crate::command::tag;
 use crate::services::Services;
-use crate::wire::session::{Message, RENEW_NS, Ticket};
+use crate::session::message::send_message;
 
 /// The pause between the slices of a pass. After a failover, all nodes register at one leader, which must keep up with them together.
 const PAUSE_NS: u64 = 2 * MS;
@@ -134,7 +135,7 @@ impl Registrations {
             }
         }
         for ((group, leader), (idle, attempting)) in renewals {
-            Message::Renew { group, idle, attempting }.send(cx, &[leader], None);
+            send_message(cx, &Message::Renew { group, idle, attempting }, &[leader], None);
         }
         if self.is_outdated && self.refused.is_empty() {
             self.begin_pass_if_due(cx);

@@ -1,7 +1,7 @@
 //! `CLIENT TRACKING`: tells clients when keys that they have cached change.
 //!
 //! The table of read keys is at the client's node. While a node has tracking clients, every leader reports its changed keys to it
-//! ([`crate::tracking`]). A value cannot stay cached after it has changed, because:
+//! ([`keypact_shared::transport::tracking`]). A value cannot stay cached after it has changed, because:
 //!
 //! 1. A key enters the table before it is read, and the driver holds an invalidation until the replies before it are sent.
 //! 2. The replica that answers a read either knows that it is up to date, or itself reports to this node. Any other read is
@@ -19,22 +19,24 @@ use keypact_catalog::Feature;
 use keypact_data::{Command, Flags, blocking, once};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_shared::api::invalidation::{Cause, Invalidation};
+use keypact_shared::env::notices::Notice;
+use keypact_shared::errors;
+use keypact_shared::ids::SessionId;
+use keypact_shared::wire::tracking::{Event, Report, Writer};
 use keypact_support::blob::Blob;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
+use naming::Naming;
+pub use options::{NO_SUCH_TARGET, TrackingOptions};
+use subscription::{Losses, Subscription};
+use table::{KeyTable, PrefixTable};
 
-use self::naming::Naming;
-pub use self::options::{NO_SUCH_TARGET, TrackingOptions};
-use self::subscription::{Losses, Subscription};
-use self::table::{KeyTable, PrefixTable};
 use super::scripts;
 use super::transaction::Transaction;
-use crate::api::invalidation::{Cause, Invalidation};
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
-use crate::services::{Notice, Services};
-use crate::wire::tracking::{Event, Report, Writer};
-use crate::{SessionId, errors};
+use crate::services::Services;
 
 const TICK_NS: u64 = 250 * MS;
 /// How long `CLIENT TRACKING ON` waits for the leaders' first reports.

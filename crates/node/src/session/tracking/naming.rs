@@ -3,10 +3,10 @@
 //! The table is ordered by key, so this takes a pass over all of it, a slice in each turn. One pass serves any number of connections.
 
 use bytes::Bytes;
+use keypact_shared::ids::SessionId;
 use keypact_support::sorted::SortedSet;
 
 use super::table::KeyTable;
-use crate::SessionId;
 
 /// Pairs of key and connection that one turn examines.
 const PAIRS_PER_TURN: usize = 1_024;

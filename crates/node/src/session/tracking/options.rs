@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_resp::ErrorReply;
+use keypact_shared::api::invalidation::Redirect;
 use keypact_support::sorted::SortedSet;
 
-use crate::api::invalidation::Redirect;
 use crate::session::memory::INDEXED_NAME_BYTES;
 
 pub(super) const SYNTAX: ErrorReply = ErrorReply::fixed("ERR", "syntax error");

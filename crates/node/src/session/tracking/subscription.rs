@@ -2,13 +2,14 @@
 
 use keypact_catalog::{Feature, Member, Replication};
 use keypact_protocol::{Bug, GroupId, NodeId};
+use keypact_shared::wire::session::Message;
+use keypact_shared::wire::tracking::{Event, Report};
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
 use crate::services::Services;
 use crate::session::DATABASES;
-use crate::wire::session::Message;
-use crate::wire::tracking::{Event, Report};
+use crate::session::message::send_message;
 
 /// A stream that is silent for this long is broken.
 const SILENCE_NS: u64 = 2_000 * MS;
@@ -18,7 +19,7 @@ struct Stream {
     /// The sender's number, from its first report.
     serial: Option<u64>,
     next_sequence: u64,
-    /// In [lease time](crate::env::lease_clock), because the clients' caches rest on it.
+    /// In [lease time](keypact_shared::env::lease_clock), because the clients' caches rest on it.
     heard_ns: u64,
 }
 
@@ -104,7 +105,7 @@ impl Subscription {
         match node == cx.id() {
             // At once, so that the lease cannot lapse while the node is paused.
             true => cx.tracking_mut().renew(node, stream.subscription),
-            false => Message::Subscribe { id: stream.subscription }.send(cx, &[node], None),
+            false => send_message(cx, &Message::Subscribe { id: stream.subscription }, &[node], None),
         }
     }
 

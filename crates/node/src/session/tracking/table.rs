@@ -6,11 +6,10 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use keypact_shared::ids::SessionId;
+use keypact_shared::resources::memory::Budget;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use smallvec::SmallVec;
-
-use crate::SessionId;
-use crate::memory::Budget;
 
 /// The table's memory limit, whatever its limit on keys and the node's budget.
 const BYTES_MAX: usize = 256 << 20;

@@ -113,7 +113,7 @@ fn an_asynchronous_split_of_version_2_survives_the_loss_of_its_steps() {
         let source = cluster.nodes[&1].catalog().resolve(0, b"k:a").expect("created");
         let other = leader % 3 + 1;
         cluster.loses = Box::new(move |from, _, frame| {
-            from == leader && matches!(frame.0, crate::wire::Frame::Replica { .. })
+            from == leader && matches!(frame.0, keypact_shared::wire::Frame::Replica { .. })
         });
         cluster.ask(other, 2, "KEYSPACE SPLIT k m");
         cluster.until(|cluster| cluster.nodes[&other].catalog().topology().split().is_some());

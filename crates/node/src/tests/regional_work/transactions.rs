@@ -6,12 +6,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId, Wire};
 use keypact_resp::Value;
+use keypact_shared::wire::message::PeerMessage;
+use keypact_shared::wire::{Frame, PeerFrame};
 
 use super::{Cluster, cluster_in, isolate, succeed};
+use crate::Event;
 use crate::tests::cluster::{Asked, encoded};
 use crate::tests::sizes::{pairs, subset};
-use crate::wire::Frame;
-use crate::{Event, PeerFrame, PeerMessage};
 
 fn leader(cluster: &Cluster, group: GroupId) -> Option<u64> {
     let leads = |id: &u64| cluster.nodes[id].plane.groups.get(group).is_some_and(|replica| replica.leads());

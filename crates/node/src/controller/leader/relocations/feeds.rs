@@ -5,8 +5,8 @@ use keypact_catalog::Relocation;
 use keypact_data::internal::feed;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_shared::api::io::LogLevel;
 
-use crate::LogLevel;
 use crate::controller::leader::calls::{Call, Calls};
 use crate::controller::reply::has_code;
 use crate::controller::{MILLISECOND_NS, RESUME_TIMER, SECOND_NS};

@@ -14,10 +14,10 @@ mod task;
 use keypact_catalog::{Change, Relocation, RelocationStep};
 use keypact_protocol::NodeId;
 use keypact_support::sorted::{SortedMap, SortedSet};
+pub(super) use rows::rows;
+use task::Task;
+pub(super) use task::obstacle;
 
-pub(super) use self::rows::rows;
-use self::task::Task;
-pub(super) use self::task::obstacle;
 use super::Shared;
 use super::calls::Call;
 use crate::controller::relocation::report::{Finding, Report};

@@ -7,13 +7,15 @@ use keypact_catalog::{
 use keypact_data::relocation;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::peers::builds::BuildState;
+use keypact_support::unknown_variant;
 
 use super::blueprints::{has_drained_target, place_again};
 use super::edges;
 use super::evidence::Evidence;
 use super::feeds::FeedCopies;
 use super::round::Round;
-use crate::LogLevel;
 use crate::controller::leader::calls::Call;
 use crate::controller::leader::keyspaces::is_settled;
 use crate::controller::leader::transfers::{current_leader, unreported_leader};
@@ -22,7 +24,6 @@ use crate::controller::relocation::is_lossy;
 use crate::controller::relocation::report::Finding;
 use crate::controller::reply::has_code;
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
-use crate::peers::builds::BuildState;
 use crate::services::Services;
 
 /// The first fence is lifted after this long. Each further one may take twice as long as the last, up to the second limit.
@@ -294,6 +295,7 @@ impl Task {
     }
 
     /// Whether queries would wait after the switch. Only the targets' leaders matter, since the other replicas pass queries on to those.
+    #[warn(clippy::wildcard_enum_match_arm)]
     fn awaits_indexes(&mut self, cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> bool {
         let waited_ns = cx.now_ns() - *self.stage.caught_up_ns.get_or_insert(cx.now_ns());
         groups(cx.catalog(), &relocation.targets).any(|target| {
@@ -303,6 +305,7 @@ impl Task {
                 Some(BuildState::Building) => waited_ns < INDEXING_NS,
                 Some(BuildState::Built) => waited_ns < BUILD_REPORT_NS,
                 Some(BuildState::Stalled | BuildState::Loading) | None => false,
+                _ => unknown_variant(),
             }
         })
     }
