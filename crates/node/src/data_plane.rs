@@ -9,6 +9,9 @@ mod slowness;
 use keypact_catalog::{CATALOG, DEFAULT, Feature};
 use keypact_coordination::raft;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::{
+    Groups, Lifecycle, Replica, Step, count_copies, greet_with_capacity, receive_capacity, tick_pressure,
+};
 use keypact_shared::api::io::{LogLevel, Traffic};
 use keypact_shared::api::job::JobId;
 use keypact_shared::env::Env;
@@ -23,10 +26,6 @@ use keypact_shared::wire::{Frame, PeerFrame, Signal};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
 
-use crate::groups::lifecycle::Lifecycle;
-use crate::groups::{self, Groups};
-use crate::replica::adapter::Step;
-use crate::replica::{Replica, monitor};
 use crate::router::inbound::Inbound;
 use crate::router::{Input, Router};
 
@@ -168,7 +167,7 @@ impl DataPlane {
             }
             Frame::Overlay(OverlayFrame::PathChanged) => self.on_frames_lost(from, env),
             Frame::Driver(_) | Frame::Overlay(_) | Frame::Timed(..) => {}
-            Frame::Capacity(message) => groups::pressure::receive(from, message, &mut self.groups, env),
+            Frame::Capacity(message) => receive_capacity(from, message, &mut self.groups, env),
             Frame::Part(part) => env.with_large_frames(|frames, link| frames.receive_part(from, part, link)),
             Frame::EncodedBatch(batch) => self.receive_batch(from, batch.into_frames(), env),
             Frame::Batch(frames) => self.receive_batch(from, frames, env),
@@ -347,7 +346,7 @@ impl DataPlane {
         shared: &keypact_shared::env::Shared,
     ) -> Signal {
         let replica = self.groups.get(GroupId(group));
-        match replica.and_then(|replica| monitor::copies(token, &replica.core, &replica.ownership, shared)) {
+        match replica.and_then(|replica| count_copies(token, &replica.core, &replica.ownership, shared)) {
             Some(count) => Signal::Copies { session, group, token, count },
             None => Signal::NotLeader {
                 group,
@@ -377,7 +376,7 @@ impl DataPlane {
         }
         env.shared.routes_changed = true;
         self.wake_quiesced(peer, true, env);
-        groups::pressure::greet(peer, env);
+        greet_with_capacity(peer, env);
         if !was_reachable {
             env.shared.peers.send_roster(Some(peer), None, env.io);
             if env.shared.catalog.supports(Feature::PeerFrames) {
@@ -476,7 +475,7 @@ impl DataPlane {
             self.with_replica(group, env, |replica, env| replica.on_timer(ReplicaTimer::Protocol, env));
         }
         env.with_large_frames(|frames, link| frames.report_progress(link));
-        groups::pressure::tick(&mut self.groups, env);
+        tick_pressure(&mut self.groups, env);
         if !Feature::PeerFrames.is_in(version) || !is_on_time {
             return;
         }

@@ -26,13 +26,11 @@ mod controller;
 mod data_plane;
 mod event;
 mod feed;
-mod groups;
 #[doc(hidden)]
 mod health;
 mod node;
 mod pubsub;
 mod recovery;
-mod replica;
 mod router;
 mod scheduler;
 mod search;
@@ -50,6 +48,7 @@ pub use keypact_catalog::{
     Partitioning, Policy, PolicyError, ReadPolicy, Reads, Replication, Roster, StoreEvent, StoreRequest,
     Survive,
 };
+pub use keypact_replica::{PeerReport, ReplicaReport};
 pub use keypact_shared::api::config::{ConfigError, NodeConfig};
 pub use keypact_shared::api::io::{LogEvent, LogLevel, NodeIo, Traffic};
 pub use keypact_shared::api::options::NodeOptions;
@@ -64,8 +63,6 @@ pub use recovery::{NodeRecovery, StartError};
 pub use session::{ClientState, SessionStats};
 pub use transaction::TransactionStats;
 
-pub use crate::replica::report::{PeerReport, ReplicaReport};
-
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
@@ -73,6 +70,7 @@ pub mod internal {
         CORE_PORT_STRIDE, CORES_MAX, Claims, Core, CoreRow, Feature, GroupLayout, RelocationState, Storage,
         check_region_name, core_address, option_table,
     };
+    pub use keypact_replica::SearchFigures;
     pub use keypact_shared::api::feed_files::{BlockAddress, FeedFileEvent, FeedFileRequest};
     pub use keypact_shared::api::invalidation::{Cause as InvalidationCause, Invalidation, Redirect};
     pub use keypact_shared::api::job::{Job, JobId};
@@ -98,7 +96,6 @@ pub mod internal {
     pub use crate::node::reports::NodeFigures;
     pub use crate::node::residency::{DefragmentationPass, ResidencyReport};
     pub use crate::recovery::loading::CheckpointLoad;
-    pub use crate::replica::searches::SearchFigures;
     pub use crate::session::front_end::{AbortReason, FrontEnd, FrontStep, OpenTransaction, Remainder};
     pub use crate::session::{EXEC_ABORTED, NO_SUCH_TARGET, TrackingOptions, TrackingStats, library_source};
 

@@ -13,21 +13,17 @@ use keypact_coordination::raft;
 use keypact_data::{Loader, Partition};
 use keypact_log::Kind;
 use keypact_protocol::{GroupId, Incarnation, Lsn, Recover, RecoveryError, Wire};
+use keypact_replica::{
+    Adapter, ExternalCatalog, Groups, HINTS, JOURNAL, Journal, Label, Lifecycle, Loaded, MARKS, Manifest,
+    Marks, Recovering, Replica, Setup, StateLoader, begin_founding_raft, begin_recovery, empty_partition,
+    group_seed,
+};
 use keypact_shared::api::config::ConfigError;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::env::Shared;
 use keypact_support::sorted::SortedMap;
 
 use crate::Node;
-use crate::groups::Groups;
-use crate::groups::journal::{JOURNAL, Journal};
-use crate::groups::lifecycle::{Lifecycle, group_seed};
-use crate::groups::manifest::Manifest;
-use crate::replica::adapter::{Adapter, Recovering, Setup};
-use crate::replica::hints::HINTS;
-use crate::replica::marks::{Label, MARKS, Marks};
-use crate::replica::snapshots::{Loaded, StateLoader};
-use crate::replica::{self, Replica};
 
 /// Why a node can't start. Nothing was written.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -342,8 +338,7 @@ impl NodeRecovery {
             let protocol = protocol.expect("it was just begun");
             let adapter = protocol.finish(durable).map_err(|what| StartError::Checkpoint { group, what })?;
             let config = &self.options.config;
-            let partition =
-                partition.or_else(|| replica::empty_partition(group, self.described.group(group), config));
+            let partition = partition.or_else(|| empty_partition(group, self.described.group(group), config));
             let mut replica = Replica::new(
                 group,
                 Incarnation(entry.generation),
@@ -377,10 +372,9 @@ impl NodeRecovery {
             let meta = recovery.meta.clone();
             let seed = group_seed(self.seed, group);
             recovery.protocol = Some(if group == CATALOG && options.external_catalog {
-                Protocol::Described(Box::<replica::external::ExternalCatalog>::default())
+                Protocol::Described(Box::<ExternalCatalog>::default())
             } else if entry.is_founding {
-                let raft = replica::raft::begin_founding(&options.config, meta, seed)
-                    .map_err(StartError::Recovery)?;
+                let raft = begin_founding_raft(&options.config, meta, seed).map_err(StartError::Recovery)?;
                 Protocol::Founding(Box::new(raft))
             } else {
                 let descriptor = self
@@ -389,7 +383,7 @@ impl NodeRecovery {
                     .ok_or_else(|| bad(String::from("the manifest does not describe the group")))?;
                 let setup =
                     Setup { options, group, descriptor, generation: Incarnation(entry.generation), seed };
-                Protocol::Described(replica::begin(&setup, meta).map_err(bad)?)
+                Protocol::Described(begin_recovery(&setup, meta).map_err(bad)?)
             });
         }
         Ok(recovery.protocol.as_mut().expect("it was just begun"))

@@ -26,6 +26,7 @@ mod tracking;
 mod waiters;
 
 use keypact_protocol::{Context, GroupId, NodeId};
+use keypact_replica::Holds;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::api::status::Counters;
@@ -34,7 +35,6 @@ pub(crate) use keypact_shared::env::notices::{Module, Notice};
 use keypact_shared::timers::TimerKey;
 
 use crate::data_plane::DataPlane;
-use crate::groups::holds::Holds;
 pub(crate) use crate::router::{Milestone, Routing};
 
 /// A feature's only access to the layers below it. The fields must stay private.

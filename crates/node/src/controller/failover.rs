@@ -10,13 +10,13 @@ use core::cmp::Reverse;
 use bytes::Bytes;
 use keypact_catalog::{GroupDescriptor, PlacementState, Replication};
 use keypact_protocol::{DecodeError, NodeId, Wire};
+use keypact_replica::RENEW_MS;
 use keypact_replication::control::{Decisions, Lease, Phase, Placement};
 use keypact_shared::peers::PATIENCE_ROUND_TRIPS;
 use keypact_support::sorted::CompactSort;
 use keypact_support::units::MS;
 
 use super::group::{GroupContext, GroupController};
-use crate::replica::leader_follower::RENEW_MS;
 
 /// The lease among close nodes. Not configurable: a new catalog leader must know how long its predecessor's leases last.
 pub(super) const LEASE_NS: u64 = 4 * RENEW_MS * 1_000_000;

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use keypact_catalog::{GroupDescriptor, Placement, PlacementState};
 use keypact_protocol::{DecodeError, NodeId, Wire};
+use keypact_replica::first_view;
 use keypact_replication::gossip::{Body, Member, Message, Roster, RosterConfig, RosterRecord};
 
 use super::group::{GroupContext, GroupController};
-use crate::replica::gossip::first_view;
 
 /// Replica identities whose writes one group can hold. Each move or replaced directory uses one, until its writes are overwritten.
 pub(super) const IDENTITIES_MAX: usize = 4_096;

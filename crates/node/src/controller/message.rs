@@ -129,7 +129,7 @@ pub(super) enum Message {
         id: u64,
         replicas: Vec<ReplicaStatus>,
         residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
-        stops: Vec<crate::replica::quarantine::StoppedEntry>,
+        stops: Vec<keypact_replica::StoppedEntry>,
     },
     /// From a [stopped](super::stops) replica to the members of its group.
     StoppedAt {
@@ -150,7 +150,7 @@ pub(super) enum Message {
         id: u64,
         replicas: Vec<ReplicaStatus>,
         residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
-        stops: Vec<(crate::replica::quarantine::StoppedEntry, Option<u64>)>,
+        stops: Vec<(keypact_replica::StoppedEntry, Option<u64>)>,
     },
     /// [`Message::StoppedAt`] from a replica that cannot reload. It is answered even if the entry was refused.
     StrandedAt {

@@ -42,6 +42,7 @@ use keypact_coordination::raft::{Body, ChangeRefusal};
 use keypact_data::{Command, describe};
 use keypact_partitioning::hash::Slot;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::StoppedEntry;
 use keypact_resp::Value;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::env::notices::{Notice, Outcome};
@@ -61,7 +62,6 @@ use requests::{Origin, Requests};
 use survey::{Query, Statuses, Surveys};
 use uplink::{CatalogLeader, Uplink};
 
-use crate::replica::quarantine::StoppedEntry;
 use crate::services::Services;
 use crate::{Order, OrderRefusal};
 

@@ -8,6 +8,7 @@
 use keypact_catalog::{Catalog, Feature, Refusal, Remedy, Update, quoted};
 use keypact_data::{Command, entry};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::StoppedEntry;
 use keypact_resp::Value;
 use keypact_shared::env::notices::Module;
 use keypact_shared::peers::inquiry::Ids;
@@ -17,7 +18,6 @@ use super::message::Request;
 use super::requests::{Origin, Requests};
 use super::survey::{Query, Statuses, Surveys};
 use super::{MILLISECOND_NS, reply};
-use crate::replica::quarantine::StoppedEntry;
 use crate::services::Services;
 
 /// The tags of the watches begin here, above those of the controller's other tasks.

@@ -1,4 +1,4 @@
-//! The cluster's side of a replica that has [stopped](crate::replica::quarantine) at an entry.
+//! The cluster's side of a replica that has stopped at an entry.
 //!
 //! If another replica has applied the entry, the stopped one leaves its role to it. If none has, an operator can [refuse](super::refusals)
 //! the entry. A replica that cannot reload is replaced by an empty one on the same node, which the others then fill.

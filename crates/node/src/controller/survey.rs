@@ -2,6 +2,7 @@
 
 use keypact_catalog::Feature;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::StoppedEntry;
 use keypact_shared::ids::SessionId;
 use keypact_shared::peers::inquiry::{Inquiry, Outstanding};
 use keypact_shared::resources::capacity::spills::ResidencyFigures;
@@ -9,7 +10,6 @@ use keypact_support::sorted::SortedMap;
 
 use super::message::{Message, ReplicaStatus};
 use super::silence_limit_ns;
-use crate::replica::quarantine::StoppedEntry;
 use crate::services::Services;
 
 /// The replicas that answered, by group and node.

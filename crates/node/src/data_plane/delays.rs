@@ -1,13 +1,12 @@
 //! Reports this node's [delays](keypact_shared::peers::delays) to its peers, and has the replicas' timeouts follow those of all nodes.
 
 use keypact_catalog::Feature;
+use keypact_replica::Groups;
 use keypact_shared::api::io::Traffic;
 use keypact_shared::env::Env;
 use keypact_shared::timers::TimerKey;
 use keypact_shared::wire::slowness::DelayReport;
 use keypact_shared::wire::{Frame, Signal};
-
-use crate::groups::Groups;
 
 pub(crate) fn probe_for_stalls(env: &mut Env<'_>) {
     if let Some(due_ns) = env.shared.peers.stalls.probe(env.context.now_ns) {

@@ -2,14 +2,13 @@
 
 use keypact_catalog::{CATALOG, PlacementState, Replication};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::{CHAIN_LENGTH_MIN, Replica};
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::env::{Env, Shared};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 
 use super::DataPlane;
-use crate::replica::Replica;
-use crate::replica::chain::CHAIN_LENGTH_MIN;
 
 /// A node with this much unsent for a peer is saturating its link.
 const SATURATED_BYTES: usize = 64 << 10;

@@ -28,7 +28,7 @@ pub struct Snapshot {
     faults: SortedSet<(u64, u64, Fault)>,
     slow: SortedMap<u64, Symptom>,
     /// Each with its node.
-    pub(super) stops: Vec<(u64, super::StoppedEntry)>,
+    pub(super) stops: Vec<(u64, keypact_replica::StoppedEntry)>,
 }
 
 /// A condition of a partition: its kind, the node at fault, and the message after the partition's name.

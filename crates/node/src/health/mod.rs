@@ -25,6 +25,7 @@ pub use causes::Cause;
 pub use condition::{Condition, Health, Kind, Severity, Summary};
 pub use hosts::{CrowdedHost, HostLayout};
 pub use keypact_catalog::partition_name;
+pub use keypact_replica::StoppedEntry;
 pub use keypact_shared::peers::builds::BuildState;
 pub use keypact_shared::wire::slowness::Symptom;
 pub use layout::{KeyspaceLayout, Layout, PartitionLayout, Quorum, Site};
@@ -32,5 +33,3 @@ pub use observe::{Fault, Finding, Observation, Observer, is_rebuilding_role};
 pub use quarantine::stopped_entries;
 pub use stop::Obstacle;
 pub use tools::ToolFault;
-
-pub use crate::replica::quarantine::StoppedEntry;

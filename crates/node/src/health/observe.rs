@@ -2,6 +2,7 @@
 
 use keypact_catalog::{CATALOG, Feature};
 use keypact_protocol::{Context, GroupId, NodeId};
+use keypact_replica::{PeerProgress, Replica};
 use keypact_shared::env::Shared;
 use keypact_shared::wire::slowness::Symptom;
 use keypact_support::sorted::SortedMap;
@@ -11,8 +12,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::imports::{Imports, STATE_KEY};
 use super::tools::{Followers, ToolFault};
 use crate::Node;
-use crate::replica::Replica;
-use crate::replica::adapter::PeerProgress;
 
 /// A replica lags once it lacks an entry that was committed this many election timeouts ago. A group is stuck after the same time.
 const LIMIT_TIMEOUTS: u64 = 10;
@@ -68,7 +67,7 @@ pub struct Observation {
     pub damaged: Vec<String>,
     /// The entries at which its replicas have stopped.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
-    pub stopped: Vec<super::StoppedEntry>,
+    pub stopped: Vec<keypact_replica::StoppedEntry>,
     /// The groups whose replicas have not built their search indexes, in ascending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
     pub indexes: Vec<(u64, keypact_shared::peers::builds::BuildState)>,

@@ -1,7 +1,9 @@
 //! The conditions of replicas that have stopped at an entry.
 
+use keypact_replica::StoppedEntry;
+
 use super::assess::Verdict;
-use super::{Kind, PartitionLayout, Snapshot, StoppedEntry};
+use super::{Kind, PartitionLayout, Snapshot};
 use crate::Node;
 
 /// The entries at which the node's replicas wait for an operator.

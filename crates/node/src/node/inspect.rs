@@ -4,6 +4,7 @@ use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature, Member, PlacementState
 use keypact_coordination::raft::{Raft, Seat};
 use keypact_data::Partition;
 use keypact_protocol::{Context, GroupId, Incarnation, NodeId};
+use keypact_replica::Replica;
 use keypact_shared::api::config::NodeConfig;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::api::status::{Counters, GoneStatus, NodeStatus, Role, Status};
@@ -13,7 +14,6 @@ use super::Node;
 use super::members::Members;
 use super::replicas::Replicas;
 use crate::feed::FeedReader;
-use crate::replica::Replica;
 
 impl Node {
     /// The node's id.

@@ -3,11 +3,11 @@
 //! The holders keep the ends of their leases in monotonic time, so a command's check of a lease costs nothing more.
 
 use keypact_protocol::Context;
+use keypact_replica::Replica;
 use keypact_shared::api::io::NodeIo;
 use keypact_shared::env::Env;
 
 use super::Node;
-use crate::replica::Replica;
 
 impl Node {
     /// Takes a reading of the clocks. The node does so with each input, so only a driver that first asks it about a lease must call this.

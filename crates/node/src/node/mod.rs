@@ -21,6 +21,7 @@ mod users;
 use keypact_catalog::{Feature, MANIFEST, Member};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Context, NodeId};
+use keypact_replica::{Groups, Lifecycle, Replica, Step};
 use keypact_shared::api::io::{LogLevel, NodeIo};
 use keypact_shared::api::job::JobId;
 use keypact_shared::env::notices::{Call, Module, Notice};
@@ -39,10 +40,6 @@ use crate::command::Caller;
 use crate::controller::Controller;
 use crate::data_plane::DataPlane;
 use crate::feed::Feeds;
-use crate::groups::Groups;
-use crate::groups::lifecycle::Lifecycle;
-use crate::replica::Replica;
-use crate::replica::adapter::Step;
 use crate::search::Search;
 use crate::services::Services;
 use crate::session::Sessions;
@@ -159,7 +156,7 @@ impl Node {
             }
             self.with_sessions(context, io, |sessions, cx| sessions.flush(cx));
             self.with_controller(context, io, |controller, cx| controller.flush(cx));
-            crate::groups::pressure::flush(
+            keypact_replica::flush_pressure(
                 &mut self.plane.groups,
                 &mut Env { shared: &mut self.shared, io, context },
             );
@@ -213,7 +210,7 @@ impl Node {
                 Some(replica) => replica.on_spill_job_done(job, output, env),
                 None => env.shared.jobs.discard(output),
             },
-            (Owner::Blocks, output) => crate::groups::pressure::on_blocks_spilled(output, env),
+            (Owner::Blocks, output) => keypact_replica::on_blocks_spilled(output, env),
             (Owner::Nobody, _) => {}
             (Owner::Module(module, tag), output) => env.notify(module, Notice::JobDone { tag, output }),
             (Owner::Connection(session), output) => {

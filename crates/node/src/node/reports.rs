@@ -6,6 +6,7 @@
 
 use keypact_catalog::{CATALOG, DEFAULT, Member};
 use keypact_protocol::Context;
+use keypact_replica::{Replica, ReplicaReport, replica_status};
 use keypact_shared::api::status::{GroupStatus, SeatStatus};
 use keypact_shared::jobs::JobReport;
 use keypact_shared::resources::budgets::background::BackgroundReport;
@@ -13,8 +14,6 @@ use keypact_shared::resources::budgets::background::BackgroundReport;
 use super::Node;
 use super::replicas::Replicas;
 use crate::feed::RetentionReport;
-use crate::replica::report::ReplicaReport;
-use crate::replica::{Replica, monitor};
 use crate::session::TrackingStats;
 
 /// The role in the catalog of a node without a vote.
@@ -100,7 +99,7 @@ impl<'a> Replicas<'a> {
             missing: None,
         };
         let status = |replica: &Replica| {
-            let status = monitor::status(&replica.core, self.shared);
+            let status = replica_status(&replica.core, self.shared);
             let Some(Subscription { term, leader, applied }) = self.subscription(replica) else {
                 return status;
             };

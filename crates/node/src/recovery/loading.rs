@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use keypact_data::Loader;
 use keypact_protocol::GroupId;
+use keypact_replica::StateLoader;
 use keypact_shared::api::options::NodeOptions;
 
 use super::{NodeRecovery, StartError, spilling};
-use crate::replica::snapshots::StateLoader;
 
 /// The loading of one partition's checkpoint, which needs nothing else of the recovery.
 pub struct CheckpointLoad {

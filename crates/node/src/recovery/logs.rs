@@ -1,7 +1,7 @@
 //! Applies entries while the log is read, so that recovery holds few of them.
 //!
-//! It always does so at a [mark](crate::replica::marks). While the entries in memory exceed their limit, it also does so at a
-//! [hint](crate::replica::hints), and at Raft's commit records.
+//! It always does so at a mark. While the entries in memory exceed their limit, it also does so at a
+//! hint, and at Raft's commit records.
 //!
 //! A hint can be wrong, because an asynchronous failover replaces entries that were applied. A protocol empties its tail when it
 //! replays a record that replaces compacted entries. So the hinted entry stays in the tail, and an empty tail shows that the group's
@@ -11,11 +11,10 @@ use bytes::Bytes;
 use keypact_catalog::{CATALOG, Feature};
 use keypact_log::{CheckpointMeta, Position, Tail};
 use keypact_protocol::{GroupId, Lsn};
+use keypact_replica::{Label, Marks, decode_hints, empty_partition};
 use keypact_support::plant::NodeBug;
 
 use super::{GroupRecovery, NodeRecovery, StartError, spilling};
-use crate::replica::marks::{Label, Marks};
-use crate::replica::{self, hints};
 
 impl GroupRecovery {
     fn tail(&self) -> Option<&Tail> {
@@ -80,7 +79,7 @@ impl NodeRecovery {
 
     pub(super) fn follow_hint(&mut self, lsn: Lsn, body: &[u8]) -> Result<(), StartError> {
         let undecodable = || StartError::Record { lsn, what: String::from("a hint cannot be decoded") };
-        let (group, position) = hints::decode(body).ok_or_else(undecodable)?;
+        let (group, position) = decode_hints(body).ok_or_else(undecodable)?;
         self.shorten_log(lsn, group, position)
     }
 
@@ -103,8 +102,7 @@ impl NodeRecovery {
             return Ok(());
         }
         if recovery.partition.is_none() {
-            recovery.partition =
-                replica::empty_partition(group, self.described.group(group), &self.options.config);
+            recovery.partition = empty_partition(group, self.described.group(group), &self.options.config);
         }
         recovery.marks.get_or_insert_with(|| Marks::without_label(Lsn(entry.start_lsn)));
         recovery.relies_on_hint = true;

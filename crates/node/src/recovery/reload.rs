@@ -7,16 +7,13 @@ use keypact_catalog::MANIFEST;
 use keypact_data::Partition;
 use keypact_log::Entry;
 use keypact_protocol::{GroupId, Lsn};
+use keypact_replica::{Groups, MARKS, ReloadPlan, empty_partition, replay_entry};
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::api::stored::StoredState;
 use keypact_shared::env::Env;
 use keypact_support::plant::NodeBug;
 
 use super::NodeRecovery;
-use crate::groups::Groups;
-use crate::replica::marks::MARKS;
-use crate::replica::quarantine::ReloadPlan;
-use crate::replica::{self, entries};
 
 const INCOMPLETE: &str = "the checkpoint and the log do not lead to the entry";
 
@@ -42,7 +39,7 @@ fn load(plan: &ReloadPlan, stored: &dyn StoredState, options: NodeOptions) -> Re
     read_checkpoint(&mut recovery, group, stored)?;
     let older = read_log(&mut recovery, plan, stored)?;
     let loaded = recovery.groups.get_mut(&group).and_then(|recovered| recovered.partition.take());
-    let empty = || replica::empty_partition(group, recovery.described.group(group), &recovery.options.config);
+    let empty = || empty_partition(group, recovery.described.group(group), &recovery.options.config);
     let mut partition = loaded.or_else(empty).ok_or(INCOMPLETE)?;
 
     let spilling = recovery.spilling(group);
@@ -63,7 +60,7 @@ fn load(plan: &ReloadPlan, stored: &dyn StoredState, options: NodeOptions) -> Re
             partition.skip(entry.index(), entry.header().stamp_ms);
             continue;
         }
-        entries::replay(&mut partition, entry, &plan.refused)?;
+        replay_entry(&mut partition, entry, &plan.refused)?;
         if let Some(spilling) = &spilling {
             spilling.after_entry(&mut partition)?;
         }

@@ -5,10 +5,9 @@ use keypact_catalog::Catalog;
 use keypact_data::internal::spill::SpillArea;
 use keypact_data::{Loader, Partition};
 use keypact_protocol::GroupId;
+use keypact_replica::Manifest;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::resources::memory::Budget;
-
-use crate::groups::manifest::Manifest;
 
 /// The size of the other data is not known yet, so the values of all disk keyspaces get only this fraction of the limit.
 const LIMIT_DIVISOR: u64 = 4;

@@ -3,6 +3,7 @@
 use keypact_catalog::{Catalog, DEFAULT_KEYSPACE, Feature, GROUPS_MAX, KeyspaceId};
 use keypact_data::Command;
 use keypact_protocol::GroupId;
+use keypact_replica::count_copies;
 use keypact_resp::Value;
 use keypact_shared::api::io::Traffic;
 use keypact_shared::env::Env;
@@ -16,7 +17,6 @@ use keypact_support::units::MS;
 use super::connection::Streams;
 use super::queue::Queue;
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
-use crate::replica::monitor;
 
 /// Begins every session token. Each written group adds `-group.term.index`.
 const TOKEN_PREFIX: &str = "s1";
@@ -200,7 +200,7 @@ impl Wait {
                 match scope.common.leaders.leader(*group, scope.groups, scope.env.shared) {
                     Some((leader, _)) if leader == scope.env.id() => {
                         *copies = scope.groups.get(*group).and_then(|replica| {
-                            monitor::copies(*token, &replica.core, &replica.ownership, scope.env.shared)
+                            count_copies(*token, &replica.core, &replica.ownership, scope.env.shared)
                         });
                     }
                     Some((leader, _)) => {

@@ -12,6 +12,7 @@ use keypact_catalog::CATALOG;
 use keypact_data::internal::ReadReply;
 use keypact_data::{Command, once};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::{Admission, Candidate, Freshness, Groups, Replica, StreamHead, Turn, restore_refuses};
 use keypact_shared::api::io::Traffic;
 use keypact_shared::env::Env;
 use keypact_shared::env::burst::is_plain;
@@ -28,10 +29,6 @@ use keypact_support::table::Table;
 use keypact_support::units::MS;
 
 use super::stream::RETENTION_MARGIN_MS;
-use crate::groups::Groups;
-use crate::groups::holds::restore_refuses;
-use crate::replica::waiters::Turn;
-use crate::replica::{Admission, Candidate, Freshness, Replica, StreamHead};
 
 const STREAMS_MAX: usize = 65_536;
 /// Commands of one stream that wait for their turn. More are refused, and the sender tries again once these are answered.

@@ -5,12 +5,10 @@
 
 use keypact_catalog::{Catalog, DEFAULT, Feature, GroupDescriptor, Placement, PlacementState, ReadPolicy};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::{Groups, Replica};
 use keypact_shared::env::Shared;
 use keypact_support::plant::NodeBug;
 use keypact_support::table::Table;
-
-use crate::groups::Groups;
-use crate::replica::Replica;
 
 /// Where commands are forwarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

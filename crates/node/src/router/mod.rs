@@ -32,6 +32,7 @@ pub(crate) use fan_out::goes_key_by_key;
 use keypact_catalog::{Attachment, Catalog, Swap};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::Groups;
 use keypact_shared::api::job::JobId;
 use keypact_shared::env::completion::{Completion, Ending, Origin, Resume};
 use keypact_shared::env::{Env, Shared};
@@ -48,8 +49,6 @@ pub(crate) use milestones::Milestone;
 pub(crate) use queue::Recipient;
 use reporters::Reporters;
 pub(crate) use stream::RETENTION_MARGIN_MS;
-
-use crate::groups::Groups;
 
 /// How often waiting commands are retried and checked against their deadlines.
 const SWEEP_NS: u64 = 50 * MS;

@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use keypact_catalog::{Catalog, Feature, KeyspaceId, ReadPolicy};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::{Admission, Candidate, Freshness, Replica, StreamHead, Turn};
 use keypact_resp::Value;
 use keypact_shared::api::io::Traffic;
 use keypact_shared::env::Env;
@@ -33,8 +34,6 @@ pub(crate) use resend::RETENTION_MARGIN_MS;
 use super::leaders::Target;
 use super::queue::{Attempts, Header, Queue, Recipient, Request};
 use super::{FAST_SWEEP_NS, SWEEP_NS, Scope};
-use crate::replica::waiters::Turn;
-use crate::replica::{Admission, Candidate, Freshness, Replica, StreamHead};
 
 /// The pause before a node that refused commands is asked again in the same term.
 const BACKOFF_NS: u64 = 20 * MS;
@@ -255,7 +254,7 @@ impl Stream {
             queue.answer(self.group, &request.header, unanswered(&request.header, scope.env), scope.env);
             return *unstarted = None;
         }
-        if crate::groups::holds::restore_refuses(queue.session, &scope.env.shared.catalog, self.group) {
+        if keypact_replica::restore_refuses(queue.session, &scope.env.shared.catalog, self.group) {
             // It was routed before the restore began.
             queue.answer(self.group, &request.header, errors::loading(), scope.env);
             return *unstarted = None;

@@ -2,11 +2,11 @@
 
 use keypact_data::Partition;
 use keypact_protocol::GroupId;
+use keypact_replica::{Replica, loan_overdue_ns};
 use keypact_shared::env::notices::Notice;
 use keypact_shared::jobs::{Claim, Jobs, Lane, Owner};
 
 use super::Services;
-use crate::replica::{Replica, loan};
 
 impl Services<'_> {
     /// The budget of the main thread, which decides whether work may run there now.
@@ -55,7 +55,7 @@ impl Services<'_> {
 
     /// When a job of this cost that is submitted now becomes overdue.
     pub(crate) fn overdue_ns(&self, cost_ns: u64) -> u64 {
-        loan::overdue_ns(cost_ns, &self.env)
+        loan_overdue_ns(cost_ns, &self.env)
     }
 
     /// Whether any job waits for memory.

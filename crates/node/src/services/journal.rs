@@ -3,11 +3,10 @@
 use bytes::BufMut;
 use keypact_ordering::broadcast::Record;
 use keypact_protocol::{Lsn, Wire};
+use keypact_replica::{CHECKPOINT, Groups, JOURNAL, Order, RECORD, Recovered};
 use keypact_shared::env::Env;
 
 use super::Services;
-use crate::groups::Groups;
-use crate::groups::journal::{CHECKPOINT, JOURNAL, Order, RECORD, Recovered};
 
 pub(crate) struct TopicLog<'a, 'b> {
     groups: &'a mut Groups,

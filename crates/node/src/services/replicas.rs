@@ -7,13 +7,12 @@ use keypact_catalog::Placement;
 use keypact_coordination::raft::{self, Body, ChangeRefusal, Raft};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
+use keypact_replica::{
+    ChangeFeed, Core, LockQueue, Ownership, Replica, ReplicaReport, Step, StoppedEntry, View, draft,
+};
 use keypact_shared::env::notices::{Notice, Outcome};
 
 use super::Services;
-use crate::replica::adapter::{Step, View};
-use crate::replica::quarantine::StoppedEntry;
-use crate::replica::report::ReplicaReport;
-use crate::replica::{self, ChangeFeed, Core, LockQueue, Ownership, Replica};
 
 /// The parts of a local replica that features may read.
 #[derive(Clone, Copy)]
@@ -205,7 +204,7 @@ impl Services<'_> {
 
     /// Proposes at the local replica, ahead of the writes that scripts hold back.
     pub(crate) fn propose(&mut self, group: GroupId, tag: u64, command: &Command) {
-        let draft = replica::draft(command, &mut self.env);
+        let draft = draft(command, &mut self.env);
         self.request(group, tag, Some(draft));
     }
 

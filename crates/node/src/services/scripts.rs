@@ -2,10 +2,10 @@
 
 use keypact_data::script::{Engine, Evaluation};
 use keypact_protocol::GroupId;
+use keypact_replica::borrow_runner;
 use keypact_shared::interpreters::{Interpreters, Runner};
 
 use super::Services;
-use crate::replica::scripts::borrow_runner;
 
 impl Services<'_> {
     pub(crate) fn interpreters(&self) -> &Interpreters {

@@ -1,13 +1,11 @@
 //! The streams of changed keys for client-side caching: those that this node sends, and the replicas that report to it.
 
 use keypact_protocol::NodeId;
+use keypact_replica::{Groups, Replica, renew_subscription};
 use keypact_shared::env::Env;
 use keypact_shared::transport::tracking::Streams;
 
 use super::Services;
-use crate::groups::Groups;
-use crate::replica::Replica;
-use crate::replica::tracking::renew_subscription;
 use crate::router::reporters::Reporters;
 
 pub(crate) struct TrackingMut<'a, 'b> {

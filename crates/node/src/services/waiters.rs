@@ -2,12 +2,11 @@
 
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::{Groups, Replica, refuse_waiter};
 use keypact_shared::env::Env;
 use keypact_shared::wire::session::{Message, Position, Ticket};
 
 use super::Services;
-use crate::groups::Groups;
-use crate::replica::{Replica, waiters};
 
 pub(crate) struct LocalWaiters<'a, 'b> {
     groups: &'a mut Groups,
@@ -24,7 +23,7 @@ impl LocalWaiters<'_, '_> {
     /// Delivers a waiter's message to the local replica.
     pub(crate) fn deliver(self, group: GroupId, message: Message, command: Option<Command>) {
         let Some(replica) = self.groups.activate(group, self.env.shared) else {
-            return waiters::refuse(&message, self.env);
+            return refuse_waiter(&message, self.env);
         };
         let has_backlog = replica.has_backlog();
         let Replica { waiters, core, locks, .. } = replica;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::SearchFigures;
 use keypact_resp::Value;
 use keypact_shared::wire::Frame;
 use keypact_support::units::MS;
@@ -12,7 +13,7 @@ use super::sizes::subset;
 use super::slow_nodes::leadership;
 use super::wan::Wan;
 use crate::health::awaited_build;
-use crate::internal::{NodeBug, SearchFigures};
+use crate::internal::NodeBug;
 
 const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1 DURABILITY always"];
 /// A step of a build takes 40 of them.

@@ -1,12 +1,12 @@
 //! Jobs that take long or never end, on every replication with a log.
 
 use keypact_protocol::GroupId;
+use keypact_replica::ReplicaReport;
 use keypact_resp::Value;
 use keypact_shared::api::options::NodeOptions;
 
 use super::cluster::Cluster;
 use super::sizes::{pairs, subset};
-use crate::replica::report::ReplicaReport;
 
 const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1"];
 const UNION: &str = "ZUNIONSTORE a:union 2 a:ranks a:ranks";

@@ -5,6 +5,7 @@ use keypact_data::Command;
 use keypact_data::containment::Panic;
 use keypact_data::containment::injected::{self, IN_EDIT, IN_EXPIRY, IN_UNDO};
 use keypact_protocol::GroupId;
+use keypact_replica::{MARKS, StoppedEntry};
 use keypact_resp::Value;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::env::Env;
@@ -12,8 +13,7 @@ use keypact_support::plant::NodeBug;
 
 use super::cluster::{Cluster, command};
 use crate::Event;
-use crate::health::{StoppedEntry, stopped_entries};
-use crate::replica::marks::MARKS;
+use crate::health::stopped_entries;
 
 const RAFT: &str = "REPLICATION raft";
 const POLICIES: [&str; 3] = [RAFT, "REPLICATION chain", "REPLICATION leader-follower ACKS 1"];

@@ -1,12 +1,12 @@
 //! Readers and `MAXSTALENESS`, for every protocol with a log. Node 4 has the reader, and node 5 is its neighbor.
 
+use keypact_replica::Replica;
 use keypact_resp::Value;
 use keypact_shared::wire::Frame;
 
 use super::cluster::Cluster;
 use super::regional_placement::{cut_off, groups, located, ok, until_placed};
 use super::sizes::{pairs, subset};
-use crate::replica::Replica;
 
 const PROTOCOLS: [&str; 3] = ["raft", "chain", "leader-follower"];
 

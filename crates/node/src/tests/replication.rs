@@ -6,6 +6,7 @@ use std::rc::Rc;
 use keypact_catalog::CATALOG;
 use keypact_coordination::raft::Raft;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::quiescence_hint;
 use keypact_resp::Value;
 use keypact_shared::env::notices::Module;
 use keypact_shared::errors::has_code;
@@ -15,7 +16,6 @@ use keypact_shared::wire::message::PeerMessage;
 use super::cluster::{Cluster, encoded};
 use super::sizes::pairs;
 use crate::Event;
-use crate::replica::leader_follower::quiescence::hint;
 
 const LEASED: [&str; 2] = ["chain", "leader-follower ACKS 1"];
 
@@ -111,7 +111,7 @@ fn a_chain_does_not_quiesce_while_a_member_has_missed_an_epoch() {
         let [restarted, outdated] = [offset, 3 - offset].map(|offset| (controller + offset - 1) % 3 + 1);
         cluster.loses = Box::new(move |_, to, frame| {
             let Frame::Module { module: Module::Controller, bytes } = &frame.0 else { return false };
-            to == outdated && !(bytes.ends_with(hint::QUIESCE) && bytes.len() < 10)
+            to == outdated && !(bytes.ends_with(quiescence_hint::QUIESCE) && bytes.len() < 10)
         });
         cluster.crash(restarted, true);
         cluster.start(restarted);

@@ -1,6 +1,7 @@
 //! When checkpoints are written: by the time that the log takes to replay, before a stop, and in proportion to the log.
 
 use keypact_protocol::GroupId;
+use keypact_replica::MARKS;
 use keypact_resp::Value;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::env::Env;
@@ -8,7 +9,6 @@ use keypact_shared::env::Env;
 use super::cluster::Cluster;
 use super::sizes::{pairs, scale, subset};
 use crate::Event;
-use crate::replica::marks::MARKS;
 
 const LOGGED: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1"];
 

@@ -3,13 +3,13 @@
 use keypact_catalog::CATALOG;
 use keypact_coordination::raft::Body;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::Replica;
 use keypact_resp::Value;
 use keypact_shared::wire::Frame;
 
 use super::cluster::Cluster;
 use crate::NodeInput;
 use crate::internal::NodeBug;
-use crate::replica::Replica;
 
 fn replica(cluster: &Cluster, node: u64, group: GroupId) -> &Replica {
     cluster.nodes[&node].plane.groups.get(group).expect("the node has a replica")

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use keypact_catalog::GroupDescriptor;
 use keypact_protocol::{DecodeError, NodeId, Wire};
+use keypact_replica::{LISTED_BYTES_MAX, leader_follower_durability};
 use keypact_replication::control::{Decisions, FailoverError, Frame, Lease};
 use keypact_replication::leader_follower::{Controller, Message, Succession, SuccessionConfig};
 use keypact_resp::Value;
@@ -10,7 +11,6 @@ use keypact_resp::Value;
 use super::monitor::Leasing;
 use super::{Transfer, all_stay, distance_ms, encoded, losses, node_list, nodes, placements, send_orders};
 use crate::controller::group::{GroupContext, GroupController};
-use crate::replica::leader_follower::{LISTED_BYTES_MAX, durability};
 
 /// Epochs and losses kept per group. With the listed entries, the saved state stays below 64 KiB.
 const HISTORY_MAX: usize = 128;
@@ -82,7 +82,7 @@ impl LeaderFollowerController {
         let is_reordered = core::mem::replace(&mut self.ranking, ranking) != ranking;
         if self.version.replace(*version) != Some(*version) || is_reordered {
             let acks = usize::from(policy.acks);
-            let durability = durability(policy.durability);
+            let durability = leader_follower_durability(policy.durability);
             let decisions = self.controller.set_target(placements(cx), acks, durability, cx.now_ns);
             self.apply(&decisions, cx);
         }

@@ -8,13 +8,13 @@
 use bytes::Bytes;
 use keypact_catalog::{GroupDescriptor, Replication};
 use keypact_protocol::NodeId;
+use keypact_replica::quiescence_hint;
 use keypact_resp::Value;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
 use super::{LEASE_NS, distance_ms, lease_ns_at};
 use crate::controller::group::{GroupContext, GroupController};
-use crate::replica::leader_follower::quiescence::hint;
 
 /// One and a half renewal intervals.
 const RECENT_NS: u64 = LEASE_NS * 3 / 8;
@@ -105,7 +105,7 @@ impl Monitor {
             let contact = self.contacts.entry(node).or_default();
             if cx.now_ns >= contact.resume_ns && cx.is_alive(node) {
                 contact.resume_ns = cx.now_ns + IN_FLIGHT_NS;
-                cx.order(node, Bytes::from_static(hint::RESUME));
+                cx.order(node, Bytes::from_static(quiescence_hint::RESUME));
             }
         }
     }
@@ -130,7 +130,7 @@ impl Monitor {
         {
             self.suspended = Some((cx.now_ns, cx.descriptor.version));
             self.lease_holders(cx.descriptor)
-                .for_each(|node| cx.order(node, Bytes::from_static(hint::QUIESCE)));
+                .for_each(|node| cx.order(node, Bytes::from_static(quiescence_hint::QUIESCE)));
         }
     }
 
@@ -171,11 +171,11 @@ impl GroupController for Monitor {
         let contact = self.contacts.entry(from).or_default();
         contact.resume_ns = cx.now_ns + RECENT_NS;
         match &report[..] {
-            hint::IDLE => {
+            quiescence_hint::IDLE => {
                 contact.idle_until_ns = cx.now_ns + RECENT_NS;
                 self.suspend_if_idle(cx);
             }
-            hint::ISOLATED => self.on_isolated(from, cx),
+            quiescence_hint::ISOLATED => self.on_isolated(from, cx),
             _ => {
                 self.controller.report(from, report, cx);
                 if cx.effects.saved.is_some() {
@@ -184,7 +184,7 @@ impl GroupController for Monitor {
                 // A follower reports only while it is out of step. Its leader must not go quiet before they have met.
                 if self.lease_holders(cx.descriptor).all(|holder| holder != from) {
                     self.lease_holders(cx.descriptor)
-                        .for_each(|node| cx.order(node, Bytes::from_static(hint::RESUME)));
+                        .for_each(|node| cx.order(node, Bytes::from_static(quiescence_hint::RESUME)));
                 }
             }
         }

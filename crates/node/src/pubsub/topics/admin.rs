@@ -7,14 +7,14 @@ use keypact_catalog::{Catalog, RecordChange, System, Table, Update};
 use keypact_data::Command;
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
+use keypact_replica::Order;
 use keypact_resp::{ErrorReply, Value};
 use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
-use super::definitions::{self, Order};
 use super::wire::Frame;
-use super::{TICK_NS, deadline_ns, live_peers, tag};
+use super::{TICK_NS, deadline_ns, definitions, live_peers, tag};
 use crate::command::{Caller, Completion};
 use crate::pubsub::distance::may_be_absent;
 use crate::services::Services;

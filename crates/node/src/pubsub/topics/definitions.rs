@@ -3,20 +3,7 @@
 pub(super) use keypact_catalog::topic_of;
 use keypact_catalog::{Catalog, Table};
 use keypact_data::Command;
-
-pub(super) use crate::groups::journal::Order;
-
-impl Order {
-    pub(super) const ALL: [Order; 3] = [Order::Fifo, Order::Causal, Order::Total];
-
-    pub(super) fn name(self) -> &'static str {
-        ["fifo", "causal", "total"][self as usize]
-    }
-
-    pub(super) fn parse(text: &[u8]) -> Option<Order> {
-        Order::ALL.into_iter().find(|order| order.name().as_bytes().eq_ignore_ascii_case(text))
-    }
-}
+pub(super) use keypact_replica::Order;
 
 pub(super) fn revision(catalog: &Catalog) -> u64 {
     catalog.table_revision(Table::Topics)

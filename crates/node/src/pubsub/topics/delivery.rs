@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use keypact_catalog::Catalog;
 use keypact_protocol::Bug;
+use keypact_replica::Order;
 use keypact_resp::Value;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::interpreters::SubscriptionKind as Kind;
 use keypact_support::sorted::SortedMap;
 
-use super::definitions::{self, Order};
+use super::definitions;
 use super::wire::Batch;
 use crate::pubsub::subscriptions::Subscriptions;
 use crate::services::Services;

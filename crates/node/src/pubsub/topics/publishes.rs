@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 
 use keypact_data::Command;
 use keypact_protocol::NodeId;
+use keypact_replica::Order;
 use keypact_resp::Value;
 use keypact_shared::interpreters::SubscriptionKind as Kind;
 use keypact_shared::peers::inquiry::{Ids, Inquiry};
 use keypact_support::sorted::{SortedMap, SortedSet};
 
-use super::definitions::Order;
 use super::wire::{Batch, put_part};
 use super::{batch_bytes, deadline_ns, is_alive, live_peers, takes_broadcasts};
 use crate::command::{Caller, Completion};

@@ -5,6 +5,7 @@
 
 use keypact_catalog::Feature;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_replica::{Admission, Candidate, Replica};
 use keypact_resp::{ErrorReply, Value};
 use keypact_shared::api::io::Traffic;
 use keypact_shared::env::{Env, Shared};
@@ -13,7 +14,6 @@ use keypact_shared::jobs::progress::round_ns;
 use keypact_shared::wire::{Frame, Inquiry, Signal, StreamStatus};
 
 use super::{Route, Sent, Stream};
-use crate::replica::{Admission, Candidate, Replica};
 use crate::router::Scope;
 use crate::router::queue::{Header, Queue};
 

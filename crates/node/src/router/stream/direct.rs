@@ -4,11 +4,11 @@
 //! command is neither cloned nor moved on its way. If anything is unusual, the burst ends and the command takes the general path.
 
 use keypact_data::Command;
+use keypact_replica::{Candidate, Replica};
 use keypact_shared::env::Env;
 use keypact_shared::env::completion::{Origin, Ticket};
 
 use super::{BACKOFF_NS, Sent, Stream};
-use crate::replica::{Candidate, Replica};
 use crate::router::queue::{Attempts, Header, Queue, Request};
 use crate::router::{SWEEP_NS, Scope};
 

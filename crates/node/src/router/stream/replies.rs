@@ -2,6 +2,7 @@
 
 use keypact_data::entry;
 use keypact_protocol::NodeId;
+use keypact_replica::Replica;
 use keypact_shared::env::completion::Ending;
 use keypact_shared::errors;
 use keypact_shared::wire::Token;
@@ -9,7 +10,6 @@ use keypact_shared::wire::message::{ForwardReply, Resolution};
 
 use super::deadlines::read_retry_ms;
 use super::{Sent, Stream, envelope, unanswered};
-use crate::replica::Replica;
 use crate::router::queue::{Header, Queue, Request};
 use crate::router::{Scope, discard_ending, discard_forwarded};
 

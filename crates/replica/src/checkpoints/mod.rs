@@ -1,0 +1,429 @@
+//! Writes a replica's state to disk while commands continue.
+//!
+//! The protocol requests a checkpoint at an index. Once that index is applied, the replica either logs a [mark](crate::checkpoints::marks) or captures
+//! its state. The node's writer then asks for one chunk at a time, and the protocol is told when the file is durable.
+//!
+//! A partition that is lent cannot give the writer a chunk, so each job first encodes chunks in proportion to its own length, and the
+//! writer takes those while the next job runs.
+//!
+//! No client waits for the checkpoints of a relocation's target, so they draw on the allowance for background work.
+
+pub(crate) mod hints;
+pub(crate) mod marks;
+pub(crate) mod reload;
+pub(crate) mod replay;
+pub(crate) mod shrinking;
+pub(crate) mod snapshots;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use keypact_catalog::{CATALOG, CatalogWriter};
+use keypact_data::Partition;
+use keypact_log::CheckpointMeta;
+use keypact_shared::env::Env;
+use keypact_shared::resources::budgets::{CHUNK_BYTES, Work};
+use keypact_shared::resources::memory::{Usage, remaining_work};
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
+use keypact_support::units::MS;
+use marks::Marks;
+use replay::Replay;
+use shrinking::Shrinking;
+use snapshots::Snapshots;
+
+use crate::protocols::adapter::View;
+use crate::replica::Core;
+use crate::replica::core::loan::{Borrower, Holding, Terms};
+
+/// A checkpoint cannot read a lent partition, so each job encodes chunks first: one byte for this much of its estimated time.
+const JOB_NS_PER_BYTE: u64 = 8;
+/// The number of those chunks stays within these bounds. They may fill half of what is free of the snapshots' share of memory.
+const AHEAD_CHUNKS: (u64, u64) = (4, 256);
+/// A chunk can need all keys of a bucket encoded, which is one in 1,024 at about 150 ns each.
+const KEYS_PER_STEP_NS: u64 = 7;
+/// A checkpoint that yields to clients may use only this fraction of a turn's budget on the main thread.
+const YIELDING_DIVISOR: u64 = 8;
+
+/// A chunk, or `None` after the last, with the entries that precede it and the entries in total.
+pub(crate) type Encoded = (Option<Bytes>, (u64, u64));
+
+pub struct Checkpoints {
+    pub(crate) marks: Marks,
+    pub(crate) replay: Replay,
+    pub shrinking: Shrinking,
+    /// A requested checkpoint and its index, until that index is applied.
+    requested: Option<(Bytes, u64)>,
+    writing: Option<Checkpoint>,
+    /// The number of the last checkpoint that was completed since the start.
+    last_number: u64,
+}
+
+struct Checkpoint {
+    meta: Bytes,
+    /// The metadata as the file has it.
+    stored_meta: Bytes,
+    /// The file has chunks of a capture that was lost, and must begin again.
+    must_restart: bool,
+    index: u64,
+    /// Counts the node's checkpoints in the order of their capture.
+    number: u64,
+    /// Whether the protocol waits for it.
+    is_requested: bool,
+    catalog: CatalogWriter,
+    /// Chunks that jobs have encoded.
+    ahead: VecDeque<Encoded>,
+    /// The writer waits for a chunk that a job must encode, or whose values a job reads.
+    is_awaited: bool,
+    /// The writer waits for a chunk that the allowance for background work admits only at `resume_ns`.
+    is_paused: bool,
+    resume_ns: u64,
+    /// The writer has asked for a chunk, so the checkpoint no longer waits for others.
+    has_begun: bool,
+    is_finished: bool,
+    captured_ns: u64,
+    written_bytes: usize,
+    /// The size of the group's log at capture.
+    log_bytes: usize,
+    /// Entries written, and entries in total.
+    progress: (u64, u64),
+    /// The size of the data at capture.
+    data_bytes: u64,
+}
+
+impl Checkpoint {
+    /// What it uses of the memory budget, given the current size of the log.
+    fn usage(&self, log_bytes: usize) -> Usage {
+        let size = self.data_bytes;
+        let (done, total) = self.progress;
+        // A write replaces about as many bytes as it logs.
+        let replaced = (log_bytes.saturating_sub(self.log_bytes) as u64).min(size);
+        // The eighth stands for the final sync. Gossip does not count its entries.
+        let work = match total {
+            0 => remaining_work(size, self.written_bytes as u64),
+            _ => {
+                size / 8
+                    + (u128::from(size) * u128::from(total.saturating_sub(done)) / u128::from(total)) as u64
+            }
+        };
+        let ahead = self.ahead.iter().flat_map(|(chunk, _)| chunk).map(|chunk| chunk.len() as u64).sum();
+        Usage { replaced, duplicated: ahead, work: CHUNK_BYTES as u64 + work, ..Usage::default() }
+    }
+}
+
+fn encode(partition: &mut Partition, chunk_bytes: usize) -> Encoded {
+    let progress = partition.snapshot_progress().unwrap_or((1, 1));
+    (partition.next_chunk(chunk_bytes), progress)
+}
+
+/// The estimated time of the longest step of encoding: a bucket, or a value of average size.
+fn step_ns(partition: &Partition) -> u64 {
+    let keys = partition.len() as u64;
+    (keys / KEYS_PER_STEP_NS).max((partition.memory_bytes() / keys.max(1)).min(64 << 20) / 8)
+}
+
+/// Whether the checkpoint is background work: no client uses the group yet, and neither its log nor others will soon have to wait for it.
+fn is_background(core: &Core, env: &Env<'_>) -> bool {
+    core.partition.exists()
+        && env.shared.catalog.topology().relocations().is_filling(core.group)
+        && core.view.log_bytes <= core.view.checkpoint_due_bytes / 2 * 3
+        && !env.shared.memory.is_tight()
+        && !env.shared.is_leaving
+}
+
+/// Encodes up to `count` chunks, in a job.
+pub(crate) fn encode_ahead(partition: &mut Partition, count: usize, chunk_bytes: usize) -> Vec<Encoded> {
+    let mut chunks: Vec<Encoded> = Vec::new();
+    while chunks.len() < count
+        && chunks.last().is_none_or(|(chunk, _)| chunk.is_some())
+        && partition.walker().prepare_chunk(chunk_bytes, true)
+    {
+        chunks.push(encode(partition, chunk_bytes));
+    }
+    chunks
+}
+
+impl Checkpoints {
+    pub(crate) fn new(marks: Marks) -> Checkpoints {
+        Checkpoints {
+            marks,
+            replay: Replay::default(),
+            shrinking: Shrinking::default(),
+            requested: None,
+            writing: None,
+            last_number: 0,
+        }
+    }
+
+    /// Whether writes must wait. Once the log is twice its checkpoint threshold, it may fill its remaining capacity only as fast as the
+    /// checkpoint is written. Writers then slow down instead of hitting the limit and being refused.
+    #[inline]
+    pub(crate) fn holds_back_log(&self, view: &View, limit_bytes: usize) -> bool {
+        self.writing.as_ref().is_some_and(|checkpoint| {
+            let free = (2 * view.checkpoint_due_bytes).min(limit_bytes / 4 * 3);
+            let (done, total) = checkpoint.progress;
+            // The last eighth is for entries already proposed, and for the time that the final sync takes.
+            let capacity = (limit_bytes / 8 * 7).saturating_sub(checkpoint.log_bytes) as u128;
+            let allowed = || (capacity * u128::from(done.min(total)) / u128::from(total.max(1))) as usize;
+            free > 0 && view.log_bytes > free && view.log_bytes > checkpoint.log_bytes + allowed()
+        })
+    }
+
+    /// What the checkpoint that is being written uses of the memory budget, given the current size of the log.
+    pub(crate) fn usage(&self, log_bytes: usize) -> Usage {
+        self.writing.as_ref().map_or_else(Usage::default, |checkpoint| checkpoint.usage(log_bytes))
+    }
+
+    /// The index at which a requested checkpoint is to be captured.
+    pub(crate) fn requested_index(&self) -> Option<u64> {
+        self.requested.as_ref().map(|(_, index)| *index)
+    }
+
+    pub(crate) fn is_writing(&self) -> bool {
+        self.writing.is_some()
+    }
+
+    /// The replay that a new checkpoint would save; 0 unless one can begin and is worth its cost.
+    #[inline]
+    pub(crate) fn avoidable_replay_ns(&self, core: &Core) -> u64 {
+        if self.is_in_progress() { 0 } else { self.replay.avoidable_ns(core) }
+    }
+
+    /// Whether a checkpoint is being written, or waits for its index to be applied.
+    pub fn is_in_progress(&self) -> bool {
+        self.writing.is_some() || self.requested.is_some()
+    }
+
+    /// Whether the checkpoint on disk has all data that the replica had when the node had captured `checkpoints` of them.
+    /// Gossip does not tell whether it has changed, but declines a request unless it has; `was_asked` means that it has had one.
+    pub fn is_saved_since(
+        &self,
+        checkpoints: u64,
+        was_asked: bool,
+        core: &Core,
+        snapshots: &Snapshots,
+    ) -> bool {
+        let is_unchanged = match core.statistics() {
+            Some(figures) => {
+                figures.changes == 0 || (core.view.log_bytes == 0 && !self.marks.is_ahead_of_checkpoint())
+            }
+            None => was_asked,
+        };
+        self.last_number > checkpoints
+            || (is_unchanged && !self.is_in_progress() && !snapshots.is_installing())
+    }
+
+    /// The gate may still hold deliveries that belong in the checkpoint, so it is captured when its index is applied.
+    pub(crate) fn request(
+        &mut self,
+        meta: Bytes,
+        core: &mut Core,
+        snapshots: &mut Snapshots,
+        env: &mut Env<'_>,
+    ) {
+        let is_writing = self.writing.as_ref().is_some_and(|checkpoint| checkpoint.is_requested);
+        assert!(!is_writing && self.requested.is_none(), "one checkpoint at a time");
+        let decoded = CheckpointMeta::decode(&meta).filter(|_| core.adapter.own_state().is_none());
+        self.requested = Some((meta, decoded.map_or(0, |meta| meta.position.index)));
+        self.capture_if_due(core, snapshots, env);
+    }
+
+    #[inline(always)]
+    pub(crate) fn capture_if_due(&mut self, core: &mut Core, snapshots: &mut Snapshots, env: &mut Env<'_>) {
+        if self.requested.is_some() {
+            self.capture_if_applied(core, snapshots, env);
+        }
+    }
+
+    fn capture_if_applied(&mut self, core: &mut Core, snapshots: &mut Snapshots, env: &mut Env<'_>) {
+        let is_due = |index: u64| match &core.partition {
+            // The catalog may be ahead of its checkpoint's index, so a request can wait for a rewrite.
+            Holding::Absent => self.writing.is_none() && index <= env.shared.catalog.applied_index(),
+            Holding::Here(partition) => index <= partition.applied_index(),
+            Holding::Lent(_) => false,
+        };
+        if let Some((meta, index)) = self.requested.take_if(|(_, index)| is_due(*index)) {
+            // A protocol requests no checkpoint while it receives a snapshot, so it has given that up.
+            snapshots.abandon_install(&mut env.shared.jobs);
+            if !self.marks.mark_instead(&meta, index, self.writing.is_some(), core, env) {
+                self.capture(meta, index, true, core, env);
+            }
+        }
+    }
+
+    /// Writes a needed checkpoint if no entry follows the last mark. The protocol would not request it, since it has one there.
+    ///
+    /// `is_busy` means that a snapshot is being installed, or that work waits for a job.
+    #[inline]
+    pub(crate) fn capture_at_last_mark(&mut self, is_busy: bool, core: &mut Core, env: &mut Env<'_>) {
+        if let Some((meta, index)) = self.marks.due_for_checkpoint(core)
+            && !(self.is_in_progress() || is_busy)
+        {
+            self.capture(meta.clone(), *index, false, core, env);
+        }
+    }
+
+    /// Writes the catalog's checkpoint again at the same index, unless Raft has delivered entries since and so can request a later one.
+    /// A node without a vote gets no further entries through Raft.
+    pub(crate) fn rewrite_catalog(&mut self, core: &mut Core, env: &mut Env<'_>) {
+        let Some((raft, tail)) = core.raft().zip(core.adapter.tail()) else { return };
+        let meta = raft.delivered_meta();
+        let base = tail.base();
+        if CheckpointMeta::decode(&meta).is_some_and(|delivered| delivered.position == base) {
+            self.capture(meta, base.index, false, core, env);
+        }
+    }
+
+    /// Whether a checkpoint is being written that the protocol has not requested.
+    pub(crate) fn is_writing_unrequested(&self) -> bool {
+        self.writing.as_ref().is_some_and(|checkpoint| !checkpoint.is_requested)
+    }
+
+    fn capture(&mut self, meta: Bytes, index: u64, is_requested: bool, core: &mut Core, env: &mut Env<'_>) {
+        assert!(self.writing.is_none(), "one checkpoint at a time");
+        if let Some(partition) = core.partition.here_mut() {
+            partition.begin_snapshot();
+        }
+        env.shared.counters.checkpoints += 1;
+        let stored_meta = self.marks.label_checkpoint(meta.clone(), core, env.shared);
+        self.writing = Some(Checkpoint {
+            meta,
+            stored_meta: stored_meta.clone(),
+            must_restart: false,
+            index,
+            number: env.shared.counters.checkpoints,
+            is_requested,
+            catalog: if core.group == CATALOG {
+                env.shared.catalog.to_chunks()
+            } else {
+                CatalogWriter::default()
+            },
+            ahead: VecDeque::new(),
+            is_awaited: false,
+            is_paused: false,
+            resume_ns: 0,
+            has_begun: false,
+            is_finished: false,
+            captured_ns: env.now_ns(),
+            written_bytes: 0,
+            log_bytes: core.view.log_bytes,
+            progress: (0, core.partition.exists().into()),
+            data_bytes: core.checkpoint_bytes(),
+        });
+        self.replay.on_captured(core.applied_cost_ns);
+        env.shared.budgets.queue_checkpoint(core.group, stored_meta, env.io);
+    }
+
+    /// Forgets the chunks of a partition whose state is lost. Returns the index at which a reload must capture the state again.
+    pub(crate) fn lose_capture(&mut self) -> Option<u64> {
+        let checkpoint = self.writing.as_mut().filter(|checkpoint| !checkpoint.is_finished)?;
+        checkpoint.ahead.clear();
+        checkpoint.must_restart |= core::mem::take(&mut checkpoint.written_bytes) > 0;
+        Some(checkpoint.index)
+    }
+
+    /// How many chunks a job of this cost encodes before its own work.
+    pub(crate) fn chunks_to_encode(&self, cost_ns: u64, env: &Env<'_>) -> usize {
+        let Some(checkpoint) = self.writing.as_ref().filter(|it| it.has_begun && !it.is_finished) else {
+            return 0;
+        };
+        let memory = &env.shared.memory;
+        let chunk_bytes = CHUNK_BYTES as u64;
+        let wanted = (cost_ns / JOB_NS_PER_BYTE / chunk_bytes).clamp(AHEAD_CHUNKS.0, AHEAD_CHUNKS.1);
+        let missing = (wanted as usize).saturating_sub(checkpoint.ahead.len());
+        let fitting = (1..=missing).take_while(|count| memory.may_duplicate(2 * *count as u64 * chunk_bytes));
+        fitting.count().max(checkpoint.ahead.is_empty().into())
+    }
+
+    /// Takes the chunks that a job has encoded.
+    pub(crate) fn take_encoded(&mut self, chunks: Vec<Encoded>, core: &mut Core, env: &mut Env<'_>) {
+        let Some(checkpoint) = &mut self.writing else { return };
+        checkpoint.ahead.extend(chunks);
+        if checkpoint.is_awaited {
+            self.write_chunk(core, env);
+        }
+    }
+
+    /// Starts a job only to encode chunks, if the writer waits and no other job has begun.
+    pub(crate) fn lend_if_awaited(&self, core: &mut Core, env: &mut Env<'_>) {
+        if self.writing.as_ref().is_some_and(|checkpoint| checkpoint.is_awaited)
+            && let Some(partition) =
+                core.partition.here().filter(|partition| !partition.walks().snapshot_awaits_disk())
+        {
+            core.lend(Terms::new(Borrower::Checkpoint, step_ns(partition), self, env), env, |_| ());
+        }
+    }
+
+    /// Continues a checkpoint that waits for the allowance, if its time has come.
+    pub(crate) fn resume(&mut self, core: &mut Core, env: &mut Env<'_>) {
+        if self.writing.as_ref().is_some_and(|checkpoint| checkpoint.is_paused) {
+            self.write_chunk(core, env);
+        }
+    }
+
+    pub fn write_chunk(&mut self, core: &mut Core, env: &mut Env<'_>) {
+        let Some(checkpoint) = self.writing.as_mut().filter(|it| !it.is_finished) else {
+            return;
+        };
+        if core::mem::take(&mut checkpoint.must_restart) {
+            checkpoint.is_awaited = false;
+            checkpoint.is_paused = false;
+            return env.io.checkpoint_begin(core.group, checkpoint.stored_meta.clone());
+        }
+        let is_background = is_background(core, env);
+        checkpoint.is_paused = is_background && env.now_ns() < checkpoint.resume_ns;
+        (checkpoint.has_begun, checkpoint.is_awaited) = (true, !checkpoint.is_paused);
+        if checkpoint.is_paused {
+            let timer = TimerKey::Replica(core.group, ReplicaTimer::Background);
+            env.shared.timers.set_no_later(timer, checkpoint.resume_ns);
+            return env.shared.budgets.yield_checkpoint(core.group, env.io);
+        }
+        let yields = is_background && env.shared.budgets.background.is_yielding();
+        let inline_ns = env.shared.options.inline_budget_ns / if yields { YIELDING_DIVISOR } else { 1 };
+        let (chunk, progress) = match (checkpoint.ahead.pop_front(), &mut core.partition) {
+            (Some(encoded), _) => encoded,
+            (None, Holding::Here(partition)) if step_ns(partition) <= inline_ns => {
+                let chunk_bytes = env.shared.options.checkpoint_chunk_bytes.min(CHUNK_BYTES);
+                if !partition.walker().prepare_chunk(chunk_bytes, false) {
+                    return;
+                }
+                encode(partition, chunk_bytes)
+            }
+            (None, Holding::Here(_) | Holding::Lent(_)) => {
+                return env.shared.budgets.yield_checkpoint(core.group, env.io);
+            }
+            (None, Holding::Absent) => match core.adapter.own_state_mut() {
+                Some(state) => (state.next_chunk(CHUNK_BYTES), (0, 0)),
+                None => (checkpoint.catalog.next(), (0, 0)),
+            },
+        };
+        checkpoint.is_awaited = false;
+        checkpoint.is_finished = chunk.is_none();
+        checkpoint.progress = progress;
+        checkpoint.written_bytes += chunk.as_ref().map_or(0, Bytes::len);
+        if let Some(chunk) = chunk.as_ref().filter(|_| is_background) {
+            checkpoint.resume_ns = env.charge_background(Work::Chunk(chunk.len()));
+        }
+        match chunk {
+            Some(chunk) => env.io.checkpoint_chunk(core.group, chunk),
+            None => env.io.checkpoint_finish(core.group),
+        }
+    }
+
+    /// Ends the checkpoint that is being written, which has become durable. Returns its metadata if the protocol waits for it.
+    pub(crate) fn finish(&mut self, core: &mut Core, env: &mut Env<'_>) -> Option<Bytes> {
+        let checkpoint = self.writing.take()?;
+        self.last_number = checkpoint.number;
+        let Checkpoint { meta, index, is_requested, captured_ns, written_bytes, data_bytes, .. } = checkpoint;
+        env.shared.budgets.end_checkpoint(core.group, env.io);
+        let took_ms = env.now_ns().saturating_sub(captured_ns) / MS;
+        env.log_group(
+            "checkpoint",
+            core.group,
+            format_args!("wrote a checkpoint at index {index}: {written_bytes} bytes in {took_ms} ms"),
+        );
+        self.replay.on_checkpointed();
+        self.shrinking.on_stored(data_bytes);
+        self.marks.follow_checkpoint(index, core, env);
+        is_requested.then_some(meta)
+    }
+}

@@ -1,0 +1,283 @@
+//! A replica's part in the node's memory budget: what it is charged, and when its log is closed or retained.
+//!
+//! At each flush the replica reports the memory of its log, checkpoint, snapshot and backlog. While the budget is tight, its log takes no
+//! new entries. While a peer [catches up](crate::protocols::catch_up) from a snapshot, the log is retained for it, and writes are paced so that the
+//! transfer ends before the log is full.
+
+pub(crate) mod eviction;
+pub(crate) mod misses;
+pub(crate) mod old_values;
+pub(crate) mod residency;
+
+use bytes::Bytes;
+use keypact_catalog::{CATALOG, Durability};
+use keypact_log::Tail;
+use keypact_protocol::{NodeId, SnapshotChunk};
+use keypact_shared::env::Env;
+use keypact_shared::resources::memory::{Memory, Pacer, Usage};
+use keypact_shared::timers::{ReplicaTimer, TimerKey};
+use keypact_support::units::MS;
+use old_values::OldValues;
+
+use crate::checkpoints::Checkpoints;
+use crate::checkpoints::hints::Hints;
+use crate::checkpoints::snapshots::Snapshots;
+use crate::protocols::catch_up::CatchUps;
+use crate::protocols::readers::shipping::Shipping;
+use crate::replica::Core;
+use crate::searches::Searches;
+
+/// How often the log is repacked, and how often a replica that is paced or retains its log looks again.
+const REVIEW_NS: u64 = 50 * MS;
+
+/// About what a feed of this size takes besides its blocks: the buffer of its open segment, and 256 bytes for each sealed one.
+#[inline]
+pub(crate) fn fixed_feed_bytes(feed_bytes: u64) -> u64 {
+    feed_bytes.min(96 << 10) + feed_bytes / 256
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Account {
+    usage: Usage,
+    /// Whether the replica takes no new entries at the moment.
+    pub(crate) is_paced: bool,
+    catch_ups: CatchUps,
+    /// Peers whose snapshot begins when the checkpoint in progress, which would outdate it, has ended.
+    awaiting_checkpoint: Vec<NodeId>,
+    /// The work that remains for them, as of the last flush.
+    catch_up_work: u64,
+    /// Keeps a retained log below `tail_limit_bytes`, where the protocol would stop retaining it.
+    pacer: Pacer,
+    pacer_limit: u64,
+    /// The applied index at the last forced checkpoint. Another one would release nothing.
+    forced_index: u64,
+    next_repack_ns: u64,
+    old_values: OldValues,
+    /// The large values that only the checkpoint still has in memory, when the partition was last here.
+    checkpoint_pending_bytes: u64,
+    hints: Hints,
+}
+
+impl Account {
+    /// Opens or closes the log for the coming batch. A leader's clients wait; a follower takes no entries, and gets them again.
+    #[inline]
+    pub(crate) fn follow_budget(
+        &mut self,
+        core: &mut Core,
+        searches: &Searches,
+        shared: &keypact_shared::env::Shared,
+    ) {
+        let leads = core.leads();
+        let memory = &shared.memory;
+        // A follower that falls behind may need a snapshot, so it waits longer, unless it must slow its chain for a peer.
+        let may_wait = leads || self.catch_up_work > 0 || memory.is_nearly_full();
+        let must_wait = (memory.holds_back(&self.usage, leads) && may_wait)
+            || memory.awaits_blocks(&self.usage)
+            || self.old_values.holds_back_writes()
+            || searches.is_behind()
+            || core.is_left_behind
+            || (shared.spills.is_behind && shared.spills.groups.contains(&core.group))
+            || self.pacer.holds_back(self.pacer_limit, core.view.log_bytes as u64, leads);
+        let is_paced = must_wait && !needs_entry_to_notice_hang(core, shared);
+        if is_paced && leads && seems_to_hang(shared) {
+            core.adapter.await_deferred_sync();
+        }
+        if (core::mem::replace(&mut self.is_paced, is_paced) || is_paced)
+            && let Some(tail) = core.adapter.tail_mut()
+        {
+            tail.set_closed(is_paced && !leads);
+        }
+    }
+
+    /// Whether writes may be waiting for a peer's progress, or for the memory of the entries that it acknowledges.
+    #[inline]
+    pub(crate) fn follows_acknowledgements(&self, memory: &Memory) -> bool {
+        self.is_paced || self.catch_up_work > 0 || !self.awaiting_checkpoint.is_empty() || memory.is_tight()
+    }
+
+    /// The first chunk is being read for a peer.
+    pub(crate) fn expect_transfer(&mut self, to: NodeId, core: &Core, now_ns: u64) {
+        if !self.catch_ups.contains(to) {
+            self.catch_ups.begin(to, Bytes::new(), core.checkpoint_bytes(), now_ns);
+        }
+    }
+
+    /// A chunk was read for a peer, or could not be.
+    pub(crate) fn follow_transfer(
+        &mut self,
+        to: NodeId,
+        chunk: Option<&SnapshotChunk>,
+        core: &Core,
+        now_ns: u64,
+    ) {
+        let Some(chunk) = chunk else { return self.catch_ups.forget(to) };
+        self.catch_ups.on_chunk(to, chunk, core.checkpoint_bytes(), core.view.last, now_ns);
+    }
+
+    pub(crate) fn send_after_checkpoint(&mut self, to: NodeId) {
+        if !self.awaiting_checkpoint.contains(&to) {
+            self.awaiting_checkpoint.push(to);
+        }
+    }
+
+    /// The peers whose snapshot has waited for the checkpoint that has just ended.
+    pub(crate) fn take_awaited_transfers(&mut self) -> Vec<NodeId> {
+        core::mem::take(&mut self.awaiting_checkpoint)
+    }
+
+    pub(crate) fn forget_transfer(&mut self, to: NodeId) {
+        self.catch_ups.forget(to);
+    }
+
+    /// Decides whether the next flush may begin a checkpoint, and repacks the log.
+    pub(crate) fn manage_log(&mut self, core: &mut Core, checkpoints: &Checkpoints, env: &mut Env<'_>) {
+        if core.group == CATALOG {
+            return;
+        }
+        let memory = &env.shared.memory;
+        let now_ns = env.now_ns();
+        let matched = |peer| core.adapter.matched(peer).filter(|_| env.shared.peers.is_alive(peer));
+        self.catch_ups.update(matched, core.view.last, now_ns);
+        let work = if memory.is_exceeded() { 0 } else { self.catch_ups.work(now_ns) };
+        let done = core::mem::replace(&mut self.catch_up_work, work).saturating_sub(work);
+        self.pacer_limit = env.config().tail_limit_bytes as u64 / 4 * 3;
+        self.pacer.update(self.pacer_limit, core.view.log_bytes as u64, work, done);
+        // A transfer that waits for a checkpoint to begin must not also postpone it.
+        let blocks_transfer = !self.awaiting_checkpoint.is_empty()
+            && checkpoints.marks.is_ahead_of_checkpoint()
+            && !checkpoints.is_writing();
+        let Some(tail) = core.adapter.tail_mut() else { return };
+        tail.set_retained(if work > 0 && !blocks_transfer {
+            Some(true)
+        } else {
+            (blocks_transfer || memory.is_tight()).then_some(false)
+        });
+        if now_ns >= self.next_repack_ns {
+            self.next_repack_ns = now_ns + REVIEW_NS;
+            tail.repack();
+        }
+        let discarded = tail.take_discarded();
+        if !discarded.is_empty() {
+            env.shared.jobs.discard(discarded);
+        }
+    }
+
+    /// Reports the replica's usage to the budget.
+    pub(crate) fn report(
+        &mut self,
+        core: &mut Core,
+        checkpoints: &Checkpoints,
+        snapshots: &Snapshots,
+        shipping: &Shipping,
+        searches: &Searches,
+        env: &mut Env<'_>,
+    ) {
+        if core.group == CATALOG {
+            return;
+        }
+        self.old_values.update(core, env);
+        if !checkpoints.is_writing() {
+            self.checkpoint_pending_bytes = 0;
+        } else if let Some(partition) = core.partition() {
+            self.checkpoint_pending_bytes = partition.storage().snapshot_pending_bytes();
+        }
+        self.set_usage(self.measure(core, checkpoints, snapshots, shipping, env.now_ns()), env);
+        self.hints.follow_log(self.usage.charged, core, env);
+        if self.usage.feeds > 0
+            && let Some((partition, area)) = core.partition_mut().zip(env.shared.options.spill_area.as_ref())
+        {
+            partition.feed_mut().allow_spills(area);
+        }
+        self.follow_budget(core, searches, env.shared);
+        if self.is_paced || self.catch_up_work > 0 {
+            let key = TimerKey::Replica(core.group, ReplicaTimer::Background);
+            env.shared.timers.set_no_later(key, env.context.now_ns + REVIEW_NS);
+        }
+    }
+
+    pub(crate) fn set_usage(&mut self, usage: Usage, env: &mut Env<'_>) {
+        let old = core::mem::replace(&mut self.usage, usage);
+        let shared = &mut *env.shared;
+        shared.memory.account(&old, &usage, &shared.options, shared.used_memory);
+    }
+
+    /// The size of the readers' backlog at the last flush.
+    pub(crate) fn backlog_bytes(&self) -> u64 {
+        self.usage.backlog
+    }
+
+    fn measure(
+        &self,
+        core: &Core,
+        checkpoints: &Checkpoints,
+        snapshots: &Snapshots,
+        shipping: &Shipping,
+        now_ns: u64,
+    ) -> Usage {
+        let mut usage = Usage { replicas: 1, ..snapshots.usage(checkpoints.usage(core.view.log_bytes)) };
+        usage.replaced += self.checkpoint_pending_bytes;
+        if let Some(tail) = core.adapter.tail() {
+            let with_slots =
+                |bytes: usize, entries: u64| bytes as u64 + entries * Tail::ENTRY_OVERHEAD_BYTES as u64;
+            usage.resident = with_slots(tail.len_bytes(), tail.len() as u64);
+            // Recovery also loads the entries that Raft keeps only on disk. It has the whole budget for them, not just the logs' share.
+            let on_disk = core.raft().map_or(0, |raft| with_slots(raft.log_bytes(), raft.log_entries()));
+            // In a disk keyspace, the values of those entries then take as much again until they are spilled.
+            let is_on_disk = core.descriptor.as_ref().is_some_and(|it| it.policy.is_on_disk());
+            let recovered = if is_on_disk { 2 * on_disk.max(usage.resident) } else { on_disk };
+            usage.charged = (usage.resident + usage.replaced).max(recovered / 4 * 3);
+        } else if let Some(state) = core.adapter.own_state() {
+            let own = state.usage(now_ns);
+            usage = Usage { work: usage.work + own.work, replicas: 1, ..own };
+        }
+        usage.backlog = shipping.bytes();
+        usage.feeds = fixed_feed_bytes(core.feed_bytes());
+        if let Some(storage) = core.partition().map(|partition| partition.storage()) {
+            usage.tokens = storage.token_bytes();
+            usage.kept_replies = storage.kept_reply_bytes();
+            usage.staged = storage.staged_bytes().saturating_sub(usage.resident);
+        } else {
+            usage.tokens = self.usage.tokens;
+            usage.kept_replies = self.usage.kept_replies;
+            usage.staged = self.usage.staged;
+        }
+        usage.old_values = self.old_values.bytes();
+        usage.duplicated += usage.backlog;
+        usage.work += u64::from(checkpoints.marks.is_pending());
+        if self.catch_up_work > 0 {
+            // Capacity must be left for the checkpoint that follows.
+            usage.work += self.catch_up_work + core.checkpoint_bytes();
+        }
+        usage.releasing = if usage.work > 0 || !core.partition.exists() { usage.charged } else { 0 };
+        usage
+    }
+
+    /// What a checkpoint would release, if one can begin now and is worth its cost.
+    pub(crate) fn releasable_log_bytes(&self, core: &Core, memory: &Memory) -> Option<u64> {
+        let Account { usage, forced_index, .. } = self;
+        (usage.releasing == 0 && memory.is_long(usage) && core.applied_index() != *forced_index)
+            .then_some(usage.charged)
+    }
+
+    pub(crate) fn note_forced_checkpoint(&mut self, core: &Core, memory: &mut Memory) {
+        self.forced_index = core.applied_index();
+        memory.forced_checkpoints += 1;
+    }
+}
+
+#[cold]
+fn seems_to_hang(shared: &keypact_shared::env::Shared) -> bool {
+    shared.peers.delays.hangs_alone(shared.options.config.disk_hang_ms / 2)
+}
+
+/// Whether the replica must take one more batch despite the budget, because its group depends on a disk that seems to hang.
+///
+/// Such a disk releases no memory, and a protocol gives up its role only when a write of its own is overdue.
+#[cold]
+fn needs_entry_to_notice_hang(core: &Core, shared: &keypact_shared::env::Shared) -> bool {
+    seems_to_hang(shared)
+        && (core.leads() || core.adapter.chain_position().is_some())
+        && !core.is_left_behind
+        && core.descriptor.as_ref().is_some_and(|group| group.policy.durability != Durability::None)
+        && core.adapter.tail().is_some_and(|tail| tail.durable_index() == tail.last().index)
+}

@@ -1,0 +1,43 @@
+//! Tells the protocol where the members are, and which of them can be reached.
+
+use keypact_catalog::Feature;
+use keypact_replication::gossip::{Link, Member};
+use keypact_shared::wire::capacity::DiskSpace;
+use keypact_support::sorted::CompactSort;
+use keypact_support::units::MS;
+
+use super::GossipAdapter;
+use crate::protocols::adapter::Effects;
+
+/// Links are described again after this long, and in each new view.
+const REFRESH_NS: u64 = 50 * MS;
+/// Stands for a round trip that has not been measured.
+const UNKNOWN_ROUND_TRIP_NS: u64 = 400 * MS;
+
+impl GossipAdapter {
+    pub(super) fn follow_links(&mut self, fx: &Effects<'_>) {
+        let protocol = self.host.protocol();
+        let shared = &*fx.shared;
+        let view = protocol.view();
+        let catalog = &shared.catalog;
+        let period = (view.number, fx.context().now_ns / REFRESH_NS);
+        if core::mem::replace(&mut self.links_period, period) == period
+            || !catalog.supports(Feature::GossipRelays)
+        {
+            return;
+        }
+        let mut regions: Vec<&str> = view.members.iter().map(|row| catalog.region_of(row.node)).collect();
+        regions.compact_sort();
+        let link = |&Member { node, .. }: &Member| Link {
+            node,
+            region: regions.partition_point(|name| *name < catalog.region_of(node)),
+            is_edge: catalog.is_edge(node),
+            is_up: node == protocol.config().id || shared.peers.is_alive(node),
+            is_full: shared.disk_space(node) != DiskSpace::Ample,
+            round_trip_ns: shared.peers.round_trip_ns(node).unwrap_or(UNKNOWN_ROUND_TRIP_NS),
+        };
+        let links: Vec<Link> = view.members.iter().map(link).collect();
+        self.peers.follow_links(&links, fx.context().now_ns);
+        self.host.protocol_mut().set_links(links);
+    }
+}

@@ -1,0 +1,11 @@
+//! The adapters that join each replication protocol to a replica. Nothing else distinguishes between protocols.
+
+pub(crate) mod adapter;
+pub(crate) mod catch_up;
+pub(crate) mod chain;
+pub(crate) mod external;
+pub(crate) mod gossip;
+pub(crate) mod host;
+pub(crate) mod leader_follower;
+pub(crate) mod raft;
+pub(crate) mod readers;
