@@ -2,9 +2,8 @@
 
 use keypact_catalog::Feature;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::ids::SessionId;
-
-use crate::services::Services;
 
 /// A client's command that is owed a reply.
 #[derive(Clone, Copy, Debug)]

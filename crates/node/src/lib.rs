@@ -23,7 +23,6 @@ pub mod backup;
 mod command;
 mod compat;
 mod controller;
-mod data_plane;
 mod event;
 mod feed;
 #[doc(hidden)]
@@ -31,10 +30,8 @@ mod health;
 mod node;
 mod pubsub;
 mod recovery;
-mod router;
 mod scheduler;
 mod search;
-mod services;
 mod session;
 mod transaction;
 

@@ -8,6 +8,7 @@ use keypact_data::Command;
 use keypact_data::acl::{DEFAULT_USER, Denial, User};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::api::io::Traffic;
 use keypact_shared::env::notices::Notice;
 use keypact_shared::ids::SessionId;
@@ -15,7 +16,6 @@ use keypact_shared::peers::inquiry::Outstanding;
 use keypact_support::sorted::SortedSet;
 
 use crate::command::require_upgrade;
-use crate::services::Services;
 
 const USERS_MAX: usize = 4_096;
 /// How often a change is planned again after another one came first.

@@ -13,6 +13,7 @@ use keypact_data::backup::put_database;
 use keypact_data::internal::feed::Point;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::resources::budgets::Work;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
@@ -21,7 +22,6 @@ use super::marker::is_unfinished;
 use super::message::{Answer, Cut, Hold, Message, Question, Subject};
 use super::round::{Questions, Round, Versions, to_replicas};
 use super::{PAGE_BYTES, SECOND_NS, wake_at};
-use crate::services::Services;
 
 const BEGIN_NS: u64 = 20 * SECOND_NS;
 const ATTEMPT_NS: u64 = 5 * SECOND_NS;

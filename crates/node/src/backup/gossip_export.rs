@@ -8,9 +8,9 @@ use keypact_data::backup::Page;
 use keypact_data::convergent::{Export, Store};
 use keypact_data::internal::spill::{Block, BlockStream, BlockUse};
 use keypact_protocol::GroupId;
+use keypact_router::Services;
 
 use super::PAGE_BYTES;
-use crate::services::Services;
 
 /// A step copies this many bytes for each byte that was replaced since the last, within these numbers of pages.
 const COPYING_RATIO: usize = 8;

@@ -9,10 +9,10 @@ use keypact_catalog::{Catalog, Feature, KeyspaceDescriptor, KeyspaceState, Resto
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 
 use super::layout;
-use crate::services::Services;
 
 const NAME_BYTES_MAX: usize = 64;
 

@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use keypact_catalog::Span;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::api::io::Traffic;
 use keypact_support::repr;
 use serde::{Deserialize, Serialize};
-
-use crate::services::Services;
 
 /// Pairs an answer with its question.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

@@ -20,6 +20,7 @@ use keypact_catalog::{Feature, KeyspaceState, Restoring};
 use keypact_data::{Command, describe};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::env::notices::Notice;
 use keypact_shared::errors;
@@ -33,8 +34,6 @@ use message::Message;
 use restore::Restore;
 pub use salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
 use sources::Sources;
-
-use crate::services::Services;
 
 /// Names the record stream that this release reads and writes.
 pub const FORMAT: &str = "keypact-backup-1";

@@ -23,6 +23,7 @@ use keypact_data::backup::{self, Operation};
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::peers::inquiry::Ids;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
@@ -32,7 +33,6 @@ use super::message::{Answer, Question, Subject};
 use super::round::{Round, Versions, to_replicas};
 use super::routing::{Router, batches};
 use super::{SECOND_NS, layout, wake_at};
-use crate::services::Services;
 
 const CLOSED: &[u8] = b"closed";
 const LOADING: &[u8] = b"loading";

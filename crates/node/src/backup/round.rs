@@ -3,13 +3,13 @@
 use keypact_catalog::PlacementState;
 use keypact_crdt::clock::DotContext;
 use keypact_protocol::{GroupId, NodeId, Wire};
+use keypact_router::Services;
 use keypact_shared::peers::inquiry::{Backoff, Retry};
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
 use super::message::{Message, Question, Subject};
 use super::{SECOND_NS, wake_at};
-use crate::services::Services;
 
 pub(super) type Questions = SortedMap<(GroupId, NodeId), Question>;
 

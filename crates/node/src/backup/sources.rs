@@ -8,6 +8,7 @@ use keypact_crdt::clock::DotContext;
 use keypact_data::backup::Page;
 use keypact_data::{Partition, convergent};
 use keypact_protocol::{GroupId, NodeId, Wire};
+use keypact_router::Services;
 use keypact_shared::env::notices::Outcome;
 use keypact_shared::jobs::{Lane, Output};
 use keypact_shared::peers::inquiry::Ids;
@@ -18,7 +19,6 @@ use super::gossip_export::GossipExport;
 use super::message::{Answer, Cut, Hold, Message, Question, Subject};
 use super::round::encode_version;
 use super::{PAGE_BYTES, SECOND_NS, layout, wake_at};
-use crate::services::Services;
 
 const LEASE_NS: u64 = 10 * SECOND_NS;
 /// The longest that transactions wait for one attempt to start the snapshots. Renewals do not extend it.

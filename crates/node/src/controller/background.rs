@@ -3,10 +3,10 @@
 
 use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 use keypact_shared::resources::budgets::LatencyReport;
 
 use super::message::Message;
-use crate::services::Services;
 
 pub(super) fn tick(cx: &mut Services<'_>) {
     let now_ns = cx.now_ns();

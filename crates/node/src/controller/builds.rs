@@ -2,11 +2,11 @@
 
 use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 use keypact_shared::peers::builds::BuildReport;
 
 use super::SECOND_NS;
 use super::message::Message;
-use crate::services::Services;
 
 /// An unchanged report is repeated after this long, since frames can be lost.
 const REFRESH_NS: u64 = SECOND_NS;

@@ -12,12 +12,12 @@ use keypact_data::Command;
 use keypact_partitioning::hash::SLOTS;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 
 use super::MILLISECOND_NS;
 use super::reply::{integer, map, text};
 use super::survey::Statuses;
-use crate::services::Services;
 
 /// A node id in Redis's form: 40 hexadecimal digits.
 pub(super) fn node_name(node: NodeId) -> String {

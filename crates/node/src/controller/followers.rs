@@ -2,12 +2,12 @@
 
 use keypact_catalog::{Attachment, DATABASES, Destination, FollowerRun, NewEpoch, number};
 use keypact_data::{Command, describe};
+use keypact_router::Services;
 use keypact_shared::ids::SessionId;
 
 use super::message::Request;
 use super::reply::{integer, map, refusal};
 use super::requests::{Origin, Requests};
-use crate::services::Services;
 
 /// The largest integer in a reply.
 const NUMBER_MAX: u64 = i64::MAX.unsigned_abs();

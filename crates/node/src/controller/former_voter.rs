@@ -13,12 +13,12 @@ use keypact_catalog::{CATALOG, Feature};
 use keypact_coordination::raft::{self, Body};
 use keypact_log::CheckpointMeta;
 use keypact_protocol::{Incarnation, NodeId, SnapshotChunk};
+use keypact_router::Services;
 use keypact_shared::peers::inquiry::Retry;
 use serde::{Deserialize, Serialize};
 
 use super::SECOND_NS;
 use super::message::Message;
-use crate::services::Services;
 
 /// A snapshot of the catalog's leader, without its chunks.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use keypact_catalog::{GroupDescriptor, Placement, PlacementState};
 use keypact_protocol::{DecodeError, NodeId, Wire};
-use keypact_replica::first_view;
 use keypact_replication::gossip::{Body, Member, Message, Roster, RosterConfig, RosterRecord};
+use keypact_router::replica::first_view;
 
 use super::group::{GroupContext, GroupController};
 

@@ -7,12 +7,12 @@
 use keypact_catalog::{CATALOG, Feature};
 use keypact_coordination::raft::{Promise, Raft, Seat};
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
 use super::failover::{LEASE_NS, lease_ns_at};
 use super::message::Message;
-use crate::services::Services;
 
 /// Voters that are close to each other make short promises, which are too short for a distant replica.
 const LEAST_ROUND_TRIPS: u64 = 2;

@@ -6,12 +6,12 @@ use keypact_catalog::{
 };
 use keypact_partitioning::range::RangeKey;
 use keypact_resp::Value;
+use keypact_router::Services;
 
 use super::relocation::progress::Board;
 use super::relocation::status::{cancellation, keyspace_fields};
 use super::reply::{integer, map, optional, text};
 use super::survey::Statuses;
-use crate::services::Services;
 
 pub(super) fn find_keyspace<'a>(catalog: &'a Catalog, name: &[u8]) -> Result<&'a KeyspaceDescriptor, String> {
     catalog.keyspace_named(name).ok_or_else(|| match cancellation(catalog, name) {

@@ -6,11 +6,11 @@
 use keypact_catalog::{Catalog, Feature, GroupDescriptor, Member, PlacementState, Replication};
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 
 use super::members::{admission, check_addresses};
 use super::message::Message;
 use super::{Controller, SECOND_NS};
-use crate::services::Services;
 
 /// A refusal ends the joining process, so it needs a catalog that was current at most this long ago.
 const CONFIRMED_WITHIN_NS: u64 = SECOND_NS;

@@ -9,10 +9,10 @@ use keypact_catalog::{
 };
 use keypact_coordination::raft::{Body, ChangeRefusal, Raft};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
+use keypact_router::Services;
 use keypact_support::sorted::SortedSet;
 
 use super::{MILLISECOND_NS, join, led_term};
-use crate::services::Services;
 
 /// The tag of membership proposals. The leader's other tags are higher.
 pub(super) const PROPOSAL_TAG: u64 = 0;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use keypact_catalog::{Catalog, Feature, Location, Member, NewEpoch, Options, Swap, System};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::api::io::Traffic;
 use keypact_support::repr;
 use keypact_support::sorted::SortedMap;
@@ -11,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::relocation::headroom::Headroom;
 use super::relocation::report::Report;
-use crate::services::Services;
 
 /// Longer messages take the bulk connection, so that they delay no vote.
 const CONTROL_BYTES_MAX: usize = 48 << 10;
@@ -129,7 +129,7 @@ pub(super) enum Message {
         id: u64,
         replicas: Vec<ReplicaStatus>,
         residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
-        stops: Vec<keypact_replica::StoppedEntry>,
+        stops: Vec<keypact_router::replica::StoppedEntry>,
     },
     /// From a [stopped](super::stops) replica to the members of its group.
     StoppedAt {
@@ -150,7 +150,7 @@ pub(super) enum Message {
         id: u64,
         replicas: Vec<ReplicaStatus>,
         residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
-        stops: Vec<(keypact_replica::StoppedEntry, Option<u64>)>,
+        stops: Vec<(keypact_router::replica::StoppedEntry, Option<u64>)>,
     },
     /// [`Message::StoppedAt`] from a replica that cannot reload. It is answered even if the entry was refused.
     StrandedAt {

@@ -42,8 +42,9 @@ use keypact_coordination::raft::{Body, ChangeRefusal};
 use keypact_data::{Command, describe};
 use keypact_partitioning::hash::Slot;
 use keypact_protocol::{GroupId, NodeId};
-use keypact_replica::StoppedEntry;
 use keypact_resp::Value;
+use keypact_router::Services;
+use keypact_router::replica::StoppedEntry;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::env::notices::{Notice, Outcome};
 use keypact_shared::ids::SessionId;
@@ -62,7 +63,6 @@ use requests::{Origin, Requests};
 use survey::{Query, Statuses, Surveys};
 use uplink::{CatalogLeader, Uplink};
 
-use crate::services::Services;
 use crate::{Order, OrderRefusal};
 
 const MILLISECOND_NS: u64 = 1_000_000;

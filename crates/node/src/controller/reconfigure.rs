@@ -6,9 +6,8 @@
 use keypact_catalog::{CATALOG, DEFAULT, Feature, GroupDescriptor, PlacementState};
 use keypact_coordination::raft::{Body, Change, ChangeRefusal, Member, Membership, Role, Seat};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
+use keypact_router::Services;
 use keypact_support::sorted::SortedSet;
-
-use crate::services::Services;
 
 #[derive(Debug, Default)]
 pub(super) struct Reconfiguration {

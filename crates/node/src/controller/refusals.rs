@@ -8,8 +8,9 @@
 use keypact_catalog::{Catalog, Feature, Refusal, Remedy, Update, quoted};
 use keypact_data::{Command, entry};
 use keypact_protocol::{GroupId, NodeId};
-use keypact_replica::StoppedEntry;
 use keypact_resp::Value;
+use keypact_router::Services;
+use keypact_router::replica::StoppedEntry;
 use keypact_shared::env::notices::Module;
 use keypact_shared::peers::inquiry::Ids;
 
@@ -18,7 +19,6 @@ use super::message::Request;
 use super::requests::{Origin, Requests};
 use super::survey::{Query, Statuses, Surveys};
 use super::{MILLISECOND_NS, reply};
-use crate::services::Services;
 
 /// The tags of the watches begin here, above those of the controller's other tasks.
 const TAG: u64 = 2 << 62;

@@ -2,10 +2,10 @@
 
 use keypact_catalog::{Catalog, GroupDescriptor, KeyspaceDescriptor, PlacementState, Policy, Replication};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_support::sorted::SortedSet;
 
 use super::reply::text;
-use crate::services::Services;
 
 /// From the mildest to the gravest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -8,6 +8,7 @@
 
 use keypact_catalog::{Feature, Member};
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 use keypact_shared::peers::inquiry::Retry;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
@@ -15,7 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use super::message::{Message, send_catalog};
 use super::{MILLISECOND_NS, SECOND_NS};
-use crate::services::Services;
 
 /// Enough to open the connections to the peers again, and to hear from them.
 const SETTLING_NS: u64 = SECOND_NS;

@@ -2,6 +2,7 @@
 
 use keypact_catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceState};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::env::notices::{Module, Notice};
 use keypact_shared::ids::SessionId;
 use keypact_shared::peers::inquiry::{Ids, Retry};
@@ -9,7 +10,6 @@ use keypact_shared::peers::inquiry::{Ids, Retry};
 use super::MILLISECOND_NS;
 use super::message::{Message, Request};
 use super::uplink::CatalogLeader;
-use crate::services::Services;
 
 /// The most requests that wait at one node.
 const REQUESTS_MAX: usize = 4_096;

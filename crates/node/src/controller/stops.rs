@@ -7,12 +7,12 @@
 
 use keypact_catalog::{EntryId, Feature};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::peers::inquiry::Retry;
 
 use super::message::{Message, Request};
 use super::requests::{Origin, Requests};
-use crate::services::Services;
 
 /// How often a stopped replica asks the others about its entry.
 const INTERVAL_NS: u64 = 250 * super::MILLISECOND_NS;

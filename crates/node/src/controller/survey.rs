@@ -2,7 +2,8 @@
 
 use keypact_catalog::Feature;
 use keypact_protocol::{GroupId, NodeId};
-use keypact_replica::StoppedEntry;
+use keypact_router::Services;
+use keypact_router::replica::StoppedEntry;
 use keypact_shared::ids::SessionId;
 use keypact_shared::peers::inquiry::{Inquiry, Outstanding};
 use keypact_shared::resources::capacity::spills::ResidencyFigures;
@@ -10,7 +11,6 @@ use keypact_support::sorted::SortedMap;
 
 use super::message::{Message, ReplicaStatus};
 use super::silence_limit_ns;
-use crate::services::Services;
 
 /// The replicas that answered, by group and node.
 #[derive(Debug, Default)]

@@ -3,11 +3,11 @@
 use keypact_catalog::{DATABASES, Swap};
 use keypact_data::Command;
 use keypact_resp::Value;
+use keypact_router::Services;
 
 use super::message::Message;
 use super::uplink::CatalogLeader;
 use super::{MILLISECOND_NS, RESUME_TIMER};
-use crate::services::Services;
 
 /// The command's databases, or its error.
 pub(super) fn databases(cx: &Services<'_>, command: &Command) -> Result<[u8; 2], Value> {

@@ -6,12 +6,12 @@ use keypact_catalog::{
 };
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::message::{Envelope, Heartbeat, LedGroup, Message, send_batched, send_round_trips};
 use super::{MILLISECOND_NS, SECOND_NS, heartbeat_interval_ns, reconfigure, silence_limit_ns};
-use crate::services::Services;
 
 /// How often the statistics of range partitions are sent: they decide splits.
 const RANGE_STATISTICS_NS: u64 = SECOND_NS;

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use keypact_catalog::{Feature, RecordChange, Table, Update};
 use keypact_data::Command;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 
 use super::cursor::{Cursor, Text};
 use super::request::{Origin, Selection};
 use super::task::Lag;
 use crate::command::Caller;
-use crate::services::Services;
 
 /// Every node measures the lag of each.
 const CONSUMERS_MAX: usize = 1_024;

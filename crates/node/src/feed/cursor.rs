@@ -7,6 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use keypact_catalog::KeyspaceId;
 use keypact_data::internal::feed::Point;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_support::repr;
 use keypact_support::sorted::SortedMap;
 use serde::de::DeserializeOwned;
@@ -14,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::message::Id;
-use crate::services::Services;
 
 const CHECKSUM_BYTES: usize = 6;
 /// Longer than the cursor of a cluster with the most partitions.

@@ -8,6 +8,7 @@ use keypact_data::internal::feed::{Log, Point};
 use keypact_data::internal::spill::{Block, PinnedBlock};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::env::notices::Outcome;
 use keypact_shared::jobs::{Lane, Output};
 use keypact_shared::peers::inquiry::Outstanding;
@@ -19,7 +20,6 @@ use super::message::{Answer, Ask, Message, Place, Question, Start, Subject, Wind
 use super::retention::{Anchor, Loaded, Retention};
 use super::scans::Scans;
 use super::tag;
-use crate::services::Services;
 
 /// Further questions are dropped, and their consumers ask again.
 const WAITING_MAX: usize = 65_536;

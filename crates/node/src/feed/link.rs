@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use keypact_catalog::Catalog;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::api::io::Traffic;
 use keypact_shared::jobs::{Lane, Output};
 use keypact_shared::peers::inquiry::Ids;
@@ -12,7 +13,6 @@ use keypact_support::sorted::SortedMap;
 
 use super::message::{self, Envelope, Message};
 use super::tag;
-use crate::services::Services;
 
 /// A frame ends before it exceeds this many messages.
 const FRAME_MESSAGES_MAX: usize = 256;

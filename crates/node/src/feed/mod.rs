@@ -38,6 +38,7 @@ use keypact_catalog::{Feature, Table};
 use keypact_data::{Command, describe};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::env::notices::Notice;
 use keypact_shared::errors;
@@ -52,7 +53,6 @@ use shared_reads::{Overlap, SharedReads};
 use task::{Finished, Purpose, Ran, Task};
 
 use crate::command::Caller;
-use crate::services::Services;
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// The period at which a node measures the lag of the named consumers.

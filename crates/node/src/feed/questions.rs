@@ -1,6 +1,7 @@
 //! One call's questions in flight, at most one for each log, each repeated until it is answered.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::peers::inquiry::{Backoff, Retry};
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
@@ -8,7 +9,6 @@ use keypact_support::units::MS;
 use super::SECOND_NS;
 use super::link::Link;
 use super::message::{Answer, Ask, Message, Subject};
-use crate::services::Services;
 
 /// The pauses after refusals.
 const BACKOFF: Backoff = Backoff { first_ns: MS, growth_percent: 100, max_ns: 50 * MS };

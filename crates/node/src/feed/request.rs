@@ -4,11 +4,11 @@ use bytes::Bytes;
 use keypact_catalog::{Catalog, KEYSPACES_MAX, KeyspaceDescriptor, number, quoted};
 use keypact_data::{Command, glob};
 use keypact_resp::ErrorReply;
+use keypact_router::Services;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 
 use super::cursor::{Cursor, ScanCursor, Text};
-use crate::services::Services;
 
 const COUNT_DEFAULT: usize = 1_000;
 const COUNT_MAX: u64 = 100_000;

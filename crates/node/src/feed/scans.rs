@@ -4,12 +4,12 @@ use keypact_catalog::{Catalog, Feature};
 use keypact_data::glob;
 use keypact_data::internal::feed::{Point, ScanPage};
 use keypact_protocol::GroupId;
+use keypact_router::Services;
 use keypact_shared::resources::budgets::Work;
 use keypact_support::sorted::SortedMap;
 
 use super::message::Answer;
 use super::tag;
-use crate::services::Services;
 
 /// Each open scan adds work to every write of its partition. Further ones wait briefly, and then fail.
 pub(super) const OPEN_MAX: usize = 64;

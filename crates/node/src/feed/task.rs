@@ -17,6 +17,7 @@ use keypact_catalog::GroupSet;
 use keypact_data::internal::feed::Frontier;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::jobs::Lane as JobLane;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::CompactSort;
@@ -34,7 +35,6 @@ use super::questions::Questions;
 use super::request::{Options, Origin, Selection, gap};
 use super::shared_reads::ParkedConsumers;
 use super::{SECOND_NS, consumers, info, tag};
-use crate::services::Services;
 
 /// A waiting consumer asks again this often, in case a message was lost.
 const POLL_NS: u64 = SECOND_NS;

@@ -22,6 +22,7 @@ use keypact_catalog::{Feature, MANIFEST, Member};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Context, NodeId};
 use keypact_replica::{Groups, Lifecycle, Replica, Step};
+use keypact_router::{DataPlane, Services};
 use keypact_shared::api::io::{LogLevel, NodeIo};
 use keypact_shared::api::job::JobId;
 use keypact_shared::env::notices::{Call, Module, Notice};
@@ -38,10 +39,8 @@ use crate::acl::Acl;
 use crate::backup::Backups;
 use crate::command::Caller;
 use crate::controller::Controller;
-use crate::data_plane::DataPlane;
 use crate::feed::Feeds;
 use crate::search::Search;
-use crate::services::Services;
 use crate::session::Sessions;
 use crate::transaction::{TransactionStats, Transactions};
 use crate::{Event, JoinProgress, Order, OrderRefusal};
@@ -579,7 +578,7 @@ fn fire_timers(plane: &mut DataPlane, env: &mut Env<'_>) {
             TimerKey::SweepQueries => plane.sweep_queries(env),
             TimerKey::Progress => plane.progress_round(env),
             TimerKey::Ping => plane.ping_round(env),
-            TimerKey::StallProbe => crate::data_plane::delays::probe_for_stalls(env),
+            TimerKey::StallProbe => keypact_router::probe_for_stalls(env),
             TimerKey::Purge => plane.lifecycle.continue_purge(&mut plane.groups, env),
             TimerKey::LazySync => plane.groups.on_lazy_sync_due(),
             TimerKey::MoveThrottle => env.release_throttled_reads(),

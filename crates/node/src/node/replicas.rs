@@ -5,6 +5,7 @@ use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::SpillArea;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_replica::SearchFigures;
+use keypact_router::DataPlane;
 use keypact_shared::env::Shared;
 use keypact_shared::ids::SessionId;
 use keypact_shared::resources::capacity::spills::ResidencyFigures;
@@ -12,7 +13,6 @@ use keypact_support::sorted::SortedMap;
 
 use super::residency::ResidencyReport;
 use crate::controller::Controller;
-use crate::data_plane::DataPlane;
 
 /// A read-only view of the local replicas.
 #[derive(Clone, Copy)]

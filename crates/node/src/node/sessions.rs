@@ -4,13 +4,13 @@ use keypact_data::script::Called;
 use keypact_data::{Command, EventClasses};
 use keypact_protocol::Context;
 use keypact_resp::ErrorReply;
+use keypact_router::Services;
 use keypact_shared::api::io::NodeIo;
 use keypact_shared::env::Env;
 use keypact_shared::env::notices::Module;
 use keypact_shared::ids::SessionId;
 
 use super::Node;
-use crate::services::Services;
 use crate::session::front_end::{OpenTransaction, Remainder};
 use crate::{ClientState, SessionStats};
 

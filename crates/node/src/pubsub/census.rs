@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keypact_data::internal::glob::Budget;
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 use keypact_shared::api::io::Traffic;
 use keypact_shared::env::notices::Notice;
 use keypact_shared::interpreters::SubscriptionKind as Kind;
@@ -19,7 +20,6 @@ use serde::{Deserialize, Serialize};
 use super::distance::shares_census;
 use super::subscriptions::{KINDS, Subscriptions, weight};
 use crate::command::tag;
-use crate::services::Services;
 
 /// The first byte of every message. No other message of the session module begins with it.
 const MARK: u8 = 0x7e;

@@ -2,8 +2,7 @@
 
 use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
-
-use crate::services::Services;
+use keypact_router::Services;
 
 /// With more than this queued for another region or a gateway, publishers wait for it, so that they do not overrun the link.
 const CONGESTED_BYTES: usize = 1 << 20;

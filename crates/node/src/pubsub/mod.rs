@@ -20,6 +20,7 @@ use keypact_data::Command;
 use keypact_data::internal::glob::{Budget, TooCostly};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::env::notices::Notice;
 use keypact_shared::ids::SessionId;
 use keypact_shared::interpreters::SubscriptionKind as Kind;
@@ -34,7 +35,6 @@ pub(crate) use topics::is_totally_ordered;
 use topics::{Delay, Topics};
 
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
-use crate::services::Services;
 use crate::session::message::send_message;
 
 /// How long a node's answer is awaited.

@@ -13,11 +13,11 @@ use keypact_catalog::{Catalog, KeyspaceId, RecordChange, Table, Update};
 use keypact_data::{Command, EventClasses, KeyEvent};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::wire::session::Message;
 
 use super::{PubSub, peers};
 use crate::command::tag;
-use crate::services::Services;
 use crate::session::message::send_message;
 
 const SETTING: &[u8] = b"notify-keyspace-events";

@@ -6,6 +6,7 @@
 //! Invariant: a connection's held slices are of one group, and their places ascend in the order in which it has published them.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::env::notices::Notice;
 use keypact_shared::ids::SessionId;
 use keypact_shared::wire::script_messages::{Place, Slice};
@@ -17,7 +18,6 @@ use keypact_support::units::MS;
 use super::peers;
 use super::subscriptions::Subscriptions;
 use crate::command::tag;
-use crate::services::Services;
 use crate::session::message::send_message;
 
 /// How long a slice waits for earlier ones, which may have been lost.

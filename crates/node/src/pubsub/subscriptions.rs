@@ -7,11 +7,10 @@ use bytes::Bytes;
 use keypact_data::Command;
 use keypact_data::internal::glob::Budget;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::ids::SessionId;
 pub(super) use keypact_shared::interpreters::SubscriptionKind as Kind;
 use keypact_support::sorted::{SortedMap, SortedSet};
-
-use crate::services::Services;
 
 /// What one connection's subscriptions may take, each counted as its name plus [`OVERHEAD_BYTES`].
 const MAX_BYTES: usize = 64 << 20;

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_search::{Definition, Gather, Next};
 use keypact_shared::peers::inquiry::{Ids, Retry};
 use keypact_support::units::MS;
-
-use crate::services::Services;
 
 const RETRY_NS: u64 = 200 * MS;
 

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use keypact_catalog::{Catalog, ExpiryMark, Member, RecordChange, Table, Update, index_key, quoted};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_search::Definition;
 use keypact_shared::api::io::{LogLevel, Traffic};
 use keypact_shared::env::notices::Notice;
@@ -26,7 +27,6 @@ use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use super::deletion::Deletion;
-use crate::services::Services;
 
 const TIMER: u64 = u64::MAX;
 const FIRST_TAG: u64 = 1 << 62;

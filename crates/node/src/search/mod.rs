@@ -20,6 +20,7 @@ use keypact_data::Command;
 use keypact_data::containment::contain;
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_search::{Definition, Gather, Row, unknown_index};
 use keypact_shared::env::notices::{IndexDrop, Notice};
 use keypact_shared::errors::has_code;
@@ -29,7 +30,6 @@ use keypact_support::sorted::SortedSet;
 use vacancy::VacancyCheck;
 
 use crate::command::Caller;
-use crate::services::Services;
 
 const NAMES_MAX: usize = 4_096;
 const NAME_BYTES_MAX: usize = 1_024;

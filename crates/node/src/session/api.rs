@@ -4,11 +4,11 @@ use bytes::Bytes;
 use keypact_catalog::Catalog;
 use keypact_data::{Command, EventClasses};
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::ids::SessionId;
 
 use super::transaction::Transaction;
 use super::{Sessions, TrackingOptions, TrackingStats};
-use crate::services::Services;
 
 /// One connection, for `CLIENT LIST` and subscribed mode.
 #[derive(Clone, Copy, Default, Debug)]

@@ -3,10 +3,10 @@
 use keypact_data::Command;
 use keypact_data::internal::PLAIN_VALUE_BYTES;
 use keypact_resp::ErrorReply;
+use keypact_router::{Routing, Services};
 use keypact_shared::jobs::Lane;
 
 use crate::command::{Caller, Started, tag};
-use crate::services::{Routing, Services};
 
 /// What the job returns.
 pub(super) type Assembled = (Caller, Routing, Result<Command, ErrorReply>);

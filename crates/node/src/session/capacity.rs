@@ -5,13 +5,13 @@
 use keypact_catalog::{Catalog, Table};
 use keypact_data::{Command, Flags, script};
 use keypact_resp::ErrorReply;
+use keypact_router::Services;
 use keypact_shared::ids::SessionId;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::memory::{INDEXED_NAME_BYTES, names_bytes};
 use super::transaction::{OUT_OF_MEMORY, Transaction};
 use super::{Sessions, reply_limit, scripts};
-use crate::services::Services;
 
 /// An estimate of what a library's row takes besides its source. The names of its functions are known only once it has run.
 const LIBRARY_OVERHEAD_BYTES: usize = 1 << 10;

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use keypact_data::internal::COMPILE_NS_PER_BYTE;
 use keypact_data::script::{self, Digest, Engine};
 use keypact_resp::ErrorReply;
+use keypact_router::Services;
 use keypact_shared::ids::SessionId;
 use keypact_shared::jobs::{Lane, Output};
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use crate::command::tag;
-use crate::services::Services;
 
 /// The oldest script leaves the cache beyond either limit.
 const MAX_CACHED_BYTES: usize = 64 << 20;

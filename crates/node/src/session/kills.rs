@@ -7,13 +7,13 @@ use keypact_catalog::{Feature, Member};
 use keypact_data::internal::Program;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::interpreters::RunId;
 use keypact_shared::peers::inquiry::{Inquiry, Outstanding};
 use keypact_shared::wire::session::Message;
 use keypact_support::units::MS;
 
 use crate::command::{Caller, Completion, tag};
-use crate::services::Services;
 use crate::session::message::send_message;
 
 const GRACE_NS: u64 = 1_000 * MS;

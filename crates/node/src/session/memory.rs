@@ -5,10 +5,10 @@
 
 use keypact_data::Command;
 use keypact_resp::ErrorReply;
+use keypact_router::Services;
 use keypact_shared::ids::SessionId;
 
 use super::Sessions;
-use crate::services::Services;
 
 /// What a watched key takes besides its name.
 const WATCH_BYTES: usize = 96;

@@ -2,10 +2,9 @@
 
 use keypact_data::Command;
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 use keypact_shared::api::io::Traffic;
 use keypact_shared::wire::session::Message;
-
-use crate::services::Services;
 
 /// All messages use the bulk connection, which orders them with forwarded commands and replies.
 pub(crate) fn send_message(

@@ -33,6 +33,7 @@ use keypact_data::script::Call;
 use keypact_data::{Command, Family, Flags, Place};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::{Routing, Services};
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::env::notices::Notice;
 use keypact_shared::ids::SessionId;
@@ -49,7 +50,6 @@ use watch::Watches;
 
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
 use crate::pubsub::{Notifications, PubSub};
-use crate::services::{Routing, Services};
 
 const DATABASES: i64 = 16;
 

@@ -3,9 +3,9 @@
 use keypact_data::Command;
 use keypact_data::once::{self, Token};
 use keypact_resp::ErrorReply;
+use keypact_router::Services;
 
 use super::scripts::{self, Scripts};
-use crate::services::Services;
 
 const NO_COMMAND: ErrorReply =
     ErrorReply::fixed("ERR", "ONCE needs a command, unless it is the first command of a transaction");

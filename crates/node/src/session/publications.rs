@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use keypact_data::{Command, Flags, Place, once};
 use keypact_resp::Value;
+use keypact_router::{Milestone, Services};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 
@@ -16,7 +17,6 @@ use super::scripts;
 use super::transaction::Execution;
 use crate::command::{Caller, Started};
 use crate::pubsub::PubSub;
-use crate::services::{Milestone, Services};
 
 pub(super) enum Publication {
     Publish(Command),

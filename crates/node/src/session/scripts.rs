@@ -6,6 +6,7 @@ use keypact_data::internal::{COMPILE_NS_PER_BYTE, Program};
 use keypact_data::script::{self, Call, Digest, Engine};
 use keypact_data::{Command, Family, once};
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::ids::SessionId;
 use keypact_shared::jobs::{Lane, Output};
 use keypact_support::sorted::{SortedMap, SortedSet};
@@ -14,7 +15,6 @@ use keypact_support::units::MS;
 use super::compiler::Compiler;
 use super::functions::{self, Functions, Loaded};
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
-use crate::services::Services;
 
 /// A setting that every `SCRIPT FLUSH` changes, so that all nodes empty their local caches.
 const FLUSH_MARK: &[u8] = b"script-flush";

@@ -10,6 +10,7 @@ use keypact_data::transaction::{Request, Watch, names_database};
 use keypact_data::{Command, Flags, Place, entry, once};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::{Routing, Services};
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 
@@ -18,7 +19,6 @@ use super::publications::{is_publish, is_silent};
 use super::reply_limit::{ReplyLimit, has_effect};
 use super::scripts::{self, Scripts};
 use super::selected_database;
-use crate::services::{Routing, Services};
 
 /// Largest transaction, the sources of its scripts included.
 const MAX_BYTES: usize = 32 << 20;

@@ -10,13 +10,13 @@ use keypact_data::transaction::Watch;
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::{Routing, Services};
 use keypact_shared::ids::SessionId;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 
 use super::route;
 use crate::command::{Caller, Started, tag};
-use crate::services::{Routing, Services};
 
 const TTL_MS: u64 = 120_000;
 const RENEW_NS: u64 = 30_000_000_000;

@@ -15,6 +15,7 @@ use keypact_data::internal::account::refusal::TOO_LARGE;
 use keypact_data::transaction::{Program, Request, Step};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::env::notices::{Module, Notice};
 use keypact_shared::ids::SessionId;
 use keypact_shared::jobs::Lane;
@@ -31,7 +32,6 @@ use super::marker::Marker;
 use super::message::{AttemptId, Call, Claim, Message, Replies, Reply, Response};
 use super::plan::Plan;
 use super::tag;
-use crate::services::Services;
 
 /// How long a participant has to answer a `Cancel` after its report may have been lost.
 const LOST_REPORT_NS: u64 = 1_000 * MS;

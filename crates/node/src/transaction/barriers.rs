@@ -10,12 +10,12 @@ use keypact_catalog::{KeyspaceId, KeyspaceState};
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::ids::SessionId;
 use keypact_support::units::MS;
 
 use super::driver::Ending;
 use super::shares::POSITION_BITS;
-use crate::services::Services;
 
 /// A partition in which the transaction's position is unknown.
 pub(super) struct Barrier {

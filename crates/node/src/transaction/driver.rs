@@ -7,6 +7,7 @@ use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::transaction::Request;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::env::notices::{Module, Notice};
 use keypact_shared::errors;
 use keypact_shared::jobs::{Claim, Lane};
@@ -23,7 +24,6 @@ use super::planning::{self, Planned};
 use super::shares::Shares;
 use super::{Common, tag};
 use crate::command::Caller;
-use crate::services::Services;
 
 /// The pause before a retry doubles up to 2 to this power, in milliseconds.
 const BACKOFF_DOUBLINGS: u16 = 5;

@@ -5,12 +5,12 @@ use keypact_data::Partition;
 use keypact_data::transaction::evaluated_at_ms;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::peers::inquiry::Inquiry;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Caller;
-use crate::services::Services;
 
 const ROWS_MAX: usize = 1_024;
 const KEY_NAMES_MAX: usize = 32;

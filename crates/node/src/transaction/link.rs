@@ -6,12 +6,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::jobs::Lane;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::message::{AttemptId, Message, Response};
 use super::tag;
-use crate::services::Services;
 
 /// Peer processes whose frames are tracked.
 const PROCESSES_MAX: usize = 1_024;

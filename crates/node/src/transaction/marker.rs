@@ -12,6 +12,7 @@ use keypact_catalog::Feature;
 use keypact_data::once::{self, Token};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::{RETENTION_MARGIN_MS, Services};
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
@@ -19,8 +20,6 @@ use super::barriers::entry_behind;
 use super::message::AttemptId;
 use super::plan::Plan;
 use super::shares::POSITION_BITS;
-use crate::router::RETENTION_MARGIN_MS;
-use crate::services::Services;
 
 /// The slots of one node's drivers.
 #[derive(Default)]

@@ -40,6 +40,7 @@ use keypact_data::transaction::Request;
 use keypact_data::{Command, Partition};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::env::notices::{Notice, Outcome};
 use keypact_shared::errors;
 use keypact_shared::peers::inquiry::Ids;
@@ -50,7 +51,6 @@ use message::{AttemptId, Call, Message, Response};
 use site::Site;
 
 use crate::command::Caller;
-use crate::services::Services;
 
 /// The distinct keys of one transaction.
 const LOCKS_MAX: usize = 131_072;

@@ -8,11 +8,11 @@ use keypact_coordination::two_phase_commit::{Lock, Mode};
 use keypact_data::transaction::{Layout, Program, Request};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::goes_key_by_key;
 use keypact_support::sorted::SortedMap;
 
 use super::message::Claim;
 use super::{DEPENDENT_COMMANDS_MAX, LOCKS_MAX, PARTITIONS_MAX};
-use crate::router::goes_key_by_key;
 
 pub(super) struct Plan {
     pub(super) program: Program,

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use keypact_data::transaction::Request;
+use keypact_router::Services;
 use keypact_shared::jobs::Lane;
 
 use super::plan::{Obstacle, Plan, plan};
 use super::tag;
-use crate::services::Services;
 
 /// The main thread plans a request with up to this many arguments.
 const ARGUMENTS_MAX: usize = 4_096;

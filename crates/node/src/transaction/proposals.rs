@@ -7,11 +7,10 @@ use keypact_data::internal::Staging;
 use keypact_data::internal::account::Reservation;
 use keypact_data::transaction::{Record, records_entry};
 use keypact_protocol::GroupId;
+use keypact_router::Services;
 use keypact_shared::jobs::progress::Cause;
 use keypact_shared::peers::inquiry::Ids;
 use keypact_support::units::MS;
-
-use crate::services::Services;
 
 /// Records share an entry up to this size.
 const ENTRY_BYTES: usize = 32 << 10;

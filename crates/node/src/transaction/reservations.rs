@@ -14,6 +14,7 @@ use keypact_data::internal::{STAGED_BYTES_MAX, Staging};
 use keypact_data::transaction::{Trial, partition_lock, token_lock};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::errors;
 use keypact_shared::interpreters::RunId;
 use keypact_shared::jobs::progress::Cause;
@@ -25,7 +26,6 @@ use super::message::{AttemptId, Call, Claim, Reply, Response};
 use super::proposals::StagedWrites;
 use super::round::{self, Encoding, Evaluated, Round, Start};
 use super::runs::{self, Finished, Started};
-use crate::services::Services;
 
 /// A reservation ends after this many ticks without a renewal. Counting ticks excuses a stall of this node.
 const LEASE_TICKS: u32 = 10;

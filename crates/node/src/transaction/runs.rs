@@ -4,6 +4,7 @@ use keypact_coordination::two_phase_commit::TransactionId;
 use keypact_data::script::Evaluation;
 use keypact_data::{Command, Partition};
 use keypact_protocol::GroupId;
+use keypact_router::Services;
 use keypact_shared::interpreters::{RunId, Runner};
 use keypact_shared::jobs::Output;
 use keypact_support::units::MS;
@@ -11,7 +12,6 @@ use keypact_support::units::MS;
 use super::message::Response;
 use super::round::{Evaluated, Ran, Round};
 use super::tag;
-use crate::services::Services;
 
 /// The result of a round.
 pub(super) struct Finished {

@@ -8,13 +8,13 @@ use keypact_data::transaction::{Program, Request};
 use keypact_data::{Command, entry, once, script};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::errors;
 use keypact_shared::ids::SessionId;
 use keypact_support::sorted::SortedMap;
 
 use super::driver::Ending;
 use super::plan::{Plan, covers_keyspace};
-use crate::services::Services;
 
 /// A submitted share's tag is its driver's number, followed by this many bits of its position.
 pub(super) const POSITION_BITS: u32 = 16;

@@ -16,6 +16,7 @@ use keypact_coordination::two_phase_commit::{
 };
 use keypact_data::transaction::{Record, TABLE_LIMITS};
 use keypact_protocol::{GroupId, Incarnation, NodeId, RequestId};
+use keypact_router::Services;
 use keypact_shared::env::notices::Outcome;
 use keypact_shared::jobs::progress::Cause;
 use keypact_shared::peers::inquiry::Ids;
@@ -29,7 +30,6 @@ use super::orphans::Orphans;
 use super::proposals::{Proposals, Queue, ended};
 use super::reservations::Reservations;
 use super::{LOCKS_MAX, PARTITIONS_MAX};
-use crate::services::Services;
 
 /// Inputs kept until the state machine leads. Further ones are lost, and their senders try again.
 const BACKLOG_MAX: usize = 8_192;

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use keypact_catalog::GroupDescriptor;
 use keypact_protocol::{DecodeError, NodeId, Wire};
-use keypact_replica::{LISTED_BYTES_MAX, leader_follower_durability};
 use keypact_replication::control::{Decisions, FailoverError, Frame, Lease};
 use keypact_replication::leader_follower::{Controller, Message, Succession, SuccessionConfig};
 use keypact_resp::Value;
+use keypact_router::replica::{LISTED_BYTES_MAX, leader_follower_durability};
 
 use super::monitor::Leasing;
 use super::{Transfer, all_stay, distance_ms, encoded, losses, node_list, nodes, placements, send_orders};

@@ -8,8 +8,8 @@
 use bytes::Bytes;
 use keypact_catalog::{GroupDescriptor, Replication};
 use keypact_protocol::NodeId;
-use keypact_replica::quiescence_hint;
 use keypact_resp::Value;
+use keypact_router::replica::quiescence_hint;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 

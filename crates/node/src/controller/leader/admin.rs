@@ -7,6 +7,7 @@ use keypact_catalog::{
 };
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::unknown_variant;
 use keypact_support::wording::{agreeing, counted};
@@ -21,7 +22,6 @@ use crate::controller::members::removal_obstacle;
 use crate::controller::message::Message;
 use crate::controller::placement::{Moves, has_movable_leader, target_nodes};
 use crate::controller::reply::{integer, map, node_ids, optional, text};
-use crate::services::Services;
 
 /// What must hold before a request is answered.
 #[derive(Clone, Debug)]

@@ -4,10 +4,10 @@ use keypact_catalog::{CATALOG, Change, Update};
 use keypact_data::Command;
 use keypact_protocol::{Draft, GroupId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::peers::inquiry::Outstanding;
 
 use crate::controller::SECOND_NS;
-use crate::services::Services;
 
 /// A result that nobody collects in this time belongs to an abandoned task.
 const RESULT_KEPT_NS: u64 = 30 * SECOND_NS;

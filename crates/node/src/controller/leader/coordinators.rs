@@ -5,11 +5,11 @@ use keypact_catalog::{
     Catalog, Change, KeyspaceDescriptor, KeyspaceState, RegionalCoordinator, SYSTEM_DATABASE,
 };
 use keypact_data::transaction::TABLE_LIMITS;
+use keypact_router::Services;
 
 use super::Shared;
 use super::calls::Call;
 use crate::controller::SECOND_NS;
-use crate::services::Services;
 
 /// A partition admits a limited number of coordinators in its lifetime, and one of them is the cluster's.
 const COORDINATORS_MAX: usize = TABLE_LIMITS.coordinators - 1;

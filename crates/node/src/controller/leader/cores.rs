@@ -2,11 +2,11 @@
 
 use keypact_catalog::{CATALOG, CatalogCommand};
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 
 use super::calls::{Call, Calls};
 use super::nodes::Nodes;
-use crate::services::Services;
 
 #[derive(Debug, Default)]
 pub(super) struct SurplusCores {

@@ -2,12 +2,12 @@
 
 use keypact_catalog::{RecordChange, Update};
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 use keypact_shared::peers::distance_ms;
 use keypact_support::sorted::SortedMap;
 
 use super::calls::{Call, Calls};
 use super::nodes::Nodes;
-use crate::services::Services;
 
 /// Keeps an entry small when there are many regions. The rest follows in the next.
 const ROWS_PER_ENTRY: usize = 256;

@@ -16,13 +16,13 @@ use keypact_catalog::{Catalog, Change, Destination, Feature, LateFence, NewEpoch
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 
 use super::admin::{Decision, Goal};
 use super::calls::{Call, Calls};
 use super::{RETRY_NS, Shared};
 use crate::controller::reply::integer;
-use crate::services::Services;
 
 /// The most partitions that are fenced at a time.
 const PARTITIONS_MAX: usize = 256;

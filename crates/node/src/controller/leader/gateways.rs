@@ -1,12 +1,12 @@
 //! Removes the gateways that have been absent for a while. They come and go with their applications, and no operator follows that.
 
 use keypact_catalog::CatalogCommand;
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::SortedMap;
 
 use super::calls::{Call, Calls};
 use crate::controller::SECOND_NS;
-use crate::services::Services;
 
 /// A removed gateway that still runs must close its clients' connections to join again, so this outlasts a short outage.
 const ABSENCE_NS: u64 = 30 * SECOND_NS;

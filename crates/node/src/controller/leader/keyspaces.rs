@@ -16,6 +16,7 @@ use keypact_catalog::{
 use keypact_data::{Command, entry};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::SortedMap;
 
@@ -25,7 +26,6 @@ use super::version_2_splits::{is_splitting, set_range};
 use super::{RETRY_NS, STRAGGLER_NS, Shared};
 use crate::controller::reply::has_code;
 use crate::controller::{RESUME_TIMER, SECOND_NS};
-use crate::services::Services;
 
 /// A keyspace that cannot be activated in this time is dropped.
 const CREATE_NS: u64 = 120 * SECOND_NS;

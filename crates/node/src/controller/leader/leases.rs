@@ -5,9 +5,8 @@
 //! nodes may take for unused, and a swap with such a database.
 
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
-
-use crate::services::Services;
 
 const MILLION: u64 = 1_000_000;
 

@@ -31,6 +31,7 @@ use keypact_catalog::{
 };
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 use keypact_support::wording::counted;
 use keyspaces::Keyspaces;
@@ -51,7 +52,6 @@ use super::relocation::headroom::Headroom;
 use super::relocation::progress::Board;
 use super::relocation::report::Report;
 use super::{MILLISECOND_NS, SECOND_NS, silence_limit_ns};
-use crate::services::Services;
 
 /// The pause before a failed step is repeated.
 const RETRY_NS: u64 = 50 * MILLISECOND_NS;

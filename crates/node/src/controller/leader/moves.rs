@@ -9,6 +9,7 @@ use keypact_catalog::{
 };
 use keypact_partitioning::placement::Throttle;
 use keypact_protocol::{GroupId, NodeId, Wire};
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
 
@@ -16,7 +17,6 @@ use super::Shared;
 use super::calls::Call;
 use crate::controller::placement::{Moves, target_nodes};
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
-use crate::services::Services;
 
 /// The most replicas that are added at a time, in the cluster and on one node.
 const MOVES_MAX: usize = 32;

@@ -2,11 +2,11 @@
 
 use keypact_catalog::Location;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 
 use crate::controller::message::{Heartbeat, LedGroup};
 use crate::controller::{MILLISECOND_NS, heartbeat_interval_ns, silence_limit_ns};
-use crate::services::Services;
 
 #[derive(Debug)]
 struct Peer {

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use keypact_catalog::{Change, Feature, KeyspaceState, Replication, Update};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_support::plant::NodeBug;
 
 use super::admin::{self, Decision, Goal};
@@ -21,7 +22,6 @@ use crate::controller::message::{Message, Request};
 use crate::controller::reply::{has_code, refusal};
 use crate::controller::requests::{awaited_progress_ns, uncertain};
 use crate::controller::{MILLISECOND_NS, RESUME_TIMER};
-use crate::services::Services;
 
 /// The most requests in progress, and how many are remembered to recognize a duplicated message.
 const OPERATIONS_MAX: usize = 4_096;

@@ -7,6 +7,7 @@ use keypact_data::entry;
 use keypact_partitioning::range::{KeyOrder, SplitPolicy, SplitReason};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 
 use super::Shared;
@@ -14,7 +15,6 @@ use super::calls::Call;
 use super::nodes::Sample;
 use super::relocations::blueprints;
 use crate::controller::SECOND_NS;
-use crate::services::Services;
 
 /// A partition splits when so many samples in a row exceed a limit: one may predate its last split, or show a burst.
 const SAMPLES_OVER_LIMIT: u32 = 2;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use keypact_catalog::{CATALOG, ControllerState, GroupDescriptor, Replication, Update};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
@@ -14,7 +15,6 @@ use super::calls::{Call, Calls};
 use crate::controller::group::{GroupContext, GroupController, GroupEffects};
 use crate::controller::message::{Envelope, Message, send_batched};
 use crate::controller::{failover, gossip, horizon};
-use crate::services::Services;
 
 /// States are batched into catalog entries of about this size.
 const ENTRY_BYTES: usize = 48 << 10;

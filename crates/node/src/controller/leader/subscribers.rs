@@ -2,12 +2,12 @@
 
 use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 
 use super::nodes::Nodes;
 use crate::controller::message::{Message, send_catalog};
 use crate::controller::{SECOND_NS, heartbeat_interval_ns};
-use crate::services::Services;
 
 /// How long an update may stay unacknowledged before it is sent again. A snapshot gets this much per chunk.
 const RESEND_NS: u64 = SECOND_NS / 2;

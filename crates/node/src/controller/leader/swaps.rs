@@ -16,6 +16,7 @@
 use keypact_catalog::{Catalog, Change, Feature, Member, Swap, SwapStep};
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
@@ -24,7 +25,6 @@ use super::calls::Call;
 use super::leases::Announcement;
 use super::{RETRY_NS, Shared};
 use crate::controller::{MILLISECOND_NS, heartbeat_interval_ns};
-use crate::services::Services;
 
 /// The most entries in flight.
 const CALLS_MAX: usize = 256;

@@ -5,6 +5,7 @@
 
 use keypact_catalog::{GroupDescriptor, PlacementState, Replication};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_support::sorted::{Entry, SortedMap, SortedSet};
 
 use super::nodes::Nodes;
@@ -13,7 +14,6 @@ use crate::controller::cluster::default_groups;
 use crate::controller::message::Message;
 use crate::controller::placement::has_movable_leader;
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
-use crate::services::Services;
 
 const TRANSFER_NS: u64 = 5 * SECOND_NS;
 /// A node that returns gets its Raft leaderships back once it has stayed up this long.

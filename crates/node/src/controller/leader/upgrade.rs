@@ -1,9 +1,9 @@
 //! Decides when the cluster version rises.
 
 use keypact_catalog::{Feature, Update};
+use keypact_router::Services;
 
 use crate::controller::reconfigure::have_removed_nodes_left;
-use crate::services::Services;
 
 /// The entry that raises the version, once every member's data directory refuses the releases that could not apply it.
 pub(super) fn next_step(cx: &Services<'_>) -> Option<Update> {

@@ -17,6 +17,7 @@ use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::SortedMap;
 
@@ -25,7 +26,6 @@ use super::keyspaces::default_has_fences;
 use super::{RETRY_NS, Shared};
 use crate::controller::SECOND_NS;
 use crate::controller::reply::has_code;
-use crate::services::Services;
 
 /// Bytes of an import command reserved for everything but the page.
 const IMPORT_HEADER_BYTES: usize = 1 << 10;

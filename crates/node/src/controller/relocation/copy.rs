@@ -9,6 +9,7 @@ use keypact_data::convergent::history::{HistoryCopier, Renaming};
 use keypact_data::relocation::{CopyError, CopyStatus, Format};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 
@@ -18,7 +19,6 @@ use super::report::{Finding, Progress, decode_version};
 use super::throttle::{BACKLOG_BYTES_MIN, Throttle};
 use super::window::{Broken, Seal, SendWindow, Sent};
 use crate::controller::message::Message;
-use crate::services::Services;
 
 /// The most unconfirmed imports of one source. With more targets than that, each has one.
 const IMPORTS_MAX: usize = 8;

@@ -8,14 +8,14 @@ use keypact_crdt::clock::{Dot, DotContext};
 use keypact_data::convergent::Store;
 use keypact_data::convergent::history::Renaming;
 use keypact_protocol::{GroupId, Lsn, NodeId, Wire};
-use keypact_replica::HandoverState;
+use keypact_router::Services;
+use keypact_router::replica::HandoverState;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::REPORT_NS;
 use super::report::{Finding, Report};
 use crate::controller::message::Message;
 use crate::controller::{MILLISECOND_NS, RESUME_TIMER};
-use crate::services::Services;
 
 /// The size of one step through a source.
 const PART_BYTES: usize = 128 << 10;

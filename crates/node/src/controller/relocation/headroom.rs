@@ -1,9 +1,8 @@
 //! Measures how much of a second copy a node can hold, and explains why a relocation does not fit.
 
 use keypact_catalog::{Purpose, Relocation};
+use keypact_router::Services;
 use serde::{Deserialize, Serialize};
-
-use crate::services::Services;
 
 /// A disk that fills up is blamed on a copy only from this size on.
 const DISK_SUSPECT_BYTES: u64 = 1 << 20;

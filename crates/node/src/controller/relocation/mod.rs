@@ -17,6 +17,7 @@ use handover::Handovers;
 use keypact_catalog::{Durability, GroupDescriptor, Member, Phase, Relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::peers::inquiry::Outstanding;
 use keypact_shared::resources::budgets::Work;
 use keypact_support::sorted::{CompactSort, SortedMap};
@@ -27,7 +28,6 @@ use window::Sent;
 
 use super::message::Message;
 use super::{MILLISECOND_NS, RESUME_TIMER};
-use crate::services::Services;
 
 /// Marks the tags of imports. Those of the catalog's leader begin with its term.
 const TAG: u64 = 1 << 62;

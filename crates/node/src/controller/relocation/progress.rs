@@ -2,10 +2,10 @@
 
 use keypact_catalog::Relocation;
 use keypact_protocol::GroupId;
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 
 use super::report::{Finding, Progress, Report};
-use crate::services::Services;
 
 #[derive(Debug, Default)]
 pub(in crate::controller) struct Board(SortedMap<(u64, GroupId), Progress>);

@@ -4,14 +4,14 @@ use keypact_catalog::{
     Cancellation, Catalog, GroupDescriptor, KeyspaceDescriptor, Phase, Purpose, Relocation,
 };
 use keypact_protocol::NodeId;
-use keypact_replica::Holds;
 use keypact_resp::Value;
+use keypact_router::Services;
+use keypact_router::replica::Holds;
 use keypact_shared::peers::Peers;
 use serde::Serialize;
 
 use super::progress::Board;
 use crate::controller::reply::{integer, map, optional, text};
-use crate::services::Services;
 
 /// The state from which a change's status is derived. A node also provides it between events, when there is no [`Services`].
 #[derive(Clone, Copy)]

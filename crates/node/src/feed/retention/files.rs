@@ -12,10 +12,9 @@ use bytes::Bytes;
 use keypact_catalog::KeyspaceId;
 use keypact_data::internal::feed::{Segment, SegmentHeader};
 use keypact_protocol::GroupId;
+use keypact_router::Services;
 use keypact_shared::api::feed_files::{BlockAddress, FeedFileRequest};
 use keypact_support::sorted::SortedMap;
-
-use crate::services::Services;
 
 const FILE_BYTES_MAX: u64 = 8 << 20;
 /// A small limit is divided among about this many files.

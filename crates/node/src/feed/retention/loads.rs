@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use keypact_data::internal::feed::{self, SegmentHeader};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 
 use super::index::Location;
 use crate::feed::SECOND_NS;
-use crate::services::Services;
 
 /// Beyond this many bytes in flight, no further load begins.
 const BYTES_MAX: u64 = 64 << 20;

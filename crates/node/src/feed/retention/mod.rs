@@ -27,6 +27,7 @@ pub(super) use index::{Anchor, Index};
 use keypact_catalog::{Feature, KeyspaceId, Table};
 use keypact_data::internal::feed::{Point, SegmentHeader};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::api::feed_files::{FeedFileEvent, FeedFileRequest};
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::env::notices::TrimmedSegments;
@@ -40,7 +41,6 @@ use super::consumers::FeedReader;
 use super::link::Link;
 use super::message::{Answer, Message};
 use super::{SECOND_NS, tag};
-use crate::services::Services;
 
 /// The period at which files that no consumer needs are deleted.
 const TICK_NS: u64 = SECOND_NS / 2;

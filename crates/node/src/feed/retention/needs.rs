@@ -2,6 +2,7 @@
 
 use keypact_catalog::Table;
 use keypact_protocol::GroupId;
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 
 use crate::feed::SECOND_NS;
@@ -9,7 +10,6 @@ use crate::feed::consumers::{self, FeedReader};
 use crate::feed::cursor::{Cursor, Text};
 use crate::feed::plan::{Beginning, Plan};
 use crate::feed::request::Selection;
-use crate::services::Services;
 
 /// A cursor that has had a gap for this long needs nothing any more. A shorter gap may end when a node returns.
 const GAP_PATIENCE_NS: u64 = 30 * SECOND_NS;

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use keypact_catalog::Member;
 use keypact_data::internal::feed::{Segment, SegmentHeader};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 
 use super::Retention;
 use super::index::Location;
 use super::loads::{Load, Requester};
 use crate::feed::link::Link;
-use crate::services::Services;
 
 /// While it exists, exactly one of its loads is in flight.
 pub(super) struct Repair {

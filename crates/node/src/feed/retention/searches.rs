@@ -4,6 +4,7 @@
 //! search looks for the hole before it, if there is one. The consumers' repeated questions drive all of that.
 
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::peers::inquiry::Inquiry;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
@@ -12,7 +13,6 @@ use super::index::Anchor;
 use crate::feed::SECOND_NS;
 use crate::feed::link::Link;
 use crate::feed::message::{Answer, Message};
-use crate::services::Services;
 
 const RESEND_NS: u64 = 250 * MS;
 /// A result holds for this long, and a search that no consumer asks for is given up after it.

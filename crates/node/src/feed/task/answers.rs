@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::ErrorReply;
+use keypact_router::Services;
 
 use super::{Phase, Purpose, Ran, Task};
 use crate::feed::lane::{LanePhase, Lookup};
@@ -13,7 +14,6 @@ use crate::feed::output::{Header, Part};
 use crate::feed::questions::Outcome;
 use crate::feed::request::{Origin, gap, lost};
 use crate::feed::{SECOND_NS, scans};
-use crate::services::Services;
 
 /// A scan waits this long for another to end.
 const CROWDED_NS: u64 = SECOND_NS;

@@ -1,12 +1,12 @@
 //! A task as a parked consumer or as a [shared read](crate::feed::shared_reads).
 
+use keypact_router::Services;
 use keypact_support::units::MS;
 
 use super::{POLL_NS, Phase, Purpose, Task};
 use crate::feed::cursor::Cursor;
 use crate::feed::link::Link;
 use crate::feed::request::{Filter, Options, Origin, Selection};
-use crate::services::Services;
 
 /// A shared read that has caught up asks at most once in each such period. Writes then share its questions, and shared reads get the same answers and so meet.
 const ROUND_NS: u64 = 5 * MS;

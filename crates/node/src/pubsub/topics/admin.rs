@@ -7,8 +7,9 @@ use keypact_catalog::{Catalog, RecordChange, System, Table, Update};
 use keypact_data::Command;
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
-use keypact_replica::Order;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
+use keypact_router::replica::Order;
 use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
@@ -17,7 +18,6 @@ use super::wire::Frame;
 use super::{TICK_NS, deadline_ns, definitions, live_peers, tag};
 use crate::command::{Caller, Completion};
 use crate::pubsub::distance::may_be_absent;
-use crate::services::Services;
 
 const TOPICS_MAX: usize = 4_096;
 const NAME_BYTES_MAX: usize = 64;

@@ -13,13 +13,13 @@ use keypact_protocol::{
     Bug, Delivery, Draft, Input, Lsn, NodeId, Protocol, Recover, RecoveryError, Reply, Request, RequestId,
     Sink, SnapshotChunk, SnapshotRead, Wire,
 };
-use keypact_replica::{Order, Recovered};
+use keypact_router::Services;
+use keypact_router::replica::{Order, Recovered};
 use keypact_shared::api::io::Traffic;
 use keypact_support::sorted::CompactSort;
 
 use super::wire::Frame;
 use super::{Output, batch_bytes, retention_bytes, takes_broadcasts};
-use crate::services::Services;
 
 const CHECKPOINT_AFTER_BYTES: usize = 8 << 20;
 

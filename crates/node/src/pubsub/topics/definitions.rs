@@ -3,7 +3,7 @@
 pub(super) use keypact_catalog::topic_of;
 use keypact_catalog::{Catalog, Table};
 use keypact_data::Command;
-pub(super) use keypact_replica::Order;
+pub(super) use keypact_router::replica::Order;
 
 pub(super) fn revision(catalog: &Catalog) -> u64 {
     catalog.table_revision(Table::Topics)

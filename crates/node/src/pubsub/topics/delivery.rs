@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use keypact_catalog::Catalog;
 use keypact_protocol::Bug;
-use keypact_replica::Order;
 use keypact_resp::Value;
+use keypact_router::Services;
+use keypact_router::replica::Order;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::interpreters::SubscriptionKind as Kind;
 use keypact_support::sorted::SortedMap;
@@ -12,7 +13,6 @@ use keypact_support::sorted::SortedMap;
 use super::definitions;
 use super::wire::Batch;
 use crate::pubsub::subscriptions::Subscriptions;
-use crate::services::Services;
 
 /// Counts since this node started.
 #[derive(Default)]

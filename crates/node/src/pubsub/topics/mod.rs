@@ -23,8 +23,9 @@ use keypact_data::{Command, describe};
 use keypact_ordering::broadcast::Body;
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::{Bug, NodeId, Wire};
-use keypact_replica::Order;
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
+use keypact_router::replica::Order;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::env::notices::Notice;
 use keypact_shared::ids::SessionId;
@@ -39,7 +40,6 @@ use super::census::Census;
 use super::distance;
 use super::subscriptions::Subscriptions;
 use crate::command::{Caller, Completion, Started};
-use crate::services::Services;
 
 /// How often deadlines and retries are checked while anything waits.
 const TICK_NS: u64 = 20 * MS;

@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 
 use keypact_data::Command;
 use keypact_protocol::NodeId;
-use keypact_replica::Order;
 use keypact_resp::Value;
+use keypact_router::Services;
+use keypact_router::replica::Order;
 use keypact_shared::interpreters::SubscriptionKind as Kind;
 use keypact_shared::peers::inquiry::{Ids, Inquiry};
 use keypact_support::sorted::{SortedMap, SortedSet};
@@ -18,7 +19,6 @@ use super::{batch_bytes, deadline_ns, is_alive, live_peers, takes_broadcasts};
 use crate::command::{Caller, Completion};
 use crate::pubsub::census::Census;
 use crate::pubsub::{ANSWER_NS, distance};
-use crate::services::Services;
 
 /// Further publishes of an order wait while this much is unanswered.
 const PENDING_BYTES: usize = 4 << 20;

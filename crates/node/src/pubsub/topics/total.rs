@@ -4,15 +4,15 @@ use bytes::Bytes;
 use keypact_data::{Partition, topic};
 use keypact_ordering::total::Submitter;
 use keypact_protocol::{GroupId, NodeId, RequestId};
-use keypact_replica::Order;
 use keypact_resp::Value;
+use keypact_router::Services;
+use keypact_router::replica::Order;
 use keypact_shared::api::io::Traffic;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
 use super::wire::{Frame, put_part, take_part};
 use super::{Output, TICK_NS, is_alive, retention_bytes, tag};
-use crate::services::Services;
 
 /// While this many batches are uncommitted, the next one keeps growing.
 const WINDOW: usize = 4;

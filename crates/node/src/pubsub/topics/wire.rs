@@ -2,12 +2,12 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use keypact_protocol::NodeId;
-use keypact_replica::Order;
+use keypact_router::Services;
+use keypact_router::replica::Order;
 use keypact_shared::api::io::Traffic;
 use serde::{Deserialize, Serialize};
 
 use super::definitions;
-use crate::services::Services;
 
 /// The first byte of every frame. No other message of the session module begins with it.
 pub(super) const MARK: u8 = 0x7f;

@@ -4,11 +4,11 @@ use keypact_catalog::Feature;
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::{Routing, Services};
 use keypact_shared::wire::session::{Message, Position, Ticket};
 use keypact_support::units::MS;
 
 use crate::command::Caller;
-use crate::services::{Routing, Services};
 use crate::session::message::send_message;
 use crate::session::route;
 

@@ -4,12 +4,12 @@
 use std::hash::BuildHasher;
 
 use keypact_data::{Command, Flags, Partition};
+use keypact_router::{Routing, Services};
 use keypact_shared::ids::SessionId;
 use keypact_support::table::Table;
 
 use super::TICK_NS;
 use crate::command::Caller;
-use crate::services::{Routing, Services};
 use crate::session::route;
 
 struct Held {

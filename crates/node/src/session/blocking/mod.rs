@@ -17,6 +17,7 @@ use delayed::Delayed;
 use keypact_data::{Command, Flags, blocking};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::{Routing, Services};
 use keypact_shared::errors;
 use keypact_shared::ids::SessionId;
 use keypact_shared::resources::budgets::Allowance;
@@ -28,7 +29,6 @@ use registrations::Registrations;
 
 use super::route;
 use crate::command::{Caller, Completion, Started, tag};
-use crate::services::{Routing, Services};
 
 /// How often waiters look for a new leader.
 const TICK_NS: u64 = 100 * MS;

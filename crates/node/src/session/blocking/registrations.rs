@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use keypact_catalog::Feature;
 use keypact_data::entry;
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::resources::budgets::Allowance;
 use keypact_shared::wire::session::{Message, RENEW_NS, Ticket};
 use keypact_support::sorted::{SortedMap, SortedSet};
@@ -15,7 +16,6 @@ use keypact_support::units::MS;
 
 use super::blocked::{Blocked, Phase, Target, is_within_reach};
 use crate::command::tag;
-use crate::services::Services;
 use crate::session::message::send_message;
 
 /// The pause between the slices of a pass. After a failover, all nodes register at one leader, which must keep up with them together.

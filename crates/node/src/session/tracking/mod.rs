@@ -19,6 +19,7 @@ use keypact_catalog::Feature;
 use keypact_data::{Command, Flags, blocking, once};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
+use keypact_router::Services;
 use keypact_shared::api::invalidation::{Cause, Invalidation};
 use keypact_shared::env::notices::Notice;
 use keypact_shared::errors;
@@ -36,7 +37,6 @@ use table::{KeyTable, PrefixTable};
 use super::scripts;
 use super::transaction::Transaction;
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
-use crate::services::Services;
 
 const TICK_NS: u64 = 250 * MS;
 /// How long `CLIENT TRACKING ON` waits for the leaders' first reports.

@@ -2,12 +2,12 @@
 
 use keypact_catalog::{Feature, Member, Replication};
 use keypact_protocol::{Bug, GroupId, NodeId};
+use keypact_router::Services;
 use keypact_shared::wire::session::Message;
 use keypact_shared::wire::tracking::{Event, Report};
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
-use crate::services::Services;
 use crate::session::DATABASES;
 use crate::session::message::send_message;
 

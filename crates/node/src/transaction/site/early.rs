@@ -13,9 +13,9 @@ use keypact_coordination::two_phase_commit::{
 };
 use keypact_data::transaction::{Record, placeholder_for};
 use keypact_protocol::GroupId;
+use keypact_router::Services;
 
 use super::{BACKLOG_MAX, Machine, Site, Task, is_gone};
-use crate::services::Services;
 use crate::transaction::message::Early;
 use crate::transaction::orphans::Verdict;
 

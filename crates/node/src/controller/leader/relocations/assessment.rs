@@ -6,6 +6,7 @@ use keypact_catalog::{Blueprint, Eviction, Partitioning, Policy, Purpose, Replic
 use keypact_data::relocation;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::SortedMap;
 
@@ -16,7 +17,6 @@ use crate::controller::leader::Shared;
 use crate::controller::message::Message;
 use crate::controller::relocation::headroom::{Headroom, size};
 use crate::controller::reply::{has_code, refusal};
-use crate::services::Services;
 
 /// How often a node is asked for its headroom.
 const ASK_NS: u64 = 200 * MILLISECOND_NS;

@@ -6,6 +6,7 @@ use keypact_catalog::{
 };
 use keypact_partitioning::range::RangeKey;
 use keypact_resp::Value;
+use keypact_router::Services;
 
 use super::assessment::Assessment;
 use super::blueprints;
@@ -14,7 +15,6 @@ use crate::controller::info::stored_policy;
 use crate::controller::leader::Shared;
 use crate::controller::leader::admin::{Decision, Goal};
 use crate::controller::relocation::headroom::must_fit;
-use crate::services::Services;
 
 /// A request that waits for its relocation.
 #[derive(Clone, Debug)]

@@ -2,13 +2,13 @@
 
 use keypact_catalog::{Blueprint, DEFAULT_KEYSPACE, KeyspaceDescriptor, Policy, Purpose, Replication};
 use keypact_resp::Value;
+use keypact_router::Services;
 
 use super::assessment::{Estimate, Need};
 use crate::controller::guarantees::Difference;
 use crate::controller::info::{effective_policy, stored_policy};
 use crate::controller::placement::DEFAULT_REPLICAS;
 use crate::controller::reply::{integer, map, optional, text};
-use crate::services::Services;
 
 pub(super) fn of_relocation(
     cx: &Services<'_>,

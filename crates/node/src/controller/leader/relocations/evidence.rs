@@ -2,12 +2,12 @@
 
 use keypact_catalog::{GroupDescriptor, Relocation};
 use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
 
 use crate::controller::leader::nodes::Nodes;
 use crate::controller::relocation::is_lossy;
 use crate::controller::relocation::report::{Finding, decode_version};
-use crate::services::Services;
 
 /// All of it belongs to one fence.
 #[derive(Debug, Default)]

@@ -5,12 +5,12 @@ use keypact_catalog::Relocation;
 use keypact_data::internal::feed;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 
 use crate::controller::leader::calls::{Call, Calls};
 use crate::controller::reply::has_code;
 use crate::controller::{MILLISECOND_NS, RESUME_TIMER, SECOND_NS};
-use crate::services::Services;
 
 /// The most sources that are copied at a time.
 const RUNNING_MAX: usize = 8;

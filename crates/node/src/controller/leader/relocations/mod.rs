@@ -13,6 +13,7 @@ mod task;
 
 use keypact_catalog::{Change, Relocation, RelocationStep};
 use keypact_protocol::NodeId;
+use keypact_router::Services;
 use keypact_support::sorted::{SortedMap, SortedSet};
 pub(super) use rows::rows;
 use task::Task;
@@ -21,7 +22,6 @@ pub(super) use task::obstacle;
 use super::Shared;
 use super::calls::Call;
 use crate::controller::relocation::report::{Finding, Report};
-use crate::services::Services;
 
 #[derive(Debug, Default)]
 pub(super) struct Relocations {

@@ -3,12 +3,12 @@
 use keypact_data::{Command, relocation};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::peers::inquiry::{Backoff, Retry};
 use keypact_shared::resources::budgets::Work;
 
 use crate::controller::leader::calls::{Call, Calls};
 use crate::controller::{MILLISECOND_NS, RESUME_TIMER};
-use crate::services::Services;
 
 /// The most commands in flight.
 const CALLS_MAX: usize = 256;

@@ -3,12 +3,12 @@
 use keypact_catalog::{Purpose, Relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_support::sorted::SortedSet;
 
 use crate::controller::leader::Shared;
 use crate::controller::relocation::status::{ChangeStatus, ClusterView, only_lingers};
 use crate::controller::reply::{integer, map, node_ids, text};
-use crate::services::Services;
 
 pub(in crate::controller::leader) fn rows(cx: &Services<'_>, shared: &Shared) -> Vec<Value> {
     let relocations = cx.catalog().topology().relocations().iter();

@@ -7,6 +7,7 @@ use keypact_catalog::{
 use keypact_data::relocation;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
+use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::peers::builds::BuildState;
 use keypact_support::unknown_variant;
@@ -24,7 +25,6 @@ use crate::controller::relocation::is_lossy;
 use crate::controller::relocation::report::Finding;
 use crate::controller::reply::has_code;
 use crate::controller::{MILLISECOND_NS, SECOND_NS};
-use crate::services::Services;
 
 /// The first fence is lifted after this long. Each further one may take twice as long as the last, up to the second limit.
 const FENCE_NS_MIN: u64 = 500 * MILLISECOND_NS;

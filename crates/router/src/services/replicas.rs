@@ -1,0 +1,224 @@
+//! The local replicas: their state and components, proposals and read barriers.
+//!
+//! A feature may call a replica's components, but it steps the protocol and lends the partition only through the methods here.
+
+use bytes::Bytes;
+use keypact_catalog::Placement;
+use keypact_coordination::raft::{self, Body, ChangeRefusal, Raft};
+use keypact_data::{Command, Partition};
+use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
+use keypact_replica::{
+    ChangeFeed, Core, LockQueue, Ownership, Replica, ReplicaReport, Step, StoppedEntry, View, draft,
+};
+use keypact_shared::env::notices::{Notice, Outcome};
+
+use super::Services;
+
+/// The parts of a local replica that features may read.
+#[derive(Clone, Copy)]
+pub struct Components<'a> {
+    pub core: &'a Core,
+    pub locks: &'a LockQueue,
+    pub ownership: &'a Ownership,
+    pub change_feed: &'a ChangeFeed,
+}
+
+/// The parts of a local replica that features may change.
+pub struct ComponentsMut<'a> {
+    pub core: &'a mut Core,
+    pub locks: &'a mut LockQueue,
+    pub ownership: &'a mut Ownership,
+    pub change_feed: &'a mut ChangeFeed,
+}
+
+impl ComponentsMut<'_> {
+    fn of(Replica { core, locks, ownership, change_feed, .. }: &mut Replica) -> ComponentsMut<'_> {
+        ComponentsMut { core, locks, ownership, change_feed }
+    }
+}
+
+impl Services<'_> {
+    pub(super) fn local(&self, group: GroupId) -> Option<&Replica> {
+        self.plane.groups.get(group)
+    }
+
+    pub fn replica(&self, group: GroupId) -> Option<Components<'_>> {
+        let Replica { core, locks, ownership, change_feed, .. } = self.local(group)?;
+        Some(Components { core, locks, ownership, change_feed })
+    }
+
+    /// Gives access for a change that leaves the replica nothing to do. Any other needs [`Services::activate`].
+    pub fn replica_mut(&mut self, group: GroupId) -> Option<ComponentsMut<'_>> {
+        self.plane.groups.get_mut(group).map(ComponentsMut::of)
+    }
+
+    /// Has the replica flushed at the end of the batch, and gives access to it.
+    pub fn activate(&mut self, group: GroupId) -> Option<ComponentsMut<'_>> {
+        self.plane.groups.activate(group, self.env.shared).map(ComponentsMut::of)
+    }
+
+    /// The entries at which local replicas have stopped, if only for a reload.
+    pub fn stopped_entries(&self) -> Vec<StoppedEntry> {
+        self.env
+            .shared
+            .stopped
+            .iter()
+            .filter_map(|group| self.local(*group)?.quarantine.entry().cloned())
+            .collect()
+    }
+
+    /// The entry at which the local replica waits for an operator.
+    pub fn lasting_stop(&self, group: GroupId) -> Option<&StoppedEntry> {
+        self.local(group)?.quarantine.lasting()
+    }
+
+    /// Whether the local replica has stopped, and its files cannot bring it back.
+    pub fn is_stranded(&self, group: GroupId) -> bool {
+        self.local(group).is_some_and(|replica| replica.quarantine.rescuers().is_some())
+    }
+
+    /// Whether it is stranded, has no other way back, and its group can do without it until a new copy has caught up.
+    pub fn needs_rebuild(&self, group: GroupId) -> bool {
+        let Some((replica, descriptor)) = self.local(group).zip(self.catalog().group(group)) else {
+            return false;
+        };
+        let Some(rescuers) = replica.quarantine.rescuers() else { return false };
+        let is_current =
+            |copy: &Placement| copy.node == self.id() && copy.generation == replica.core.generation();
+        descriptor.copies().any(is_current)
+            && !replica.leads()
+            && !replica.snapshots.is_installing()
+            && descriptor.has_quorum_among(&|node| rescuers.contains(&node) && self.is_alive(node))
+    }
+
+    /// Call it after an evaluation on the main thread. See [`Replica::stop_if_in_doubt`].
+    pub fn stop_if_in_doubt(&mut self, group: GroupId) {
+        if let Some(replica) = self.plane.groups.get_mut(group) {
+            replica.stop_if_in_doubt(&mut self.env);
+        }
+    }
+
+    /// Has a replica that has stopped at `index` leave its role to a node that has applied it.
+    pub fn yield_stopped_role(&mut self, group: GroupId, index: u64, to: NodeId) {
+        let own = self.id();
+        if let Some(replica) = self.plane.groups.activate(group, self.env.shared)
+            && let Some(mut nodes) = replica.quarantine.on_applied_elsewhere(to, index, &mut replica.core)
+        {
+            nodes.retain(|node| *node == own || self.env.shared.peers.is_alive(*node));
+            replica.yield_role(&nodes, &mut self.env);
+        }
+    }
+
+    /// The groups of the local replicas by id, including the catalog's.
+    pub fn groups(&self) -> Vec<GroupId> {
+        self.plane.groups.ids().collect()
+    }
+
+    /// See `Node::needed`.
+    pub fn needed(&self) -> Vec<(NodeId, Incarnation)> {
+        self.plane.groups.removed_members(self.roster())
+    }
+
+    pub fn view(&self, group: GroupId) -> Option<View> {
+        self.local(group).map(Replica::view)
+    }
+
+    /// Whether this node takes the group's writes.
+    pub fn leads(&self, group: GroupId) -> bool {
+        self.view(group).is_some_and(|view| view.leader == Some(self.id()))
+    }
+
+    pub fn report(&self, group: GroupId) -> Option<ReplicaReport> {
+        Some(self.local(group)?.report(self.env.shared, self.now_ns()))
+    }
+
+    /// The local partitions that no other node leads.
+    pub fn partitions_not_led_elsewhere(&self) -> impl Iterator<Item = (GroupId, &Partition)> {
+        self.plane.groups.partitions_not_led_elsewhere()
+    }
+
+    pub fn raft(&self, group: GroupId) -> Option<&Raft> {
+        self.local(group)?.raft()
+    }
+
+    /// Returns `None` also while the partition is lent to a job.
+    pub fn partition(&self, group: GroupId) -> Option<&Partition> {
+        self.local(group)?.partition()
+    }
+
+    /// The stamp that the group's next entry would get.
+    pub fn group_wall_ms(&self, group: GroupId) -> u64 {
+        let wall_ms = self
+            .local(group)
+            .map_or(self.wall_ms(), |replica| replica.core.partition_time_ms(self.wall_ms()));
+        wall_ms.max(self.local(group).map_or(0, |replica| replica.core.applied_stamp_ms()))
+    }
+
+    pub fn is_out_of_memory(&self, group: GroupId) -> bool {
+        self.local(group).is_some_and(|replica| replica.evictions.is_out_of_memory(self.env.shared))
+    }
+
+    /// Whether the log must not grow before the next checkpoint.
+    pub fn is_log_full(&self, group: GroupId) -> bool {
+        self.local(group).is_some_and(|replica| replica.is_log_full(self.env.shared))
+    }
+
+    /// Whether writes must wait for a checkpoint or for evictions.
+    pub fn is_backpressured(&self, group: GroupId) -> bool {
+        self.local(group).is_some_and(|replica| replica.is_backpressured(self.env.shared))
+    }
+
+    /// Whether keys may have left the local replica's group since the catalog had this revision, or are about to.
+    pub fn may_have_moved_since(&self, group: GroupId, revision: u64) -> bool {
+        self.local(group)
+            .is_none_or(|replica| replica.ownership.may_have_moved_since(revision, &replica.core))
+    }
+
+    /// Delivers a controller's message to the local replica.
+    pub fn order(&mut self, group: GroupId, bytes: Bytes) {
+        self.plane.with_replica(group, &mut self.env, |replica, env| replica.step(Step::Order(bytes), env));
+    }
+
+    /// Gives an edge's replica of a relocation's target a part of its copy of the sources.
+    pub fn take_handover_part(&mut self, target: GroupId, place: (u32, bool), part: Bytes) {
+        self.plane.with_replica(target, &mut self.env, |replica, env| {
+            replica.drive(env, |adapter, fx| {
+                adapter.gossip_mut().map(|it| it.take_handover_part(place, part, fx))
+            })
+        });
+    }
+
+    /// Requests a membership change or a leadership transfer.
+    pub fn ask_raft(&mut self, group: GroupId, body: Body) -> Result<(), ChangeRefusal> {
+        let answer = self.plane.with_replica(group, &mut self.env, |replica, env| {
+            replica.drive(env, |adapter, fx| adapter.ask_raft(body, fx))
+        });
+        answer.flatten().unwrap_or(Err(ChangeRefusal::NotLeader { leader: 0 }))
+    }
+
+    /// Gives the local replica a message on behalf of its sender.
+    pub fn receive_raft(&mut self, group: GroupId, from: NodeId, message: raft::Message) {
+        self.plane
+            .with_replica(group, &mut self.env, |replica, env| replica.receive_raft(from, message, env));
+    }
+
+    /// Proposes at the local replica, ahead of the writes that scripts hold back.
+    pub fn propose(&mut self, group: GroupId, tag: u64, command: &Command) {
+        let draft = draft(command, &mut self.env);
+        self.request(group, tag, Some(draft));
+    }
+
+    /// Confirms that the local replica's state is current.
+    pub fn read_barrier(&mut self, group: GroupId, tag: u64) {
+        self.request(group, tag, None);
+    }
+
+    /// Proposes an encoded entry; without one, passes a read barrier.
+    pub fn request(&mut self, group: GroupId, tag: u64, draft: Option<Draft>) {
+        let replica = self.plane.groups.activate(group, self.env.shared);
+        match replica.filter(|replica| replica.core.adapter.own_state().is_none()) {
+            Some(replica) => replica.request_for(self.module, tag, draft, &mut self.env),
+            None => self.env.notify(self.module, Notice::Done { group, tag, outcome: Outcome::NotApplied }),
+        }
+    }
+}
