@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use keypact_catalog::{CATALOG, DEFAULT, Roster};
+use keypact_controller::{Order, OrderRefusal};
 use keypact_coordination::raft;
 use keypact_data::Command;
 use keypact_protocol::{Context, GroupId, Lsn, NodeId, SnapshotChunk};
@@ -13,7 +14,7 @@ use keypact_shared::ids::SessionId;
 use keypact_shared::wire::PeerFrame;
 use keypact_shared::wire::message::PeerMessage;
 
-use crate::{Event, Node, NodeRecovery, Order, OrderRefusal, StartError};
+use crate::{Event, Node, NodeRecovery, StartError};
 
 /// The groups of a node at cluster version 1.
 pub const GROUPS: [GroupId; 2] = [CATALOG, DEFAULT];

@@ -22,7 +22,6 @@ mod acl;
 pub mod backup;
 mod command;
 mod compat;
-mod controller;
 mod event;
 mod feed;
 #[doc(hidden)]
@@ -36,8 +35,6 @@ mod session;
 mod transaction;
 
 pub use compat::{GROUPS, NodeInput, Outside};
-pub use controller::join::JoinProgress;
-pub use controller::members::{Order, OrderRefusal};
 pub use event::Event;
 pub use keypact_catalog::{
     Atomicity, CATALOG, CLUSTER_NODES_MAX, CLUSTER_VERSION, Catalog, CatalogCommand, DEFAULT, Durability,
@@ -45,6 +42,7 @@ pub use keypact_catalog::{
     Partitioning, Policy, PolicyError, ReadPolicy, Reads, Replication, Roster, StoreEvent, StoreRequest,
     Survive,
 };
+pub use keypact_controller::{JoinProgress, Order, OrderRefusal};
 pub use keypact_replica::{PeerReport, ReplicaReport};
 pub use keypact_shared::api::config::{ConfigError, NodeConfig};
 pub use keypact_shared::api::io::{LogEvent, LogLevel, NodeIo, Traffic};
@@ -67,6 +65,7 @@ pub mod internal {
         CORE_PORT_STRIDE, CORES_MAX, Claims, Core, CoreRow, Feature, GroupLayout, RelocationState, Storage,
         check_region_name, core_address, option_table,
     };
+    pub use keypact_controller::ChangeStatus;
     pub use keypact_replica::SearchFigures;
     pub use keypact_shared::api::feed_files::{BlockAddress, FeedFileEvent, FeedFileRequest};
     pub use keypact_shared::api::invalidation::{Cause as InvalidationCause, Invalidation, Redirect};
@@ -82,7 +81,6 @@ pub mod internal {
     pub use keypact_support::wording::{agreeing, counted, grouped};
 
     pub use crate::backup::indexes::StoredIndex;
-    pub use crate::controller::ChangeStatus;
     pub use crate::feed::{FeedReader, RetentionReport};
     pub use crate::node::account::{AccountFigures, AccountRequest, PurposeFigures};
     pub use crate::node::catalog_check::{CatalogCheck, CatalogVerdict};
@@ -113,7 +111,7 @@ pub mod internal {
     }
 
     pub mod traffic {
-        pub use crate::controller::traffic::*;
+        pub use keypact_controller::traffic::*;
     }
 }
 

@@ -4,6 +4,7 @@ use keypact_catalog::{
     CATALOG, Catalog, CoreRow, DEFAULT, Feature, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState,
     Location, MAJORITY_HOSTS, Placement, PlacementState, Replication, partition_name,
 };
+use keypact_controller::{target_nodes, unmet_placements};
 use keypact_protocol::NodeId;
 use keypact_support::sorted::SortedSet;
 use keypact_support::unknown_variant;
@@ -13,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::causes::numbered;
 use super::{CrowdedHost, HostLayout};
 use crate::Node;
-use crate::controller::{target_nodes, unmet_placements};
 
 /// What `REPLICAS auto` means in a cluster with enough nodes.
 const AUTO_REPLICAS: usize = 3;

@@ -245,8 +245,8 @@ impl Node {
     /// The running changes of keyspaces, with the progress that their copiers last reported to this node.
     #[doc(hidden)]
     #[must_use]
-    pub fn changes(&self, context: Context) -> Vec<crate::controller::ChangeStatus> {
-        self.controller.changes(crate::controller::ClusterView {
+    pub fn changes(&self, context: Context) -> Vec<keypact_controller::ChangeStatus> {
+        self.controller.changes(keypact_controller::ClusterView {
             id: self.shared.options.config.id,
             catalog: &self.shared.catalog,
             peers: &self.shared.peers,

@@ -19,6 +19,7 @@ mod tracking;
 mod users;
 
 use keypact_catalog::{Feature, MANIFEST, Member};
+use keypact_controller::{Controller, JoinProgress, Order, OrderRefusal};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Context, NodeId};
 use keypact_replica::{Groups, Lifecycle, Replica, Step};
@@ -35,15 +36,14 @@ use keypact_shared::transport::large_frames::LargeFrames;
 use keypact_shared::wire::Timestamp;
 use keypact_support::units::MS;
 
+use crate::Event;
 use crate::acl::Acl;
 use crate::backup::Backups;
 use crate::command::Caller;
-use crate::controller::Controller;
 use crate::feed::Feeds;
 use crate::search::Search;
 use crate::session::Sessions;
 use crate::transaction::{TransactionStats, Transactions};
-use crate::{Event, JoinProgress, Order, OrderRefusal};
 
 /// One node of a cluster. See the crate's documentation.
 pub struct Node {

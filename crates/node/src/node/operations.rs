@@ -1,6 +1,7 @@
 //! What a server needs for `SAVE`, and what it tells a node about disks, links and gateways.
 
 use keypact_catalog::{Durability, Member};
+use keypact_controller::JoinProgress;
 use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_shared::api::io::NodeIo;
 use keypact_shared::env::Env;
@@ -8,7 +9,6 @@ use keypact_shared::wire::capacity::DiskSpace;
 use keypact_support::units::MS;
 
 use super::Node;
-use crate::JoinProgress;
 
 /// A request for checkpoints of all data that the local replicas had when it began.
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! Questions about the replicas that a node hosts.
 
 use keypact_catalog::{DEFAULT, Eviction, Feature, GroupDescriptor, Replication};
+use keypact_controller::Controller;
 use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::SpillArea;
 use keypact_protocol::{GroupId, NodeId};
@@ -12,7 +13,6 @@ use keypact_shared::resources::capacity::spills::ResidencyFigures;
 use keypact_support::sorted::SortedMap;
 
 use super::residency::ResidencyReport;
-use crate::controller::Controller;
 
 /// A read-only view of the local replicas.
 #[derive(Clone, Copy)]

@@ -2,6 +2,7 @@
 //! whose outcome can't be known are called uncertain and never sent again.
 
 use keypact_catalog::{DEFAULT, Reads};
+use keypact_controller::Order;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_shared::ids::SessionId;
@@ -9,7 +10,7 @@ use keypact_shared::wire::message::{Forward, ForwardReply, PeerMessage, Resoluti
 
 use super::cluster::{Asked, Cluster, Fate, Packet, command, is_forward, is_forward_reply};
 use super::sizes::scale;
-use crate::{NodeInput, Order};
+use crate::NodeInput;
 
 const STRANGE_LIFE: u64 = 77;
 

@@ -1,14 +1,15 @@
 //! Gateways: members without data or a vote, which come and go.
 
 use keypact_catalog::{CATALOG, Catalog, Member};
+use keypact_controller::JoinProgress;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_shared::api::config::NodeConfig;
 use keypact_shared::api::options::NodeOptions;
 
 use super::cluster::{Cluster, World};
+use crate::NodeInput;
 use crate::health::Layout;
-use crate::{JoinProgress, NodeInput};
 
 /// A member at the addresses of this host, before it is offered an id.
 fn at_host(host: u64) -> Member {

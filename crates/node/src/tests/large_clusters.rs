@@ -37,7 +37,10 @@ fn a_node_without_a_vote_names_the_leader_when_it_refuses_an_order() {
     let context = cluster.context();
     let node = cluster.nodes.get_mut(&9).unwrap();
     let world = cluster.worlds.get_mut(&9).unwrap();
-    for order in [crate::Order::Remove(NodeId(8)), crate::Order::Transfer { group: CATALOG, to: NodeId(2) }] {
+    for order in [
+        keypact_controller::Order::Remove(NodeId(8)),
+        keypact_controller::Order::Transfer { group: CATALOG, to: NodeId(2) },
+    ] {
         let refusal = ChangeRefusal::NotLeader { leader }.into();
         assert_eq!(node.execute_order(&order, context, world), Err(refusal));
     }

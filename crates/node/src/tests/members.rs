@@ -1,13 +1,14 @@
 //! Guards who belongs to the cluster: nodes come and go by an operator's wish, a lost folder comes back by itself and never votes empty.
 
 use keypact_catalog::{CATALOG, DEFAULT, Member, NODES_MAX, Reads, Roster};
+use keypact_controller::{JoinProgress, Order, OrderRefusal};
 use keypact_coordination::raft::{Body, ChangeRefusal, Message, OPERATOR, Seat};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_shared::api::config::NodeConfig;
 use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::{Asked, Cluster, Fate, World, members};
-use crate::{GROUPS, JoinProgress, NodeInput, Order, OrderRefusal};
+use crate::{GROUPS, NodeInput};
 
 impl Cluster {
     /// A folder for a node that joins, under a life of its own; it asks the founders.

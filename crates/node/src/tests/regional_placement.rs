@@ -1,6 +1,7 @@
 //! Placement by region, and edge nodes, on whole nodes.
 
 use keypact_catalog::{CATALOG, Catalog, DEFAULT, GroupDescriptor, Location, Policy};
+use keypact_controller::JoinProgress;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_shared::api::config::NodeConfig;
@@ -8,7 +9,6 @@ use keypact_shared::api::options::NodeOptions;
 
 use super::cluster::{Cluster, World, members};
 use super::sizes::subset;
-use crate::JoinProgress;
 use crate::health::{Layout, NodeState, Observer, Snapshot};
 
 pub(super) fn location(region: &str) -> Location {

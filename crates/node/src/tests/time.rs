@@ -1,13 +1,13 @@
 //! Time of a group: keys that expire while nobody asks for anything, and leaders whose wall clocks are wrong.
 
 use keypact_catalog::{CATALOG, DEFAULT, Reads};
+use keypact_controller::Order;
 use keypact_data::Command;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::sizes::scale;
-use crate::Order;
 use crate::internal::NodeBug;
 
 const DAY_MS: i64 = 86_400_000;

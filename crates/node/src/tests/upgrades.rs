@@ -1,6 +1,7 @@
 //! Clusters whose nodes support different versions.
 
 use keypact_catalog::{CATALOG, CLUSTER_VERSION, Catalog, Reads};
+use keypact_controller::Order;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_shared::api::options::NodeOptions;
@@ -9,7 +10,6 @@ use keypact_shared::wire::Frame;
 use keypact_shared::wire::message::PeerMessage;
 
 use super::cluster::Cluster;
-use crate::Order;
 
 impl Cluster {
     /// Restarts a node with a release that supports up to `highest_version`, on a directory that began at `format`.

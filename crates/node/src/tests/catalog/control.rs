@@ -1,13 +1,14 @@
 //! Creating, dropping, moving and splitting on whole nodes, with the catalog's leader cut off at each point.
 
 use keypact_catalog::{CATALOG, KeyspaceState};
+use keypact_controller::Order;
 use keypact_coordination::raft::Role;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
+use crate::Node;
 use crate::tests::cluster::{Cluster, World};
 use crate::tests::sizes::{pairs, scale};
-use crate::{Node, Order};
 
 fn catalog_leader(cluster: &Cluster) -> Option<u64> {
     let leads = |node: &Node| node.raft(CATALOG).is_some_and(|raft| raft.role() == Role::Leader);

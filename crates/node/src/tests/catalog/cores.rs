@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keypact_catalog::{CATALOG, Core, Location, Member, core_address};
+use keypact_controller::JoinProgress;
 use keypact_protocol::{Incarnation, NodeId};
 use keypact_resp::Value;
 use keypact_shared::api::config::NodeConfig;
 use keypact_shared::api::options::NodeOptions;
 
 use super::control::{ok, until_quiet};
-use crate::JoinProgress;
 use crate::health::{Layout, NodeState, Snapshot};
 use crate::tests::cluster::{Cluster, World};
 

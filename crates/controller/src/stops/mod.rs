@@ -1,0 +1,66 @@
+//! The cluster's side of a replica that has stopped at an entry.
+//!
+//! If another replica has applied the entry, the stopped one leaves its role to it. If none has, an operator can [refuse](crate::stops::refusals)
+//! the entry. A replica that cannot reload is replaced by an empty one on the same node, which the others then fill.
+//!
+//! Invariant: a replica is given up only while the members that have applied its entry can commit without it.
+
+pub(crate) mod refusals;
+
+use keypact_catalog::{EntryId, Feature};
+use keypact_protocol::{GroupId, NodeId};
+use keypact_router::Services;
+use keypact_shared::api::io::LogLevel;
+use keypact_shared::peers::inquiry::Retry;
+
+use crate::message::{Message, Request};
+use crate::uplink::requests::{Origin, Requests};
+
+/// How often a stopped replica asks the others about its entry.
+const INTERVAL_NS: u64 = 250 * crate::controller::MILLISECOND_NS;
+
+#[derive(Default)]
+pub(crate) struct Stops {
+    retry: Retry,
+}
+
+impl Stops {
+    pub(crate) fn tick(&mut self, cx: &mut Services<'_>, requests: &mut Requests) {
+        if !cx.catalog().supports(Feature::Refusals) || !self.retry.poll(cx.now_ns(), INTERVAL_NS) {
+            return;
+        }
+        for entry in cx.stopped_entries() {
+            let group = GroupId(entry.group);
+            let Some(descriptor) = cx.catalog().group(group) else { continue };
+            let version = descriptor.version;
+            let members = descriptor.replicas.iter().map(|member| member.node);
+            let others: Vec<NodeId> = members.filter(|node| *node != cx.id()).collect();
+            let is_stranded = cx.catalog().supports(Feature::Remedies) && cx.is_stranded(group);
+            let question = match is_stranded {
+                true => Message::StrandedAt { group: group.0, index: entry.id.index },
+                false => Message::StoppedAt { group: group.0, entry: entry.id },
+            };
+            others.into_iter().for_each(|node| question.send(cx, node));
+            if is_stranded && cx.needs_rebuild(group) && !requests.contains(Origin::Rebuild(group)) {
+                let message =
+                    String::from("the replica cannot reload, and asks to be rebuilt from the others");
+                cx.log(LogLevel::Warn, "replica", Some(group), message);
+                requests.push(cx, Origin::Rebuild(group), Request::Rebuild { group: group.0, version }, true);
+            }
+        }
+    }
+}
+
+/// Tells a stopped replica if the local one has applied its entry, and can take over. One that is about to skip it needs no help.
+pub(crate) fn answer(cx: &mut Services<'_>, to: NodeId, group: GroupId, entry: EntryId) {
+    if cx.catalog().refused_in(group).covering(entry, None).is_none() {
+        answer_stranded(cx, to, group, entry.index);
+    }
+}
+
+pub(crate) fn answer_stranded(cx: &mut Services<'_>, to: NodeId, group: GroupId, index: u64) {
+    let has_passed = cx.view(group).is_some_and(|view| view.applied >= index);
+    if has_passed && cx.lasting_stop(group).is_none() {
+        Message::Applied { group: group.0, index }.send(cx, to);
+    }
+}
