@@ -17,7 +17,12 @@
 //! | `version`, `lease` | the features of each cluster version; how recent a node's copy is |
 //! | `views`, `testing` | summaries for the front end and the simulator; catalogs for tests |
 
-#![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the crates of the node use this one")]
+#![allow(
+    missing_docs,
+    clippy::len_without_is_empty,
+    rustdoc::private_intra_doc_links,
+    reason = "only the crates of the node use this one"
+)]
 
 mod catalog;
 mod indexes;

@@ -3,36 +3,32 @@
 //! A [`Node`] is deterministic and has no clock, socket, thread or file (`clippy.toml` enforces that). A driver, either the server or the
 //! simulator, builds it with [`NodeRecovery`], gives it batches of [`Event`]s, and executes its requests through [`NodeIo`].
 //!
-//! A module imports only from its own layer and the ones below it:
+//! **It owns** the [`Node`], which assembles the internal crates below, passes each event to one of them, and drains the queues between
+//! them. **It may call** all of them. **It must never** make a decision that belongs to one of them.
 //!
-//! | layer | main modules | job |
-//! |---|---|---|
-//! | node | `node`, `recovery`, `health` | event dispatch, start-up, inspection |
-//! | features | `session`, `pubsub`, `transaction`, `controller`, `backup`, `feed`, `acl` | connection state, commits across partitions, change feeds, administration |
-//! | services | `services` | a feature's only access to the state below |
-//! | router | `router`, `data_plane` | key to group to node; ordering, forwarding, fan-out, deadlines |
-//! | groups | `groups` | which replicas exist here, and their share of the log, memory and disk |
-//! | replica | `replica` | one group's protocol and data, and the components that work on them |
-//! | base | `catalog`, `wire`, `peers`, `env`, `memory`, `capacity` | keyspaces and placement, frames, liveness, shared state and limits |
+//! | crate | job |
+//! |---|---|
+//! | `keypact-features` | connection state, commits across partitions, change feeds, messages, backups |
+//! | `keypact-controller` | members, keyspaces, placement, moves and failover |
+//! | `keypact-router` | key to group to node; ordering, forwarding, fan-out, deadlines |
+//! | `keypact-replica` | which replicas exist here; each one's protocol and data |
+//! | `keypact-shared` | frames, peers, timers, jobs and limits |
+//! | `keypact-catalog` | the replicated record of nodes, keyspaces and groups |
+//! | `keypact-support` | collections, parsers and injected bugs |
+//!
+//! Depend on this crate, and not on those. Only the paths that it exports are within the compatibility promise.
 //!
 //! Invariant: a write is acknowledged only after its group committed it, and reported as not applied only if it had no effect. Every other
 //! outcome is `UNCERTAIN`.
 
-mod acl;
 pub mod backup;
-mod command;
 mod compat;
 mod event;
-mod feed;
 #[doc(hidden)]
 mod health;
 mod node;
-mod pubsub;
 mod recovery;
 mod scheduler;
-mod search;
-mod session;
-mod transaction;
 
 pub use compat::{GROUPS, NodeInput, Outside};
 pub use event::Event;
@@ -43,6 +39,7 @@ pub use keypact_catalog::{
     Survive,
 };
 pub use keypact_controller::{JoinProgress, Order, OrderRefusal};
+pub use keypact_features::{ClientState, SessionStats, TransactionStats};
 pub use keypact_replica::{PeerReport, ReplicaReport};
 pub use keypact_shared::api::config::{ConfigError, NodeConfig};
 pub use keypact_shared::api::io::{LogEvent, LogLevel, NodeIo, Traffic};
@@ -55,8 +52,6 @@ pub use keypact_shared::wire::PeerFrame;
 pub use keypact_shared::wire::message::{Forward, ForwardReply, PeerMessage, Resolution};
 pub use node::Node;
 pub use recovery::{NodeRecovery, StartError};
-pub use session::{ClientState, SessionStats};
-pub use transaction::TransactionStats;
 
 /// Plumbing for Keypact's own crates, outside the compatibility promise.
 #[doc(hidden)]
@@ -66,6 +61,10 @@ pub mod internal {
         check_region_name, core_address, option_table,
     };
     pub use keypact_controller::ChangeStatus;
+    pub use keypact_features::{
+        AbortReason, EXEC_ABORTED, FeedReader, FrontEnd, FrontStep, NO_SUCH_TARGET, OpenTransaction,
+        Remainder, RetentionReport, StoredIndex, TrackingOptions, TrackingStats, library_source,
+    };
     pub use keypact_replica::SearchFigures;
     pub use keypact_shared::api::feed_files::{BlockAddress, FeedFileEvent, FeedFileRequest};
     pub use keypact_shared::api::invalidation::{Cause as InvalidationCause, Invalidation, Redirect};
@@ -80,8 +79,6 @@ pub mod internal {
     pub use keypact_support::plant::NodeBug;
     pub use keypact_support::wording::{agreeing, counted, grouped};
 
-    pub use crate::backup::indexes::StoredIndex;
-    pub use crate::feed::{FeedReader, RetentionReport};
     pub use crate::node::account::{AccountFigures, AccountRequest, PurposeFigures};
     pub use crate::node::catalog_check::{CatalogCheck, CatalogVerdict};
     pub use crate::node::indexes::IndexName;
@@ -91,8 +88,6 @@ pub mod internal {
     pub use crate::node::reports::NodeFigures;
     pub use crate::node::residency::{DefragmentationPass, ResidencyReport};
     pub use crate::recovery::loading::CheckpointLoad;
-    pub use crate::session::front_end::{AbortReason, FrontEnd, FrontStep, OpenTransaction, Remainder};
-    pub use crate::session::{EXEC_ABORTED, NO_SUCH_TARGET, TrackingOptions, TrackingStats, library_source};
 
     pub mod health {
         pub use crate::health::*;

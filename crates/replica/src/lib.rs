@@ -17,7 +17,12 @@
 //! | `scripts`, `searches` | the evaluation of scripts; search indexes |
 //! | `changes`, `maintenance`, `health` | feeds and tracking; expiry; reports and quarantine |
 
-#![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the crates of the node use this one")]
+#![allow(
+    missing_docs,
+    clippy::len_without_is_empty,
+    rustdoc::private_intra_doc_links,
+    reason = "only the crates of the node use this one"
+)]
 
 mod changes;
 mod checkpoints;

@@ -15,7 +15,12 @@
 //! | [`resources`], [`jobs`], [`timers`] | the memory budget and other limits; the workers; the timers |
 //! | [`interpreters`], [`queries`] | the Lua interpreters; what the queries at all replicas have in common |
 
-#![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the crates of the node use this one")]
+#![allow(
+    missing_docs,
+    clippy::len_without_is_empty,
+    rustdoc::private_intra_doc_links,
+    reason = "only the crates of the node use this one"
+)]
 
 pub mod api;
 pub mod env;

@@ -180,12 +180,16 @@ fn atomicity(policy: &Policy) -> String {
         Replication::Gossip => {
             "A multi-key command or MULTI is applied as a whole at one replica, but is not isolated from writes at others."
         }
-        _ => "Multi-key commands, MULTI and scripts are atomic within one partition.",
+        Replication::Raft | Replication::Chain | Replication::LeaderFollower => {
+            "Multi-key commands, MULTI and scripts are atomic within one partition."
+        }
+        _ => unknown_variant(),
     };
     let layout = match policy.partitioning {
         Partitioning::Range => "",
         _ if policy.partitions == 1 => " This keyspace has a single partition.",
-        _ => " Keys with the same {tag} share a partition.",
+        Partitioning::Hash | Partitioning::Ring => " Keys with the same {tag} share a partition.",
+        _ => unknown_variant(),
     };
     let across = match (policy.supports_transactions(), policy.atomicity()) {
         (true, _) => "multi-key commands and MULTI are strictly serializable, by two-phase commit",

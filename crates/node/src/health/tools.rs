@@ -3,12 +3,12 @@
 //! A followed backup or a standby shows as a named reader, whose name begins with `backup-` or `export-`.
 
 use keypact_catalog::{Catalog, Replication};
+use keypact_features::FeedReader;
 use keypact_support::sorted::{CompactSort, SortedMap};
 use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
 use super::{Condition, Kind, Observation};
-use crate::feed::FeedReader;
 
 /// A follower is behind once it lacks a change of this age, or has not reported for this long.
 const BEHIND_MS: u64 = 30_000;

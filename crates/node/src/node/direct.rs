@@ -5,13 +5,13 @@
 
 use keypact_data::Command;
 use keypact_data::internal::ReadReply;
+use keypact_features::select_behaviour;
 use keypact_protocol::{Context, GroupId};
 use keypact_replica::Candidate;
 use keypact_shared::env::burst::is_plain;
 use keypact_shared::ids::SessionId;
 
 use super::Node;
-use crate::session::select_behaviour;
 
 /// The last connection that was found to need nothing from the session layer.
 pub(super) struct Checked {

@@ -3,6 +3,7 @@
 use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature, Member, PlacementState, Roster};
 use keypact_coordination::raft::{Raft, Seat};
 use keypact_data::Partition;
+use keypact_features::FeedReader;
 use keypact_protocol::{Context, GroupId, Incarnation, NodeId};
 use keypact_replica::Replica;
 use keypact_shared::api::config::NodeConfig;
@@ -13,7 +14,6 @@ use keypact_support::sorted::CompactSort;
 use super::Node;
 use super::members::Members;
 use super::replicas::Replicas;
-use crate::feed::FeedReader;
 
 impl Node {
     /// The node's id.

@@ -209,7 +209,7 @@ impl<'a> Members<'a> {
         let catalog = &self.shared.catalog;
         let mut groups: Vec<GroupId> = match command.spec().name {
             "backup|restore" | "backup|load" => catalog.groups().map(|group| group.id).collect(),
-            "publish" if crate::pubsub::is_totally_ordered(catalog, command) => {
+            "publish" if keypact_features::is_totally_ordered(catalog, command) => {
                 catalog.system_groups(System::Topics).to_vec()
             }
             // A node logs its own FIFO and causal messages before it sends them.

@@ -21,6 +21,7 @@ mod users;
 use keypact_catalog::{Feature, MANIFEST, Member};
 use keypact_controller::{Controller, JoinProgress, Order, OrderRefusal};
 use keypact_data::{Command, Partition};
+use keypact_features::{Acl, Backups, Caller, Feeds, Search, Sessions, TransactionStats, Transactions};
 use keypact_protocol::{Context, NodeId};
 use keypact_replica::{Groups, Lifecycle, Replica, Step};
 use keypact_router::{DataPlane, Services};
@@ -37,13 +38,6 @@ use keypact_shared::wire::Timestamp;
 use keypact_support::units::MS;
 
 use crate::Event;
-use crate::acl::Acl;
-use crate::backup::Backups;
-use crate::command::Caller;
-use crate::feed::Feeds;
-use crate::search::Search;
-use crate::session::Sessions;
-use crate::transaction::{TransactionStats, Transactions};
 
 /// One node of a cluster. See the crate's documentation.
 pub struct Node {

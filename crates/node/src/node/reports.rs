@@ -5,6 +5,7 @@
 //! out, and the catalog is reported as the node follows it without a vote.
 
 use keypact_catalog::{CATALOG, DEFAULT, Member};
+use keypact_features::{RetentionReport, TrackingStats};
 use keypact_protocol::Context;
 use keypact_replica::{Replica, ReplicaReport, replica_status};
 use keypact_shared::api::status::{GroupStatus, SeatStatus};
@@ -13,8 +14,6 @@ use keypact_shared::resources::budgets::background::BackgroundReport;
 
 use super::Node;
 use super::replicas::Replicas;
-use crate::feed::RetentionReport;
-use crate::session::TrackingStats;
 
 /// The role in the catalog of a node without a vote.
 const SUBSCRIBER: &str = "subscriber";

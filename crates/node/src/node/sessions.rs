@@ -2,6 +2,7 @@
 
 use keypact_data::script::Called;
 use keypact_data::{Command, EventClasses};
+use keypact_features::{ClientState, OpenTransaction, Remainder, SessionStats};
 use keypact_protocol::Context;
 use keypact_resp::ErrorReply;
 use keypact_router::Services;
@@ -11,14 +12,13 @@ use keypact_shared::env::notices::Module;
 use keypact_shared::ids::SessionId;
 
 use super::Node;
-use crate::session::front_end::{OpenTransaction, Remainder};
-use crate::{ClientState, SessionStats};
 
 impl Node {
     /// The state of a connection. O(log connections).
     pub fn client_state(&self, session: SessionId) -> ClientState {
-        let state = self.sessions.client_state(session);
-        ClientState { blocked: state.blocked || self.feeds.is_blocked(session), ..state }
+        let mut state = self.sessions.client_state(session);
+        state.blocked = state.blocked || self.feeds.is_blocked(session);
+        state
     }
 
     /// The memory of a connection's transaction, watched keys, subscriptions and tracked prefixes. O(log connections).
@@ -48,13 +48,14 @@ impl Node {
 
     /// Whether a `PUBLISH` goes to an ordered topic.
     pub fn publishes_to_topic(&self, publish: &keypact_data::Command) -> bool {
-        crate::pubsub::is_to_topic(self.catalog(), publish)
+        keypact_features::is_to_topic(self.catalog(), publish)
     }
 
     /// Counts over all connections. O(scripts).
     pub fn session_stats(&self) -> SessionStats {
-        let stats = self.sessions.stats(self.catalog());
-        SessionStats { blocked_clients: stats.blocked_clients + self.feeds.blocked_count(), ..stats }
+        let mut stats = self.sessions.stats(self.catalog());
+        stats.blocked_clients += self.feeds.blocked_count();
+        stats
     }
 
     /// Ends a connection's blocking command as its timeout would, or with an `UNBLOCKED` error. An element that is

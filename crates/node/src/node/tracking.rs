@@ -1,12 +1,12 @@
 //! Client-side caching, as a driver sees it.
 
+use keypact_features::TrackingOptions;
 use keypact_protocol::Context;
 use keypact_resp::ErrorReply;
 use keypact_shared::api::io::NodeIo;
 use keypact_shared::ids::SessionId;
 
 use super::Node;
-use crate::session::TrackingOptions;
 
 impl Node {
     /// Turns a connection's tracking on or off. If this returns `true`, the leaders do not report to this node yet: give the

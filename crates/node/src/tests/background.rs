@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use keypact_features::FORMAT;
 use keypact_protocol::Lsn;
 use keypact_resp::Value;
 use keypact_support::units::MS;
 
 use super::cluster::{Asked, Cluster, command};
-use crate::backup::FORMAT;
 use crate::{Event, NodeInput};
 
 /// A sync takes this long, and one more millisecond for each so many bytes.

@@ -2,6 +2,7 @@
 
 use keypact_catalog::CATALOG;
 use keypact_coordination::raft::{Body, Raft};
+use keypact_features::FORMAT;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_shared::env::notices::Module;
@@ -10,7 +11,6 @@ use keypact_shared::wire::Frame;
 use super::cluster::Cluster;
 use super::deadlines::cluster;
 use crate::NodeInput;
-use crate::backup::FORMAT;
 
 /// Gives keyspace `a` a leader that does not lead the catalog, and keeps all orders from it. Returns that node.
 fn lose_orders_to_leader(cluster: &mut Cluster) -> u64 {

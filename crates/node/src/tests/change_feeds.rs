@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use keypact_data::acl::{Caller, User};
+use keypact_features::FORMAT;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_shared::env::notices::Module;
@@ -12,7 +13,6 @@ use keypact_shared::wire::Frame;
 
 use super::cluster::{Cluster, command};
 use crate::Event;
-use crate::backup::FORMAT;
 
 const READER: u64 = 7;
 

@@ -1,10 +1,10 @@
 //! What one connection may hold in the node, and the shares of the tracking table and of a script's arguments.
 
+use keypact_features::TrackingOptions;
 use keypact_resp::Value;
 use keypact_shared::ids::SessionId;
 
 use super::cluster::{Cluster, command};
-use crate::session::TrackingOptions;
 
 const MIB: usize = 1 << 20;
 

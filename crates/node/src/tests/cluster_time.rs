@@ -227,7 +227,7 @@ fn the_later_of_two_concurrent_provisional_deadlines_wins() {
 
 #[test]
 fn a_backup_does_not_copy_provisional_deadlines() {
-    let begin = format!("BACKUP BEGIN {}", crate::backup::FORMAT);
+    let begin = format!("BACKUP BEGIN {}", keypact_features::FORMAT);
     for policy in subset(&["raft", "gossip"], &[0]) {
         let cluster = &mut after_outage(policy, -HOUR_MS, &[1, 2]);
         run_all(cluster, 1, &["SET k:new v EX 1800"]);

@@ -1,5 +1,6 @@
 //! What the readers of a feed cost the others: idle watchers, open scans, and saves that overtake each other.
 
+use keypact_features::{DRAINED, FORMAT};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_shared::ids::SessionId;
@@ -7,7 +8,6 @@ use keypact_shared::ids::SessionId;
 use super::change_feeds::{items, now, ok, parse, text, with_feed};
 use super::cluster::{Asked, Cluster};
 use crate::Event;
-use crate::backup::{DRAINED, FORMAT};
 use crate::health::{Observer, ToolFault};
 use crate::internal::NodeBug;
 

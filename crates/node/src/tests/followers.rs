@@ -3,11 +3,11 @@
 use keypact_catalog::{CATALOG, Destination};
 use keypact_coordination::raft::Raft;
 use keypact_data::Command;
+use keypact_features::FORMAT;
 use keypact_resp::Value;
 
 use super::cluster::Cluster;
 use super::deadlines::cluster;
-use crate::backup::FORMAT;
 use crate::internal::NodeBug;
 
 const OLD: u64 = 7;

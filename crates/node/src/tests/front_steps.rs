@@ -1,12 +1,12 @@
 //! A front end's steps keep their positions in the queue of a `MULTI`, and run only if the transaction commits.
 
 use keypact_data::Command;
+use keypact_features::{AbortReason, FrontEnd, FrontStep, OpenTransaction};
 use keypact_resp::{ErrorReply, Value};
 use keypact_shared::ids::SessionId;
 
 use super::cluster::{Cluster, command};
 use crate::Node;
-use crate::internal::{AbortReason, FrontEnd, FrontStep, OpenTransaction};
 
 const SESSION: SessionId = SessionId(1);
 

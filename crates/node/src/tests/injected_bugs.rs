@@ -2,12 +2,12 @@
 
 use keypact_data::Command;
 use keypact_data::acl::{Caller, User};
+use keypact_features::FORMAT;
 use keypact_resp::Value;
 use keypact_shared::env::notices::Module;
 use keypact_shared::wire::Frame;
 
 use super::cluster::{Cluster, command};
-use crate::backup::FORMAT;
 use crate::internal::NodeBug;
 
 fn succeed(cluster: &mut Cluster, text: &str) -> Value {

@@ -7,9 +7,9 @@ use keypact_shared::ids::SessionId;
 
 /// A client's command that is owed a reply.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Caller {
-    pub(crate) session: SessionId,
-    pub(crate) seq: u64,
+pub struct Caller {
+    pub session: SessionId,
+    pub seq: u64,
 }
 
 /// A reply to a command that was [`Started::Pending`].

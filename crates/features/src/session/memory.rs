@@ -32,7 +32,7 @@ pub(super) fn names_bytes(command: &Command, overhead_bytes: usize) -> usize {
 impl Sessions {
     /// O(log connections + watched partitions).
     #[inline]
-    pub(crate) fn held_bytes(&self, session: SessionId) -> usize {
+    pub fn held_bytes(&self, session: SessionId) -> usize {
         let prefixes = self.tracking.prefix_bytes(session);
         let Some(client) = self.clients.get(&session) else { return prefixes };
         let (subscriptions, subscribed_bytes) = self.pubsub.subscriptions().size_of(session);

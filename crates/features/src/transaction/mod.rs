@@ -15,7 +15,7 @@ mod attempt;
 mod barriers;
 mod computation;
 mod driver;
-mod inspect;
+pub(crate) mod inspect;
 mod link;
 mod marker;
 mod message;
@@ -33,7 +33,7 @@ use std::collections::BTreeMap;
 
 use computation::Computed;
 use driver::Driver;
-pub use inspect::TransactionStats;
+pub(crate) use inspect::TransactionStats;
 use inspect::{Survey, Tables};
 use keypact_catalog::{Feature, Member, System};
 use keypact_data::transaction::Request;
@@ -92,7 +92,7 @@ struct Common {
 }
 
 #[derive(Default)]
-pub(crate) struct Transactions {
+pub struct Transactions {
     common: Common,
     drivers: BTreeMap<u64, Driver>,
     last_driver: u64,
@@ -134,7 +134,7 @@ fn wake_by(cx: &mut Services<'_>, tag: u64, at_ns: u64) {
 
 impl Transactions {
     /// Takes a `TXN` command, or one that the router found to span partitions.
-    pub(crate) fn command(&mut self, cx: &mut Services<'_>, caller: Caller, database: u8, command: Command) {
+    pub fn command(&mut self, cx: &mut Services<'_>, caller: Caller, database: u8, command: Command) {
         let reply = match (command.spec().name, command.arguments().len()) {
             ("txn|info", 2) => self.stats(cx.partitions_not_led_elsewhere(), cx.wall_ms()).to_value(),
             ("txn|info", 4..) => Value::error("ERR", "wrong number of arguments for 'txn|info' command"),
@@ -166,7 +166,7 @@ impl Transactions {
         }
     }
 
-    pub(crate) fn stats<'a>(
+    pub fn stats<'a>(
         &'a self,
         partitions: impl Iterator<Item = (GroupId, &'a Partition)>,
         wall_ms: u64,
@@ -237,7 +237,7 @@ impl Transactions {
         }
     }
 
-    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+    pub fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
         match notice {
             Notice::Message { from, bytes } => self.common.link.receive(cx, from, bytes),
             Notice::JobDone { tag: tag::ENCODING, output } => self.common.link.encoded(cx, output.take()),
@@ -385,11 +385,11 @@ impl Transactions {
     }
 
     #[inline]
-    pub(crate) fn has_input(&self) -> bool {
+    pub fn has_input(&self) -> bool {
         !self.active.is_empty() || self.common.link.has_input()
     }
 
-    pub(crate) fn flush(&mut self, cx: &mut Services<'_>) {
+    pub fn flush(&mut self, cx: &mut Services<'_>) {
         self.deliver(cx);
         while let Some(group) = self.active.pop_first() {
             self.check_site(cx, group);
@@ -401,7 +401,7 @@ impl Transactions {
 
     /// Sends the batch's messages.
     #[inline]
-    pub(crate) fn end_batch(&mut self, cx: &mut Services<'_>) {
+    pub fn end_batch(&mut self, cx: &mut Services<'_>) {
         self.common.link.flush(cx);
     }
 }

@@ -479,7 +479,7 @@ fn takes_broadcasts(cx: &Services<'_>, node: NodeId) -> bool {
     node == cx.id() || (is_alive(cx, node) && !cx.has_full_disk(node))
 }
 
-pub(crate) fn is_totally_ordered(catalog: &keypact_catalog::Catalog, publish: &Command) -> bool {
+pub fn is_totally_ordered(catalog: &keypact_catalog::Catalog, publish: &Command) -> bool {
     order_of(catalog, publish) == Some(Order::Total)
 }
 

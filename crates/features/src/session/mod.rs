@@ -3,13 +3,13 @@
 //! A connection gets a [`Client`] when it first uses one of them. While such a command is unanswered, the
 //! connection's later commands wait in its backlog. Most data commands may pass [`publications`], though.
 
-mod api;
+pub(crate) mod api;
 mod assembly;
 mod blocking;
 mod capacity;
 mod compiler;
 pub(crate) mod front_end;
-mod functions;
+pub(crate) mod functions;
 mod kills;
 mod memory;
 pub(crate) mod message;
@@ -17,17 +17,15 @@ mod once;
 mod publications;
 mod reply_limit;
 mod scripts;
-mod tracking;
-mod transaction;
+pub(crate) mod tracking;
+pub(crate) mod transaction;
 mod watch;
 
 use std::collections::{BTreeMap, VecDeque};
 
-pub use api::{ClientState, SessionStats};
 use blocking::Blocking;
 use bytes::Bytes;
 use front_end::{FrontStep, Remainder};
-pub use functions::library_source;
 use keypact_catalog::{Catalog, Feature};
 use keypact_data::script::Call;
 use keypact_data::{Command, Family, Flags, Place};
@@ -43,8 +41,7 @@ use kills::Kills;
 use publications::{Publication, Publications, is_publish};
 use scripts::Scripts;
 use tracking::Tracking;
-pub use tracking::{NO_SUCH_TARGET, TrackingOptions, TrackingStats};
-pub use transaction::EXEC_ABORTED;
+pub(crate) use tracking::{TrackingOptions, TrackingStats};
 use transaction::{Execution, Transaction, discarded_because_of};
 use watch::Watches;
 
@@ -118,7 +115,7 @@ impl Client {
 }
 
 /// The state of all client features on one node.
-pub(crate) struct Sessions {
+pub struct Sessions {
     clients: BTreeMap<SessionId, Client>,
     watches: Watches,
     blocking: Blocking,
@@ -130,7 +127,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    pub(crate) fn new(seed: u64) -> Sessions {
+    pub fn new(seed: u64) -> Sessions {
         Sessions {
             clients: BTreeMap::new(),
             watches: Watches::default(),
@@ -145,13 +142,7 @@ impl Sessions {
 
     /// Every client command enters here.
     #[inline]
-    pub(crate) fn command(
-        &mut self,
-        cx: &mut Services<'_>,
-        session: SessionId,
-        seq: u64,
-        mut command: Command,
-    ) {
+    pub fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, mut command: Command) {
         select_behaviour(&mut command, cx.catalog(), cx.options(), cx.memory_budget());
         let spec = command.spec();
         if spec.place() == Place::Partition
@@ -182,14 +173,14 @@ impl Sessions {
 
     /// The connection's database, if [`Sessions::command`] would only pass a data command on to the router.
     #[inline]
-    pub(crate) fn plain_database(&self, session: SessionId) -> Option<u8> {
+    pub fn plain_database(&self, session: SessionId) -> Option<u8> {
         let client = self.clients.get(&session);
         (client.is_none_or(Client::is_clear) && !self.blocking.is_serving() && !self.tracking.is_used())
             .then(|| client.map_or(0, |client| client.database))
     }
 
     /// The commands in the connection's transaction and in its backlog.
-    pub(crate) fn unexecuted_commands(&self, session: SessionId) -> impl Iterator<Item = &Command> {
+    pub fn unexecuted_commands(&self, session: SessionId) -> impl Iterator<Item = &Command> {
         self.clients.get(&session).into_iter().flat_map(|client| {
             let backlog = client.backlog.iter().filter_map(|input| match input {
                 Input::Command { command, .. } => Some(command),
@@ -456,7 +447,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, mut notice: Notice) {
+    pub fn notice(&mut self, cx: &mut Services<'_>, mut notice: Notice) {
         self.tracking.notice(cx, &notice);
         if self.pubsub.notice(cx, &mut notice) {
             return;
@@ -558,7 +549,7 @@ impl Sessions {
         None
     }
 
-    pub(crate) fn flush(&mut self, cx: &mut Services<'_>) {
+    pub fn flush(&mut self, cx: &mut Services<'_>) {
         let started = self.tracking.flush(cx);
         self.complete(cx, started);
         while let Some(done) = self.pubsub.flush(cx) {
@@ -570,7 +561,7 @@ impl Sessions {
 
 /// Marks a client's command with the latest behaviour that all nodes support.
 #[inline(always)]
-pub(crate) fn select_behaviour(
+pub fn select_behaviour(
     command: &mut Command,
     catalog: &Catalog,
     options: &keypact_shared::api::options::NodeOptions,

@@ -69,7 +69,7 @@ impl Request {
 }
 
 #[derive(Default)]
-pub(crate) struct Search {
+pub struct Search {
     /// Each with its reply if it commits.
     saving: Outstanding<(Request, Value)>,
     scanning: Outstanding<(Request, VacancyCheck)>,
@@ -78,7 +78,7 @@ pub(crate) struct Search {
 
 impl Search {
     /// Takes an `FT.*` command that is no query.
-    pub(crate) fn command(&mut self, cx: &mut Services<'_>, caller: Caller, database: u8, command: Command) {
+    pub fn command(&mut self, cx: &mut Services<'_>, caller: Caller, database: u8, command: Command) {
         if !command.spec().is_write() {
             let reply = definitions::list(cx.indexes().1, database, &command);
             return cx.reply(caller.session, caller.seq, reply);
@@ -87,13 +87,7 @@ impl Search {
     }
 
     /// Finishes a command whose keys are already deleted.
-    pub(crate) fn drop_indexes(
-        &mut self,
-        cx: &mut Services<'_>,
-        caller: Caller,
-        database: u8,
-        drop: IndexDrop,
-    ) {
+    pub fn drop_indexes(&mut self, cx: &mut Services<'_>, caller: Caller, database: u8, drop: IndexDrop) {
         let IndexDrop { command, revision } = drop;
         self.start(
             cx,
@@ -120,7 +114,7 @@ impl Search {
         cx.submit(group, tag, page);
     }
 
-    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+    pub fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
         self.expiry.notice(cx, &notice);
         let Notice::Reply { tag, value: outcome } = notice else { return };
         if let Some((request, mut check)) = self.scanning.end(tag) {

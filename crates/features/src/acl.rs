@@ -31,14 +31,14 @@ struct Request {
 }
 
 #[derive(Default)]
-pub(crate) struct Acl {
+pub struct Acl {
     /// Each with its reply if it commits.
     saving: Outstanding<(Request, Value)>,
     denials: VecDeque<(SessionId, Denial)>,
 }
 
 impl Acl {
-    pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
+    pub fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
         self.start(cx, Request { session, seq, command, retries: 0 });
     }
 
@@ -57,7 +57,7 @@ impl Acl {
         }
     }
 
-    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+    pub fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
         match notice {
             Notice::Reply { tag, value } => self.saved(cx, tag, value),
             Notice::Message { bytes, .. } => self.route_denial(cx, bytes),
@@ -80,7 +80,7 @@ impl Acl {
         }
     }
 
-    pub(crate) fn pop_denial(&mut self) -> Option<(SessionId, Denial)> {
+    pub fn pop_denial(&mut self) -> Option<(SessionId, Denial)> {
         self.denials.pop_front()
     }
 

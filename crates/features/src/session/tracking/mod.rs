@@ -10,7 +10,7 @@
 //!    then the [names](naming) of their keys.
 
 mod naming;
-mod options;
+pub(crate) mod options;
 mod subscription;
 mod table;
 
@@ -30,7 +30,7 @@ use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 use naming::Naming;
-pub use options::{NO_SUCH_TARGET, TrackingOptions};
+pub(crate) use options::TrackingOptions;
 use subscription::{Losses, Subscription};
 use table::{KeyTable, PrefixTable};
 

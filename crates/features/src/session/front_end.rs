@@ -162,12 +162,12 @@ impl Remainder {
 
 impl Sessions {
     #[inline]
-    pub(crate) fn open_transaction(&mut self, session: SessionId) -> Option<OpenTransaction<'_>> {
+    pub fn open_transaction(&mut self, session: SessionId) -> Option<OpenTransaction<'_>> {
         let client = self.clients.get_mut(&session)?;
         Some(OpenTransaction { transaction: client.transaction.as_mut()?, backlog: &mut client.backlog })
     }
 
-    pub(crate) fn take_remainder(&mut self, session: SessionId) -> Remainder {
+    pub fn take_remainder(&mut self, session: SessionId) -> Remainder {
         self.clients.get_mut(&session).map(|client| std::mem::take(&mut client.remainder)).unwrap_or_default()
     }
 }

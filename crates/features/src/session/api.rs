@@ -55,7 +55,7 @@ pub struct SessionStats {
 }
 
 impl Sessions {
-    pub(crate) fn client_state(&self, session: SessionId) -> ClientState {
+    pub fn client_state(&self, session: SessionId) -> ClientState {
         let Some(client) = self.clients.get(&session) else { return ClientState::default() };
         let [channels, patterns, shard_channels] = self.pubsub.subscriptions().counts_of(session);
         let queued = client.transaction.as_ref().map(Transaction::len);
@@ -71,11 +71,11 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn subscriptions_of(&self, session: SessionId) -> impl Iterator<Item = (&[u8], bool)> {
+    pub fn subscriptions_of(&self, session: SessionId) -> impl Iterator<Item = (&[u8], bool)> {
         self.pubsub.subscriptions().names_of(session)
     }
 
-    pub(crate) fn publish_locally(
+    pub fn publish_locally(
         &self,
         cx: &mut Services<'_>,
         channel: &Bytes,
@@ -85,7 +85,7 @@ impl Sessions {
         self.pubsub.publish_locally(cx, channel, payload, to_catch_alls);
     }
 
-    pub(crate) fn stats(&self, catalog: &Catalog) -> SessionStats {
+    pub fn stats(&self, catalog: &Catalog) -> SessionStats {
         let [pubsub_channels, pubsub_patterns, pubsub_shard_channels] = self.pubsub.subscriptions().counts();
         let (libraries, functions) = self.scripts.functions().counts();
         let (watching_clients, watched_keys) = self.watches.counts();
@@ -103,12 +103,7 @@ impl Sessions {
     }
 
     /// Returns whether the connection had a blocking command.
-    pub(crate) fn unblock(
-        &mut self,
-        cx: &mut Services<'_>,
-        session: SessionId,
-        error: Option<ErrorReply>,
-    ) -> bool {
+    pub fn unblock(&mut self, cx: &mut Services<'_>, session: SessionId, error: Option<ErrorReply>) -> bool {
         let reply = error.map_or(Value::NullArray, Value::Error);
         let Some(id) = self.blocking.id_of(session) else { return false };
         let done = self.blocking.cancel(cx, id, reply);
@@ -116,7 +111,7 @@ impl Sessions {
         true
     }
 
-    pub(crate) fn set_tracking(
+    pub fn set_tracking(
         &mut self,
         cx: &mut Services<'_>,
         session: SessionId,
@@ -130,35 +125,35 @@ impl Sessions {
         self.tracking.enable(cx, session, options)
     }
 
-    pub(crate) fn tracking_bytes(&self) -> usize {
+    pub fn tracking_bytes(&self) -> usize {
         self.tracking.table_bytes()
     }
 
-    pub(crate) fn tracking_of(&self, session: SessionId) -> Option<(&TrackingOptions, bool)> {
+    pub fn tracking_of(&self, session: SessionId) -> Option<(&TrackingOptions, bool)> {
         self.tracking.options_of(session)
     }
 
-    pub(crate) fn invalidate_cache(&mut self, cx: &mut Services<'_>, session: SessionId) {
+    pub fn invalidate_cache(&mut self, cx: &mut Services<'_>, session: SessionId) {
         self.tracking.flush_cache(cx, session);
     }
 
-    pub(crate) fn tracking_stats(&self) -> TrackingStats {
+    pub fn tracking_stats(&self) -> TrackingStats {
         self.tracking.stats()
     }
 
-    pub(crate) fn set_tracking_keys_max(&mut self, keys_max: usize) {
+    pub fn set_tracking_keys_max(&mut self, keys_max: usize) {
         self.tracking.set_keys_max(keys_max);
     }
 
-    pub(crate) fn is_read_only_script(&self, catalog: &Catalog, command: &Command) -> bool {
+    pub fn is_read_only_script(&self, catalog: &Catalog, command: &Command) -> bool {
         self.scripts.is_read_only(catalog, command)
     }
 
-    pub(crate) fn notification_classes(&self) -> EventClasses {
+    pub fn notification_classes(&self) -> EventClasses {
         self.notifications.classes()
     }
 
-    pub(crate) fn set_notifications(
+    pub fn set_notifications(
         &mut self,
         cx: &mut Services<'_>,
         classes: EventClasses,

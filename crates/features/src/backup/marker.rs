@@ -25,7 +25,7 @@ pub(super) enum Scope {
     Keyspace(Bytes),
 }
 
-pub(crate) fn is_unfinished(catalog: &Catalog) -> bool {
+pub fn is_restore_unfinished(catalog: &Catalog) -> bool {
     Scope::unfinished(catalog).is_some()
 }
 
@@ -109,7 +109,7 @@ impl Scope {
             |source: &GroupId| catalog.group(*source).is_some_and(|group| Some(group.keyspace) == id);
         let relocations = catalog.topology().relocations().iter();
         let mut running = relocations.filter(|each| !each.is_switched() || each.is_trimming());
-        !is_unfinished(catalog)
+        !is_restore_unfinished(catalog)
             && running.any(|each| *self == Scope::Cluster || each.sources.iter().any(covers))
     }
 }

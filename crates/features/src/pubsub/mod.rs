@@ -9,7 +9,7 @@ mod distance;
 mod notifications;
 mod scripted;
 mod subscriptions;
-mod topics;
+pub(crate) mod topics;
 
 use std::collections::VecDeque;
 
@@ -31,7 +31,6 @@ use keypact_support::sorted::{SortedMap, SortedSet};
 pub(crate) use notifications::Notifications;
 use scripted::Scripted;
 use subscriptions::Subscriptions;
-pub(crate) use topics::is_totally_ordered;
 use topics::{Delay, Topics};
 
 use crate::command::{Caller, Completion, Started, require_upgrade, tag};
@@ -349,7 +348,7 @@ fn matching_names<'a>(
 }
 
 /// Whether a `PUBLISH` goes to an ordered topic.
-pub(crate) fn is_to_topic(catalog: &Catalog, publish: &Command) -> bool {
+pub fn is_to_topic(catalog: &Catalog, publish: &Command) -> bool {
     topics::order_of(catalog, publish).is_some()
 }
 

@@ -6,7 +6,7 @@
 mod suppliers;
 #[cfg(test)]
 mod tests;
-mod transactions;
+pub(crate) mod transactions;
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::unknown_variant;
 use serde::Serialize;
-pub use transactions::TransactionReport;
+pub(crate) use transactions::TransactionReport;
 
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
 
@@ -76,7 +76,7 @@ struct Log {
 
 /// Collects the best copy of each group.
 #[derive(Default)]
-pub struct Salvage {
+pub struct BestCopies {
     catalog: Catalog,
     logs: SortedMap<GroupId, Log>,
     stores: SortedMap<GroupId, convergent::Store>,
@@ -118,14 +118,14 @@ fn undecodable(group: GroupId, entry: &Entry) -> String {
     format!("entry {} of group {} cannot be decoded; use the release that wrote it", entry.index(), group.0)
 }
 
-impl Salvage {
+impl BestCopies {
     /// Keeps the newer catalog.
-    pub(crate) fn add_catalog(&mut self, catalog: Catalog) {
+    pub fn add_catalog(&mut self, catalog: Catalog) {
         self.catalog.adopt(catalog);
     }
 
     /// Records a surviving replica, and merges its data if it is a gossip replica.
-    pub(crate) fn add_replica(
+    pub fn add_replica(
         &mut self,
         group: GroupId,
         node: NodeId,
@@ -140,19 +140,13 @@ impl Salvage {
     }
 
     /// Whether a log that ends at this term and index is the group's most advanced so far.
-    pub(crate) fn prefers(&self, group: GroupId, last: (u64, u64)) -> bool {
+    pub fn prefers(&self, group: GroupId, last: (u64, u64)) -> bool {
         self.logs
             .get(&group)
             .is_none_or(|best| best.last < last && !NodeBug::RecoveryTakesFirstLog.is_planted())
     }
 
-    pub(crate) fn set_log(
-        &mut self,
-        group: GroupId,
-        last: (u64, u64),
-        partition: Partition,
-        entries: Vec<Entry>,
-    ) {
+    pub fn set_log(&mut self, group: GroupId, last: (u64, u64), partition: Partition, entries: Vec<Entry>) {
         self.logs.insert(group, Log { last, partition, entries, discarded: 0 });
     }
 
@@ -179,7 +173,7 @@ impl Salvage {
         let suppliers = self.suppliers();
         let partitions = self.reports();
         let keyspaces = layout::summaries(&self.catalog, &|group| self.keys(group));
-        let Salvage { catalog, logs, stores, replicas } = self;
+        let BestCopies { catalog, logs, stores, replicas } = self;
         let voters = || catalog.nodes().iter().filter(|member| catalog.is_voter(member.node_id()));
         let has_survived = |member: &&Member| {
             replicas.contains(&(CATALOG, member.node_id(), Incarnation(member.incarnation)))
@@ -196,7 +190,7 @@ impl Salvage {
         let mut salvaged = Salvaged {
             members: catalog.data_nodes().cloned().collect(),
             has_catalog_majority: 2 * voters().filter(has_survived).count() > voters().count(),
-            has_unfinished_restore: super::marker::is_unfinished(&catalog),
+            has_unfinished_restore: super::marker::is_restore_unfinished(&catalog),
             keyspaces,
             partitions,
             transactions,

@@ -18,7 +18,7 @@ use keypact_shared::resources::budgets::Work;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::layout::{self, Extent};
-use super::marker::is_unfinished;
+use super::marker::is_restore_unfinished;
 use super::message::{Answer, Cut, Hold, Message, Question, Subject};
 use super::round::{Questions, Round, Versions, to_replicas};
 use super::{PAGE_BYTES, SECOND_NS, wake_at};
@@ -218,7 +218,10 @@ impl Capture {
     fn finish_opening(&mut self, cx: &Services<'_>) {
         let is_swapped =
             cx.catalog().pending_swap().is_some() || cx.catalog().swap_revision() != self.swap_revision;
-        if is_swapped || self.extent.groups(cx.catalog()) != self.groups || is_unfinished(cx.catalog()) {
+        if is_swapped
+            || self.extent.groups(cx.catalog()) != self.groups
+            || is_restore_unfinished(cx.catalog())
+        {
             return self.retry(cx, String::from("the keyspaces keep changing"));
         }
         assert!(self.parts.len() == self.groups.len(), "every partition has exactly one snapshot");

@@ -5,13 +5,13 @@
 mod capture;
 mod gossip_export;
 pub(crate) mod indexes;
-mod layout;
-mod marker;
+pub(crate) mod layout;
+pub(crate) mod marker;
 mod message;
 mod restore;
 mod round;
 mod routing;
-mod salvage;
+pub(crate) mod salvage;
 mod sources;
 
 use bytes::Bytes;
@@ -27,12 +27,10 @@ use keypact_shared::errors;
 use keypact_shared::ids::SessionId;
 use keypact_shared::peers::inquiry::Ids;
 use keypact_support::sorted::SortedMap;
-pub use layout::KeyspaceSummary;
+pub(crate) use layout::KeyspaceSummary;
 use marker::Scope;
-pub(crate) use marker::is_unfinished as is_restore_unfinished;
 use message::Message;
 use restore::Restore;
-pub use salvage::{Loss, PartitionReport, Salvage, Salvaged, TransactionReport};
 use sources::Sources;
 
 /// Names the record stream that this release reads and writes.
@@ -57,7 +55,7 @@ enum Job {
 }
 
 #[derive(Default)]
-pub(crate) struct Backups {
+pub struct Backups {
     /// Each with the number of the connection's unanswered command.
     jobs: SortedMap<SessionId, (Job, Option<u64>)>,
     sources: Sources,
@@ -66,7 +64,7 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    pub(crate) fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
+    pub fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, command: Command) {
         let reply = match command.spec().name {
             "backup|help" => describe::help("backup"),
             _ if !cx.catalog().supports(Feature::Backups) => errors::needs_upgrade(),
@@ -79,7 +77,7 @@ impl Backups {
                 Some((Job::Backup(capture), _)) => capture.cursor.clone(),
                 _ => Value::error("ERR", "this connection has no backup, or it timed out"),
             },
-            "backup|begin" if marker::is_unfinished(cx.catalog()) => errors::loading(),
+            "backup|begin" if marker::is_restore_unfinished(cx.catalog()) => errors::loading(),
             _ => match self.start(cx, session, &command) {
                 Ok(()) => {
                     self.jobs.entry(session).and_modify(|(_, pending)| *pending = Some(seq));
@@ -142,7 +140,7 @@ impl Backups {
         }
     }
 
-    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+    pub fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
         match notice {
             Notice::Start | Notice::CatalogChanged => marker::log_change(cx, &mut self.logged),
             Notice::Timer(_) => self.sources.tick(cx),
@@ -266,7 +264,7 @@ fn info(cx: &Services<'_>, backup: Option<&Capture>) -> Value {
     let mut keyspaces = layout::summaries(catalog, &|_| 0);
     keyspaces.retain(|each| catalog.keyspace_named(each.name.as_bytes()).is_some_and(|it| !it.is_closed()));
     let fields = [
-        ("restoring", Value::Integer(marker::is_unfinished(catalog).into())),
+        ("restoring", Value::Integer(marker::is_restore_unfinished(catalog).into())),
         ("backing_up", Value::Integer((cx.holds().moves_until_ns > cx.now_ns()).into())),
         ("changing", Value::Integer(is_changing.into())),
         ("nodes", Value::Integer(catalog.count_services(nodes) as i64)),

@@ -5,10 +5,10 @@ use keypact_catalog::{Change, Feature, Partitioning, Phase, Relocation, Relocati
 use keypact_protocol::GroupId;
 use keypact_support::sorted::SortedSet;
 
-use super::Salvage;
+use super::BestCopies;
 use crate::backup::layout;
 
-impl Salvage {
+impl BestCopies {
     /// Switches the relocations of which a target was activated. That follows the switch, so the survivors' catalog is behind.
     pub(super) fn complete_switches(&mut self) {
         let is_active =

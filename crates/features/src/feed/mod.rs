@@ -11,7 +11,7 @@
 //! ```
 //! The logs are part of the partitions (`keypact_data`'s `feed`), and the catalog has their lineage.
 
-mod consumers;
+pub(crate) mod consumers;
 mod cursor;
 mod history;
 mod holder;
@@ -23,13 +23,13 @@ mod output;
 mod plan;
 mod questions;
 mod request;
-mod retention;
+pub(crate) mod retention;
 mod scans;
 mod shared_reads;
 mod task;
 
 use bytes::Bytes;
-pub use consumers::FeedReader;
+pub(crate) use consumers::FeedReader;
 use consumers::{Save, Survey, User};
 use cursor::Cursor;
 pub(crate) use cursor::cursor_at;
@@ -48,7 +48,7 @@ use keypact_support::sorted::{SortedMap, SortedSet};
 use link::Link;
 use message::{Envelope, Message};
 use request::{Options, Origin, Selection, consumer_name};
-pub use retention::RetentionReport;
+pub(crate) use retention::RetentionReport;
 use shared_reads::{Overlap, SharedReads};
 use task::{Finished, Purpose, Ran, Task};
 
@@ -99,7 +99,7 @@ struct Running {
 }
 
 #[derive(Default)]
-pub(crate) struct Feeds {
+pub struct Feeds {
     link: Link,
     holder: Holder,
     shared_reads: SharedReads,
@@ -155,11 +155,11 @@ fn is_restoring(cx: &Services<'_>, command: &Command) -> bool {
 }
 
 impl Feeds {
-    pub(crate) fn consumers(&self) -> &[FeedReader] {
+    pub fn consumers(&self) -> &[FeedReader] {
         &self.consumers
     }
 
-    pub(crate) fn retention_report(&self) -> RetentionReport {
+    pub fn retention_report(&self) -> RetentionReport {
         self.holder.retention.report()
     }
 
@@ -168,22 +168,17 @@ impl Feeds {
     }
 
     /// Whether the connection is in a `FEED READ` with `BLOCK`.
-    pub(crate) fn is_blocked(&self, session: SessionId) -> bool {
+    pub fn is_blocked(&self, session: SessionId) -> bool {
         self.blocking_task(session).is_some()
     }
 
     /// The number of such connections. O(calls).
-    pub(crate) fn blocked_count(&self) -> usize {
+    pub fn blocked_count(&self) -> usize {
         self.by_session.values().filter(|id| self.tasks[id].task.may_block()).count()
     }
 
     /// Ends such a call as its timeout would, or with an error. Returns whether there was one.
-    pub(crate) fn unblock(
-        &mut self,
-        cx: &mut Services<'_>,
-        session: SessionId,
-        error: Option<ErrorReply>,
-    ) -> bool {
+    pub fn unblock(&mut self, cx: &mut Services<'_>, session: SessionId, error: Option<ErrorReply>) -> bool {
         let Some(id) = self.blocking_task(session) else { return false };
         if let Some(error) = error {
             self.finish(cx, id, Err(error));
@@ -195,7 +190,7 @@ impl Feeds {
         true
     }
 
-    pub(crate) fn command(&mut self, cx: &mut Services<'_>, caller: Caller, command: &Command) {
+    pub fn command(&mut self, cx: &mut Services<'_>, caller: Caller, command: &Command) {
         let reply = match command.spec().name {
             "feed|help" => describe::help("feed"),
             _ if !cx.catalog().supports(Feature::ChangeFeeds) => errors::needs_upgrade(),
@@ -353,7 +348,7 @@ impl Feeds {
         }
     }
 
-    pub(crate) fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
+    pub fn notice(&mut self, cx: &mut Services<'_>, notice: Notice) {
         match notice {
             Notice::Message { from, bytes } if !self.link.receive(from, &bytes) => cx.log(
                 LogLevel::Warn,
@@ -452,12 +447,12 @@ impl Feeds {
     }
 
     #[inline]
-    pub(crate) fn has_input(&self) -> bool {
+    pub fn has_input(&self) -> bool {
         !self.active.is_empty() || !self.link.is_idle()
     }
 
     /// Handles the messages that have arrived, advances the tasks that had input, and sends what all of that has produced.
-    pub(crate) fn flush(&mut self, cx: &mut Services<'_>) {
+    pub fn flush(&mut self, cx: &mut Services<'_>) {
         while let Some((from, envelope)) = self.link.incoming.pop_front() {
             self.receive(cx, from, envelope);
         }
