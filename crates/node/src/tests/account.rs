@@ -284,14 +284,22 @@ fn the_parts_of_a_large_write_do_not_wait_for_the_memory_that_it_holds() {
     let mut cluster = Cluster::current(3, |options| {
         options.request_memory_bytes = Some(8 << 20);
         options.entry_part_bytes = 256 << 10;
+        options.inline_budget_ns = 0;
     });
     assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a"), Value::ok());
-    let script = "for n = 1, 30 do redis.call('SET', KEYS[1] .. n, ARGV[1]) end return 1";
+    let script = "for n = 1, 20 do redis.call('SET', KEYS[1] .. n, ARGV[1]) end return 1";
     let value = "x".repeat(100_000);
     let write = Command::from_parts(&["EVAL", script, "1", "a:{k}", &value].map(str::as_bytes)).unwrap();
-    let others = [1, 2, 3].map(|id| cluster.nodes[&id].shared.jobs.account().clone());
-    let _held = others.map(|account| account.occupy(Purpose::Replies, 2 * MIB));
     let asked = cluster.ask_together(2, 1, vec![write])[0];
+    let staging = |cluster: &Cluster| {
+        let mut accounts = cluster.nodes.values().map(|node| node.shared.jobs.account());
+        accounts.find(|account| account.used_bytes() >= 2_000_000).cloned()
+    };
+    cluster.until(|cluster| staging(cluster).is_some());
+    // Other requests take all that the write leaves of its leader's account.
+    let account = staging(&cluster).unwrap();
+    let _others = account.occupy(Purpose::Replies, 8 * MIB - account.used_bytes());
+    assert!(cluster.answer(asked).is_none());
     cluster.advance(1_000);
     assert_eq!(cluster.answer(asked), Some(&Value::Integer(1)));
 }
