@@ -80,9 +80,18 @@ extern crate alloc;
 extern crate std;
 
 #[cfg(feature = "raft")]
+mod backoff;
+#[cfg(feature = "raft")]
 pub mod raft;
 #[cfg(feature = "two-phase-commit")]
 pub mod two_phase_commit;
+
+/// Plumbing for Keypact's own crates, outside the compatibility promise.
+#[cfg(feature = "raft")]
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::backoff::Backoff;
+}
 
 /// The interface between a protocol and its host, including [`protocol::NodeId`], [`protocol::Gate`] and
 /// [`protocol::bytes`].

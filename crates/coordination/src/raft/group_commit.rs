@@ -8,6 +8,7 @@
 //! While [`Overlap`] divides the clients, each batch is followed at once by a wait for the next half.
 
 use super::overlap::Overlap;
+use crate::backoff::Backoff;
 
 /// The maximum number of entries to wait for. A batch of this size already amortizes a sync.
 pub(super) const EXPECTED_MAX: u64 = 64;
@@ -15,7 +16,9 @@ pub(super) const EXPECTED_MAX: u64 = 64;
 /// client.
 const ENTRY_NS: u64 = 20_000;
 /// The maximum number of commits skipped between two waits.
-const SKIPS_MAX: u32 = 1 << 10;
+const SKIPS_MAX: u64 = 1 << 10;
+/// The backoff counts in quarters of a commit, so that halving a short pause loses nothing to rounding.
+const UNITS_PER_SKIP: u64 = 4;
 
 /// The leader's prediction of the next batch of entries, with its backoff state.
 #[derive(Debug, Default)]
@@ -27,9 +30,8 @@ pub(super) struct GroupCommit {
     /// The wait's deadline; `None` until the first `waits_until` after the commit.
     until_ns: Option<u64>,
     /// The number of commits to skip before the next wait.
-    skips: u32,
-    /// The number of commits to skip if the next wait is unsuccessful.
-    next_skips: u32,
+    skips: u64,
+    backoff: Backoff<UNITS_PER_SKIP, { SKIPS_MAX * UNITS_PER_SKIP }>,
     overlap: Overlap,
 }
 
@@ -76,11 +78,10 @@ impl GroupCommit {
             return Some(until_ns);
         }
         if last_index < self.until_index {
-            self.skips = self.next_skips.clamp(1, SKIPS_MAX);
-            self.next_skips = self.skips * 4;
+            self.skips = self.backoff.on_miss() / UNITS_PER_SKIP;
             self.overlap.interrupt();
         } else {
-            self.next_skips /= 2;
+            self.backoff.on_complete_batch();
             self.overlap.on_batch(self.expected, last_index, now_ns);
         }
         assert!(self.skips <= SKIPS_MAX, "backoff is bounded");

@@ -7,6 +7,7 @@
 //! This covers scripts and keyspaces with several partitions, whose writes no single Raft group can count. A wait ends when no awaited
 //! client has come for a moment. Gathering then pauses, four times as long after each further miss.
 
+use keypact_coordination::internal::Backoff;
 use keypact_data::table::{self, Spec};
 use keypact_data::{Command, Flags};
 use keypact_node::SessionId;
@@ -68,8 +69,7 @@ pub(crate) struct Rounds {
     /// It exists while `held` is not empty.
     wait: Option<Wait>,
     paused_until_ns: u64,
-    /// The length of the last pause. Each complete round halves it.
-    pause_ns: u64,
+    backoff: Backoff<PAUSE_MIN_NS, PAUSE_MAX_NS>,
 }
 
 #[inline]
@@ -129,10 +129,10 @@ impl Rounds {
     pub(crate) fn release(&mut self, clients: &mut Clients) -> usize {
         let Some(wait) = &self.wait else { return 0 };
         if self.awaited == 0 || self.held.len() >= CONNECTIONS_MAX || self.held_bytes >= BYTES_MAX {
-            self.pause_ns /= 2;
+            self.backoff.on_complete_batch();
         } else if clients.now_ns >= wait.deadline_ns() {
-            self.pause_ns = (4 * self.pause_ns).clamp(PAUSE_MIN_NS, PAUSE_MAX_NS);
-            self.paused_until_ns = clients.now_ns + self.pause_ns;
+            let pause_ns = self.backoff.on_miss();
+            self.paused_until_ns = clients.now_ns + pause_ns;
             self.epoch = self.epoch + 1;
             self.awaited = 0;
         } else {
