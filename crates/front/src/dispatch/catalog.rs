@@ -38,7 +38,7 @@ pub(super) enum Passage {
     Dismiss,
 }
 
-/// A command at the gate.
+/// A command that is being judged.
 #[derive(Clone, Copy)]
 struct Arrival<'a> {
     id: SessionId,
@@ -67,10 +67,11 @@ impl Arrival<'_> {
     }
 }
 
-pub(super) struct CatalogGate {
+/// Decides which commands wait for the catalog. It is bypassed while none has to be judged.
+pub(super) struct CatalogGuard {
     /// Whether the commands of this batch need no check.
-    is_open: bool,
-    /// Whether the node holds its lease. The gate is then open, unless some commands need a round trip.
+    is_bypassed: bool,
+    /// Whether the node holds its lease. The guard is then bypassed, unless some commands need a round trip.
     is_leased: bool,
     /// The latest round trip at the last review.
     confirmed_ns: Option<u64>,
@@ -82,11 +83,11 @@ pub(super) struct CatalogGate {
     patience_ns: u64,
 }
 
-impl CatalogGate {
-    pub(super) fn new(node: &Node, command_timeout_ms: u64, now_ns: u64) -> CatalogGate {
+impl CatalogGuard {
+    pub(super) fn new(node: &Node, command_timeout_ms: u64, now_ns: u64) -> CatalogGuard {
         let patience_ms = (node.config().hold_ms + GRACE_MS).min(command_timeout_ms * 9 / 10);
-        CatalogGate {
-            is_open: false,
+        CatalogGuard {
+            is_bypassed: false,
             is_leased: false,
             confirmed_ns: None,
             provisional: SortedSet::new(),
@@ -97,17 +98,17 @@ impl CatalogGate {
     }
 
     #[inline]
-    pub(super) fn is_open(&self) -> bool {
-        self.is_open
+    pub(super) fn is_bypassed(&self) -> bool {
+        self.is_bypassed
     }
 
-    /// Whether this command needs no check, although others keep the gate closed.
+    /// Whether this command needs no check, although others do.
     #[inline(never)]
     pub(super) fn is_lease_enough(&self, host: &Host, id: SessionId, command: &Command) -> bool {
         let needs_no_round_trip = |connection: &Connection| {
             !CatalogCheck(&host.node).needs_round_trip(id, connection.profile.database, command)
         };
-        self.is_leased && !self.is_open && host.world.clients.get(id).is_some_and(needs_no_round_trip)
+        self.is_leased && !self.is_bypassed && host.world.clients.get(id).is_some_and(needs_no_round_trip)
     }
 
     /// Takes a new connection on the client port.
@@ -115,7 +116,7 @@ impl CatalogGate {
         let catalog = CatalogCheck(&host.node);
         if !passes_all(&host.node, access, catalog.arrival_ns(host.platform.context())) {
             self.provisional.insert(id);
-            self.is_open = false;
+            self.is_bypassed = false;
             self.is_leased = false;
         } else if catalog.has_only_round_trips() {
             self.provisional.insert(id);
@@ -126,9 +127,9 @@ impl CatalogGate {
     #[inline]
     pub(super) fn follow(&mut self, host: &mut Host, access: &Access) {
         let is_leased = passes_all(&host.node, access, host.context.now_ns);
-        let is_open = is_leased && !CatalogCheck(&host.node).has_round_trips();
-        if !(is_open && self.is_open) {
-            self.is_open = is_open;
+        let is_bypassed = is_leased && !CatalogCheck(&host.node).has_round_trips();
+        if !(is_bypassed && self.is_bypassed) {
+            self.is_bypassed = is_bypassed;
             self.review(host, access, is_leased);
         }
     }
@@ -136,7 +137,8 @@ impl CatalogGate {
     #[cold]
     fn review(&mut self, host: &mut Host, access: &Access, is_leased: bool) {
         let confirmed_ns = CatalogCheck(&host.node).confirmed_ns();
-        let has_news = is_leased && (self.is_open || !self.is_leased || confirmed_ns != self.confirmed_ns);
+        let has_news =
+            is_leased && (self.is_bypassed || !self.is_leased || confirmed_ns != self.confirmed_ns);
         self.is_leased = is_leased;
         if !has_news && host.context.now_ns < self.review_at_ns {
             return;

@@ -213,8 +213,8 @@ impl Front {
         if let Ok(command) = &mut parsed
             && self.classes.is_fast(command)
             && (*is_plain
-                .get_or_insert_with(|| self.catalog_gate.is_open() && plain::is_plain(&self.host, id))
-                || (self.catalog_gate.is_lease_enough(&self.host, id, command)
+                .get_or_insert_with(|| self.catalog_guard.is_bypassed() && plain::is_plain(&self.host, id))
+                || (self.catalog_guard.is_lease_enough(&self.host, id, command)
                     && plain::is_plain(&self.host, id)))
         {
             started = plain::start(&mut self.host, id, command);
@@ -268,8 +268,8 @@ impl Front {
     /// Runs a command, or leaves it with its connection for later.
     #[inline(never)]
     fn dispatch(&mut self, id: SessionId, command: Command) {
-        if !self.catalog_gate.is_open() {
-            let passage = self.catalog_gate.judge(&mut self.host, &self.access, id, &command);
+        if !self.catalog_guard.is_bypassed() {
+            let passage = self.catalog_guard.judge(&mut self.host, &self.access, id, &command);
             if passage != Passage::Run {
                 return self.withhold(id, command, passage);
             }

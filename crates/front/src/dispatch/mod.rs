@@ -32,7 +32,7 @@ use keypact_node::internal::health::Health;
 use keypact_node::{Event, Node, SessionId};
 use keypact_protocol::Lsn;
 
-use self::catalog::CatalogGate;
+use self::catalog::CatalogGuard;
 use crate::access::Access;
 use crate::commands::config::Config;
 use crate::commands::monitor::report_script_commands;
@@ -75,7 +75,7 @@ pub struct Front {
     pub stopping: Stopping,
     pub cores: Cores,
     classes: Classes,
-    catalog_gate: CatalogGate,
+    catalog_guard: CatalogGuard,
     intake: Intake,
     rounds: Rounds,
     health: HealthMonitor,
@@ -109,7 +109,7 @@ impl Front {
         options: Options,
     ) -> Front {
         let access = Access::new(&options, &node, platform.clone());
-        let catalog_gate = CatalogGate::new(&node, options.command_timeout_ms, platform.now_ns());
+        let catalog_guard = CatalogGuard::new(&node, options.command_timeout_ms, platform.now_ns());
         driver.users_changed(&access.users);
         driver.reserve_for_clients(options.connections);
         let clients = Clients::new(node.id(), platform.clone());
@@ -131,7 +131,7 @@ impl Front {
             tasks: Tasks::new(platform.wall()),
             stopping: Stopping::default(),
             classes: Classes::new(options.standalone),
-            catalog_gate,
+            catalog_guard,
             intake: Intake::new(&options),
             rounds: Rounds::default(),
             health: HealthMonitor::default(),
@@ -161,7 +161,7 @@ impl Front {
         let account = self.access.users_for(clients, id).anonymous();
         self.access.set_account(&mut self.host, id, account);
         if port == Port::Client {
-            self.catalog_gate.connected(&self.host, &self.access, id);
+            self.catalog_guard.connected(&self.host, &self.access, id);
         }
         id
     }
@@ -254,7 +254,7 @@ impl Front {
     /// Applies changes of the users and of the lease on the catalog. Returns whether the node may have been given work.
     fn follow_users(&mut self) -> bool {
         let is_reviewed = self.access.follow_users(&mut self.host);
-        self.catalog_gate.follow(&mut self.host, &self.access);
+        self.catalog_guard.follow(&mut self.host, &self.access);
         if is_reviewed {
             // The node learns of closed connections at once, so that their blocking commands take nothing.
             self.step_inbox();
