@@ -102,11 +102,8 @@ impl ClientHandover {
             self.leaving.insert(connection.id, Leaving { is_notified: true, ..leaving });
             // Pools ignore an id that they have seen, so it must differ for another node's stop, and for a connection that comes later.
             let id = Value::Integer(host.context.wall_ms.cast_signed());
-            pushes.push((
-                connection.id,
-                exec,
-                vec![Value::bulk("MOVING"), id, Value::Integer(seconds), target],
-            ));
+            let parts = vec![Value::bulk("MOVING"), id, Value::Integer(seconds), target];
+            pushes.push((connection.id, exec, parts));
         }
         if !pushes.is_empty() {
             tracing::info!(clients = pushes.len(), "stopping: sending clients to other nodes");
@@ -157,8 +154,11 @@ impl<'a> Addresses<'a> {
                 && (library != Library::RedisPy || endpoint(address).1 == endpoint(self.own).1)
         };
         let candidates: Vec<&str> = self.successors.iter().copied().filter(is_understood).collect();
+        if candidates.is_empty() {
+            return None;
+        }
         let hash = foldhash::quality::FixedState::default().hash_one(client) as usize;
-        let chosen = candidates[hash.checked_rem(candidates.len())?];
+        let chosen = candidates[hash % candidates.len()];
         (self.is_announced || self.is_direct(kind, local)).then_some(chosen)
     }
 

@@ -45,14 +45,16 @@ pub(crate) fn locations(node: &Node) -> Vec<NodeLocation> {
 
 /// The live peers whose round trip has been measured.
 pub(crate) fn peer_round_trips(node: &Node) -> impl Iterator<Item = (NodeId, Duration)> {
-    node.members()
-        .live_peers()
-        .filter_map(|peer| Some((peer, Duration::from_nanos(node.members().round_trip_ns(peer)?))))
+    node.members().live_peers().filter_map(|peer| {
+        let round_trip_ns = node.members().round_trip_ns(peer)?;
+        Some((peer, Duration::from_nanos(round_trip_ns)))
+    })
 }
 
 /// This node's own measurements, and the catalog's for other pairs. Of those, pairs of edge sites are left out: there can be thousands.
 pub(crate) fn round_trips(node: &Node) -> Vec<RoundTrip> {
     let own = node.members().region_of(node.id());
+    // The two names of a pair are in order, so that both directions share an entry.
     let mut pairs = SortedMap::new();
     for (peer, time) in peer_round_trips(node).filter(|(peer, _)| is_remote(node, *peer)) {
         let other = node.members().region_of(peer);

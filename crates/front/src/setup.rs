@@ -93,7 +93,8 @@ impl Setup {
 
     /// The configured limit on clients, or fewer if open files are scarce.
     pub fn max_clients(&self, host: &Host) -> usize {
-        self.options.connections.min(host.world.driver.clients_max(host.node.roster().nodes().len()))
+        let members = host.node.roster().nodes().len();
+        self.options.connections.min(host.world.driver.clients_max(members))
     }
 
     pub(crate) fn set_max_clients(&mut self, host: &mut Host, clients: usize) {

@@ -55,6 +55,8 @@ fn share(total: u64, own: u64, all: u64, cores: u64) -> u64 {
     if total == 0 {
         return 0;
     }
+    debug_assert!(own <= all, "a core's data is a part of the service's");
+    // The products below may exceed 64 bits.
     let [total, own, all, cores] = [total, own, all, cores].map(u128::from);
     let share = match total.checked_sub(all) {
         Some(free) => own + free * (own + total / cores) / (all + total),
@@ -88,7 +90,9 @@ mod tests {
         let settle = |mut held: Vec<u64>, busy: usize| {
             for _ in 0..2_000 {
                 let shares = shares(1_000_000, &held);
-                (0..busy).for_each(|core| held[core] = shares[core] - shares[core] / 20);
+                for (bytes, share) in held.iter_mut().zip(shares).take(busy) {
+                    *bytes = share - share / 20;
+                }
             }
             held
         };

@@ -40,12 +40,15 @@ impl Scrapes {
     }
 
     pub(crate) fn receive(&mut self, host: &Host, from: NodeId, id: u64, text: String) {
-        if let Some(scrape) = self.0.get_mut(&id)
-            && scrape.awaited.remove(&from)
-        {
-            scrape.texts.extend(host.node.members().core_of(from).map(|core| (core.number, text)));
-            self.finish(host);
+        let Some(scrape) = self.0.get_mut(&id) else { return };
+        let was_awaited = scrape.awaited.remove(&from);
+        if !was_awaited {
+            return;
         }
+        if let Some(core) = host.node.members().core_of(from) {
+            scrape.texts.insert(core.number, text);
+        }
+        self.finish(host);
     }
 
     /// Answers the scrapes that wait for no sibling any more.
@@ -76,7 +79,8 @@ pub fn merge(texts: &Texts) -> String {
             let family = families.entry(name).or_default();
             if description.is_none() {
                 family.lines += &with_core(line, core);
-            } else if *family.described_by.get_or_insert(core) == core {
+            } else if family.described_by.is_none_or(|first| first == core) {
+                family.described_by = Some(core);
                 family.lines.extend([line, "\n"]);
             }
         }

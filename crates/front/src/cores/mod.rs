@@ -72,7 +72,9 @@ fn own_core(node: &Node) -> Option<&Core> {
 fn send_to_siblings(host: &mut Host, message: &Message) -> Vec<NodeId> {
     let members = host.node.members();
     let siblings: Vec<NodeId> = members.siblings().filter(|node| members.is_alive(*node)).collect();
-    siblings.iter().for_each(|sibling| host.send(*sibling, MessageKind::Cores, message));
+    for &sibling in &siblings {
+        host.send(sibling, MessageKind::Cores, message);
+    }
     siblings
 }
 
@@ -186,7 +188,8 @@ impl Cores {
         }
         // A sibling that has just started gets the parameters and the figures without waiting for a tick.
         let is_behind = state.parameters != self.own.parameters;
-        if self.siblings.insert(from, state).is_none() || is_behind {
+        let previous = self.siblings.insert(from, state);
+        if previous.is_none() || is_behind {
             host.send(from, MessageKind::Cores, &Message::State(self.own.clone()));
         }
         self.divide_memory(host);
@@ -203,16 +206,22 @@ impl Cores {
     pub(crate) fn unready_sibling(&self, host: &Host) -> Option<String> {
         let first =
             own_core(&host.node).filter(|core| core.is_first() && host.node.supports(Feature::Cores))?;
-        let members = host.node.members();
         (2..=first.count).find_map(|number| {
-            let mut siblings = members.siblings();
-            let node = siblings.find(|node| members.core_of(*node).is_some_and(|core| core.number == number));
-            let reason = match node.map(|node| self.siblings.get(&node).filter(|_| members.is_alive(node))) {
-                None => "it is not a member of the cluster",
-                Some(None) => "it is not running",
-                Some(Some(state)) => state.not_ready.as_deref()?,
-            };
+            let reason = self.obstacle_of_core(host, number)?;
             Some(format!("core {number} is not ready: {reason}"))
         })
+    }
+
+    /// Why the sibling with this number cannot serve.
+    fn obstacle_of_core(&self, host: &Host, number: u8) -> Option<&str> {
+        let members = host.node.members();
+        let has_number = |node: &NodeId| members.core_of(*node).is_some_and(|core| core.number == number);
+        let Some(node) = members.siblings().find(has_number) else {
+            return Some("it is not a member of the cluster");
+        };
+        match self.siblings.get(&node) {
+            Some(state) if members.is_alive(node) => state.not_ready.as_deref(),
+            _ => Some("it is not running"),
+        }
     }
 }

@@ -45,7 +45,9 @@ pub(super) fn account_requests(r: &Readings<'_>, info: &mut InfoText) {
 }
 
 pub(super) fn saves(r: &Readings<'_>, info: &mut InfoText) {
-    r.sources.saves.fields(r.host.context.now_ns).for_each(|(name, value)| info.put(name, &value));
+    for (name, value) in r.sources.saves.fields(r.host.context.now_ns) {
+        info.put(name, &value);
+    }
 }
 
 pub(super) fn replication(r: &Readings<'_>, info: &mut InfoText) {

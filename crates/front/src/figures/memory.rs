@@ -128,7 +128,9 @@ pub(crate) fn execute(host: &Host, options: &Options, subcommand: &str, command:
         "stats" => Ok(stats(host)),
         "doctor" => Ok(verbatim(diagnosis(host))),
         "purge" => {
-            options.release_memory.into_iter().for_each(|release| release());
+            if let Some(release) = options.release_memory {
+                release();
+            }
             Ok(Value::ok())
         }
         "malloc-stats" => Ok(verbatim("Stats not supported for the current allocator".to_owned())),
@@ -198,9 +200,9 @@ fn diagnosis(host: &Host) -> String {
             findings.push(format!("The {name} use {used_bytes} bytes of their budget of {budget_bytes}."));
         }
     }
-    if let waiting @ 1.. =
-        host.node.account_figures(host.context.now_ns).purposes.iter().map(|it| it.waiting).sum::<u64>()
-    {
+    let account = host.node.account_figures(host.context.now_ns);
+    let waiting: u64 = account.purposes.iter().map(|purpose| purpose.waiting).sum();
+    if waiting > 0 {
         findings.push(format!("Requests wait for memory: {waiting} now. INFO memory shows who holds it."));
     }
     if figures.node.is_pacing {
@@ -212,10 +214,9 @@ fn diagnosis(host: &Host) -> String {
              deleted; MEMORY PURGE returns the pages that are wholly free."
         ));
     }
-    match findings.is_empty() {
-        true => "No memory problems were found on this node.\n".to_owned(),
-        false => findings.iter().fold("Memory problems on this node:\n\n".to_owned(), |text, finding| {
-            text + " * " + finding + "\n"
-        }),
+    if findings.is_empty() {
+        return "No memory problems were found on this node.\n".to_owned();
     }
+    let lines: String = findings.iter().map(|finding| format!(" * {finding}\n")).collect();
+    format!("Memory problems on this node:\n\n{lines}")
 }

@@ -15,8 +15,14 @@ const WAIT_MAX_NS: u64 = 1_000_000_000;
 /// The connections whose `INFO` is held.
 #[derive(Default)]
 pub(crate) struct OwnWrites {
-    /// When each wait ends at the latest. It is `None` once the connection has been scheduled.
-    waits: SortedMap<SessionId, Option<u64>>,
+    waits: SortedMap<SessionId, Wait>,
+}
+
+enum Wait {
+    /// It ends at this time at the latest.
+    Until(u64),
+    /// The connection has been scheduled, and its `INFO` must not wait again.
+    Over,
 }
 
 impl OwnWrites {
@@ -25,10 +31,16 @@ impl OwnWrites {
         if command.spec().name != "info" || !shows_keyspace(command) {
             return false;
         }
-        let wait = self.waits.remove(&id).unwrap_or(Some(host.context.now_ns + WAIT_MAX_NS));
-        let wait = wait.filter(|until_ns| !is_over(host, id, *until_ns));
-        self.waits.extend(wait.map(|until_ns| (id, Some(until_ns))));
-        wait.is_some()
+        let until_ns = match self.waits.remove(&id) {
+            Some(Wait::Over) => return false,
+            Some(Wait::Until(until_ns)) => until_ns,
+            None => host.context.now_ns + WAIT_MAX_NS,
+        };
+        if is_over(host, id, until_ns) {
+            return false;
+        }
+        self.waits.insert(id, Wait::Until(until_ns));
+        true
     }
 
     /// Schedules the connections whose wait is over. Runs once a batch, and the node's timers cause one at least every 50 ms.
@@ -36,7 +48,10 @@ impl OwnWrites {
     pub(crate) fn poll(&mut self, host: &mut Host) {
         if !self.waits.is_empty() {
             self.waits.retain(|id, wait| {
-                if wait.take_if(|until_ns| is_over(host, *id, *until_ns)).is_some() {
+                if let Wait::Until(until_ns) = *wait
+                    && is_over(host, *id, until_ns)
+                {
+                    *wait = Wait::Over;
                     host.world.clients.schedule(*id);
                 }
                 host.world.clients.get(*id).is_some()

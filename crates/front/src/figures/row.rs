@@ -142,14 +142,15 @@ impl InfoText {
 
     /// Writes `name` and `name_human`.
     pub(super) fn put_bytes(&mut self, name: &str, bytes: u64) {
+        const UNITS: [&str; 4] = ["K", "M", "G", "T"];
         self.put(name, &bytes);
-        let human = match (bytes.max(1).ilog2() / 10).min(4) as usize {
-            0 => format!("{bytes}B"),
-            power => format!(
-                "{:.2}{}",
-                bytes as f64 / (1u64 << (10 * power)) as f64,
-                ["K", "M", "G", "T"][power - 1]
-            ),
+        // The exponent of the largest power of 1,024 that has a unit and does not exceed `bytes`.
+        let power = (bytes.max(1).ilog2() as usize / 10).min(UNITS.len());
+        let human = if power == 0 {
+            format!("{bytes}B")
+        } else {
+            let scaled = bytes as f64 / (1u64 << (10 * power)) as f64;
+            format!("{scaled:.2}{}", UNITS[power - 1])
         };
         self.put(&format!("{name}_human"), &human);
     }

@@ -57,7 +57,9 @@ pub(super) fn by_change(r: &Readings<'_>, count: fn(&ChangeStatus) -> u64) -> Va
     let mut slowest: SortedMap<&str, &ChangeStatus> = SortedMap::new();
     for change in &r.full.changes {
         let known = slowest.entry(&change.keyspace).or_insert(change);
-        *known = if change.percent < known.percent { change } else { *known };
+        if change.percent < known.percent {
+            *known = change;
+        }
     }
     by("keyspace", slowest.into_iter().map(|(keyspace, change)| (keyspace, count(change))))
 }

@@ -106,10 +106,8 @@ pub(crate) fn status(sources: &Sources<'_>, command: &Command) -> Reply {
         let observation = sources.health.observe(node, &sources.vitals);
         serde_json::to_vec(&ObservedStatus { full, observation, layout: Layout::of(node) })
     } else {
-        serde_json::to_vec(&AssessedStatus {
-            full: &full,
-            health: &sources.health.assess(node, &sources.vitals),
-        })
+        let health = sources.health.assess(node, &sources.vitals);
+        serde_json::to_vec(&AssessedStatus { full: &full, health: &health })
     };
     json.map(Value::bulk).map_err(|error| ErrorReply::err(format!("cannot encode the status: {error}")))
 }

@@ -66,19 +66,27 @@ impl HealthMonitor {
         if self.has_caught_up.get() || vitals.disk == Level::Full {
             return Ok(());
         }
+        if let Some(reason) = self.backlog_after_start(node, vitals) {
+            return Err(format!("the node is catching up: {reason}"));
+        }
+        self.has_caught_up.set(true);
+        Ok(())
+    }
+
+    /// Describes a local replica that is behind, or else an index that is still being built.
+    fn backlog_after_start(&self, node: &Node, vitals: &Vitals) -> Option<String> {
         // The peers' observations may date from before the start.
         let own = self.observer.borrow_mut().observe(node, vitals.context);
-        let behind =
-            snapshot(node, own, &SortedMap::new()).assess().conditions.into_iter().find(|condition| {
-                matches!(condition.kind, Kind::ReplicaRebuilding | Kind::ReplicaLagging)
-                    && condition.node == Some(node.id().0)
-            });
-        let behind = behind.map(|condition| condition.message).or_else(|| {
-            let now_ns = vitals.context.now_ns;
-            awaited_build(node, now_ns.saturating_sub(*self.awaits_builds_since_ns.get_or_init(|| now_ns)))
-        });
-        self.has_caught_up.set(behind.is_none());
-        behind.map_or(Ok(()), |reason| Err(format!("the node is catching up: {reason}")))
+        let health = snapshot(node, own, &SortedMap::new()).assess();
+        for condition in health.conditions {
+            let is_behind = matches!(condition.kind, Kind::ReplicaRebuilding | Kind::ReplicaLagging);
+            if is_behind && condition.node == Some(node.id().0) {
+                return Some(condition.message);
+            }
+        }
+        let now_ns = vitals.context.now_ns;
+        let since_ns = *self.awaits_builds_since_ns.get_or_init(|| now_ns);
+        awaited_build(node, now_ns.saturating_sub(since_ns))
     }
 
     /// Observes this node. O(local replicas).
@@ -105,7 +113,10 @@ impl HealthMonitor {
         let obstacles =
             snapshot(node, self.observe(node, vitals), &self.peers).obstacles_to_stopping(&[node.id().0]);
         let has_others = node.roster().nodes().len() > 1 + node.members().siblings().count();
-        obstacles.into_iter().next().filter(|_| has_others).map(|obstacle| obstacle.message)
+        if !has_others {
+            return None;
+        }
+        obstacles.into_iter().next().map(|obstacle| obstacle.message)
     }
 
     /// Runs once a second. A healthy node sends a few bytes to each peer every [`REFRESH_NS`].

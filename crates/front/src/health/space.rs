@@ -21,7 +21,8 @@ impl Level {
     /// Leaving a level takes an eighth more space than entering it, so that the state does not flap.
     fn next(self, available_bytes: u64, reserve_bytes: u64) -> Level {
         let is_under = |level: Level, limit: u64| {
-            available_bytes < limit.saturating_add(if self >= level { limit / 8 } else { 0 })
+            let margin = if self >= level { limit / 8 } else { 0 };
+            available_bytes < limit.saturating_add(margin)
         };
         if is_under(Level::Full, reserve_bytes) {
             Level::Full
@@ -91,9 +92,14 @@ impl Space {
         host.node.set_disk_headroom(available_bytes.saturating_sub(reserve_bytes) / cores.count());
         host.world.driver.set_own_refusal(state.into());
 
+        self.compact_if_useful(host, data_bytes, available_bytes);
+    }
+
+    /// On a full disk, asks for checkpoints if the data has shrunk and they fit. They return the space of deleted keys.
+    fn compact_if_useful(&mut self, host: &mut Host, data_bytes: u64, available_bytes: u64) {
         self.peak_data_bytes = self.peak_data_bytes.max(data_bytes);
         let has_shrunk = data_bytes + data_bytes / 8 + MIB < self.peak_data_bytes;
-        if level == Level::Full
+        if self.level == Level::Full
             && has_shrunk
             && data_bytes < available_bytes
             && host.platform.now_ns() >= self.next_compaction_ns

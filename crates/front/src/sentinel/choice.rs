@@ -42,15 +42,14 @@ pub(super) fn choose(situation: &Situation<'_>) -> Choice {
         Some(holders) => oldest(&|node| holders.contains(node)),
         None => situation.leader.filter(is_usable),
     };
+    let any_usable = || oldest(&|_| true).map_or(Choice::Nobody, Choice::Node);
     match preferred {
         Some(node) => Choice::Node(node),
-        None if situation.is_edge || situation.leader.is_some() => {
-            oldest(&|_| true).map_or(Choice::Nobody, Choice::Node)
-        }
+        None if situation.is_edge || situation.leader.is_some() => any_usable(),
         None if situation.expects_leader => {
             situation.previous.filter(is_usable).map_or(Choice::Undecided, Choice::Node)
         }
-        None if (situation.can_serve)() => oldest(&|_| true).map_or(Choice::Nobody, Choice::Node),
+        None if (situation.can_serve)() => any_usable(),
         None => Choice::Nobody,
     }
 }

@@ -46,9 +46,10 @@ impl Sentinel {
                 Value::Array(names.iter().map(|name| view.primary(name)).collect())
             }
             ("myid", _) => Value::bulk(run_id(&self.me)),
-            ("reset", _) => Value::Integer(
-                names.iter().filter(|name| glob::matches(argument, name.as_bytes())).count() as i64,
-            ),
+            ("reset", _) => {
+                let matching = names.iter().filter(|name| glob::matches(argument, name.as_bytes()));
+                Value::Integer(matching.count() as i64)
+            }
             ("get-master-addr-by-name" | "get-primary-addr-by-name", _) => match name.and(self.serving()) {
                 Some(primary) => {
                     let (host, port) = endpoint(&primary.resp);
@@ -98,11 +99,10 @@ impl<'a> View<'a> {
 
     /// Where clients reach it.
     pub(super) fn named_address(&self) -> &'a str {
-        let primary = self.sentinel.primary.as_ref();
-        primary.map_or_else(
-            || self.sentinel.client_address(&self.host.node, self.named()),
-            |primary| &primary.resp,
-        )
+        match &self.sentinel.primary {
+            Some(primary) => &primary.resp,
+            None => self.sentinel.client_address(&self.host.node, &self.sentinel.me),
+        }
     }
 
     pub(super) fn replicas(&self) -> impl Iterator<Item = &'a Member> {
@@ -115,15 +115,15 @@ impl<'a> View<'a> {
     pub(super) fn sentinels(&self) -> impl Iterator<Item = (&'a Member, &'a str)> {
         let View { sentinel, host, is_on_sentinel_port } = *self;
         // A client that learned of a distant Sentinel might ask it, and be sent to that region.
-        let others = host
-            .node
-            .roster()
-            .nodes()
-            .iter()
-            .filter(|member| is_listed_beside(&host.node, member.node_id(), host.node.id()));
-        others.filter_map(move |member| match is_on_sentinel_port {
-            true => Some((member, sentinel.peers.get(&member.node_id())?.address.as_deref()?)),
-            false => Some((member, sentinel.client_address(&host.node, member))),
+        let members = host.node.roster().nodes().iter();
+        let others = members.filter(|member| is_listed_beside(&host.node, member.node_id(), host.node.id()));
+        others.filter_map(move |member| {
+            let address = if is_on_sentinel_port {
+                sentinel.peers.get(&member.node_id())?.address.as_deref()?
+            } else {
+                sentinel.client_address(&host.node, member)
+            };
+            Some((member, address))
         })
     }
 

@@ -150,10 +150,8 @@ impl Sentinel {
 
     /// Where Sentinel clients reach a member's client port.
     fn client_address<'a>(&'a self, node: &'a Node, member: &'a Member) -> &'a str {
-        let announcement = match member.node_id() == node.id() {
-            true => Some(&self.own),
-            false => self.peers.get(&member.node_id()),
-        };
+        let is_own = member.node_id() == node.id();
+        let announcement = if is_own { Some(&self.own) } else { self.peers.get(&member.node_id()) };
         let announced = announcement.and_then(|announcement| announcement.client_address.as_deref());
         let shared = || node.members().core_of(member.node_id()).map(|core| core.shared_address.as_str());
         announced.or_else(shared).unwrap_or(&member.resp)
@@ -168,9 +166,11 @@ impl Sentinel {
     pub fn successors<'a>(&'a self, node: &'a Node) -> Vec<&'a str> {
         let is_other = |id: &NodeId| !node.members().share_service(*id, node.id());
         let mut others: Vec<NodeId> = self.usable.iter().copied().filter(is_other).collect();
-        let has_nearby = others.iter().any(|id| is_nearby(node, *id));
-        others
-            .retain(|id| if has_nearby { is_nearby(node, *id) } else { !node.members().may_be_absent(*id) });
+        if others.iter().any(|id| is_nearby(node, *id)) {
+            others.retain(|id| is_nearby(node, *id));
+        } else {
+            others.retain(|id| !node.members().may_be_absent(*id));
+        }
         let members = others.into_iter().filter_map(|id| node.roster().node(id));
         members.map(|member| self.client_address(node, member)).collect()
     }
@@ -191,7 +191,8 @@ impl Sentinel {
         let usable = self.usable_members(&host.node, is_stopping);
         let was_usable = std::mem::replace(&mut self.usable, usable);
         self.record_outages(host);
-        self.announce(host, is_stopping, !self.usable.is_subset(&was_usable));
+        let has_new_peer = !self.usable.is_subset(&was_usable);
+        self.announce(host, is_stopping, has_new_peer);
         let (choice, term) = self.choose_primary(host);
         let changed: Vec<NodeId> = self.usable.symmetric_difference(&was_usable).copied().collect();
         for node in changed {
@@ -223,10 +224,15 @@ impl Sentinel {
             announcement.is_stopping = false;
             announcement.started_ms = None;
         }
-        let accepts_clients = |id: &NodeId| match *id == node.id() {
-            true => !is_stopping,
-            // Behind NAT, a peer's advertised address is of no use to clients.
-            false => peers.get(id).map_or(!is_behind_nat, |announcement| !announcement.is_stopping),
+        let accepts_clients = |id: &NodeId| {
+            if *id == node.id() {
+                return !is_stopping;
+            }
+            match peers.get(id) {
+                Some(announcement) => !announcement.is_stopping,
+                // Behind NAT, a peer's advertised address is of no use to clients.
+                None => !is_behind_nat,
+            }
         };
         let members = node.roster().nodes().iter().map(Member::node_id);
         members.filter(|id| node.members().is_alive(*id) && accepts_clients(id)).collect()
@@ -241,10 +247,10 @@ impl Sentinel {
 
     fn announce(&mut self, host: &mut Host, is_stopping: bool, has_new_peer: bool) {
         let led = host.node.replicas().default_leader().filter(|(_, leader)| *leader == host.node.id());
-        let own = &mut self.own;
-        let state = (led.map(|(term, _)| term), is_stopping);
-        let has_changed = state != (own.led_term, own.is_stopping);
-        (own.led_term, own.is_stopping) = state;
+        let led_term = led.map(|(term, _)| term);
+        let has_changed = led_term != self.own.led_term || is_stopping != self.own.is_stopping;
+        self.own.led_term = led_term;
+        self.own.is_stopping = is_stopping;
         let is_due = has_changed || has_new_peer || host.context.now_ns >= self.next_repeat_ns;
         if is_due && host.node.supports(Feature::Announcements) {
             self.next_repeat_ns = host.context.now_ns + REPEAT_INTERVAL_NS;
@@ -270,9 +276,15 @@ impl Sentinel {
             candidates.extend(self.usable.iter().filter(|id| !node.members().may_be_absent(**id)));
         }
         let patience_ns = if is_draining || is_cut_off { election_ns } else { 4 * election_ns };
-        let started_ms = |id: NodeId| match id == node.id() {
-            true => self.own.started_ms.filter(|_| node.supports(Feature::Announcements)),
-            false => self.peers.get(&id)?.started_ms,
+        let started_ms = |id: NodeId| {
+            if id != node.id() {
+                self.peers.get(&id)?.started_ms
+            } else if node.supports(Feature::Announcements) {
+                self.own.started_ms
+            } else {
+                // The peers cannot know it, and all nodes must choose alike.
+                None
+            }
         };
         let situation = Situation {
             started_ms: &started_ms,
@@ -295,9 +307,10 @@ impl Sentinel {
         }
         let new = Member { resp: address.to_owned(), ..new.clone() };
         let members = host.node.members();
-        let was_own =
-            std::mem::replace(&mut self.is_own_primary, members.share_service(node, host.node.id()));
-        let Some(old) = self.primary.replace(new.clone()) else { return };
+        let was_own = self.is_own_primary;
+        self.is_own_primary = members.share_service(node, host.node.id());
+        let old = self.primary.replace(new.clone());
+        let Some(old) = old else { return };
         if old.resp == new.resp && members.share_service(old.node_id(), node) {
             return;
         }
@@ -320,18 +333,18 @@ impl Sentinel {
 
     /// Publishes an event in Sentinel's format for one instance.
     fn publish_about(&self, host: &mut Host, channel: &'static str, node: NodeId) {
-        let (Some(primary), Some(member)) = (self.primary.clone(), host.node.roster().node(node)) else {
-            return;
-        };
+        let Some(primary) = self.primary.clone() else { return };
+        let Some(member) = host.node.roster().node(node) else { return };
         if member.id != primary.id && !is_listed_beside(&host.node, node, primary.node_id()) {
             return;
         }
         let address = self.client_address(&host.node, member);
         let (primary_host, primary_port) = endpoint(&primary.resp);
         let (member_host, member_port) = endpoint(address);
-        let subject = match member.id == primary.id {
-            true => "master".to_owned(),
-            false => format!("slave {address} {member_host} {member_port} @"),
+        let subject = if member.id == primary.id {
+            "master".to_owned()
+        } else {
+            format!("slave {address} {member_host} {member_port} @")
         };
         self.publish(host, channel, &|name| format!("{subject} {name} {primary_host} {primary_port}"));
     }

@@ -18,7 +18,9 @@ pub(crate) fn change_subscriptions(
     let mut confirmations = subscriptions.change(command)?;
     profile.is_subscribed = subscriptions.len() > 0;
     let last = confirmations.pop().expect("every change is confirmed");
-    confirmations.into_iter().for_each(|confirmation| world.push_to_client(id, confirmation));
+    for confirmation in confirmations {
+        world.push_to_client(id, confirmation);
+    }
     Ok(last)
 }
 
@@ -27,13 +29,17 @@ pub(super) fn publish(world: &mut World, channel: &Bytes, payload: &Bytes) {
     let mut messages = Vec::new();
     for connection in world.clients.iter() {
         let Some(subscriptions) = &connection.profile.sentinel else { continue };
-        let direct = subscriptions.channels.contains(channel).then_some(None);
-        let matching = subscriptions.patterns.iter().filter(|pattern| glob::matches(pattern, channel));
-        for pattern in direct.into_iter().chain(matching.map(Some)) {
-            let mut parts = vec![Value::bulk(if pattern.is_some() { "pmessage" } else { "message" })];
-            parts.extend(pattern.into_iter().chain([channel, payload]).cloned().map(Value::Bulk));
+        let bulk = |bytes: &Bytes| Value::Bulk(bytes.clone());
+        if subscriptions.channels.contains(channel) {
+            let parts = vec![Value::bulk("message"), bulk(channel), bulk(payload)];
+            messages.push((connection.id, Value::Push(parts)));
+        }
+        for pattern in subscriptions.patterns.iter().filter(|pattern| glob::matches(pattern, channel)) {
+            let parts = vec![Value::bulk("pmessage"), bulk(pattern), bulk(channel), bulk(payload)];
             messages.push((connection.id, Value::Push(parts)));
         }
     }
-    messages.into_iter().for_each(|(id, message)| world.push_to_client(id, message));
+    for (id, message) in messages {
+        world.push_to_client(id, message);
+    }
 }

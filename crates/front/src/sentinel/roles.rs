@@ -21,30 +21,34 @@ impl Sentinel {
         listed.map(|member| endpoint(self.client_address(&host.node, member))).collect()
     }
 
+    /// The primary that a replica names: host and port.
+    fn primary_endpoint<'a>(&'a self, host: &'a Host) -> (&'a str, &'a str) {
+        let view = View { sentinel: self, host, is_on_sentinel_port: false };
+        endpoint(view.named_address())
+    }
+
     pub(crate) fn role(&self, host: &Host, is_on_sentinel_port: bool, offset: Value) -> Value {
         let text = |text: &str| Value::bulk(text.to_owned());
-        Value::Array(if is_on_sentinel_port {
-            vec![text("sentinel"), Value::Array(self.names.iter().map(|name| text(name)).collect())]
-        } else if self.is_replica() {
-            let (host, port) = endpoint(View { sentinel: self, host, is_on_sentinel_port }.named_address());
+        if is_on_sentinel_port {
+            let names = self.names.iter().map(|name| text(name)).collect();
+            return Value::Array(vec![text("sentinel"), Value::Array(names)]);
+        }
+        if self.is_replica() {
+            let (host, port) = self.primary_endpoint(host);
+            let port = Value::Integer(port.parse().unwrap_or(0));
             let state = if self.serving().is_some() { "connected" } else { "connect" };
-            vec![text("slave"), text(host), Value::Integer(port.parse().unwrap_or(0)), text(state), offset]
-        } else {
-            let row = |(host, port)| Value::Array([host, port, "0"].map(text).into());
-            vec![
-                text("master"),
-                offset,
-                Value::Array(self.connected_replicas(host).into_iter().map(row).collect()),
-            ]
-        })
+            return Value::Array(vec![text("slave"), text(host), port, text(state), offset]);
+        }
+        let row = |(host, port)| Value::Array([host, port, "0"].map(text).into());
+        let replicas = self.connected_replicas(host).into_iter().map(row).collect();
+        Value::Array(vec![text("master"), offset, Value::Array(replicas)])
     }
 
     /// The first lines of `INFO replication`.
     pub(crate) fn info_replication(&self, host: &Host, offset: u64) -> Lines {
         let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
         if self.is_replica() {
-            let (host, port) =
-                endpoint(View { sentinel: self, host, is_on_sentinel_port: false }.named_address());
+            let (host, port) = self.primary_endpoint(host);
             let offset = offset.to_string();
             let lines = [
                 ("role", "slave"),
@@ -60,13 +64,11 @@ impl Sentinel {
             return lines.map(owned).into();
         }
         let replicas = self.connected_replicas(host);
-        let mut lines =
-            Lines::from([("role", "master"), ("connected_slaves", &replicas.len().to_string())].map(owned));
+        let count = replicas.len().to_string();
+        let mut lines = Lines::from([("role", "master"), ("connected_slaves", &count)].map(owned));
         for (index, (host, port)) in replicas.into_iter().enumerate() {
-            lines.push((
-                format!("slave{index}"),
-                format!("ip={host},port={port},state=online,offset=0,lag=0"),
-            ));
+            let line = format!("ip={host},port={port},state=online,offset=0,lag=0");
+            lines.push((format!("slave{index}"), line));
         }
         lines
     }

@@ -12,6 +12,8 @@ use crate::text::{Reply, SYNTAX, copy, integer, keyword, number, unsupported};
 
 pub const ARGUMENTS_MAX: usize = 32;
 pub const ARGUMENT_BYTES_MAX: usize = 128;
+/// The entries that `GET` shows without a count.
+const SHOWN_DEFAULT: i64 = 10;
 
 struct Entry {
     id: u64,
@@ -47,7 +49,9 @@ pub(crate) struct CommandLogs(pub(crate) [Log; 3]);
 impl Default for CommandLogs {
     fn default() -> CommandLogs {
         let log = |threshold| Log { threshold, capacity: 128, next_id: 0, entries: VecDeque::new() };
-        CommandLogs([10_000, 1 << 20, 1 << 20].map(log))
+        let slow_us = 10_000;
+        let large_bytes = 1 << 20;
+        CommandLogs([log(slow_us), log(large_bytes), log(large_bytes)])
     }
 }
 
@@ -55,7 +59,8 @@ impl Default for CommandLogs {
 fn split(mut text: &[u8]) -> (usize, impl Iterator<Item = &[u8]>) {
     fn header(text: &mut &[u8]) -> Option<usize> {
         let end = text.iter().position(|byte| *byte == b'\r')?;
-        number(text.split_off(..end + 2)?.get(1..end)?)
+        let line = text.split_off(..end + 2)?;
+        number(line.get(1..end)?)
     }
     let count = header(&mut text).unwrap_or(0);
     let arguments = std::iter::from_fn(move || {
@@ -125,7 +130,10 @@ impl CommandLogs {
         if is_slow_log && length > 3 {
             return Err(SYNTAX);
         }
-        let count = command.argument(2).filter(|_| subcommand == "get").map_or(Some(10), number::<i64>);
+        let count = match command.argument(2) {
+            Some(text) if subcommand == "get" => number::<i64>(text),
+            _ => Some(SHOWN_DEFAULT),
+        };
         let count = count
             .filter(|count| *count >= -1)
             .ok_or(ErrorReply::fixed("ERR", "count should be greater than or equal to -1"))?;

@@ -20,7 +20,9 @@ impl Log2 {
     }
 
     pub(crate) fn add(&mut self, other: &Log2) {
-        self.counts.iter_mut().zip(other.counts).for_each(|(count, more)| *count += more);
+        for (count, more) in self.counts.iter_mut().zip(other.counts) {
+            *count += more;
+        }
         self.sum = self.sum.saturating_add(other.sum);
     }
 

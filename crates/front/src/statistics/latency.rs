@@ -16,10 +16,16 @@ const SAMPLES: usize = 160;
 /// Columns of the longest bar in `LATENCY GRAPH`.
 const BAR_WIDTH: u64 = 40;
 
+/// The highest latency of an event within one second.
+struct Spike {
+    unix_seconds: u64,
+    ms: u64,
+}
+
 #[derive(Default)]
 struct Series {
-    /// Unix seconds and milliseconds, oldest first.
-    samples: VecDeque<(u64, u64)>,
+    /// Oldest first.
+    samples: VecDeque<Spike>,
     highest_ms: u64,
 }
 
@@ -44,7 +50,8 @@ impl Spikes {
 
     #[cold]
     fn record(&mut self, event: &'static str, elapsed_ms: u64) {
-        self.events.entry(event).or_default().add(self.platform.wall().as_secs(), elapsed_ms);
+        let spike = Spike { unix_seconds: self.platform.wall().as_secs(), ms: elapsed_ms };
+        self.events.entry(event).or_default().add(spike);
     }
 
     fn summary(&self) -> String {
@@ -60,28 +67,39 @@ impl Spikes {
 
 impl Series {
     #[cold]
-    fn add(&mut self, second: u64, ms: u64) {
-        self.highest_ms = self.highest_ms.max(ms);
+    fn add(&mut self, spike: Spike) {
+        // `graph` divides by the highest.
+        debug_assert!(spike.ms > 0, "a spike reaches the threshold, which is not 0");
+        self.highest_ms = self.highest_ms.max(spike.ms);
         match self.samples.back_mut() {
-            Some((last, highest)) if *last == second => *highest = ms.max(*highest),
-            _ => self.samples.push_back((second, ms)),
+            Some(last) if last.unix_seconds == spike.unix_seconds => last.ms = last.ms.max(spike.ms),
+            _ => self.samples.push_back(spike),
         }
         if self.samples.len() > SAMPLES {
             self.samples.pop_front();
         }
     }
 
+    /// Its part of the reply to `LATENCY LATEST`.
+    fn latest_row(&self, event: &'static str) -> Option<Value> {
+        let last = self.samples.back()?;
+        let row =
+            vec![Value::bulk(event), integer(last.unix_seconds), integer(last.ms), integer(self.highest_ms)];
+        Some(Value::Array(row))
+    }
+
     fn headline(&self, event: &str) -> String {
-        let values = || self.samples.iter().map(|(_, ms)| *ms);
+        let values = || self.samples.iter().map(|spike| spike.ms);
         let high = values().max().unwrap_or(0);
         let low = values().min().unwrap_or(0);
         format!("{event} - high {high} ms, low {low} ms (all time high {} ms)\n", self.highest_ms)
     }
 
-    fn graph(&self, event: &str, now: u64) -> String {
-        let bars = self.samples.iter().map(|(second, ms)| {
+    fn graph(&self, event: &str, now_seconds: u64) -> String {
+        let bars = self.samples.iter().map(|Spike { unix_seconds, ms }| {
             let bar = "#".repeat((ms * BAR_WIDTH).div_ceil(self.highest_ms) as usize);
-            format!("{:>6} s ago {ms:>6} ms {bar}\n", now.saturating_sub(*second))
+            let age_seconds = now_seconds.saturating_sub(*unix_seconds);
+            format!("{age_seconds:>6} s ago {ms:>6} ms {bar}\n")
         });
         std::iter::once(self.headline(event)).chain(bars).collect()
     }
@@ -95,22 +113,13 @@ pub(crate) fn execute(statistics: &mut Statistics, subcommand: &str, command: &C
         |name: &str| names().len() == 0 || names().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     Ok(match subcommand {
         "latest" => {
-            let rows = events.iter().filter_map(|(event, series)| {
-                let (second, ms) = *series.samples.back()?;
-                Some(Value::Array(vec![
-                    Value::bulk(*event),
-                    integer(second),
-                    integer(ms),
-                    integer(series.highest_ms),
-                ]))
-            });
+            let rows = events.iter().filter_map(|(event, series)| series.latest_row(event));
             Value::Array(rows.collect())
         }
         "history" => {
-            let samples = events.get(event.as_str()).into_iter().flat_map(|series| &series.samples);
-            Value::Array(
-                samples.map(|(second, ms)| Value::Array(vec![integer(*second), integer(*ms)])).collect(),
-            )
+            let spikes = events.get(event.as_str()).into_iter().flat_map(|series| &series.samples);
+            let rows = spikes.map(|spike| Value::Array(vec![integer(spike.unix_seconds), integer(spike.ms)]));
+            Value::Array(rows.collect())
         }
         "reset" => {
             let before = events.len();

@@ -124,8 +124,11 @@ impl Statistics {
 
     /// Their time counts towards the script's command.
     pub(crate) fn count_calls_by_script(&mut self, id: CommandId, has_failed: bool, count: u64) {
-        self.of(id).calls += count;
-        self.of(id).failed += if has_failed { count } else { 0 };
+        let counts = self.of(id);
+        counts.calls += count;
+        if has_failed {
+            counts.failed += count;
+        }
         self.counters.commands += count;
         self.lifetime_commands += count;
     }

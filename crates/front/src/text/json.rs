@@ -69,26 +69,34 @@ pub fn name(bytes: &[u8]) -> String {
 }
 
 pub fn shortened_name(bytes: &[u8], bytes_max: usize) -> String {
-    escaped(bytes, bytes_max, true)
+    escaped(bytes, bytes_max, Escaping::Reversible)
 }
 
 /// A value for reading. Its backslashes, tabs and line breaks stay as they are.
 pub fn content(bytes: &[u8], bytes_max: usize) -> String {
-    escaped(bytes, bytes_max, false)
+    escaped(bytes, bytes_max, Escaping::Readable)
 }
 
-fn escaped(bytes: &[u8], bytes_max: usize, is_exact: bool) -> String {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Escaping {
+    Reversible,
+    Readable,
+}
+
+fn escaped(bytes: &[u8], bytes_max: usize, escaping: Escaping) -> String {
     let mut text = String::new();
     let hexadecimal = |text: &mut String, bytes: &[u8]| {
-        bytes.iter().for_each(|byte| write!(text, "\\x{byte:02x}").expect("a string takes any text"));
+        for byte in bytes {
+            write!(text, "\\x{byte:02x}").expect("a string takes any text");
+        }
     };
     for chunk in bytes[..bytes.len().min(bytes_max)].utf8_chunks() {
         for letter in chunk.valid().chars() {
             // These would reverse the text that follows them.
             let is_bidi_control = matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
             match letter {
-                '\\' if is_exact => text.push_str("\\\\"),
-                '\n' | '\t' if !is_exact => text.push(letter),
+                '\\' if escaping == Escaping::Reversible => text.push_str("\\\\"),
+                '\n' | '\t' if escaping == Escaping::Readable => text.push(letter),
                 _ if letter.is_control() || is_bidi_control => {
                     hexadecimal(&mut text, letter.encode_utf8(&mut [0; 4]).as_bytes())
                 }
@@ -97,7 +105,9 @@ fn escaped(bytes: &[u8], bytes_max: usize, is_exact: bool) -> String {
         }
         hexadecimal(&mut text, chunk.invalid());
     }
-    text.extend((bytes.len() > bytes_max).then_some('…'));
+    if bytes.len() > bytes_max {
+        text.push('…');
+    }
     text
 }
 
@@ -123,7 +133,9 @@ fn unescape(text: &str, quote: &[u8]) -> Vec<u8> {
             }
             _ => None,
         };
-        bytes.extend_from_slice(if escape.is_some() { quote } else { b"" });
+        if escape.is_some() {
+            bytes.extend_from_slice(quote);
+        }
         let (byte, length) = escape.unwrap_or((*first, 1));
         bytes.push(byte);
         rest = &rest[length..];

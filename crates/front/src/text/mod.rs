@@ -9,6 +9,8 @@ use bytes::Bytes;
 use keypact_data::Command;
 use keypact_resp::{ErrorReply, Value};
 
+const QUOTED_BYTES_MAX: usize = 128;
+
 pub(crate) const SYNTAX: ErrorReply = ErrorReply::fixed("ERR", "syntax error");
 
 pub(crate) const NOT_AN_INTEGER: ErrorReply =
@@ -32,7 +34,7 @@ pub(crate) fn keyword(command: &Command, index: usize) -> String {
 
 /// The start of a client's text, for an error message.
 pub(crate) fn quotable(text: &[u8]) -> String {
-    String::from_utf8_lossy(&text[..text.len().min(128)]).into_owned()
+    String::from_utf8_lossy(&text[..text.len().min(QUOTED_BYTES_MAX)]).into_owned()
 }
 
 /// An integer as Redis reads it: no plus sign, no leading zero.
@@ -64,7 +66,8 @@ pub fn hex(bytes: &[u8]) -> String {
 #[must_use]
 pub fn parse_bytes(text: &str) -> Option<u64> {
     let text = text.trim();
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let digit_count = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let (digits, unit) = text.split_at(digit_count);
     let factor = match unit.trim_start().to_ascii_lowercase().as_str() {
         "" | "b" => 1,
         "k" => 1_000,

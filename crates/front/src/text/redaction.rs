@@ -25,11 +25,9 @@ pub(crate) fn redacted(command: &Command) -> Arguments {
         "auth" => at > 0,
         // Also a misspelled or misplaced `AUTH` option.
         "hello" => {
-            at > 0
-                && ![&b"2"[..], b"3", b"auth", b"setname"]
-                    .iter()
-                    .any(|known| words[at].eq_ignore_ascii_case(known))
-                && !words[at - 1].eq_ignore_ascii_case(b"setname")
+            let known = [&b"2"[..], b"3", b"auth", b"setname"];
+            let is_known = known.iter().any(|known| words[at].eq_ignore_ascii_case(known));
+            at > 0 && !is_known && !words[at - 1].eq_ignore_ascii_case(b"setname")
         }
         "config|set" => at > 0 && names_secret(words[at - 1]),
         _ => at > 1,

@@ -28,10 +28,8 @@ impl IndexPrefixes {
         });
         position.into_iter().flat_map(|at| {
             let definition = &self.names[at].definition;
-            definition
-                .prefixes()
-                .iter()
-                .chain(self.claimed.iter().filter(|prefix| definition.overlaps(prefix)))
+            let covered = self.claimed.iter().filter(|prefix| definition.overlaps(prefix));
+            definition.prefixes().iter().chain(covered)
         })
     }
 }
@@ -46,5 +44,6 @@ pub(crate) fn covering(node: &Node, subject: &[u8], viewer: &Viewer) -> Value {
         ])
     };
     let indexes = IndexName::all(node).into_iter();
-    Value::Array(indexes.filter(|index| !index.is_alias() && index.covers(node, subject)).map(row).collect())
+    let covering = indexes.filter(|index| !index.is_alias() && index.covers(node, subject));
+    Value::Array(covering.map(row).collect())
 }

@@ -36,10 +36,10 @@ pub(crate) struct Viewer(pub(crate) Option<Arc<Account>>);
 
 impl Viewer {
     pub(super) fn sees_key(&self, key: &[u8]) -> bool {
+        let Some(account) = &self.0 else { return true };
+        let permissions = account.user.permissions();
         // A pattern may match a truncated key and not the whole one.
-        self.0.as_ref().map(|account| account.user.permissions()).is_none_or(|permissions| {
-            permissions.is_unrestricted() || (key.len() < KEY_BYTES_MAX && permissions.allows_reading(key))
-        })
+        permissions.is_unrestricted() || (key.len() < KEY_BYTES_MAX && permissions.allows_reading(key))
     }
 
     pub(crate) fn sees_prefix(&self, prefix: &[u8]) -> bool {
@@ -81,7 +81,9 @@ fn known(commands: &[CommandCount]) -> impl Iterator<Item = (&'static Spec, &Com
 /// The sums by name, largest first.
 fn counts(counts: impl Iterator<Item = (&'static str, u64)>) -> Value {
     let mut sums = SortedMap::<&str, u64>::new();
-    counts.for_each(|(name, count)| *sums.entry(name).or_default() += count);
+    for (name, count) in counts {
+        *sums.entry(name).or_default() += count;
+    }
     let mut sums: Vec<_> = sums.into_iter().collect();
     sums.compact_sort_by_key(|(_, count)| Reverse(*count));
     map(sums.into_iter().map(|(name, count)| (name, integer(count))))
@@ -172,13 +174,11 @@ fn cluster_fields(members: &[Member<'_>], load: fn(&Answer) -> (u64, u64)) -> Fi
     };
     let mut trips_us: Vec<u64> = answers(members).flat_map(|it| &it.round_trips).map(|(_, us)| *us).collect();
     trips_us.sort_unstable();
+    let median_us = trips_us.get(trips_us.len().saturating_sub(1) / 2);
     vec![
         ("nodes", Value::Array(members.iter().map(row).collect())),
         ("missing_nodes", Value::Array(missing(members).map(integer).collect())),
-        (
-            "round_trip_us",
-            trips_us.get(trips_us.len().saturating_sub(1) / 2).map_or(Value::Null, |us| integer(*us)),
-        ),
+        ("round_trip_us", median_us.map_or(Value::Null, |us| integer(*us))),
     ]
 }
 
@@ -193,7 +193,9 @@ fn missing(members: &[Member<'_>]) -> impl Iterator<Item = u64> {
 pub(crate) fn profile(name: &[u8], is_keyspace: bool, members: &[Member<'_>], viewer: &Viewer) -> Value {
     let load = |answer: &Answer| (answer.summary.usage.requests(), answer.summary.window_ms);
     let mut sum = Summary::default();
-    answers(members).for_each(|answer| sum.add(&answer.summary));
+    for answer in answers(members) {
+        sum.add(&answer.summary);
+    }
     let per_second = answers(members).map(load).map(|(requests, window_ms)| rate(requests, window_ms));
     let usage = &sum.usage;
     let totals = vec![
@@ -212,29 +214,42 @@ pub(crate) fn profile(name: &[u8], is_keyspace: bool, members: &[Member<'_>], vi
     map([totals, command_fields(&sum), sampled, features, cluster_fields(members, load)].concat())
 }
 
-pub(crate) fn list(members: &[Member<'_>], viewer: &Viewer) -> Value {
-    let rows = |is_wanted: &dyn Fn(&Row) -> bool, count: usize| {
-        let mut sums = SortedMap::<&[u8], (u64, u64, f64)>::new();
-        for row in answers(members).flat_map(|answer| &answer.rows).filter(|row| is_wanted(row)) {
-            let sum = sums.entry(&row.name).or_default();
-            let requests = row.reads + row.writes;
-            *sum = (sum.0 + requests, sum.1 + row.reads, sum.2 + rate(requests, row.window_ms));
-        }
-        let mut sums: Vec<_> = sums.into_iter().collect();
-        sums.compact_sort_by_key(|(_, (requests, ..))| Reverse(*requests));
-        let row = |(name, (requests, reads, per_second)): (&[u8], _)| {
-            map([
-                ("name", Value::bulk(name.to_vec())),
-                ("requests", integer(requests)),
-                ("requests_per_second", rounded(per_second)),
-                ("read_share", share(reads, requests)),
-            ])
-        };
-        Value::Array(sums.into_iter().take(count).map(row).collect())
+/// The requests of one keyspace or prefix at all nodes.
+#[derive(Default)]
+struct RowSum {
+    requests: u64,
+    reads: u64,
+    per_second: f64,
+}
+
+/// The `count` busiest of the wanted rows, summed over the nodes.
+fn busiest_rows(members: &[Member<'_>], is_wanted: &dyn Fn(&Row) -> bool, count: usize) -> Value {
+    let mut sums = SortedMap::<&[u8], RowSum>::new();
+    for row in answers(members).flat_map(|answer| &answer.rows).filter(|row| is_wanted(row)) {
+        let sum = sums.entry(&row.name).or_default();
+        let requests = row.reads + row.writes;
+        sum.requests += requests;
+        sum.reads += row.reads;
+        sum.per_second += rate(requests, row.window_ms);
+    }
+    let mut sums: Vec<_> = sums.into_iter().collect();
+    sums.compact_sort_by_key(|(_, sum)| Reverse(sum.requests));
+    let row = |(name, sum): (&[u8], RowSum)| {
+        map([
+            ("name", Value::bulk(name.to_vec())),
+            ("requests", integer(sum.requests)),
+            ("requests_per_second", rounded(sum.per_second)),
+            ("read_share", share(sum.reads, sum.requests)),
+        ])
     };
+    Value::Array(sums.into_iter().take(count).map(row).collect())
+}
+
+pub(crate) fn list(members: &[Member<'_>], viewer: &Viewer) -> Value {
+    let is_visible_prefix = |row: &Row| !row.is_keyspace && viewer.sees_prefix(&row.name);
     let lists = vec![
-        ("keyspaces", rows(&|row| row.is_keyspace, usize::MAX)),
-        ("prefixes", rows(&|row| !row.is_keyspace && viewer.sees_prefix(&row.name), PREFIXES_MAX)),
+        ("keyspaces", busiest_rows(members, &|row| row.is_keyspace, usize::MAX)),
+        ("prefixes", busiest_rows(members, &is_visible_prefix, PREFIXES_MAX)),
     ];
     let load = |answer: &Answer| {
         let requests = answer.rows.iter().filter(|row| row.is_keyspace).map(|row| row.reads + row.writes);
@@ -244,8 +259,6 @@ pub(crate) fn list(members: &[Member<'_>], viewer: &Viewer) -> Value {
 }
 
 pub(crate) fn reset(members: &[Member<'_>]) -> Value {
-    match missing(members).map(|id| format!(" {id}")).collect::<String>() {
-        ids if ids.is_empty() => Value::ok(),
-        ids => Value::Status(format!("OK except on nodes{ids}").into()),
-    }
+    let ids: String = missing(members).map(|id| format!(" {id}")).collect();
+    if ids.is_empty() { Value::ok() } else { Value::Status(format!("OK except on nodes{ids}").into()) }
 }

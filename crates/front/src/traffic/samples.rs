@@ -40,7 +40,7 @@ impl Sampler {
     #[inline]
     pub(super) fn next(&mut self) -> Option<u64> {
         self.countdown -= 1;
-        (self.countdown == 0).then(|| self.take())
+        if self.countdown == 0 { Some(self.take()) } else { None }
     }
 
     /// Passes over a request unless it is due to be a sample. Returns whether it did.
@@ -69,7 +69,8 @@ impl Sampler {
     }
 
     pub(super) fn tick(&mut self) {
-        if std::mem::take(&mut self.taken) < SAMPLES_PER_INTERVAL / 4 && self.interval > 1 {
+        let taken = std::mem::take(&mut self.taken);
+        if taken < SAMPLES_PER_INTERVAL / 4 && self.interval > 1 {
             self.interval /= 2;
             self.draw();
         }
@@ -89,12 +90,20 @@ pub(super) struct Counter {
     pub(super) samples: u32,
 }
 
+#[derive(Clone, Debug)]
+struct Rank {
+    /// Of the counter's name.
+    hash: u64,
+    /// The counter's weight plus that of the counters which it replaced.
+    weight: u64,
+}
+
 /// The heaviest names of a stream, by the Space-Saving algorithm of Metwally, Agrawal and El Abbadi. Every name with more than one
 /// `CAPACITY`th of the total weight has a counter.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Heaviest<const CAPACITY: usize> {
-    /// For each counter, its name's hash, and its weight plus that of the counters which it replaced.
-    ranks: Vec<(u64, u64)>,
+    /// One for each counter. They are apart from the counters, so that a search reads little memory.
+    ranks: Vec<Rank>,
     counters: Vec<Counter>,
 }
 
@@ -104,9 +113,9 @@ impl<const CAPACITY: usize> Heaviest<CAPACITY> {
         let name = &name[..name.len().min(KEY_BYTES_MAX)];
         let hash = hash(0, name);
         let known =
-            (0..self.ranks.len()).find(|at| self.ranks[*at].0 == hash && self.counters[*at].name == name);
+            (0..self.ranks.len()).find(|at| self.ranks[*at].hash == hash && self.counters[*at].name == name);
         let at = known.unwrap_or_else(|| self.replace_lightest(hash, name));
-        self.ranks[at].1 = self.ranks[at].1.saturating_add(weight);
+        self.ranks[at].weight = self.ranks[at].weight.saturating_add(weight);
         let counter = &mut self.counters[at];
         counter.weight = counter.weight.saturating_add(weight);
         counter.samples = counter.samples.saturating_add(1);
@@ -115,14 +124,14 @@ impl<const CAPACITY: usize> Heaviest<CAPACITY> {
 
     fn replace_lightest(&mut self, hash: u64, name: &[u8]) -> usize {
         if self.ranks.len() < CAPACITY {
-            self.ranks.push((hash, 0));
+            self.ranks.push(Rank { hash, weight: 0 });
             self.counters.push(Counter { name: name.to_vec(), weight: 0, samples: 0 });
             return self.ranks.len() - 1;
         }
-        let at = (0..CAPACITY).min_by_key(|at| self.ranks[*at].1).expect("the capacity is not 0");
+        let at = (0..CAPACITY).min_by_key(|at| self.ranks[*at].weight).expect("the capacity is not 0");
         let counter = &mut self.counters[at];
         name.clone_into(&mut counter.name);
-        self.ranks[at].0 = hash;
+        self.ranks[at].hash = hash;
         counter.weight = 0;
         counter.samples = 0;
         at
@@ -133,10 +142,13 @@ impl<const CAPACITY: usize> Heaviest<CAPACITY> {
     }
 
     pub(super) fn halve(&mut self) {
-        self.ranks.iter_mut().for_each(|(_, rank)| *rank /= 2);
-        self.counters
-            .iter_mut()
-            .for_each(|it| (it.weight, it.samples) = (it.weight / 2, it.samples.div_ceil(2)));
+        for rank in &mut self.ranks {
+            rank.weight /= 2;
+        }
+        for counter in &mut self.counters {
+            counter.weight /= 2;
+            counter.samples = counter.samples.div_ceil(2);
+        }
     }
 }
 
@@ -146,7 +158,9 @@ pub(super) fn heaviest<'a>(
     count: usize,
 ) -> Vec<(Vec<u8>, u64)> {
     let mut sums = SortedMap::<&[u8], u64>::new();
-    names.for_each(|(name, weight)| *sums.entry(name).or_default() += weight);
+    for (name, weight) in names {
+        *sums.entry(name).or_default() += weight;
+    }
     let mut sums: Vec<_> = sums.into_iter().collect();
     sums.compact_sort_by_key(|(_, weight)| std::cmp::Reverse(*weight));
     sums.into_iter().take(count).map(|(name, weight)| (name.to_vec(), weight)).collect()
@@ -168,24 +182,30 @@ impl Sizes {
     }
 
     fn add_to_bucket(&mut self, bound: u64, (weight, largest): (u64, u64)) {
-        let bucket = self.buckets.entry(bound).or_default();
-        *bucket = (bucket.0 + weight, bucket.1.max(largest));
+        let (own_weight, own_largest) = self.buckets.entry(bound).or_default();
+        *own_weight += weight;
+        *own_largest = largest.max(*own_largest);
     }
 
     pub(super) fn add(&mut self, other: &Sizes) {
         self.samples += other.samples;
-        other.buckets.iter().for_each(|(bound, bucket)| self.add_to_bucket(*bound, *bucket));
+        for (bound, bucket) in &other.buckets {
+            self.add_to_bucket(*bound, *bucket);
+        }
     }
 
     /// At most a quarter too high. 0 without samples.
     pub(super) fn percentile(&self, percent: u64) -> u64 {
-        let rank = (self.buckets.values().map(|(weight, _)| weight).sum::<u64>() * percent).div_ceil(100);
+        let total: u64 = self.buckets.values().map(|(weight, _)| weight).sum();
+        let rank = (total * percent).div_ceil(100);
         let mut seen = 0;
-        let reaches_rank = |(weight, _): &&(u64, u64)| {
+        for (weight, largest) in self.buckets.values() {
             seen += weight;
-            seen >= rank
-        };
-        self.buckets.values().find(reaches_rank).map_or(0, |(_, largest)| *largest)
+            if seen >= rank {
+                return *largest;
+            }
+        }
+        0
     }
 
     pub(super) fn halve(&mut self) {

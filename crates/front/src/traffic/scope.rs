@@ -19,6 +19,7 @@ impl Scope {
             let word = word_at(key, at);
             if let Some(mask) = through_colon(word) {
                 let length = at + 7 - mask.leading_zeros() as usize / 8;
+                // The lowest scopes stand for the databases.
                 let hash = mix(hash ^ (word & mask)).max(DATABASES as u64);
                 return Scope(if (1..=PREFIX_BYTES_MAX).contains(&length) { hash } else { 0 });
             }
@@ -61,7 +62,10 @@ impl Scopes {
 
     #[inline(never)]
     fn compute(&mut self, key: &[u8]) -> Scope {
-        let Some(word) = key.first().map(|_| word_at(key, 0)) else { return Scope(0) };
+        if key.is_empty() {
+            return Scope(0);
+        }
+        let word = word_at(key, 0);
         let scope = Scope::of_key(self.seed, key);
         if let Some(mask) = through_colon(word) {
             self.mask = mask;

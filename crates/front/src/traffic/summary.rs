@@ -73,8 +73,14 @@ pub(crate) fn summarize(table: &mut Table, subject: &Subject, now_ns: u64) -> Su
         summary.usage.add(&entry.usage);
         summary.sizes.add(&entry.sizes);
     }
-    let add_repeated = if *subject == Subject::Default { Usage::include } else { Usage::add };
-    entries.iter().for_each(|entry| add_repeated(&mut summary.usage, &entry.repeated));
+    for entry in &entries {
+        if *subject == Subject::Default {
+            // Another entry of `default` has counted these requests.
+            summary.usage.include(&entry.repeated);
+        } else {
+            summary.usage.add(&entry.repeated);
+        }
+    }
     // A key that was sampled once may have been used once.
     let counters = entries.iter().flat_map(|entry| entry.hot_keys.counters());
     let mut counters: Vec<_> = counters.filter(|it| it.samples > 1 && it.weight > 0).collect();

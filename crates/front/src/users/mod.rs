@@ -32,7 +32,8 @@ pub struct Account {
 
 impl Account {
     pub fn new(name: Bytes, user: User) -> Account {
-        let id = Sha256::digest(&name).iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte));
+        let digest = Sha256::digest(&name);
+        let id = u64::from_be_bytes(*digest.first_chunk().expect("SHA-256 has 32 bytes"));
         Account { name, user, id }
     }
 
@@ -126,7 +127,8 @@ impl Users {
 
     fn insert(&mut self, name: &[u8], user: User) {
         let name = Bytes::copy_from_slice(name);
-        self.accounts.insert(name.clone(), Arc::new(Account::new(name, user.at_node(self.configured))));
+        let account = Account::new(name.clone(), user.at_node(self.configured));
+        self.accounts.insert(name, Arc::new(account));
     }
 
     /// By name, without the operator.
@@ -135,7 +137,10 @@ impl Users {
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<Account>> {
-        self.operator.as_ref().filter(|operator| operator.name == name).or_else(|| self.accounts.get(name))
+        match &self.operator {
+            Some(operator) if operator.name == name => Some(operator),
+            _ => self.accounts.get(name),
+        }
     }
 
     /// The account of a client that has not authenticated.
@@ -161,9 +166,12 @@ impl Users {
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
         // Hashed first, so that an unknown user takes as long as a wrong password.
         let given = hash(password);
-        let untrimmed = self.configured.filter(|_| name == DEFAULT_USER && self.trimmed == Some(given));
-        let accepts =
-            |account: &&Arc<Account>| [given].iter().chain(&untrimmed).any(|hash| account.user.accepts(hash));
-        self.get(name).filter(accepts).cloned()
+        // The trimmed form of the node's password stands for the configured one.
+        let is_trimmed = name == DEFAULT_USER && self.trimmed == Some(given);
+        let untrimmed = if is_trimmed { self.configured } else { None };
+        let account = self.get(name)?;
+        let is_accepted =
+            account.user.accepts(&given) || untrimmed.is_some_and(|hash| account.user.accepts(&hash));
+        is_accepted.then(|| Arc::clone(account))
     }
 }

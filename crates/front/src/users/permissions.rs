@@ -26,13 +26,10 @@ pub fn check_permissions(
 ) -> Result<(), Denial> {
     let permissions = account.user.permissions();
     permissions.check_in(used, command, range_prefix)?;
-    once::inner(command).map_or(Ok(()), |inner| {
-        permissions.check_in(
-            if inner.named_keyspaces().is_some() { DatabaseSet::ALL } else { used },
-            &inner,
-            b"",
-        )
-    })
+    let Some(inner) = once::inner(command) else { return Ok(()) };
+    // `used` covers only the keyspaces that the outer command names.
+    let used_inside = if inner.named_keyspaces().is_some() { DatabaseSet::ALL } else { used };
+    permissions.check_in(used_inside, &inner, b"")
 }
 
 /// What all keys start with that a `KEYRANGE` or `KEYSPACE LOSSES` can show. A keyspace that is a whole database has no prefix.

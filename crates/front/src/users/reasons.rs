@@ -20,7 +20,10 @@ pub(crate) fn without_key(text: &str, may_read: &dyn Fn(&[u8]) -> bool) -> Optio
     let after = &rest[length + 1..];
     // A pattern may match an escaped or truncated key and not the real one.
     let is_exact = !key.contains('\\') && !key.ends_with("...");
-    (!(is_exact && may_read(key.as_bytes()))).then(|| format!("{before}a key{after}"))
+    if is_exact && may_read(key.as_bytes()) {
+        return None;
+    }
+    Some(format!("{before}a key{after}"))
 }
 
 /// Applies `without_key` to the error or the fields of a `KEYSPACE` command's reply.
@@ -36,8 +39,16 @@ pub fn hide_keys(reply: &mut Value, may_read: &dyn Fn(&[u8]) -> bool) {
                 *bytes = text.into();
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| hide_keys(item, may_read)),
-        Value::Map(fields) => fields.iter_mut().for_each(|(_, value)| hide_keys(value, may_read)),
+        Value::Array(items) => {
+            for item in items {
+                hide_keys(item, may_read);
+            }
+        }
+        Value::Map(fields) => {
+            for (_, value) in fields {
+                hide_keys(value, may_read);
+            }
+        }
         _ => {}
     }
 }
