@@ -16,10 +16,12 @@ pub(crate) fn knows_of_full_disk(host: &Host) -> bool {
 
 /// What the disks that the command would be logged on make the cluster refuse.
 pub(super) fn refusal_for(host: &Host, database: u8, command: &Command) -> Refusal {
-    match (host.node.supports(Feature::CapacityReports), host.node.members().knows_of_full_disk()) {
-        (true, true) => host.node.members().disk_space_for(database, command).into(),
-        (true, false) => Refusal::Nothing,
-        (false, _) => host.world.driver.refusal(),
+    if !host.node.supports(Feature::CapacityReports) {
+        host.world.driver.refusal()
+    } else if host.node.members().knows_of_full_disk() {
+        host.node.members().disk_space_for(database, command).into()
+    } else {
+        Refusal::Nothing
     }
 }
 

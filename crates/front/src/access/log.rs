@@ -48,10 +48,17 @@ impl Log {
             |entry: &Entry| entry.event == event && at_ns.saturating_sub(entry.at_ns) <= GROUPED_NS;
         let earlier = self.entries.iter().take(GROUPED_ENTRIES).position(is_equal);
         let earlier = earlier.and_then(|at| self.entries.remove(at));
-        let (count, id, created_ms) = earlier
-            .map_or((1, self.next_id, updated_ms), |entry| (entry.count + 1, entry.id, entry.created_ms));
-        self.next_id = self.next_id.max(id + 1);
-        self.entries.push_front(Entry { event, count, id, created_ms, updated_ms, at_ns, client });
+        let mut entry =
+            Entry { event, count: 1, id: self.next_id, created_ms: updated_ms, updated_ms, at_ns, client };
+        match earlier {
+            Some(earlier) => {
+                entry.count += earlier.count;
+                entry.id = earlier.id;
+                entry.created_ms = earlier.created_ms;
+            }
+            None => self.next_id += 1,
+        }
+        self.entries.push_front(entry);
         self.entries.truncate(self.capacity);
     }
 

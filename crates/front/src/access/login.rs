@@ -20,7 +20,7 @@ pub const UNDECIDED: ErrorReply = ErrorReply::fixed(
 /// What the node's last known users would make of a login. A later variant depends more on their being current.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Login {
-    /// It names the built-in operator, with any password. The catalog has no say in it.
+    /// It names the built-in operator, with any password. It does not depend on the catalog.
     Operator,
     /// It gives `default` the password of the node's settings, which is accepted.
     Configured,

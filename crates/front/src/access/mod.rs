@@ -93,7 +93,7 @@ impl Access {
         let is_valid = |account: &&Arc<Account>| {
             account.is_operator() || self.users.configured.is_some_and(|hash| account.user.accepts(&hash))
         };
-        let named = profile.account.as_ref().filter(|_| profile.has_logged_in);
+        let named = if profile.has_logged_in { profile.account.as_ref() } else { None };
         let kept = named.and_then(|account| self.users.get(&account.name)).filter(is_valid).cloned();
         self.set_account(host, id, kept.or_else(|| self.users.anonymous()));
     }
@@ -133,16 +133,8 @@ impl Access {
         if lacks_space(&host.node, refusal, command) || lacks_space(&host.node, refusal, effective) {
             return Err(DISK_FULL);
         }
-        let finds_keys = matches!(command.spec().name, "feed|read" | "feed|scan")
-            || command.spec().family() == Family::Search;
-        let changes_reader = changes_named_reader(command.spec());
-        if effective.spec().family() == Family::Scripting || finds_keys || changes_reader {
-            let permissions = account.user.permissions();
-            let narrowed = finds_keys.then(|| permissions.within(used_by(&host.node, command, database)));
-            let caller =
-                Caller::new((host.node.id().0, id.0), narrowed.as_ref().unwrap_or(permissions), is_disk_full);
-            command.set_caller(if changes_reader { caller.named(account.name.as_ref()) } else { caller });
-        }
+        let is_script = effective.spec().family() == Family::Scripting;
+        attach_caller(&host.node, id, &account, database, command, is_script, is_disk_full);
         Ok(())
     }
 
@@ -185,16 +177,18 @@ impl Access {
     fn log_denial(&mut self, host: &mut Host, id: SessionId, denial: Denial, context: &'static str) {
         let counters = &mut host.world.clients.statistics.counters;
         counters.denied_commands += 1;
-        counters.denied_keys += u64::from(denial.reason.name() == "key");
-        counters.denied_channels += u64::from(denial.reason.name() == "channel");
-        counters.denied_databases += u64::from(denial.reason == Reason::Database);
+        match denial.reason.name() {
+            "key" => counters.denied_keys += 1,
+            "channel" => counters.denied_channels += 1,
+            _ => {}
+        }
+        if denial.reason == Reason::Database {
+            counters.denied_databases += 1;
+        }
         let Some(connection) = host.world.clients.get(id) else { return };
         let username = Bytes::copy_from_slice(connection.profile.user_name());
-        self.log_event(
-            host,
-            id,
-            Event { reason: denial.reason.name(), context, object: denial.object.into(), username },
-        );
+        let event = Event { reason: denial.reason.name(), context, object: denial.object.into(), username };
+        self.log_event(host, id, event);
     }
 
     pub(crate) fn log_failed_login(
@@ -222,15 +216,18 @@ impl Access {
             self.log_denial(host, id, denial, "lua");
         }
         let index = host.node.catalog().applied_index();
-        if std::mem::replace(&mut self.seen_index, index) == index {
+        if index == self.seen_index {
             return false;
         }
+        self.seen_index = index;
         let were_unknown = self.users.knowledge != Knowledge::Known;
         let knowledge = if were_unknown { knowledge_of(&host.node) } else { Knowledge::Known };
         let revision = host.node.users_revision();
-        let has_changed = std::mem::replace(&mut self.seen_revision, revision) != revision;
+        let has_changed = revision != self.seen_revision;
+        self.seen_revision = revision;
         let swap = host.node.catalog().swap_revision();
-        let is_swapped = std::mem::replace(&mut self.seen_swap, swap) != swap;
+        let is_swapped = swap != self.seen_swap;
+        self.seen_swap = swap;
         if !has_changed && !is_swapped && knowledge == self.users.knowledge {
             return false;
         }
@@ -252,30 +249,36 @@ impl Access {
         // Such a client may be about to log in, and has not relied on an open `default`.
         let is_undecided =
             were_unknown && !connection.profile.has_logged_in && (is_waiting || connection.answered() == 0);
-        let Some(old) = connection.profile.account.clone().filter(|_| !is_undecided) else {
-            return self.set_account(host, id, self.users.anonymous());
+        let old = match &connection.profile.account {
+            Some(account) if !is_undecided => Arc::clone(account),
+            _ => return self.set_account(host, id, self.users.anonymous()),
         };
         // The account comes from users that may never have been current.
         let is_same = |new: &&Arc<Account>| {
             new.user.generation() == old.user.generation() && (!were_unknown || new.user == old.user)
         };
-        let new = self.users.get(&old.name).filter(is_same).cloned();
-        // `SWAPDB` can take a keyspace out of a user's databases.
-        let is_affected = |new: &Account| new.user != old.user || (is_swapped && new.has_database_rules());
-        let new = new.filter(|new| {
-            !is_affected(new)
-                || (may_continue(host, id, new) && self.review_wait(host, id, [&old, new], is_swapped))
-        });
-        let connection = host.world.clients.get(id).expect("it was just found");
-        match new {
-            Some(new) => self.set_account(host, id, Some(new)),
-            // A client that deletes or replaces its own user gets the reply first.
-            _ if matches!(connection.last_command, "acl|setuser" | "acl|deluser" | "backup|finish")
-                && connection.in_flight() > 0 =>
-            {
-                host.world.clients.current(id).close_after_replies();
+        if let Some(new) = self.users.get(&old.name).filter(is_same).cloned() {
+            // `SWAPDB` can take a keyspace out of a user's databases.
+            let is_affected = new.user != old.user || (is_swapped && new.has_database_rules());
+            let stays_open = if !is_affected {
+                true
+            } else if may_continue(host, id, &new) {
+                self.review_wait(host, id, &old, &new, is_swapped)
+            } else {
+                false
+            };
+            if stays_open {
+                return self.set_account(host, id, Some(new));
             }
-            _ => host.close(id),
+        }
+        let connection = host.world.clients.current(id);
+        // A client that deletes or replaces its own user gets the reply first.
+        let changes_users =
+            matches!(connection.last_command, "acl|setuser" | "acl|deluser" | "backup|finish");
+        if changes_users && connection.in_flight() > 0 {
+            connection.close_after_replies();
+        } else {
+            host.close(id);
         }
     }
 
@@ -284,7 +287,8 @@ impl Access {
         &mut self,
         host: &mut Host,
         id: SessionId,
-        [old, new]: [&Account; 2],
+        old: &Account,
+        new: &Account,
         is_swapped: bool,
     ) -> bool {
         let connection = host.world.clients.current(id);
@@ -310,6 +314,31 @@ impl Access {
             (_, Ok(())) => true,
         }
     }
+}
+
+/// Gives a script, a query or the reader of a feed the restrictions that apply inside it. Other commands need none.
+fn attach_caller(
+    node: &Node,
+    id: SessionId,
+    account: &Account,
+    database: u8,
+    command: &mut Command,
+    is_script: bool,
+    is_disk_full: bool,
+) {
+    let spec = command.spec();
+    let finds_keys = matches!(spec.name, "feed|read" | "feed|scan") || spec.family() == Family::Search;
+    let changes_reader = changes_named_reader(spec);
+    if !is_script && !finds_keys && !changes_reader {
+        return;
+    }
+    let permissions = account.user.permissions();
+    let narrowed = finds_keys.then(|| permissions.within(used_by(node, command, database)));
+    let mut caller = Caller::new((node.id().0, id.0), narrowed.as_ref().unwrap_or(permissions), is_disk_full);
+    if changes_reader {
+        caller = caller.named(account.name.as_ref());
+    }
+    command.set_caller(caller);
 }
 
 fn knowledge_of(node: &Node) -> Knowledge {

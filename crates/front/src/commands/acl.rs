@@ -19,7 +19,10 @@ use crate::users::{OPERATOR, Users, hash};
 const RULES_MAX: usize = 8_192;
 /// A longer password would not fit into the `AUTH` of a new connection.
 const PASSWORD_BYTES_MAX: usize = 8 << 10;
+const GENPASS_BITS_DEFAULT: i64 = 256;
 const GENPASS_BITS_MAX: usize = 4_096;
+/// The entries that `ACL LOG` shows without a count.
+const LOG_ENTRIES_DEFAULT: i64 = 10;
 
 pub(crate) fn execute(
     host: &mut Host,
@@ -32,14 +35,8 @@ pub(crate) fn execute(
     let first = argument(command, 2);
     let reply = match (subcommand, command.arguments().len()) {
         ("setuser", _) => {
-            return set_user(
-                &mut host.world.clients,
-                users,
-                id,
-                first,
-                &command.arguments().iter().skip(3).collect::<Vec<_>>(),
-            )
-            .map(Outcome::Delegate);
+            let rules: Vec<&[u8]> = command.arguments().iter().skip(3).collect();
+            return set_user(&mut host.world.clients, users, id, first, &rules).map(Outcome::Delegate);
         }
         ("deluser", _) => {
             audit(&mut host.world.clients, id, "ACL DELUSER", first);
@@ -56,7 +53,7 @@ pub(crate) fn execute(
         ("whoami", _) => copy(host.world.clients.current(id).profile.user_name()),
         ("cat", 2) => Value::Array(CATEGORIES.iter().map(|name| Value::bulk(*name)).collect()),
         ("cat", 3) => category(command)?,
-        ("genpass", 2) => generate_password(&*host.platform, 256)?,
+        ("genpass", 2) => generate_password(&*host.platform, GENPASS_BITS_DEFAULT)?,
         ("genpass", 3) => generate_password(&*host.platform, number(first).ok_or(NOT_AN_INTEGER)?)?,
         ("dryrun", _) => {
             dry_run(&host.node, users, host.world.clients.current(id).profile.database, command)?
@@ -66,7 +63,10 @@ pub(crate) fn execute(
             Value::ok()
         }
         ("log", 2 | 3) => {
-            let count = command.argument(2).map_or(Some(10_i64), number).ok_or(NOT_AN_INTEGER)?;
+            let count = match command.argument(2) {
+                Some(text) => number(text).ok_or(NOT_AN_INTEGER)?,
+                None => LOG_ENTRIES_DEFAULT,
+            };
             access.log.newest(count.try_into().unwrap_or(0), host.context.now_ns)
         }
         ("save", _) => Value::ok(),
@@ -143,12 +143,14 @@ fn describe_user(user: &User) -> Value {
         (Value::bulk("passwords"), Value::Array(user.passwords().iter().map(|hash| copy(hash)).collect())),
     ];
     let mut selectors = user.permissions().selectors().map(rules);
-    fields.extend(selectors.next().into_iter().flatten());
-    fields.push((
-        Value::bulk("selectors"),
-        Value::Array(selectors.map(|rules| Value::Map(rules.collect())).collect()),
-    ));
-    fields.extend((user.rate() > 0).then(|| (Value::bulk("rate"), Value::Integer(user.rate().into()))));
+    if let Some(root) = selectors.next() {
+        fields.extend(root);
+    }
+    let others = selectors.map(|rules| Value::Map(rules.collect()));
+    fields.push((Value::bulk("selectors"), Value::Array(others.collect())));
+    if user.rate() > 0 {
+        fields.push((Value::bulk("rate"), Value::Integer(user.rate().into())));
+    }
     Value::Map(fields)
 }
 

@@ -40,10 +40,11 @@ fn authenticate(
     user: &[u8],
     password: &[u8],
 ) -> Result<Arc<Account>, ErrorReply> {
-    access.users_for(&host.world.clients, id).authenticate(user, password).ok_or_else(|| {
-        access.log_failed_login(host, id, command, user);
-        denial(host, id, user, WRONG_PASSWORD)
-    })
+    if let Some(account) = access.users_for(&host.world.clients, id).authenticate(user, password) {
+        return Ok(account);
+    }
+    access.log_failed_login(host, id, command, user);
+    Err(denial(host, id, user, WRONG_PASSWORD))
 }
 
 pub(crate) fn auth(host: &mut Host, access: &mut Access, id: SessionId, command: &Command) -> Reply {
@@ -98,7 +99,8 @@ pub(crate) fn hello(
     if account.is_none() {
         return Err(ErrorReply::fixed("NOAUTH", HELLO_NEEDS_AUTH));
     }
-    let mode = if host.world.clients.is_on_sentinel_port(id) { "sentinel" } else { "standalone" };
+    let is_on_sentinel_port = host.world.clients.is_on_sentinel_port(id);
+    let mode = if is_on_sentinel_port { "sentinel" } else { "standalone" };
     let role = if sentinel.is_replica() { "replica" } else { "master" };
     let connection = host.world.clients.current(id);
     connection.profile.version = version;
@@ -106,16 +108,17 @@ pub(crate) fn hello(
     connection.profile.has_logged_in = has_logged_in;
     // redis-py's client-side cache, which needs RESP3, refuses a server with any other name.
     let server = if version == Version::Resp3 { "redis" } else { "keypact" };
-    let fields = [
+    let mut fields = vec![
         ("server", Value::bulk(server)),
         ("version", Value::bulk(REDIS_VERSION)),
         ("proto", Value::Integer(if version == Version::Resp3 { 3 } else { 2 })),
         ("id", integer(connection.number)),
         ("mode", Value::bulk(mode)),
-        ("role", Value::bulk(role)),
-        ("modules", Value::Array(Vec::new())),
     ];
+    if !is_on_sentinel_port {
+        fields.push(("role", Value::bulk(role)));
+    }
+    fields.push(("modules", Value::Array(Vec::new())));
     access.set_account(host, id, account);
-    let fields = fields.into_iter().filter(|(name, _)| *name != "role" || mode != "sentinel");
-    Ok(Value::Map(fields.map(|(name, value)| (Value::bulk(name), value)).collect()))
+    Ok(Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect()))
 }

@@ -12,11 +12,18 @@ use crate::users::Users;
 /// The flags that Valkey knows. Those that no connection can have here match none.
 const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
 
+/// The argument of the filter `TYPE`.
+enum ClientType {
+    Normal,
+    Subscriber,
+    /// A primary or a replica. It matches no connection, because peers are not clients.
+    Peer,
+}
+
 enum Condition<'a> {
     /// Sorted.
     Ids(Vec<u64>),
-    /// `None` for a primary or a replica: peers are not clients.
-    Subscribed(Option<bool>),
+    Type(ClientType),
     Text(fn(&Connection, &[u8]) -> bool, &'a [u8]),
     Flags(&'a [u8]),
     Database(u8),
@@ -44,11 +51,16 @@ fn seconds(name: &str, value: &[u8]) -> Result<u64, ErrorReply> {
 fn condition<'a>(users: &Users, name: &str, value: &'a [u8]) -> Result<Condition<'a>, ErrorReply> {
     let text = |test: fn(&Connection, &[u8]) -> bool| Condition::Text(test, value);
     let refusal = |what: &str, after: &str| Err(ErrorReply::err(format!("{what}{}{after}", quotable(value))));
-    Ok(match name.strip_prefix("not-").filter(|name| !matches!(*name, "maxage" | "idle")).unwrap_or(name) {
+    let kind = match name.strip_prefix("not-") {
+        // These two have no negation.
+        None | Some("maxage" | "idle") => name,
+        Some(negated) => negated,
+    };
+    Ok(match kind {
         "type" => match quotable(value).to_ascii_lowercase().as_str() {
-            "normal" => Condition::Subscribed(Some(false)),
-            "pubsub" => Condition::Subscribed(Some(true)),
-            "master" | "primary" | "replica" | "slave" => Condition::Subscribed(None),
+            "normal" => Condition::Type(ClientType::Normal),
+            "pubsub" => Condition::Type(ClientType::Subscriber),
+            "master" | "primary" | "replica" | "slave" => Condition::Type(ClientType::Peer),
             _ => return refusal("Unknown client type '", "'"),
         },
         "user" if users.get(value).is_none() => return refusal("No such user '", "'"),
@@ -57,8 +69,8 @@ fn condition<'a>(users: &Users, name: &str, value: &'a [u8]) -> Result<Condition
         "laddr" => text(|connection, address| connection.local_address.to_string().as_bytes() == address),
         "ip" => text(|connection, ip| connection.address.ip().to_string().as_bytes() == ip),
         "name" => text(|connection, name| !name.is_empty() && connection.profile.name == name),
-        "lib-name" => text(|connection, name| !name.is_empty() && connection.library.0 == name),
-        "lib-ver" => text(|connection, version| !version.is_empty() && connection.library.1 == version),
+        "lib-name" => text(|connection, name| !name.is_empty() && connection.library_name == name),
+        "lib-ver" => text(|connection, version| !version.is_empty() && connection.library_version == version),
         "capa" if value.iter().all(|capability| *capability == b'r') => {
             text(|connection, wanted| wanted.is_empty() || connection.profile.takes_redirects)
         }
@@ -81,6 +93,7 @@ impl<'a> Filter<'a> {
     pub(super) fn parse(users: &Users, command: &'a Command) -> Result<Filter<'a>, ErrorReply> {
         let is_kill = command.spec().name == "client|kill";
         let length = command.arguments().len();
+        // The old form, `CLIENT KILL address`.
         if is_kill && length == 3 {
             let conditions = [("addr".to_owned(), Condition::Text(has_address, argument(command, 2)))].into();
             return Ok(Filter { conditions, skips_caller: false });
@@ -138,7 +151,9 @@ impl<'a> Filter<'a> {
         self.conditions.iter().all(|(name, condition)| {
             let holds = match condition {
                 Condition::Ids(ids) => ids.binary_search(&connection.number).is_ok(),
-                Condition::Subscribed(wanted) => *wanted == Some(connection.profile.is_subscribed),
+                Condition::Type(ClientType::Normal) => !connection.profile.is_subscribed,
+                Condition::Type(ClientType::Subscriber) => connection.profile.is_subscribed,
+                Condition::Type(ClientType::Peer) => false,
                 Condition::Text(test, text) => test(connection, text),
                 Condition::Flags(wanted) => {
                     let flags = description::flags(host, connection);
@@ -148,7 +163,8 @@ impl<'a> Filter<'a> {
                 Condition::AgeSeconds(seconds) => seconds_since(connection.created_ns) >= *seconds,
                 Condition::IdleSeconds(seconds) => seconds_since(connection.active_ns) >= *seconds,
             };
-            holds != name.starts_with("not-")
+            let is_negated = name.starts_with("not-");
+            holds != is_negated
         })
     }
 }

@@ -21,13 +21,12 @@ pub(crate) fn execute(host: &mut Host, id: SessionId, subcommand: &str, command:
         ("getname", _) if connection.profile.name.is_empty() => return Ok(Value::Null),
         ("getname", _) => return Ok(Value::Bulk(connection.profile.name.clone())),
         ("info", _) => {
-            return Ok(verbatim(
-                host.world.clients.get(id).map(|own| description::describe(host, own)).unwrap_or_default(),
-            ));
+            let line = host.world.clients.get(id).map(|own| description::describe(host, own));
+            return Ok(verbatim(line.unwrap_or_default()));
         }
         ("setname", _) => connection.profile.name = label("Client names", argument(command, 2))?,
-        ("setinfo", "lib-name") => connection.library.0 = label("lib-name", argument(command, 3))?,
-        ("setinfo", "lib-ver") => connection.library.1 = label("lib-ver", argument(command, 3))?,
+        ("setinfo", "lib-name") => connection.library_name = label("lib-name", argument(command, 3))?,
+        ("setinfo", "lib-ver") => connection.library_version = label("lib-ver", argument(command, 3))?,
         ("setinfo", _) => {
             return Err(ErrorReply::err(format!("Unrecognized option '{}'", quotable(argument(command, 2)))));
         }
@@ -80,12 +79,12 @@ pub(super) fn label(what: &str, text: &[u8]) -> Result<Bytes, ErrorReply> {
     if text.len() > LABEL_BYTES_MAX {
         return Err(ErrorReply::err(format!("{what} cannot be longer than {LABEL_BYTES_MAX} bytes.")));
     }
-    match text.iter().all(u8::is_ascii_graphic) {
-        true => Ok(Bytes::copy_from_slice(text)),
-        false => {
-            Err(ErrorReply::err(format!("{what} cannot contain spaces, newlines or special characters.")))
-        }
+    if !text.iter().all(u8::is_ascii_graphic) {
+        return Err(ErrorReply::err(format!(
+            "{what} cannot contain spaces, newlines or special characters."
+        )));
     }
+    Ok(Bytes::copy_from_slice(text))
 }
 
 pub(crate) fn pause(host: &mut Host, command: &Command) -> Result<(), ErrorReply> {

@@ -61,6 +61,14 @@ pub(crate) struct Tally {
     lines: Vec<String>,
 }
 
+/// The result of a command at one node.
+#[derive(Default)]
+pub(crate) struct Executed {
+    pub(crate) tally: Tally,
+    /// The caller's own connection must be closed after its reply.
+    pub(crate) closes_caller: bool,
+}
+
 /// Turns the sum of the tallies into the reply.
 pub(super) type Finish = fn(Tally) -> Reply;
 
@@ -100,13 +108,13 @@ impl Request<'_> {
         command: &'a Command,
     ) -> Result<(Request<'a>, Finish), ErrorReply> {
         let count: Finish = |tally| Ok(integer(tally.count));
+        let lines: Finish = |tally| Ok(verbatim(tally.lines.concat()));
+        let ok_if_any: Finish = |tally| {
+            if tally.count == 0 { Err(ErrorReply::err("No such client")) } else { Ok(Value::ok()) }
+        };
         Ok(match (command.spec().name, command.arguments().len()) {
-            ("client|list", _) => {
-                (Request::List(Filter::parse(users, command)?), |tally| Ok(verbatim(tally.lines.concat())))
-            }
-            ("client|kill", 3) => (Request::Kill(Filter::parse(users, command)?), |tally| {
-                if tally.count == 0 { Err(ErrorReply::err("No such client")) } else { Ok(Value::ok()) }
-            }),
+            ("client|list", _) => (Request::List(Filter::parse(users, command)?), lines),
+            ("client|kill", 3) => (Request::Kill(Filter::parse(users, command)?), ok_if_any),
             ("client|kill", _) => (Request::Kill(Filter::parse(users, command)?), count),
             (_, length) => {
                 let with_error = match (keyword(command, 3).as_str(), length) {
@@ -133,8 +141,8 @@ impl Request<'_> {
         }
     }
 
-    /// Runs it on this node's connections. Also returns whether the caller's must be closed.
-    pub(crate) fn run(&self, host: &mut Host, caller: Option<SessionId>) -> (Tally, bool) {
+    /// Runs it on this node's connections.
+    pub(crate) fn run(&self, host: &mut Host, caller: Option<SessionId>) -> Executed {
         let selected = |host: &Host, filter: &Filter<'_>| {
             let others = host.world.clients.iter().filter(|c| !(filter.skips_caller && Some(c.id) == caller));
             let mut found: Vec<_> =
@@ -146,22 +154,28 @@ impl Request<'_> {
             Request::List(filter) => {
                 let connections =
                     selected(host, filter).into_iter().filter_map(|id| host.world.clients.get(id));
-                (
-                    Tally { count: 0, lines: connections.map(|c| description::describe(host, c)).collect() },
-                    false,
-                )
+                let lines = connections.map(|c| description::describe(host, c)).collect();
+                Executed { tally: Tally { count: 0, lines }, closes_caller: false }
             }
             Request::Kill(filter) => {
                 let victims = selected(host, filter);
-                victims.iter().filter(|id| Some(**id) != caller).for_each(|id| host.close(*id));
+                let mut closes_caller = false;
+                for &id in &victims {
+                    if Some(id) == caller {
+                        closes_caller = true;
+                    } else {
+                        host.close(id);
+                    }
+                }
                 let tally = Tally { count: victims.len() as u64, lines: Vec::new() };
-                (tally, caller.is_some_and(|caller| victims.contains(&caller)))
+                Executed { tally, closes_caller }
             }
             Request::Unblock { number, with_error } => {
                 let id = host.world.clients.iter().find(|c| c.number == *number).map(|c| c.id);
-                let was_blocked =
-                    id.is_some_and(|id| host.node.unblock(id, *with_error, host.context, &mut host.world));
-                (Tally { count: was_blocked.into(), lines: Vec::new() }, false)
+                let Some(id) = id else { return Executed::default() };
+                let was_blocked = host.node.unblock(id, *with_error, host.context, &mut host.world);
+                let tally = Tally { count: was_blocked.into(), lines: Vec::new() };
+                Executed { tally, closes_caller: false }
             }
         }
     }
@@ -192,7 +206,8 @@ pub(crate) fn task(users: &Users, command: &Command, audience: Audience) -> Resu
             "with cluster_clients or cores, this command has at most {COMMAND_BYTES_MAX} bytes"
         )));
     }
-    Request::parse(users, command).map(|_| Outcome::Later(Task::Clients(command.clone(), audience)))
+    Request::parse(users, command)?;
+    Ok(Outcome::Later(Task::Clients(command.clone(), audience)))
 }
 
 impl Tally {
@@ -224,9 +239,9 @@ impl Queries {
         asked: Asked,
         caller: Caller,
         finish: Finish,
-        own: (Tally, bool),
+        own: Executed,
     ) {
-        let (tally, closes_caller) = own;
+        let Executed { tally, closes_caller } = own;
         let awaited = asked.peers.into_iter().map(|peer| (peer, host.context.now_ns)).collect();
         let tallies = [(host.node.id(), tally)].into();
         self.0.insert(asked.id, Query { caller, finish, tallies, awaited, closes_caller });
@@ -244,9 +259,10 @@ impl Queries {
         let query = self.0.get_mut(&id).filter(|query| query.awaited.contains_key(&from));
         let Some(query) = query else { return false };
         query.tallies.entry(from).or_default().add(tally);
-        query.awaited.insert(from, now_ns);
         if is_last {
             query.awaited.remove(&from);
+        } else {
+            query.awaited.insert(from, now_ns);
         }
         is_last
     }
@@ -256,20 +272,24 @@ impl Queries {
         let live: Vec<NodeId> = host.node.members().live_peers().collect();
         let now_ns = host.context.now_ns;
         let silence_ns = SILENCE_NS + SILENCE_ROUND_TRIPS * longest_round_trip(&host.node).as_nanos() as u64;
-        let is_done = |_: &u64, query: &mut Query| {
+        for query in self.0.values_mut() {
             query
                 .awaited
                 .retain(|node, received_ns| live.contains(node) && now_ns < *received_ns + silence_ns);
-            query.awaited.is_empty()
-        };
-        for (_, query) in self.0.extract_if(.., is_done) {
+        }
+        for (_, query) in self.0.extract_if(.., |_, query| query.awaited.is_empty()) {
             let mut sum = Tally::default();
             let (id, seq) = query.caller;
-            query.tallies.into_values().for_each(|tally| sum.add(tally));
-            if let Some(connection) = host.world.clients.get_mut(id).filter(|_| query.closes_caller) {
+            for tally in query.tallies.into_values() {
+                sum.add(tally);
+            }
+            if query.closes_caller
+                && let Some(connection) = host.world.clients.get_mut(id)
+            {
                 connection.close_after_replies();
             }
-            host.world.clients.reply(id, seq, (query.finish)(sum).unwrap_or_else(Value::Error));
+            let reply = (query.finish)(sum).unwrap_or_else(Value::Error);
+            host.world.clients.reply(id, seq, reply);
         }
     }
 }

@@ -89,10 +89,8 @@ fn keyspace(host: &Host, id: SessionId) -> Option<(&str, &Policy)> {
 }
 
 pub(crate) fn eviction(host: &Host, id: SessionId) -> &'static str {
-    host.node
-        .replicas()
-        .eviction_policy(host.world.clients.get(id).map_or(0, |connection| connection.profile.database))
-        .name()
+    let database = host.world.clients.get(id).map_or(0, |connection| connection.profile.database);
+    host.node.replicas().eviction_policy(database).name()
 }
 
 /// A validated assignment.
@@ -120,8 +118,8 @@ impl Config<'_> {
     fn parameters(&self, id: SessionId) -> SortedMap<String, String> {
         let config = self.host.node.config();
         let options = self.host.node.options();
-        let fsync = match keyspace(self.host, id).map_or(Durability::Always, |(_, policy)| policy.durability)
-        {
+        let durability = keyspace(self.host, id).map_or(Durability::Always, |(_, policy)| policy.durability);
+        let fsync = match durability {
             Durability::None => "no",
             other => other.name(),
         };
@@ -169,10 +167,8 @@ impl Config<'_> {
         all.extend(NUMERIC.map(|(name, _, _, get, _)| (name.to_owned(), get(self).to_string())));
         all.extend(ALIASES.map(|(alias, name)| (alias.to_owned(), all[name].clone())));
         for (name, value) in &self.setup.tunables.thresholds {
-            all.extend(
-                [(*name).to_owned(), name.replace("listpack", "ziplist")]
-                    .map(|name| (name, value.to_string())),
-            );
+            all.insert((*name).to_owned(), value.to_string());
+            all.insert(name.replace("listpack", "ziplist"), value.to_string());
         }
         all
     }
@@ -241,7 +237,8 @@ impl Config<'_> {
                 }
                 Some(_) => parse(&name, &value).map_err(|why| failed(&why))?,
             };
-            if changes.insert(name, (change, value.to_string())).is_some() {
+            let earlier = changes.insert(name, (change, value.to_string()));
+            if earlier.is_some() {
                 return Err(failed("duplicate parameter"));
             }
         }
@@ -272,7 +269,9 @@ impl Config<'_> {
     fn apply(&mut self, change: Change) -> Result<(), ErrorReply> {
         match change {
             Change::Numeric(set, number) => set(self, number),
-            Change::Threshold(name, number) => self.setup.tunables.thresholds.extend([(name, number)]),
+            Change::Threshold(name, number) => {
+                self.setup.tunables.thresholds.insert(name, number);
+            }
             Change::RdbFormat(format) => self.setup.tunables.rdb_format = format,
             Change::LocalScans(is_on) => self.host.node.set_local_scans(is_on),
             Change::ClusterClients(is_on) => self.setup.options.cluster_clients = is_on,
@@ -320,14 +319,14 @@ fn parse(name: &str, value: &str) -> Result<Change, String> {
 }
 
 fn parse_number(name: &str, value: &str, min: i64, max: i64) -> Result<i64, String> {
-    let parsed = match name == "maxmemory" || name.ends_with("-bytes") || name.ends_with("-value") {
-        true => parse_bytes(value)
-            .and_then(|bytes| bytes.try_into().ok())
-            .ok_or("argument must be a memory value")?,
-        false => number(value.as_bytes()).ok_or("argument couldn't be parsed into an integer")?,
+    let is_size = name == "maxmemory" || name.ends_with("-bytes") || name.ends_with("-value");
+    let parsed = if is_size {
+        parse_bytes(value).and_then(|bytes| bytes.try_into().ok()).ok_or("argument must be a memory value")?
+    } else {
+        number(value.as_bytes()).ok_or("argument couldn't be parsed into an integer")?
     };
-    match (min..=max).contains(&parsed) {
-        true => Ok(parsed),
-        false => Err(format!("argument must be between {min} and {max} inclusive")),
+    if !(min..=max).contains(&parsed) {
+        return Err(format!("argument must be between {min} and {max} inclusive"));
     }
+    Ok(parsed)
 }

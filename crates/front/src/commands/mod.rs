@@ -75,17 +75,12 @@ pub(crate) fn execute_profile(
     command: &Command,
 ) -> Result<Outcome, ErrorReply> {
     let account = host.world.clients.current(id).profile.account.clone();
-    match command.spec().name.strip_prefix("hotkeys|") {
-        Some(subcommand) => host
-            .world
-            .clients
-            .hotkeys
-            .execute(subcommand, command, account, is_standalone)
-            .map(Outcome::Reply),
-        None => {
-            profile::parse(host, command, account).map(|query| Outcome::Later(Task::Profile(Box::new(query))))
-        }
+    if let Some(subcommand) = command.spec().name.strip_prefix("hotkeys|") {
+        let reply = host.world.clients.hotkeys.execute(subcommand, command, account, is_standalone)?;
+        return Ok(Outcome::Reply(reply));
     }
+    let query = profile::parse(host, command, account)?;
+    Ok(Outcome::Later(Task::Profile(Box::new(query))))
 }
 
 /// `CONFIG RESETSTAT`.

@@ -12,7 +12,9 @@ use crate::text::redaction::redacted;
 const SHOWN_BYTES: usize = 1 << 20;
 
 pub(crate) fn start(clients: &mut Clients, id: SessionId) -> Value {
-    if !std::mem::replace(&mut clients.current(id).profile.is_monitor, true) {
+    let profile = &mut clients.current(id).profile;
+    if !profile.is_monitor {
+        profile.is_monitor = true;
         clients.monitors.push(id);
     }
     Value::ok()
@@ -48,9 +50,9 @@ fn show(world: &mut World, sender: Option<SessionId>, source: &str, command: &Co
     let now = world.clients.platform.wall();
     let mut line = format!("{}.{:06} [{source}]", now.as_secs(), now.subsec_micros()).into_bytes();
     for word in redacted(command).iter() {
-        let room = SHOWN_BYTES.saturating_sub(line.len());
-        quote(&word[..word.len().min(room)], &mut line);
-        if word.len() > room {
+        let left_bytes = SHOWN_BYTES.saturating_sub(line.len());
+        quote(&word[..word.len().min(left_bytes)], &mut line);
+        if word.len() > left_bytes {
             quote(b"(truncated)", &mut line);
             break;
         }

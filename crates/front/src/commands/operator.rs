@@ -58,28 +58,28 @@ pub(crate) fn execute(host: &mut Host, setup: &Setup, command: &Command) -> Repl
 /// `KEYPACT NODE ADD id incarnation resp peer http | REMOVE id | TRANSFER group id`
 fn order(command: &Command) -> Result<Order, ErrorReply> {
     let text = |at: usize| std::str::from_utf8(command.argument(at).unwrap_or_default()).ok();
-    let number = |at: usize| text(at).and_then(|text| text.parse::<u64>().ok());
     let usage = || ErrorReply::err(NODE_USAGE);
+    let number = |at: usize| text(at).and_then(|text| text.parse::<u64>().ok()).ok_or_else(usage);
     let verb = text(2).unwrap_or_default().to_ascii_uppercase();
     match (verb.as_str(), command.arguments().len()) {
         ("ADD", 8) => {
             let address = |at: usize| text(at).map(str::to_owned).ok_or_else(usage);
             Ok(Order::Add(Member {
-                id: number(3).ok_or_else(usage)?,
-                incarnation: number(4).ok_or_else(usage)?,
+                id: number(3)?,
+                incarnation: number(4)?,
                 resp: address(5)?,
                 peer: address(6)?,
                 http: address(7)?,
             }))
         }
-        ("REMOVE", 4) => Ok(Order::Remove(NodeId(number(3).ok_or_else(usage)?))),
+        ("REMOVE", 4) => Ok(Order::Remove(NodeId(number(3)?))),
         ("TRANSFER", 5) => {
             let group = match text(3) {
                 Some("catalog") => CATALOG,
                 Some("default") => DEFAULT,
-                _ => GroupId(number(3).ok_or_else(usage)?),
+                _ => GroupId(number(3)?),
             };
-            Ok(Order::Transfer { group, to: NodeId(number(4).ok_or_else(usage)?) })
+            Ok(Order::Transfer { group, to: NodeId(number(4)?) })
         }
         _ => Err(usage()),
     }

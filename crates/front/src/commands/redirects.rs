@@ -180,8 +180,11 @@ impl Redirects {
         let clients = &mut host.world.clients;
         let mut missing = match content {
             Content::Add(target) => {
-                inbound.targets.remove(&target);
-                inbound.targets.extend(tracking::find(clients, target).map(|session| (target, session)));
+                if let Some(session) = tracking::find(clients, target) {
+                    inbound.targets.insert(target, session);
+                } else {
+                    inbound.targets.remove(&target);
+                }
                 SortedSet::from([target])
             }
             Content::Keep(targets) if targets.is_empty() => {
@@ -211,36 +214,47 @@ impl Redirects {
     fn on_ack(&mut self, host: &mut Host, from: NodeId, sequence: u64, missing: &SortedSet<Target>) {
         let outbound = self.outbound.get_mut(&from).expect("the stream is open");
         outbound.received_ns = host.context.now_ns;
-        let broken: Vec<_> = match missing.is_empty() {
-            true => Vec::new(),
-            false => outbound.sessions.extract_if(.., |_, target| missing.contains(target)).collect(),
-        };
+        let mut broken = Vec::new();
+        if !missing.is_empty() {
+            broken.extend(outbound.sessions.extract_if(.., |_, target| missing.contains(target)));
+        }
         // If the answer to an `Add` is lost, that to the next heartbeat covers its target. The answer to another `Add` does not, but a
         // target that is wrongly accepted then is reported as broken after that heartbeat.
         let answered: Vec<_> = outbound.requests.extract_if(..=sequence, |_, _| true).collect();
-        broken.into_iter().for_each(|(session, target)| report_broken(host, session, target));
+        for (session, target) in broken {
+            report_broken(host, session, target);
+        }
         for (_, ((session, seq), Request { target, options, command, .. })) in answered {
             if host.world.clients.get(session).is_none() {
                 continue;
             }
-            let result = match missing.contains(&target) {
-                true => Err(NO_SUCH_TARGET),
-                false => tracking::apply(host, session, Some(options)),
+            if missing.contains(&target) {
+                host.world.clients.reply(session, seq, NO_SUCH_TARGET.into());
+                continue;
+            }
+            let needs_node = match tracking::apply(host, session, Some(options)) {
+                Ok(needs_node) => needs_node,
+                Err(error) => {
+                    host.world.clients.reply(session, seq, error.into());
+                    continue;
+                }
             };
-            if let (Ok(_), Some(outbound)) = (&result, self.outbound.get_mut(&from)) {
+            if let Some(outbound) = self.outbound.get_mut(&from) {
                 outbound.sessions.insert(session, target);
             }
-            match result {
-                Ok(true) => host.step(Event::Command { session, seq, command }),
-                Ok(false) => host.world.clients.reply(session, seq, Value::ok()),
-                Err(error) => host.world.clients.reply(session, seq, error.into()),
+            if needs_node {
+                host.step(Event::Command { session, seq, command });
+            } else {
+                host.world.clients.reply(session, seq, Value::ok());
             }
         }
     }
 
     fn break_outbound(&mut self, host: &mut Host, node: NodeId) {
         let Some(Outbound { sessions, requests, .. }) = self.outbound.remove(&node) else { return };
-        sessions.into_iter().for_each(|(session, target)| report_broken(host, session, target));
+        for (session, target) in sessions {
+            report_broken(host, session, target);
+        }
         for ((session, seq), _) in requests.into_values() {
             host.world.clients.reply(session, seq, NO_SUCH_TARGET.into());
         }
@@ -255,7 +269,9 @@ impl Redirects {
                 "closing clients: invalidations that were redirected to them may be lost"
             );
         }
-        targets.into_values().for_each(|session| host.close(session));
+        for session in targets.into_values() {
+            host.close(session);
+        }
     }
 
     fn forward(&mut self, host: &mut Host) {
@@ -274,11 +290,14 @@ impl Redirects {
             batch.push((target, keys.map(|keys| keys.into_iter().map(Blob).collect())));
             if *bytes >= MESSAGE_BYTES {
                 *bytes = 0;
-                self.send(host, node, Content::Invalidate(std::mem::take(batch)));
+                let full = std::mem::take(batch);
+                self.send(host, node, Content::Invalidate(full));
             }
         }
-        for (node, (_, batch)) in batches.into_iter().filter(|(_, (_, batch))| !batch.is_empty()) {
-            self.send(host, node, Content::Invalidate(batch));
+        for (node, (_, batch)) in batches {
+            if !batch.is_empty() {
+                self.send(host, node, Content::Invalidate(batch));
+            }
         }
     }
 

@@ -38,8 +38,10 @@ pub(crate) struct Saves {
 
 impl Record {
     fn begin(&mut self, now_ns: u64) {
-        self.count += u64::from(self.began_ns.is_none());
-        self.began_ns.get_or_insert(now_ns);
+        if self.began_ns.is_none() {
+            self.began_ns = Some(now_ns);
+            self.count += 1;
+        }
     }
 
     /// Returns whether one was in progress.
@@ -126,7 +128,9 @@ impl Saves {
             ("cancel", 2) if is_saving && self.callers.is_empty() && !is_awaited => {
                 // Checkpoints that have begun are finished, because their replicas wait for them.
                 self.saves.began_ns = None;
-                self.running.take_if(|_| self.rewrites.began_ns.is_none());
+                if self.rewrites.began_ns.is_none() {
+                    self.running = None;
+                }
                 Ok(Value::Simple("Background saving cancelled"))
             }
             ("cancel", 2) => {
@@ -164,15 +168,19 @@ impl Saves {
             None => tracing::info!("the requested save is complete"),
         }
         self.running = None;
-        self.rewrites.end(failure.is_none(), now_ns);
-        if self.saves.end(failure.is_none(), now_ns) && failure.is_none() {
+        let has_succeeded = failure.is_none();
+        self.rewrites.end(has_succeeded, now_ns);
+        let was_saving = self.saves.end(has_succeeded, now_ns);
+        if was_saving && has_succeeded {
             self.last_saved_seconds = host.platform.wall().as_secs();
         }
         for (id, seq) in self.callers.drain(..) {
-            let reply = failure
-                .map_or(Value::ok(), |reason| Value::error("ERR", format!("the save failed: {reason}")));
+            let reply = match failure {
+                Some(reason) => Value::error("ERR", format!("the save failed: {reason}")),
+                None => Value::ok(),
+            };
             host.world.clients.reply(id, seq, reply);
         }
-        Some(failure.is_none())
+        Some(has_succeeded)
     }
 }

@@ -54,12 +54,12 @@ impl Stopping {
         const OPTIONS: [&str; 7] = ["save", "nosave", "force", "safe", "abort", "now", "failover"];
         let mut given = [false; OPTIONS.len()];
         for word in (1..command.arguments().len()).map(|at| keyword(command, at)) {
-            given[OPTIONS.iter().position(|option| *option == word).ok_or(SYNTAX)?] = true;
+            let index = OPTIONS.iter().position(|option| *option == word).ok_or(SYNTAX)?;
+            given[index] = true;
         }
         let [saves, skips_checkpoints, is_forced, is_safe, aborts, ..] = given;
-        if (saves && skips_checkpoints)
-            || (aborts && given.into_iter().filter(|is_given| *is_given).count() > 1)
-        {
+        let given_count = given.into_iter().filter(|is_given| *is_given).count();
+        if (saves && skips_checkpoints) || (aborts && given_count > 1) {
             return Err(SYNTAX);
         }
         if aborts {
@@ -83,7 +83,8 @@ impl Stopping {
         let client = clients.current(caller.0).address;
         tracing::info!(%client, "SHUTDOWN");
         // The later command decides.
-        if let Some(((id, seq), _)) = self.pending.replace((caller, stop)) {
+        let superseded = self.pending.replace((caller, stop));
+        if let Some(((id, seq), _)) = superseded {
             clients.reply(id, seq, Value::Null);
         }
         if stop.saves { tasks.saves.begin_save(host) } else { self.on_saved(clients, true) }

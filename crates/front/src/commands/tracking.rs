@@ -15,9 +15,10 @@ use crate::host::description::redirect;
 
 pub(crate) fn switch(host: &mut Host, id: SessionId, command: &Command) -> Result<Outcome, ErrorReply> {
     let peer_of = |target: i64| {
-        let mut peers =
-            host.node.members().live_peers().filter(|_| host.node.supports(Feature::ClientControls));
-        peers.find(|peer| is_client_of(*peer, target.cast_unsigned()))
+        if !host.node.supports(Feature::ClientControls) {
+            return None;
+        }
+        host.node.members().live_peers().find(|peer| is_client_of(*peer, target.cast_unsigned()))
     };
     let options = TrackingOptions::parse(command, &|target| {
         let session = find(&host.world.clients, target);

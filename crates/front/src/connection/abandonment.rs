@@ -26,8 +26,10 @@ impl Wait {
             Some(Wait::Queries)
         } else if connection.standing.is_queued {
             Some(Wait::Share)
+        } else if connection.awaits_turn() || connection.paused_since_ns.is_some() {
+            Some(Wait::Memory)
         } else {
-            (connection.awaits_turn() || connection.paused_since_ns.is_some()).then_some(Wait::Memory)
+            None
         }
     }
 
@@ -83,9 +85,8 @@ impl Clients {
     pub(crate) fn expire_wait(&mut self, id: SessionId, stall_ms: u64, now_ns: u64) {
         let for_catalog = self.awaiting_catalog.contains_key(&id).then_some(Wait::Catalog);
         let Some(connection) = self.get_mut(id).filter(|c| c.presence != Presence::Connected) else { return };
-        let patience_ns =
-            Wait::of(connection).or(for_catalog).map(|wait| wait.patience_ns(stall_ms.saturating_mul(MS)));
-        if patience_ns.is_some_and(|patience_ns| connection.waited_ns(now_ns) >= patience_ns) {
+        let Some(wait) = Wait::of(connection).or(for_catalog) else { return };
+        if connection.waited_ns(now_ns) >= wait.patience_ns(stall_ms.saturating_mul(MS)) {
             connection.abandon();
             self.schedule(id);
         }

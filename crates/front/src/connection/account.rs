@@ -58,12 +58,13 @@ impl Connection {
         if self.is_anonymous() {
             usage.anonymous = usage.held();
         }
-        total.replace(&std::mem::replace(&mut self.usage, usage), &usage);
+        total.replace(&self.usage, &usage);
+        self.usage = usage;
     }
 
     #[inline]
     pub(crate) fn state_bytes(&self) -> usize {
-        let names = self.profile.name.len() + self.library.0.len() + self.library.1.len();
+        let names = self.profile.name.len() + self.library_name.len() + self.library_version.len();
         names
             + self.session_bytes
             + self.invalidations.bytes()
@@ -84,7 +85,9 @@ impl Clients {
     /// Asserts that the totals count exactly the open connections. O(connections).
     pub fn assert_invariants(&self) {
         let mut usage = Usage::default();
-        self.iter().for_each(|connection| usage.replace(&Usage::default(), &connection.usage));
+        for connection in self.iter() {
+            usage.replace(&Usage::default(), &connection.usage);
+        }
         assert_eq!(self.usage, usage, "only open connections hold memory");
         let in_flight_bytes: usize = self.iter().map(Connection::in_flight_bytes).sum();
         assert_eq!(self.in_flight_bytes, in_flight_bytes, "only open connections have commands in flight");

@@ -75,15 +75,17 @@ impl Classes {
     #[inline]
     pub(crate) fn of(&self, command: &Command) -> Class {
         match self.0[usize::from(command.id().0)] {
-            Class::Blocking
-                if matches!(command.spec().name, "xread" | "xreadgroup" | "feed|read")
-                    && !command.arguments().iter().any(|word| word.eq_ignore_ascii_case(b"BLOCK")) =>
-            {
-                Class::Data
-            }
+            Class::Blocking if omits_block_option(command) => Class::Data,
             class => class,
         }
     }
+}
+
+/// Whether the command would block only with the option `BLOCK`, and does not have it.
+#[inline]
+fn omits_block_option(command: &Command) -> bool {
+    matches!(command.spec().name, "xread" | "xreadgroup" | "feed|read")
+        && !command.arguments().iter().any(|word| word.eq_ignore_ascii_case(b"BLOCK"))
 }
 
 fn classify(spec: &Spec) -> Class {
@@ -148,7 +150,10 @@ pub(crate) fn refusal(profile: &Profile, command: &Command, class: Class) -> Opt
             spec.name
         )));
     }
-    (profile.is_select_refused && class.uses_data()).then(|| ErrorReply::err(SELECT_REFUSED))
+    if profile.is_select_refused && class.uses_data() {
+        return Some(ErrorReply::err(SELECT_REFUSED));
+    }
+    None
 }
 
 /// Whether the server answers this command, and not the node.

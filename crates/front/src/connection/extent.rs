@@ -56,12 +56,14 @@ impl Extent {
         at
     }
 
+    /// Takes the length in a complete line. Returns `None` if the line is malformed.
     fn end_line(&mut self) -> Option<()> {
         let (kind, digits) = self.line.strip_suffix(b"\r\n")?.split_first()?;
         let number = str::from_utf8(digits).ok()?.parse::<u32>().ok()? as usize;
         match (kind, &mut self.missing_arguments) {
             (b'*', None) => self.missing_arguments = Some(number),
             (b'$', Some(missing)) => {
+                // `advance` stops after the last argument, so one is still missing here.
                 *missing -= 1;
                 self.missing_bytes = number + 2;
             }

@@ -70,7 +70,8 @@ pub struct ReadBuffer {
 pub(crate) fn reparse(text: &[u8]) -> Option<Command> {
     let limits =
         Limits { max_bulk_bytes: text.len(), max_command_bytes: u32::MAX as usize, ..Limits::default() };
-    Command::parse(CommandParser::new(limits).next(&mut text.into()).ok()??).ok()
+    let arguments = CommandParser::new(limits).next(&mut text.into()).ok()??;
+    Command::parse(arguments).ok()
 }
 
 /// Splits a complete `GET` off the start of `bytes`. Returns its key and the rest. Malformed input may pass for one.
@@ -79,6 +80,7 @@ fn split_get(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let ([head @ .., g, e, t, b'\r', b'\n', b'$'], rest) = bytes.split_first_chunk::<14>()? else {
         return None;
     };
+    // Setting the bit 0x20 turns a letter into lower case.
     if head != b"*2\r\n$3\r\n" || (g | 0x20, e | 0x20, t | 0x20) != (b'g', b'e', b't') {
         return None;
     }
@@ -93,10 +95,12 @@ fn split_get(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((key, rest.get(2..)?))
 }
 
-/// `start` is an incomplete command.
+/// `start` is an incomplete command, of at least [`OFFLOAD_ARGUMENTS_BYTES`].
 fn is_worth_offloading(start: &[u8]) -> bool {
+    // A count of five digits means at least 10,000 arguments.
+    let has_many_arguments = || start[0] == b'*' && start[1..6].iter().all(u8::is_ascii_digit);
     start.len() >= OFFLOAD_BYTES
-        || (start[0] == b'*' && start[1..6].iter().all(u8::is_ascii_digit))
+        || has_many_arguments()
         || Extent::of(start).announced_bytes() >= OFFLOAD_BYTES
 }
 
@@ -110,7 +114,8 @@ fn configure(parser: &mut CommandParser, limits: Limits) {
     };
     parser.set_limits(if has_large_values { plain } else { limits });
     parser.allow_payloads(keypact_data::rdb::MAX_PAYLOAD_BYTES as u32);
-    parser.allow_values(if has_large_values { limits.max_bulk_bytes as u32 } else { 0 }, takes_large_values);
+    let large_value_bytes = if has_large_values { limits.max_bulk_bytes as u32 } else { 0 };
+    parser.allow_values(large_value_bytes, takes_large_values);
 }
 
 impl Input {
@@ -222,7 +227,8 @@ impl Input {
     #[inline(always)]
     pub(crate) fn next(&mut self) -> Result<Option<Arguments>, ProtocolError> {
         if self.large.is_some() && !self.skip_backlog() {
-            return match self.large.take_if(|large| matches!(**large, Large::Parsed(_))).map(|large| *large) {
+            let parsed = self.large.take_if(|large| matches!(**large, Large::Parsed(_)));
+            return match parsed.map(|large| *large) {
                 Some(Large::Parsed(result)) => result.map(Some),
                 _ => Ok(None),
             };
@@ -263,8 +269,10 @@ impl Input {
     /// The name and least length of a large command of which there is more to parse.
     #[inline]
     pub(crate) fn announced(&self) -> Option<(&[u8], usize)> {
-        self.large.as_deref().filter(|large| matches!(large, Large::Incomplete | Large::Waiting))?;
-        self.backlog.front()?;
+        let is_unfinished = matches!(self.large.as_deref(), Some(Large::Incomplete | Large::Waiting));
+        if !is_unfinished || self.backlog.is_empty() {
+            return None;
+        }
         Some((self.upcoming_name().unwrap_or_default(), self.extent.announced_bytes()))
     }
 
@@ -310,6 +318,7 @@ impl Input {
         self.is_lent() || (self.large.is_some() && !self.backlog.is_empty())
     }
 
+    /// Moves the next bytes into the parser's buffer. Returns whether there were any.
     fn append_chunk(&mut self) -> bool {
         if let Some(chunk) = self.backlog.pop_front() {
             self.backlog_bytes -= chunk.len();
@@ -333,14 +342,18 @@ impl Input {
     pub(super) fn is_congested(&self, awaits_client: bool) -> bool {
         self.large.as_deref().is_some_and(|large| match large {
             Large::Lent(_) => self.backlog_bytes >= OFFLOAD_BACKLOG_BYTES,
-            other => matches!(other, Large::Waiting) && !awaits_client,
+            Large::Waiting => !awaits_client,
+            Large::Incomplete | Large::Skipped | Large::Parsed(_) => false,
         })
     }
 
     /// Takes out all that has arrived, if that includes new chunks of a large command.
     #[inline]
     pub(crate) fn lend(&mut self) -> Option<Input> {
-        self.large.take_if(|large| matches!(**large, Large::Incomplete) && !self.backlog.is_empty())?;
+        if !matches!(self.large.as_deref(), Some(Large::Incomplete)) || self.backlog.is_empty() {
+            return None;
+        }
+        self.large = None;
         let lent = std::mem::replace(self, Input::new(self.limits));
         self.large = Some(Box::new(Large::Lent(lent.len())));
         Some(lent)
@@ -466,8 +479,8 @@ mod tests {
         let mut seen = Vec::new();
         for step in 0..10_000 {
             let mut read = input.begin_read(false);
-            let room = (read.bytes.capacity() - read.bytes.len()).min(stream.len());
-            read.bytes.extend_from_slice(&stream.split_to(room));
+            let length = (read.bytes.capacity() - read.bytes.len()).min(stream.len());
+            read.bytes.extend_from_slice(&stream.split_to(length));
             input.end_read(read);
             if let Some(mut lent) = lent.take_if(|_| step % 3 == 0) {
                 let result = lent.finish_command().transpose();
@@ -515,8 +528,8 @@ mod tests {
             reads += 1;
             let is_deferred = reads % 20 > 8;
             let mut read = input.begin_read(is_deferred);
-            let room = (read.bytes.capacity() - read.bytes.len()).min(stream.len()).min(reads * 97);
-            read.bytes.extend_from_slice(&stream.split_to(room));
+            let length = (read.bytes.capacity() - read.bytes.len()).min(stream.len()).min(reads * 97);
+            read.bytes.extend_from_slice(&stream.split_to(length));
             input.end_read(read);
             while (!is_deferred || stream.is_empty())
                 && let Some(arguments) = input.next().unwrap()

@@ -77,19 +77,19 @@ impl Clients {
                 return;
             }
         }
+        // A blocking command is the last in flight, and may never be answered.
         let awaited = connection.in_flight() - usize::from(connection.is_in_blocking_command());
-        match connection.first_unanswered().filter(|_| awaited > 0) {
-            Some(first) => connection.invalidations.push(first + awaited as u64, invalidation),
-            None => self.send_invalidation(id, invalidation, limit_bytes),
+        match connection.first_unanswered() {
+            Some(first) if awaited > 0 => connection.invalidations.push(first + awaited as u64, invalidation),
+            _ => self.send_invalidation(id, invalidation, limit_bytes),
         }
     }
 
     /// Sends the invalidations whose replies have left.
     pub(super) fn release_invalidations(&mut self, id: SessionId) {
-        while let Some(connection) = self.get_mut(id)
-            && let first = connection.first_unanswered()
-            && let Some(invalidation) = connection.invalidations.pop(first)
-        {
+        while let Some(connection) = self.get_mut(id) {
+            let first_unanswered = connection.first_unanswered();
+            let Some(invalidation) = connection.invalidations.pop(first_unanswered) else { break };
             let limit_bytes = connection.invalidations.limit_bytes;
             self.send_invalidation(id, invalidation, limit_bytes);
         }

@@ -53,14 +53,21 @@ impl Connection {
     }
 }
 
+/// The last large reply to a command.
+struct KnownReply {
+    /// The memory that it took.
+    bytes: usize,
+    forget_at_ns: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct LargeReplies {
     /// What all clients may hold.
     limit_bytes: usize,
     /// In order of arrival, with the bytes that each asks for. May name closed connections.
     waiting: VecDeque<(SessionId, usize)>,
-    /// Commands in RESP, each with the memory that its reply took and the time at which that is forgotten.
-    known: SortedMap<Box<[u8]>, (usize, u64)>,
+    /// By the command in RESP.
+    known: SortedMap<Box<[u8]>, KnownReply>,
     next_expiry_ns: u64,
 }
 
@@ -69,7 +76,7 @@ impl LargeReplies {
     pub(crate) fn begin_batch(&mut self, limit_bytes: usize, now_ns: u64) {
         self.limit_bytes = limit_bytes;
         if !self.known.is_empty() && now_ns >= self.next_expiry_ns {
-            self.known.retain(|_, (_, until_ns)| *until_ns > now_ns);
+            self.known.retain(|_, reply| reply.forget_at_ns > now_ns);
             self.next_expiry_ns = now_ns + KNOWN_NS / 10;
         }
     }
@@ -81,7 +88,8 @@ impl LargeReplies {
             && (self.known.len() < KNOWN_MAX || self.known.contains_key(command))
         {
             // A forwarded reply exists twice while it is decoded.
-            self.known.insert(command.into(), (2 * reply_bytes, now_ns + KNOWN_NS));
+            let reply = KnownReply { bytes: 2 * reply_bytes, forget_at_ns: now_ns + KNOWN_NS };
+            self.known.insert(command.into(), reply);
         }
     }
 
@@ -116,15 +124,19 @@ impl Clients {
         class: Class,
         node: &Node,
     ) -> bool {
-        let known = self.large_replies.known.get(&command.arguments().buffer[..]).map(|(bytes, _)| *bytes);
+        let known = self.large_replies.known.get(&command.arguments().buffer[..]).map(|reply| reply.bytes);
         let connection = self.current(id);
         if connection.has_reservation() {
             return true;
         }
         let is_estimated = class == Class::Data && command.spec().flags.contains(Flags::READONLY);
-        let estimate = || node.replicas().expected_reply_bytes(connection.next_database(), command);
-        let mut bytes = known.or_else(|| is_estimated.then(estimate)).unwrap_or(0);
+        let mut bytes = match known {
+            Some(bytes) => bytes,
+            None if is_estimated => node.replicas().expected_reply_bytes(connection.next_database(), command),
+            None => 0,
+        };
         if let Some(transaction) = &mut connection.transaction {
+            // The replies of queued commands come with that of `EXEC`, which reserves for them all.
             if class != Class::Exec {
                 transaction.reply_bytes = transaction.reply_bytes.saturating_add(bytes);
                 return true;

@@ -21,7 +21,7 @@ const NAMES: &[(&str, Library)] = &[
 impl Library {
     /// A framework appends its own name, as in `Lettuce(spring-data-redis_v4.0.0)`.
     pub(crate) fn of(connection: &Connection) -> Library {
-        let name = connection.library.0.split(|byte| *byte == b'(').next().unwrap_or_default();
+        let name = connection.library_name.split(|byte| *byte == b'(').next().unwrap_or_default();
         let known = NAMES.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         known.map_or(Library::Other, |(_, library)| *library)
     }

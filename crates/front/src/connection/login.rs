@@ -14,16 +14,14 @@ const SENTINEL_ARGUMENTS_MAX: usize = 1_024;
 
 /// The bounds on a connection's commands.
 pub fn resp_limits(node: &Node, is_authenticated: bool) -> RespLimits {
-    match is_authenticated {
-        true => {
-            let max_bulk_bytes = node.config().value_limit_bytes.max(node.options().large_value_bytes);
-            let usual = RespLimits::default();
-            // One value of the largest size fits, with its key and options.
-            let max_command_bytes = usual.max_command_bytes.max(max_bulk_bytes + (1 << 20));
-            RespLimits { max_bulk_bytes, max_command_bytes, ..usual }
-        }
-        false => RespLimits::before_authentication(),
+    if !is_authenticated {
+        return RespLimits::before_authentication();
     }
+    let max_bulk_bytes = node.config().value_limit_bytes.max(node.options().large_value_bytes);
+    let usual = RespLimits::default();
+    // One value of the largest size fits, with its key and options.
+    let max_command_bytes = usual.max_command_bytes.max(max_bulk_bytes + (1 << 20));
+    RespLimits { max_bulk_bytes, max_command_bytes, ..usual }
 }
 
 impl Connection {
@@ -36,8 +34,8 @@ impl Connection {
             limits.max_arguments = SENTINEL_ARGUMENTS_MAX;
             limits.authenticated = true;
         }
-        let [old, new] =
-            [&self.profile.account, &account].map(|account| Some(account.as_ref()?.user.permissions()));
+        let old = self.profile.account.as_ref().map(|account| account.user.permissions());
+        let new = account.as_ref().map(|account| account.user.permissions());
         let is_limited = new.is_some_and(|permissions| !permissions.is_unrestricted());
         if let Some(transaction) = &mut self.transaction {
             transaction.has_stale_permissions |=

@@ -67,6 +67,13 @@ pub(crate) struct Totals {
     pub(crate) output_bytes: u64,
 }
 
+/// The first `bytes` of a connection's input had arrived by `at_ns`.
+#[derive(Clone, Copy)]
+pub(crate) struct ArrivedInput {
+    pub(crate) bytes: u64,
+    pub(crate) at_ns: u64,
+}
+
 /// A command that the node is executing.
 pub(crate) struct Request {
     pub(super) id: CommandId,
@@ -121,13 +128,14 @@ pub struct Connection {
     pub(crate) address: SocketAddr,
     pub(crate) local_address: SocketAddr,
     pub profile: Profile,
-    /// Name and version, from `CLIENT SETINFO`.
-    pub(crate) library: (Bytes, Bytes),
+    /// From `CLIENT SETINFO`.
+    pub(crate) library_name: Bytes,
+    pub(crate) library_version: Bytes,
     pub(crate) created_ns: u64,
     /// When bytes were last received or sent.
     pub active_ns: u64,
-    /// So many bytes of its input had arrived by this time. The commands in them share one confirmation of the catalog.
-    pub(crate) arrived_input: Option<(u64, u64)>,
+    /// The commands in this input share one confirmation of the catalog.
+    pub(crate) arrived_input: Option<ArrivedInput>,
     pub(crate) last_command: &'static str,
     pub(crate) totals: Totals,
     pub transport: Box<dyn Transport>,
@@ -195,7 +203,8 @@ impl Connection {
             address,
             local_address,
             profile: Profile::default(),
-            library: (Bytes::new(), Bytes::new()),
+            library_name: Bytes::new(),
+            library_version: Bytes::new(),
             created_ns: now_ns,
             active_ns: now_ns,
             arrived_input: None,
@@ -318,7 +327,11 @@ impl Connection {
 
     /// The blocking command that the connection waits in.
     pub(crate) fn blocking_command(&self) -> Option<Command> {
-        match &self.slots.back().filter(|_| self.is_in_blocking_command())?.state {
+        if !self.is_in_blocking_command() {
+            return None;
+        }
+        // No command is dispatched behind a blocking one.
+        match &self.slots.back()?.state {
             SlotState::Running(request) => reparse(&request.text),
             SlotState::Answered(..) => None,
         }
@@ -327,7 +340,8 @@ impl Connection {
     /// Takes the buffer of a read back, decrypted.
     #[inline]
     pub(super) fn end_read(&mut self, mut buffer: ReadBuffer) {
-        self.is_at_eof |= !self.transport.decode(&mut buffer);
+        let continues = self.transport.decode(&mut buffer);
+        self.is_at_eof |= !continues;
         self.input.end_read(buffer);
     }
 
@@ -377,7 +391,9 @@ impl Connection {
     }
 
     pub(super) fn mark_wait_cancelled(&mut self) {
-        self.awaited = self.awaited.map(|(seq, _)| (seq, FollowUp::Cancelled));
+        if let Some((_, follow_up)) = &mut self.awaited {
+            *follow_up = FollowUp::Cancelled;
+        }
     }
 
     /// Called before commands are dispatched, to notice the start of a pipeline.
@@ -393,15 +409,19 @@ impl Connection {
     pub(super) fn can_dispatch(&self, limits: &Limits, all_in_flight_bytes: usize) -> bool {
         let expected_bytes = (self.slots.len() * self.last_reply_bytes).max(self.reads.expected_bytes());
         // A reservation must be used, or a client that does not read would keep it.
-        (self.output_bytes().saturating_add(expected_bytes) < limits.output_bytes || self.has_reservation())
-            && !self.reservations.is_waiting
-            && !self.standing.is_queued
-            && (self.slots.is_empty()
-                || (self.held.is_none()
-                    && self.awaited.is_none()
-                    && self.slots.len() < limits.in_flight
-                    && self.running_bytes < limits.in_flight_bytes
-                    && all_in_flight_bytes < limits.all_in_flight_bytes))
+        let has_output_capacity = self.output_bytes().saturating_add(expected_bytes) < limits.output_bytes
+            || self.has_reservation();
+        if !has_output_capacity || self.reservations.is_waiting || self.standing.is_queued {
+            return false;
+        }
+        if self.slots.is_empty() {
+            return true;
+        }
+        self.held.is_none()
+            && self.awaited.is_none()
+            && self.slots.len() < limits.in_flight
+            && self.running_bytes < limits.in_flight_bytes
+            && all_in_flight_bytes < limits.all_in_flight_bytes
     }
 
     /// Whether to read the socket. While the connection waits for the node or the scheduler, TCP slows the client down. While it
@@ -417,6 +437,7 @@ impl Connection {
             && (!self.is_waiting || self.slots.is_empty() || self.is_in_blocking_command())
     }
 
+    /// Advances `CLIENT REPLY` by one command. Returns `None` if that command gets no reply.
     #[inline]
     fn next_reply_version(&mut self) -> Option<Version> {
         self.profile.reply_mode = match self.profile.reply_mode {
@@ -448,6 +469,7 @@ impl Connection {
         let state = if seq == self.first {
             let slot = self.slots.pop_front().expect("only commands in flight are answered");
             self.release(value, slot.version, bytes);
+            // The replies that have waited for this one follow it, so the first slot stays unanswered.
             while let Some(Slot { state: SlotState::Answered(value, bytes), version }) =
                 self.slots.pop_front_if(|slot| matches!(slot.state, SlotState::Answered(..)))
             {
@@ -489,14 +511,15 @@ impl Connection {
         self.slots.push_back(Slot { state: SlotState::Answered(value, bytes), version });
     }
 
+    /// Sends the reply that is next in order, and then the messages that have waited for it.
     #[inline]
     fn release(&mut self, value: Value, version: Option<Version>, bytes: usize) {
         self.first += 1;
         // `CLIENT REPLY` does not silence the confirmation of a subscription.
         let version = version.or_else(|| matches!(value, Value::Push(_)).then_some(self.profile.version));
-        match version.filter(|_| !self.is_broken) {
-            Some(version) => self.output.push(value, version, bytes),
-            None => output::discard(value, &mut self.garbage),
+        match version {
+            Some(version) if !self.is_broken => self.output.push(value, version, bytes),
+            _ => output::discard(value, &mut self.garbage),
         }
         while let Some((message, bytes)) = self.postponed.pop(self.first) {
             if !self.is_broken {

@@ -108,9 +108,11 @@ fn fits(value: &Value, left: &mut usize) -> Option<()> {
 fn estimate(value: &Value, samples: usize) -> usize {
     fn extrapolate<T>(items: &[T], samples: usize, each: usize, bytes: impl Fn(&T, usize) -> usize) -> usize {
         // An odd step meets both the fields and the values of a flat list of pairs.
-        let taken = items.iter().step_by(items.len().div_ceil((samples / each).max(1)) | 1);
+        let step = items.len().div_ceil((samples / each).max(1)) | 1;
+        let taken = items.iter().step_by(step);
         let count = taken.len().max(1);
-        taken.map(|item| bytes(item, samples / count)).sum::<usize>().saturating_mul(items.len()) / count
+        let taken_bytes: usize = taken.map(|item| bytes(item, samples / count)).sum();
+        taken_bytes.saturating_mul(items.len()) / count
     }
     own_bytes(value)
         + match value {
@@ -202,17 +204,13 @@ impl Output {
     }
 
     fn enqueue_small(&mut self, value: &Value, version: Version, bytes: usize) {
-        let has_room = |last: &BytesMut| last.len() < BUFFER_BYTES - SMALL_BYTES;
-        if !matches!(self.queue.back(), Some(Queued::Encoded(last)) if has_room(last)) {
+        let has_capacity = |last: &BytesMut| last.len() < BUFFER_BYTES - SMALL_BYTES;
+        if !matches!(self.queue.back(), Some(Queued::Encoded(last)) if has_capacity(last)) {
             // Behind a full buffer, long replies will probably fill this one too. Growing it would copy them again.
-            let capacity = if self.buffer.len() >= BUFFER_BYTES
+            let will_fill = self.buffer.len() >= BUFFER_BYTES
                 && bytes > ITEM_BYTES
-                && !matches!(self.queue.back(), Some(Queued::Large { .. }))
-            {
-                BUFFER_BYTES
-            } else {
-                0
-            };
+                && !matches!(self.queue.back(), Some(Queued::Large { .. }));
+            let capacity = if will_fill { BUFFER_BYTES } else { 0 };
             self.queue.push_back(Queued::Encoded(BytesMut::with_capacity(capacity)));
         }
         if let Some(Queued::Encoded(last)) = self.queue.back_mut() {
@@ -235,6 +233,7 @@ impl Output {
             return self.buffer.advance(bytes);
         }
         self.buffer.clear();
+        // Reclaiming succeeds only if the allocation is larger than those that are kept.
         if !self.has_backlog() && self.buffer.try_reclaim(KEPT_BYTES + 1) {
             *self = Output::default();
         }
@@ -286,10 +285,12 @@ impl Output {
                 }
             }
         }
-        let remaining = mem::take(&mut self.parts_bytes).saturating_sub(self.buffer.len());
-        match self.parts.is_empty() {
-            true => self.parts_memory_bytes = 0,
-            false => self.parts_bytes = remaining,
+        if self.parts.is_empty() {
+            self.parts_bytes = 0;
+            self.parts_memory_bytes = 0;
+        } else {
+            // The length of a large reply is an estimate, and may be too low.
+            self.parts_bytes = self.parts_bytes.saturating_sub(self.buffer.len());
         }
     }
 
@@ -297,12 +298,16 @@ impl Output {
         match part {
             Part::Value(value) => self.encode_value(value),
             Part::Raw(mut raw) => {
-                self.buffer.extend_from_slice(&raw.split_to(raw.len().min(BUFFER_BYTES)));
-                self.parts.extend((!raw.is_empty()).then_some(Part::Raw(raw)));
+                let piece = raw.split_to(raw.len().min(BUFFER_BYTES));
+                self.buffer.extend_from_slice(&piece);
+                if !raw.is_empty() {
+                    self.parts.push(Part::Raw(raw));
+                }
             }
             Part::Items(mut items) => {
                 while let Some(item) = items.next() {
-                    if self.buffer.len() >= BUFFER_BYTES || fits(&item, &mut { ITEM_BYTES }).is_none() {
+                    let mut left = ITEM_BYTES;
+                    if self.buffer.len() >= BUFFER_BYTES || fits(&item, &mut left).is_none() {
                         self.parts.push(Part::Items(items));
                         return self.encode_value(item);
                     }

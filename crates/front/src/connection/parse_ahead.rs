@@ -68,7 +68,9 @@ impl Pieces {
 
     #[inline]
     pub(super) fn pop(&mut self) -> Option<Piece> {
-        self.queue.pop_front().inspect(|piece| self.bytes -= piece.bytes().len())
+        let piece = self.queue.pop_front()?;
+        self.bytes -= piece.bytes().len();
+        Some(piece)
     }
 
     /// Takes the first piece if it is a command that certainly keeps the limits.
@@ -77,7 +79,11 @@ impl Pieces {
         let Piece::Command(first) = self.queue.front()? else { return None };
         let fits = first.len() <= limits.max_arguments
             && first.buffer.len() <= limits.max_bulk_bytes.min(limits.max_command_bytes);
-        if fits && let Some(Piece::Command(arguments)) = self.pop() { Some(arguments) } else { None }
+        if !fits {
+            return None;
+        }
+        let Piece::Command(arguments) = self.pop()? else { return None };
+        Some(arguments)
     }
 
     /// The keys of the `GET` commands at the front.

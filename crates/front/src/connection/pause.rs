@@ -11,7 +11,7 @@ pub(crate) struct Pause {
 impl Pause {
     /// A second pause never shortens or weakens the first.
     pub(crate) fn merge(self, other: Option<Pause>) -> Pause {
-        let other = other.unwrap_or(self);
+        let Some(other) = other else { return self };
         Pause { until_ns: self.until_ns.max(other.until_ns), is_total: self.is_total || other.is_total }
     }
 }

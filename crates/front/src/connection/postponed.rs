@@ -1,6 +1,6 @@
 //! Keeps a subscriber's own message behind the reply to the command that has published it, as Redis does.
 //!
-//! The node does not say who has published a message, and all messages must keep their order. So each waits for the commands that were in
+//! The node does not report who has published a message, and all messages must keep their order. So each waits for the commands that were in
 //! flight when it arrived, up to the last one that may publish. No such command blocks. A stopping node's `MOVING` waits here too,
 //! for the reply that ends a transaction.
 
@@ -14,8 +14,15 @@ use keypact_resp::Value;
 pub(crate) struct Postponed {
     /// The number of the first command whose reply a new message need not wait for.
     until: u64,
-    /// Each message with that number, and its size.
-    queue: VecDeque<(u64, Value, usize)>,
+    queue: VecDeque<WaitingMessage>,
+    /// The size of all messages in `queue`.
+    bytes: usize,
+}
+
+struct WaitingMessage {
+    /// The number of the first command whose reply it need not wait for.
+    until: u64,
+    message: Value,
     bytes: usize,
 }
 
@@ -45,16 +52,18 @@ impl Postponed {
             return Some(message);
         }
         self.bytes += bytes;
-        self.queue.push_back((self.until, message, bytes));
+        self.queue.push_back(WaitingMessage { until: self.until, message, bytes });
         None
     }
 
     /// The next message that is due after `answered` commands, with its size.
     #[inline]
     pub(super) fn pop(&mut self, answered: u64) -> Option<(Value, usize)> {
-        let (_, message, bytes) = self.queue.pop_front_if(|(until, ..)| *until <= answered)?;
+        let WaitingMessage { message, bytes, .. } =
+            self.queue.pop_front_if(|first| first.until <= answered)?;
         self.bytes -= bytes;
         if self.queue.is_empty() {
+            debug_assert_eq!(self.bytes, 0, "only queued messages are counted");
             self.queue.shrink_to(4);
         }
         Some((message, bytes))

@@ -116,13 +116,16 @@ impl RdbTransfer {
         if connection.is_at_eof {
             connection.close_after_replies();
         } else if !transfer.unsent.is_empty() {
-            connection.output.push_raw(transfer.unsent.split_to(transfer.unsent.len().min(PIECE_BYTES)));
+            let piece = transfer.unsent.split_to(transfer.unsent.len().min(PIECE_BYTES));
+            connection.output.push_raw(piece);
         } else if transfer.is_encoded {
-            connection.output.push_raw(std::mem::take(&mut transfer.delimiter).into());
+            let delimiter = std::mem::take(&mut transfer.delimiter);
+            connection.output.push_raw(delimiter.into());
             connection.close_after_replies();
         } else if transfer.encoder.is_some() {
             return Some(backup_command(&[b"BACKUP", b"READ"]));
         } else {
+            // A worker has the encoder, and its result schedules the connection.
             return None;
         }
         clients.touch(id);

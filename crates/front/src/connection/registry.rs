@@ -23,7 +23,7 @@ use crate::platform::Platform;
 use crate::statistics::Statistics;
 use crate::statistics::command_log::Measures;
 use crate::traffic::Observed;
-use crate::traffic::hotkeys::HotKeys;
+use crate::traffic::hotkeys::{Cost, HotKeys};
 use crate::traffic::recorder::Profiler;
 
 const INDEX_BITS: u32 = 16;
@@ -195,12 +195,12 @@ impl Clients {
     }
 
     pub(super) fn remove(&mut self, id: SessionId) -> Option<Box<Connection>> {
-        self.in_flight_bytes -= self.get(id)?.in_flight_bytes();
-        let usage = self.get(id)?.usage;
-        self.usage.replace(&usage, &Usage::default());
+        let connection = self.table.get_mut(index_of(id))?.take_if(|connection| connection.id == id)?;
+        self.in_flight_bytes -= connection.in_flight_bytes();
+        self.usage.replace(&connection.usage, &Usage::default());
         self.monitors.retain(|monitor| *monitor != id);
         self.free.push(index_of(id));
-        self.table[index_of(id)].take()
+        Some(connection)
     }
 
     /// Counts a connection's memory again.
@@ -216,7 +216,9 @@ impl Clients {
 
     /// Frees a connection's spare buffers.
     pub(crate) fn shrink(&mut self, id: SessionId) {
-        self.get_mut(id).into_iter().for_each(Connection::shrink);
+        if let Some(connection) = self.get_mut(id) {
+            connection.shrink();
+        }
         self.account(id);
     }
 
@@ -240,11 +242,14 @@ impl Clients {
     /// Shows a command that is about to run to the profile and to `HOTKEYS`.
     #[inline(always)]
     pub(crate) fn observe(&mut self, id: SessionId, command: &Command) {
-        let sample = find(&mut self.table, id).filter(|_| self.profiler.is_on).and_then(|connection| {
-            let is_queued = connection.transaction.is_some();
-            let settings = &mut connection.profile;
-            self.profiler.record(command, settings.database, is_queued, &mut settings.trail)
-        });
+        let sample = match find(&mut self.table, id) {
+            Some(connection) if self.profiler.is_on => {
+                let is_queued = connection.transaction.is_some();
+                let settings = &mut connection.profile;
+                self.profiler.record(command, settings.database, is_queued, &mut settings.trail)
+            }
+            _ => None,
+        };
         let tracked = if self.hotkeys.is_active() { self.hotkeys.begin(command) } else { None };
         self.observed = match (sample, tracked) {
             // This saves a call of the destructor.
@@ -273,12 +278,8 @@ impl Clients {
         let Request { id: command, started_ns, is_timed, ticket, .. } = request;
         let text = &request.text[..];
         let observed = request.observed.as_deref();
-        self.finish(
-            id,
-            Answered { id: command, text, started_ns, is_timed, observed, ticket },
-            has_failed,
-            follow_up,
-        );
+        let answered = Answered { id: command, text, started_ns, is_timed, observed, ticket };
+        self.finish(id, answered, has_failed, follow_up);
     }
 
     /// Counts the command that the connection has just answered, and has the reply sent.
@@ -307,7 +308,9 @@ impl Clients {
         if let Some(ticket) = request.ticket {
             self.scheduler.complete(ticket, (!has_failed).then_some(elapsed_ns));
         }
-        let measures = [elapsed_ns / 1_000, request.text.len() as u64, connection.last_reply_bytes as u64];
+        let request_bytes = request.text.len() as u64;
+        let reply_bytes = connection.last_reply_bytes as u64;
+        let measures = [elapsed_ns / 1_000, request_bytes, reply_bytes];
         if self.statistics.command_logs.wants(measures) {
             self.statistics.command_logs.record(
                 &loggable_text(request.id, request.text),
@@ -318,12 +321,12 @@ impl Clients {
             );
         }
         if let Some(sample) = request.observed.and_then(|observed| observed.sample) {
-            self.profiler
-                .record_size(sample, connection.last_reply_bytes.saturating_sub(output::FRAMING_BYTES));
+            let value_bytes = connection.last_reply_bytes.saturating_sub(output::FRAMING_BYTES);
+            self.profiler.record_size(sample, value_bytes);
         }
         if self.hotkeys.is_active() {
             let tracked = request.observed.and_then(|observed| observed.tracked.as_ref());
-            self.hotkeys.finish(tracked, [elapsed_ns, measures[1] + measures[2]]);
+            self.hotkeys.finish(tracked, Cost { ns: elapsed_ns, bytes: request_bytes + reply_bytes });
         }
         let has_invalidations = !connection.invalidations.is_empty();
         let is_touched = connection.is_touched;
@@ -430,14 +433,18 @@ impl Clients {
 
     pub(crate) fn unpause(&mut self) {
         if self.pause.take().is_some() {
-            self.ids().into_iter().for_each(|id| self.schedule(id));
+            for id in self.ids() {
+                self.schedule(id);
+            }
         }
     }
 
     /// Has the commands that were held back dispatched again. O(connections).
     pub(crate) fn resume_held(&mut self) {
         let held: Vec<SessionId> = self.iter().filter(|c| c.held.is_some()).map(|c| c.id).collect();
-        held.into_iter().for_each(|id| self.schedule(id));
+        for id in held {
+            self.schedule(id);
+        }
     }
 
     /// Whether `CLIENT PAUSE` holds this connection's next command.

@@ -95,8 +95,11 @@ fn encode_inline(arguments: &Arguments) -> Bytes {
 
 /// A request as the slow log may show it.
 pub(super) fn loggable_text(id: CommandId, text: &[u8]) -> Cow<'_, [u8]> {
-    match table::by_id(id).is_some_and(may_hold_secret) {
-        true => reparse(text).map_or_else(Vec::new, |command| resp_text(&redacted(&command)).into()).into(),
-        false => text.into(),
+    if !table::by_id(id).is_some_and(may_hold_secret) {
+        return Cow::Borrowed(text);
+    }
+    match reparse(text) {
+        Some(command) => Cow::Owned(resp_text(&redacted(&command)).into()),
+        None => Cow::Borrowed(&[]),
     }
 }

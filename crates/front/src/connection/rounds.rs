@@ -98,7 +98,8 @@ impl Rounds {
     }
 
     fn hold_member(&mut self, connection: &mut Connection, now_ns: u64) -> bool {
-        if std::mem::take(&mut connection.membership.is_released) {
+        if connection.membership.is_released {
+            connection.membership.is_released = false;
             return false;
         }
         if connection.input.len() > 0 || connection.is_at_eof {
@@ -116,7 +117,9 @@ impl Rounds {
     }
 
     fn stop_awaiting(&mut self, membership: &mut Membership, now_ns: u64) {
-        if membership.awaited_in.take() == Some(self.epoch) {
+        let awaited_in = membership.awaited_in.take();
+        // A miss has reset the count, so it includes no connection of an earlier epoch.
+        if awaited_in == Some(self.epoch) {
             self.awaited -= 1;
             if let Some(wait) = &mut self.wait {
                 wait.progress_ns = now_ns;
@@ -127,13 +130,16 @@ impl Rounds {
     /// Schedules the waiting connections ahead of all others, if their round is complete or overdue. Returns their number.
     #[inline]
     pub(crate) fn release(&mut self, clients: &mut Clients) -> usize {
+        debug_assert_eq!(self.wait.is_some(), !self.held.is_empty(), "held writes have a deadline");
         let Some(wait) = &self.wait else { return 0 };
-        if self.awaited == 0 || self.held.len() >= CONNECTIONS_MAX || self.held_bytes >= BYTES_MAX {
+        let is_complete =
+            self.awaited == 0 || self.held.len() >= CONNECTIONS_MAX || self.held_bytes >= BYTES_MAX;
+        if is_complete {
             self.backoff.on_complete_batch();
         } else if clients.now_ns >= wait.deadline_ns() {
             let pause_ns = self.backoff.on_miss();
             self.paused_until_ns = clients.now_ns + pause_ns;
-            self.epoch = self.epoch + 1;
+            self.epoch += 1;
             self.awaited = 0;
         } else {
             return 0;
@@ -141,6 +147,7 @@ impl Rounds {
         self.wait = None;
         self.held_bytes = 0;
         let count = self.held.len();
+        // Each goes to the front, so the reverse order keeps that of their arrival.
         for id in self.held.drain(..).rev() {
             if let Some(connection) = clients.get_mut(id) {
                 connection.membership.is_released = true;
@@ -177,7 +184,8 @@ impl Rounds {
         while let Some((id, is_frequent)) = self.writers.pop() {
             let Some(connection) = clients.get_mut(id).filter(|it| it.in_flight() > 0) else { continue };
             connection.membership.written_ns = Some(now_ns);
-            if is_frequent && connection.membership.awaited_in.replace(self.epoch) != Some(self.epoch) {
+            if is_frequent && connection.membership.awaited_in != Some(self.epoch) {
+                connection.membership.awaited_in = Some(self.epoch);
                 self.awaited += 1;
             }
         }

@@ -62,16 +62,20 @@ impl Connection {
     /// Drops all replies from now on.
     pub(super) fn discard_output(&mut self) {
         self.is_broken = true;
-        std::mem::take(&mut self.output).discard(&mut self.garbage);
+        let output = std::mem::take(&mut self.output);
+        output.discard(&mut self.garbage);
     }
 
     /// What takes long to free of a connection that is closed.
     pub(super) fn take_all_garbage(&mut self) -> Garbage {
         self.discard_output();
         if self.answered_bytes > 0 {
-            self.garbage.push(Box::new(std::mem::take(&mut self.slots)));
+            let slots = std::mem::take(&mut self.slots);
+            self.garbage.push(Box::new(slots));
         }
-        self.garbage.extend(self.rdb_transfer.take().map(|transfer| transfer as Box<dyn Send>));
+        if let Some(transfer) = self.rdb_transfer.take() {
+            self.garbage.push(transfer);
+        }
         std::mem::take(&mut self.garbage)
     }
 

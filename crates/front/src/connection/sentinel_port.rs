@@ -39,6 +39,7 @@ impl Subscriptions {
                 "a connection to the Sentinel port has at most {SUBSCRIPTIONS_MAX} subscriptions of {NAME_BYTES_MAX} bytes"
             )));
         }
+        // Without a name, the command ends all subscriptions of its kind.
         if names.is_empty() {
             names.extend(self.of_kind(is_pattern).iter().cloned());
         }
@@ -47,14 +48,16 @@ impl Subscriptions {
         if names.is_empty() {
             return Ok(vec![confirmation(Value::Null, self.len())]);
         }
-        let confirmations = names.into_iter().map(|name| {
-            match adds {
-                true => self.of_kind(is_pattern).insert(name.clone()),
-                false => self.of_kind(is_pattern).remove(&name),
-            };
-            confirmation(Value::Bulk(name), self.len())
-        });
-        Ok(confirmations.collect())
+        let mut confirmations = Vec::with_capacity(names.len());
+        for name in names {
+            if adds {
+                self.of_kind(is_pattern).insert(name.clone());
+            } else {
+                self.of_kind(is_pattern).remove(&name);
+            }
+            confirmations.push(confirmation(Value::Bulk(name), self.len()));
+        }
+        Ok(confirmations)
     }
 }
 
@@ -73,8 +76,9 @@ pub(crate) fn refusal(command: &Command) -> Option<ErrorReply> {
         ("client", subcommand) => matches!(subcommand, "setname" | "getname" | "setinfo" | "id" | "info"),
         _ => false,
     };
+    if is_served {
+        return None;
+    }
     let name = spec.name.replace('|', " ");
-    (!is_served).then(|| {
-        ErrorReply::err(format!("unknown command '{name}': this port serves only Sentinel discovery"))
-    })
+    Some(ErrorReply::err(format!("unknown command '{name}': this port serves only Sentinel discovery")))
 }

@@ -46,8 +46,9 @@ impl Connection {
             let weight = weight(commands, bytes);
             return Some(Demand { tenant, keyspace_rate: 0, user_rate: 0, weight, may_shed: false });
         }
-        self.standing.transaction = Some(demand?.tenant);
-        Some(Demand { weight: 0, ..demand? })
+        let demand = demand?;
+        self.standing.transaction = Some(demand.tenant);
+        Some(Demand { weight: 0, ..demand })
     }
 }
 
@@ -95,7 +96,11 @@ impl Clients {
     pub(crate) fn resume(&mut self) -> Option<SessionId> {
         loop {
             let id = self.scheduler.resume(self.now_ns)?;
-            if self.get_mut(id).is_some_and(|connection| std::mem::take(&mut connection.standing.is_queued)) {
+            // The scheduler may still name a connection that has closed, or has dropped its command.
+            if let Some(connection) = self.get_mut(id)
+                && connection.standing.is_queued
+            {
+                connection.standing.is_queued = false;
                 return Some(id);
             }
         }
@@ -103,6 +108,7 @@ impl Clients {
 
     /// When a queued connection needs a batch, unless [`Clients::has_work`] already covers that.
     pub(crate) fn resume_at_ns(&self) -> u64 {
-        Some(self.scheduler.next_turn_ns()).filter(|at_ns| *at_ns > self.now_ns).unwrap_or(u64::MAX)
+        let at_ns = self.scheduler.next_turn_ns();
+        if at_ns > self.now_ns { at_ns } else { u64::MAX }
     }
 }

@@ -47,8 +47,10 @@ impl Transaction {
         }
         self.step_bytes = bytes;
         self.count(command);
-        if class == Class::Select {
-            self.database = command.selected_database().ok().or(self.database);
+        if class == Class::Select
+            && let Ok(database) = command.selected_database()
+        {
+            self.database = Some(database);
         }
         true
     }

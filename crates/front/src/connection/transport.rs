@@ -4,7 +4,6 @@ use std::any::Any;
 
 use keypact_node::SessionId;
 
-use super::Connection;
 use super::input::{Input, ReadBuffer};
 use super::output::Output;
 use super::registry::Clients;
@@ -120,7 +119,9 @@ impl Clients {
 
     /// Nothing will reach the client any more.
     pub fn on_broken(&mut self, id: SessionId) {
-        self.get_mut(id).into_iter().for_each(Connection::discard_output);
+        if let Some(connection) = self.get_mut(id) {
+            connection.discard_output();
+        }
         self.on_writable(id, false);
     }
 }

@@ -11,8 +11,8 @@ use keypact_node::{Node, SessionId};
 
 use crate::access::login::{Certainty, Login};
 use crate::access::{Access, describes_node, is_served_while_joining};
-use crate::connection::Connection;
 use crate::connection::profile::Profile;
+use crate::connection::{ArrivedInput, Connection};
 use crate::host::Host;
 use crate::users::permissions::check;
 use crate::users::{Knowledge, Users};
@@ -149,7 +149,9 @@ impl CatalogGuard {
         self.provisional.retain(|id| clients.get(*id).is_some());
         let mut waiting = std::mem::take(&mut clients.awaiting_catalog);
         waiting.retain(|id, _| clients.get(*id).is_some());
-        waiting.keys().for_each(|id| clients.schedule(*id));
+        for id in waiting.keys() {
+            clients.schedule(*id);
+        }
         if !is_leased {
             clients.awaiting_catalog = waiting;
         } else if !CatalogCheck(&host.node).has_only_round_trips() {
@@ -200,31 +202,17 @@ impl CatalogGuard {
     }
 
     fn judge_by_lease(&mut self, host: &mut Host, access: &Access, arrival: Arrival<'_>) -> Passage {
-        let Arrival { id, command, login, at_ns, .. } = arrival;
+        let Arrival { id, command, login, .. } = arrival;
         let passage = self.ask_node(host, arrival);
         if !arrival.trusts_users(&host.node) {
             return passage;
         }
-        if self.provisional.remove(&id) {
+        let was_provisional = self.provisional.remove(&id);
+        if was_provisional {
             access.confirm_account(host, id);
         }
         if login == Some(Login::Denied) {
-            // The lease may be from before a pause, so it cannot stand in for a round trip that never came.
-            let lacks_round_trip =
-                arrival.needs_round_trip && CatalogCheck(&host.node).confirmed_ns() < Some(at_ns);
-            let certainty = match Certainty::of(&host.node, &access.users, at_ns) {
-                Certainty::Final if lacks_round_trip => Certainty::Awaited,
-                certainty => certainty,
-            };
-            return match certainty {
-                Certainty::Final => Passage::Run,
-                Certainty::Awaited if !self.is_overdue(host, arrival) => Passage::Wait,
-                Certainty::Awaited | Certainty::Lacking => {
-                    // The right password would have been accepted, so guesses must not go unnoticed.
-                    host.world.clients.statistics.counters.failed_logins += 1;
-                    Passage::Dismiss
-                }
-            };
+            return self.judge_denied_login(host, access, arrival);
         }
         // A command that is going to be denied has nothing to wait for.
         let connection = host.world.clients.current(id);
@@ -238,6 +226,26 @@ impl CatalogGuard {
         passage
     }
 
+    /// Lets a login fail only if the users that deny it are certainly current.
+    fn judge_denied_login(&self, host: &mut Host, access: &Access, arrival: Arrival<'_>) -> Passage {
+        // The lease may be from before a pause, so it cannot stand in for a round trip that never came.
+        let lacks_round_trip =
+            arrival.needs_round_trip && CatalogCheck(&host.node).confirmed_ns() < Some(arrival.at_ns);
+        let certainty = match Certainty::of(&host.node, &access.users, arrival.at_ns) {
+            Certainty::Final if lacks_round_trip => Certainty::Awaited,
+            certainty => certainty,
+        };
+        match certainty {
+            Certainty::Final => Passage::Run,
+            Certainty::Awaited if !self.is_overdue(host, arrival) => Passage::Wait,
+            Certainty::Awaited | Certainty::Lacking => {
+                // The right password would have been accepted, so guesses must not go unnoticed.
+                host.world.clients.statistics.counters.failed_logins += 1;
+                Passage::Dismiss
+            }
+        }
+    }
+
     /// Here `default` looks open unless the node has a password of its own, so only a password that the catalog does not hold counts.
     fn judge_without_users(&self, host: &mut Host, users: &Users, arrival: Arrival<'_>) -> Passage {
         let Arrival { id, command, login, at_ns, .. } = arrival;
@@ -245,7 +253,7 @@ impl CatalogGuard {
         let is_unfounded = users.knowledge == Knowledge::Unfounded;
         // This counts from the node's start, or each command of a pipeline would wait anew.
         let expects_founding = is_unfounded && now_ns < self.started_ns + host.node.config().hold_ms * MS;
-        if login > Some(Login::Configured) {
+        if matches!(login, Some(Login::Accepted | Login::Denied)) {
             let is_overdue =
                 self.is_overdue(host, arrival) || (!expects_founding && now_ns >= at_ns + FIRST_USERS_NS);
             return if is_overdue { Passage::Dismiss } else { Passage::Wait };
@@ -304,7 +312,11 @@ fn needs_users(profile: &Profile, knowledge: Knowledge, command: &Command) -> bo
 fn arrival_of_pipeline(connection: &mut Connection, now_ns: u64) -> u64 {
     let received_bytes = connection.totals.input_bytes;
     let parsed_bytes = received_bytes.saturating_sub(connection.input.len() as u64);
-    let known = connection.arrived_input.filter(|(bytes, _)| parsed_bytes <= *bytes);
-    let (_, arrived_ns) = *connection.arrived_input.insert(known.unwrap_or((received_bytes, now_ns)));
-    arrived_ns
+    if let Some(known) = connection.arrived_input
+        && parsed_bytes <= known.bytes
+    {
+        return known.at_ns;
+    }
+    connection.arrived_input = Some(ArrivedInput { bytes: received_bytes, at_ns: now_ns });
+    now_ns
 }

@@ -116,7 +116,8 @@ impl Front {
         while !budget.is_spent(self.host.world.clients.now_ns)
             && let Some(id) = self.host.world.clients.resume()
         {
-            if self.dispatch_connection(id, &mut budget) {
+            let has_finished = self.dispatch_connection(id, &mut budget);
+            if has_finished {
                 intake::after_dispatch(&mut self.host, id);
             } else {
                 self.host.world.clients.schedule(id);
@@ -137,7 +138,8 @@ impl Front {
                 continue;
             }
             connection.is_scheduled = false;
-            if !self.dispatch_connection(id, &mut budget) {
+            let has_finished = self.dispatch_connection(id, &mut budget);
+            if !has_finished {
                 return self.host.world.clients.schedule(id);
             }
             intake::after_dispatch(&mut self.host, id);
@@ -156,6 +158,7 @@ impl Front {
             let Some(connection) = clients.get_mut(id) else { return true };
             connection.prepare_dispatch(&self.intake.limits);
             connection.is_waiting = connection.phase != Phase::Closing;
+            // A held command is tried once in a turn. If it is held again, it still has to wait.
             if !connection.is_waiting
                 || !connection.can_dispatch(&self.intake.limits, all_bytes)
                 || (connection.held.is_some() && !is_first)
@@ -166,6 +169,7 @@ impl Front {
                 return false;
             }
             is_first = false;
+            // The first test spares the common case the cost of moving a command.
             if (connection.held.is_some() || connection.standing.deferred.is_some())
                 && let Some(command) = connection.held.take().or_else(|| connection.standing.deferred.take())
             {
@@ -212,16 +216,14 @@ impl Front {
         let mut started = None;
         if let Ok(command) = &mut parsed
             && self.classes.is_fast(command)
-            && (*is_plain
-                .get_or_insert_with(|| self.catalog_guard.is_bypassed() && plain::is_plain(&self.host, id))
-                || (self.catalog_guard.is_lease_enough(&self.host, id, command)
-                    && plain::is_plain(&self.host, id)))
+            && self.takes_short_path(id, command, is_plain)
         {
             started = plain::start(&mut self.host, id, command);
         }
         match started {
             Some(Started::Answered) => return,
-            Some(_) => {}
+            Some(Started::Admitted | Started::Denied(_)) => {}
+            // A command on the general path may change the connection.
             None => *is_plain = None,
         }
         match parsed {
@@ -232,6 +234,16 @@ impl Front {
             },
             Err(error) => self.reject(id, error, is_select),
         }
+    }
+
+    /// Whether a fast command may take the short path. It fills `is_plain` if that is empty.
+    #[inline(always)]
+    fn takes_short_path(&self, id: SessionId, command: &Command, is_plain: &mut Option<bool>) -> bool {
+        let decide = || self.catalog_guard.is_bypassed() && plain::is_plain(&self.host, id);
+        let applies_to_burst = *is_plain.get_or_insert_with(decide);
+        applies_to_burst
+            || (self.catalog_guard.is_lease_enough(&self.host, id, command)
+                && plain::is_plain(&self.host, id))
     }
 
     /// Whether a server command waits for an election or for a replica. A client that has left is answered at once, so that its
@@ -452,6 +464,7 @@ impl Front {
                 continue;
             };
             let Some((seq, follow_up)) = connection.awaited.take() else {
+                // This is a message that `Clients::push` has queued behind the awaited reply.
                 self.host.world.push_to_client(id, value);
                 continue;
             };
@@ -469,10 +482,14 @@ impl Front {
                 FollowUp::None | FollowUp::Blocking | FollowUp::Cancelled | FollowUp::HideKeys => {}
                 FollowUp::Select(database) => finish_select(&mut connection.profile, database, &value),
                 FollowUp::Subscription => refresh_subscribed(&mut self.host, id),
-                FollowUp::Multi => connection.transaction.insert(Box::default()).is_refused = !value.is_ok(),
+                FollowUp::Multi => {
+                    let transaction = connection.transaction.insert(Box::default());
+                    transaction.is_refused = !value.is_ok();
+                }
                 FollowUp::Exec => {
                     connection.transaction = None;
-                    value = self.host.node.take_exec_remainder(id).run(value, &mut Steps::new(self, id));
+                    let remainder = self.host.node.take_exec_remainder(id);
+                    value = remainder.run(value, &mut Steps::new(self, id));
                 }
                 FollowUp::RdbTransfer => {
                     let World { clients, driver, .. } = &mut self.host.world;

@@ -154,7 +154,9 @@ impl Front {
         let input = Input::new(resp_limits(&self.host.node, false));
         let now_ns = self.host.platform.now_ns();
         let mut connection = Connection::new(transport, addresses, input, now_ns);
-        connection.profile.sentinel = (port == Port::Sentinel).then(Box::default);
+        if port == Port::Sentinel {
+            connection.profile.sentinel = Some(Box::default());
+        }
         let clients = &mut self.host.world.clients;
         let id = clients.insert(connection);
         clients.statistics.counters.connections += 1;
@@ -166,7 +168,7 @@ impl Front {
         id
     }
 
-    /// Runs one batch. `durable` says how far the log is durable, if that has changed.
+    /// Runs one batch. `durable` is how far the log is durable, if that has changed.
     ///
     /// # Errors
     /// The node has failed, for this reason. Nothing more may be acknowledged.
@@ -222,7 +224,8 @@ impl Front {
             self.host.world.driver.submit_log();
         }
         self.host.node.end_batch(self.host.context, &mut self.host.world);
-        if self.follow_users() {
+        let has_new_work = self.follow_users();
+        if has_new_work {
             self.host.node.end_batch(self.host.context, &mut self.host.world);
         }
         let Host { node, world, inbox, .. } = &mut self.host;
@@ -247,7 +250,8 @@ impl Front {
         host.world.driver.write_to_peers(&mut host.inbox);
         self.intake.write(host);
         if !host.world.clients.garbage.is_empty() {
-            host.world.driver.discard(Box::new(std::mem::take(&mut host.world.clients.garbage)));
+            let garbage = std::mem::take(&mut host.world.clients.garbage);
+            host.world.driver.discard(Box::new(garbage));
         }
     }
 

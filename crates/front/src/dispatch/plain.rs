@@ -72,7 +72,10 @@ pub(super) fn start(host: &mut Host, id: SessionId, command: &mut Command) -> Op
     let Some(reply) = node.read_now(id, command, *context) else { return Some(Started::Admitted) };
     world.send_early(id);
     let clients = &mut world.clients;
-    let has_failed = matches!(&reply, ReadReply::Value(value) if clients.statistics.count_reply(value));
+    let has_failed = match &reply {
+        ReadReply::Value(value) => clients.statistics.count_reply(value),
+        _ => false,
+    };
     clients.current(id).answer_read(reply);
     let observed = clients.observed.take();
     let request = Answered {

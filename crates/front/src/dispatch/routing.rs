@@ -11,7 +11,7 @@ use keypact_resp::{ErrorReply, Value};
 use postcard::from_bytes;
 
 use super::Front;
-use crate::commands::cluster_clients::{self, Asked, Audience, Request, Tally};
+use crate::commands::cluster_clients::{self, Asked, Audience, Executed, Request, Tally};
 use crate::commands::config::Config;
 use crate::commands::tasks::{Caller, Task};
 use crate::commands::{
@@ -29,7 +29,7 @@ use crate::sentinel::port::change_subscriptions;
 use crate::statistics::latency;
 use crate::text::{Reply, argument, copy, integer, keyword, unsupported, verbatim};
 
-fn later(outcome: Result<Outcome, ErrorReply>) -> Outcome {
+fn or_error_reply(outcome: Result<Outcome, ErrorReply>) -> Outcome {
     outcome.unwrap_or_else(|error| Outcome::Reply(error.into()))
 }
 
@@ -85,29 +85,35 @@ impl Front {
                 Ok(Value::ok())
             }
             (name, _) if name.ends_with("subscribe") => change_subscriptions(&mut host.world, id, command),
-            ("acl", subcommand) => return later(acl::execute(host, access, id, subcommand, command)),
+            ("acl", subcommand) => {
+                return or_error_reply(acl::execute(host, access, id, subcommand, command));
+            }
             ("metrics", _) => Ok(verbatim(Box::new(Report::of(&self.sources())).encode())),
-            ("client", "tracking") => return later(tracking::switch(host, id, command)),
+            ("client", "tracking") => return or_error_reply(tracking::switch(host, id, command)),
             ("client", "getredir") => Ok(Value::Integer(description::redirect(&host.node, id))),
             ("client", "trackinginfo") => Ok(tracking::info(host, id)),
-            ("client", "list" | "kill" | "unblock") => return later(self.execute_on_clients(id, command)),
-            ("keyspace" | "hotkeys", _) => {
-                return later(execute_profile(host, setup.options.standalone, id, command));
+            ("client", "list" | "kill" | "unblock") => {
+                return or_error_reply(self.execute_on_clients(id, command));
             }
-            ("save", _) => return later(tasks.saves.save()),
-            ("shutdown", _) => return later(self.execute_shutdown(command)),
+            ("keyspace" | "hotkeys", _) => {
+                return or_error_reply(execute_profile(host, setup.options.standalone, id, command));
+            }
+            ("save", _) => return or_error_reply(tasks.saves.save()),
+            ("shutdown", _) => return or_error_reply(self.execute_shutdown(command)),
             ("bgsave", _) => tasks.saves.bgsave(host, command, stopping.awaits_save()),
             ("bgrewriteaof", _) => tasks.saves.bgrewriteaof(host),
             ("lastsave", _) => Ok(integer(tasks.saves.last_saved_seconds)),
             ("memory", subcommand) => memory::execute(host, &setup.options, subcommand, command),
-            ("client", "pause" | "unpause") | ("config", "resetstat") => {
-                return later(run_repeated(host, command).map(|()| repeat_at_siblings(host, command)));
-            }
+            ("client", "pause" | "unpause") | ("config", "resetstat") => match run_repeated(host, command) {
+                Ok(()) => return repeat_at_siblings(host, command),
+                Err(error) => Err(error),
+            },
             ("client", subcommand) => clients::execute(host, id, subcommand, command),
             ("config", "get") => Ok(Config { host, setup, access, cores }.get(id, command)),
             ("config", "set") => match (Config { host, setup, access, cores }).set(id, command) {
                 Ok(Some(command)) => return Outcome::Delegate(command),
-                result => return later(result.map(|_| repeat_at_siblings(host, command))),
+                Ok(None) => return repeat_at_siblings(host, command),
+                Err(error) => Err(error),
             },
             ("info", _) => Ok(verbatim(info::info(&self.sources(), id, command))),
             ("role", _) => Ok(info::role(&self.sources(), id)),
@@ -145,14 +151,14 @@ impl Front {
 
     fn execute_on_own_clients(&mut self, id: SessionId, command: &Command) -> Reply {
         let (request, finish) = Request::parse(&self.access.users, command)?;
-        let (tally, closes_caller) = self.run_client_request(&request, Some(id));
+        let Executed { tally, closes_caller } = self.run_client_request(&request, Some(id));
         if closes_caller {
             self.host.world.clients.current(id).close_after_replies();
         }
         finish(tally)
     }
 
-    fn run_client_request(&mut self, request: &Request<'_>, caller: Option<SessionId>) -> (Tally, bool) {
+    fn run_client_request(&mut self, request: &Request<'_>, caller: Option<SessionId>) -> Executed {
         let result = request.run(&mut self.host, caller);
         if matches!(request, Request::Kill(_)) {
             // The node learns of it at once, so that a blocked victim takes nothing from the caller's next command.
@@ -169,8 +175,9 @@ impl Front {
             Task::Shutdown(stop) => self.stopping.start(host, tasks, caller, stop),
             Task::Redirect(request) => self.redirects.start(host, caller, *request),
             Task::Repeat(command) => {
-                let asked = Asked::send(host, &command, Audience::Siblings.live_peers(host).collect());
-                tasks.queries.insert(host, asked, caller, |_| Ok(Value::ok()), Default::default());
+                let siblings = Audience::Siblings.live_peers(host).collect();
+                let asked = Asked::send(host, &command, siblings);
+                tasks.queries.insert(host, asked, caller, |_| Ok(Value::ok()), Executed::default());
             }
             Task::Clients(command, audience) => {
                 let (request, finish) =
@@ -263,23 +270,34 @@ impl Front {
         }
     }
 
+    /// Runs a command that a client has sent to another node.
+    fn run_for_peer(&mut self, command: &Command) -> Tally {
+        if !Request::covers(command) {
+            // The sender has checked it.
+            let _ = run_repeated(&mut self.host, command);
+            return Tally::default();
+        }
+        match Request::parse(&self.access.users, command) {
+            Ok((request, _)) => self.run_client_request(&request, None).tally,
+            // A user that this node does not know yet has no connections here.
+            Err(_) => Tally::default(),
+        }
+    }
+
     fn receive_client_request(&mut self, from: NodeId, message: cluster_clients::Message) {
         match message {
             cluster_clients::Message::Run { id, words } => {
-                let command = Command::from_parts(&words.iter().map(Vec::as_slice).collect::<Vec<_>>()).ok();
-                if let Some(command) = command.as_ref().filter(|command| !Request::covers(command)) {
-                    // The sender has checked it.
-                    let _ = run_repeated(&mut self.host, command);
-                    return Tally::default().send(&mut self.host, from, id);
-                }
-                // A user that this node does not know yet has no connections here.
-                let request =
-                    command.as_ref().and_then(|command| Request::parse(&self.access.users, command).ok());
-                let tally = request.map(|(request, _)| self.run_client_request(&request, None).0);
-                tally.unwrap_or_default().send(&mut self.host, from, id);
+                let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+                let tally = match Command::from_parts(&words) {
+                    Ok(command) => self.run_for_peer(&command),
+                    Err(_) => Tally::default(),
+                };
+                tally.send(&mut self.host, from, id);
             }
             cluster_clients::Message::Part { id, tally, is_last } => {
-                if self.tasks.queries.add_part(from, id, tally, is_last, self.host.context.now_ns) {
+                let now_ns = self.host.context.now_ns;
+                let has_peer_finished = self.tasks.queries.add_part(from, id, tally, is_last, now_ns);
+                if has_peer_finished {
                     self.host.poll_timer.poll_soon();
                 }
             }

@@ -149,7 +149,8 @@ impl PlannedStop {
     /// Gives away this node's leaderships. Returns whether no transfer is in flight.
     fn transfer(&mut self, host: &mut Host) -> bool {
         let is_transferring = host.node.transfer_leadership(host.context, &mut host.world);
-        if std::mem::replace(&mut self.is_transferring, is_transferring) {
+        let was_transferring = std::mem::replace(&mut self.is_transferring, is_transferring);
+        if was_transferring {
             let round_trip_ns = regions::longest_round_trip(&host.node).as_nanos() as u64;
             self.redirect_until_ns = host.context.now_ns + REDIRECT_NS + round_trip_ns;
         }

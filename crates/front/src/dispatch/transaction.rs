@@ -40,7 +40,8 @@ pub(super) fn dispatch(front: &mut Front, id: SessionId, mut command: Command, c
             if !is_allowed_in_transaction(&command) {
                 return front.reject(id, ErrorReply::err("Command not allowed inside a transaction"), false);
             }
-            if !transaction.add_step(&command, class) {
+            let fits = transaction.add_step(&command, class);
+            if !fits {
                 return front.reject(id, ErrorReply::err("the transaction is too large"), is_select);
             }
             if matches!(class, Class::Immediate | Class::Server) {
@@ -136,7 +137,8 @@ impl FrontEnd for Steps<'_> {
     fn observe(&mut self, command: &Command, reply: &Value) {
         let host = &mut self.front.host;
         if self.front.classes.of(command) == Class::Select {
-            finish_select(&mut host.world.clients.current(self.id).profile, database_of(command), reply);
+            let profile = &mut host.world.clients.current(self.id).profile;
+            finish_select(profile, database_of(command), reply);
         } else {
             refresh_subscribed(host, self.id);
         }

@@ -4,6 +4,8 @@
 //! the component that sends it. `dispatch/routing.rs` gives each to that component when it arrives.
 
 use bytes::Bytes;
+use keypact_node::internal::Feature;
+use keypact_node::internal::sorted::SortedSet;
 use keypact_node::{PeerFrame, Traffic};
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
@@ -56,12 +58,16 @@ impl MessageKind {
 impl Host {
     pub(crate) fn send(&mut self, to: NodeId, kind: MessageKind, body: &impl Serialize) {
         let bytes = kind.encode(body);
-        self.node.members().send_to_peer(
-            to,
-            kind.traffic(bytes.len()),
-            PeerFrame::for_driver(bytes),
-            &mut self.world,
-        );
+        let traffic = kind.traffic(bytes.len());
+        self.node.members().send_to_peer(to, traffic, PeerFrame::for_driver(bytes), &mut self.world);
+    }
+
+    /// The live peers, or none unless the cluster supports `feature`.
+    pub(crate) fn peers_supporting(&self, feature: Feature) -> SortedSet<NodeId> {
+        if !self.node.supports(feature) {
+            return SortedSet::new();
+        }
+        self.node.members().live_peers().collect()
     }
 
     /// Sends to all live peers.

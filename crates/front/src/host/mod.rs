@@ -49,7 +49,8 @@ impl Host {
 
     /// Drops a client's connection with its unsent replies. The node learns of it with the next events.
     pub(crate) fn close(&mut self, id: SessionId) {
-        if self.world.clients.close(id) && !NodeBug::ClosedConnectionKeepsMemory.is_planted() {
+        let was_open = self.world.clients.close(id);
+        if was_open && !NodeBug::ClosedConnectionKeepsMemory.is_planted() {
             self.inbox.push(Event::SessionClosed(id));
         }
     }

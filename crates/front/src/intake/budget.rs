@@ -26,7 +26,8 @@ use crate::setup::Options;
 /// The unread replies that a client may have while the share is exceeded.
 const MIN_OUTPUT_BYTES: usize = 64 << 10;
 /// A small connection is never paused or disconnected. The more connections there are, the lower in this range its size is.
-const SMALL_BYTES: (usize, usize) = (4 << 10, 64 << 10);
+const SMALL_BYTES_MIN: usize = 4 << 10;
+const SMALL_BYTES_MAX: usize = 64 << 10;
 /// A client that has neither sent nor read for this long is idle.
 const IDLE_NS: u64 = 1_000_000_000;
 /// A client that has sent this much while none of its commands can run is not reading either.
@@ -92,21 +93,27 @@ impl Intake {
         let share = size(budget.clients);
         let buffered = host.world.clients.usage.buffered;
         self.limits.all_in_flight_bytes = configured.all_in_flight_bytes.min(share);
-        self.limits.output_bytes =
-            configured.output_bytes.min(if buffered > share { MIN_OUTPUT_BYTES } else { share });
+        let output_bytes = if buffered > share { MIN_OUTPUT_BYTES } else { share };
+        self.limits.output_bytes = configured.output_bytes.min(output_bytes);
         // The tracking table keeps to an eighth of the budget by itself, a little later if that has just shrunk.
         let tracking_bytes = host.node.tracking_bytes().min(size(budget.total / 8));
-        self.pressure.relieve(host, &self.claims, size(budget.total / 2) - tracking_bytes, share / 2);
+        let limit_bytes = size(budget.total / 2) - tracking_bytes;
+        let anonymous_bytes = share / 2;
+        self.pressure.relieve(host, &self.claims, limit_bytes, anonymous_bytes);
         host.node.set_client_bytes(host.world.clients.used_bytes() + tracking_bytes);
     }
 
     /// When a batch is needed for the clients that wait for memory.
     pub(crate) fn memory_wake_at_ns(&self, host: &Host) -> u64 {
         let clients = &host.world.clients;
-        match self.pressure.is_pausing || clients.large_replies.has_waiters() || !self.claims.is_empty() {
-            true if clients.can_admit_read() => host.context.now_ns,
-            true => host.context.now_ns + SEARCH_INTERVAL_NS,
-            false => u64::MAX,
+        let has_waiters =
+            self.pressure.is_pausing || clients.large_replies.has_waiters() || !self.claims.is_empty();
+        if !has_waiters {
+            u64::MAX
+        } else if clients.can_admit_read() {
+            host.context.now_ns
+        } else {
+            host.context.now_ns + SEARCH_INTERVAL_NS
         }
     }
 }
@@ -132,7 +139,8 @@ impl Pressure {
         if (is_short || clients.usage.anonymous > anonymous_bytes)
             && (now_ns >= self.next_search_ns || clients.used_bytes() >= self.next_search_bytes)
         {
-            let small_bytes = (limit_bytes / 4 / clients.len().max(1)).clamp(SMALL_BYTES.0, SMALL_BYTES.1);
+            let small_bytes =
+                (limit_bytes / 4 / clients.len().max(1)).clamp(SMALL_BYTES_MIN, SMALL_BYTES_MAX);
             self.search(host, claims, Bounds { limit_bytes, anonymous_bytes, small_bytes });
             self.next_search_ns = now_ns + SEARCH_INTERVAL_NS;
             self.next_search_bytes = host.world.clients.used_bytes() + limit_bytes / 8;
@@ -144,7 +152,8 @@ impl Pressure {
             pause_senders(clients, now_ns, |_| None);
             host.node.set_congested(false);
         }
-        if clients.admit_waiting_reads() {
+        let has_admitted = clients.admit_waiting_reads();
+        if has_admitted {
             self.short_since_ns = None;
         }
     }
@@ -160,11 +169,13 @@ impl Pressure {
             }
         }
         let excess = clients.usage.anonymous.saturating_sub(bounds.anonymous_bytes);
-        Victims::among(clients, bounds, |c| c.usage.anonymous).close(host, excess, "have not authenticated");
+        let anonymous = Victims::among(clients, bounds, |c| c.usage.anonymous);
+        anonymous.close(host, excess, "have not authenticated");
         let Some(since_ns) = self.short_since_ns else { return };
         let short_ns = now_ns.saturating_sub(since_ns);
         let replies = &host.world.clients.large_replies;
-        close_hoarders(host, bounds, if short_ns >= READ_WAIT_NS { replies.needed_bytes() } else { 0 });
+        let needed_bytes = if short_ns >= READ_WAIT_NS { replies.needed_bytes() } else { 0 };
+        close_hoarders(host, bounds, needed_bytes);
         if short_ns >= self.patience_ns {
             self.short_since_ns = None;
             end_stall(host, bounds);
@@ -236,11 +247,8 @@ fn close_hoarders(host: &mut Host, bounds: Bounds, needed_bytes: usize) {
     let limit_bytes = bounds.limit_bytes;
     let excess = |host: &Host| (host.world.clients.used_bytes() + needed_bytes).saturating_sub(limit_bytes);
     let unread = |c: &Connection| if c.is_not_reading(now_ns) { c.usage.held() } else { 0 };
-    Victims::among(&host.world.clients, bounds, unread).close(
-        host,
-        excess(host),
-        "do not read their replies",
-    );
+    let not_reading = Victims::among(&host.world.clients, bounds, unread);
+    not_reading.close(host, excess(host), "do not read their replies");
 
     // An idle subscriber must not pay for a burst of large writes, so idle clients may keep half of the limit.
     let retained = |c: &Connection| if c.is_dormant(now_ns) { c.retained_bytes() } else { 0 };
@@ -263,9 +271,14 @@ fn end_stall(host: &mut Host, bounds: Bounds) {
         || clients.iter().any(|c| c.is_readable && c.is_paused_for_memory() && !c.input.awaits_claim())
         || (is_congested(clients, bounds)
             && (host.node.figures().jobs.waiting > 0 || clients.iter().any(awaits_reply)));
+    if !has_waiters {
+        return;
+    }
     // Spare capacity does not count: a paused sender may have more of it than the one that it waits for.
     let size = |c: &Connection| c.retained_bytes() + c.output_bytes();
-    if has_waiters && !Victims::among(clients, bounds, size).close(host, 1, "keep others waiting") {
+    // Freeing a single byte takes exactly one victim, the largest.
+    let has_closed = Victims::among(clients, bounds, size).close(host, 1, "keep others waiting");
+    if !has_closed {
         host.world.clients.admit_first_read();
     }
 }

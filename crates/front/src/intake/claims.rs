@@ -44,6 +44,7 @@ const ENTRY_BYTES: usize = PLAIN_VALUE_BYTES + (64 << 10);
 
 /// How many times a node may hold a write at once. `tests/e2e/test_large_traffic.py` sends the largest that each number admits.
 fn copies(name: &[u8], connection: &Connection, node: &Node) -> u64 {
+    const TRANSACTION_COPIES: u64 = 1;
     const FEED_COPIES: u64 = 3;
     let is_any = |names: &[&str]| names.iter().any(|other| name.eq_ignore_ascii_case(other.as_bytes()));
     let own = if is_any(&["set"]) {
@@ -61,7 +62,9 @@ fn copies(name: &[u8], connection: &Connection, node: &Node) -> u64 {
     let key = connection.input.upcoming_key().filter(|_| !is_in_transaction && has_sole_key(name));
     let has_own_feed = key.and_then(|key| node.catalog().key_has_feed(connection.next_database(), key));
     let has_feed = has_own_feed.unwrap_or_else(|| node.catalog().has_feed());
-    own + u64::from(is_in_transaction) + if has_feed { FEED_COPIES } else { 0 }
+    let for_transaction = if is_in_transaction { TRANSACTION_COPIES } else { 0 };
+    let for_feed = if has_feed { FEED_COPIES } else { 0 };
+    own + for_transaction + for_feed
 }
 
 /// The largest claim that fits beside a node's data.
@@ -88,7 +91,8 @@ fn awaits_budget(node: &Node, bytes: u64, waited_ns: u64) -> bool {
     // Checkpoints leave some of the logs, so a larger claim would wait in vain.
     let fits = used_bytes + bytes.min(limit_bytes / 2) <= limit_bytes;
     let is_checkpointing = report.log_bytes + report.snapshot_bytes > report.budget.logs / 3;
-    !fits && waited_ns < if is_checkpointing { CHECKPOINT_PATIENCE_NS } else { PATIENCE_NS }
+    let patience_ns = if is_checkpointing { CHECKPOINT_PATIENCE_NS } else { PATIENCE_NS };
+    !fits && waited_ns < patience_ns
 }
 
 /// What a server tells its peers.
@@ -117,6 +121,11 @@ struct Claim {
 }
 
 impl Claim {
+    /// Whether it already grants `bytes` to the connection's next command.
+    fn covers(&self, connection: &Connection, bytes: u64) -> bool {
+        self.granted_ns.is_some() && bytes <= self.bytes && self.seq == connection.next_seq()
+    }
+
     /// Whether its client has yet to send the rest of the command or transaction.
     fn is_open(&self, connection: &Connection) -> bool {
         self.seq == connection.next_seq() || (self.is_for_transaction && connection.transaction.is_some())
@@ -150,13 +159,12 @@ impl Claims {
     /// Decides whether more of a connection's large command is read.
     pub(super) fn admit(&mut self, host: &mut Host, id: SessionId) -> Admission {
         let clients = &mut host.world.clients;
-        let announced = clients.get(id).and_then(|connection| {
-            let (name, length) = connection.input.announced()?;
-            let is_claimed = length >= OFFLOAD_BYTES && takes_large_values(name);
-            is_claimed.then(|| (length, copies(name, connection, &host.node)))
-        });
-        let Some((length, copies)) = announced else { return Admission::Unclaimed };
-        let connection = clients.current(id);
+        let Some(connection) = clients.get_mut(id) else { return Admission::Unclaimed };
+        let Some((name, length)) = connection.input.announced() else { return Admission::Unclaimed };
+        if length < OFFLOAD_BYTES || !takes_large_values(name) {
+            return Admission::Unclaimed;
+        }
+        let copies = copies(name, connection, &host.node);
         let admission = self.request(connection, length, copies, &host.node, host.context.now_ns);
         if matches!(admission, Admission::Granted(_)) {
             connection.pause_above_bytes = None;
@@ -269,15 +277,10 @@ impl Claims {
         self.forget_silent_peers(now_ns);
         let total = length + connection.queued().map_or(0, |(_, bytes)| bytes);
         let bytes = total as u64 * copies;
-        let open = self.own.iter().rfind(|(_, claim)| claim.session == connection.id);
-        let ticket = match open.filter(|(_, claim)| claim.is_open(connection)) {
-            Some((_, claim))
-                if claim.granted_ns.is_some()
-                    && bytes <= claim.bytes
-                    && claim.seq == connection.next_seq() =>
-            {
-                return Admission::Granted(length);
-            }
+        let latest = self.own.iter().rfind(|(_, claim)| claim.session == connection.id);
+        let ticket = match latest.filter(|(_, claim)| claim.is_open(connection)) {
+            Some((_, claim)) if claim.covers(connection, bytes) => return Admission::Granted(length),
+            // A claim that grows keeps its place in the order.
             Some((ticket, _)) => *ticket,
             None => self.clock + 1,
         };
@@ -289,16 +292,22 @@ impl Claims {
         self.clock = self.clock.max(ticket);
         let old = self.own.remove(&ticket);
         let is_announced = is_huge || !always_fits(node, bytes);
-        let claim = Claim {
+        let mut claim = Claim {
             session: connection.id,
             seq: connection.next_seq(),
             is_for_transaction: connection.transaction.is_some(),
-            bytes: bytes.max(old.as_ref().map_or(0, |old| old.bytes)),
-            created_ns: old.as_ref().map_or(now_ns, |old| old.created_ns),
-            is_huge: is_huge || old.as_ref().is_some_and(|old| old.is_huge),
-            announced_ns: old.as_ref().and_then(|old| old.announced_ns).or(is_announced.then_some(now_ns)),
+            bytes,
+            created_ns: now_ns,
+            is_huge,
+            announced_ns: is_announced.then_some(now_ns),
             granted_ns: None,
         };
+        if let Some(old) = &old {
+            claim.bytes = bytes.max(old.bytes);
+            claim.created_ns = old.created_ns;
+            claim.is_huge |= old.is_huge;
+            claim.announced_ns = old.announced_ns.or(claim.announced_ns);
+        }
         self.own.insert(ticket, claim);
         let local_bytes = self.own.range(..ticket).map(|(_, claim)| claim.bytes).sum();
         if !self.has_turn(ticket, local_bytes, node, now_ns) {
@@ -350,15 +359,17 @@ impl Claims {
     fn end_long_turns(&mut self, host: &mut Host, stall_ns: u64) {
         let sizes =
             || self.own.values().map(|claim| claim.bytes).chain(self.remote().map(|(_, bytes)| bytes));
-        if sizes().nth(1).is_none() || sizes().fold(0, u64::saturating_add) <= self.shared_bytes(&host.node) {
+        let has_several = sizes().nth(1).is_some();
+        if !has_several || sizes().fold(0, u64::saturating_add) <= self.shared_bytes(&host.node) {
             return;
         }
         let now_ns = host.context.now_ns;
         self.own.retain(|_, claim| {
             let Some(connection) = host.world.clients.get(claim.session) else { return false };
-            let Some(granted_ns) = claim.granted_ns.filter(|_| claim.is_open(connection)) else {
+            let Some(granted_ns) = claim.granted_ns else { return true };
+            if !claim.is_open(connection) {
                 return true;
-            };
+            }
             if !claim.is_huge {
                 return now_ns < granted_ns + TURN_NS;
             }

@@ -28,30 +28,33 @@ pub(crate) fn sweep(host: &mut Host, setup: &Setup, ids: &[SessionId], now_ns: u
         let connection = host.world.clients.current(id);
         let is_held_up =
             unread_bytes >= setup.options.limits.output_bytes || connection.phase == Phase::Closing;
-        let patience_ms = match unread_bytes > setup.options.limits.output_bytes_max {
-            true => setup.options.client_stall_ms.min(OVER_MAXIMUM_MS),
-            false => setup.options.client_stall_ms,
+        let patience_ms = if unread_bytes > setup.options.limits.output_bytes_max {
+            setup.options.client_stall_ms.min(OVER_MAXIMUM_MS)
+        } else {
+            setup.options.client_stall_ms
         };
-        if connection.is_full && is_held_up && idle_ns / 1_000_000 >= patience_ms {
+        let is_stalled = idle_ns / 1_000_000 >= patience_ms;
+        if connection.is_full && is_held_up && is_stalled {
             tracing::warn!(client = %connection.address, unread_bytes, idle_ms = patience_ms, "closing a client: it does not read its replies");
             host.world.clients.statistics.counters.output_limit_disconnections += 1;
             host.close(id);
-        } else if connection.is_at_eof
-            && connection.is_in_blocking_command()
-            && idle_ns / 1_000_000 >= patience_ms
-        {
+        } else if connection.is_at_eof && connection.is_in_blocking_command() && is_stalled {
             // `WAIT` cannot be cancelled, and may have no timeout.
             host.close(id);
-        } else if (1..=idle_ns / 1_000_000_000).contains(&setup.tunables.idle_timeout_seconds)
-            && !(connection.is_waiting
-                || connection.awaits_turn()
-                || connection.profile.is_subscribed
-                || connection.profile.is_monitor)
-        {
+        } else if has_timed_out(connection, idle_ns, setup.tunables.idle_timeout_seconds) {
             connection.close_after_replies();
             host.world.clients.touch(id);
         }
     }
+}
+
+/// Whether the parameter `timeout` closes the connection. It is off at 0, and spares clients that wait for the server.
+fn has_timed_out(connection: &Connection, idle_ns: u64, timeout_seconds: u64) -> bool {
+    let awaits_server = connection.is_waiting
+        || connection.awaits_turn()
+        || connection.profile.is_subscribed
+        || connection.profile.is_monitor;
+    timeout_seconds > 0 && idle_ns / 1_000_000_000 >= timeout_seconds && !awaits_server
 }
 
 /// Stops taking commands, and returns whether all that were taken are answered. With `finish_pipelines`, a connection in the
@@ -105,10 +108,10 @@ pub(super) fn review_abandoned(host: &mut Host, id: SessionId) {
 }
 
 fn awaits_quota(host: &Host, connection: &Connection) -> bool {
-    let Some(command) = connection.standing.deferred.as_ref().filter(|_| connection.standing.is_queued)
-    else {
+    if !connection.standing.is_queued {
         return false;
-    };
+    }
+    let Some(command) = &connection.standing.deferred else { return false };
     let Some(account) = &connection.profile.account else { return false };
     let demand =
         host.node.catalog().demand(connection.next_database(), command, account.id, account.user.rate());

@@ -22,11 +22,11 @@ fn check(account: Arc<Account>, database: u8, arguments: &Arguments) -> Option<V
     let command = Command::parse(arguments.clone()).ok()?;
     // Commands without keys have exceptions that only the main thread knows.
     let has_keys = command.keys().next().is_some();
-    (has_keys && arguments.len() >= CHECKED_ARGUMENTS_MIN).then(|| Verdict {
-        result: check_permissions(&account, DatabaseSet::of(database), &command, b""),
-        account,
-        database,
-    })
+    if !has_keys || arguments.len() < CHECKED_ARGUMENTS_MIN {
+        return None;
+    }
+    let result = check_permissions(&account, DatabaseSet::of(database), &command, b"");
+    Some(Verdict { account, database, result })
 }
 
 /// Gives a worker the new chunks of the connection's [announced](Input::announced) command, once there is memory for it.
@@ -47,14 +47,15 @@ pub(crate) fn parse(host: &mut Host, claims: &mut Claims, id: SessionId) {
     };
     connection.input.set_awaits_claim(false);
     let Some(mut input) = connection.input.lend() else { return };
-    let account = connection.profile.account.clone().filter(|_| connection.profile.is_restricted);
+    let account = if connection.profile.is_restricted { connection.profile.account.clone() } else { None };
     let database = connection.next_database();
     driver.run(Box::new(move || {
         input.reserve(reserved_bytes);
         let result = input.finish_command().transpose();
-        let arguments = result.as_ref().and_then(|result| result.as_ref().ok());
-        let verdict =
-            account.zip(arguments).and_then(|(account, arguments)| check(account, database, arguments));
+        let verdict = match (account, &result) {
+            (Some(account), Some(Ok(arguments))) => check(account, database, arguments),
+            _ => None,
+        };
         WorkResult::Parsed(Box::new(Parsed { id, input, result, verdict }))
     }));
 }

@@ -103,6 +103,7 @@ impl Intake {
             Ok(bytes @ 1..) => {
                 connection.totals.input_bytes += bytes as u64;
                 connection.active_ns = now_ns;
+                // A read that fills the buffer may have left more. After a hang-up, reading must find the end.
                 connection.is_readable =
                     connection.has_hung_up || buffer.bytes.capacity() == buffer.bytes.len();
             }
@@ -174,7 +175,9 @@ impl Intake {
         host.world.clients.touched = touched;
         // Those that the budget did not reach go first next time.
         unfinished.sort_by_key(|(was_served, _)| *was_served);
-        unfinished.into_iter().for_each(|(_, id)| host.world.clients.touch(id));
+        for (_, id) in unfinished {
+            host.world.clients.touch(id);
+        }
     }
 }
 
@@ -203,7 +206,11 @@ pub(super) fn after_dispatch(host: &mut Host, id: SessionId) {
 /// Ends the wait of a blocked client that has left or has to leave, so that it takes nothing.
 fn cancel_wait(host: &mut Host, id: SessionId) {
     let connection = host.world.clients.current(id);
-    if connection.is_in_blocking_command() && host.node.unblock(id, false, host.context, &mut host.world) {
+    if !connection.is_in_blocking_command() {
+        return;
+    }
+    let was_blocked = host.node.unblock(id, false, host.context, &mut host.world);
+    if was_blocked {
         host.world.clients.current(id).mark_wait_cancelled();
     }
 }

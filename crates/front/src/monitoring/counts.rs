@@ -35,7 +35,9 @@ impl Count for Log2 {
 
 impl<K: Ord + Clone, V: Count> Count for SortedMap<K, V> {
     fn add(&mut self, other: &Self) {
-        other.iter().for_each(|(name, more)| self.entry(name.clone()).or_default().add(more));
+        for (name, more) in other {
+            self.entry(name.clone()).or_default().add(more);
+        }
     }
 
     fn since(&self, before: &Self) -> Self {

@@ -68,7 +68,8 @@ impl Day {
             if tier.totals.ns + SECOND_NS / 2 < tier.step_ns {
                 continue;
             }
-            if tier.samples.len() as u64 == tier.minutes * 60 * SECOND_NS / tier.step_ns {
+            let capacity = tier.minutes * 60 * SECOND_NS / tier.step_ns;
+            if tier.samples.len() as u64 == capacity {
                 tier.samples.pop_front();
             }
             tier.samples.push_back((now_ns, tier.current(sample)));
@@ -82,7 +83,8 @@ impl Day {
     pub(super) fn past(&self, minutes: u64, now_ns: u64) -> Past {
         let [.., longest] = &self.tiers;
         let tier = self.tiers.iter().find(|tier| tier.minutes >= minutes).unwrap_or(longest);
-        let running = (tier.totals.ns > 0).then(|| (self.latest.0, tier.current(&self.latest.1)));
+        let (latest_ns, latest) = &self.latest;
+        let running = (tier.totals.ns > 0).then(|| (*latest_ns, tier.current(latest)));
         let aged =
             |(end_ns, data): (u64, Sample)| Aged { age_ms: now_ns.saturating_sub(end_ns) / 1_000_000, data };
         Past {

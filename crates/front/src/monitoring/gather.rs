@@ -62,16 +62,16 @@ pub fn start(
         return;
     }
     let feature = question.feature();
-    let awaited: SortedSet<NodeId> =
-        host.node.members().live_peers().filter(|_| host.node.supports(feature)).collect();
+    let awaited = host.peers_supporting(feature);
     // Random, so that an answer to an earlier process matches nothing.
     let id = host.platform.random_number();
     for &peer in &awaited {
         host.send(peer, MessageKind::Reports, &Message::Ask { id, question: question.clone() });
     }
-    let reports = [(host.node.id().0, reports::answer(host, monitoring, question))].into();
-    let pending =
-        Pending { answer, reports, awaited, feature, deadline_ns: host.platform.now_ns() + PATIENCE_NS };
+    let own = reports::answer(host, monitoring, question);
+    let reports = [(host.node.id().0, own)].into();
+    let deadline_ns = host.platform.now_ns() + PATIENCE_NS;
+    let pending = Pending { answer, reports, awaited, feature, deadline_ns };
     monitoring.gathering.0.insert(id, pending);
     monitoring.gathering.finish(host);
 }
@@ -83,9 +83,9 @@ pub(crate) fn receive(host: &mut Host, monitoring: &mut Monitoring, from: NodeId
             host.send(from, MessageKind::Reports, &Message::Answer { id, report });
         }
         Message::Answer { id, report } => {
-            if let Some(pending) = monitoring.gathering.0.get_mut(&id)
-                && pending.awaited.remove(&from)
-            {
+            let Some(pending) = monitoring.gathering.0.get_mut(&id) else { return };
+            let was_awaited = pending.awaited.remove(&from);
+            if was_awaited {
                 pending.reports.insert(from.0, report);
                 monitoring.gathering.finish(host);
             }

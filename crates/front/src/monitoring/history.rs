@@ -112,26 +112,22 @@ impl History {
 
     /// Undoes [`History::take_memory`].
     pub(crate) fn with_memory(mut self, memory: Vec<Option<MemoryUses>>) -> History {
-        self.samples.iter_mut().zip(memory).for_each(|(entry, uses)| entry.data.memory = uses);
+        for (entry, uses) in self.samples.iter_mut().zip(memory) {
+            entry.data.memory = uses;
+        }
         self
     }
 
     /// Appends what is new in a peer's history. Adding `skew_ms`, with wrapping, converts its times to the local clock.
     pub(super) fn merge(&mut self, other: History, skew_ms: u64) {
         let new = other.after(self.sequence);
-        for entry in new.samples {
-            push(
-                &mut self.samples,
-                Entry { time_ms: entry.time_ms.wrapping_add(skew_ms), ..entry },
-                SAMPLES_MAX,
-            );
+        for mut entry in new.samples {
+            entry.time_ms = entry.time_ms.wrapping_add(skew_ms);
+            push(&mut self.samples, entry, SAMPLES_MAX);
         }
-        for entry in new.events {
-            push(
-                &mut self.events,
-                Entry { time_ms: entry.time_ms.wrapping_add(skew_ms), ..entry },
-                EVENTS_MAX,
-            );
+        for mut entry in new.events {
+            entry.time_ms = entry.time_ms.wrapping_add(skew_ms);
+            push(&mut self.events, entry, EVENTS_MAX);
         }
         // This falls if the peer restarted with its clock set back.
         self.sequence = new.sequence;

@@ -144,9 +144,8 @@ impl Monitoring {
     pub fn overview(&mut self, host: &mut Host, cursors: &BTreeMap<u64, u64>) -> Overview {
         let mut status = host.node.status();
         // Their samples count the commands and connections of their clients.
-        status
-            .nodes
-            .extend(host.node.members().gateways().into_iter().filter(|gateway| gateway.id != status.node));
+        let gateways = host.node.members().gateways();
+        status.nodes.extend(gateways.into_iter().filter(|gateway| gateway.id != status.node));
         self.peers.retain(|id, _| status.nodes.iter().any(|node| node.id == id.0));
         let now_ns = host.platform.now_ns();
         if host.node.supports(Feature::Keyspaces) && now_ns >= self.polled_ns + POLL_INTERVAL_NS {
@@ -156,24 +155,21 @@ impl Monitoring {
                 host.send(NodeId(peer.id), MessageKind::Poll, &after);
             }
         }
+        let members = host.node.members();
         let nodes = status.nodes.into_iter().map(|node| {
-            let history =
-                if node.id == status.node { Some(&self.own) } else { self.peers.get(&NodeId(node.id)) };
+            let id = NodeId(node.id);
+            let history = if node.id == status.node { Some(&self.own) } else { self.peers.get(&id) };
             let cursor = cursors.get(&node.id).copied().unwrap_or(0);
-            let history = history.map(|history| history.after(cursor)).unwrap_or_default();
-            let region = host.node.members().region_of(NodeId(node.id)).to_owned();
-            let edge = host.node.members().is_edge(NodeId(node.id));
-            let gateway = host.node.members().is_gateway(NodeId(node.id));
             NodeOverview {
                 id: node.id,
                 address: node.resp,
                 alive: node.alive,
-                host: host.node.members().host_of(NodeId(node.id)).to_owned(),
-                core: host.node.members().core_of(NodeId(node.id)).map(|core| core.number),
-                region,
-                edge,
-                gateway,
-                history,
+                host: members.host_of(id).to_owned(),
+                core: members.core_of(id).map(|core| core.number),
+                region: members.region_of(id).to_owned(),
+                edge: members.is_edge(id),
+                gateway: members.is_gateway(id),
+                history: history.map(|history| history.after(cursor)).unwrap_or_default(),
             }
         });
         Overview {

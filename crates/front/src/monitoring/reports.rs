@@ -107,18 +107,17 @@ fn slow_log(host: &mut Host) -> SlowLog {
     let get = Command::from_parts(&[b"SLOWLOG", b"GET", SLOW_COMMANDS_MAX]).expect("it is in the table");
     let reply = logs.execute("get", &get).expect("its arguments are valid");
     let mut bytes = 0;
-    let entries = json::items(reply)
-        .into_iter()
-        .filter_map(|entry| serde_json::from_value::<SlowEntry>(json::from_reply(&entry)).ok())
-        .take_while(|(.., words, _, name)| {
-            bytes += name.len() + words.iter().map(String::len).sum::<usize>();
-            bytes <= SLOW_BYTES_MAX
-        });
-    SlowLog {
-        now_ms: host.platform.wall_ms(),
-        threshold_us: logs.0[command_log::SLOW].threshold,
-        entries: entries.collect(),
+    let mut entries = Vec::new();
+    for item in json::items(reply) {
+        let Ok(entry) = serde_json::from_value::<SlowEntry>(json::from_reply(&item)) else { continue };
+        let (.., words, _, name) = &entry;
+        bytes += name.len() + words.iter().map(String::len).sum::<usize>();
+        if bytes > SLOW_BYTES_MAX {
+            break;
+        }
+        entries.push(entry);
     }
+    SlowLog { now_ms: host.platform.wall_ms(), threshold_us: logs.0[command_log::SLOW].threshold, entries }
 }
 
 /// O(connections).
@@ -128,7 +127,7 @@ fn client_list(host: &Host, text: &str) -> ClientList {
     let matches = |it: &&Connection| {
         has(&it.profile.name)
             || has(it.profile.user_name())
-            || has(&it.library.0)
+            || has(&it.library_name)
             || has(it.address.to_string().as_bytes())
     };
     let mut found: Vec<&Connection> = host.world.clients.iter().filter(matches).collect();
@@ -144,7 +143,7 @@ fn client_list(host: &Host, text: &str) -> ClientList {
         address: it.address.to_string(),
         name: label(&it.profile.name),
         user: label(it.profile.user_name()),
-        library: format!("{} {}", label(&it.library.0), label(&it.library.1)).trim().to_owned(),
+        library: format!("{} {}", label(&it.library_name), label(&it.library_version)).trim().to_owned(),
         flags: description::flags(host, it),
         database: it.profile.database,
         age_s: seconds_since(it.created_ns),

@@ -12,7 +12,7 @@ use crate::figures::Sources;
 use crate::figures::memory::MemoryUses;
 use crate::figures::readings::Readings;
 use crate::host::Host;
-use crate::platform::Platform;
+use crate::platform::{Platform, ProcessUsage};
 use crate::statistics::histogram::Log2;
 use crate::text::json;
 
@@ -139,6 +139,11 @@ fn live_lag(replica: &ReplicaReport, node: &Node) -> u64 {
     peers().filter(|peer| members.is_alive(NodeId(peer.node))).map(|peer| peer.lag).max().unwrap_or(0)
 }
 
+/// The CPU time of the process, or 0 if the system does not report it.
+fn cpu_ns(usage: Option<ProcessUsage>) -> u64 {
+    usage.map_or(0, |usage| ((usage.user_seconds + usage.system_seconds) * 1e9) as u64)
+}
+
 fn leads(replica: &ReplicaReport) -> bool {
     matches!(replica.role, "leader" | "head")
 }
@@ -178,7 +183,7 @@ impl Reading {
             state: Sample::of(&readings, &replicas),
             replicas,
             ns: sources.host.platform.now_ns(),
-            cpu_ns: usage.map_or(0, |usage| ((usage.user_seconds + usage.system_seconds) * 1e9) as u64),
+            cpu_ns: cpu_ns(usage),
             errors: statistics.counters.error_replies,
             data_latency_us: readings.data_latency_us(),
             commands,
@@ -203,9 +208,13 @@ impl Reading {
         let mut requests = self.requests.since(&before.requests);
         // A prefix takes its past requests along when it becomes a keyspace, or stops being one.
         let is_keyspace = |name: &&String| !name.ends_with(":*");
-        if !self.requests.keys().filter(is_keyspace).eq(before.requests.keys().filter(is_keyspace)) {
+        let keyspaces_now = self.requests.keys().filter(is_keyspace);
+        let keyspaces_before = before.requests.keys().filter(is_keyspace);
+        if !keyspaces_now.eq(keyspaces_before) {
             let all = answered(&commands);
-            requests.values_mut().for_each(|count| *count = all.min(*count));
+            for count in requests.values_mut() {
+                *count = all.min(*count);
+            }
         }
         Details { ns: self.ns - before.ns, commands, keyspaces, requests }
     }
@@ -233,8 +242,7 @@ pub(crate) struct Sampler {
 
 impl Sampler {
     pub(super) fn new(platform: &dyn Platform) -> Sampler {
-        let cpu_ns =
-            platform.usage().map_or(0, |usage| ((usage.user_seconds + usage.system_seconds) * 1e9) as u64);
+        let cpu_ns = cpu_ns(platform.usage());
         let previous = Reading { ns: platform.now_ns(), cpu_ns, ..Reading::default() };
         Sampler { previous, recent: VecDeque::new(), keyspaces: SortedMap::new() }
     }
@@ -247,7 +255,9 @@ impl Sampler {
         }
         let details = now.details_since(before);
         let mut keys = KeyCounts::default();
-        details.keyspaces.values().for_each(|counts| keys.add(counts));
+        for counts in details.keyspaces.values() {
+            keys.add(counts);
+        }
         let totals = Totals {
             ns: details.ns,
             cpu_ns: now.cpu_ns.since(&before.cpu_ns),
@@ -273,7 +283,9 @@ impl Sampler {
 
     pub(super) fn recent(&self) -> Details {
         let mut sum = Details::default();
-        self.recent.iter().for_each(|second| sum.add(second));
+        for second in &self.recent {
+            sum.add(second);
+        }
         sum
     }
 

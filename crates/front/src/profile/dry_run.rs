@@ -36,9 +36,12 @@ fn query(host: &mut Host, account: Option<&Arc<Account>>, name: &str) -> Result<
     if account.is_some_and(|account| check(&host.node, account, 0, &command).is_err()) {
         return Err("this user may not run KEYSPACE PROFILE".to_owned());
     }
-    super::parse(host, &command, account.cloned()).map_err(|error| match error.code == "NOPERM" {
-        true => "this user may not read the profile of these keys".to_owned(),
-        false => error.message.into_owned(),
+    super::parse(host, &command, account.cloned()).map_err(|error| {
+        if error.code == "NOPERM" {
+            "this user may not read the profile of these keys".to_owned()
+        } else {
+            error.message.into_owned()
+        }
     })
 }
 
@@ -62,8 +65,8 @@ pub(crate) fn complete(
         change.profile_names().iter().map(|name| query(host, account.as_ref(), name)).collect();
     match queries {
         Ok(queries) => {
-            Check { caller, plan, change, queries: queries.into_iter(), profiles: Vec::new() }
-                .advance(host, gathering);
+            let check = Check { caller, plan, change, queries: queries.into_iter(), profiles: Vec::new() };
+            check.advance(host, gathering);
             None
         }
         Err(cause) => Some(completed(plan, &change, Err(&cause))),

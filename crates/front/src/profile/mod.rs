@@ -121,14 +121,16 @@ pub fn start(host: &mut Host, gathering: &mut Gathering, asker: Asker, query: Qu
     if matches!(asker, Asker::Console(_)) && gathering.pending.len() >= CONSOLE_QUERIES_MAX {
         return;
     }
-    let awaited: SortedSet<NodeId> =
-        host.node.members().live_peers().filter(|_| host.node.supports(Feature::Profiles)).collect();
+    let awaited = host.peers_supporting(Feature::Profiles);
     // Random, so that an answer to an earlier process matches nothing.
     let id = host.platform.random_number();
     for &peer in &awaited {
         host.send(peer, MessageKind::Profiles, &Message::Ask { id, question: query.question.clone() });
     }
-    let answers = answer(host, &query.question).map(|own| (host.node.id(), own)).into_iter().collect();
+    let mut answers = SortedMap::new();
+    if let Some(own) = answer(host, &query.question) {
+        answers.insert(host.node.id(), own);
+    }
     let deadline_ns = host.platform.now_ns() + PATIENCE_NS;
     gathering.pending.insert(id, Pending { asker, query, answers, awaited, deadline_ns });
     host.poll_timer.poll_soon();
@@ -157,18 +159,23 @@ pub(crate) fn receive(host: &mut Host, gathering: &mut Gathering, from: NodeId, 
     match message {
         Message::Ask { id, question } => {
             let mut answer = answer(host, &question);
-            if let Some(answer) = answer.as_mut().filter(|_| !host.node.supports(Feature::CommandSpans)) {
+            if let Some(answer) = &mut answer
+                && !host.node.supports(Feature::CommandSpans)
+            {
                 answer.summary.usage.forget_spans();
             }
             host.send(from, MessageKind::Profiles, &Message::Answer { id, answer });
         }
         Message::Answer { id, answer } => {
-            if let Some(pending) = gathering.pending.get_mut(&id)
-                && pending.awaited.remove(&from)
-            {
-                pending.answers.extend(answer.map(|answer| (from, answer)));
-                host.poll_timer.poll_soon();
+            let Some(pending) = gathering.pending.get_mut(&id) else { return };
+            let was_awaited = pending.awaited.remove(&from);
+            if !was_awaited {
+                return;
             }
+            if let Some(answer) = answer {
+                pending.answers.insert(from, answer);
+            }
+            host.poll_timer.poll_soon();
         }
     }
 }
@@ -207,10 +214,8 @@ fn finish(host: &Host, Pending { query, answers, .. }: &Pending) -> Value {
         Question::Show(_) => {
             let mut profile = reply::profile(&query.name, query.is_keyspace, &members, &query.viewer);
             if let Value::Map(fields) = &mut profile {
-                fields.push((
-                    Value::bulk("indexes"),
-                    indexes::covering(&host.node, &query.name, &query.viewer),
-                ));
+                let indexes = indexes::covering(&host.node, &query.name, &query.viewer);
+                fields.push((Value::bulk("indexes"), indexes));
             }
             profile
         }

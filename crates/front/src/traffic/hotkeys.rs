@@ -31,19 +31,37 @@ struct Settings {
 #[derive(Clone, Copy)]
 struct Moment {
     now_ns: u64,
-    /// Of the process: user and system time.
-    cpu_ms: [u64; 2],
+    /// The CPU time of the process.
+    user_ms: u64,
+    system_ms: u64,
 }
 
 impl Moment {
     fn now(platform: &dyn Platform) -> Moment {
-        let seconds = platform.usage().map_or([0.0; 2], |usage| [usage.user_seconds, usage.system_seconds]);
-        Moment { now_ns: platform.now_ns(), cpu_ms: seconds.map(|seconds| (seconds * 1e3) as u64) }
+        let usage = platform.usage();
+        Moment {
+            now_ns: platform.now_ns(),
+            user_ms: usage.map_or(0, |usage| (usage.user_seconds * 1e3) as u64),
+            system_ms: usage.map_or(0, |usage| (usage.system_seconds * 1e3) as u64),
+        }
     }
 }
 
-/// Nanoseconds and bytes.
-type Cost = [u64; 2];
+/// The time that commands took, and the bytes of their requests and replies.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Cost {
+    pub(crate) ns: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Cost {
+    fn add(&mut self, other: Cost) {
+        self.ns += other.ns;
+        self.bytes += other.bytes;
+    }
+}
+
+type Ranking = Heaviest<256>;
 
 pub(crate) struct Session {
     settings: Settings,
@@ -51,9 +69,14 @@ pub(crate) struct Session {
     start: Moment,
     end: Option<Moment>,
     commands: u64,
-    /// Of all commands, of those in the selected slots, and of those that were also sampled.
-    totals: [Cost; 3],
-    keys: [Heaviest<256>; 2],
+    /// Of all commands.
+    all: Cost,
+    /// Of those in the selected slots.
+    selected: Cost,
+    /// Of those that were also sampled.
+    sampled: Cost,
+    keys_by_ns: Ranking,
+    keys_by_bytes: Ranking,
 }
 
 /// A command in the selected slots, until it is answered.
@@ -84,15 +107,20 @@ impl HotKeys {
     pub(crate) fn begin(&mut self, command: &Command) -> Option<Tracked> {
         let session = self.session.as_mut()?;
         let inner = once::inner(command);
-        let command =
-            Some(inner.as_ref().unwrap_or(command)).filter(|it| it.spec().family() != Family::PubSub)?;
+        let command = inner.as_ref().unwrap_or(command);
+        if command.spec().family() == Family::PubSub {
+            return None;
+        }
         let slots = &session.settings.slots;
         let is_selected = |key: &&[u8]| slots.is_empty() || slots.contains(&Slot::of(key).number());
         let mut keys = command.keys().take(SAMPLED_ARGUMENTS_MAX).filter(is_selected).peekable();
         keys.peek()?;
         session.commands += 1;
         let is_sampled = random_below(session.commands, session.settings.sample_ratio) == 0;
-        let keys = keys.filter(|_| is_sampled).map(|key| key[..key.len().min(KEY_BYTES_MAX)].to_vec());
+        if !is_sampled {
+            return Some(Tracked { keys: Vec::new() });
+        }
+        let keys = keys.map(|key| key[..key.len().min(KEY_BYTES_MAX)].to_vec());
         Some(Tracked { keys: keys.collect() })
     }
 
@@ -100,13 +128,21 @@ impl HotKeys {
     #[cold]
     pub(crate) fn finish(&mut self, tracked: Option<&Tracked>, cost: Cost) {
         let Some(session) = &mut self.session else { return };
-        let keys = tracked.map_or(&[][..], |tracked| &tracked.keys);
-        let applies = [true, tracked.is_some(), !keys.is_empty()];
-        for (total, _) in session.totals.iter_mut().zip(applies).filter(|(_, applies)| *applies) {
-            *total = [total[0] + cost[0], total[1] + cost[1]];
+        session.all.add(cost);
+        let Some(Tracked { keys }) = tracked else { return };
+        session.selected.add(cost);
+        if keys.is_empty() {
+            return;
         }
-        for metric in (0..2).filter(|metric| [session.settings.by_cpu, session.settings.by_net][*metric]) {
-            keys.iter().for_each(|key| _ = session.keys[metric].add(key, cost[metric] / keys.len() as u64));
+        session.sampled.add(cost);
+        let key_count = keys.len() as u64;
+        for key in keys {
+            if session.settings.by_cpu {
+                session.keys_by_ns.add(key, cost.ns / key_count);
+            }
+            if session.settings.by_net {
+                session.keys_by_bytes.add(key, cost.bytes / key_count);
+            }
         }
     }
 
@@ -140,8 +176,11 @@ impl HotKeys {
                     start: Moment::now(&*self.platform),
                     end: None,
                     commands: 0,
-                    totals: Default::default(),
-                    keys: Default::default(),
+                    all: Cost::default(),
+                    selected: Cost::default(),
+                    sampled: Cost::default(),
+                    keys_by_ns: Ranking::default(),
+                    keys_by_bytes: Ranking::default(),
                 }));
                 self.is_active = true;
             }
@@ -167,44 +206,47 @@ impl Session {
         let settings = &self.settings;
         let start = self.start;
         let end = self.end.unwrap_or_else(|| Moment::now(platform));
-        let [all, selected, sampled] = self.totals;
+        let Session { all, selected, sampled, .. } = self;
         let has_slots = !settings.slots.is_empty();
         let is_sampling = has_slots && settings.sample_ratio > 1;
-        let top = |metric: usize, unit: u64| {
-            let counters = self.keys[metric].counters().iter().filter(|it| viewer.sees_key(&it.name));
+        let top = |ranking: &Ranking, unit: u64| {
+            let counters = ranking.counters().iter().filter(|it| viewer.sees_key(&it.name));
             let top = heaviest(counters.map(|it| (&it.name[..], it.weight)), settings.count as usize);
             Value::Array(
                 top.into_iter().flat_map(|(key, sum)| [Value::bulk(key), integer(sum / unit)]).collect(),
             )
         };
-        let cpu_ms = |kind: usize| integer(end.cpu_ms[kind].saturating_sub(start.cpu_ms[kind]));
         let fields = [
             (true, "tracking-active", integer(self.end.is_none().into())),
             (true, "sample-ratio", integer(settings.sample_ratio)),
             (true, "selected-slots", slot_ranges(&settings.slots)),
-            (is_sampling, "sampled-commands-selected-slots-us", integer(sampled[0] / 1_000)),
-            (has_slots, "all-commands-selected-slots-us", integer(selected[0] / 1_000)),
-            (true, "all-commands-all-slots-us", integer(all[0] / 1_000)),
-            (is_sampling, "net-bytes-sampled-commands-selected-slots", integer(sampled[1])),
-            (has_slots, "net-bytes-all-commands-selected-slots", integer(selected[1])),
-            (true, "net-bytes-all-commands-all-slots", integer(all[1])),
+            (is_sampling, "sampled-commands-selected-slots-us", integer(sampled.ns / 1_000)),
+            (has_slots, "all-commands-selected-slots-us", integer(selected.ns / 1_000)),
+            (true, "all-commands-all-slots-us", integer(all.ns / 1_000)),
+            (is_sampling, "net-bytes-sampled-commands-selected-slots", integer(sampled.bytes)),
+            (has_slots, "net-bytes-all-commands-selected-slots", integer(selected.bytes)),
+            (true, "net-bytes-all-commands-all-slots", integer(all.bytes)),
             (true, "collection-start-time-unix-ms", integer(self.started_unix_ms)),
             (true, "collection-duration-ms", integer((end.now_ns - start.now_ns) / 1_000_000)),
-            (settings.by_cpu, "total-cpu-time-user-ms", cpu_ms(0)),
-            (settings.by_cpu, "total-cpu-time-sys-ms", cpu_ms(1)),
-            (settings.by_net, "total-net-bytes", integer(sampled[1])),
-            (settings.by_cpu, "by-cpu-time-us", top(0, 1_000)),
-            (settings.by_net, "by-net-bytes", top(1, 1)),
+            (settings.by_cpu, "total-cpu-time-user-ms", integer(end.user_ms.saturating_sub(start.user_ms))),
+            (
+                settings.by_cpu,
+                "total-cpu-time-sys-ms",
+                integer(end.system_ms.saturating_sub(start.system_ms)),
+            ),
+            (settings.by_net, "total-net-bytes", integer(sampled.bytes)),
+            (settings.by_cpu, "by-cpu-time-us", top(&self.keys_by_ns, 1_000)),
+            (settings.by_net, "by-net-bytes", top(&self.keys_by_bytes, 1)),
         ];
         fields.into_iter().filter(|(is_shown, ..)| *is_shown).map(|(_, name, value)| (name, value)).collect()
     }
 }
 
-/// Each run of slots as its first and last, or as its only one.
+/// Each range of consecutive slots as its first and last, or as its only one.
 fn slot_ranges(slots: &SortedSet<u16>) -> Value {
     let slots: Vec<u64> =
         if slots.is_empty() { (0..SLOTS).collect() } else { slots.iter().map(|it| u64::from(*it)).collect() };
-    let range = |run: &[u64]| match run {
+    let range = |consecutive: &[u64]| match consecutive {
         [first, .., last] => Value::Array(vec![integer(*first), integer(*last)]),
         only => Value::Array(vec![integer(only[0])]),
     };
@@ -213,6 +255,22 @@ fn slot_ranges(slots: &SortedSet<u16>) -> Value {
 
 fn within(word: Option<&[u8]>, min: u64, max: u64, error: &'static str) -> Result<u64, ErrorReply> {
     number(word.ok_or(SYNTAX)?).filter(|it| (min..=max).contains(it)).ok_or(ErrorReply::fixed("ERR", error))
+}
+
+fn parse_slots<'a>(
+    words: &mut impl Iterator<Item = &'a [u8]>,
+    count: u64,
+) -> Result<SortedSet<u16>, ErrorReply> {
+    let mut slots = SortedSet::new();
+    for _ in 0..count {
+        let word = words.next().ok_or(ErrorReply::err("not enough slot numbers provided"))?;
+        let slot = within(Some(word), 0, SLOTS - 1, "Invalid or out of range slot")?;
+        let is_new = slots.insert(slot as u16);
+        if !is_new {
+            return Err(ErrorReply::err("duplicate slot number"));
+        }
+    }
+    Ok(slots)
 }
 
 impl Settings {
@@ -224,10 +282,10 @@ impl Settings {
         }
         let count = within(words.next(), 1, 2, "METRICS count must be > 0 and <= 2")? as usize;
         let metrics: Vec<&[u8]> = words.by_ref().take(count).collect();
+        if metrics.len() < count {
+            return Err(ErrorReply::err("METRICS count does not match number of metric types provided"));
+        }
         let uses = |metric: &str| match metrics.iter().filter(|word| is(word, metric)).count() {
-            _ if metrics.len() < count => {
-                Err(ErrorReply::err("METRICS count does not match number of metric types provided"))
-            }
             2 => Err(ErrorReply::err(format!("METRICS {metric} defined more than once!"))),
             times => Ok(times == 1),
         };
@@ -260,18 +318,8 @@ impl Settings {
             } else if !settings.slots.is_empty() {
                 return Err(ErrorReply::err("SLOTS parameter already specified"));
             } else {
-                for _ in 0..within(value, 1, SLOTS, "SLOTS count must be between 1 and 16384")? {
-                    let word = words.next().ok_or(ErrorReply::err("not enough slot numbers provided"))?;
-                    if !settings.slots.insert(within(
-                        Some(word),
-                        0,
-                        SLOTS - 1,
-                        "Invalid or out of range slot",
-                    )? as u16)
-                    {
-                        return Err(ErrorReply::err("duplicate slot number"));
-                    }
-                }
+                let count = within(value, 1, SLOTS, "SLOTS count must be between 1 and 16384")?;
+                settings.slots = parse_slots(&mut words, count)?;
             }
         }
         Ok(settings)

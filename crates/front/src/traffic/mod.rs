@@ -40,7 +40,8 @@ impl Profiler {
     #[inline]
     pub(crate) fn follow_claims(&mut self, node: &Node) {
         let revision = Some((node.catalog().claims_revision(), IndexName::revision(node)));
-        if std::mem::replace(&mut self.claims_revision, revision) != revision {
+        if self.claims_revision != revision {
+            self.claims_revision = revision;
             let claims = node.catalog().claims();
             self.table.set_claims(claims.homes, &claims.keyspaces);
             self.indexes = indexes::IndexPrefixes::new(node, &claims);
@@ -62,7 +63,8 @@ impl Profiler {
 
     /// The parameter `keypact-profile`. A profile with a gap would miss commands, so each change starts a new one.
     pub(crate) fn switch(&mut self, is_on: bool, now_ns: u64) {
-        if std::mem::replace(&mut self.is_on, is_on) != is_on {
+        if self.is_on != is_on {
+            self.is_on = is_on;
             self.table.reset(None, now_ns);
         }
     }

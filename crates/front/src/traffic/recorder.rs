@@ -6,9 +6,9 @@ use keypact_data::table::{MAX_IDS, TABLE};
 use keypact_data::{Command, Family, Flags, Place, Spec, once};
 
 use super::indexes::IndexPrefixes;
-use super::scope::Scope;
+use super::scope::{DATABASES, Scope};
 use super::table::Table;
-use super::usage::{self, Features, Source, Use, spanning, spans};
+use super::usage::{self, Features, SPANS_ALL, SPANS_NOTHING, Source, Use, spanning, spans};
 
 /// The keys of one command that are looked at. With more, it counts as possible for every prefix.
 const KEYS_MAX: usize = 1 << 16;
@@ -137,13 +137,23 @@ impl Span {
 
     fn add_scope(&mut self, scope: Scope) {
         match self.scopes.binary_search(&scope) {
+            Ok(_) => {}
             Err(at) if self.scopes.len() < SCOPES_MAX => self.scopes.insert(at, scope),
-            found => self.is_truncated |= found.is_err(),
+            Err(_) => self.is_truncated = true,
         }
     }
 
+    /// Adds the scope of a key or prefix, which may get an entry in the table.
+    fn add_key(&mut self, table: &mut Table, database: u8, key: &[u8]) {
+        let (scope, _) = table.resolve_key(database, key);
+        self.add_scope(scope);
+    }
+
     fn add_tag(&mut self, tag: u64) {
-        self.crosses_tags |= *self.tag.get_or_insert(tag) != tag;
+        match self.tag {
+            Some(first) => self.crosses_tags |= first != tag,
+            None => self.tag = Some(tag),
+        }
     }
 
     /// Starts over with a command's keys. Returns the first one's scope and entry, and their number. The tag is left out unless `keeps_tag`.
@@ -157,29 +167,36 @@ impl Span {
         self.clear();
         let mut keys = command.keys();
         let Some(first_key) = keys.next() else { return (None, 0) };
-        let first = table.resolve_key(database, first_key);
-        self.scopes.push(first.0);
-        let mut last = first.0;
+        let (first_scope, first_entry) = table.resolve_key(database, first_key);
+        self.scopes.push(first_scope);
+        let mut last = first_scope;
         let mut count = 1;
         let mut first_tag = None;
         keys.take(KEYS_MAX).for_each(|key| {
             let scope = table.scope_of_key(database, key);
-            if std::mem::replace(&mut last, scope) != scope {
+            if scope != last {
+                last = scope;
                 table.entry_of(scope, key);
                 self.add_scope(scope);
             }
-            self.crosses_tags =
-                self.crosses_tags || tag(key) != *first_tag.get_or_insert_with(|| tag(first_key));
+            if !self.crosses_tags {
+                let first_tag = *first_tag.get_or_insert_with(|| tag(first_key));
+                self.crosses_tags = tag(key) != first_tag;
+            }
             count += 1;
         });
         self.is_truncated |= count > KEYS_MAX;
         self.tag = keeps_tag.then(|| table.hash(tag(first_key)));
-        (Some(first), count)
+        (Some((first_scope, first_entry)), count)
     }
 
     fn add(&mut self, other: &Span) {
-        other.scopes.iter().for_each(|scope| self.add_scope(*scope));
-        other.tag.into_iter().for_each(|tag| self.add_tag(tag));
+        for &scope in &other.scopes {
+            self.add_scope(scope);
+        }
+        if let Some(tag) = other.tag {
+            self.add_tag(tag);
+        }
         self.crosses_tags |= other.crosses_tags;
         self.is_truncated |= other.is_truncated;
     }
@@ -255,7 +272,9 @@ pub(crate) struct Profiler {
 impl Profiler {
     pub(crate) fn new(seed: u64, now_ns: u64) -> Profiler {
         let mut traits = Box::new([Traits::IGNORED; MAX_IDS]);
-        TABLE.iter().for_each(|spec| traits[usize::from(spec.id.0)] = Traits::of(spec));
+        for spec in TABLE.iter() {
+            traits[usize::from(spec.id.0)] = Traits::of(spec);
+        }
         Profiler {
             is_on: true,
             table: Table::new(seed, now_ns),
@@ -292,7 +311,8 @@ impl Profiler {
     #[inline(never)]
     fn record_one_key(&mut self, command: &Command, database: u8, scope: Scope) -> Option<Sample> {
         let entry = self.table.entry_of(scope, command.argument(1).unwrap_or_default());
-        self.table.count((scope, entry), self.traits[usize::from(command.id().0)].use_of(command), false);
+        let used = self.traits[usize::from(command.id().0)].use_of(command);
+        self.table.count((scope, entry), used, false);
         let weight = self.table.next_sample(entry)?;
         self.sample(command, database, Sample { scope, weight })
     }
@@ -306,7 +326,7 @@ impl Profiler {
         is_queued: bool,
         trail: &mut Trail,
     ) -> Option<Sample> {
-        let database = trail.database.filter(|_| is_queued).unwrap_or(database);
+        let database = if is_queued { trail.database.unwrap_or(database) } else { database };
         match (traits.role, is_queued) {
             (Role::OneKey | Role::Keys | Role::Indirect, _) => {
                 return self.record_keys(command, traits, database, is_queued, trail);
@@ -314,20 +334,16 @@ impl Profiler {
             (Role::Search, _) => {
                 self.span.clear();
                 for prefix in self.indexes.read_by(command, database).take(SCOPES_MAX) {
-                    self.span.add_scope(self.table.resolve_key(database, prefix).0);
+                    self.span.add_key(&mut self.table, database, prefix);
                 }
-                let used = Use { options: spans(false, false, false), ..traits.use_of(command) };
+                let used = Use { options: SPANS_NOTHING, ..traits.use_of(command) };
                 self.span.count(&mut self.table, used);
             }
             (Role::Once, _) => {
                 let inner = once::inner(command)?;
-                let sample = self.record_keys(
-                    &inner,
-                    self.traits[usize::from(inner.id().0)],
-                    database,
-                    is_queued,
-                    trail,
-                );
+                let inner_traits = self.traits[usize::from(inner.id().0)];
+                let sample = self.record_keys(&inner, inner_traits, database, is_queued, trail);
+                // The span still has the keys of the inner command.
                 self.span.count(&mut self.table, traits.use_of(command));
                 return sample;
             }
@@ -358,8 +374,9 @@ impl Profiler {
     ) -> Option<Sample> {
         let table = &mut self.table;
         let span = &mut self.span;
-        let (first, count) =
-            span.gather(command, database, table, is_queued || traits.features & usage::WATCH != 0);
+        // Only `EXEC` compares tags across commands.
+        let keeps_tag = is_queued || traits.features & usage::WATCH != 0;
+        let (first, count) = span.gather(command, database, table, keeps_tag);
         let is_indirect = traits.role == Role::Indirect && add_indirect(command, database, table, span);
         if span.scopes.is_empty() {
             span.add_scope(table.scope_of_key(database, b""));
@@ -368,8 +385,7 @@ impl Profiler {
         let has_several = count > 1 || is_indirect;
         // Inside `MULTI` nothing blocks, so such a command only adds its keys to those of the transaction.
         let may_block = used.features & usage::BLOCKING != 0;
-        used.options |=
-            if is_queued && may_block { spans(false, false, false) } else { span.spans(has_several) };
+        used.options |= if is_queued && may_block { SPANS_NOTHING } else { span.spans(has_several) };
         if used.features & usage::SCRIPT != 0 {
             used.features |= span.features(usage::SCRIPT);
         } else if has_several && used.features & usage::WATCH == 0 {
@@ -378,8 +394,10 @@ impl Profiler {
         // Inside `MULTI` these need a database with one partition, like a script that declares no keys.
         if is_queued && matches!(command.spec().name, "keys" | "scan" | "randomkey") {
             used.features |= spanning(usage::UNDECLARED, true, true);
-            used.options |= spans(true, true, true);
-            key_patterns(command).iter().for_each(|it| span.add_scope(table.resolve_key(database, it).0));
+            used.options |= SPANS_ALL;
+            for pattern in key_patterns(command).iter() {
+                span.add_key(table, database, pattern);
+            }
         }
         span.count(table, used);
         if is_queued || used.features & usage::WATCH != 0 {
@@ -387,11 +405,15 @@ impl Profiler {
             trail.transaction.crosses_tags |= command.spec().is_keyspace_wide();
         }
         if traits.source == Source::Write {
-            span.scopes.iter().for_each(|scope| trail.add_written(*scope));
+            for &scope in &span.scopes {
+                trail.add_written(scope);
+            }
         }
         let (scope, entry) = first?;
         let weight = table.next_sample(entry)?;
-        self.sample(command, database, Sample { scope, weight }).filter(|_| !is_queued)
+        let sample = self.sample(command, database, Sample { scope, weight });
+        // The reply to a queued command is `QUEUED`, which shows no size.
+        if is_queued { None } else { sample }
     }
 
     #[cold]
@@ -423,9 +445,9 @@ impl Profiler {
         let span = &mut self.span;
         let undeclared = call.usage.undeclared;
         span.clear();
-        call.usage
-            .prefixes()
-            .for_each(|prefix| span.add_scope(self.table.resolve_key(call.database, prefix).0));
+        for prefix in call.usage.prefixes() {
+            span.add_key(&mut self.table, call.database, prefix);
+        }
         span.is_truncated |= call.usage.is_truncated;
         let mut used = self.traits[usize::from(call.id.0)].to_use(call.id.0, call.usage.options);
         // Nothing blocks inside a script.
@@ -434,33 +456,42 @@ impl Profiler {
             used.features |= spanning(usage::UNDECLARED, undeclared.tag, undeclared.prefix);
             used.options |= spans(true, undeclared.tag, undeclared.prefix);
         }
-        span.count(
-            &mut self.table,
-            Use { source: Source::Script, count: 1 + u64::from(call.repeats), ..used },
-        );
+        used.source = Source::Script;
+        used.count = 1 + u64::from(call.repeats);
+        span.count(&mut self.table, used);
     }
 }
 
 /// Adds what a command of [`Role::Indirect`] concerns beside its keys. Returns whether that makes it a command on several keys.
 fn add_indirect(command: &Command, database: u8, table: &mut Table, span: &mut Span) -> bool {
     let argument = |at| command.argument(at).unwrap_or_default();
-    let mut add = |number: usize, key: usize| {
-        let database = str::from_utf8(argument(number)).ok().and_then(|text| text.parse().ok());
-        database
-            .filter(|it| *it < 16)
-            .map(|it| span.add_scope(table.resolve_key(it, argument(key)).0))
-            .is_some()
+    let database_at = |at| {
+        let number: u8 = str::from_utf8(argument(at)).ok()?.parse().ok()?;
+        (usize::from(number) < DATABASES).then_some(number)
     };
     match command.spec().name {
-        "move" => add(2, 1),
-        "copy" => (3..=4).any(|at| argument(at).eq_ignore_ascii_case(b"DB") && add(at + 1, 2)),
+        "move" => {
+            let Some(target) = database_at(2) else { return false };
+            span.add_key(table, target, argument(1));
+            true
+        }
+        "copy" => {
+            let options = (3..=4).filter(|at| argument(*at).eq_ignore_ascii_case(b"DB"));
+            let Some(target) = options.map(|at| at + 1).find_map(database_at) else { return false };
+            span.add_key(table, target, argument(2));
+            true
+        }
         "keyrange" => {
-            table.keyspace_scope(argument(1)).into_iter().for_each(|scope| span.add_scope(scope));
+            if let Some(scope) = table.keyspace_scope(argument(1)) {
+                span.add_scope(scope);
+            }
             false
         }
         _ => {
             let patterns = command.sort_prefixes();
-            patterns.iter().for_each(|pattern| span.add_scope(table.resolve_key(database, pattern).0));
+            for pattern in patterns.iter() {
+                span.add_key(table, database, pattern);
+            }
             span.crosses_tags |= !patterns.is_empty();
             !patterns.is_empty()
         }

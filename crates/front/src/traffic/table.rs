@@ -57,6 +57,15 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    /// Halves the counts and their window, which keeps the rates.
+    fn halve(&mut self, now_ns: u64) {
+        self.usage.halve();
+        self.repeated.halve();
+        self.hot_keys.halve();
+        self.sizes.halve();
+        self.window_start_ns += now_ns.saturating_sub(self.window_start_ns) / 2;
+    }
+
     fn clear(&mut self, now_ns: u64) {
         let Entry { name, is_claimed, is_pinned, activity, .. } = std::mem::take(self);
         let started_ns = now_ns;
@@ -141,10 +150,10 @@ impl Table {
 
     #[inline]
     fn find(&self, scope: Scope) -> Option<usize> {
-        match scope.0 < DATABASES as u64 {
-            true => Some(scope.0 as usize),
-            false => self.index.find(scope.0, |(known, _)| *known == scope).map(|(_, at)| *at),
+        if scope.0 < DATABASES as u64 {
+            return Some(scope.0 as usize);
         }
+        self.index.find(scope.0, |(known, _)| *known == scope).map(|(_, at)| *at)
     }
 
     #[inline(always)]
@@ -155,10 +164,13 @@ impl Table {
         }
     }
 
-    /// The entry of a key with this scope. A new prefix gets one while there is room.
+    /// The entry of a key with this scope. A new prefix gets one while there is capacity.
     #[inline]
     pub(super) fn entry_of(&mut self, scope: Scope, key: &[u8]) -> Option<usize> {
-        self.find(scope).or_else(|| (self.unclaimed < PREFIXES_MAX).then(|| self.admit(prefix(key))))
+        match self.find(scope) {
+            None if self.unclaimed < PREFIXES_MAX => Some(self.admit(prefix(key))),
+            found => found,
+        }
     }
 
     /// The scope of a key, and its entry.
@@ -181,9 +193,11 @@ impl Table {
             return Some(Subject::Default);
         }
         let home = self.entries[..DATABASES].iter().position(|it| !name.is_empty() && it.name == name);
-        let prefix =
-            || self.prefix_entry(name).filter(|it| it.is_claimed).map(|_| Subject::Prefix(name.to_vec()));
-        home.map(|home| Subject::Database(home as u8)).or_else(prefix)
+        if let Some(home) = home {
+            return Some(Subject::Database(home as u8));
+        }
+        let entry = self.prefix_entry(name)?;
+        entry.is_claimed.then(|| Subject::Prefix(name.to_vec()))
     }
 
     pub(super) fn prefix_entry(&self, prefix: &[u8]) -> Option<&Entry> {
@@ -222,7 +236,7 @@ impl Table {
         }
         let signature = used.signature();
         let tally = &mut self.tallies[Tally::index(scope, signature)];
-        if (tally.scope, tally.signature) == (scope.0, signature) {
+        if tally.scope == scope.0 && tally.signature == signature {
             tally.used.count += used.count;
         } else {
             tally.flush(&mut self.entries);
@@ -231,7 +245,9 @@ impl Table {
     }
 
     fn flush(&mut self) {
-        self.tallies.iter_mut().for_each(|tally| tally.flush(&mut self.entries));
+        for tally in self.tallies.iter_mut() {
+            tally.flush(&mut self.entries);
+        }
     }
 
     /// Counts one command in several scopes, but once in the sum of `default`.
@@ -240,7 +256,9 @@ impl Table {
         for &scope in scopes {
             let entry = self.find(scope);
             let is_claimed = entry.is_some_and(|at| self.entries[at].is_claimed);
-            self.count((scope, entry), used, !is_claimed && std::mem::replace(&mut is_in_default, true));
+            let is_repeat = !is_claimed && is_in_default;
+            is_in_default |= !is_claimed;
+            self.count((scope, entry), used, is_repeat);
         }
     }
 
@@ -302,10 +320,8 @@ impl Table {
         let rest = &self.entries[REST];
         let possible = self.shared_set(prefix).clone();
         // A prefix that cannot have been used has been observed all along.
-        let (started_ns, window_start_ns) = match possible == UseSet::default() {
-            true => (rest.started_ns, rest.window_start_ns),
-            false => (rest.started_ns, self.now_ns),
-        };
+        let window_start_ns = if possible == UseSet::default() { rest.window_start_ns } else { self.now_ns };
+        let started_ns = rest.started_ns;
         self.entries.push(Entry {
             name: prefix.to_vec(),
             possible,
@@ -350,7 +366,9 @@ impl Table {
     }
 
     fn trim(&mut self, unclaimed_max: usize) {
-        while let Some(victim) = (self.unclaimed > unclaimed_max).then(|| self.least_busy()).flatten() {
+        while self.unclaimed > unclaimed_max
+            && let Some(victim) = self.least_busy()
+        {
             self.evict(victim);
         }
     }
@@ -358,8 +376,12 @@ impl Table {
     /// Takes the home of each database, and the name and home of each keyspace but `default`. O(keyspaces).
     pub(super) fn set_claims(&mut self, homes: [u8; DATABASES], keyspaces: &[(String, u8)]) {
         self.homes = homes;
-        self.entries[..DATABASES].iter_mut().for_each(|entry| entry.name.clear());
-        self.entries[DATABASES..].iter_mut().for_each(|entry| entry.is_claimed = false);
+        for entry in &mut self.entries[..DATABASES] {
+            entry.name.clear();
+        }
+        for entry in &mut self.entries[DATABASES..] {
+            entry.is_claimed = false;
+        }
         for (name, home) in keyspaces {
             let at = match usize::from(*home) {
                 REST => {
@@ -380,7 +402,9 @@ impl Table {
         let anywhere = std::mem::take(&mut self.anywhere);
         if anywhere != UseSet::default() {
             let sets = self.entries.iter_mut().map(|entry| &mut entry.possible);
-            sets.chain(&mut self.shared_sets).for_each(|set| set.add(&anywhere));
+            for set in sets.chain(&mut self.shared_sets) {
+                set.add(&anywhere);
+            }
         }
     }
 
@@ -389,18 +413,20 @@ impl Table {
         self.now_ns = now_ns;
         self.ticks += 1;
         self.flush();
-        self.entries.iter_mut().for_each(|entry| entry.sampler.tick());
+        for entry in &mut self.entries {
+            entry.sampler.tick();
+        }
         if self.ticks.is_multiple_of(ACTIVITY_HALF_LIFE_TICKS) {
-            self.entries.iter_mut().for_each(|entry| entry.activity /= 2);
+            for entry in &mut self.entries {
+                entry.activity /= 2;
+            }
             self.candidates.halve();
         }
         // Spread over the ticks, a sum of entries would mix different windows.
-        for entry in self.entries.iter_mut().filter(|_| self.ticks.is_multiple_of(HALF_LIFE_TICKS)) {
-            entry.usage.halve();
-            entry.repeated.halve();
-            entry.hot_keys.halve();
-            entry.sizes.halve();
-            entry.window_start_ns += now_ns.saturating_sub(entry.window_start_ns) / 2;
+        if self.ticks.is_multiple_of(HALF_LIFE_TICKS) {
+            for entry in &mut self.entries {
+                entry.halve(now_ns);
+            }
         }
     }
 
@@ -419,12 +445,15 @@ impl Table {
                 self.entries[at].is_pinned = true;
             }
             Some(Subject::Default) | None => {
-                let mut at = 0..;
+                let prefixes = self.entries.split_off(DATABASES);
                 let is_kept = |entry: &Entry| entry.is_claimed || (entry.is_pinned && subject.is_some());
-                self.entries.retain(|entry| at.next() < Some(DATABASES) || is_kept(entry));
+                self.entries.extend(prefixes.into_iter().filter(is_kept));
                 self.reindex();
-                let cleared = self.entries.iter_mut().filter(|entry| subject.is_none() || !entry.is_claimed);
-                cleared.for_each(|entry| entry.clear(now_ns));
+                for entry in &mut self.entries {
+                    if subject.is_none() || !entry.is_claimed {
+                        entry.clear(now_ns);
+                    }
+                }
                 self.shared_sets.fill(UseSet::default());
                 self.candidates = Heaviest::default();
             }

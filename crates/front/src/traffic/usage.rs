@@ -48,6 +48,9 @@ pub(super) fn spanning(feature: Features, crosses_tags: bool, crosses_prefixes: 
 pub(super) const SPANS: [(&str, u32); 3] = [("keys", 1 << 29), ("tags", 1 << 30), ("prefixes", 1 << 31)];
 /// Tells a command that spanned nothing from one whose node does not report spans.
 const HAS_SPANS: u32 = 1 << 28;
+/// The results of [`spans`] if nothing applies, and if everything does.
+pub(super) const SPANS_NOTHING: u32 = HAS_SPANS;
+pub(super) const SPANS_ALL: u32 = SPAN_BITS;
 /// The other bits are options.
 pub(super) const SPAN_BITS: u32 = 0xf << 28;
 
@@ -156,19 +159,30 @@ impl Usage {
     pub(super) fn add(&mut self, other: &Usage) {
         self.reads += other.reads;
         self.writes += other.writes;
-        other.commands.iter().for_each(|command| add_command(&mut self.commands, *command));
-        other.script_commands.iter().for_each(|command| add_command(&mut self.script_commands, *command));
-        other.features.iter().enumerate().for_each(|(index, count)| *self.feature_mut(index) += count);
+        for &command in &other.commands {
+            add_command(&mut self.commands, command);
+        }
+        for &command in &other.script_commands {
+            add_command(&mut self.script_commands, command);
+        }
+        for (index, count) in other.features.iter().enumerate() {
+            *self.feature_mut(index) += count;
+        }
     }
 
     /// Makes sure that what `other` used is listed, without counting its requests.
     pub(super) fn include(&mut self, other: &Usage) {
-        let uncounted = |command: &CommandCount| CommandCount { count: 0, ..*command };
-        other.commands.iter().for_each(|it| add_command(&mut self.commands, uncounted(it)));
-        other.script_commands.iter().for_each(|it| add_command(&mut self.script_commands, uncounted(it)));
+        for &command in &other.commands {
+            add_command(&mut self.commands, CommandCount { count: 0, ..command });
+        }
+        for &command in &other.script_commands {
+            add_command(&mut self.script_commands, CommandCount { count: 0, ..command });
+        }
         for (index, count) in other.features.iter().enumerate() {
             let own = self.feature_mut(index);
-            *own = (*own).max(u64::from(*count > 0));
+            if *own == 0 && *count > 0 {
+                *own = 1;
+            }
         }
     }
 
@@ -181,7 +195,9 @@ impl Usage {
     }
 
     pub(crate) fn forget_spans(&mut self) {
-        self.commands.iter_mut().chain(&mut self.script_commands).for_each(|it| it.options &= !SPAN_BITS);
+        for command in self.commands.iter_mut().chain(&mut self.script_commands) {
+            command.options &= !SPAN_BITS;
+        }
     }
 
     pub(super) fn halve(&mut self) {
@@ -229,13 +245,17 @@ impl UseSet {
     }
 
     pub(super) fn add(&mut self, other: &UseSet) {
-        self.commands.iter_mut().zip(other.commands).for_each(|(own, word)| *own |= word);
+        for (own, word) in self.commands.iter_mut().zip(other.commands) {
+            *own |= word;
+        }
         self.features |= other.features;
     }
 
     /// `usage` must be this node's.
     pub(super) fn add_usage(&mut self, usage: &Usage) {
-        usage.commands.iter().chain(&usage.script_commands).for_each(|command| self.insert(command.id, 0));
+        for command in usage.commands.iter().chain(&usage.script_commands) {
+            self.insert(command.id, 0);
+        }
         for index in (0..FEATURES.len()).filter(|index| usage.feature(*index) > 0) {
             self.features |= 1 << index;
         }

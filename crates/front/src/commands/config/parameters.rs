@@ -21,7 +21,8 @@ pub fn parse_parameters(text: &str) -> Result<BTreeMap<&'static str, i64>, Strin
             .find(|row| row.0 == name)
             .ok_or_else(|| format!("{given:?} is not a parameter that a node can start with"))?;
         let number = parse_number(name, value.trim(), *min, *max).map_err(|why| format!("{given}: {why}"))?;
-        if values.insert(*name, number).is_some() {
+        let earlier = values.insert(*name, number);
+        if earlier.is_some() {
             return Err(format!("{given} is set twice"));
         }
     }
