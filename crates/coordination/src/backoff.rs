@@ -6,12 +6,12 @@
 /// Each such miss quadruples the pause, within `MIN..=MAX`, and each complete batch halves it. So a workload
 /// that does not arrive in batches rarely pays for a wait. The caller chooses the unit.
 #[derive(Debug, Default)]
-pub struct Backoff<const MIN: u64, const MAX: u64> {
+pub struct BatchBackoff<const MIN: u64, const MAX: u64> {
     /// The last pause, halved for each complete batch since. It may be below `MIN`.
     pause: u64,
 }
 
-impl<const MIN: u64, const MAX: u64> Backoff<MIN, MAX> {
+impl<const MIN: u64, const MAX: u64> BatchBackoff<MIN, MAX> {
     /// Records a wait that ended in vain, and returns the pause before the next one.
     #[inline]
     pub fn on_miss(&mut self) -> u64 {
@@ -32,7 +32,7 @@ mod tests {
 
     #[test]
     fn a_miss_quadruples_the_pause_and_a_complete_batch_halves_it() {
-        let mut backoff = Backoff::<10, 1_000>::default();
+        let mut backoff = BatchBackoff::<10, 1_000>::default();
         // The complete batches before a miss, and the pause after it.
         let steps =
             [(0, 10), (0, 40), (0, 160), (0, 640), (0, 1_000), (2, 1_000), (3, 500), (3, 248), (9, 10)];

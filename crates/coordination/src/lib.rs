@@ -90,7 +90,7 @@ pub mod two_phase_commit;
 #[cfg(feature = "raft")]
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::backoff::Backoff;
+    pub use crate::backoff::BatchBackoff;
 }
 
 /// The interface between a protocol and its host, including [`protocol::NodeId`], [`protocol::Gate`] and

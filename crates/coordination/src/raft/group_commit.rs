@@ -8,7 +8,7 @@
 //! While [`Overlap`] divides the clients, each batch is followed at once by a wait for the next half.
 
 use super::overlap::Overlap;
-use crate::backoff::Backoff;
+use crate::backoff::BatchBackoff;
 
 /// The maximum number of entries to wait for. A batch of this size already amortizes a sync.
 pub(super) const EXPECTED_MAX: u64 = 64;
@@ -31,7 +31,7 @@ pub(super) struct GroupCommit {
     until_ns: Option<u64>,
     /// The number of commits to skip before the next wait.
     skips: u64,
-    backoff: Backoff<UNITS_PER_SKIP, { SKIPS_MAX * UNITS_PER_SKIP }>,
+    backoff: BatchBackoff<UNITS_PER_SKIP, { SKIPS_MAX * UNITS_PER_SKIP }>,
     overlap: Overlap,
 }
 

@@ -7,7 +7,7 @@
 //! This covers scripts and keyspaces with several partitions, whose writes no single Raft group can count. A wait ends when no awaited
 //! client has come for a moment. Gathering then pauses, four times as long after each further miss.
 
-use keypact_coordination::internal::Backoff;
+use keypact_coordination::internal::BatchBackoff;
 use keypact_data::table::{self, Spec};
 use keypact_data::{Command, Flags};
 use keypact_node::SessionId;
@@ -69,7 +69,7 @@ pub(crate) struct Rounds {
     /// It exists while `held` is not empty.
     wait: Option<Wait>,
     paused_until_ns: u64,
-    backoff: Backoff<PAUSE_MIN_NS, PAUSE_MAX_NS>,
+    backoff: BatchBackoff<PAUSE_MIN_NS, PAUSE_MAX_NS>,
 }
 
 #[inline]
