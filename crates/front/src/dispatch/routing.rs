@@ -29,10 +29,6 @@ use crate::sentinel::port::change_subscriptions;
 use crate::statistics::latency;
 use crate::text::{Reply, argument, copy, integer, keyword, unsupported, verbatim};
 
-fn or_error_reply(outcome: Result<Outcome, ErrorReply>) -> Outcome {
-    outcome.unwrap_or_else(|error| Outcome::Reply(error.into()))
-}
-
 /// Runs a command that each core of a service repeats. The assignments of `CONFIG SET` travel ahead of it, so there it only confirms them.
 fn run_repeated(host: &mut Host, command: &Command) -> Result<(), ErrorReply> {
     match command.spec().name {
@@ -55,6 +51,10 @@ fn repeat_at_siblings(host: &Host, command: &Command) -> Outcome {
 impl Front {
     /// Runs a command that the server answers.
     pub(crate) fn execute(&mut self, id: SessionId, command: &Command) -> Outcome {
+        self.try_execute(id, command).unwrap_or_else(|error| Outcome::Reply(error.into()))
+    }
+
+    fn try_execute(&mut self, id: SessionId, command: &Command) -> Result<Outcome, ErrorReply> {
         let Front { host, setup, access, sentinel, tasks, stopping, cores, .. } = self;
         let name = command.spec().name;
         // Clients check the role of the node that a Sentinel has just named.
@@ -76,7 +76,7 @@ impl Front {
             ("command", _) | (_, "help") => Ok(describe::answer(command)),
             ("sentinel", subcommand) => match sentinel.execute(host, id, subcommand, command) {
                 SentinelOutcome::Reply(value) => Ok(value),
-                SentinelOutcome::Delegate(command) => return Outcome::Delegate(command),
+                SentinelOutcome::Delegate(command) => return Ok(Outcome::Delegate(command)),
             },
             // Clients set up all their connections alike, and these options mean nothing where no keys are read.
             ("client", "tracking" | "no-touch" | "no-evict" | "capa")
@@ -85,35 +85,30 @@ impl Front {
                 Ok(Value::ok())
             }
             (name, _) if name.ends_with("subscribe") => change_subscriptions(&mut host.world, id, command),
-            ("acl", subcommand) => {
-                return or_error_reply(acl::execute(host, access, id, subcommand, command));
-            }
+            ("acl", subcommand) => return acl::execute(host, access, id, subcommand, command),
             ("metrics", _) => Ok(verbatim(Box::new(Report::of(&self.sources())).encode())),
-            ("client", "tracking") => return or_error_reply(tracking::switch(host, id, command)),
+            ("client", "tracking") => return tracking::switch(host, id, command),
             ("client", "getredir") => Ok(Value::Integer(description::redirect(&host.node, id))),
             ("client", "trackinginfo") => Ok(tracking::info(host, id)),
-            ("client", "list" | "kill" | "unblock") => {
-                return or_error_reply(self.execute_on_clients(id, command));
-            }
+            ("client", "list" | "kill" | "unblock") => return self.execute_on_clients(id, command),
             ("keyspace" | "hotkeys", _) => {
-                return or_error_reply(execute_profile(host, setup.options.standalone, id, command));
+                return execute_profile(host, setup.options.standalone, id, command);
             }
-            ("save", _) => return or_error_reply(tasks.saves.save()),
-            ("shutdown", _) => return or_error_reply(self.execute_shutdown(command)),
+            ("save", _) => return tasks.saves.save(),
+            ("shutdown", _) => return self.execute_shutdown(command),
             ("bgsave", _) => tasks.saves.bgsave(host, command, stopping.awaits_save()),
             ("bgrewriteaof", _) => tasks.saves.bgrewriteaof(host),
             ("lastsave", _) => Ok(integer(tasks.saves.last_saved_seconds)),
             ("memory", subcommand) => memory::execute(host, &setup.options, subcommand, command),
-            ("client", "pause" | "unpause") | ("config", "resetstat") => match run_repeated(host, command) {
-                Ok(()) => return repeat_at_siblings(host, command),
-                Err(error) => Err(error),
-            },
+            ("client", "pause" | "unpause") | ("config", "resetstat") => {
+                run_repeated(host, command)?;
+                return Ok(repeat_at_siblings(host, command));
+            }
             ("client", subcommand) => clients::execute(host, id, subcommand, command),
             ("config", "get") => Ok(Config { host, setup, access, cores }.get(id, command)),
-            ("config", "set") => match (Config { host, setup, access, cores }).set(id, command) {
-                Ok(Some(command)) => return Outcome::Delegate(command),
-                Ok(None) => return repeat_at_siblings(host, command),
-                Err(error) => Err(error),
+            ("config", "set") => match (Config { host, setup, access, cores }).set(id, command)? {
+                Some(command) => return Ok(Outcome::Delegate(command)),
+                None => return Ok(repeat_at_siblings(host, command)),
             },
             ("info", _) => Ok(verbatim(info::info(&self.sources(), id, command))),
             ("role", _) => Ok(info::role(&self.sources(), id)),
@@ -129,7 +124,7 @@ impl Front {
             ("keypact", _) => operator::execute(host, setup, command),
             _ => Err(unsupported(command)),
         };
-        Outcome::Reply(reply.unwrap_or_else(Value::Error))
+        reply.map(Outcome::Reply)
     }
 
     fn execute_shutdown(&mut self, command: &Command) -> Result<Outcome, ErrorReply> {
