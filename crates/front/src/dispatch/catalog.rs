@@ -11,8 +11,8 @@ use keypact_node::{Node, SessionId};
 
 use crate::access::login::{Certainty, Login};
 use crate::access::{Access, describes_node, is_served_while_joining};
-use crate::connection::Connection;
 use crate::connection::profile::Profile;
+use crate::connection::{ArrivedInput, Connection};
 use crate::host::Host;
 use crate::users::permissions::check;
 use crate::users::{Knowledge, Users};
@@ -38,7 +38,7 @@ pub(super) enum Passage {
     Dismiss,
 }
 
-/// A command at the gate.
+/// A command that is being judged.
 #[derive(Clone, Copy)]
 struct Arrival<'a> {
     id: SessionId,
@@ -67,10 +67,11 @@ impl Arrival<'_> {
     }
 }
 
-pub(super) struct CatalogGate {
+/// Decides which commands wait for the catalog. It is bypassed while none has to be judged.
+pub(super) struct CatalogGuard {
     /// Whether the commands of this batch need no check.
-    is_open: bool,
-    /// Whether the node holds its lease. The gate is then open, unless some commands need a round trip.
+    is_bypassed: bool,
+    /// Whether the node holds its lease. The guard is then bypassed, unless some commands need a round trip.
     is_leased: bool,
     /// The latest round trip at the last review.
     confirmed_ns: Option<u64>,
@@ -82,11 +83,11 @@ pub(super) struct CatalogGate {
     patience_ns: u64,
 }
 
-impl CatalogGate {
-    pub(super) fn new(node: &Node, command_timeout_ms: u64, now_ns: u64) -> CatalogGate {
+impl CatalogGuard {
+    pub(super) fn new(node: &Node, command_timeout_ms: u64, now_ns: u64) -> CatalogGuard {
         let patience_ms = (node.config().hold_ms + GRACE_MS).min(command_timeout_ms * 9 / 10);
-        CatalogGate {
-            is_open: false,
+        CatalogGuard {
+            is_bypassed: false,
             is_leased: false,
             confirmed_ns: None,
             provisional: SortedSet::new(),
@@ -97,17 +98,17 @@ impl CatalogGate {
     }
 
     #[inline]
-    pub(super) fn is_open(&self) -> bool {
-        self.is_open
+    pub(super) fn is_bypassed(&self) -> bool {
+        self.is_bypassed
     }
 
-    /// Whether this command needs no check, although others keep the gate closed.
+    /// Whether this command needs no check, although others do.
     #[inline(never)]
     pub(super) fn is_lease_enough(&self, host: &Host, id: SessionId, command: &Command) -> bool {
         let needs_no_round_trip = |connection: &Connection| {
             !CatalogCheck(&host.node).needs_round_trip(id, connection.profile.database, command)
         };
-        self.is_leased && !self.is_open && host.world.clients.get(id).is_some_and(needs_no_round_trip)
+        self.is_leased && !self.is_bypassed && host.world.clients.get(id).is_some_and(needs_no_round_trip)
     }
 
     /// Takes a new connection on the client port.
@@ -115,7 +116,7 @@ impl CatalogGate {
         let catalog = CatalogCheck(&host.node);
         if !passes_all(&host.node, access, catalog.arrival_ns(host.platform.context())) {
             self.provisional.insert(id);
-            self.is_open = false;
+            self.is_bypassed = false;
             self.is_leased = false;
         } else if catalog.has_only_round_trips() {
             self.provisional.insert(id);
@@ -126,9 +127,9 @@ impl CatalogGate {
     #[inline]
     pub(super) fn follow(&mut self, host: &mut Host, access: &Access) {
         let is_leased = passes_all(&host.node, access, host.context.now_ns);
-        let is_open = is_leased && !CatalogCheck(&host.node).has_round_trips();
-        if !(is_open && self.is_open) {
-            self.is_open = is_open;
+        let is_bypassed = is_leased && !CatalogCheck(&host.node).has_round_trips();
+        if !(is_bypassed && self.is_bypassed) {
+            self.is_bypassed = is_bypassed;
             self.review(host, access, is_leased);
         }
     }
@@ -136,7 +137,8 @@ impl CatalogGate {
     #[cold]
     fn review(&mut self, host: &mut Host, access: &Access, is_leased: bool) {
         let confirmed_ns = CatalogCheck(&host.node).confirmed_ns();
-        let has_news = is_leased && (self.is_open || !self.is_leased || confirmed_ns != self.confirmed_ns);
+        let has_news =
+            is_leased && (self.is_bypassed || !self.is_leased || confirmed_ns != self.confirmed_ns);
         self.is_leased = is_leased;
         if !has_news && host.context.now_ns < self.review_at_ns {
             return;
@@ -147,7 +149,9 @@ impl CatalogGate {
         self.provisional.retain(|id| clients.get(*id).is_some());
         let mut waiting = std::mem::take(&mut clients.awaiting_catalog);
         waiting.retain(|id, _| clients.get(*id).is_some());
-        waiting.keys().for_each(|id| clients.schedule(*id));
+        for id in waiting.keys() {
+            clients.schedule(*id);
+        }
         if !is_leased {
             clients.awaiting_catalog = waiting;
         } else if !CatalogCheck(&host.node).has_only_round_trips() {
@@ -198,31 +202,17 @@ impl CatalogGate {
     }
 
     fn judge_by_lease(&mut self, host: &mut Host, access: &Access, arrival: Arrival<'_>) -> Passage {
-        let Arrival { id, command, login, at_ns, .. } = arrival;
+        let Arrival { id, command, login, .. } = arrival;
         let passage = self.ask_node(host, arrival);
         if !arrival.trusts_users(&host.node) {
             return passage;
         }
-        if self.provisional.remove(&id) {
+        let was_provisional = self.provisional.remove(&id);
+        if was_provisional {
             access.confirm_account(host, id);
         }
         if login == Some(Login::Denied) {
-            // The lease may be from before a pause, so it cannot stand in for a round trip that never came.
-            let lacks_round_trip =
-                arrival.needs_round_trip && CatalogCheck(&host.node).confirmed_ns() < Some(at_ns);
-            let certainty = match Certainty::of(&host.node, &access.users, at_ns) {
-                Certainty::Final if lacks_round_trip => Certainty::Awaited,
-                certainty => certainty,
-            };
-            return match certainty {
-                Certainty::Final => Passage::Run,
-                Certainty::Awaited if !self.is_overdue(host, arrival) => Passage::Wait,
-                Certainty::Awaited | Certainty::Lacking => {
-                    // The right password would have been accepted, so guesses must not go unnoticed.
-                    host.world.clients.statistics.counters.failed_logins += 1;
-                    Passage::Dismiss
-                }
-            };
+            return self.judge_denied_login(host, access, arrival);
         }
         // A command that is going to be denied has nothing to wait for.
         let connection = host.world.clients.current(id);
@@ -236,6 +226,26 @@ impl CatalogGate {
         passage
     }
 
+    /// Lets a login fail only if the users that deny it are certainly current.
+    fn judge_denied_login(&self, host: &mut Host, access: &Access, arrival: Arrival<'_>) -> Passage {
+        // The lease may be from before a pause, so it cannot stand in for a round trip that never came.
+        let lacks_round_trip =
+            arrival.needs_round_trip && CatalogCheck(&host.node).confirmed_ns() < Some(arrival.at_ns);
+        let certainty = match Certainty::of(&host.node, &access.users, arrival.at_ns) {
+            Certainty::Final if lacks_round_trip => Certainty::Awaited,
+            certainty => certainty,
+        };
+        match certainty {
+            Certainty::Final => Passage::Run,
+            Certainty::Awaited if !self.is_overdue(host, arrival) => Passage::Wait,
+            Certainty::Awaited | Certainty::Lacking => {
+                // The right password would have been accepted, so guesses must not go unnoticed.
+                host.world.clients.statistics.counters.failed_logins += 1;
+                Passage::Dismiss
+            }
+        }
+    }
+
     /// Here `default` looks open unless the node has a password of its own, so only a password that the catalog does not hold counts.
     fn judge_without_users(&self, host: &mut Host, users: &Users, arrival: Arrival<'_>) -> Passage {
         let Arrival { id, command, login, at_ns, .. } = arrival;
@@ -243,7 +253,7 @@ impl CatalogGate {
         let is_unfounded = users.knowledge == Knowledge::Unfounded;
         // This counts from the node's start, or each command of a pipeline would wait anew.
         let expects_founding = is_unfounded && now_ns < self.started_ns + host.node.config().hold_ms * MS;
-        if login > Some(Login::Configured) {
+        if matches!(login, Some(Login::Accepted | Login::Denied)) {
             let is_overdue =
                 self.is_overdue(host, arrival) || (!expects_founding && now_ns >= at_ns + FIRST_USERS_NS);
             return if is_overdue { Passage::Dismiss } else { Passage::Wait };
@@ -302,7 +312,11 @@ fn needs_users(profile: &Profile, knowledge: Knowledge, command: &Command) -> bo
 fn arrival_of_pipeline(connection: &mut Connection, now_ns: u64) -> u64 {
     let received_bytes = connection.totals.input_bytes;
     let parsed_bytes = received_bytes.saturating_sub(connection.input.len() as u64);
-    let known = connection.arrived_input.filter(|(bytes, _)| parsed_bytes <= *bytes);
-    let (_, arrived_ns) = *connection.arrived_input.insert(known.unwrap_or((received_bytes, now_ns)));
-    arrived_ns
+    if let Some(known) = connection.arrived_input
+        && parsed_bytes <= known.bytes
+    {
+        return known.at_ns;
+    }
+    connection.arrived_input = Some(ArrivedInput { bytes: received_bytes, at_ns: now_ns });
+    now_ns
 }

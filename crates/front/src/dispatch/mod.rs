@@ -32,7 +32,7 @@ use keypact_node::internal::health::Health;
 use keypact_node::{Event, Node, SessionId};
 use keypact_protocol::Lsn;
 
-use self::catalog::CatalogGate;
+use self::catalog::CatalogGuard;
 use crate::access::Access;
 use crate::commands::config::Config;
 use crate::commands::monitor::report_script_commands;
@@ -75,7 +75,7 @@ pub struct Front {
     pub stopping: Stopping,
     pub cores: Cores,
     classes: Classes,
-    catalog_gate: CatalogGate,
+    catalog_guard: CatalogGuard,
     intake: Intake,
     rounds: Rounds,
     health: HealthMonitor,
@@ -109,7 +109,7 @@ impl Front {
         options: Options,
     ) -> Front {
         let access = Access::new(&options, &node, platform.clone());
-        let catalog_gate = CatalogGate::new(&node, options.command_timeout_ms, platform.now_ns());
+        let catalog_guard = CatalogGuard::new(&node, options.command_timeout_ms, platform.now_ns());
         driver.users_changed(&access.users);
         driver.reserve_for_clients(options.connections);
         let clients = Clients::new(node.id(), platform.clone());
@@ -131,7 +131,7 @@ impl Front {
             tasks: Tasks::new(platform.wall()),
             stopping: Stopping::default(),
             classes: Classes::new(options.standalone),
-            catalog_gate,
+            catalog_guard,
             intake: Intake::new(&options),
             rounds: Rounds::default(),
             health: HealthMonitor::default(),
@@ -154,19 +154,21 @@ impl Front {
         let input = Input::new(resp_limits(&self.host.node, false));
         let now_ns = self.host.platform.now_ns();
         let mut connection = Connection::new(transport, addresses, input, now_ns);
-        connection.profile.sentinel = (port == Port::Sentinel).then(Box::default);
+        if port == Port::Sentinel {
+            connection.profile.sentinel = Some(Box::default());
+        }
         let clients = &mut self.host.world.clients;
         let id = clients.insert(connection);
         clients.statistics.counters.connections += 1;
         let account = self.access.users_for(clients, id).anonymous();
         self.access.set_account(&mut self.host, id, account);
         if port == Port::Client {
-            self.catalog_gate.connected(&self.host, &self.access, id);
+            self.catalog_guard.connected(&self.host, &self.access, id);
         }
         id
     }
 
-    /// Runs one batch. `durable` says how far the log is durable, if that has changed.
+    /// Runs one batch. `durable` is how far the log is durable, if that has changed.
     ///
     /// # Errors
     /// The node has failed, for this reason. Nothing more may be acknowledged.
@@ -222,7 +224,8 @@ impl Front {
             self.host.world.driver.submit_log();
         }
         self.host.node.end_batch(self.host.context, &mut self.host.world);
-        if self.follow_users() {
+        let has_new_work = self.follow_users();
+        if has_new_work {
             self.host.node.end_batch(self.host.context, &mut self.host.world);
         }
         let Host { node, world, inbox, .. } = &mut self.host;
@@ -247,14 +250,15 @@ impl Front {
         host.world.driver.write_to_peers(&mut host.inbox);
         self.intake.write(host);
         if !host.world.clients.garbage.is_empty() {
-            host.world.driver.discard(Box::new(std::mem::take(&mut host.world.clients.garbage)));
+            let garbage = std::mem::take(&mut host.world.clients.garbage);
+            host.world.driver.discard(Box::new(garbage));
         }
     }
 
     /// Applies changes of the users and of the lease on the catalog. Returns whether the node may have been given work.
     fn follow_users(&mut self) -> bool {
         let is_reviewed = self.access.follow_users(&mut self.host);
-        self.catalog_gate.follow(&mut self.host, &self.access);
+        self.catalog_guard.follow(&mut self.host, &self.access);
         if is_reviewed {
             // The node learns of closed connections at once, so that their blocking commands take nothing.
             self.step_inbox();
