@@ -144,7 +144,7 @@ plants! {
 plants! {
     /// A bug that can be injected to test the simulator. Unlike [`Plant`], this enum may gain variants.
     ///
-    /// A new variant rebuilds every crate, so new bugs of `keypact-node` go into that crate's own table, `NodeBug`.
+    /// A new variant rebuilds every crate, so new bugs of a node go into `NodeBug`, the table in `keypact-support`.
     #[non_exhaustive]
     enum Bug;
     (VotesWhileLeaderHeard, "votes-while-leader-heard", "raft", "a member grants a vote despite recent contact with a leader"),
