@@ -485,7 +485,7 @@ fn answer(cx: &Services<'_>, board: &Board, command: &Command, statuses: &Status
         "cluster|links" => cluster::links(cx),
         "cluster|count-failure-reports" => {
             let node = cluster::find_node(cx, argument)?;
-            reply::integer(u8::from(node != cx.id() && !cx.is_alive(node)))
+            reply::integer(u8::from(node != cx.id() && !cx.peers().is_alive(node)))
         }
         "cluster|getslotmigrations" => Value::Array(Vec::new()),
         "cluster|migration" => cluster::migration(command)?,

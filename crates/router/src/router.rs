@@ -136,7 +136,7 @@ pub struct Router {
 }
 
 impl Router {
-    pub(crate) fn reporters(&self) -> &Reporters {
+    pub fn reporters(&self) -> &Reporters {
         &self.common.reporters
     }
 
@@ -273,11 +273,13 @@ impl Router {
         }
     }
 
-    pub(crate) fn attachment(&self, session: SessionId) -> Option<Attachment> {
+    /// The epoch of a follower's connection.
+    pub fn attachment(&self, session: SessionId) -> Option<Attachment> {
         self.connections.get(&session)?.attachment()
     }
 
-    pub(crate) fn is_idle(&self, session: SessionId) -> bool {
+    /// Whether all of the connection's commands are answered.
+    pub fn is_idle(&self, session: SessionId) -> bool {
         self.connections.get(&session).is_none_or(Connection::is_idle)
     }
 
@@ -291,12 +293,13 @@ impl Router {
         self.connections.get(&session).is_some_and(Connection::allows_stale_reads)
     }
 
-    pub(crate) fn has_uncertain_write(&self, session: SessionId) -> bool {
+    /// Whether a write of the connection may take effect long after its reply.
+    pub fn has_uncertain_write(&self, session: SessionId) -> bool {
         self.connections.get(&session).is_some_and(Connection::has_uncertain_write)
     }
 
     /// Whether no command that was routed before the swap began is still in flight. O(busy connections).
-    pub(crate) fn is_drained_for(&self, swap: Swap, catalog: &Catalog) -> bool {
+    pub fn is_drained_for(&self, swap: Swap, catalog: &Catalog) -> bool {
         !self
             .busy
             .iter()
@@ -305,7 +308,7 @@ impl Router {
     }
 
     /// Whether a client's command may still have to be resent to one of these groups. O(streams of busy connections).
-    pub(crate) fn may_resend_to(&self, groups: &[GroupId]) -> bool {
+    pub fn may_resend_to(&self, groups: &[GroupId]) -> bool {
         self.busy
             .iter()
             .filter_map(|session| self.connections.get(session))
@@ -320,7 +323,8 @@ impl Router {
         self.connections.get_mut(&session)?.take_messages(env)
     }
 
-    pub(crate) fn has_reached(&self, session: SessionId, milestone: Milestone) -> bool {
+    /// Whether the connection's commands before the milestone are answered.
+    pub fn has_reached(&self, session: SessionId, milestone: Milestone) -> bool {
         self.connections.get(&session).is_none_or(|connection| connection.has_reached(milestone))
     }
 

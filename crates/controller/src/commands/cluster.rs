@@ -26,7 +26,7 @@ pub(crate) fn node_name(node: NodeId) -> String {
 
 /// The member with this id in Redis's form.
 pub(crate) fn find_node(cx: &Services<'_>, name: &[u8]) -> Result<NodeId, String> {
-    let mut nodes = cx.roster().nodes().iter().map(Member::node_id).chain([cx.id()]);
+    let mut nodes = cx.peers().roster().nodes().iter().map(Member::node_id).chain([cx.id()]);
     let unknown = || format!("Unknown node {}", String::from_utf8_lossy(&name[..name.len().min(128)]));
     nodes.find(|node| node_name(*node).as_bytes() == name).ok_or_else(unknown)
 }
@@ -104,13 +104,15 @@ impl<'a> SlotMap<'a> {
     pub(crate) fn new(cx: &'a Services<'_>, statuses: &Statuses) -> SlotMap<'a> {
         let own = cx.id();
         let is_gateway = cx.options().gateway;
-        let members =
-            cx.options().config.members.iter().filter(|member| member.node_id() == own).chain(
-                cx.roster().nodes().iter().filter(|member| !cx.catalog().is_gateway(member.node_id())),
-            );
+        let members = cx.options().config.members.iter().filter(|member| member.node_id() == own).chain(
+            cx.peers().roster().nodes().iter().filter(|member| !cx.catalog().is_gateway(member.node_id())),
+        );
         let mut nodes: SortedMap<_, _> = members
             .map(|member| {
-                (member.node_id(), (member, member.node_id() == own || cx.is_reachable(member.node_id())))
+                (
+                    member.node_id(),
+                    (member, member.node_id() == own || cx.peers().is_reachable(member.node_id())),
+                )
             })
             .collect();
         let is_up = |node: &NodeId| nodes.get(node).is_some_and(|(_, is_up)| *is_up);

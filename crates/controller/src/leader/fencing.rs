@@ -129,7 +129,7 @@ impl Fencing {
         if cx.now_ns() >= self.leases_end_ns && !self.partitions.is_empty() {
             self.defer(cx, &mut shared.calls);
         }
-        let mut members = cx.roster().nodes().iter();
+        let mut members = cx.peers().roster().nodes().iter();
         self.partitions.is_empty()
             && (cx.now_ns() >= self.leases_end_ns
                 || members.all(|member| shared.nodes.catalog_index(member.node_id()) >= Some(self.index)))

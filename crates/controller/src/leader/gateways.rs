@@ -21,7 +21,7 @@ pub(super) struct Gateways {
 impl Gateways {
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, calls: &mut Calls) {
         let now_ns = cx.now_ns();
-        let absent = cx.catalog().gateways().filter(|gateway| !cx.is_alive(gateway.node_id()));
+        let absent = cx.catalog().gateways().filter(|gateway| !cx.peers().is_alive(gateway.node_id()));
         self.absent_since_ns = absent
             .map(|gateway| (gateway.id, gateway.incarnation))
             .map(|key| (key, self.absent_since_ns.get(&key).copied().unwrap_or(now_ns)))

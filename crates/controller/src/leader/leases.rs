@@ -38,7 +38,7 @@ impl Leases {
     /// Any member may hold a lease from an earlier leader.
     pub(super) fn new(cx: &Services<'_>) -> Leases {
         let holder = Holder { granted_ns: cx.now_ns(), index: 0 };
-        Leases(cx.roster().nodes().iter().map(|member| (member.node_id(), holder)).collect())
+        Leases(cx.peers().roster().nodes().iter().map(|member| (member.node_id(), holder)).collect())
     }
 
     pub(super) fn grant(&mut self, cx: &Services<'_>, node: NodeId) {

@@ -152,7 +152,7 @@ fn awaited_holder(cx: &Services<'_>, shared: &Shared, group: &GroupDescriptor) -
         let has_same_disk =
             |it: &Member| it.node_id() == placement.node && it.incarnation == placement.incarnation.0;
         (shared.nodes.is_alive(placement.node) || cx.catalog().is_edge(placement.node))
-            && cx.roster().nodes().iter().any(has_same_disk)
+            && cx.peers().roster().nodes().iter().any(has_same_disk)
     };
     (group.staying().count() < group.replicas.len() && group.replicas.iter().all(is_sound)).then_some(holder)
 }

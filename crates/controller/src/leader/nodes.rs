@@ -54,8 +54,8 @@ pub(super) struct Nodes {
 impl Nodes {
     /// A connected node counts as alive until it has had time to send a heartbeat.
     pub(super) fn new(cx: &Services<'_>) -> Nodes {
-        let members = cx.roster().nodes().iter().map(|member| member.node_id());
-        let alive = members.filter(|node| *node == cx.id() || cx.is_reachable(*node));
+        let members = cx.peers().roster().nodes().iter().map(|member| member.node_id());
+        let alive = members.filter(|node| *node == cx.id() || cx.peers().is_reachable(*node));
         let peers = alive
             .map(|node| (node, Peer { since_ns: cx.now_ns(), heard_ns: cx.now_ns(), last: None }))
             .collect();
@@ -74,7 +74,7 @@ impl Nodes {
             self.peers.remove(&from);
             return false;
         }
-        if cx.roster().node(from).is_none_or(|member| member.incarnation != heartbeat.incarnation) {
+        if cx.peers().roster().node(from).is_none_or(|member| member.incarnation != heartbeat.incarnation) {
             return false;
         }
         if cx.catalog().is_gateway(from) {
@@ -88,7 +88,7 @@ impl Nodes {
     pub(super) fn expire(&mut self, cx: &Services<'_>) {
         self.peers.retain(|node, peer| {
             let limit_ns = silence_limit_ns(cx) + cx.peers().patience_ms(*node) * MILLISECOND_NS;
-            *node == cx.id() || (cx.is_reachable(*node) && cx.now_ns() < peer.heard_ns + limit_ns)
+            *node == cx.id() || (cx.peers().is_reachable(*node) && cx.now_ns() < peer.heard_ns + limit_ns)
         });
         self.watch_gateways(cx);
     }

@@ -89,10 +89,10 @@ impl Swaps {
             return;
         }
         // Checked again after the entries, in case a node has returned meanwhile.
-        let members = cx.roster().nodes().iter().map(Member::node_id);
+        let members = cx.peers().roster().nodes().iter().map(Member::node_id);
         let members =
             members.filter(|node| cx.now_ns() < task.gateways_due_ns || !cx.catalog().is_gateway(*node));
-        let mut live = members.filter(|node| shared.nodes.is_alive(*node) || cx.is_alive(*node));
+        let mut live = members.filter(|node| shared.nodes.is_alive(*node) || cx.peers().is_alive(*node));
         let is_drained = live.all(|node| task.drained.contains(&node))
             && shared.nodes.have_reached(0, task.revision)
             && task.announcement.is_none_or(|it| shared.leases.is_in_force(cx, it));

@@ -215,7 +215,7 @@ impl Transfers {
         keeps_default_leader: bool,
     ) {
         let now_ns = cx.now_ns();
-        let members = cx.roster().nodes().iter().map(|member| member.node_id());
+        let members = cx.peers().roster().nodes().iter().map(|member| member.node_id());
         for node in members.filter(|node| refuses_roles(cx, *node)) {
             self.slow.extend(cx.peers().slowness(node).map(|_| node));
             self.returned.insert(node, now_ns + STABLE_NS);

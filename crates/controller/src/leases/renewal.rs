@@ -52,7 +52,7 @@ pub(crate) struct Position {
 
 impl Position {
     fn local(cx: &Services<'_>, asked_ns: u64) -> Position {
-        let is_confirmed = cx.catalog_confirmed_ns().is_some();
+        let is_confirmed = cx.leases().catalog_confirmed_ns().is_some();
         Position { asked_ns, index: cx.catalog().applied_index(), is_confirmed }
     }
 }
@@ -98,7 +98,7 @@ impl Renewal {
     /// While an external store confirms nothing, a waiting command needs the witnesses' answers at once. Returns whether that is so.
     pub(crate) fn hasten_comparison(&mut self, cx: &Services<'_>) -> bool {
         let is_silent = cx.options().external_catalog
-            && cx.catalog_confirmed_ns().is_none_or(|at_ns| at_ns + SETTLING_NS / 2 < cx.now_ns());
+            && cx.leases().catalog_confirmed_ns().is_none_or(|at_ns| at_ns + SETTLING_NS / 2 < cx.now_ns());
         if is_silent {
             self.comparison = Retry::default();
             self.comparing_until_ns = cx.now_ns() + SETTLING_NS;
@@ -129,7 +129,7 @@ impl Renewal {
     /// Updates the lease. It must follow the batch's confirmations, and run at least once in each tick.
     pub(crate) fn advance(&mut self, cx: &mut Services<'_>, knows_leader: bool) {
         let Some(lease_ns) = lease_ns(cx) else { return };
-        if let Some(requested_ns) = cx.catalog_lease().requested_ns {
+        if let Some(requested_ns) = cx.leases().catalog.requested_ns {
             let lease_ns = if NodeBug::CatalogLeaseNeverEnds.is_planted() { u64::MAX / 4 } else { lease_ns };
             self.extend(cx, requested_ns + lease_ns);
         }
@@ -143,7 +143,7 @@ impl Renewal {
                 if self.is_cut_off { now_ns.min(self.running_since_ns + stalled_ns) } else { now_ns };
         }
         self.running_until_ns = now_ns + lease_ns / 2;
-        if cx.catalog_lease().until_ns < self.running_until_ns || now_ns < self.comparing_until_ns {
+        if cx.leases().catalog.until_ns < self.running_until_ns || now_ns < self.comparing_until_ns {
             self.compare(cx, lease_ns);
             self.catch_up(cx, knows_leader);
         } else {
@@ -152,7 +152,7 @@ impl Renewal {
         let may_fall_back =
             now_ns >= self.running_since_ns + SETTLING_NS && self.furthest_ahead(cx).is_none();
         let patience_ns = (cx.options().config.hold_ms * MILLISECOND_NS).max(SETTLING_NS);
-        let lease = cx.catalog_lease();
+        let lease = &mut cx.leases_mut().catalog;
         lease.is_long_over = now_ns >= lease.until_ns + SETTLING_NS;
         self.is_cut_off = now_ns >= lease.until_ns && self.positions.len() <= lease.silent.len();
         let waiting_since_ns = self.running_since_ns.max(self.extended_ns).max(lease.until_ns);
@@ -163,9 +163,7 @@ impl Renewal {
 
     /// Lets the lease last until this lease time.
     fn extend(&mut self, cx: &mut Services<'_>, lease_time_ns: u64) {
-        let until_ns = cx.lease_clock().monotonic_ns(lease_time_ns);
-        if until_ns > cx.catalog_lease().until_ns {
-            cx.catalog_lease().until_ns = until_ns;
+        if cx.leases_mut().extend(lease_time_ns) {
             self.extended_ns = cx.now_ns();
         }
     }
@@ -178,7 +176,7 @@ impl Renewal {
         if self.comparison.poll(now_ns, lease_ns / RENEWALS_PER_LEASE) {
             let question = Message::Comparison(Comparison::Ask { boot_id: cx.boot_id(), asked_ns: now_ns });
             for &node in &witnesses {
-                if node != cx.id() && cx.is_reachable(node) {
+                if node != cx.id() && cx.peers().is_reachable(node) {
                     question.send(cx, node);
                 }
             }
@@ -193,11 +191,9 @@ impl Renewal {
             && let Some(asked_ns) = self.positions.values().map(|position| position.asked_ns).min()
         {
             self.extend(cx, asked_ns + lease_ns);
-            let compared_ns = Some(cx.lease_clock().monotonic_ns(asked_ns));
-            let lease = cx.catalog_lease();
-            lease.compared_ns = lease.compared_ns.max(compared_ns);
+            cx.leases_mut().record_comparison(asked_ns);
         }
-        cx.catalog_lease().silent = witnesses;
+        cx.leases_mut().catalog.silent = witnesses;
     }
 
     fn catch_up(&mut self, cx: &mut Services<'_>, knows_leader: bool) {

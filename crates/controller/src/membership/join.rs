@@ -42,7 +42,7 @@ impl Controller {
         let Some(leader) = self.uplink.leader() else {
             return JoinProgress::Waiting("the catalog has no leader".to_owned());
         };
-        let confirmed_ns = cx.catalog_confirmed_ns();
+        let confirmed_ns = cx.leases().catalog_confirmed_ns();
         match obstacle(cx, member, is_gateway) {
             Some(JoinProgress::Refused(reason))
                 if confirmed_ns.is_none_or(|at_ns| at_ns + CONFIRMED_WITHIN_NS < cx.now_ns()) =>
@@ -74,13 +74,13 @@ pub(crate) fn obstacle(cx: &Services<'_>, member: &Member, is_gateway: bool) -> 
         return Some(progress);
     }
     // The peers' roster can name a node whose admission was lost, and keeps that node's addresses under its id.
-    let others = cx.roster().nodes().iter().filter(|known| known.resp != member.resp);
+    let others = cx.peers().roster().nodes().iter().filter(|known| known.resp != member.resp);
     let ids = roster.nodes().iter().chain(others).map(|known| known.id);
     let ids = ids.chain(roster.gone().iter().map(|(id, _)| *id));
     let reused = replaced.or_else(|| vacant_gateway_id(cx.catalog()).filter(|_| is_gateway));
     let id = reused.unwrap_or(NodeId(ids.max().unwrap_or(0).wrapping_add(1)));
     let offer = Member { id: id.0, incarnation: roster.next_life(id).0, ..member.clone() };
-    if id == cx.id() || cx.is_reachable(id) {
+    if id == cx.id() || cx.peers().is_reachable(id) {
         return Some(JoinProgress::Waiting(format!("node {} is still running at {}", id.0, member.resp)));
     }
     let checked =

@@ -10,6 +10,7 @@ use keypact_catalog::{
 use keypact_coordination::raft::{Body, ChangeRefusal, Raft};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
 use keypact_router::Services;
+use keypact_shared::api::io::LogLevel;
 use keypact_support::sorted::SortedSet;
 
 use super::join;
@@ -117,7 +118,7 @@ impl Members {
         let command = match order {
             Order::Transfer { group: CATALOG, to } if cx.options().external_catalog => {
                 self.check_leader(cx)?;
-                if !cx.is_reachable(*to) {
+                if !cx.peers().is_reachable(*to) {
                     return Err(ChangeRefusal::NotCaughtUp { node: to.0, missing: 0 }.into());
                 }
                 cx.order(CATALOG, to.0.to_le_bytes().to_vec().into());
@@ -142,7 +143,7 @@ impl Members {
                     .is_some_and(|group| cx.peers().builds.refuses_transfer(group, *to, cx.id()));
                 // Raft would count a disconnected peer as alive for another election timeout, and pause writes for it.
                 if raft.peers().any(|peer| peer.id == *to && peer.seat.votes())
-                    && (!cx.is_reachable(*to) || lacks_indexes)
+                    && (!cx.peers().is_reachable(*to) || lacks_indexes)
                 {
                     return Err(ChangeRefusal::NotCaughtUp { node: to.0, missing: 0 }.into());
                 }
@@ -206,12 +207,13 @@ impl Members {
         if !cx.membership().merge(other) {
             return false;
         }
-        let roster = cx.roster();
+        let roster = cx.peers().roster();
         self.asking.retain(|member| {
             roster.next_life(member.node_id()).0 <= member.incarnation
                 && roster.node(member.node_id()).is_none()
         });
         cx.membership().announce();
+        log_roster(cx);
         true
     }
 
@@ -223,7 +225,7 @@ impl Members {
         roster: &Roster,
         joins: Option<Member>,
     ) {
-        if roster != cx.roster() && !self.merge(cx, roster) && !roster.covers(cx.roster()) {
+        if roster != cx.peers().roster() && !self.merge(cx, roster) && !roster.covers(cx.peers().roster()) {
             cx.membership().send(from, None);
         }
         if let Some(member) = joins.filter(|member| member.node_id() == from) {
@@ -233,7 +235,7 @@ impl Members {
 
     /// A member whose directory was replaced is readmitted at once. Any other node needs an operator.
     fn take_join(&mut self, cx: &mut Services<'_>, member: Member) {
-        if cx.roster().is_gone(member.node_id(), Incarnation(member.incarnation)) {
+        if cx.peers().roster().is_gone(member.node_id(), Incarnation(member.incarnation)) {
             return;
         }
         match cx.catalog().roster().node(member.node_id()) {
@@ -243,7 +245,7 @@ impl Members {
             }
             Some(_) => {}
             // An operator added it and the entry was lost in an election, but a node that restarted meanwhile has spread it.
-            None if cx.roster().node(member.node_id()) == Some(&member) => {
+            None if cx.peers().roster().node(member.node_id()) == Some(&member) => {
                 if let Ok(command) = self.check_leader(cx).and_then(|()| admission(cx, &member)) {
                     self.propose(cx, &command.encode());
                 }
@@ -312,7 +314,7 @@ fn dismissal(cx: &Services<'_>, node: NodeId) -> Result<CatalogCommand, OrderRef
     let is_heard = |id: NodeId| {
         let is_recent =
             |raft: &Raft| raft.peers().any(|peer| peer.id == id && peer.heard_ns + timeout_ns > cx.now_ns());
-        cx.is_reachable(id) && cx.raft(CATALOG).is_none_or(is_recent)
+        cx.peers().is_reachable(id) && cx.raft(CATALOG).is_none_or(is_recent)
     };
     let remaining = voters.into_iter().filter(|voter| *voter != node);
     let quorum = remaining.clone().count() as u64 / 2 + 1;
@@ -328,7 +330,7 @@ fn dismissal(cx: &Services<'_>, node: NodeId) -> Result<CatalogCommand, OrderRef
 
 /// Why removing a node now would lose data that need not be lost.
 pub(crate) fn removal_obstacle(cx: &Services<'_>, node: NodeId) -> Option<String> {
-    let is_up = |node: NodeId| node == cx.id() || cx.is_reachable(node);
+    let is_up = |node: NodeId| node == cx.id() || cx.peers().is_reachable(node);
     let relocations = cx.catalog().topology().relocations();
     let placed = cx.catalog().groups().filter(|group| group.placement(node).is_some());
     placed.filter(|group| !relocations.has_retired(group.id)).find_map(|group| {
@@ -357,21 +359,34 @@ fn ask_peers(cx: &mut Services<'_>, knows_catalog_leader: bool) {
         .roster()
         .node(config.id)
         .is_some_and(|member| member.incarnation == config.incarnation.0);
-    let wants_to_join = !config.founder && !is_listed && !cx.roster().is_gone(config.id, config.incarnation);
+    let wants_to_join =
+        !config.founder && !is_listed && !cx.peers().roster().is_gone(config.id, config.incarnation);
     let is_leaderless = cx.raft(DEFAULT).is_some_and(|raft| raft.seat().is_some() && raft.leader().is_none());
     if !wants_to_join && knows_catalog_leader && !is_leaderless {
         return;
     }
     let joins = config.members.iter().find(|member| wants_to_join && member.node_id() == config.id).cloned();
     // The catalog's voters know the most. Asking everyone would cost a large cluster a quadratic number of rosters per election.
-    let members = cx.roster().nodes().iter().map(Member::node_id);
+    let members = cx.peers().roster().nodes().iter().map(Member::node_id);
     let voters =
         members.filter(|node| cx.catalog().is_voter(*node) || cx.catalog().roster().node(*node).is_none());
     // A node that was removed and restarted may know its peers only from its groups' logs.
-    let peers: SortedSet<NodeId> =
-        voters.chain(cx.needed().into_iter().map(|(node, _)| node)).filter(|node| *node != cx.id()).collect();
+    let peers: SortedSet<NodeId> = voters
+        .chain(cx.removed_members().into_iter().map(|(node, _)| node))
+        .filter(|node| *node != cx.id())
+        .collect();
     cx.counters().asked_to_join += u64::from(wants_to_join);
     for peer in peers {
         cx.membership().send(peer, joins.as_ref());
+    }
+}
+
+fn log_roster(cx: &mut Services<'_>) {
+    let ids: Vec<String> = cx.peers().roster().nodes().iter().map(|member| member.id.to_string()).collect();
+    cx.log(LogLevel::Info, "membership", None, format!("the cluster's nodes are now {}", ids.join(", ")));
+    if cx.is_removed() && !cx.options().gateway {
+        let message = "this node was removed from the cluster; once `keypact node remove` has succeeded, stop it \
+                       and delete its data directory";
+        cx.log(LogLevel::Warn, "removal", None, message.to_owned());
     }
 }

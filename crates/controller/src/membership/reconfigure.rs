@@ -63,7 +63,7 @@ pub(crate) fn is_settled(cx: &Services<'_>, group: GroupId) -> bool {
 /// Whether every removed node has left both groups of version 1, by a committed change. Until then it receives their entries.
 pub(crate) fn have_removed_nodes_left(cx: &Services<'_>) -> bool {
     [CATALOG, DEFAULT].into_iter().filter_map(|group| cx.raft(group)).all(|raft| {
-        let is_gone = |member: &Member| cx.roster().is_gone(member.id, member.incarnation);
+        let is_gone = |member: &Member| cx.peers().roster().is_gone(member.id, member.incarnation);
         raft.commit_index() >= raft.membership_index() && !raft.membership().members().iter().any(is_gone)
     })
 }
@@ -108,8 +108,8 @@ fn take_step(cx: &mut Services<'_>, group: GroupId) {
 
 /// Whether this incarnation of a directory was removed or replaced. The roster can know that before the local catalog does.
 fn is_over(cx: &Services<'_>, node: NodeId, incarnation: Incarnation) -> bool {
-    cx.roster().is_gone(node, incarnation)
-        || cx.roster().node(node).is_some_and(|member| member.incarnation > incarnation.0)
+    cx.peers().roster().is_gone(node, incarnation)
+        || cx.peers().roster().node(node).is_some_and(|member| member.incarnation > incarnation.0)
 }
 
 /// For the catalog's group, and for group 2 at version 1.
@@ -125,7 +125,7 @@ fn steps_to_roster(cx: &Services<'_>, membership: &Membership) -> Vec<Change> {
     let removed = membership
         .members()
         .iter()
-        .filter(|member| cx.roster().is_gone(member.id, member.incarnation) || is_replaced(member));
+        .filter(|member| cx.peers().roster().is_gone(member.id, member.incarnation) || is_replaced(member));
     let replaced = voters_where(membership, |member| !cx.catalog().is_voter(member.id));
     let additions = additions.flat_map(|step| alone_or_swapped(cx, step, &replaced));
     additions.chain(removed.map(|member| Change::default().remove(member.id))).collect()

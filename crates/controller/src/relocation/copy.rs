@@ -226,7 +226,7 @@ impl Copy {
             (Some(_), None) => Some(Err(CopyError::Lost)),
             (Some(history), Some(store)) => {
                 let (status, obsolete) = history.step(store, budget, &mut emit);
-                obsolete.into_iter().for_each(|snapshot| cx.discard(snapshot));
+                obsolete.into_iter().for_each(|snapshot| cx.jobs_mut().discard(snapshot));
                 Some(Ok(status))
             }
         };
@@ -269,7 +269,8 @@ impl Copy {
             && !group.is_moving();
         let own = cx.replica(group.id)?.core.settled_gossip_version().filter(|_| is_final)?;
         // An edge that hands over need not be awaited. A connected one is, so that all its writes are visible from the switch on.
-        let is_awaited = |node| node != cx.id() && (cx.is_alive(node) || !relocation.edges.contains(&node));
+        let is_awaited =
+            |node| node != cx.id() && (cx.peers().is_alive(node) || !relocation.edges.contains(&node));
         let mut others = group.replicas.iter().filter(|placement| is_awaited(placement.node));
         let has_all = others.all(|placement| {
             self.held

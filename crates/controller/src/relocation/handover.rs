@@ -179,7 +179,7 @@ impl Handover {
     /// Whether the events are on this disk, and on those of the targets' running replicas other than edges.
     fn has_spread(&self, cx: &Services<'_>) -> bool {
         let is_awaited =
-            |node: &NodeId| *node != cx.id() && cx.is_alive(*node) && !cx.catalog().is_edge(*node);
+            |node: &NodeId| *node != cx.id() && cx.peers().is_alive(*node) && !cx.catalog().is_edge(*node);
         self.is_merged
             && self.targets.iter().filter(|(target, _)| is_placed(cx, **target)).all(
                 |(target, (events, lsn))| {

@@ -228,9 +228,9 @@ impl Attempt {
                 progress.push(Report { attempt, group: *group, finding: Finding::Copied(copy.progress()) });
             }
         }
-        let members: Vec<NodeId> = cx.roster().nodes().iter().map(Member::node_id).collect();
+        let members: Vec<NodeId> = cx.peers().roster().nodes().iter().map(Member::node_id).collect();
         for node in members.into_iter().filter(|_| !progress.is_empty()) {
-            if node == cx.id() || cx.is_alive(node) {
+            if node == cx.id() || cx.peers().is_alive(node) {
                 Message::Relocating(progress.clone()).send(cx, node);
             }
         }

@@ -13,7 +13,7 @@ pub(crate) fn tick(cx: &mut Services<'_>) {
     cx.client_latency().tick(now_ns);
     if cx.background().tick(now_ns) {
         let asks_peers = cx.catalog().supports(Feature::LatencyReports);
-        let peers = cx.peers().others().filter(|node| asks_peers && cx.is_alive(*node));
+        let peers = cx.peers().others().filter(|node| asks_peers && cx.peers().is_alive(*node));
         for node in peers.chain([cx.id()]).collect::<Vec<_>>() {
             Message::AskLatency.send(cx, node);
         }

@@ -11,6 +11,7 @@ use keypact_support::sorted::SortedMap;
 
 use crate::controller::silence_limit_ns;
 use crate::message::{Message, ReplicaStatus};
+use crate::stops::lasting_stop;
 
 /// The replicas that answered, by group and node.
 #[derive(Debug, Default)]
@@ -143,14 +144,15 @@ impl Surveys {
     /// Removes the surveys that no reachable node has yet to answer, and those that are overdue.
     pub(crate) fn take_finished(&mut self, cx: &Services<'_>) -> Vec<(Query, Statuses)> {
         let finished = self.running.end_if(|Survey { inquiry, .. }| {
-            inquiry.is_overdue(cx.now_ns()) || !inquiry.awaited().iter().any(|node| cx.is_reachable(*node))
+            inquiry.is_overdue(cx.now_ns())
+                || !inquiry.awaited().iter().any(|node| cx.peers().is_reachable(*node))
         });
         finished.map(|survey| (survey.query, survey.statuses)).collect()
     }
 }
 
 fn is_absent_edge(cx: &Services<'_>, node: NodeId) -> bool {
-    cx.catalog().is_edge(node) && !cx.is_alive(node)
+    cx.catalog().is_edge(node) && !cx.peers().is_alive(node)
 }
 
 pub(crate) fn local_statuses(cx: &Services<'_>, groups: &[GroupId]) -> Vec<ReplicaStatus> {
@@ -175,7 +177,7 @@ fn local_residency(cx: &Services<'_>, groups: &[GroupId]) -> Vec<(u64, Residency
 }
 
 fn local_stops(cx: &Services<'_>, groups: &[GroupId]) -> Vec<StoppedEntry> {
-    groups.iter().filter_map(|group| cx.lasting_stop(*group).cloned()).collect()
+    groups.iter().filter_map(|group| lasting_stop(cx, *group).cloned()).collect()
 }
 
 /// A disk keyspace exists only once all nodes know the longer reply.

@@ -7,9 +7,10 @@
 
 pub(crate) mod refusals;
 
-use keypact_catalog::{EntryId, Feature};
+use keypact_catalog::{EntryId, Feature, Placement};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_router::Services;
+use keypact_router::replica::StoppedEntry;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::peers::inquiry::Retry;
 
@@ -35,13 +36,13 @@ impl Stops {
             let version = descriptor.version;
             let members = descriptor.replicas.iter().map(|member| member.node);
             let others: Vec<NodeId> = members.filter(|node| *node != cx.id()).collect();
-            let is_stranded = cx.catalog().supports(Feature::Remedies) && cx.is_stranded(group);
+            let is_stranded = cx.catalog().supports(Feature::Remedies) && is_stranded(cx, group);
             let question = match is_stranded {
                 true => Message::StrandedAt { group: group.0, index: entry.id.index },
                 false => Message::StoppedAt { group: group.0, entry: entry.id },
             };
             others.into_iter().for_each(|node| question.send(cx, node));
-            if is_stranded && cx.needs_rebuild(group) && !requests.contains(Origin::Rebuild(group)) {
+            if is_stranded && needs_rebuild(cx, group) && !requests.contains(Origin::Rebuild(group)) {
                 let message =
                     String::from("the replica cannot reload, and asks to be rebuilt from the others");
                 cx.log(LogLevel::Warn, "replica", Some(group), message);
@@ -49,6 +50,28 @@ impl Stops {
             }
         }
     }
+}
+
+/// The entry at which the local replica waits for an operator.
+pub(crate) fn lasting_stop<'a>(cx: &'a Services<'_>, group: GroupId) -> Option<&'a StoppedEntry> {
+    cx.replica(group)?.quarantine.lasting()
+}
+
+/// Whether the local replica has stopped, and its files cannot bring it back.
+fn is_stranded(cx: &Services<'_>, group: GroupId) -> bool {
+    cx.replica(group).is_some_and(|replica| replica.quarantine.rescuers().is_some())
+}
+
+/// Whether it is stranded, has no other way back, and its group can do without it until a new copy has caught up.
+fn needs_rebuild(cx: &Services<'_>, group: GroupId) -> bool {
+    let Some(replica) = cx.replica(group) else { return false };
+    let Some(descriptor) = cx.catalog().group(group) else { return false };
+    let Some(rescuers) = replica.quarantine.rescuers() else { return false };
+    let is_current = |copy: &Placement| copy.node == cx.id() && copy.generation == replica.core.generation();
+    descriptor.copies().any(is_current)
+        && !replica.core.leads()
+        && !replica.snapshots.is_installing()
+        && descriptor.has_quorum_among(&|node| rescuers.contains(&node) && cx.peers().is_alive(node))
 }
 
 /// Tells a stopped replica if the local one has applied its entry, and can take over. One that is about to skip it needs no help.
@@ -60,7 +83,7 @@ pub(crate) fn answer(cx: &mut Services<'_>, to: NodeId, group: GroupId, entry: E
 
 pub(crate) fn answer_stranded(cx: &mut Services<'_>, to: NodeId, group: GroupId, index: u64) {
     let has_passed = cx.view(group).is_some_and(|view| view.applied >= index);
-    if has_passed && cx.lasting_stop(group).is_none() {
+    if has_passed && lasting_stop(cx, group).is_none() {
         Message::Applied { group: group.0, index }.send(cx, to);
     }
 }

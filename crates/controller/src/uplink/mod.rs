@@ -71,7 +71,7 @@ impl Uplink {
         });
         let leader =
             elected.into_iter().chain(announced.map(|(leader, _)| leader)).max_by_key(|leader| leader.term);
-        let leader = leader.filter(|leader| leader.node == cx.id() || cx.is_reachable(leader.node));
+        let leader = leader.filter(|leader| leader.node == cx.id() || cx.peers().is_reachable(leader.node));
         if leader != self.leader {
             self.leader = leader;
             self.heartbeat_due_ns = 0;
@@ -120,7 +120,7 @@ impl Uplink {
     fn acknowledgement(&self, cx: &Services<'_>) -> (u64, u64) {
         let awaited = cx.catalog().topology().relocations().iter().filter_map(|it| match it.phase {
             Phase::Switched(revision) if revision > self.acknowledged.1 && !it.is_trimming() => {
-                cx.may_resend_to(&it.sources).then(|| revision - 1)
+                cx.router().may_resend_to(&it.sources).then(|| revision - 1)
             }
             _ => None,
         });

@@ -138,9 +138,9 @@ impl Requests {
             let is_reached =
                 matches!(pending.stage, Stage::Answered { index, .. } if cx.catalog().applied_index() >= index);
             if matches!(pending.request, Request::Confirm) && is_reached {
-                cx.set_catalog_confirmed(pending.began_ns, pending.origin != Origin::Lease);
-                let lease = cx.catalog_lease();
-                lease.requested_ns = lease.requested_ns.max(Some(pending.began_lease_time_ns));
+                cx.leases_mut().record_confirmation(pending.began_ns, pending.began_lease_time_ns);
+// No command waits for a routine renewal.
+if pending.origin != Origin::Lease { cx.resume_routing(); }
             }
             pending.origin.answer(cx, value);
             false

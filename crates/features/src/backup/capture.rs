@@ -284,7 +284,12 @@ impl Capture {
             let has_left =
                 cx.catalog().group(group).is_none_or(|it| it.staying().all(|it| it.node.0 != node));
             let is_drained = has_left
-                && cx.roster().nodes().iter().any(|it| cx.catalog().topology().is_draining(it.node_id()));
+                && cx
+                    .peers()
+                    .roster()
+                    .nodes()
+                    .iter()
+                    .any(|it| cx.catalog().topology().is_draining(it.node_id()));
             let cause = if is_drained { super::DRAINED } else { "is no longer available" };
             let reason = format!("the snapshot of {partition} on node {node} {cause}");
             self.reply = Some(Value::error("TRYAGAIN", reason));

@@ -73,7 +73,7 @@ impl GossipExport {
             let is_last = page.is_last;
             self.ahead.push_back((page, block));
             if is_last {
-                cx.discard(self.export.take());
+                cx.jobs_mut().discard(self.export.take());
                 break;
             }
         }

@@ -117,7 +117,7 @@ impl Message {
     }
 
     pub(super) fn broadcast(&self, cx: &mut Services<'_>) {
-        let nodes: Vec<NodeId> = cx.roster().nodes().iter().map(|member| member.node_id()).collect();
+        let nodes: Vec<NodeId> = cx.peers().roster().nodes().iter().map(|member| member.node_id()).collect();
         nodes.into_iter().for_each(|node| self.send(cx, node));
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct Round {
 }
 
 pub(super) fn is_alive(cx: &Services<'_>, node: NodeId) -> bool {
-    node == cx.id() || cx.is_alive(node)
+    node == cx.id() || cx.peers().is_alive(node)
 }
 
 /// One question for each running replica of the groups, except those still receiving their first copy.

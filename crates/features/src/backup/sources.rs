@@ -141,7 +141,7 @@ impl Sources {
                 wake_at(cx, cx.now_ns() + if has_copied { 1 } else { REVIEW_NS });
             }
         }
-        cx.account_gossip_exports(total_bytes);
+        cx.feature_usage().gossip_export_bytes = total_bytes;
     }
 
     /// Takes the pages of a gossip partition that a job has read, and answers the question that has waited for them.
@@ -159,7 +159,7 @@ impl Sources {
 
     fn close(cx: &mut Services<'_>, job: u64, group: GroupId, source: Source) {
         if let Data::Gossip(export) = source.data {
-            cx.discard(export);
+            cx.jobs_mut().discard(export);
         } else {
             if let Some(replica) = cx.replica_mut(group) {
                 replica.core.partition.adjust(move |partition| partition.end_export(job));

@@ -56,7 +56,8 @@ impl Link {
     }
 
     pub(super) fn broadcast(&mut self, cx: &Services<'_>, message: &Message) {
-        cx.roster()
+        cx.peers()
+            .roster()
             .nodes()
             .iter()
             .for_each(|member| self.send(member.node_id(), message.clone(), Vec::new()));
@@ -98,7 +99,7 @@ fn send_frame(cx: &mut Services<'_>, to: NodeId, envelopes: Vec<Envelope>, bytes
     if bytes <= WHOLE_BYTES_MAX {
         let traffic = if bytes <= CONTROL_BYTES_MAX { Traffic::Control } else { Traffic::Bulk };
         cx.send(to, traffic, message::encode(&envelopes));
-    } else if cx.jobs().admit_inline(cost_ns) {
+    } else if cx.jobs_mut().admit_inline(cost_ns) {
         send_large(cx, to, message::encode(&envelopes));
     } else {
         cx.submit_job(tag::ENCODING, Lane::Payloads, cost_ns, move || (to, message::encode(&envelopes)));

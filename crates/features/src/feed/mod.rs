@@ -396,7 +396,7 @@ impl Feeds {
             }
             Notice::JobDone { output, .. } => {
                 let (id, ran): (u64, Ran) = output.take();
-                let Some(running) = self.tasks.get_mut(&id) else { return cx.discard(ran) };
+                let Some(running) = self.tasks.get_mut(&id) else { return cx.jobs_mut().discard(ran) };
                 running.task.on_merged(cx, ran);
                 self.link.incoming.extend(running.postponed.drain(..));
                 self.active.insert(id);

@@ -68,7 +68,7 @@ impl Pending {
             link.keeper(cx.catalog(), self.ask.subject.log)
         };
         let node = self.node.or_else(|| cx.leader_of(self.ask.keeper));
-        let node = node.filter(|node| *node == cx.id() || cx.is_alive(*node));
+        let node = node.filter(|node| *node == cx.id() || cx.peers().is_alive(*node));
         // A question that has timed out, or has no leader to go to, is late at once.
         self.attempts =
             (self.attempts + 1).max(if self.sent_to.is_some() || node.is_none() { LATE_ATTEMPTS } else { 0 });
@@ -105,7 +105,8 @@ impl Questions {
 
     /// Some group that has no leader, as far as this node knows.
     pub(super) fn leaderless(&self, cx: &Services<'_>) -> Option<GroupId> {
-        let has_leader = |group| cx.leader_of(group).is_some_and(|node| node == cx.id() || cx.is_alive(node));
+        let has_leader =
+            |group| cx.leader_of(group).is_some_and(|node| node == cx.id() || cx.peers().is_alive(node));
         self.pending.values().map(|pending| pending.ask.keeper).find(|keeper| !has_leader(*keeper))
     }
 

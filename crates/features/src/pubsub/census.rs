@@ -200,7 +200,7 @@ impl Census {
         if !peers.is_empty() {
             cx.set_timer(tag::CENSUS, cx.now_ns() + HEARTBEAT_NS);
         }
-        peers.retain(|peer| cx.is_alive(*peer));
+        peers.retain(|peer| cx.peers().is_alive(*peer));
         self.streams.retain(|peer, _| peers.contains(peer));
         self.mirrors.retain(|peer, _| peers.contains(peer));
         for peer in peers {

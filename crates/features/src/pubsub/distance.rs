@@ -45,12 +45,12 @@ pub(super) fn shares_census(cx: &Services<'_>, peer: NodeId) -> bool {
 pub(super) fn is_awaited(cx: &Services<'_>, node: NodeId) -> bool {
     let is_other_gateway = node != cx.id() && cx.catalog().is_gateway(node);
     !(is_distant(cx, node) || is_other_gateway)
-        || (cx.queued_bytes(node) > CONGESTED_BYTES && cx.is_alive(node) && !is_edge(cx, node))
+        || (cx.queued_bytes(node) > CONGESTED_BYTES && cx.peers().is_alive(node) && !is_edge(cx, node))
 }
 
 /// Whether this node has distant peers, and reaches none of them except edges.
 pub(super) fn is_isolated(cx: &Services<'_>) -> bool {
     let mut distant =
         cx.peers().others().filter(|peer| is_distant(cx, *peer) && !is_edge(cx, *peer)).peekable();
-    distant.peek().is_some() && !distant.any(|peer| cx.is_alive(peer))
+    distant.peek().is_some() && !distant.any(|peer| cx.peers().is_alive(peer))
 }

@@ -353,5 +353,11 @@ pub fn is_to_topic(catalog: &Catalog, publish: &Command) -> bool {
 }
 
 fn peers(cx: &Services<'_>) -> Vec<NodeId> {
-    cx.roster().nodes().iter().map(Member::node_id).filter(|&node| cx.is_reachable(node)).collect()
+    cx.peers()
+        .roster()
+        .nodes()
+        .iter()
+        .map(Member::node_id)
+        .filter(|&node| cx.peers().is_reachable(node))
+        .collect()
 }

@@ -140,7 +140,7 @@ impl Expiry {
     fn discount_outage(&mut self, cx: &mut Services<'_>) {
         let now_ns = cx.now_ns();
         let passed_ns = now_ns.saturating_sub(core::mem::replace(&mut self.ticked_ns, now_ns));
-        let lacks_lease = cx.catalog().lease_ns(cx.id()).is_some() && now_ns >= cx.catalog_lease().until_ns;
+        let lacks_lease = cx.catalog().lease_ns(cx.id()).is_some() && now_ns >= cx.leases().catalog.until_ns;
         if passed_ns > STALL_NS || lacks_lease || cx.catalog().replacements().is_none() {
             cx.last_index_uses().discount(passed_ns, now_ns);
         }
@@ -179,7 +179,7 @@ impl Expiry {
     fn poll(&mut self, cx: &mut Services<'_>, index: &Bytes) {
         let mark = cx.catalog().expiry_mark(index);
         let is_busy = mark.is_none() && self.tasks.len() >= TASKS_MAX && !self.tasks.contains_key(index);
-        if is_busy || members(cx.catalog()).any(|node| node != cx.id() && !cx.is_alive(node)) {
+        if is_busy || members(cx.catalog()).any(|node| node != cx.id() && !cx.peers().is_alive(node)) {
             return;
         }
         let task = self.tasks.entry(index.clone()).or_insert_with(|| Task { mark, ..Task::default() });

@@ -153,7 +153,7 @@ fn plan(
     command: &Command,
     began_at: Option<u64>,
 ) -> (Value, Vec<RecordChange>) {
-    let limit_bytes = cx.memory_budget().empty_indexes_bytes();
+    let limit_bytes = cx.memory().budget().empty_indexes_bytes();
     let (catalog, indexes) = cx.indexes();
     let revision = catalog.table_revision(Table::Indexes);
     let changes = vec![RecordChange::Expect { table: Table::Indexes, revision }];

@@ -68,7 +68,7 @@ impl Compiler {
         let cost_ns = source.len() as u64 * COMPILE_NS_PER_BYTE;
         if self.sources.contains_key(&digest)
             || self.rejection(&digest).is_some()
-            || cx.jobs().admit_inline(cost_ns)
+            || cx.jobs_mut().admit_inline(cost_ns)
         {
             return true;
         }

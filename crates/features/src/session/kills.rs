@@ -49,9 +49,9 @@ impl Kills {
     pub(super) fn begin(&mut self, cx: &mut Services<'_>, caller: Caller, is_function: bool) {
         let id = self.queries.reserve();
         let asks_others = cx.catalog().supports(Feature::ScriptKill);
-        let nodes = cx.roster().nodes().iter().map(Member::node_id);
+        let nodes = cx.peers().roster().nodes().iter().map(Member::node_id);
         let awaited: Vec<NodeId> =
-            nodes.filter(|node| asks_others && cx.is_reachable(*node)).chain([cx.id()]).collect();
+            nodes.filter(|node| asks_others && cx.peers().is_reachable(*node)).chain([cx.id()]).collect();
         send_message(cx, &Message::Kill { id, is_function }, &awaited, None);
         self.queries.insert(id, Query { caller, inquiry: Inquiry::new(awaited, cx.now_ns() + ANSWER_NS) });
     }

@@ -50,7 +50,7 @@ impl Sessions {
         session: SessionId,
         bytes: usize,
     ) -> Result<(), ErrorReply> {
-        let limit_bytes = cx.memory_budget().connection_bytes();
+        let limit_bytes = cx.memory().budget().connection_bytes();
         if bytes == 0 || self.held_bytes(session) + bytes <= limit_bytes {
             return Ok(());
         }

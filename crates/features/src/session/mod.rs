@@ -143,7 +143,7 @@ impl Sessions {
     /// Every client command enters here.
     #[inline]
     pub fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, mut command: Command) {
-        select_behaviour(&mut command, cx.catalog(), cx.options(), cx.memory_budget());
+        select_behaviour(&mut command, cx.catalog(), cx.options(), cx.memory().budget());
         let spec = command.spec();
         if spec.place() == Place::Partition
             && !spec.flags.contains(Flags::BLOCKING)
@@ -228,7 +228,7 @@ impl Sessions {
         };
         let may_start = if client.is_barrier(command, &self.watches, session) {
             let milestone = cx.client(session).add_milestone();
-            client.publications.is_empty() && cx.has_reached(session, milestone)
+            client.publications.is_empty() && cx.router().has_reached(session, milestone)
         } else {
             let classes = self.notifications.classes();
             !client.awaits_publications(command, classes.keyspace() || classes.keyevent())
@@ -404,7 +404,7 @@ impl Sessions {
             Ok(entry) if self.clients.contains_key(&caller.session) => {
                 cx.execute(caller.session, caller.seq, entry, routing)
             }
-            Ok(entry) => cx.discard(entry),
+            Ok(entry) => cx.jobs_mut().discard(entry),
             Err(error) => return Some((caller, error.into())),
         }
         None

@@ -14,7 +14,7 @@ const NO_COMMAND: ErrorReply =
 pub(super) fn parse(cx: &Services<'_>, command: &Command) -> Result<(Token, Option<Command>), ErrorReply> {
     crate::command::require_upgrade(cx)?;
     let (token, inner) = once::parse(command)?;
-    Ok((token.with_table_limit(cx.token_table_bytes()), inner))
+    Ok((token.with_table_limit(cx.memory().token_table_bytes(cx.options())), inner))
 }
 
 /// The entry for a `ONCE` outside a transaction.

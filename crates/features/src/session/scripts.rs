@@ -107,7 +107,7 @@ impl Scripts {
         self.catalog_changed(cx);
         let (revision, seen_ns) = self.stored;
         let now_ns = cx.now_ns();
-        let reaches_catalog = now_ns < cx.catalog_lease().until_ns;
+        let reaches_catalog = now_ns < cx.leases().catalog.until_ns;
         (reaches_catalog && now_ns < seen_ns + Catalog::SPREAD_NS_MAX)
             .then_some(RecordChange::Expect { table: Table::Scripts, revision })
     }
@@ -172,7 +172,7 @@ impl Scripts {
         require_upgrade(cx)?;
         let request = Request {
             caller,
-            attachment: cx.attachment(caller.session),
+            attachment: cx.router().attachment(caller.session),
             command,
             libraries: Ok(Vec::new()),
             retries: 0,

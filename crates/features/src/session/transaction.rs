@@ -179,7 +179,7 @@ fn lacks_memory(cx: &Services<'_>, database: u8, command: &Command) -> bool {
 
 impl Transaction {
     pub(super) fn new(cx: &Services<'_>) -> Transaction {
-        Transaction { reply_bytes_max: cx.memory_budget().connection_bytes(), ..Transaction::default() }
+        Transaction { reply_bytes_max: cx.memory().budget().connection_bytes(), ..Transaction::default() }
     }
 
     /// The number of commands that the node answers.
@@ -277,7 +277,7 @@ impl Transaction {
     ) -> Result<Value, ErrorReply> {
         // A transaction can repeat such a command, so that its reply is far larger than the data.
         if command.returns_values() && command.spec().place() == Place::Partition {
-            super::mark_version_5(&mut command, cx.catalog(), cx.memory_budget());
+            super::mark_version_5(&mut command, cx.catalog(), cx.memory().budget());
         }
         self.bytes += command.encoded_len();
         self.is_large = super::assembly::is_large(cx, self.bytes);

@@ -258,13 +258,14 @@ impl Attempt {
         };
         let id = self.id;
         let cost_ns = computation.cost_ns();
-        if cx.jobs().admit_inline(cost_ns) {
+        if cx.jobs_mut().admit_inline(cost_ns) {
             return self.accept(computation.run());
         }
         let lane = self.lane(cx);
         let mut attempt = computation.into_attempt();
         let claim = jobs::Claim { purpose: Purpose::Evaluations, bytes: 0 };
-        cx.submit_metered_job(tag::COMPUTATION, lane, cost_ns, claim, move || Some((id, attempt()?)));
+        let owner = jobs::Owner::Module(Module::Transactions, tag::COMPUTATION);
+        cx.jobs_mut().submit_metered(owner, lane, cost_ns, claim, move || Some((id, attempt()?)));
         self.awaited = 1;
         self.computing_until_ns = Some(cx.overdue_ns(cost_ns));
         None
@@ -416,7 +417,7 @@ impl Attempt {
             });
             let is_over = is_late || waited_ms > config.forward_timeout_ms + config.hold_ms;
             let may_report = |(_, part): (_, &Part)| {
-                (part.node == cx.id() || cx.is_reachable(part.node))
+                (part.node == cx.id() || cx.peers().is_reachable(part.node))
                     && part.lost_ns.is_none_or(|lost_ns| cx.now_ns() < lost_ns + LOST_REPORT_NS)
             };
             if is_over || (node.is_none() && (self.is_committed || !reserved.clone().any(may_report))) {
@@ -443,7 +444,7 @@ impl Attempt {
         match (self.phase, self.computing_until_ns) {
             // Only the coordinator knows whom it waits for.
             (Phase::Committing { working_ns, .. }, _) => working_ns,
-            (_, Some(_)) if cx.is_short_of_memory() => cx.now_ns(),
+            (_, Some(_)) if cx.jobs().has_memory_waiters() => cx.now_ns(),
             (_, Some(until_ns)) => until_ns.min(cx.now_ns()),
             _ => {
                 let awaited = self.parts.iter().filter(|(_, part)| part.is_awaited);

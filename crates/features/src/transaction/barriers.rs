@@ -123,7 +123,7 @@ impl Barriers {
     /// The ending, once all barriers are applied and a later catalog has been checked for the witnesses.
     pub(super) fn poll(&mut self, cx: &mut Services<'_>) -> Option<Ending> {
         let applied_ns = self.applied_ns?;
-        if !self.witnesses.is_empty() && cx.catalog_confirmed_ns() < Some(applied_ns) {
+        if !self.witnesses.is_empty() && cx.leases().catalog_confirmed_ns() < Some(applied_ns) {
             cx.confirm_catalog();
             let pause_ns = ((cx.now_ns() - applied_ns) / 4).max(MS);
             super::wake_by(cx, super::tag::RETRY, cx.now_ns() + pause_ns);

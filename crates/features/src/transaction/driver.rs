@@ -10,7 +10,7 @@ use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_shared::env::notices::{Module, Notice};
 use keypact_shared::errors;
-use keypact_shared::jobs::{Claim, Lane};
+use keypact_shared::jobs::{Claim, Lane, Owner};
 use keypact_support::units::MS;
 
 use super::attempt::Attempt;
@@ -109,7 +109,7 @@ impl Driver {
         Driver {
             id: AttemptId { node: cx.id(), boot_id: cx.boot_id(), driver: number, attempt: 0 },
             caller,
-            attachment: cx.attachment(caller.session).filter(|_| parent_tag.is_none()),
+            attachment: cx.router().attachment(caller.session).filter(|_| parent_tag.is_none()),
             slot,
             parent_tag,
             request: Arc::new(request),
@@ -205,7 +205,7 @@ impl Driver {
         let is_write = || self.request.commands.iter().any(|(_, command)| command.spec().is_write());
         // An edge may stay offline, so its reads do not wait.
         cx.catalog().is_creating_keyspace()
-            && cx.catalog_confirmed_ns() < Some(self.arrived_ns)
+            && cx.leases().catalog_confirmed_ns() < Some(self.arrived_ns)
             && covers_keyspace(&self.request)
             && (!cx.options().location.is_edge() || is_write())
     }
@@ -462,7 +462,7 @@ impl Driver {
                 stats.retries += 1;
                 self.memory = None;
                 self.state = DriverPhase::AwaitingMemory;
-                return cx.await_turn(tag::MEMORY, lane, claim, self.id.driver);
+                return self.await_memory(cx, lane, claim);
             }
             Ending::Conflict | Ending::NoCoordinator => {
                 stats.retries += 1;
@@ -477,6 +477,13 @@ impl Driver {
         }
         *counter += 1;
         cx.reply(self.caller.session, self.caller.seq, reply);
+    }
+
+    /// Queues for memory behind the other transactions. The job's result is this driver's id with the reservation.
+    fn await_memory(&self, cx: &mut Services<'_>, lane: Lane, claim: Claim) {
+        let owner = Owner::Module(Module::Transactions, tag::MEMORY);
+        let driver = self.id.driver;
+        cx.jobs_mut().submit_in_turn(owner, lane, 0, claim, move |reservation| (driver, reservation));
     }
 }
 

@@ -115,7 +115,7 @@ impl Link {
                 self.windows.push_front(((from, sender), Window::default()));
                 0
             });
-        if receiver == cx.boot_id() && cx.is_reachable(from) && self.windows[at].1.admit(number) {
+        if receiver == cx.boot_id() && cx.peers().is_reachable(from) && self.windows[at].1.admit(number) {
             self.inbox.extend(messages.into_iter().map(|message| (from, message)));
         }
     }

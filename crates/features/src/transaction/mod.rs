@@ -187,8 +187,9 @@ impl Transactions {
     }
 
     fn survey(&mut self, cx: &mut Services<'_>, caller: Caller, wanted: Option<&[u8]>) {
-        let members = cx.roster().nodes().iter().map(Member::node_id);
-        let nodes: Vec<NodeId> = members.filter(|node| *node == cx.id() || cx.is_alive(*node)).collect();
+        let members = cx.peers().roster().nodes().iter().map(Member::node_id);
+        let nodes: Vec<NodeId> =
+            members.filter(|node| *node == cx.id() || cx.peers().is_alive(*node)).collect();
         let tag = self.tags.allocate();
         nodes.iter().for_each(|node| self.common.link.send(cx, *node, Message::Survey(tag)));
         self.surveys.insert(tag, Survey::new(caller, wanted, nodes));
@@ -260,7 +261,7 @@ impl Transactions {
                     true => {
                         self.with_driver(planned.driver, |driver, common| driver.planned(cx, common, planned))
                     }
-                    false => cx.discard(planned),
+                    false => cx.jobs_mut().discard(planned),
                 }
             }
             Notice::JobDone { tag: tag::MEMORY, output } => {
@@ -271,13 +272,13 @@ impl Transactions {
                 let finished = runs::finish(cx, output);
                 match self.site(cx, finished.group) {
                     Some((site, link)) => site.reservations.finish(cx, link, finished),
-                    None => cx.discard(finished),
+                    None => cx.jobs_mut().discard(finished),
                 }
             }
             Notice::JobDone { tag: tag::COMPUTATION, output } => {
                 let (id, mut result): (AttemptId, Option<Computed>) = output.take();
                 self.with_driver(id.driver, |driver, common| driver.computed(cx, common, id, &mut result));
-                result.into_iter().for_each(|unwanted| cx.discard(unwanted));
+                result.into_iter().for_each(|unwanted| cx.jobs_mut().discard(unwanted));
             }
             Notice::Leadership { group } => _ = self.check_site(cx, group),
             Notice::Done { group, tag, outcome } => self.done(cx, group, tag, &outcome),

@@ -31,7 +31,7 @@ pub(super) fn obtain(
     let revision = cx.catalog().revision();
     match planned {
         Some(planned) if planned.revision == revision => return Some(planned.result),
-        Some(outdated) => cx.discard(outdated),
+        Some(outdated) => cx.jobs_mut().discard(outdated),
         None => {}
     }
     let arguments: usize = request.commands.iter().map(|(_, command)| command.arguments().len()).sum();

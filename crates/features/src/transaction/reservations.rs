@@ -269,8 +269,10 @@ impl Reservations {
 
     /// Takes the first due round that does not wait for values from disk.
     fn pop_loaded(&mut self, cx: &Services<'_>) -> Option<TransactionId> {
-        let load = |owner| self.by_owner.get(owner)?.load.filter(|load| cx.is_loading(self.group, *load));
-        self.to_evaluate.remove(self.to_evaluate.iter().position(|owner| load(owner).is_none())?)
+        let is_loading = |load| cx.replica(self.group).is_some_and(|replica| replica.misses.is_loading(load));
+        let awaits_disk = |owner| self.by_owner.get(owner).and_then(|it| it.load).is_some_and(is_loading);
+        let position = self.to_evaluate.iter().position(|owner| !awaits_disk(owner))?;
+        self.to_evaluate.remove(position)
     }
 
     /// Evaluates the rounds that are due, in order, until one needs a job.
@@ -292,7 +294,7 @@ impl Reservations {
             let cost_ns = own_ns.saturating_add(reservation.spent_ns);
             let bytes = round::limited_bytes(partition, &reservation.commands);
             let is_small = is_in_memory && bytes <= cx.jobs().unmetered_bytes_max();
-            let is_inline = is_small && cx.jobs().admit_inline(cost_ns);
+            let is_inline = is_small && cx.jobs_mut().admit_inline(cost_ns);
             let may_lend = !is_inline || reservation.commands.iter().any(keypact_data::script::is_call);
             if may_lend && self.owes_turn && cx.has_backlog(group) {
                 return self.to_evaluate.push_front(owner);
@@ -322,7 +324,7 @@ impl Reservations {
     /// Responds with a round's result, unless the reservation has ended meanwhile.
     pub(super) fn finish(&mut self, cx: &mut Services<'_>, link: &mut Link, finished: Finished) {
         let owner = finished.owner;
-        let Some(reservation) = self.by_owner.get_mut(&owner) else { return cx.discard(finished) };
+        let Some(reservation) = self.by_owner.get_mut(&owner) else { return cx.jobs_mut().discard(finished) };
         let id = reservation.id;
         let is_large = finished.result.is_ok() && finished.added_bytes > cx.jobs().account().small_bytes();
         if is_large && cx.catalog().supports(Feature::MeteredRequests) {

@@ -53,26 +53,26 @@ impl CatalogCheck<'_> {
     #[inline]
     #[must_use]
     pub fn passes_all(self, arrived_ns: u64) -> bool {
-        arrived_ns < self.0.shared.catalog_lease.until_ns || self.is_exempt()
+        arrived_ns < self.0.shared.leases.catalog.until_ns || self.is_exempt()
     }
 
     /// From when the node would go on without a lease, if it got no renewal.
     #[must_use]
     pub fn fallback_from_ns(self) -> Option<u64> {
-        let lease = &self.0.shared.catalog_lease;
+        let lease = &self.0.shared.leases.catalog;
         (lease.fallback_until_ns > lease.until_ns).then_some(lease.until_ns)
     }
 
     /// Whether the node's users decide on a command that has arrived by this time, even if it must wait for another reason.
     #[must_use]
     pub fn trusts_users(self, arrived_ns: u64) -> bool {
-        self.passes_all(arrived_ns) || arrived_ns < self.0.shared.catalog_lease.fallback_until_ns
+        self.passes_all(arrived_ns) || arrived_ns < self.0.shared.leases.catalog.fallback_until_ns
     }
 
     /// Whether the node has been without a lease for so long that commands no longer wait for one.
     #[must_use]
     pub fn has_stopped_waiting(self, arrived_ns: u64) -> bool {
-        arrived_ns < self.0.shared.catalog_lease.refusing_until_ns
+        arrived_ns < self.0.shared.leases.catalog.refusing_until_ns
     }
 
     /// Whether the node has not learned how the cluster was founded, which may have been long ago.
@@ -114,14 +114,14 @@ impl CatalogCheck<'_> {
     /// pause since the last batch.
     #[must_use]
     pub fn arrival_ns(self, context: Context) -> u64 {
-        context.now_ns + self.0.shared.lease_clock.uncounted_ns(context)
+        context.now_ns + self.0.shared.leases.clock.uncounted_ns(context)
     }
 
     /// Whether any command may [need a round trip](CatalogCheck::needs_round_trip).
     #[inline]
     #[must_use]
     pub fn has_round_trips(self) -> bool {
-        self.0.shared.catalog_lease.has_round_trips
+        self.0.shared.leases.catalog.has_round_trips
     }
 
     /// Whether every command does, so that no login rests on the lease either.
@@ -148,13 +148,13 @@ impl CatalogCheck<'_> {
     /// A round trip has shown that the catalog has every change that was acknowledged before this time.
     #[must_use]
     pub fn confirmed_ns(self) -> Option<u64> {
-        self.0.shared.catalog_confirmed_ns.max(self.0.shared.catalog_lease.compared_ns)
+        self.0.shared.leases.catalog_confirmed_ns().max(self.0.shared.leases.catalog.compared_ns)
     }
 
     /// [`CatalogCheck::trusts_users`] for a command that needs a round trip.
     #[must_use]
     pub fn trusts_users_after_round_trip(self, arrived_ns: u64) -> bool {
-        let lease = &self.0.shared.catalog_lease;
+        let lease = &self.0.shared.leases.catalog;
         self.confirmed_ns() >= Some(arrived_ns)
             || (lease.is_long_over && arrived_ns < lease.fallback_until_ns)
     }
@@ -170,7 +170,7 @@ impl CatalogCheck<'_> {
     ) -> CatalogVerdict {
         if self.confirmed_ns() >= Some(arrived_ns) {
             CatalogVerdict::Run
-        } else if self.0.shared.catalog_lease.is_long_over {
+        } else if self.0.shared.leases.catalog.is_long_over {
             self.judge_without_lease(session, database, command, arrived_ns)
         } else {
             CatalogVerdict::Wait
@@ -217,7 +217,7 @@ impl CatalogCheck<'_> {
         command: &Command,
         arrived_ns: u64,
     ) -> CatalogVerdict {
-        let lease = &self.0.shared.catalog_lease;
+        let lease = &self.0.shared.leases.catalog;
         let needs_lease = if command.spec().name == "exec" {
             self.0.sessions.unexecuted_commands(session).any(|it| self.needs_lease(session, database, it))
         } else {
@@ -268,7 +268,8 @@ impl CatalogCheck<'_> {
     fn reaches(self, group: GroupId, session: SessionId, command: &Command) -> bool {
         let shared = &self.0.shared;
         let Some(group) = shared.catalog.group(group) else { return false };
-        let is_heard = |node| self.0.members().is_alive(node) && !shared.catalog_lease.silent.contains(&node);
+        let is_heard =
+            |node| self.0.members().is_alive(node) && !shared.leases.catalog.silent.contains(&node);
         let is_stale_read = command.spec().flags.contains(Flags::READONLY)
             && (group.policy.reads == ReadPolicy::Stale || self.0.plane.router.allows_stale_reads(session));
         if is_stale_read || group.policy.replication == Replication::Gossip {

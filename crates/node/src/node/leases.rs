@@ -14,7 +14,7 @@ impl Node {
     #[doc(hidden)]
     #[inline]
     pub fn observe_clocks(&mut self, context: Context) {
-        let missed_ns = self.shared.lease_clock.observe(context);
+        let missed_ns = self.shared.leases.clock.observe(context);
         if missed_ns > 0 {
             self.shorten_leases(missed_ns);
         }
@@ -23,7 +23,7 @@ impl Node {
     #[cold]
     fn shorten_leases(&mut self, missed_ns: u64) {
         self.shared.burst.end();
-        self.shared.catalog_lease.shorten(missed_ns);
+        self.shared.leases.catalog.shorten(missed_ns);
         self.controller.note_missed_time(missed_ns);
         for replica in self.plane.groups.unordered_mut() {
             replica.core.adapter.shorten_lease(missed_ns);

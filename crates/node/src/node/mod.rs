@@ -227,7 +227,7 @@ impl Node {
 
     fn keep_time(&mut self, context: Context, io: &mut dyn NodeIo) {
         self.observe_clocks(context);
-        if self.shared.lease_clock.take_renewal() && self.shared.fatal.is_none() {
+        if self.shared.leases.clock.take_renewal() && self.shared.fatal.is_none() {
             self.renew_leases(context, io);
         }
         self.shared.peers.keep_time(&self.shared.catalog, context);
@@ -258,7 +258,7 @@ impl Node {
             env.shared.peers.ping_round(version, context, env.io);
         }
         if index != announced_index {
-            env.shared.catalog_lease.has_round_trips = catalog_check::has_round_trips(env.shared);
+            env.shared.leases.catalog.has_round_trips = catalog_check::has_round_trips(env.shared);
             env.shared.indexes.account(&env.shared.catalog, &mut env.shared.used_memory);
             env.notify_all(Notice::CatalogChanged);
             env.shared.routes_changed = true;

@@ -231,7 +231,7 @@ impl Replica {
             Some(command) => Request::Propose { id, command },
             // A confirmation of the catalog then rests on no clock, also if this node was paused.
             None if self.core.group == keypact_catalog::CATALOG
-                && env.shared.catalog_lease.has_round_trips =>
+                && env.shared.leases.catalog.has_round_trips =>
             {
                 Request::Read { id, level: ReadLevel::Linearizable }
             }

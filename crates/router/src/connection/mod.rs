@@ -785,7 +785,7 @@ fn plan_by_catalog(
 ) -> Plan {
     let spec = command.spec();
     let catalog = &shared.catalog;
-    let is_unconfirmed = || shared.catalog_confirmed_ns < Some(header.arrived_ns);
+    let is_unconfirmed = || shared.leases.catalog_confirmed_ns() < Some(header.arrived_ns);
     if shared.awaits_catalog() {
         return Plan::Hold;
     }
@@ -911,7 +911,7 @@ fn is_leased(header: &Header, shared: &Shared) -> bool {
 }
 
 fn holds_lease(header: &Header, shared: &Shared) -> bool {
-    shared.options.config.reads != Reads::ReadIndex && header.arrived_ns < shared.catalog_lease.until_ns
+    shared.options.config.reads != Reads::ReadIndex && header.arrived_ns < shared.leases.catalog.until_ns
 }
 
 /// The plan for a command that needs a later cluster version.

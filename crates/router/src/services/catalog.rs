@@ -1,13 +1,14 @@
-//! Reading and changing the catalog.
+//! Reading and changing the catalog, and the lease on it.
 
 use bytes::Bytes;
-use keypact_catalog::{Catalog, CatalogLease};
-use keypact_shared::env::lease_clock::LeaseClock;
+use keypact_catalog::Catalog;
+use keypact_shared::env::leases::Leases;
 use keypact_shared::env::notices::{Call, Module, Notice};
 
 use super::Services;
 
 impl Services<'_> {
+    #[inline]
     pub fn catalog(&self) -> &Catalog {
         &self.env.shared.catalog
     }
@@ -46,7 +47,7 @@ impl Services<'_> {
         self.env.shared.calls.push_back(Call::EnsureDatabase(database));
     }
 
-    /// Has the controller advance [`Services::catalog_confirmed_ns`].
+    /// Has the controller advance [`Leases::catalog_confirmed_ns`].
     pub fn confirm_catalog(&mut self) {
         self.env.shared.calls.push_back(Call::ConfirmCatalog);
     }
@@ -57,28 +58,23 @@ impl Services<'_> {
         self.env.shared.use_tool_lease(now_ns)
     }
 
-    /// The catalog holds every change that was committed before this time.
-    pub fn catalog_confirmed_ns(&self) -> Option<u64> {
-        self.env.shared.catalog_confirmed_ns
-    }
-
-    /// Advances [`Services::catalog_confirmed_ns`]. If that `is_awaited`, it resumes the commands that wait for it.
-    pub fn set_catalog_confirmed(&mut self, at_ns: u64, is_awaited: bool) {
-        let shared = &mut *self.env.shared;
-        shared.catalog_confirmed_ns = shared.catalog_confirmed_ns.max(Some(at_ns));
-        shared.routes_changed |= is_awaited;
-    }
-
-    pub fn lease_clock(&self) -> &LeaseClock {
-        &self.env.shared.lease_clock
-    }
-
     /// The present [lease time](keypact_shared::env::lease_clock).
+    #[inline]
     pub fn lease_time_ns(&self) -> u64 {
-        self.lease_clock().lease_time_ns(self.now_ns())
+        self.leases().clock.lease_time_ns(self.now_ns())
     }
 
-    pub fn catalog_lease(&mut self) -> &mut CatalogLease {
-        &mut self.env.shared.catalog_lease
+    #[inline]
+    pub fn leases(&self) -> &Leases {
+        &self.env.shared.leases
+    }
+
+    pub fn leases_mut(&mut self) -> &mut Leases {
+        &mut self.env.shared.leases
+    }
+
+    /// Has the commands that wait for a route or for a confirmation of the catalog try again in this batch.
+    pub fn resume_routing(&mut self) {
+        self.env.shared.routes_changed = true;
     }
 }

@@ -15,12 +15,6 @@ impl Services<'_> {
         core::mem::take(&mut self.env.shared.trimmed_segments)
     }
 
-    /// Charges the budget for the feed files. While they are behind, writes to keyspaces with a feed wait.
-    pub fn account_retention(&mut self, memory_bytes: u64, is_behind: bool) {
-        self.env.shared.memory.retention_bytes = memory_bytes;
-        self.env.shared.memory.is_retention_behind = is_behind;
-    }
-
     /// Answered by [`Notice::FeedFiles`](keypact_shared::env::notices::Notice::FeedFiles).
     pub fn ask_feed_files(&mut self, request: FeedFileRequest) {
         self.env.io.feed_files(request);

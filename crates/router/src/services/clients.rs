@@ -70,20 +70,18 @@ impl Client<'_, '_> {
 }
 
 impl<'b> Services<'b> {
+    #[inline]
     pub fn client(&mut self, session: SessionId) -> Client<'_, 'b> {
         Client { session, router: &mut self.plane.router, env: &mut self.env }
     }
 
-    /// The epoch of a follower's connection.
-    pub fn attachment(&self, session: SessionId) -> Option<Attachment> {
-        self.plane.router.attachment(session)
+    /// What the router knows of the connections and their commands in flight.
+    #[inline]
+    pub fn router(&self) -> &Router {
+        &self.plane.router
     }
 
-    /// Whether a write of the connection may take effect long after its reply.
-    pub fn has_uncertain_write(&self, session: SessionId) -> bool {
-        self.plane.router.has_uncertain_write(session)
-    }
-
+    #[inline]
     pub fn reply(&mut self, session: SessionId, seq: u64, value: Value) {
         match self.module {
             Module::Session => self.env.io.reply(session, seq, value),
@@ -118,26 +116,6 @@ impl<'b> Services<'b> {
             &mut self.plane.groups,
             &mut self.env,
         );
-    }
-
-    /// Whether the router has answered all of the connection's commands.
-    pub fn is_idle(&self, session: SessionId) -> bool {
-        self.plane.router.is_idle(session)
-    }
-
-    /// Whether the router has answered the connection's commands before the milestone.
-    pub fn has_reached(&self, session: SessionId, milestone: Milestone) -> bool {
-        self.plane.router.has_reached(session, milestone)
-    }
-
-    /// Whether no command that this node routed before the swap began is still in flight.
-    pub fn is_drained_for(&self, swap: keypact_catalog::Swap) -> bool {
-        self.plane.router.is_drained_for(swap, self.catalog())
-    }
-
-    /// Whether this node may still have to ask one of these groups for the outcome of a client's write.
-    pub fn may_resend_to(&self, groups: &[GroupId]) -> bool {
-        self.plane.router.may_resend_to(groups)
     }
 
     /// The node that takes the group's writes. Without a local replica it is a guess, which every routed command improves.

@@ -4,13 +4,19 @@ use keypact_data::Partition;
 use keypact_protocol::GroupId;
 use keypact_replica::{Replica, loan_overdue_ns};
 use keypact_shared::env::notices::Notice;
-use keypact_shared::jobs::{Claim, Jobs, Lane, Owner};
+use keypact_shared::jobs::{Jobs, Lane, Owner};
 
 use super::Services;
 
 impl Services<'_> {
-    /// The budget of the main thread, which decides whether work may run there now.
-    pub fn jobs(&mut self) -> &mut Jobs {
+    #[inline]
+    pub fn jobs(&self) -> &Jobs {
+        &self.env.shared.jobs
+    }
+
+    /// The workers, and the budget of the main thread, which decides whether work may run there now.
+    #[inline]
+    pub fn jobs_mut(&mut self) -> &mut Jobs {
         &mut self.env.shared.jobs
     }
 
@@ -25,25 +31,8 @@ impl Services<'_> {
         self.env.shared.jobs.submit(Owner::Module(self.module, tag), lane, cost_ns, work);
     }
 
-    /// The same for work that needs a [reservation](Jobs::submit_metered).
-    pub fn submit_metered_job<T: Send + 'static>(
-        &mut self,
-        tag: u64,
-        lane: Lane,
-        cost_ns: u64,
-        claim: Claim,
-        attempt: impl FnMut() -> Option<T> + Send + 'static,
-    ) {
-        self.env.shared.jobs.submit_metered(Owner::Module(self.module, tag), lane, cost_ns, claim, attempt);
-    }
-
-    /// Waits for memory [in turn](Jobs::submit_in_turn). The result is `key` with the reservation.
-    pub fn await_turn(&mut self, tag: u64, lane: Lane, claim: Claim, key: u64) {
-        let owner = Owner::Module(self.module, tag);
-        self.env.shared.jobs.submit_in_turn(owner, lane, 0, claim, move |reservation| (key, reservation));
-    }
-
     /// Whether a job has the group's partition. [`Notice::Returned`] follows, unless the replica is dropped.
+    #[inline]
     pub fn is_lent(&self, group: GroupId) -> bool {
         self.plane.groups.get(group).is_some_and(|replica| replica.core.is_lent())
     }
@@ -56,16 +45,6 @@ impl Services<'_> {
     /// When a job of this cost that is submitted now becomes overdue.
     pub fn overdue_ns(&self, cost_ns: u64) -> u64 {
         loan_overdue_ns(cost_ns, &self.env)
-    }
-
-    /// Whether any job waits for memory.
-    pub fn is_short_of_memory(&self) -> bool {
-        self.env.shared.jobs.has_memory_waiters()
-    }
-
-    /// Frees something large on a worker.
-    pub fn discard(&mut self, garbage: impl Send + 'static) {
-        self.env.shared.jobs.discard(garbage);
     }
 
     /// Has a notice delivered again once a partition that is lent may have returned.
@@ -85,10 +64,6 @@ impl Services<'_> {
     pub fn load(&mut self, group: GroupId, load: keypact_data::internal::spill::Load) -> u64 {
         let replica = self.plane.groups.get_mut(group).expect("the caller has seen its partition");
         replica.misses.load_for_module(load, &mut replica.core, &mut self.env)
-    }
-
-    pub fn is_loading(&self, group: GroupId, load: u64) -> bool {
-        self.plane.groups.get(group).is_some_and(|replica| replica.misses.is_loading(load))
     }
 
     /// Runs a [metered](Jobs::submit_metered) evaluation with a partition that is here. Its result comes as [`Notice::JobDone`], unless the replica is dropped.

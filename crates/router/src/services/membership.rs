@@ -2,7 +2,6 @@
 
 use keypact_catalog::{Member, Roster};
 use keypact_protocol::NodeId;
-use keypact_shared::api::io::LogLevel;
 use keypact_shared::env::Env;
 use keypact_shared::env::notices::Notice;
 
@@ -29,19 +28,6 @@ impl Membership<'_, '_> {
         let env = self.env;
         for removed in env.shared.peers.announce_roster(env.io) {
             env.notify_all(Notice::Unreachable(removed));
-        }
-        let ids: Vec<String> =
-            env.shared.peers.roster().nodes().iter().map(|member| member.id.to_string()).collect();
-        env.log(
-            LogLevel::Info,
-            "membership",
-            None,
-            format!("the cluster's nodes are now {}", ids.join(", ")),
-        );
-        if env.shared.is_removed() && !env.shared.options.gateway {
-            let message = "this node was removed from the cluster; once `keypact node remove` has succeeded, stop it \
-                           and delete its data directory";
-            env.log(LogLevel::Warn, "removal", None, message.to_owned());
         }
     }
 

@@ -1,13 +1,17 @@
 //! What the node offers to each [`Module`].
 //!
-//! A method of [`Services`] is something that any feature may need: the time, the catalog, timers, messages, jobs and proposals. What only
-//! one feature needs is not repeated here. That feature gets the part of the node that does it, and calls that:
+//! A component of the node owns its state and its methods. [`Services`] gives access to it, and does not repeat those methods:
 //!
 //! ```text
+//! cx.peers().is_alive(node);
+//! cx.router().is_idle(session);
+//! cx.jobs_mut().discard(garbage);
 //! let replica = cx.activate(group)?;          // the components of a local replica
 //! replica.locks.release(owner);
-//! cx.client(session).push(message);           // one client connection
 //! ```
+//! An operation is a method here if it needs the caller's module, as timers, messages and proposals do, or if it joins several
+//! components, or calls the driver.
+//!
 //! No module is ever called from inside a service. Results come later, usually in the same batch, as [`Notice`]s.
 
 mod background;
@@ -46,45 +50,44 @@ pub struct Services<'a> {
 
 /// The node itself.
 impl<'a> Services<'a> {
+    #[inline]
     pub fn new(module: Module, plane: &'a mut DataPlane, env: Env<'a>) -> Services<'a> {
         Services { module, plane, env }
     }
 
+    #[inline]
     pub fn id(&self) -> NodeId {
         self.env.id()
     }
 
+    #[inline]
     pub fn boot_id(&self) -> u64 {
         self.env.shared.boot_id
     }
 
+    #[inline]
     pub fn now_ns(&self) -> u64 {
         self.env.now_ns()
     }
 
     /// Wall time, bounded by the majority of the catalog's voters. A comparison with a key's deadline needs [`Services::group_wall_ms`].
+    #[inline]
     pub fn wall_ms(&self) -> u64 {
         self.env.shared.peers.clock.base().unix_ms(self.env.context)
     }
 
     /// The node's own clocks, not bounded by any group's.
+    #[inline]
     pub fn clocks(&self) -> Context {
         self.env.context
     }
 
-    pub fn memory_budget(&self) -> &keypact_shared::resources::memory::Budget {
-        self.env.shared.memory.budget()
-    }
-
-    /// The size from which a partition's table takes no new `ONCE` token.
-    pub fn token_table_bytes(&self) -> u64 {
-        self.env.shared.memory.token_table_bytes(self.options())
-    }
-
+    #[inline]
     pub fn options(&self) -> &NodeOptions {
         &self.env.shared.options
     }
 
+    #[inline]
     pub fn counters(&mut self) -> &mut Counters {
         &mut self.env.shared.counters
     }
@@ -99,6 +102,7 @@ impl<'a> Services<'a> {
         self.env.shared.fatal = Some(reason);
     }
 
+    #[inline]
     pub fn holds(&self) -> Holds {
         self.plane.groups.holds
     }
@@ -107,6 +111,7 @@ impl<'a> Services<'a> {
         &mut self.plane.groups.holds
     }
 
+    #[inline]
     pub fn notify(&mut self, module: Module, notice: Notice) {
         self.env.notify(module, notice);
     }

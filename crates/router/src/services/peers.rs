@@ -1,7 +1,7 @@
 //! The cluster's members, their liveness, and messages to them.
 
 use bytes::Bytes;
-use keypact_catalog::{Feature, Roster};
+use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
 use keypact_shared::api::io::Traffic;
 use keypact_shared::env::notices::Notice;
@@ -12,6 +12,7 @@ use keypact_shared::wire::Frame;
 use super::Services;
 
 impl Services<'_> {
+    #[inline]
     pub fn peers(&self) -> &Peers {
         &self.env.shared.peers
     }
@@ -20,23 +21,9 @@ impl Services<'_> {
         &mut self.env.shared.peers.builds
     }
 
-    /// Whether the peer is reachable and its pings are not overdue. It is false for this node itself.
-    pub fn is_alive(&self, peer: NodeId) -> bool {
-        self.env.shared.peers.is_alive(peer)
-    }
-
-    pub fn roster(&self) -> &Roster {
-        self.env.shared.peers.roster()
-    }
-
     /// Whether this node knows that it is no longer a member of the cluster.
     pub fn is_removed(&self) -> bool {
         self.env.shared.is_removed()
-    }
-
-    /// Whether the peer has sent anything since its connections last closed. It is false for this node itself.
-    pub fn is_reachable(&self, peer: NodeId) -> bool {
-        self.env.shared.peers.is_reachable(peer)
     }
 
     /// The bytes that wait to be sent to the peer.

@@ -3,12 +3,12 @@
 //! A feature may call a replica's components, but it steps the protocol and lends the partition only through the methods here.
 
 use bytes::Bytes;
-use keypact_catalog::Placement;
 use keypact_coordination::raft::{self, Body, ChangeRefusal, Raft};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
 use keypact_replica::{
-    ChangeFeed, Core, LockQueue, Ownership, Replica, ReplicaReport, Step, StoppedEntry, View, draft,
+    ChangeFeed, Core, LockQueue, Misses, Ownership, Quarantine, Replica, ReplicaReport, Snapshots, Step,
+    StoppedEntry, View, draft,
 };
 use keypact_shared::env::notices::{Notice, Outcome};
 
@@ -21,6 +21,9 @@ pub struct Components<'a> {
     pub locks: &'a LockQueue,
     pub ownership: &'a Ownership,
     pub change_feed: &'a ChangeFeed,
+    pub misses: &'a Misses,
+    pub quarantine: &'a Quarantine,
+    pub snapshots: &'a Snapshots,
 }
 
 /// The parts of a local replica that features may change.
@@ -38,13 +41,16 @@ impl ComponentsMut<'_> {
 }
 
 impl Services<'_> {
-    pub(super) fn local(&self, group: GroupId) -> Option<&Replica> {
+    #[inline]
+    fn local(&self, group: GroupId) -> Option<&Replica> {
         self.plane.groups.get(group)
     }
 
+    #[inline]
     pub fn replica(&self, group: GroupId) -> Option<Components<'_>> {
-        let Replica { core, locks, ownership, change_feed, .. } = self.local(group)?;
-        Some(Components { core, locks, ownership, change_feed })
+        let Replica { core, locks, ownership, change_feed, misses, quarantine, snapshots, .. } =
+            self.local(group)?;
+        Some(Components { core, locks, ownership, change_feed, misses, quarantine, snapshots })
     }
 
     /// Gives access for a change that leaves the replica nothing to do. Any other needs [`Services::activate`].
@@ -65,30 +71,6 @@ impl Services<'_> {
             .iter()
             .filter_map(|group| self.local(*group)?.quarantine.entry().cloned())
             .collect()
-    }
-
-    /// The entry at which the local replica waits for an operator.
-    pub fn lasting_stop(&self, group: GroupId) -> Option<&StoppedEntry> {
-        self.local(group)?.quarantine.lasting()
-    }
-
-    /// Whether the local replica has stopped, and its files cannot bring it back.
-    pub fn is_stranded(&self, group: GroupId) -> bool {
-        self.local(group).is_some_and(|replica| replica.quarantine.rescuers().is_some())
-    }
-
-    /// Whether it is stranded, has no other way back, and its group can do without it until a new copy has caught up.
-    pub fn needs_rebuild(&self, group: GroupId) -> bool {
-        let Some((replica, descriptor)) = self.local(group).zip(self.catalog().group(group)) else {
-            return false;
-        };
-        let Some(rescuers) = replica.quarantine.rescuers() else { return false };
-        let is_current =
-            |copy: &Placement| copy.node == self.id() && copy.generation == replica.core.generation();
-        descriptor.copies().any(is_current)
-            && !replica.leads()
-            && !replica.snapshots.is_installing()
-            && descriptor.has_quorum_among(&|node| rescuers.contains(&node) && self.is_alive(node))
     }
 
     /// Call it after an evaluation on the main thread. See [`Replica::stop_if_in_doubt`].
@@ -114,16 +96,18 @@ impl Services<'_> {
         self.plane.groups.ids().collect()
     }
 
-    /// See `Node::needed`.
-    pub fn needed(&self) -> Vec<(NodeId, Incarnation)> {
-        self.plane.groups.removed_members(self.roster())
+    /// The members of local Raft groups that are not in the roster, with the incarnation of their data directory.
+    pub fn removed_members(&self) -> Vec<(NodeId, Incarnation)> {
+        self.plane.groups.removed_members(self.peers().roster())
     }
 
+    #[inline]
     pub fn view(&self, group: GroupId) -> Option<View> {
         self.local(group).map(Replica::view)
     }
 
     /// Whether this node takes the group's writes.
+    #[inline]
     pub fn leads(&self, group: GroupId) -> bool {
         self.view(group).is_some_and(|view| view.leader == Some(self.id()))
     }
@@ -142,6 +126,7 @@ impl Services<'_> {
     }
 
     /// Returns `None` also while the partition is lent to a job.
+    #[inline]
     pub fn partition(&self, group: GroupId) -> Option<&Partition> {
         self.local(group)?.partition()
     }

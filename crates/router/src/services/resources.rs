@@ -3,6 +3,7 @@
 use keypact_catalog::{Eviction, KeyspaceDescriptor};
 use keypact_protocol::NodeId;
 use keypact_shared::resources::capacity;
+use keypact_shared::resources::memory::{FeatureUsage, Memory};
 use keypact_shared::wire::capacity::DiskSpace;
 
 use super::Services;
@@ -18,6 +19,16 @@ pub struct Resources {
 }
 
 impl Services<'_> {
+    #[inline]
+    pub fn memory(&self) -> &Memory {
+        &self.env.shared.memory
+    }
+
+    /// Where a feature charges the budget for the memory that it holds.
+    pub fn feature_usage(&mut self) -> &mut FeatureUsage {
+        &mut self.env.shared.memory.features
+    }
+
     pub fn resources(&self) -> Resources {
         let shared = &*self.env.shared;
         Resources {
@@ -33,11 +44,6 @@ impl Services<'_> {
     pub fn may_copy_ahead(&self, old_value_bytes: u64) -> bool {
         self.env.shared.should_copy_ahead(old_value_bytes, self.now_ns())
             && !self.env.shared.memory.blocks.is_behind()
-    }
-
-    /// Charges the budget for the old values that all exports of gossip partitions keep.
-    pub fn account_gossip_exports(&mut self, bytes: u64) {
-        self.env.shared.memory.gossip_export_bytes = bytes;
     }
 
     /// Returns `None` unless this node has a replica of the group, and that belongs to a disk keyspace.

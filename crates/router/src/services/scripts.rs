@@ -8,6 +8,7 @@ use keypact_shared::interpreters::{Interpreters, Runner};
 use super::Services;
 
 impl Services<'_> {
+    #[inline]
     pub fn interpreters(&self) -> &Interpreters {
         &self.env.shared.interpreters
     }

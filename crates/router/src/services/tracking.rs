@@ -15,12 +15,9 @@ pub struct TrackingMut<'a, 'b> {
 }
 
 impl<'b> Services<'b> {
+    #[inline]
     pub fn tracking(&self) -> &Streams {
         &self.env.shared.tracking
-    }
-
-    pub fn reporters(&self) -> &Reporters {
-        self.plane.router.reporters()
     }
 
     pub fn tracking_mut(&mut self) -> TrackingMut<'_, 'b> {

@@ -48,7 +48,7 @@ impl Shared {
     #[inline(never)]
     fn begin_burst(&mut self, context: Context) -> bool {
         let is_clear = self.fatal.is_none()
-            && self.lease_clock.uncounted_ns(context) == 0
+            && self.leases.clock.uncounted_ns(context) == 0
             && self.catalog.supports(Feature::RevisedCommands)
             && !self.awaits_catalog()
             && self.catalog.pending_swap().is_none()

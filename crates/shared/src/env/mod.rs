@@ -11,11 +11,12 @@ pub mod completion;
 mod disks;
 mod keyspaces;
 pub mod lease_clock;
+pub mod leases;
 pub mod notices;
 
 use std::collections::VecDeque;
 
-use keypact_catalog::{Catalog, CatalogLease, Feature, Roster};
+use keypact_catalog::{Catalog, Feature, Roster};
 use keypact_data::script::Evaluation;
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId, SnapshotRead};
 use keypact_support::sorted::SortedSet;
@@ -25,6 +26,7 @@ use crate::api::io::{LogEvent, LogLevel, NodeIo, Traffic};
 use crate::api::options::NodeOptions;
 use crate::api::status::Counters;
 use crate::env::completion::{Completion, Resume};
+use crate::env::leases::Leases;
 use crate::env::notices::{Call, Module, Notice, TrimmedSegments};
 use crate::interpreters::{Interpreters, Runner};
 use crate::jobs::Jobs;
@@ -50,10 +52,7 @@ pub struct Shared {
     pub boot_id: u64,
     /// The newest known catalog. It can be ahead of the local catalog replica.
     pub catalog: Catalog,
-    /// `catalog` holds every change that was committed before this time.
-    pub catalog_confirmed_ns: Option<u64>,
-    pub catalog_lease: CatalogLease,
-    pub lease_clock: lease_clock::LeaseClock,
+    pub leases: Leases,
     pub peers: Peers,
     pub outbox: Outbox,
     pub pacing: Pacing,
@@ -107,9 +106,7 @@ impl Shared {
             options,
             boot_id,
             catalog,
-            catalog_confirmed_ns: None,
-            catalog_lease: CatalogLease::default(),
-            lease_clock: lease_clock::LeaseClock::new(),
+            leases: Leases::new(),
             timers: Timers::default(),
             counters: Counters::default(),
             budgets: Budgets::default(),
@@ -139,9 +136,7 @@ impl Shared {
     /// Whether a tool's command that no log can fence may start now. This renews the lease before it ends.
     #[cold]
     pub fn use_tool_lease(&mut self, now_ns: u64) -> bool {
-        let lease_time_ns = self.lease_clock.lease_time_ns(now_ns);
-        let age_ns =
-            self.catalog_lease.requested_ns.map_or(u64::MAX, |at_ns| lease_time_ns.saturating_sub(at_ns));
+        let age_ns = self.leases.confirmation_age_ns(now_ns);
         if age_ns > Catalog::TOOL_LEASE_NS / 4 {
             self.calls.push_back(Call::ConfirmCatalog);
         }

@@ -142,7 +142,7 @@ pub enum Call {
         drop: Box<IndexDrop>,
     },
     EnsureDatabase(u8),
-    /// Advances `Shared::catalog_confirmed_ns`.
+    /// Advances `Leases::catalog_confirmed_ns`.
     ConfirmCatalog,
 }
 

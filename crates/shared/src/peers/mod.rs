@@ -172,6 +172,7 @@ impl Peers {
         self.roster.nodes().iter().map(Member::node_id).filter(|id| *id != self.own)
     }
 
+    /// Whether the peer has sent anything since its connections last closed. It is false for this node itself.
     pub fn is_reachable(&self, id: NodeId) -> bool {
         self.peers.get(&id).is_some_and(|peer| peer.is_reachable)
     }

@@ -343,7 +343,8 @@ impl Task {
         if is_complete && !relocation.sources.iter().any(|source| cx.catalog().restores(*source)) {
             return Some(Transition::Switch);
         }
-        let live = cx.peers().others().filter(|node| cx.is_alive(*node) && !cx.catalog().is_gateway(*node));
+        let live =
+            cx.peers().others().filter(|node| cx.peers().is_alive(*node) && !cx.catalog().is_gateway(*node));
         let round_trip_ns = live.filter_map(|node| cx.peers().round_trip_ns(node)).max().unwrap_or(0);
         let first_ns = FENCE_NS_MIN.max(FENCE_ROUND_TRIPS * round_trip_ns);
         let taken_ns = cx.now_ns() - self.stage.since_ns;

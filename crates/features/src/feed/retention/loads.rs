@@ -94,7 +94,7 @@ impl Loads {
     pub(super) fn overdue(&self, cx: &Services<'_>) -> Vec<u64> {
         let is_overdue = |load: &Load, peer| {
             let is_silent = cx.now_ns() >= load.began_ns.max(cx.peers().part_received_ns(peer)) + PATIENCE_NS;
-            is_silent || !cx.is_alive(peer)
+            is_silent || !cx.peers().is_alive(peer)
         };
         let overdue =
             self.by_id.iter().filter(|(_, load)| load.peer().is_some_and(|it| is_overdue(load, it)));

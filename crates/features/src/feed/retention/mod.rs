@@ -209,8 +209,9 @@ impl Retention {
 
     /// Reports its memory, and sets its timer. A node that retains nothing has none.
     fn schedule(&self, cx: &mut Services<'_>) {
-        let is_behind = self.files.queued_bytes() >= QUEUED_BYTES_MAX / 2;
-        cx.account_retention(self.files.block_count() * INDEXED_BYTES + self.loads.bytes(), is_behind);
+        let usage = cx.feature_usage();
+        usage.retention_bytes = self.files.block_count() * INDEXED_BYTES + self.loads.bytes();
+        usage.is_retention_behind = self.files.queued_bytes() >= QUEUED_BYTES_MAX / 2;
         if !(self.files.is_empty()
             && self.indexes.is_empty()
             && self.searches.is_empty()

@@ -49,7 +49,7 @@ impl Needs {
 
     /// Call this before [`Needs::position`]. Returns whether the positions are known.
     pub(super) fn refresh(&mut self, cx: &mut Services<'_>) -> bool {
-        self.awaits_catalog &= cx.catalog_confirmed_ns().is_none();
+        self.awaits_catalog &= cx.leases().catalog_confirmed_ns().is_none();
         if self.awaits_catalog {
             cx.confirm_catalog();
             return false;

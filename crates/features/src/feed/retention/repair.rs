@@ -45,8 +45,8 @@ impl Retention {
             return;
         }
         let is_source =
-            |node: &NodeId| *node != cx.id() && cx.is_alive(*node) && !cx.catalog().is_gateway(*node);
-        let unasked = cx.roster().nodes().iter().map(Member::node_id).filter(is_source).collect();
+            |node: &NodeId| *node != cx.id() && cx.peers().is_alive(*node) && !cx.catalog().is_gateway(*node);
+        let unasked = cx.peers().roster().nodes().iter().map(Member::node_id).filter(is_source).collect();
         self.repair = Some(Repair { file, unasked });
         let segments = vec![(header, location)];
         self.begin_load(

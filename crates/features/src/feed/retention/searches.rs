@@ -53,7 +53,7 @@ impl Searches {
             search.inquiry.awaited().iter().for_each(|node| link.send(*node, message.clone(), Vec::new()));
         };
         if let Some(search) = self.0.get_mut(&log) {
-            search.inquiry.retain(|node| cx.is_alive(node));
+            search.inquiry.retain(|node| cx.peers().is_alive(node));
             if !search.inquiry.is_complete() {
                 if now_ns >= search.active_ns + RESEND_NS {
                     send(search);
@@ -65,9 +65,10 @@ impl Searches {
             }
             setbacks = search.setbacks + u32::from(hole > search.hole);
         }
-        let nodes = cx.roster().nodes().iter().map(keypact_catalog::Member::node_id);
+        let nodes = cx.peers().roster().nodes().iter().map(keypact_catalog::Member::node_id);
         let nodes = nodes.filter(|node| !cx.catalog().is_gateway(*node));
-        let awaited: SortedSet<_> = nodes.filter(|node| *node != cx.id() && cx.is_alive(*node)).collect();
+        let awaited: SortedSet<_> =
+            nodes.filter(|node| *node != cx.id() && cx.peers().is_alive(*node)).collect();
         if awaited.is_empty() {
             return Answer::Trimmed;
         }

@@ -272,7 +272,8 @@ impl Task {
         }
         let scanning =
             self.scan.as_ref().and_then(|scan| scan.parts.last()).filter(|_| self.phase == Phase::Paging);
-        if let Some((_, NodeId(node))) = scanning.filter(|(_, node)| *node != cx.id() && !cx.is_alive(*node))
+        if let Some((_, NodeId(node))) =
+            scanning.filter(|(_, node)| *node != cx.id() && !cx.peers().is_alive(*node))
         {
             return Some(gap(format_args!("node {node}, which this scan reads from, is unreachable")));
         }
@@ -352,7 +353,7 @@ impl Task {
 
     /// Whether the catalog has every change that preceded the call. If not, it soon will.
     fn confirm_catalog(&self, cx: &mut Services<'_>) -> bool {
-        let is_confirmed = cx.catalog_confirmed_ns() >= Some(self.arrived_ns);
+        let is_confirmed = cx.leases().catalog_confirmed_ns() >= Some(self.arrived_ns);
         if !is_confirmed {
             cx.confirm_catalog();
         }
@@ -541,7 +542,7 @@ impl Task {
             let id = self.id;
             merge.parked_consumers = parked_consumers.cloned();
             let cost_ns = merge.cost_ns();
-            if !cx.jobs().admit_inline(cost_ns) {
+            if !cx.jobs_mut().admit_inline(cost_ns) {
                 self.changed_in_job = Some(Vec::new());
                 cx.submit_job(tag::MERGE, JobLane::Payloads, cost_ns, move || (id, Ran::of(merge)));
                 return Ok(None);

@@ -121,7 +121,7 @@ impl Admin {
             order.ok_or(ErrorReply::err("syntax error; use TOPIC CREATE name ORDER fifo|causal|total"))
         });
         let order = order.transpose()?;
-        let mut nodes = cx.roster().nodes().iter();
+        let mut nodes = cx.peers().roster().nodes().iter();
         if order.is_some()
             && nodes.any(|node| ReplicaId::of_life(node.node_id(), Incarnation(node.incarnation)).is_none())
         {
@@ -194,7 +194,7 @@ impl Admin {
     pub(super) fn has_heard_majority(&self, cx: &Services<'_>) -> bool {
         let counts = |node: NodeId| !may_be_absent(cx, node) && cx.catalog().counts_for_majority(node);
         let heard = self.states.keys().copied().chain([cx.id()]).filter(|node| counts(*node));
-        let members = cx.roster().nodes().iter().filter(|member| counts(member.node_id()));
+        let members = cx.peers().roster().nodes().iter().filter(|member| counts(member.node_id()));
         2 * heard.count() > members.count() && cx.catalog().is_founded()
     }
 }

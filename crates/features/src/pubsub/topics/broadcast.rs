@@ -102,7 +102,7 @@ impl Broadcaster {
     }
 
     fn follow_roster(&mut self, cx: &mut Services<'_>) {
-        let others = cx.roster().nodes().iter().map(Member::node_id).filter(|node| *node != cx.id());
+        let others = cx.peers().roster().nodes().iter().map(Member::node_id).filter(|node| *node != cx.id());
         let mut members: Vec<NodeId> = others.take(MEMBERS_MAX - 1).chain([cx.id()]).collect();
         members.compact_sort();
         let absent = members.iter().copied().filter(|node| !takes_broadcasts(cx, *node)).collect();
@@ -152,7 +152,7 @@ impl Broadcaster {
         self.release(cx, outputs);
         if !self.has_caught_up {
             self.follow_roster(cx);
-            let is_alone = super::live_peers(cx).is_empty() && cx.roster().nodes().len() > 1;
+            let is_alone = super::live_peers(cx).is_empty() && cx.peers().roster().nodes().len() > 1;
             self.has_caught_up = !is_alone && with_core!(&self.core, member => member.is_caught_up());
         }
     }

@@ -467,11 +467,11 @@ fn is_supported(cx: &Services<'_>) -> bool {
 }
 
 fn is_removed(cx: &Services<'_>) -> bool {
-    cx.roster().is_gone(cx.id(), cx.options().config.incarnation)
+    cx.peers().roster().is_gone(cx.id(), cx.options().config.incarnation)
 }
 
 fn is_alive(cx: &Services<'_>, node: NodeId) -> bool {
-    node == cx.id() || cx.is_alive(node)
+    node == cx.id() || cx.peers().is_alive(node)
 }
 
 /// Whether the node takes FIFO and causal messages now. It logs them, so with a full disk it fetches them later, as if it were down.
@@ -484,7 +484,13 @@ pub fn is_totally_ordered(catalog: &keypact_catalog::Catalog, publish: &Command)
 }
 
 fn live_peers(cx: &Services<'_>) -> Vec<NodeId> {
-    cx.roster().nodes().iter().map(Member::node_id).filter(|node| cx.is_alive(*node)).collect()
+    cx.peers()
+        .roster()
+        .nodes()
+        .iter()
+        .map(Member::node_id)
+        .filter(|node| cx.peers().is_alive(*node))
+        .collect()
 }
 
 /// When a command that starts now gives up.

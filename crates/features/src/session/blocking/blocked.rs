@@ -80,7 +80,7 @@ impl Blocked {
             routing,
             phase: Phase::Arriving { since_ns: cx.now_ns() },
             evidence: Evidence::None,
-            began_alone: cx.is_idle(caller.session),
+            began_alone: cx.router().is_idle(caller.session),
             has_waited: false,
             registered: None,
             is_unknown: false,
@@ -242,7 +242,7 @@ impl Blocked {
 }
 
 pub(super) fn is_within_reach(cx: &Services<'_>, node: NodeId) -> bool {
-    node == cx.id() || cx.is_reachable(node)
+    node == cx.id() || cx.peers().is_reachable(node)
 }
 
 pub(super) fn error_code(reply: &Value) -> Option<&str> {

@@ -384,7 +384,7 @@ impl Tracking {
             Notice::Unreachable(node) if *node != cx.id() => self.subscription.break_stream(cx, *node),
             Notice::CatalogChanged if cx.tracking().is_subscribed => self.subscription.follow_catalog(cx),
             Notice::UnreportedRead { session, group, command } => {
-                if let Some(source) = cx.reporters().source_of(*group) {
+                if let Some(source) = cx.router().reporters().source_of(*group) {
                     cx.learn_leader(*group, source, Some(source));
                 }
                 self.clients.get(session).into_iter().for_each(|client| client.reject(cx, *session, command));
@@ -405,7 +405,7 @@ impl Tracking {
         } else if cx.tracking().is_subscribed {
             self.subscription.stop(cx);
             (self.starting, self.naming) = Default::default();
-            cx.discard(core::mem::take(&mut self.keys));
+            cx.jobs_mut().discard(core::mem::take(&mut self.keys));
         }
         cx.tracking_mut().expire(None);
         if self.is_used() || cx.tracking().has_subscribers() {
@@ -436,7 +436,8 @@ impl Tracking {
         };
         // After an uncertain write, a client cannot know when its own write happens.
         let own = |(node, session): Writer| {
-            Some(SessionId(session)).filter(|session| node == cx.id().0 && !cx.has_uncertain_write(*session))
+            Some(SessionId(session))
+                .filter(|session| node == cx.id().0 && !cx.router().has_uncertain_write(*session))
         };
         let keys: Vec<_> = keys.into_iter().map(|(Blob(key), writer)| (key, writer.and_then(own))).collect();
         for (key, writer) in &keys {
@@ -470,7 +471,7 @@ impl Tracking {
     fn evict(&mut self, cx: &mut Services<'_>, count: usize) {
         for _ in 0..count {
             let evicted =
-                self.keys.is_over_limit(self.keys_max, cx.memory_budget()).then(|| self.keys.evict());
+                self.keys.is_over_limit(self.keys_max, cx.memory().budget()).then(|| self.keys.evict());
             let Some((key, sessions)) = evicted.flatten() else { return };
             for (session, client) in sessions.iter().filter_map(|session| self.clients.get_key_value(session))
             {
@@ -520,7 +521,7 @@ impl Tracking {
                 self.lose_cache(cx, session, losses.is_total);
             }
             if losses.is_total && self.keys.len() > 0 {
-                cx.discard(core::mem::take(&mut self.keys));
+                cx.jobs_mut().discard(core::mem::take(&mut self.keys));
             }
         }
         for (key, session) in self.naming.step(&mut self.keys) {
@@ -529,7 +530,7 @@ impl Tracking {
             }
         }
         self.evict(cx, EVICTIONS_PER_TURN);
-        if self.naming.is_active() || self.keys.is_over_limit(self.keys_max, cx.memory_budget()) {
+        if self.naming.is_active() || self.keys.is_over_limit(self.keys_max, cx.memory().budget()) {
             cx.set_timer_no_later(tag::EVICTIONS, cx.now_ns() + MS);
         }
         let started = self

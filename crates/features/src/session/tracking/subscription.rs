@@ -69,7 +69,7 @@ impl Subscription {
     pub(super) fn covers(&self, cx: &Services<'_>, group: GroupId) -> bool {
         let is_gossip =
             || cx.catalog().group(group).is_some_and(|it| it.policy.replication == Replication::Gossip);
-        cx.reporters().source_of(group).is_some() && (self.has_quorum || is_gossip())
+        cx.router().reporters().source_of(group).is_some() && (self.has_quorum || is_gossip())
     }
 
     pub(super) fn covers_all(&self, cx: &Services<'_>) -> bool {
@@ -85,7 +85,13 @@ impl Subscription {
             self.break_stream(cx, node);
         }
         if cx.catalog().supports(Feature::Tracking) {
-            let peers = cx.roster().nodes().iter().map(Member::node_id).filter(|node| cx.is_reachable(*node));
+            let peers = cx
+                .peers()
+                .roster()
+                .nodes()
+                .iter()
+                .map(Member::node_id)
+                .filter(|node| cx.peers().is_reachable(*node));
             for node in peers.chain([cx.id()]).collect::<Vec<_>>() {
                 self.subscribe(cx, node);
             }
@@ -127,14 +133,20 @@ impl Subscription {
     }
 
     fn count_quorum(&mut self, cx: &Services<'_>) {
-        let voters =
-            || cx.roster().nodes().iter().map(Member::node_id).filter(|node| cx.catalog().is_voter(*node));
+        let voters = || {
+            cx.peers()
+                .roster()
+                .nodes()
+                .iter()
+                .map(Member::node_id)
+                .filter(|node| cx.catalog().is_voter(*node))
+        };
         let is_reporting =
             |node: &NodeId| self.streams.get(node).is_some_and(|stream| stream.serial.is_some());
         let has_quorum =
             2 * voters().filter(is_reporting).count() > voters().count() || voters().next().is_none();
         if core::mem::replace(&mut self.has_quorum, has_quorum) != has_quorum {
-            let doubted = cx.reporters().sources.iter().map(|(group, _)| *group).filter(|group| {
+            let doubted = cx.router().reporters().sources.iter().map(|(group, _)| *group).filter(|group| {
                 cx.catalog().group(*group).is_none_or(|it| it.policy.replication != Replication::Gossip)
             });
             doubted.for_each(|group| self.lose(group));

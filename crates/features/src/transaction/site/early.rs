@@ -98,11 +98,11 @@ impl Site {
     /// An earlier leader may have aborted because the only writer with evidence was dropped. This one must know of that drop before it
     /// believes the writer, or it would commit in the keyspaces that the abort has not reached.
     fn may_miss_drop(&self, cx: &Services<'_>, writers: &[GroupId]) -> bool {
-        cx.catalog_confirmed_ns() < Some(self.started_ns) && cx.catalog().spans_keyspaces(writers)
+        cx.leases().catalog_confirmed_ns() < Some(self.started_ns) && cx.catalog().spans_keyspaces(writers)
     }
 
     pub(super) fn fence_orphans(&mut self, cx: &mut Services<'_>) {
-        if !self.orphans.is_empty() && cx.catalog_confirmed_ns() < Some(self.started_ns) {
+        if !self.orphans.is_empty() && cx.leases().catalog_confirmed_ns() < Some(self.started_ns) {
             cx.confirm_catalog();
         }
         for (group, attempt) in self.orphans.awaited().collect::<Vec<_>>() {

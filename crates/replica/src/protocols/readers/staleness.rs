@@ -57,7 +57,7 @@ impl Staleness {
     }
 
     pub(crate) fn age_ns(&self, shared: &Shared, now_ns: u64) -> Option<u64> {
-        self.fresh_ns.map(|fresh_ns| shared.lease_clock.lease_time_ns(now_ns).saturating_sub(fresh_ns))
+        self.fresh_ns.map(|fresh_ns| shared.leases.clock.lease_time_ns(now_ns).saturating_sub(fresh_ns))
     }
 
     pub(crate) fn is_bounded(&self) -> bool {
@@ -137,7 +137,7 @@ impl Staleness {
         if now_ns >= self.probed_ns + interval_ns {
             self.probed_ns = now_ns;
             let is_binding = self.bound_ns.is_some();
-            let asked_ns = env.shared.lease_clock.lease_time_ns(now_ns);
+            let asked_ns = env.shared.leases.clock.lease_time_ns(now_ns);
             let probe = ReaderMessage::Probe(Probe { boot_id: env.shared.boot_id, asked_ns, is_binding });
             send(core.group, leader, Traffic::Control, probe.into(), env);
         }

@@ -164,7 +164,7 @@ impl Core {
 
     /// Whether this replica takes writes.
     #[inline]
-    pub(crate) fn leads(&self) -> bool {
+    pub fn leads(&self) -> bool {
         self.view.leader == Some(self.node)
     }
 

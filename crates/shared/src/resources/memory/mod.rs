@@ -106,6 +106,17 @@ pub struct MemoryReport {
     pub reloads: u64,
 }
 
+/// The memory that features hold outside the replicas. Each feature keeps its own figures up to date.
+#[derive(Debug, Default)]
+pub struct FeatureUsage {
+    /// The index of the feed files, and the reads of them in flight.
+    pub retention_bytes: u64,
+    /// Whether so much waits for those files that writes must wait.
+    pub is_retention_behind: bool,
+    /// The old values that backups of gossip partitions keep.
+    pub gossip_export_bytes: u64,
+}
+
 #[derive(Debug)]
 pub struct Memory {
     budget: Budget,
@@ -114,12 +125,7 @@ pub struct Memory {
     usage: Usage,
     pacer: Pacer,
     pub blocks: Blocks,
-    /// The index of the feed files, and the reads of them in flight.
-    pub retention_bytes: u64,
-    /// Whether so much waits for those files that writes must wait.
-    pub is_retention_behind: bool,
-    /// The old values that backups of gossip partitions keep.
-    pub gossip_export_bytes: u64,
+    pub features: FeatureUsage,
     /// What the connections hold, as the driver has last reported.
     pub client_bytes: u64,
     /// The data of the gossip replicas whose repairs began since the last flush, and are not in `usage` yet.
@@ -136,9 +142,7 @@ impl Memory {
             usage: Usage::default(),
             pacer: Pacer::default(),
             blocks: Blocks::default(),
-            retention_bytes: 0,
-            is_retention_behind: false,
-            gossip_export_bytes: 0,
+            features: FeatureUsage::default(),
             client_bytes: 0,
             admitted_bytes: 0,
             forced_checkpoints: 0,
@@ -146,6 +150,7 @@ impl Memory {
         }
     }
 
+    #[inline]
     pub fn budget(&self) -> &Budget {
         &self.budget
     }
@@ -247,7 +252,7 @@ impl Memory {
 
     /// The part of the feeds' memory that cannot move to disk.
     fn fixed_feed_bytes(&self) -> u64 {
-        self.usage.feeds + self.retention_bytes
+        self.usage.feeds + self.features.retention_bytes
     }
 
     /// The size of the blocks that may stay in memory.
@@ -259,11 +264,12 @@ impl Memory {
     /// Whether a replica with this usage must take no new entries, because what it makes of them waits for the disk.
     #[inline]
     pub fn awaits_blocks(&self, replica: &Usage) -> bool {
-        (self.blocks.is_behind() || self.is_retention_behind) && replica.feeds + replica.old_values > 0
+        (self.blocks.is_behind() || self.features.is_retention_behind)
+            && replica.feeds + replica.old_values > 0
     }
 
     fn old_value_bytes(&self) -> u64 {
-        self.usage.old_values + self.gossip_export_bytes
+        self.usage.old_values + self.features.gossip_export_bytes
     }
 
     /// Whether backups and scans keep too many old values, of which `own_bytes` are a notable part.
@@ -382,7 +388,7 @@ impl Memory {
             backup_bytes: block_bytes(BlockUse::Copy) + self.old_value_bytes(),
             token_bytes: self.usage.tokens,
             is_pacing: self.blocks.is_behind()
-                || self.is_retention_behind
+                || self.features.is_retention_behind
                 || self.pacer.holds_back(self.log_limit(), self.usage.charged, true),
             forced_checkpoints: self.forced_checkpoints,
             reloads: self.reloads,
