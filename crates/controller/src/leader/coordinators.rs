@@ -6,6 +6,7 @@ use keypact_catalog::{
 };
 use keypact_data::transaction::TABLE_LIMITS;
 use keypact_router::Services;
+use keypact_shared::peers::inquiry::Retry;
 
 use super::Shared;
 use super::calls::Call;
@@ -22,19 +23,19 @@ pub(super) struct Coordinators {
     /// The catalog revision of the last check.
     revision: u64,
     /// The next check at that revision, because the nodes for a coordinator may have been down.
-    retry_ns: u64,
+    retry: Retry,
 }
 
 impl Coordinators {
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
         let catalog = cx.catalog();
         if shared.calls.any_running(&mut self.calls)
-            || (self.revision == catalog.revision() && cx.now_ns() < self.retry_ns)
+            || (self.revision == catalog.revision() && !self.retry.is_due(cx.now_ns()))
         {
             return;
         }
         self.revision = catalog.revision();
-        self.retry_ns = cx.now_ns() + SECOND_NS;
+        self.retry = Retry::at(cx.now_ns() + SECOND_NS);
         if catalog.has_regional_work() {
             let change = RegionalCoordinator::needed(catalog)
                 .into_iter()

@@ -17,6 +17,7 @@ use keypact_data::{Command, entry, relocation};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 use keypact_router::Services;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::SortedMap;
 
 use super::admin::{Decision, Goal};
@@ -51,12 +52,12 @@ struct Unfenced {
     group: GroupId,
     has_revision: bool,
     call: Option<Call>,
-    retry_ns: u64,
+    retry: Retry,
 }
 
 impl Unfenced {
     fn new(group: GroupId) -> Unfenced {
-        Unfenced { group, has_revision: false, call: None, retry_ns: 0 }
+        Unfenced { group, has_revision: false, call: None, retry: Retry::default() }
     }
 
     /// Whether the group takes no more commands.
@@ -69,12 +70,12 @@ impl Unfenced {
         if let Some(reply) = self.call.and_then(|call| calls.poll(call)) {
             self.call = None;
             match reply {
-                Value::Error(_) => self.retry_ns = cx.now_ns() + RETRY_NS,
+                Value::Error(_) => self.retry = Retry::at(cx.now_ns() + RETRY_NS),
                 _ if self.has_revision => return true,
                 _ => self.has_revision = true,
             }
         }
-        if self.call.is_none() && cx.now_ns() >= self.retry_ns {
+        if self.call.is_none() && self.retry.is_due(cx.now_ns()) {
             let entry = if self.has_revision { barrier() } else { relocation::require_revision(epoch) };
             self.call = Some(calls.submit(cx, self.group, entry));
         }

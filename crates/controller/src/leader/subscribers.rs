@@ -3,6 +3,7 @@
 use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
 use keypact_router::Services;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::SortedMap;
 
 use super::nodes::Nodes;
@@ -16,7 +17,7 @@ const RESEND_NS: u64 = SECOND_NS / 2;
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     index: u64,
-    resend_ns: u64,
+    resend: Retry,
 }
 
 #[derive(Debug, Default)]
@@ -42,7 +43,7 @@ impl Subscribers {
             told.into_iter().for_each(|node| Message::Leader { term }.send(cx, node));
         }
         self.in_flight.retain(|node, sent| {
-            now_ns < sent.resend_ns && nodes.catalog_index(*node).is_some_and(|has| has < sent.index)
+            !sent.resend.is_due(now_ns) && nodes.catalog_index(*node).is_some_and(|has| has < sent.index)
         });
         let mut snapshot = None;
         for node in subscribers {
@@ -52,7 +53,8 @@ impl Subscribers {
                 continue;
             };
             let count = send_catalog(cx, node, has, &mut snapshot);
-            self.in_flight.insert(node, InFlight { index, resend_ns: now_ns + u64::from(count) * RESEND_NS });
+            let resend = Retry::at(now_ns + u64::from(count) * RESEND_NS);
+            self.in_flight.insert(node, InFlight { index, resend });
         }
     }
 }

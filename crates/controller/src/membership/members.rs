@@ -11,6 +11,7 @@ use keypact_coordination::raft::{Body, ChangeRefusal, Raft};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
 use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::SortedSet;
 
 use super::join;
@@ -106,7 +107,7 @@ pub(crate) struct Members {
     is_proposing: bool,
     /// The catalog index that the node's roster includes.
     merged_index: u64,
-    question_due_ns: u64,
+    question: Retry,
 }
 
 impl Members {
@@ -195,9 +196,8 @@ impl Members {
             self.merged_index = cx.catalog().applied_index();
             self.merge(cx, &cx.catalog().roster().clone());
         }
-        if cx.now_ns() >= self.question_due_ns {
-            self.question_due_ns =
-                cx.now_ns() + HEARTBEATS_PER_QUESTION * cx.options().config.heartbeat_ms * MILLISECOND_NS;
+        let interval_ns = HEARTBEATS_PER_QUESTION * cx.options().config.heartbeat_ms * MILLISECOND_NS;
+        if self.question.poll(cx.now_ns(), interval_ns) {
             ask_peers(cx, knows_catalog_leader);
         }
     }

@@ -10,6 +10,7 @@ use keypact_data::convergent::history::Renaming;
 use keypact_protocol::{GroupId, Lsn, NodeId, Wire};
 use keypact_router::Services;
 use keypact_router::replica::HandoverState;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::REPORT_NS;
@@ -48,7 +49,7 @@ struct Handover {
 #[derive(Default)]
 pub(super) struct Handovers {
     owed: SortedMap<u64, Handover>,
-    report_due_ns: u64,
+    next_report: Retry,
 }
 
 /// An edge loses a target before its handover only along with its data directory, and then has no writes for it.
@@ -80,10 +81,7 @@ impl Handovers {
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, leader: Option<NodeId>) {
         let mut seen = SortedSet::new();
         let mut merging = SortedSet::new();
-        let is_due = cx.now_ns() >= self.report_due_ns;
-        if is_due {
-            self.report_due_ns = cx.now_ns() + REPORT_NS;
-        }
+        let is_due = self.next_report.poll(cx.now_ns(), REPORT_NS);
         for handover in self.owed.values_mut() {
             let keyspace = handover.relocation.keyspace;
             if !handover.is_merged && merging.insert(keyspace) {

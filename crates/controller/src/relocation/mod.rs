@@ -18,7 +18,7 @@ use keypact_catalog::{Durability, GroupDescriptor, Member, Phase, Relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
-use keypact_shared::peers::inquiry::Outstanding;
+use keypact_shared::peers::inquiry::{Outstanding, Retry};
 use keypact_shared::resources::budgets::Work;
 use keypact_support::sorted::{CompactSort, SortedMap};
 use progress::Board;
@@ -53,7 +53,7 @@ struct Attempt {
     copies: SortedMap<GroupId, Copy>,
     /// What was last sent about each local replica other than a copy's progress.
     findings: SortedMap<GroupId, Finding>,
-    report_due_ns: u64,
+    next_report: Retry,
     /// The fence that the findings belong to.
     fence: Option<u64>,
 }
@@ -210,16 +210,16 @@ impl Attempt {
             (*source, Copy::new(cx.catalog(), relocation, *source, sender.boot_id != cx.boot_id()))
         };
         let copies = own.into_iter().map(copy).collect();
-        Attempt { targets, copies, findings: SortedMap::new(), report_due_ns: 0, fence: None }
+        Attempt { targets, copies, findings: SortedMap::new(), next_report: Retry::default(), fence: None }
     }
 
     fn report(&mut self, cx: &mut Services<'_>, relocation: &Relocation, leader: Option<NodeId>) {
         let attempt = relocation.attempt();
-        let is_due = cx.now_ns() >= self.report_due_ns || self.fence != relocation.fence();
+        let is_due = self.next_report.is_due(cx.now_ns()) || self.fence != relocation.fence();
         if is_due {
             self.fence = relocation.fence();
-            self.report_due_ns =
-                cx.now_ns() + if self.fence.is_some() { FENCED_REPORT_NS } else { REPORT_NS };
+            let interval_ns = if self.fence.is_some() { FENCED_REPORT_NS } else { REPORT_NS };
+            self.next_report = Retry::at(cx.now_ns() + interval_ns);
             self.findings.clear();
         }
         let mut progress = Vec::new();

@@ -9,6 +9,7 @@ use bytes::BytesMut;
 use keypact_data::Command;
 use keypact_data::relocation::{self, Format};
 use keypact_resp::Value;
+use keypact_shared::peers::inquiry::Retry;
 
 use crate::commands::reply::has_code;
 use crate::controller::MILLISECOND_NS;
@@ -57,7 +58,7 @@ pub(super) struct SendWindow {
     next: u64,
     in_flight: usize,
     /// After an error, when the unconfirmed commands are sent again.
-    retry_ns: Option<u64>,
+    retry: Option<Retry>,
     /// The epoch of the last confirmed seal, and its reply.
     sealed: Option<(u64, Vec<u8>)>,
 }
@@ -75,7 +76,7 @@ impl SendWindow {
             confirmed: 0,
             next: 0,
             in_flight: 0,
-            retry_ns: None,
+            retry: None,
             sealed: None,
         }
     }
@@ -106,11 +107,12 @@ impl SendWindow {
 
     /// A command to send now. An import has at most `max_bytes`, and at most `size` of them are unconfirmed.
     pub(super) fn next(&mut self, max_bytes: usize, size: usize, now_ns: u64) -> Option<(Sent, Command)> {
-        if let Some(retry_ns) = self.retry_ns {
-            if self.in_flight > 0 || now_ns < retry_ns {
+        if let Some(retry) = self.retry {
+            if self.in_flight > 0 || !retry.is_due(now_ns) {
                 return None;
             }
-            (self.retry_ns, self.next) = (None, self.confirmed);
+            self.retry = None;
+            self.next = self.confirmed;
         }
         let position = (self.next - self.confirmed) as usize;
         if position == self.unconfirmed.len() {
@@ -149,7 +151,7 @@ impl SendWindow {
         self.in_flight = self.in_flight.checked_sub(1).expect("a reply belongs to a command in flight");
         let Some(position) = sent.number.checked_sub(self.confirmed) else { return Ok(0) };
         if matches!(reply, Value::Error(_)) {
-            self.retry_ns = Some(now_ns + RETRY_NS);
+            self.retry = Some(Retry::at(now_ns + RETRY_NS));
             let is_repeatable = self.format == Format::Logged || sent.number == 0;
             let is_broken = (has_code(reply, "RESTART") && sent.is_first)
                 || (has_code(reply, "UNCERTAIN") && !is_repeatable);

@@ -10,6 +10,7 @@ use keypact_data::Partition;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use crate::controller::{MILLISECOND_NS, SECOND_NS, heartbeat_interval_ns, silence_limit_ns};
@@ -38,8 +39,8 @@ pub(crate) struct Uplink {
     changed: SortedSet<GroupId>,
     /// Catalog index and started revision of the last heartbeat.
     acknowledged: (u64, u64),
-    heartbeat_due_ns: u64,
-    statistics_due_ns: u64,
+    next_heartbeat: Retry,
+    next_statistics: Retry,
     round: u64,
     /// The index and the chunks so far of an incoming catalog.
     snapshot: (u64, SortedMap<u32, Bytes>),
@@ -74,8 +75,8 @@ impl Uplink {
         let leader = leader.filter(|leader| leader.node == cx.id() || cx.peers().is_reachable(leader.node));
         if leader != self.leader {
             self.leader = leader;
-            self.heartbeat_due_ns = 0;
-            self.statistics_due_ns = 0;
+            self.next_heartbeat = Retry::default();
+            self.next_statistics = Retry::default();
             self.round = 0;
         }
     }
@@ -130,24 +131,23 @@ impl Uplink {
     pub(crate) fn flush(&mut self, cx: &mut Services<'_>) {
         let reports = core::mem::take(&mut self.reports);
         let mut groups = core::mem::take(&mut self.changed);
-        let is_due = self.owes_acknowledgement(cx) || cx.now_ns() >= self.heartbeat_due_ns;
+        let is_due = self.owes_acknowledgement(cx) || self.next_heartbeat.is_due(cx.now_ns());
         self.acknowledged = self.acknowledgement(cx);
         let Some(leader) = self.leader else { return };
         send_batched(cx, leader.node, reports, Message::Reports);
-        if is_due && cx.now_ns() >= self.statistics_due_ns {
+        if is_due && self.next_statistics.poll(cx.now_ns(), RANGE_STATISTICS_NS) {
             let is_full = self.round.is_multiple_of(ROUNDS_PER_FULL_REPORT);
             let is_wanted = |group: &&GroupDescriptor| {
                 is_full || group.is_moving() || group.policy.partitioning == Partitioning::Range
             };
             groups.extend(cx.catalog().groups().filter(is_wanted).map(|group| group.id));
-            self.statistics_due_ns = cx.now_ns() + RANGE_STATISTICS_NS;
             self.round += 1;
         }
         let led: Vec<LedGroup> = groups.into_iter().filter_map(|group| led_group(cx, group)).collect();
         if !is_due && led.is_empty() {
             return;
         }
-        self.heartbeat_due_ns = cx.now_ns() + heartbeat_interval_ns(cx);
+        self.next_heartbeat = Retry::at(cx.now_ns() + heartbeat_interval_ns(cx));
         let (catalog_index, started_revision) = self.acknowledged;
         let incarnation = cx.options().config.incarnation.0;
         let location = reported_location(cx);

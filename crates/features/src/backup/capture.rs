@@ -14,6 +14,7 @@ use keypact_data::internal::feed::Point;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_shared::resources::budgets::Work;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
@@ -58,7 +59,7 @@ pub(super) struct Capture {
     /// When the pause, the attempt, the read or the wait for the client ends.
     deadline_ns: u64,
     give_up_ns: u64,
-    renew_ns: u64,
+    renewal: Retry,
     groups: Vec<GroupId>,
     /// The catalog's at the survey.
     swap_revision: u64,
@@ -92,7 +93,7 @@ impl Capture {
             round: Round::default(),
             deadline_ns: now_ns,
             give_up_ns: now_ns + BEGIN_NS,
-            renew_ns: now_ns,
+            renewal: Retry::at(now_ns),
             groups: Vec::new(),
             swap_revision: 0,
             catalog_index: 0,
@@ -122,7 +123,7 @@ impl Capture {
         self.phase = phase;
         self.round.begin(questions);
         if self.hold() != hold {
-            self.renew_ns = 0;
+            self.renewal = Retry::default();
         }
     }
 
@@ -152,12 +153,11 @@ impl Capture {
             (Phase::Check, None) => self.finish_opening(cx),
             _ => {}
         }
-        if now_ns >= self.renew_ns {
-            self.renew_ns = now_ns + SECOND_NS;
+        if self.renewal.poll(now_ns, SECOND_NS) {
             Message::Lease { job: self.job, hold: self.hold() }.broadcast(cx);
         }
         self.round.send_due(cx, self.job);
-        wake_at(cx, self.renew_ns.min(self.deadline_ns));
+        wake_at(cx, self.renewal.due_ns().min(self.deadline_ns));
     }
 
     /// The reply to the client's pending command, once that is due.

@@ -122,7 +122,7 @@ impl Backoff {
     }
 }
 
-/// When a question is sent next. A new one is due at once.
+/// When a question, or a report that may be lost, is sent next. A new one is due at once.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retry {
     due_ns: u64,

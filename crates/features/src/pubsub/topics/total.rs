@@ -8,6 +8,7 @@ use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_router::replica::Order;
 use keypact_shared::api::io::Traffic;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 
@@ -27,12 +28,12 @@ pub(super) struct TotalOrder {
     /// Entries that the router has not answered.
     in_flight: usize,
     /// After an error, nothing is submitted before this time or while entries are in flight.
-    retry_ns: Option<u64>,
+    retry: Option<Retry>,
     /// The last record delivered or skipped; `None` until the log has said where it ends.
     position: Option<u64>,
     /// The last poll's target and position.
     polled: Option<(NodeId, u64)>,
-    next_poll_ns: u64,
+    next_poll: Retry,
     /// Polls repeated since the last answer.
     repeats: usize,
     leader_hint: Option<NodeId>,
@@ -48,10 +49,10 @@ impl TotalOrder {
             group,
             submitter: Submitter::new(cx.id(), cx.boot_id()),
             in_flight: 0,
-            retry_ns: None,
+            retry: None,
             position: None,
             polled: None,
-            next_poll_ns: 0,
+            next_poll: Retry::default(),
             repeats: 0,
             leader_hint: None,
             polls: SortedMap::new(),
@@ -87,13 +88,17 @@ impl TotalOrder {
     }
 
     pub(super) fn timer_ns(&self, now_ns: u64) -> u64 {
-        if self.retry_ns.is_some() || self.position.is_none() { now_ns + TICK_NS } else { self.next_poll_ns }
+        if self.retry.is_some() || self.position.is_none() {
+            now_ns + TICK_NS
+        } else {
+            self.next_poll.due_ns()
+        }
     }
 
     pub(super) fn replied(&mut self, cx: &Services<'_>, reply: &Value, outputs: &mut Vec<Output>) {
         self.in_flight = self.in_flight.checked_sub(1).expect("an entry is answered once");
         let Some((last, progress)) = topic::appended(reply) else {
-            self.retry_ns = Some(cx.now_ns() + TICK_NS);
+            self.retry = Some(Retry::at(cx.now_ns() + TICK_NS));
             return;
         };
         if self.position.is_none() {
@@ -157,18 +162,18 @@ impl TotalOrder {
             self.skip(after, last, outputs);
             if self.position < Some(last) {
                 // The rest follows with the next batch, so that subscribers can drain.
-                self.next_poll_ns = cx.now_ns();
+                self.next_poll = Retry::at(cx.now_ns());
             }
         }
     }
 
     fn submit(&mut self, cx: &mut Services<'_>) {
         if self.in_flight == 0 {
-            self.retry_ns.take_if(|retry_ns| *retry_ns <= cx.now_ns());
+            self.retry.take_if(|retry| retry.is_due(cx.now_ns()));
             self.submitter.rewind();
         }
         let items = match self.position {
-            _ if self.retry_ns.is_some() => return,
+            _ if self.retry.is_some() => return,
             None if self.in_flight > 0 => return,
             None => vec![Bytes::new()],
             Some(_) => self.submitter.take_items(),
@@ -202,12 +207,12 @@ impl TotalOrder {
     fn poll(&mut self, cx: &mut Services<'_>) {
         let Some(after) = self.position else { return };
         let leader = self.leader(cx);
-        let is_repeat = cx.now_ns() >= self.next_poll_ns;
+        let is_repeat = self.next_poll.is_due(cx.now_ns());
         let poll = leader.map(|leader| (leader, after));
         if std::mem::replace(&mut self.polled, poll) == poll && !is_repeat {
             return;
         }
-        self.next_poll_ns = cx.now_ns() + POLL_NS;
+        self.next_poll = Retry::at(cx.now_ns() + POLL_NS);
         self.repeats += usize::from(is_repeat);
         // The presumed leader may be cut off from its group, so a repeat also goes to each replica in turn.
         let replicas = cx.catalog().group(self.group).map_or(&[][..], |group| &group.replicas);

@@ -9,6 +9,7 @@ use keypact_catalog::Feature;
 use keypact_data::entry;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_router::Services;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_shared::resources::budgets::Allowance;
 use keypact_shared::wire::session::{Message, RENEW_NS, Ticket};
 use keypact_support::sorted::{SortedMap, SortedSet};
@@ -40,7 +41,7 @@ pub(super) struct Registrations {
     /// Something has changed that the current pass, if any, may have missed.
     is_outdated: bool,
     revision: u64,
-    renew_at_ns: u64,
+    renewal: Retry,
 }
 
 impl Registrations {
@@ -101,10 +102,13 @@ impl Registrations {
     }
 
     pub(super) fn begin_pass_if_due(&mut self, cx: &Services<'_>) {
-        let renews = cx.now_ns() >= self.renew_at_ns;
-        if self.pass.is_none() && (std::mem::take(&mut self.is_outdated) || renews) {
+        if self.pass.is_some() {
+            return;
+        }
+        let is_outdated = std::mem::take(&mut self.is_outdated);
+        let renews = self.renewal.poll(cx.now_ns(), RENEW_NS);
+        if is_outdated || renews {
             self.pass = Some(Pass { due_ns: cx.now_ns(), next_id: 0, renews });
-            self.renew_at_ns = if renews { cx.now_ns() + RENEW_NS } else { self.renew_at_ns };
             self.leaders.clear();
         }
     }
