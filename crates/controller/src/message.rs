@@ -1,11 +1,15 @@
 //! What the controllers of two nodes send each other. Variants are encoded by position: only append.
 
 use bytes::Bytes;
-use keypact_catalog::{Catalog, Feature, Location, Member, NewEpoch, Options, Swap, System};
+use keypact_catalog::{Catalog, EntryId, Feature, Location, Member, NewEpoch, Options, Swap, System};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
+use keypact_router::replica::StoppedEntry;
 use keypact_shared::api::io::Traffic;
+use keypact_shared::peers::builds::BuildReport;
+use keypact_shared::resources::budgets::LatencyReport;
+use keypact_shared::resources::capacity::spills::ResidencyFigures;
 use keypact_support::repr;
 use keypact_support::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
@@ -105,7 +109,7 @@ pub(crate) enum Message {
     SnapshotHead(crate::membership::former_voter::SnapshotHead),
     /// From a node with [background work](crate::reports::background) to all nodes.
     AskLatency,
-    Latency(keypact_shared::resources::budgets::LatencyReport),
+    Latency(LatencyReport),
     /// [`Message::Join`] for a gateway.
     JoinGateway {
         member: Member,
@@ -122,19 +126,19 @@ pub(crate) enum Message {
     SurveyReplyWithResidency {
         id: u64,
         replicas: Vec<ReplicaStatus>,
-        residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
+        residency: Vec<(u64, ResidencyFigures)>,
     },
     /// [`Message::SurveyReplyWithResidency`] from a node with replicas that have stopped.
     SurveyReplyWithStops {
         id: u64,
         replicas: Vec<ReplicaStatus>,
-        residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
-        stops: Vec<keypact_router::replica::StoppedEntry>,
+        residency: Vec<(u64, ResidencyFigures)>,
+        stops: Vec<StoppedEntry>,
     },
     /// From a [stopped](crate::stops) replica to the members of its group.
     StoppedAt {
         group: u64,
-        entry: keypact_catalog::EntryId,
+        entry: EntryId,
     },
     /// The answer of a member that has applied that entry.
     Applied {
@@ -144,13 +148,13 @@ pub(crate) enum Message {
     /// Between a node whose lease on the catalog is running out and its witnesses.
     Comparison(crate::leases::renewal::Comparison),
     /// From a node with search indexes to all nodes.
-    Builds(keypact_shared::peers::builds::BuildReport),
+    Builds(BuildReport),
     /// [`Message::SurveyReplyWithStops`] if the expiry of a key has stopped a replica. Each entry comes with the number of its key.
     SurveyReplyWithExpiries {
         id: u64,
         replicas: Vec<ReplicaStatus>,
-        residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
-        stops: Vec<(keypact_router::replica::StoppedEntry, Option<u64>)>,
+        residency: Vec<(u64, ResidencyFigures)>,
+        stops: Vec<(StoppedEntry, Option<u64>)>,
     },
     /// [`Message::StoppedAt`] from a replica that cannot reload. It is answered even if the entry was refused.
     StrandedAt {

@@ -8,7 +8,7 @@ mod spilling;
 use core::fmt;
 
 use bytes::Bytes;
-use keypact_catalog::{CATALOG, Catalog, Feature, MANIFEST, Member, Roster};
+use keypact_catalog::{CATALOG, CLUSTER_NODES_MAX, Catalog, Feature, MANIFEST, Member, NODES_MAX, Roster};
 use keypact_coordination::raft;
 use keypact_data::{Loader, Partition};
 use keypact_log::Kind;
@@ -396,11 +396,7 @@ fn initial_roster(options: &NodeOptions, catalog: &Catalog, mentioned: SortedMap
     let configured = config.members.iter().filter(|member| config.founder || member.node_id() != config.id);
     let mut roster = Roster::of(configured.cloned().collect());
     roster.merge(catalog.roster());
-    let nodes_max = if Feature::Keyspaces.is_in(options.format) {
-        keypact_catalog::CLUSTER_NODES_MAX
-    } else {
-        keypact_catalog::NODES_MAX
-    };
+    let nodes_max = if Feature::Keyspaces.is_in(options.format) { CLUSTER_NODES_MAX } else { NODES_MAX };
     for member in mentioned.into_values().filter(|member| member.node_id() != config.id) {
         if roster.nodes().len() < 2 * nodes_max {
             roster.admit(&member);

@@ -7,6 +7,7 @@ use keypact_catalog::{
 use keypact_partitioning::range::RangeKey;
 use keypact_resp::Value;
 use keypact_router::Services;
+use keypact_shared::resources::capacity::spills::ResidencyFigures;
 
 use super::reply::{integer, map, optional, text};
 use crate::relocation::progress::Board;
@@ -90,7 +91,7 @@ pub(crate) fn info(
     fields.push(("keys", optional(freshest().map(|status| Some(status?.keys)).sum())));
     fields.push(("bytes", optional(freshest().map(|status| Some(status?.bytes)).sum())));
     if keyspace.policy.is_on_disk() {
-        let sum: Option<keypact_shared::resources::capacity::spills::ResidencyFigures> =
+        let sum: Option<ResidencyFigures> =
             keyspace.groups.iter().map(|group| statuses.residency(*group)).sum();
         fields.extend([
             ("resident_bytes", optional(sum.map(|sum| sum.resident_bytes))),

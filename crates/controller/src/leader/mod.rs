@@ -27,7 +27,7 @@ mod version_2_splits;
 
 use calls::{Call, Calls};
 use keypact_catalog::{
-    Catalog, CatalogCommand, Feature, GroupDescriptor, Keyspace, Layout, Policy, Swap, Update,
+    Catalog, CatalogCommand, DEFAULT, Feature, GroupDescriptor, Keyspace, Layout, Policy, Swap, Update,
 };
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
@@ -77,7 +77,7 @@ impl Shared {
     }
 
     fn planner_without<'a>(&self, catalog: &'a Catalog, excluded: &[NodeId]) -> Planner<'a> {
-        let leader = self.nodes.sample(keypact_catalog::DEFAULT).map(|sample| sample.leader);
+        let leader = self.nodes.sample(DEFAULT).map(|sample| sample.leader);
         Planner::new(catalog, &|node| self.nodes.is_alive(node), excluded).with_fixed_leader(leader)
     }
 

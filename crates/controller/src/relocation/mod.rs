@@ -14,7 +14,7 @@ mod window;
 
 use copy::{Copy, Targets};
 use handover::Handovers;
-use keypact_catalog::{Durability, GroupDescriptor, Member, Phase, Relocation};
+use keypact_catalog::{Durability, GroupDescriptor, Member, Phase, Relocation, Sender};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
@@ -205,7 +205,7 @@ impl Attempt {
         let own: Vec<_> = senders.filter(|(_, sender)| sender.node == cx.id()).collect();
         let targets =
             if own.is_empty() { Targets::default() } else { Targets::new(cx.catalog(), relocation) };
-        let copy = |(source, sender): (&GroupId, &keypact_catalog::Sender)| {
+        let copy = |(source, sender): (&GroupId, &Sender)| {
             // An earlier process may have copied a part, and its changed keys are unknown.
             (*source, Copy::new(cx.catalog(), relocation, *source, sender.boot_id != cx.boot_id()))
         };

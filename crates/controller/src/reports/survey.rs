@@ -1,6 +1,7 @@
 //! Collects the current status of replicas from the nodes that host them. Needs no catalog quorum.
 
 use keypact_catalog::Feature;
+use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_router::Services;
 use keypact_router::replica::StoppedEntry;
@@ -78,7 +79,7 @@ impl Statuses {
 pub(crate) struct Query {
     pub(crate) session: SessionId,
     pub(crate) seq: u64,
-    pub(crate) command: keypact_data::Command,
+    pub(crate) command: Command,
 }
 
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! Requests on their way from this node to the catalog's leader.
 
 use keypact_catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceState};
+use keypact_protocol::GroupId;
 use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_shared::env::notices::{Module, Notice};
@@ -29,7 +30,7 @@ pub(crate) enum Origin {
     /// The renewal of the lease on the catalog.
     Lease,
     /// The stranded replica of this group, which repeats its request until it is dropped.
-    Rebuild(keypact_protocol::GroupId),
+    Rebuild(GroupId),
 }
 
 impl Origin {

@@ -9,6 +9,7 @@
 //! before B's check. The check found no prepare since B's snapshot, and that was taken with none pending.
 
 use bytes::{Bytes, BytesMut};
+use keypact_catalog::Member;
 use keypact_data::backup::put_database;
 use keypact_data::internal::feed::Point;
 use keypact_protocol::{GroupId, NodeId};
@@ -250,7 +251,7 @@ impl Capture {
     /// For each member whose gossip writes may be missing: its id, its address, whether it is an edge, and the keyspaces.
     pub(super) fn describe_skipped(&self, cx: &Services<'_>) -> Value {
         let catalog = cx.catalog();
-        let describe = |member: &keypact_catalog::Member| {
+        let describe = |member: &Member| {
             let groups = self.skipped.iter().filter(|(_, node)| *node == member.node_id());
             let names: SortedSet<&String> = groups
                 .filter_map(|(group, _)| Some(&catalog.keyspace(catalog.group(*group)?.keyspace)?.name))

@@ -132,7 +132,7 @@ impl Sink for Dividing<'_> {
         {
             self.catalog.check_user(&user)?;
         }
-        if table == Table::Indexes && !self.catalog.supports(keypact_catalog::Feature::Indexes) {
+        if table == Table::Indexes && !self.catalog.supports(Feature::Indexes) {
             return Err(ErrorReply::err("the backup has search indexes; upgrade all nodes first"));
         }
         if table == Table::Indexes

@@ -1,6 +1,7 @@
 //! Stores the cursors of named consumers in the catalog, and surveys their lag.
 //!
-//! Commands and the manual call them *named readers*. In the code, a reader is a replica that copies a log (`replica/readers`).
+//! Commands and the manual call them *named readers*. In the code, a reader is a replica that copies a log
+//! (`protocols::readers` in `keypact_replica`).
 //!
 //! A row's key is the name, a space and the keyspaces. Its value is the Unix time of the save (u64, big-endian) and the cursor's text.
 //! From cluster version 4 on, a space and the name of the user who first saved it may follow.

@@ -9,7 +9,7 @@ use keypact_data::internal::spill::{Block, PinnedBlock};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
-use keypact_shared::env::notices::Outcome;
+use keypact_shared::env::notices::{Notice, Outcome};
 use keypact_shared::jobs::{Lane, Output};
 use keypact_shared::peers::inquiry::Outstanding;
 use keypact_support::sorted::{SortedMap, SortedSet};
@@ -169,7 +169,7 @@ impl Holder {
         outcome: Outcome,
     ) {
         if cx.is_lent(group) {
-            return cx.postpone(group, keypact_shared::env::notices::Notice::Done { group, tag, outcome });
+            return cx.postpone(group, Notice::Done { group, tag, outcome });
         }
         let Some(waiting) = self.waiting.end(tag) else { return };
         self.subjects.remove(&(waiting.from, waiting.ask.subject));

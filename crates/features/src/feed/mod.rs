@@ -1,7 +1,7 @@
 //! Change feeds: the `FEED` commands (`docs/reference/change-feeds.md`, `docs/decisions/0075-change-feeds.md`).
 //!
 //! ```text
-//! at the client's node    task.rs      one call           plan.rs     its logs, from the cursor and the catalog
+//! at the client's node    task/        one call           plan.rs     its logs, from the cursor and the catalog
 //!                         merge.rs     their order        lane.rs     one log          output.rs   the reply
 //!                         questions.rs retries            consumers.rs  named cursors  cursor.rs
 //!                         shared_reads.rs  one read for many blocked consumers
@@ -129,8 +129,7 @@ fn map<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
 /// While there are indexes it has their revision, so that a follower need not poll the catalog for them.
 fn info(cx: &Services<'_>, is_latest: bool) -> Value {
     let keyspaces = cx.catalog().topology().user_keyspaces().filter(|it| it.can_be_followed());
-    let index_revision =
-        cx.catalog().has_indexes(None).then(|| cx.catalog().table_revision(keypact_catalog::Table::Indexes));
+    let index_revision = cx.catalog().has_indexes(None).then(|| cx.catalog().table_revision(Table::Indexes));
     let rows = keyspaces.map(|keyspace| {
         let name = ("keyspace", Value::bulk(keyspace.name.clone()));
         let database = ("database", Value::Integer(cx.catalog().database_of(keyspace).into()));

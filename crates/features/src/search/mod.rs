@@ -1,5 +1,5 @@
-//! Stores the definitions of indexes and their aliases in the catalog. Each replica then builds its own index (`replica/searches.rs`), and
-//! the router asks those (`router/query.rs`).
+//! Stores the definitions of indexes and their aliases in the catalog. Each replica then builds its own index (`searches` in
+//! `keypact_replica`), and the router asks those (`queries` in `keypact_router`).
 //!
 //! Every change goes through the catalog's log, with the revision of the table that it has seen. So even a refusal is never based on an
 //! outdated copy.

@@ -1,4 +1,4 @@
-//! The state of client sessions as a driver sees it. `node/sessions.rs` has the public methods.
+//! The state of client sessions as a driver sees it. `node::sessions` in `keypact_node` has the public methods.
 
 use bytes::Bytes;
 use keypact_catalog::Catalog;

@@ -33,6 +33,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_router::{Routing, Services};
 use keypact_shared::api::io::LogLevel;
+use keypact_shared::api::options::NodeOptions;
 use keypact_shared::env::notices::Notice;
 use keypact_shared::ids::SessionId;
 use keypact_shared::resources::memory::Budget;
@@ -561,12 +562,7 @@ impl Sessions {
 
 /// Marks a client's command with the latest behaviour that all nodes support.
 #[inline(always)]
-pub fn select_behaviour(
-    command: &mut Command,
-    catalog: &Catalog,
-    options: &keypact_shared::api::options::NodeOptions,
-    budget: &Budget,
-) {
+pub fn select_behaviour(command: &mut Command, catalog: &Catalog, options: &NodeOptions, budget: &Budget) {
     if catalog.supports(Feature::RevisedCommands) {
         command.revise();
     } else {

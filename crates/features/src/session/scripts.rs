@@ -1,7 +1,7 @@
 //! Script sources at the client's node. `SCRIPT LOAD` and `FUNCTION` change the catalog; `EVAL` fills a local cache.
 
 use bytes::Bytes;
-use keypact_catalog::{Catalog, DEFAULT_KEYSPACE, RecordChange, Table, Update};
+use keypact_catalog::{Attachment, Catalog, DEFAULT_KEYSPACE, Feature, RecordChange, Table, Update};
 use keypact_data::internal::{COMPILE_NS_PER_BYTE, Program};
 use keypact_data::script::{self, Call, Digest, Engine};
 use keypact_data::{Command, Family, once};
@@ -39,7 +39,7 @@ pub(super) type Change = (Vec<RecordChange>, Value);
 /// A subcommand that changes the catalog.
 struct Request {
     caller: Caller,
-    attachment: Option<keypact_catalog::Attachment>,
+    attachment: Option<Attachment>,
     command: Command,
     libraries: Loaded,
     retries: u32,
@@ -247,7 +247,7 @@ impl Scripts {
         match command.spec().name {
             "script|load" | "function|load"
                 if arguments.last().is_some_and(|source| source.contains(&0))
-                    && !cx.catalog().supports(keypact_catalog::Feature::ZeroBytes) =>
+                    && !cx.catalog().supports(Feature::ZeroBytes) =>
             {
                 Err(ErrorReply::new(
                     "UNSUPPORTED",

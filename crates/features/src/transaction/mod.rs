@@ -5,11 +5,11 @@
 //!                           attempt.rs       lock, evaluate, commit        shares.rs   ATOMICITY partition
 //!                           barriers.rs      the commit's log positions    computation.rs  between two rounds
 //!                           marker.rs        an unreported outcome
-//! at a group's leader       reservations.rs  locks and evaluation          site.rs     participant or coordinator
+//! at a group's leader       reservations.rs  locks and evaluation          site/       participant or coordinator
 //!                           round.rs         one round                     runs.rs     inline or in a job
 //!                           site/early.rs    commits in two rounds         orphans.rs  their recovery
 //! ```
-//! The lock queue is in `replica/locks.rs`, because ordinary commands wait in it too.
+//! The lock queue is the replica's (`requests::locks` in `keypact_replica`), because ordinary commands wait in it too.
 
 mod attempt;
 mod barriers;

@@ -5,6 +5,7 @@ use keypact_catalog::{
     Atomicity, Catalog, DATABASES, Feature, GroupDescriptor, MANIFEST, Partitioning, Replication,
 };
 use keypact_coordination::two_phase_commit::{Lock, Mode};
+use keypact_data::Command;
 use keypact_data::transaction::{Layout, Program, Request};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -139,7 +140,7 @@ pub(super) fn covers_keyspace(request: &Request) -> bool {
 
 /// Whether it is a flush outside `MULTI`. The router sends one here for the sake of a feed, after it has flushed gossip.
 fn is_lone_flush(request: &Request) -> bool {
-    let is_flush = |command: &keypact_data::Command| matches!(command.spec().name, "flushall" | "flushdb");
+    let is_flush = |command: &Command| matches!(command.spec().name, "flushall" | "flushdb");
     request.is_single && request.commands.iter().all(|(_, command)| is_flush(command))
 }
 

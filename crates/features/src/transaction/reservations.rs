@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use keypact_catalog::Feature;
 use keypact_coordination::two_phase_commit::{Lock, Mode, TransactionId, Work};
-use keypact_data::Command;
 use keypact_data::internal::account::{self, Purpose};
 use keypact_data::internal::spill::Needs;
 use keypact_data::internal::{STAGED_BYTES_MAX, Staging};
 use keypact_data::transaction::{Trial, partition_lock, token_lock};
+use keypact_data::{Command, Partition};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
@@ -70,7 +70,7 @@ impl Reservation {
     }
 
     /// The values on disk that its next round uses.
-    fn needs<'a>(&self, partition: &'a keypact_data::Partition) -> Needs<'a> {
+    fn needs<'a>(&self, partition: &'a Partition) -> Needs<'a> {
         let mut needs = Needs::new(&partition.storage());
         // The round repeats the earlier writes first.
         self.trial.iter().for_each(|trial| needs.add_trial(trial));

@@ -1,6 +1,7 @@
 //! Derives the conditions from the layout and the nodes' observations.
 
 use keypact_catalog::CATALOG;
+use keypact_replica::StoppedEntry;
 use keypact_shared::wire::slowness::Symptom;
 use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
 use keypact_support::unknown_variant;
@@ -28,7 +29,7 @@ pub struct Snapshot {
     faults: SortedSet<(u64, u64, Fault)>,
     slow: SortedMap<u64, Symptom>,
     /// Each with its node.
-    pub(super) stops: Vec<(u64, keypact_replica::StoppedEntry)>,
+    pub(super) stops: Vec<(u64, StoppedEntry)>,
 }
 
 /// A condition of a partition: its kind, the node at fault, and the message after the partition's name.

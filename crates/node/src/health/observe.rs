@@ -2,8 +2,9 @@
 
 use keypact_catalog::{CATALOG, Feature};
 use keypact_protocol::{Context, GroupId, NodeId};
-use keypact_replica::{PeerProgress, Replica};
+use keypact_replica::{PeerProgress, Replica, StoppedEntry};
 use keypact_shared::env::Shared;
+use keypact_shared::peers::builds::BuildState;
 use keypact_shared::wire::slowness::Symptom;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
@@ -67,10 +68,10 @@ pub struct Observation {
     pub damaged: Vec<String>,
     /// The entries at which its replicas have stopped.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
-    pub stopped: Vec<keypact_replica::StoppedEntry>,
+    pub stopped: Vec<StoppedEntry>,
     /// The groups whose replicas have not built their search indexes, in ascending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
-    pub indexes: Vec<(u64, keypact_shared::peers::builds::BuildState)>,
+    pub indexes: Vec<(u64, BuildState)>,
 }
 
 /// An encoding by position ends before a last field that is empty.

@@ -1,6 +1,7 @@
 //! Read-only views of a node.
 
 use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature, Member, PlacementState, Roster};
+use keypact_controller::{ChangeStatus, ClusterView};
 use keypact_coordination::raft::{Raft, Seat};
 use keypact_data::Partition;
 use keypact_features::FeedReader;
@@ -9,6 +10,7 @@ use keypact_replica::Replica;
 use keypact_shared::api::config::NodeConfig;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::api::status::{Counters, GoneStatus, NodeStatus, Role, Status};
+use keypact_shared::resources::memory::MemoryReport;
 use keypact_support::sorted::CompactSort;
 
 use super::Node;
@@ -107,7 +109,7 @@ impl Node {
         if let Some(partition) =
             groups.get(group).filter(|replica| replica.leads()).and_then(Replica::partition)
         {
-            keypact_data::Partition::look_ahead_across(keys.iter().map(|key| (partition, *key)));
+            Partition::look_ahead_across(keys.iter().map(|key| (partition, *key)));
         }
     }
 
@@ -167,7 +169,7 @@ impl Node {
     /// The memory budget, and what the replicas use of it. O(1).
     #[doc(hidden)]
     #[must_use]
-    pub fn memory_report(&self) -> keypact_shared::resources::memory::MemoryReport {
+    pub fn memory_report(&self) -> MemoryReport {
         self.shared.memory.report(&self.shared.options)
     }
 
@@ -245,8 +247,8 @@ impl Node {
     /// The running changes of keyspaces, with the progress that their copiers last reported to this node.
     #[doc(hidden)]
     #[must_use]
-    pub fn changes(&self, context: Context) -> Vec<keypact_controller::ChangeStatus> {
-        self.controller.changes(keypact_controller::ClusterView {
+    pub fn changes(&self, context: Context) -> Vec<ChangeStatus> {
+        self.controller.changes(ClusterView {
             id: self.shared.options.config.id,
             catalog: &self.shared.catalog,
             peers: &self.shared.peers,

@@ -2,7 +2,7 @@
 
 use keypact_catalog::{Core, CoreRow, Feature, Member, PlacementState, System, host_name};
 use keypact_data::Command;
-use keypact_protocol::{GroupId, NodeId};
+use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_shared::api::io::{NodeIo, Traffic};
 use keypact_shared::api::status::{NodeStatus, Role};
 use keypact_shared::env::Shared;
@@ -176,7 +176,7 @@ impl<'a> Members<'a> {
 
     /// The cluster's time since the Unix epoch. It is only a lower bound unless [`Self::is_time_confirmed`].
     #[must_use]
-    pub fn time(self, context: keypact_protocol::Context) -> core::time::Duration {
+    pub fn time(self, context: Context) -> core::time::Duration {
         core::time::Duration::from_nanos(self.shared.peers.clock.base().unix_ns(context))
     }
 

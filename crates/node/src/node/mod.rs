@@ -18,7 +18,7 @@ mod sessions;
 mod tracking;
 mod users;
 
-use keypact_catalog::{Feature, MANIFEST, Member};
+use keypact_catalog::{CATALOG, Feature, MANIFEST, Member};
 use keypact_controller::{Controller, JoinProgress, Order, OrderRefusal};
 use keypact_data::{Command, Partition};
 use keypact_features::{Acl, Backups, Caller, Feeds, Search, Sessions, TransactionStats, Transactions};
@@ -525,7 +525,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
         }
         Event::LogLong(group) => _ = plane.with_replica(group, env, Replica::compact),
         Event::CatalogStore(event) => {
-            _ = plane.with_replica(keypact_catalog::CATALOG, env, |replica, env| {
+            _ = plane.with_replica(CATALOG, env, |replica, env| {
                 replica.drive(env, |adapter, fx| adapter.on_store_event(event, fx))
             })
         }

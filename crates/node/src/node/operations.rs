@@ -1,6 +1,6 @@
 //! What a server needs for `SAVE`, and what it tells a node about disks, links and gateways.
 
-use keypact_catalog::{Durability, Member};
+use keypact_catalog::{DEFAULT, Durability, Member};
 use keypact_controller::JoinProgress;
 use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_shared::api::io::NodeIo;
@@ -82,7 +82,7 @@ impl Save {
         let is_durable = |group: &GroupId| {
             node.catalog()
                 .group(*group)
-                .map_or(*group == keypact_catalog::DEFAULT, |it| it.policy.durability != Durability::None)
+                .map_or(*group == DEFAULT, |it| it.policy.durability != Durability::None)
         };
         let groups = node.plane.groups.iter().map(|replica| replica.group()).filter(is_durable);
         Save {

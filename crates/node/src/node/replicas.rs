@@ -1,14 +1,16 @@
 //! Questions about the replicas that a node hosts.
 
-use keypact_catalog::{DEFAULT, Eviction, Feature, GroupDescriptor, Replication};
+use keypact_catalog::{DEFAULT, Eviction, Feature, GroupDescriptor, PlacementState, Replication, Table};
 use keypact_controller::Controller;
 use keypact_data::internal::account::Purpose;
 use keypact_data::internal::spill::SpillArea;
+use keypact_data::{Command, Statistics};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_replica::SearchFigures;
 use keypact_router::DataPlane;
 use keypact_shared::env::Shared;
 use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::ReplyMemory;
 use keypact_shared::resources::capacity::spills::ResidencyFigures;
 use keypact_support::sorted::SortedMap;
 
@@ -54,7 +56,7 @@ impl Replicas<'_> {
     /// A group counts its own entries. So it gathers neither scripts, many of which share an entry, nor the writes of several partitions.
     #[must_use]
     #[inline]
-    pub fn needs_gathering(self, database: u8, write: &keypact_data::Command) -> bool {
+    pub fn needs_gathering(self, database: u8, write: &Command) -> bool {
         let catalog = &self.shared.catalog;
         let is_script = !write.spec().is_write();
         let groups = catalog.keyspace_groups(database, write.keys().next().unwrap_or_default());
@@ -74,7 +76,7 @@ impl Replicas<'_> {
     }
 
     /// The figures of the local partitions, including those that are lent to jobs.
-    pub fn partition_statistics(self) -> impl Iterator<Item = (GroupId, keypact_data::Statistics)> {
+    pub fn partition_statistics(self) -> impl Iterator<Item = (GroupId, Statistics)> {
         self.plane.groups.iter().filter_map(|replica| {
             Some((
                 replica.group(),
@@ -88,7 +90,7 @@ impl Replicas<'_> {
     pub fn is_leaving(self, group: GroupId) -> bool {
         let placement =
             self.shared.catalog.group(group).and_then(|descriptor| descriptor.placement(self.id()));
-        placement.is_some_and(|placement| placement.state == keypact_catalog::PlacementState::Leaving)
+        placement.is_some_and(|placement| placement.state == PlacementState::Leaving)
     }
 
     /// Whether a job has the group's partition, which `Node::partition` and `Node::partitions` then leave out.
@@ -99,7 +101,7 @@ impl Replicas<'_> {
 
     /// Whether a read may have a very large reply, as far as the local replicas show.
     #[must_use]
-    pub fn is_long_read(self, database: u8, command: &keypact_data::Command) -> bool {
+    pub fn is_long_read(self, database: u8, command: &Command) -> bool {
         const LONG_NS: u64 = 5_000_000;
         let Some(key) = command.keys().next() else { return keypact_data::is_listing(command) };
         let replica =
@@ -114,7 +116,7 @@ impl Replicas<'_> {
 
     /// About the most memory that the reply to a read takes, as far as the local replica of its first key shows. It is 0 below 1 MiB.
     #[must_use]
-    pub fn expected_reply_bytes(self, database: u8, command: &keypact_data::Command) -> usize {
+    pub fn expected_reply_bytes(self, database: u8, command: &Command) -> usize {
         let group = command.keys().next().and_then(|key| self.shared.catalog.resolve(database, key));
         let partition = group.and_then(|group| self.plane.groups.get(group)?.partition());
         let cost_ns = partition.map_or(0, |partition| {
@@ -123,7 +125,7 @@ impl Replicas<'_> {
             estimates.cost_ns(command)
                 + partition.storage().needs(command).bytes().max(shared_bytes as u64 / 2)
         });
-        keypact_shared::jobs::ReplyMemory::expected_bytes(cost_ns)
+        ReplyMemory::expected_bytes(cost_ns)
     }
 
     /// Whether `Node::replica_reports` reflects the writes that a connection has been answered. O(groups that it has written to).
@@ -162,7 +164,7 @@ impl Replicas<'_> {
 
     /// The sums over the local replicas' search indexes.
     pub fn search_figures(self) -> SearchFigures {
-        let rows = self.shared.catalog.records(keypact_catalog::Table::Indexes);
+        let rows = self.shared.catalog.records(Table::Indexes);
         let defined = rows.filter(|(_, row)| keypact_search::Row::is_index(row)).count();
         let account = self.shared.jobs.account();
         let mut figures = SearchFigures {

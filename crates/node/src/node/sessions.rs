@@ -47,7 +47,7 @@ impl Node {
     }
 
     /// Whether a `PUBLISH` goes to an ordered topic.
-    pub fn publishes_to_topic(&self, publish: &keypact_data::Command) -> bool {
+    pub fn publishes_to_topic(&self, publish: &Command) -> bool {
         keypact_features::is_to_topic(self.catalog(), publish)
     }
 

@@ -9,6 +9,7 @@
 
 use bytes::Bytes;
 use keypact_catalog::{CATALOG, Feature};
+use keypact_data::Partition;
 use keypact_log::{CheckpointMeta, Position, Tail};
 use keypact_protocol::{GroupId, Lsn};
 use keypact_replica::{Label, Marks, decode_hints, empty_partition};
@@ -147,7 +148,7 @@ impl NodeRecovery {
             return Err(StartError::Record { lsn, what: format!("{group} has no state for its entries") });
         };
         self.options.spill_area.iter().for_each(|area| partition.feed_mut().allow_spills(area));
-        let after_entry = |partition: &mut keypact_data::Partition| {
+        let after_entry = |partition: &mut Partition| {
             // The feed's files have most of the segments that were trimmed before a mark.
             if !is_hinted {
                 partition.feed_mut().limit_trimmed_segments();

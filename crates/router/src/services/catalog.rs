@@ -1,7 +1,7 @@
 //! Reading and changing the catalog, and the lease on it.
 
 use bytes::Bytes;
-use keypact_catalog::Catalog;
+use keypact_catalog::{Catalog, Indexes, LastUses};
 use keypact_shared::env::leases::Leases;
 use keypact_shared::env::notices::{Call, Module, Notice};
 
@@ -14,17 +14,17 @@ impl Services<'_> {
     }
 
     /// The catalog, with its decoded table of search indexes.
-    pub fn indexes(&mut self) -> (&Catalog, &keypact_catalog::Indexes) {
+    pub fn indexes(&mut self) -> (&Catalog, &Indexes) {
         let shared = &mut *self.env.shared;
         (&shared.catalog, shared.indexes.follow(&shared.catalog))
     }
 
     /// The indexes as of the last [`Notice::CatalogChanged`], or later.
-    pub fn known_indexes(&self) -> &keypact_catalog::Indexes {
+    pub fn known_indexes(&self) -> &Indexes {
         &self.env.shared.indexes
     }
 
-    pub fn last_index_uses(&mut self) -> &mut keypact_catalog::LastUses {
+    pub fn last_index_uses(&mut self) -> &mut LastUses {
         &mut self.env.shared.indexes.last_uses
     }
 

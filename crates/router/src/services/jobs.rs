@@ -1,6 +1,7 @@
 //! Long work, and partitions that jobs have borrowed.
 
 use keypact_data::Partition;
+use keypact_data::internal::spill::Load;
 use keypact_protocol::GroupId;
 use keypact_replica::{Replica, loan_overdue_ns};
 use keypact_shared::env::notices::Notice;
@@ -61,7 +62,7 @@ impl Services<'_> {
     }
 
     /// Brings values of a local partition into memory, and returns the load's number. [`Notice::Returned`] follows its end.
-    pub fn load(&mut self, group: GroupId, load: keypact_data::internal::spill::Load) -> u64 {
+    pub fn load(&mut self, group: GroupId, load: Load) -> u64 {
         let replica = self.plane.groups.get_mut(group).expect("the caller has seen its partition");
         replica.misses.load_for_module(load, &mut replica.core, &mut self.env)
     }

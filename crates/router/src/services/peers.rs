@@ -8,6 +8,7 @@ use keypact_shared::env::notices::Notice;
 use keypact_shared::peers::Peers;
 use keypact_shared::peers::builds::Builds;
 use keypact_shared::wire::Frame;
+use keypact_shared::wire::parts::Part;
 
 use super::Services;
 
@@ -48,6 +49,6 @@ impl Services<'_> {
 
     /// Tells a peer whose boot id is known that a large message for it is being prepared.
     pub fn send_keepalive(&mut self, to: NodeId) {
-        self.env.send(to, Traffic::Bulk, Frame::Part(keypact_shared::wire::parts::Part::keepalive()));
+        self.env.send(to, Traffic::Bulk, Frame::Part(Part::keepalive()));
     }
 }

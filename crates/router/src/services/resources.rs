@@ -1,8 +1,9 @@
 //! The node's memory and disks.
 
 use keypact_catalog::{Eviction, KeyspaceDescriptor};
-use keypact_protocol::NodeId;
+use keypact_protocol::{GroupId, NodeId};
 use keypact_shared::resources::capacity;
+use keypact_shared::resources::capacity::spills::ResidencyFigures;
 use keypact_shared::resources::memory::{FeatureUsage, Memory};
 use keypact_shared::wire::capacity::DiskSpace;
 
@@ -47,7 +48,7 @@ impl Services<'_> {
     }
 
     /// Returns `None` unless this node has a replica of the group, and that belongs to a disk keyspace.
-    pub fn residency(&self, group: keypact_protocol::GroupId) -> Option<capacity::spills::ResidencyFigures> {
+    pub fn residency(&self, group: GroupId) -> Option<ResidencyFigures> {
         self.plane.groups.get(group)?.residency_figures()
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The leaders' samples are seconds old, so the sources and nodes are asked. Only what does not answer in time is judged by its sample.
 
-use keypact_catalog::{Blueprint, Eviction, Partitioning, Policy, Purpose, Replication, Span};
+use keypact_catalog::{Blueprint, Eviction, Member, Partitioning, Policy, Purpose, Replication, Span};
 use keypact_data::relocation;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -146,7 +146,7 @@ impl Assessment {
             }
             _ => !matches!(reply, Value::Error(_)),
         });
-        let members = cx.catalog().data_nodes().map(keypact_catalog::Member::node_id);
+        let members = cx.catalog().data_nodes().map(Member::node_id);
         let is_awaited = |node: &NodeId| {
             shared.nodes.is_alive(*node) && shared.headrooms.since(*node, self.began_ns).is_none()
         };

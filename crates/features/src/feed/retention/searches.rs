@@ -3,6 +3,7 @@
 //! A search asks all live nodes for the chain that ends with the latest missing segment. Each answer fills that hole, and the next
 //! search looks for the hole before it, if there is one. The consumers' repeated questions drive all of that.
 
+use keypact_catalog::Member;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_router::Services;
 use keypact_shared::peers::inquiry::Inquiry;
@@ -65,7 +66,7 @@ impl Searches {
             }
             setbacks = search.setbacks + u32::from(hole > search.hole);
         }
-        let nodes = cx.peers().roster().nodes().iter().map(keypact_catalog::Member::node_id);
+        let nodes = cx.peers().roster().nodes().iter().map(Member::node_id);
         let nodes = nodes.filter(|node| !cx.catalog().is_gateway(*node));
         let awaited: SortedSet<_> =
             nodes.filter(|node| *node != cx.id() && cx.peers().is_alive(*node)).collect();

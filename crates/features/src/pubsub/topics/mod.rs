@@ -18,7 +18,7 @@ use broadcast::Broadcaster;
 use bytes::Bytes;
 pub(super) use definitions::order_of;
 use delivery::Deliveries;
-use keypact_catalog::Member;
+use keypact_catalog::{Catalog, Member};
 use keypact_data::{Command, describe};
 use keypact_ordering::broadcast::Body;
 use keypact_ordering::clock::ReplicaId;
@@ -479,7 +479,7 @@ fn takes_broadcasts(cx: &Services<'_>, node: NodeId) -> bool {
     node == cx.id() || (is_alive(cx, node) && !cx.has_full_disk(node))
 }
 
-pub fn is_totally_ordered(catalog: &keypact_catalog::Catalog, publish: &Command) -> bool {
+pub fn is_totally_ordered(catalog: &Catalog, publish: &Command) -> bool {
     order_of(catalog, publish) == Some(Order::Total)
 }
 

@@ -1,7 +1,7 @@
 //! One blocking command: its attempts, and its registration at the leader.
 
 use keypact_catalog::Feature;
-use keypact_data::Command;
+use keypact_data::{Command, Family};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::{Routing, Services};
@@ -206,7 +206,7 @@ impl Blocked {
     pub(super) fn is_stranded(&self, cx: &Services<'_>, target: Target) -> bool {
         match target {
             Some((group, _)) => {
-                self.command.spec().family() == keypact_data::Family::Stream
+                self.command.spec().family() == Family::Stream
                     && cx.catalog().group(group).is_some_and(|group| group.keeps_own_state())
             }
             None => self.is_group_read() && self.is_swapped_out(cx),

@@ -1,7 +1,7 @@
 //! Blocking commands at the client's node.
 //!
 //! Executing a blocking command on a partition is one attempt that never waits. If it finds nothing, this node
-//! registers with the leader (`replica/waiters`) and tries again when woken. Only this node makes attempts, so a
+//! registers with the leader (`requests::waiters` in `keypact_replica`) and tries again when woken. Only this node makes attempts, so a
 //! closed connection takes nothing, and a leader's death is harmless to an idle waiter.
 //!
 //! Before its first attempt, a command that takes elements asks the leader whether older waiters come first.
