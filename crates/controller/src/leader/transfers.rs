@@ -215,33 +215,14 @@ impl Transfers {
         keeps_default_leader: bool,
     ) {
         let now_ns = cx.now_ns();
-        let members = cx.peers().roster().nodes().iter().map(|member| member.node_id());
-        for node in members.filter(|node| refuses_roles(cx, *node)) {
-            self.slow.extend(cx.peers().slowness(node).map(|_| node));
-            self.returned.insert(node, now_ns + STABLE_NS);
-        }
-        let stable: Vec<(NodeId, u64)> =
-            self.returned.extract_if(.., |node, due_ns| now_ns >= *due_ns && nodes.is_alive(*node)).collect();
-        for (node, due_ns) in stable {
-            let kept =
-                default_groups(cx).first().copied().filter(|_| due_ns != AT_ONCE && keeps_default_leader);
-            let was_slow = self.slow.remove(&node);
-            let returns = |replication| {
-                replication == Replication::Raft || (was_slow && replication == Replication::LeaderFollower)
-            };
-            let movable = cx
-                .catalog()
-                .groups()
-                .filter(|group| returns(group.policy.replication) && Some(group.id) != kept);
-            for group in movable.filter(|group| displaced_leader(nodes, group) == Some(node)) {
-                self.begin(cx, group.id, node);
-            }
-        }
+        self.note_refusing_nodes(cx);
+        self.return_leaderships(cx, nodes, keeps_default_leader);
         if now_ns >= self.reconcile_due_ns {
             self.reconcile_due_ns = now_ns + RECONCILE_NS;
             self.reconcile(cx, nodes, roles);
         }
         self.replace_unbuilt_leaders(cx, nodes);
+        // This follows the steps that begin transfers, so that none is requested for a node that cannot take it.
         self.running.retain(|group, transfer| {
             let is_pending = |group| current_leader(nodes, group) != Some(transfer.to);
             now_ns < transfer.deadline_ns
@@ -249,6 +230,41 @@ impl Transfers {
                 && !refuses_roles(cx, transfer.to)
                 && cx.catalog().group(*group).is_some_and(is_pending)
         });
+        self.request_transfers(cx, nodes, roles);
+    }
+
+    /// A node that refuses roles gets its leaderships back only after it has stopped refusing for [`STABLE_NS`].
+    fn note_refusing_nodes(&mut self, cx: &Services<'_>) {
+        let members = cx.peers().roster().nodes().iter().map(|member| member.node_id());
+        for node in members.filter(|node| refuses_roles(cx, *node)) {
+            if cx.peers().slowness(node).is_some() {
+                self.slow.insert(node);
+            }
+            self.returned.insert(node, cx.now_ns() + STABLE_NS);
+        }
+    }
+
+    /// Begins the transfers to the nodes that have been back for long enough.
+    fn return_leaderships(&mut self, cx: &mut Services<'_>, nodes: &Nodes, keeps_default_leader: bool) {
+        let now_ns = cx.now_ns();
+        let stable: Vec<(NodeId, u64)> =
+            self.returned.extract_if(.., |node, due_ns| now_ns >= *due_ns && nodes.is_alive(*node)).collect();
+        for (node, due_ns) in stable {
+            let keeps_default = keeps_default_leader && due_ns != AT_ONCE;
+            let kept = if keeps_default { default_groups(cx).first().copied() } else { None };
+            let was_slow = self.slow.remove(&node);
+            for group in cx.catalog().groups() {
+                let replication = group.policy.replication;
+                let returns = replication == Replication::Raft
+                    || (was_slow && replication == Replication::LeaderFollower);
+                if returns && Some(group.id) != kept && displaced_leader(nodes, group) == Some(node) {
+                    self.begin(cx, group.id, node);
+                }
+            }
+        }
+    }
+
+    fn request_transfers(&mut self, cx: &mut Services<'_>, nodes: &Nodes, roles: &mut Roles) {
         let mut requested = 0;
         for (&group, transfer) in &mut self.running {
             if transfer.is_delegated || transfer.awaits_build(cx, nodes, group) || requested == BATCH {
@@ -256,12 +272,12 @@ impl Transfers {
             }
             requested += 1;
             let to = transfer.to;
-            match roles.with(cx, group, |controller, context| controller.failover(Some(to), false, context)) {
-                Some(result) => transfer.is_delegated = result.is_ok(),
-                None => nodes
-                    .sample(group)
-                    .into_iter()
-                    .for_each(|sample| Message::Transfer(group, to).send(cx, sample.leader)),
+            let failover =
+                roles.with(cx, group, |controller, context| controller.failover(Some(to), false, context));
+            if let Some(result) = failover {
+                transfer.is_delegated = result.is_ok();
+            } else if let Some(sample) = nodes.sample(group) {
+                Message::Transfer(group, to).send(cx, sample.leader);
             }
         }
     }

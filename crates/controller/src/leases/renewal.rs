@@ -137,7 +137,8 @@ impl Renewal {
             return;
         }
         let now_ns = cx.now_ns();
-        let stalled_ns = now_ns.saturating_sub(core::mem::replace(&mut self.advanced_ns, now_ns));
+        let stalled_ns = now_ns.saturating_sub(self.advanced_ns);
+        self.advanced_ns = now_ns;
         if now_ns >= self.running_until_ns {
             self.running_since_ns =
                 if self.is_cut_off { now_ns.min(self.running_since_ns + stalled_ns) } else { now_ns };

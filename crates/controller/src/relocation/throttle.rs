@@ -63,7 +63,8 @@ impl Throttle {
             self.reviewed = Some((now_ns, backlog, imported));
             // The capacity does not delay the next fence, which may last longer, because pauses cannot slow every writer enough.
             let is_behind = !self.is_caught_up || self.fence_capacity.is_some();
-            let may_slow = !core::mem::take(&mut self.has_yielded) && is_behind;
+            let may_slow = is_behind && !self.has_yielded;
+            self.has_yielded = false;
             if imported == earlier_imported {
                 // A target is unavailable, which slower writers would not cure.
                 self.pause_ns = 0;

@@ -114,13 +114,17 @@ impl SendWindow {
             self.retry = None;
             self.next = self.confirmed;
         }
+        // `next` moves back only while nothing is in flight, so no reply can confirm a command beyond it.
+        assert!(self.confirmed <= self.next, "only commands that were sent are confirmed");
         let position = (self.next - self.confirmed) as usize;
+        assert!(position <= self.unconfirmed.len(), "a command that was sent is kept until it is confirmed");
         if position == self.unconfirmed.len() {
             let command = self.take_command(max_bytes, size)?;
             self.unconfirmed.push_back(command);
         }
         let sent = Sent { number: self.next, is_first: position == 0 };
-        (self.next, self.in_flight) = (self.next + 1, self.in_flight + 1);
+        self.next += 1;
+        self.in_flight += 1;
         Some((sent, self.unconfirmed[position].command.clone()))
     }
 

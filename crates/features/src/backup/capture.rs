@@ -284,13 +284,8 @@ impl Capture {
         if self.phase == Phase::Read {
             let has_left =
                 cx.catalog().group(group).is_none_or(|it| it.staying().all(|it| it.node.0 != node));
-            let is_drained = has_left
-                && cx
-                    .peers()
-                    .roster()
-                    .nodes()
-                    .iter()
-                    .any(|it| cx.catalog().topology().is_draining(it.node_id()));
+            let is_draining = |member: &Member| cx.catalog().topology().is_draining(member.node_id());
+            let is_drained = has_left && cx.peers().roster().nodes().iter().any(is_draining);
             let cause = if is_drained { super::DRAINED } else { "is no longer available" };
             let reason = format!("the snapshot of {partition} on node {node} {cause}");
             self.reply = Some(Value::error("TRYAGAIN", reason));

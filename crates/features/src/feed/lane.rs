@@ -171,7 +171,8 @@ impl Lane {
             self.see(position, &piece);
             self.undecoded.push((start, piece));
         }
-        (self.fetched, self.end) = (self.fetched.max(position), Some(window.end.max(self.seen.position)));
+        self.fetched = self.fetched.max(position);
+        self.end = Some(window.end.max(self.seen.position));
         self.goal = self.goal.or(Some(window.end).filter(|_| !(window.is_moving && self.is_current)));
         self.next_time_ms = window.time_ms;
         for ((_, known), position) in self.fences.iter_mut().zip(&window.fences) {

@@ -56,11 +56,9 @@ impl Link {
     }
 
     pub(super) fn broadcast(&mut self, cx: &Services<'_>, message: &Message) {
-        cx.peers()
-            .roster()
-            .nodes()
-            .iter()
-            .for_each(|member| self.send(member.node_id(), message.clone(), Vec::new()));
+        for member in cx.peers().roster().nodes() {
+            self.send(member.node_id(), message.clone(), Vec::new());
+        }
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -124,7 +124,8 @@ impl Merge {
             let before = (self.steps, self.skipped_handoffs);
             while self.pass_handoff() {}
             if self.mode != Mode::Reading && self.has_reached_start() {
-                (self.mode, self.steps) = (Mode::Reading, self.steps + 1);
+                self.mode = Mode::Reading;
+                self.steps += 1;
                 return Ok(());
             }
             // The next record of such a lane may be the earliest.
@@ -171,7 +172,8 @@ impl Merge {
         let followed = &mut self.plan.keyspaces[*keyspace];
         followed.revision = handoff.revision;
         followed.partitions = followed.partitions + handoff.targets.len() - retired.len();
-        (self.passed, self.steps) = (self.passed + 1, self.steps + 1);
+        self.passed += 1;
+        self.steps += 1;
         true
     }
 

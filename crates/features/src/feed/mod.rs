@@ -342,7 +342,8 @@ impl Feeds {
     fn schedule_survey(&mut self, cx: &mut Services<'_>, delay_ns: u64) {
         let has_consumers =
             !self.consumers.is_empty() || cx.catalog().records(Table::FeedReaders).next().is_some();
-        if has_consumers && !core::mem::replace(&mut self.is_survey_due, true) {
+        if has_consumers && !self.is_survey_due {
+            self.is_survey_due = true;
             cx.set_timer(tag::SURVEY, cx.now_ns() + delay_ns);
         }
     }

@@ -149,9 +149,10 @@ impl Output {
                 self.add_until_flush(header, rest, &mut changes, &mut flushed);
             }
         }
-        match self.is_flat {
-            true => self.items.append(&mut changes),
-            false => self.items.extend((!changes.is_empty()).then_some(Value::Array(changes))),
+        if self.is_flat {
+            self.items.append(&mut changes);
+        } else if !changes.is_empty() {
+            self.items.push(Value::Array(changes));
         }
         Ok(())
     }

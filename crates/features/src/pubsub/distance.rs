@@ -28,12 +28,12 @@ fn is_distant(cx: &Services<'_>, peer: NodeId) -> bool {
             && !is_local(peer)
             && (catalog.is_edge(peer) || catalog.data_nodes().any(|member| is_local(member.node_id())));
     }
-    peer != cx.id()
-        && catalog.supports(Feature::RegionalWork)
-        && topology
-            .location(cx.id())
-            .zip(topology.location(peer))
-            .is_some_and(|(here, there)| here.is_edge() || there.is_edge() || here.region() != there.region())
+    if peer == cx.id() || !catalog.supports(Feature::RegionalWork) {
+        return false;
+    }
+    let Some(here) = topology.location(cx.id()) else { return false };
+    let Some(there) = topology.location(peer) else { return false };
+    here.is_edge() || there.is_edge() || here.region() != there.region()
 }
 
 /// Whether this node and the peer tell each other of their subscriptions, because one of them may not wait for the other.

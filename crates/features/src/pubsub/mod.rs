@@ -353,11 +353,6 @@ pub fn is_to_topic(catalog: &Catalog, publish: &Command) -> bool {
 }
 
 fn peers(cx: &Services<'_>) -> Vec<NodeId> {
-    cx.peers()
-        .roster()
-        .nodes()
-        .iter()
-        .map(Member::node_id)
-        .filter(|&node| cx.peers().is_reachable(node))
-        .collect()
+    let members = cx.peers().roster().nodes().iter().map(Member::node_id);
+    members.filter(|&node| cx.peers().is_reachable(node)).collect()
 }

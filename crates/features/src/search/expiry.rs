@@ -139,7 +139,8 @@ impl Expiry {
     /// The time in which this node may have turned its clients away is no idle time.
     fn discount_outage(&mut self, cx: &mut Services<'_>) {
         let now_ns = cx.now_ns();
-        let passed_ns = now_ns.saturating_sub(core::mem::replace(&mut self.ticked_ns, now_ns));
+        let passed_ns = now_ns.saturating_sub(self.ticked_ns);
+        self.ticked_ns = now_ns;
         let lacks_lease = cx.catalog().lease_ns(cx.id()).is_some() && now_ns >= cx.leases().catalog.until_ns;
         if passed_ns > STALL_NS || lacks_lease || cx.catalog().replacements().is_none() {
             cx.last_index_uses().discount(passed_ns, now_ns);

@@ -90,7 +90,9 @@ impl Library {
             ("engine", Value::bulk("LUA")),
             ("functions", Value::Array(functions.collect())),
         ];
-        fields.extend(with_code.then(|| ("library_code", Value::bulk(self.source.clone()))));
+        if with_code {
+            fields.push(("library_code", Value::bulk(self.source.clone())));
+        }
         map(fields)
     }
 }
@@ -234,7 +236,9 @@ impl Functions {
         }
         let table = Table::Functions;
         let mut changes = vec![RecordChange::Expect { table, revision: self.revision }];
-        changes.extend((existing == Existing::Flush).then_some(RecordChange::Clear { table }));
+        if existing == Existing::Flush {
+            changes.push(RecordChange::Clear { table });
+        }
         changes.extend(
             added.iter().map(|library| RecordChange::put(table, library.name.as_bytes(), &encode(library))),
         );

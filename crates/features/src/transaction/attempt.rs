@@ -396,47 +396,76 @@ impl Attempt {
 
     /// Renews the reservations, and notices lost leaders and messages.
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, link: &mut Link, is_late: bool) -> Option<Ending> {
-        if !core::mem::replace(&mut self.has_ticked, true) && !is_late {
+        let is_first_tick = !self.has_ticked;
+        self.has_ticked = true;
+        // The first tick can come right after the attempt's start.
+        if is_first_tick && !is_late {
             return None;
         }
         if self.is_committing() {
-            for (group, part) in &mut self.parts {
-                if cx.leader_of(*group) != Some(part.node)
-                    || cx.view(*group).map(|view| view.term) != part.term
-                {
-                    part.lost_ns.get_or_insert(cx.now_ns());
-                }
-            }
-        }
-        let mut reserved = self.parts.iter().filter(|(_, part)| part.is_reserved);
-        if let Phase::Committing { coordinator, node, since_ns, .. } = &mut self.phase {
-            let config = &cx.options().config;
-            let waited_ms = ((cx.now_ns() - *since_ns) / MS).saturating_sub(cx.peers().delays.patience_ms());
-            node.take_if(|node| {
-                live_leader(cx, *coordinator) != Some(*node) || waited_ms > config.forward_timeout_ms
-            });
-            let is_over = is_late || waited_ms > config.forward_timeout_ms + config.hold_ms;
-            let may_report = |(_, part): (_, &Part)| {
-                (part.node == cx.id() || cx.peers().is_reachable(part.node))
-                    && part.lost_ns.is_none_or(|lost_ns| cx.now_ns() < lost_ns + LOST_REPORT_NS)
-            };
-            if is_over || (node.is_none() && (self.is_committed || !reserved.clone().any(may_report))) {
+            self.note_lost_leaders(cx);
+            if self.stops_waiting(cx, is_late) {
                 return if self.is_committed { self.committed(cx) } else { Some(Ending::Uncertain) };
             }
-        } else if reserved.any(|(group, part)| live_leader(cx, *group) != Some(part.node)) {
+        } else if self.reserved_parts().any(|(group, part)| live_leader(cx, *group) != Some(part.node)) {
+            // A reservation is only in its leader's memory.
             return Some(Ending::Failed);
         }
+        self.renew_reservations(cx, link);
+        None
+    }
+
+    fn reserved_parts(&self) -> impl Iterator<Item = (&GroupId, &Part)> {
+        self.parts.iter().filter(|(_, part)| part.is_reserved)
+    }
+
+    fn note_lost_leaders(&mut self, cx: &Services<'_>) {
+        for (group, part) in &mut self.parts {
+            let has_same_leader = cx.leader_of(*group) == Some(part.node);
+            let has_same_term = cx.view(*group).map(|view| view.term) == part.term;
+            if !has_same_leader || !has_same_term {
+                part.lost_ns.get_or_insert(cx.now_ns());
+            }
+        }
+    }
+
+    /// Gives up on a coordinator's leader that is replaced or silent. Returns whether to stop waiting for a report of the commit.
+    fn stops_waiting(&mut self, cx: &Services<'_>, is_late: bool) -> bool {
+        let Phase::Committing { coordinator, node, since_ns, .. } = &mut self.phase else {
+            unreachable!("the caller found the attempt committing")
+        };
+        let config = &cx.options().config;
+        let waited_ms = ((cx.now_ns() - *since_ns) / MS).saturating_sub(cx.peers().delays.patience_ms());
+        let is_silent = waited_ms > config.forward_timeout_ms;
+        if node.is_some_and(|node| live_leader(cx, *coordinator) != Some(node) || is_silent) {
+            *node = None;
+        }
+        if is_late || waited_ms > config.forward_timeout_ms + config.hold_ms {
+            return true;
+        }
+        if node.is_some() {
+            return false;
+        }
+        // Without the coordinator, only a participant's leader can still report the outcome.
+        let may_report = |part: &Part| {
+            let is_reachable = part.node == cx.id() || cx.peers().is_reachable(part.node);
+            is_reachable && part.lost_ns.is_none_or(|lost_ns| cx.now_ns() < lost_ns + LOST_REPORT_NS)
+        };
+        self.is_committed || !self.reserved_parts().any(|(_, part)| may_report(part))
+    }
+
+    /// Once the coordinator is lost, it cancels them instead.
+    fn renew_reservations(&self, cx: &mut Services<'_>, link: &mut Link) {
         let cancels = matches!(self.phase, Phase::Committing { node: None, .. });
-        let is_working = cx.is_recent(self.progress_ns(cx, |times| times.leader_jobs_ns))
-            && cx.catalog().supports(Feature::ProgressReports);
-        for (group, part) in self.parts.iter().filter(|(_, part)| part.is_reserved) {
+        let progress_ns = self.progress_ns(cx, |times| times.leader_jobs_ns);
+        let is_working = cx.is_recent(progress_ns) && cx.catalog().supports(Feature::ProgressReports);
+        for (group, part) in self.reserved_parts() {
             let call = if cancels { Call::Cancel } else { Call::Renew { calls: part.calls } };
             link.send(cx, part.node, Message::Call(*group, self.id, call));
             if is_working {
                 link.send(cx, part.node, Message::Call(*group, self.id, Call::Working));
             }
         }
-        None
     }
 
     /// When what the attempt waits for last showed progress. `of` chooses among a group's times.

@@ -378,7 +378,8 @@ impl Driver {
     /// Waits for the switch or the thaw. This node's catalog may be behind, so it also tries again from time to time.
     fn await_fence(&mut self, cx: &mut Services<'_>) {
         self.progress_ns = self.progress_ns.max(cx.now_ns().min(self.arrived_ns + FENCE_PATIENCE_NS));
-        (self.failures, self.fenced_attempt) = (None, self.id.attempt);
+        self.failures = None;
+        self.fenced_attempt = self.id.attempt;
         self.wait(cx, cx.now_ns() + super::TICK_NS);
     }
 

@@ -225,7 +225,10 @@ impl Reservations {
             locks.iter_mut().for_each(|lock| lock.mode = Mode::Exclusive);
         }
         let token = claim.token.as_ref().filter(|token| !token.is_stream());
-        locks.extend(token.map(token_lock).into_iter().chain(claim.is_whole.then(partition_lock)));
+        locks.extend(token.map(token_lock));
+        if claim.is_whole {
+            locks.push(partition_lock());
+        }
         let owner = id.owner();
         let may_wait = claim.may_wait;
         let reservation = Reservation {

@@ -130,7 +130,9 @@ impl Snapshot {
         }
         health.conditions.extend(self.layout.keyspaces.iter().filter_map(reduced_by_draining));
         health.conditions.extend(self.layout.keyspaces.iter().filter_map(unmet_placement));
-        health.conditions.extend(is_offline.then(|| self.offline_condition()));
+        if is_offline {
+            health.conditions.push(self.offline_condition());
+        }
         health.conditions.compact_sort_by_key(|condition| condition.kind);
         health.causes = self.causes(&health.conditions);
         health

@@ -170,7 +170,9 @@ impl Snapshot {
         }
         let count = subjects.len() + rest.len();
         let rest = Vec::from_iter(rest);
-        subjects.extend((!rest.is_empty()).then(|| numbered(&rest)));
+        if !rest.is_empty() {
+            subjects.push(numbered(&rest));
+        }
         (subjects, count)
     }
 }
@@ -203,7 +205,9 @@ fn names<'a>(keyspaces: impl Iterator<Item = &'a Option<String>>) -> String {
     let all: SortedSet<(bool, &String)> =
         keyspaces.flatten().map(|name| (name.starts_with('$'), name)).collect();
     let mut named: Vec<String> = all.iter().take(NAMED_MAX).map(|(_, name)| (*name).clone()).collect();
-    named.extend((all.len() > NAMED_MAX).then(|| format!("{} more", all.len() - NAMED_MAX)));
+    if all.len() > NAMED_MAX {
+        named.push(format!("{} more", all.len() - NAMED_MAX));
+    }
     listed(&named)
 }
 

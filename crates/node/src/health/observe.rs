@@ -182,7 +182,9 @@ impl Pass<'_> {
     }
 
     fn report_if(&mut self, holds: bool, group: GroupId, node: NodeId, fault: Fault) {
-        self.findings.extend(holds.then_some(Finding { group: group.0, node: node.0, fault }));
+        if holds {
+            self.findings.push(Finding { group: group.0, node: node.0, fault });
+        }
     }
 
     fn replica(&mut self, replica: &Replica) {

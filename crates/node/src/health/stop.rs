@@ -77,7 +77,9 @@ impl Snapshot {
         let others = || placed().chain(partition.leaving.iter().copied()).filter(|id| !nodes.contains(id));
         let mut causes: Vec<String> =
             others().filter_map(|id| Some(format!("the replica on node {id} {}", state(id)?))).collect();
-        causes.extend((remaining < current.len()).then(|| "the others do not reach each other".to_owned()));
+        if remaining < current.len() {
+            causes.push("the others do not reach each other".to_owned());
+        }
         let lost = placed().filter(|id| nodes.contains(id)).count().max(1);
         let size = partition.wanted.max(others().count() + lost);
         let is_being_relieved = partition.crowded.as_ref().is_some_and(|crowded| crowded.is_being_relieved);

@@ -198,7 +198,8 @@ impl Scheduler {
         if let Some(pass) = self.pass.as_mut().filter(|pass| pass.session == session && pass.commands > 0) {
             pass.commands -= 1;
             has_pass = true;
-            if core::mem::take(&mut pass.is_late) && demand.may_shed {
+            let is_late = core::mem::take(&mut pass.is_late);
+            if is_late && demand.may_shed {
                 self.figures.shed += 1;
                 return Err(Denied::Shed);
             }
@@ -206,7 +207,9 @@ impl Scheduler {
         let has_quota = self.quotas.opens_ns(demand.tenant) <= now_ns
             || (has_pass && NodeBug::ResumedWithoutQuota.is_planted());
         let share = &mut self.shares[at];
-        if !has_quota || !share.has_capacity(self.slice_ns) || !(has_pass || share.waiting.is_empty()) {
+        // A connection without a pass must not overtake those in its tenant's queue.
+        let is_next = has_pass || share.waiting.is_empty();
+        if !has_quota || !share.has_capacity(self.slice_ns) || !is_next {
             self.enqueue(at, session, has_quota, now_ns);
             return Err(Denied::Wait);
         }

@@ -159,7 +159,8 @@ impl Window {
                 }
             }
         }
-        (self.round, self.previous) = (self.round.wrapping_add(1), core::mem::take(&mut self.current));
+        self.round = self.round.wrapping_add(1);
+        self.previous = core::mem::take(&mut self.current);
         self.carried = self.previous;
         self.deadline_ns = (self.previous > 0).then_some(now_ns + self.patience_ns);
         is_stuck

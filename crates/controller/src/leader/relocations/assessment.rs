@@ -181,7 +181,8 @@ impl Assessment {
                 || shared.nodes.sample(source.id).map(|each| [each.status.keys, each.status.bytes, 0]);
             let [keys, bytes, items] =
                 self.sizes.get(&source.id).copied().or_else(sampled).unwrap_or_default();
-            (estimate.keys, estimate.bytes) = (estimate.keys + keys, estimate.bytes + bytes);
+            estimate.keys += keys;
+            estimate.bytes += bytes;
             let bytes = converted_bytes([keys, bytes, items], &source.policy, &layout.policy);
             let fed = fed_targets((&source.policy, &source.span), &layout.policy, spans);
             let share = bytes.div_ceil(fed.len().max(1) as u64);

@@ -256,7 +256,11 @@ impl Task {
         let total = shared.board.total(relocation);
         let now_ns = cx.now_ns();
         let has_senders = relocation.senders.iter().all(|sender| shared.nodes.is_alive(sender.node));
-        self.stage.noticed_ns = (!has_senders).then(|| self.stage.noticed_ns.unwrap_or(now_ns));
+        if has_senders {
+            self.stage.noticed_ns = None;
+        } else {
+            self.stage.noticed_ns.get_or_insert(now_ns);
+        }
         let is_displaced = |(source, own): (&GroupDescriptor, &Sender)| {
             sender(cx, shared, source).is_some_and(|best| best.node != own.node)
         };
@@ -265,13 +269,17 @@ impl Task {
             && groups(cx.catalog(), &relocation.sources).zip(&relocation.senders).any(is_displaced);
         let figure = total.imported_bytes.wrapping_add(total.permille.into());
         let is_writable = groups(cx.catalog(), &relocation.targets).all(|target| shared.can_write(target));
+        let has_lost_sender = self.stage.noticed_ns.is_some_and(|since_ns| now_ns > since_ns + SENDER_NS);
         if self.stage.must_restart
             || may_lag
-            || self.stage.noticed_ns.is_some_and(|since_ns| now_ns > since_ns + SENDER_NS)
+            || has_lost_sender
             || (self.is_stalled(cx, relocation, figure) && !(total.is_caught_up && is_writable))
         {
             let restart = self.restart(cx, shared, relocation);
-            self.thaws += u32::from(may_lag && restart.is_some());
+            if may_lag && restart.is_some() {
+                // With the same count, `may_lag` could replace the new senders at once.
+                self.thaws += 1;
+            }
             return restart;
         }
         // Where no other nodes would do, the replicas move after the switch.
@@ -284,14 +292,19 @@ impl Task {
         // A backup is choosing its moment, or a restore is loading the sources.
         let is_restoring = relocation.sources.iter().any(|source| cx.catalog().restores(*source));
         let is_held = is_restoring || now_ns < cx.holds().transactions_until_ns;
-        let may_fence =
-            total.is_caught_up && has_senders && is_writable && !is_held && now_ns >= self.next_fence_ns;
-        (may_fence
-            && !self.awaits_indexes(cx, shared, relocation)
-            && !(is_creating_coordinator(cx.catalog()) && now_ns < self.stage.since_ns + COORDINATOR_NS)
-            && obstacle(cx, shared, relocation).is_none()
-            && cx.catalog().topology().may_fence(relocation))
-        .then_some(Transition::Fence)
+        let is_ready = total.is_caught_up && has_senders && is_writable;
+        if !is_ready || is_held || now_ns < self.next_fence_ns {
+            return None;
+        }
+        if self.awaits_indexes(cx, shared, relocation) {
+            return None;
+        }
+        let awaits_coordinator =
+            is_creating_coordinator(cx.catalog()) && now_ns < self.stage.since_ns + COORDINATOR_NS;
+        if awaits_coordinator || obstacle(cx, shared, relocation).is_some() {
+            return None;
+        }
+        cx.catalog().topology().may_fence(relocation).then_some(Transition::Fence)
     }
 
     /// Whether queries would wait after the switch. Only the targets' leaders matter, since the other replicas pass queries on to those.

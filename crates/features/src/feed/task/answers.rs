@@ -107,7 +107,8 @@ impl Task {
                 self.questions.repeat(ask, cx.now_ns())
             }
             (Answer::Settled { position, .. }, _) => {
-                (lane.skip_to, lane.end) = (lane.skip_to.max(position), lane.end.map(|end| end.max(position)))
+                lane.skip_to = lane.skip_to.max(position);
+                lane.end = lane.end.map(|end| end.max(position));
             }
             (Answer::Page { is_last }, _) => {
                 self.take_page(cx, index, &payload.pop().unwrap_or_default(), is_last)

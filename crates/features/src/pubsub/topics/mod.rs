@@ -484,13 +484,8 @@ pub fn is_totally_ordered(catalog: &Catalog, publish: &Command) -> bool {
 }
 
 fn live_peers(cx: &Services<'_>) -> Vec<NodeId> {
-    cx.peers()
-        .roster()
-        .nodes()
-        .iter()
-        .map(Member::node_id)
-        .filter(|node| cx.peers().is_alive(*node))
-        .collect()
+    let members = cx.peers().roster().nodes().iter().map(Member::node_id);
+    members.filter(|node| cx.peers().is_alive(*node)).collect()
 }
 
 /// When a command that starts now gives up.

@@ -103,7 +103,9 @@ impl TotalOrder {
         };
         if self.position.is_none() {
             self.position = Some(last);
-            outputs.extend((last > 0).then_some(Output::Gap(Order::Total)));
+            if last > 0 {
+                outputs.push(Output::Gap(Order::Total));
+            }
         }
         outputs.extend(self.submitter.confirm(progress).into_iter().map(|id| Output::Committed(id.0)));
     }
@@ -209,9 +211,10 @@ impl TotalOrder {
         let leader = self.leader(cx);
         let is_repeat = self.next_poll.is_due(cx.now_ns());
         let poll = leader.map(|leader| (leader, after));
-        if std::mem::replace(&mut self.polled, poll) == poll && !is_repeat {
+        if self.polled == poll && !is_repeat {
             return;
         }
+        self.polled = poll;
         self.next_poll = Retry::at(cx.now_ns() + POLL_NS);
         self.repeats += usize::from(is_repeat);
         // The presumed leader may be cut off from its group, so a repeat also goes to each replica in turn.

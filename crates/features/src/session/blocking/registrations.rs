@@ -133,7 +133,9 @@ impl Registrations {
                 break;
             }
             allowance.spend(1);
-            removed.extend(is_removed.then_some(id));
+            if is_removed {
+                removed.push(id);
+            }
             if is_removed || self.visit(cx, blocked, renews.then_some(&mut renewals)) {
                 allowance.spend_on_waiter(blocked.command.key_indices().count());
             }

@@ -418,7 +418,8 @@ impl Tracking {
         match self.subscription.receive(cx, from, report) {
             Some(Event::Changed(keys)) => self.on_changed(cx, keys),
             Some(Event::Read { session, keys }) => {
-                let (session, client) = (SessionId(session), self.clients.get_mut(&SessionId(session)));
+                let session = SessionId(session);
+                let client = self.clients.get_mut(&session);
                 if let Some(client) = client.filter(|it| it.tracks_scripts && !it.options.is_broadcast) {
                     client.groups.insert(group);
                     keys.iter().for_each(|Blob(key)| self.insert(cx, session, key));

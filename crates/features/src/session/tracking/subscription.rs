@@ -48,6 +48,10 @@ fn routes(cx: &Services<'_>) -> (Vec<Vec<GroupId>>, u64) {
     (groups.collect(), cx.catalog().revision())
 }
 
+fn is_gossip(cx: &Services<'_>, group: GroupId) -> bool {
+    cx.catalog().group(group).is_some_and(|it| it.policy.replication == Replication::Gossip)
+}
+
 impl Subscription {
     pub(super) fn start(&mut self, cx: &mut Services<'_>) {
         cx.tracking_mut().set_subscribed(true);
@@ -67,9 +71,7 @@ impl Subscription {
 
     /// Whether this node hears of every change in the group.
     pub(super) fn covers(&self, cx: &Services<'_>, group: GroupId) -> bool {
-        let is_gossip =
-            || cx.catalog().group(group).is_some_and(|it| it.policy.replication == Replication::Gossip);
-        cx.router().reporters().source_of(group).is_some() && (self.has_quorum || is_gossip())
+        cx.router().reporters().source_of(group).is_some() && (self.has_quorum || is_gossip(cx, group))
     }
 
     pub(super) fn covers_all(&self, cx: &Services<'_>) -> bool {
@@ -85,13 +87,8 @@ impl Subscription {
             self.break_stream(cx, node);
         }
         if cx.catalog().supports(Feature::Tracking) {
-            let peers = cx
-                .peers()
-                .roster()
-                .nodes()
-                .iter()
-                .map(Member::node_id)
-                .filter(|node| cx.peers().is_reachable(*node));
+            let members = cx.peers().roster().nodes().iter().map(Member::node_id);
+            let peers = members.filter(|node| cx.peers().is_reachable(*node));
             for node in peers.chain([cx.id()]).collect::<Vec<_>>() {
                 self.subscribe(cx, node);
             }
@@ -133,23 +130,21 @@ impl Subscription {
     }
 
     fn count_quorum(&mut self, cx: &Services<'_>) {
-        let voters = || {
-            cx.peers()
-                .roster()
-                .nodes()
-                .iter()
-                .map(Member::node_id)
-                .filter(|node| cx.catalog().is_voter(*node))
-        };
+        let members = cx.peers().roster().nodes().iter().map(Member::node_id);
+        let voters = members.filter(|node| cx.catalog().is_voter(*node));
         let is_reporting =
             |node: &NodeId| self.streams.get(node).is_some_and(|stream| stream.serial.is_some());
-        let has_quorum =
-            2 * voters().filter(is_reporting).count() > voters().count() || voters().next().is_none();
-        if core::mem::replace(&mut self.has_quorum, has_quorum) != has_quorum {
-            let doubted = cx.router().reporters().sources.iter().map(|(group, _)| *group).filter(|group| {
-                cx.catalog().group(*group).is_none_or(|it| it.policy.replication != Replication::Gossip)
-            });
-            doubted.for_each(|group| self.lose(group));
+        let voter_count = voters.clone().count();
+        let has_quorum = voter_count == 0 || 2 * voters.filter(is_reporting).count() > voter_count;
+        if has_quorum == self.has_quorum {
+            return;
+        }
+        self.has_quorum = has_quorum;
+        // A gossip group is covered without a quorum, so the change does not affect it.
+        for &(group, _) in cx.router().reporters().sources.iter() {
+            if !is_gossip(cx, group) {
+                self.lose(group);
+            }
         }
     }
 

@@ -42,7 +42,8 @@ impl KeyTable {
     pub(super) fn insert(&mut self, key: &[u8], session: SessionId, is_open: impl Fn(SessionId) -> bool) {
         let Some(clients) = self.keys.get_mut(key) else {
             self.keys.insert(Bytes::copy_from_slice(key), Clients::from_slice(&[session]));
-            (self.items, self.name_bytes) = (self.items + 1, self.name_bytes + key.len());
+            self.items += 1;
+            self.name_bytes += key.len();
             return;
         };
         if clients.binary_search(&session).is_ok() {
@@ -60,7 +61,8 @@ impl KeyTable {
 
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<(Bytes, Clients)> {
         let (key, clients) = self.keys.remove_entry(key)?;
-        (self.items, self.name_bytes) = (self.items - clients.len(), self.name_bytes - key.len());
+        self.items -= clients.len();
+        self.name_bytes -= key.len();
         Some((key, clients))
     }
 
@@ -80,10 +82,14 @@ impl KeyTable {
             budget = budget.saturating_sub(clients.len());
             clients.retain(|client| {
                 let is_wanted = sessions.contains(client);
-                removed.extend(is_wanted.then(|| (key.clone(), *client)));
+                if is_wanted {
+                    removed.push((key.clone(), *client));
+                }
                 !is_wanted
             });
-            emptied.extend(clients.is_empty().then(|| key.clone()));
+            if clients.is_empty() {
+                emptied.push(key.clone());
+            }
             if budget == 0 {
                 last = Some(key.clone());
                 break;
@@ -139,7 +145,9 @@ impl PrefixTable {
         if sessions.is_empty() {
             self.prefixes.remove(prefix);
             let count = self.lengths.remove(&prefix.len()).expect("each prefix is counted");
-            self.lengths.extend((count > 1).then_some((prefix.len(), count - 1)));
+            if count > 1 {
+                self.lengths.insert(prefix.len(), count - 1);
+            }
         }
     }
 
