@@ -18,6 +18,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::SortedMap;
 
 use super::calls::Call;
@@ -59,7 +60,7 @@ struct Job {
     group: GroupId,
     cursor: Bytes,
     call: Option<Call>,
-    not_before_ns: u64,
+    retry: Retry,
 }
 
 #[derive(Debug)]
@@ -73,7 +74,7 @@ struct Task {
     step_began_ns: u64,
     jobs: Vec<Job>,
     commit: Vec<Call>,
-    commit_ns: u64,
+    commit_retry: Retry,
     /// Why the keyspace is dropped instead of activated.
     failure: Option<String>,
 }
@@ -125,7 +126,7 @@ impl Keyspaces {
                 step_began_ns: now_ns,
                 jobs: Vec::new(),
                 commit: Vec::new(),
-                commit_ns: 0,
+                commit_retry: Retry::default(),
                 failure: None,
             });
         }
@@ -160,8 +161,8 @@ impl Task {
             let Some(step) = self.next_step(cx, shared, keyspace) else { return };
             self.enter(cx, shared, keyspace, step);
         }
-        if !shared.calls.any_running(&mut self.commit) && cx.now_ns() >= self.commit_ns {
-            self.commit_ns = cx.now_ns() + RETRY_NS;
+        if !shared.calls.any_running(&mut self.commit) && self.commit_retry.is_due(cx.now_ns()) {
+            self.commit_retry = Retry::at(cx.now_ns() + RETRY_NS);
             let change = match (self.state, &self.failure) {
                 _ if self.is_closed => Change::Drop(keyspace.id),
                 (KeyspaceState::Dropping, _) => Change::Forget(keyspace.id),
@@ -222,7 +223,7 @@ impl Task {
         };
         let groups = addressed.into_iter().flat_map(|keyspace| &keyspace.groups);
         self.jobs = groups
-            .map(|&group| Job { group, cursor: Bytes::from("0"), call: None, not_before_ns: 0 })
+            .map(|&group| Job { group, cursor: Bytes::from("0"), call: None, retry: Retry::default() })
             .collect();
         if step == Step::Settle {
             keyspace.groups.iter().for_each(|group| shared.transfers.restore(cx, &shared.nodes, *group));
@@ -253,23 +254,20 @@ impl Task {
                 self.failure =
                     Some(format!("keys with the prefix '{prefix}' already exist in keyspace 'default'; ADOPT takes them over"));
             } else if matches!(reply, Value::Error(_)) {
-                job.not_before_ns = cx.now_ns() + RETRY_NS;
+                job.retry = Retry::at(cx.now_ns() + RETRY_NS);
                 return true;
             } else if let Some((cursor, _)) = page.filter(|(cursor, _)| *cursor != b"0") {
                 job.cursor = Bytes::copy_from_slice(cursor);
                 // A local replica answers at once, so the whole scan would otherwise run in one batch.
-                job.not_before_ns = cx.now_ns() + 1;
-                cx.set_timer_no_later(RESUME_TIMER, job.not_before_ns);
+                job.retry = Retry::at(cx.now_ns() + 1);
+                cx.set_timer_no_later(RESUME_TIMER, job.retry.due_ns());
                 return true;
             }
             false
         });
         let now_ns = cx.now_ns();
-        for job in self
-            .jobs
-            .iter_mut()
-            .take(CALLS_MAX)
-            .filter(|job| job.call.is_none() && now_ns >= job.not_before_ns)
+        for job in
+            self.jobs.iter_mut().take(CALLS_MAX).filter(|job| job.call.is_none() && job.retry.is_due(now_ns))
         {
             // The revision orders a deposed leader's late command before those of its successor.
             let command = match self.step {

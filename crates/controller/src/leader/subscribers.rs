@@ -23,7 +23,7 @@ struct InFlight {
 #[derive(Debug, Default)]
 pub(super) struct Subscribers {
     in_flight: SortedMap<NodeId, InFlight>,
-    announce_ns: u64,
+    announcement: Retry,
 }
 
 impl Subscribers {
@@ -32,8 +32,7 @@ impl Subscribers {
         let subscribers: Vec<NodeId> = members.filter(|node| !cx.catalog().is_voter(*node)).collect();
         let now_ns = cx.now_ns();
         let index = cx.catalog().applied_index();
-        if now_ns >= self.announce_ns {
-            self.announce_ns = now_ns + heartbeat_interval_ns(cx);
+        if self.announcement.poll(now_ns, heartbeat_interval_ns(cx)) {
             // A new edge node ignores Raft, and counts as a voter until its first heartbeat says what it is.
             let members = cx.catalog().nodes().iter().map(|member| member.node_id());
             let is_unknown =

@@ -18,6 +18,7 @@ use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 
@@ -41,9 +42,9 @@ struct Task {
     gateways_due_ns: u64,
     drained: SortedSet<NodeId>,
     /// The groups that lack their entry, each with its call or the time for the next.
-    groups: Vec<(GroupId, Option<Call>, u64)>,
+    groups: Vec<(GroupId, Option<Call>, Retry)>,
     commit: Vec<Call>,
-    commit_ns: u64,
+    commit_retry: Retry,
 }
 
 #[derive(Debug, Default)]
@@ -70,9 +71,9 @@ impl Swaps {
                 cancel_at_ns: cx.now_ns() + cx.options().command_timeout_ms / 2 * MILLISECOND_NS,
                 gateways_due_ns: cx.now_ns() + heartbeat_interval_ns(cx),
                 drained: SortedSet::new(),
-                groups: logged.map(|group| (*group, None, 0)).collect(),
+                groups: logged.map(|group| (*group, None, Retry::default())).collect(),
                 commit: Vec::new(),
-                commit_ns: 0,
+                commit_retry: Retry::default(),
             }
         }))
     }
@@ -85,7 +86,7 @@ impl Swaps {
 
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
         let Some(task) = self.task(cx) else { return };
-        if shared.calls.any_running(&mut task.commit) || cx.now_ns() < task.commit_ns {
+        if shared.calls.any_running(&mut task.commit) || !task.commit_retry.is_due(cx.now_ns()) {
             return;
         }
         // Checked again after the entries, in case a node has returned meanwhile.
@@ -110,22 +111,22 @@ impl Swaps {
         };
         cx.log(LogLevel::Info, "keyspace", None, format!("databases {a} and {b} {outcome}"));
         task.commit.push(shared.calls.change(cx, Change::Swap(step)));
-        task.commit_ns = cx.now_ns() + RETRY_NS;
+        task.commit_retry = Retry::at(cx.now_ns() + RETRY_NS);
     }
 }
 
 impl Task {
     fn write_entries(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
-        self.groups.retain_mut(|(group, call, not_before_ns)| {
+        self.groups.retain_mut(|(group, call, retry)| {
             let reply = call.and_then(|call| shared.calls.poll(call));
             if reply.is_some() {
                 *call = None;
-                *not_before_ns = cx.now_ns() + RETRY_NS;
+                *retry = Retry::at(cx.now_ns() + RETRY_NS);
             }
             cx.catalog().group(*group).is_some() && !reply.is_some_and(|reply| reply.is_ok())
         });
-        for (group, call, not_before_ns) in self.groups.iter_mut().take(CALLS_MAX) {
-            if call.is_none() && cx.now_ns() >= *not_before_ns {
+        for (group, call, retry) in self.groups.iter_mut().take(CALLS_MAX) {
+            if call.is_none() && retry.is_due(cx.now_ns()) {
                 let entry = fence(self.revision, cx.catalog());
                 *call = Some(shared.calls.submit(cx, *group, entry));
             }

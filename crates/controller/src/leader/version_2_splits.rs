@@ -19,6 +19,7 @@ use keypact_protocol::GroupId;
 use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::SortedMap;
 
 use super::calls::Call;
@@ -54,7 +55,7 @@ pub(super) struct Splits {
     split: Option<Split>,
     step: Option<Step>,
     call: Option<Call>,
-    not_before_ns: u64,
+    retry: Retry,
     has_advanced: bool,
     /// Since when all running replicas have had the copy.
     copied_ns: Option<u64>,
@@ -97,7 +98,7 @@ impl Splits {
             self.call = None;
             self.step = self.step.take().and_then(|step| self.after(cx, shared, step, reply));
         }
-        if cx.now_ns() < self.not_before_ns {
+        if !self.retry.is_due(cx.now_ns()) {
             return;
         }
         let is_held = cx.catalog().restoring().is_cluster || cx.now_ns() < cx.holds().splits_until_ns;
@@ -112,7 +113,7 @@ impl Splits {
         };
         if self.call.is_none() {
             self.step.take_if(|_| split.is_none());
-            self.not_before_ns = cx.now_ns() + SECOND_NS / 2;
+            self.retry = Retry::at(cx.now_ns() + SECOND_NS / 2);
         }
     }
 
@@ -126,7 +127,7 @@ impl Splits {
         self.split = split;
         self.step = None;
         self.call = None;
-        self.not_before_ns = 0;
+        self.retry = Retry::default();
         self.copied_ns = None;
         let Some(Split { source, target, switched }) = split else { return };
         self.step = Some(match switched {
@@ -148,7 +149,7 @@ impl Splits {
     /// The step after one that ended with `reply`.
     fn after(&mut self, cx: &Services<'_>, shared: &Shared, step: Step, reply: Value) -> Option<Step> {
         if matches!(reply, Value::Error(_)) {
-            self.not_before_ns = cx.now_ns() + RETRY_NS;
+            self.retry = Retry::at(cx.now_ns() + RETRY_NS);
             // A split that is in the catalog must be finished. Anything else is chosen afresh.
             let target = self.split?.target;
             // The source's range no longer ends at the split point.
@@ -170,7 +171,7 @@ impl Splits {
                 shared.nodes.have_copied(cx, target).then(|| self.copied_ns.unwrap_or(cx.now_ns()));
             if self.copied_ns.is_none_or(|since_ns| cx.now_ns() < since_ns + SYNC_NS) {
                 // Another round finds out whether either leader has lost a step meanwhile.
-                self.not_before_ns = cx.now_ns() + 2 * RETRY_NS;
+                self.retry = Retry::at(cx.now_ns() + 2 * RETRY_NS);
                 return Some(Step::Export(Bytes::new()));
             }
         }

@@ -10,6 +10,7 @@ use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::peers::builds::BuildState;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::unknown_variant;
 
 use super::blueprints::{has_drained_target, place_again};
@@ -75,7 +76,7 @@ struct Stage {
     edge_missing_ns: Option<u64>,
     refusal: Option<String>,
     commit: Vec<Call>,
-    commit_ns: u64,
+    commit_retry: Retry,
 }
 
 #[derive(Debug, Default)]
@@ -115,7 +116,7 @@ impl Task {
         if self.stage.version != relocation.version {
             self.enter(cx, relocation);
         }
-        if shared.calls.any_running(&mut self.stage.commit) || cx.now_ns() < self.stage.commit_ns {
+        if shared.calls.any_running(&mut self.stage.commit) || !self.stage.commit_retry.is_due(cx.now_ns()) {
             return;
         }
         let Stage { checks, opens, refusal, .. } = &mut self.stage;
@@ -137,7 +138,7 @@ impl Task {
         };
         log(cx, relocation, &step);
         self.stage.commit.push(shared.calls.change(cx, Change::Relocate(step)));
-        self.stage.commit_ns = cx.now_ns() + RETRY_NS;
+        self.stage.commit_retry = Retry::at(cx.now_ns() + RETRY_NS);
     }
 
     fn enter(&mut self, cx: &Services<'_>, relocation: &Relocation) {
