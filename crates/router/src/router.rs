@@ -9,7 +9,7 @@
 //! A connection's commands take effect in order within a partition. Commands over several partitions are barriers: they wait for all
 //! earlier commands, and later ones wait for them. Consecutive ones may be merged into one transaction.
 
-use keypact_catalog::{Attachment, Catalog, Swap};
+use keypact_catalog::{Attachment, Catalog};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_replica::Groups;
@@ -22,12 +22,12 @@ use keypact_shared::timers::TimerKey;
 use keypact_shared::wire::message::{ForwardReply, Resolution};
 use keypact_shared::wire::script_messages::Slice;
 use keypact_shared::wire::{Inquiry, StreamStatus, Token};
-use keypact_support::table::Table;
 use keypact_support::units::MS;
 
 use crate::connection::Connection;
 pub(crate) use crate::connection::milestones::Milestone;
 pub(crate) use crate::connection::queue::Recipient;
+use crate::connection::table::Connections;
 use crate::reporters::Reporters;
 use crate::stream::leaders::Leaders;
 
@@ -129,14 +129,17 @@ pub(crate) fn discard_forwarded(reply: ForwardReply, env: &mut Env<'_>) {
 
 #[derive(Default)]
 pub struct Router {
-    connections: Table<SessionId, Connection>,
-    /// Includes every connection with an unanswered command, so that sweeps need not visit the others.
-    busy: Vec<SessionId>,
+    connections: Connections,
     common: Common,
 }
 
 impl Router {
-    pub fn reporters(&self) -> &Reporters {
+    #[inline]
+    pub(crate) fn connections(&self) -> &Connections {
+        &self.connections
+    }
+
+    pub(crate) fn reporters(&self) -> &Reporters {
         &self.common.reporters
     }
 
@@ -154,7 +157,8 @@ impl Router {
         groups: &mut Groups,
         env: &mut Env<'_>,
     ) {
-        let connection = self.connections.entry(session).or_insert_with(|| Connection::new(session));
+        let connection =
+            self.connections.by_session.entry(session).or_insert_with(|| Connection::new(session));
         connection.accept(
             seq,
             command,
@@ -162,7 +166,7 @@ impl Router {
             recipient,
             &mut Scope { common: &mut self.common, groups, env },
         );
-        connection.join_if_busy(&mut self.busy);
+        connection.join_if_busy(&mut self.connections.busy);
     }
 
     /// [`Router::execute`] for a client's command in a [burst](keypact_shared::env::burst), whose database and group are known. The burst ends unless the
@@ -176,9 +180,10 @@ impl Router {
         groups: &mut Groups,
         env: &mut Env<'_>,
     ) {
-        let connection = self.connections.entry(session).or_insert_with(|| Connection::new(session));
+        let connection =
+            self.connections.by_session.entry(session).or_insert_with(|| Connection::new(session));
         connection.accept_in_burst(seq, command, place, &mut Scope { common: &mut self.common, groups, env });
-        connection.join_if_busy(&mut self.busy);
+        connection.join_if_busy(&mut self.connections.busy);
     }
 
     /// Takes the reply to a forwarded command.
@@ -243,7 +248,7 @@ impl Router {
     }
 
     pub fn close(&mut self, session: SessionId, jobs: &mut Jobs) {
-        let closed = self.connections.remove(&session);
+        let closed = self.connections.by_session.remove(&session);
         if let Some(connection) = closed.filter(|connection| connection.holds_large_fan_out(jobs)) {
             jobs.discard(connection);
         }
@@ -273,16 +278,6 @@ impl Router {
         }
     }
 
-    /// The epoch of a follower's connection.
-    pub fn attachment(&self, session: SessionId) -> Option<Attachment> {
-        self.connections.get(&session)?.attachment()
-    }
-
-    /// Whether all of the connection's commands are answered.
-    pub fn is_idle(&self, session: SessionId) -> bool {
-        self.connections.get(&session).is_none_or(Connection::is_idle)
-    }
-
     /// Whether the connection's next read has nothing to wait for, and must see what its keyspace's policy promises.
     #[inline]
     pub fn is_plain(&self, session: SessionId) -> bool {
@@ -293,39 +288,12 @@ impl Router {
         self.connections.get(&session).is_some_and(Connection::allows_stale_reads)
     }
 
-    /// Whether a write of the connection may take effect long after its reply.
-    pub fn has_uncertain_write(&self, session: SessionId) -> bool {
-        self.connections.get(&session).is_some_and(Connection::has_uncertain_write)
-    }
-
-    /// Whether no command that was routed before the swap began is still in flight. O(busy connections).
-    pub fn is_drained_for(&self, swap: Swap, catalog: &Catalog) -> bool {
-        !self
-            .busy
-            .iter()
-            .filter_map(|session| self.connections.get(session))
-            .any(|it| it.delays(swap, catalog))
-    }
-
-    /// Whether a client's command may still have to be resent to one of these groups. O(streams of busy connections).
-    pub fn may_resend_to(&self, groups: &[GroupId]) -> bool {
-        self.busy
-            .iter()
-            .filter_map(|session| self.connections.get(session))
-            .any(|it| it.may_resend_to(groups))
-    }
-
     pub(crate) fn add_milestone(&mut self, session: SessionId) -> Milestone {
         self.connections.get_mut(&session).map(Connection::add_milestone).unwrap_or_default()
     }
 
     pub(crate) fn take_messages(&mut self, session: SessionId, env: &mut Env<'_>) -> Option<(Slice, bool)> {
         self.connections.get_mut(&session)?.take_messages(env)
-    }
-
-    /// Whether the connection's commands before the milestone are answered.
-    pub fn has_reached(&self, session: SessionId, milestone: Milestone) -> bool {
-        self.connections.get(&session).is_none_or(|connection| connection.has_reached(milestone))
     }
 
     /// The position of the connection's last write to a group.
@@ -422,9 +390,9 @@ impl Router {
 
     /// O(connections + streams + commands in flight).
     pub fn assert_invariants(&self) {
-        let mut busy = self.busy.clone();
+        let mut busy = self.connections.busy.clone();
         busy.sort_unstable();
-        for (session, connection) in &self.connections {
+        for (session, connection) in &self.connections.by_session {
             connection.assert_invariants(*session, self.common.generation);
             assert!(
                 !connection.is_listed || busy.binary_search(session).is_ok(),
@@ -445,8 +413,8 @@ impl Router {
         visit: &dyn Fn(&mut Connection, &mut Scope<'_, '_>),
     ) {
         let mut busy: Vec<(u64, SessionId)> = Vec::new();
-        self.busy.retain(|session| {
-            let Some(connection) = self.connections.get_mut(session) else { return false };
+        self.connections.busy.retain(|session| {
+            let Some(connection) = self.connections.by_session.get_mut(session) else { return false };
             connection.is_listed = !connection.is_idle();
             busy.extend(connection.is_listed.then(|| (connection.waiting_since_ns(), *session)));
             connection.is_listed
@@ -456,7 +424,7 @@ impl Router {
         busy.dedup();
         let mut scope = Scope { common: &mut self.common, groups, env };
         for (_, session) in busy {
-            visit(self.connections.get_mut(&session).expect("it was just listed"), &mut scope);
+            visit(self.connections.by_session.get_mut(&session).expect("it was just listed"), &mut scope);
         }
     }
 }

@@ -41,7 +41,7 @@ impl Drain {
     pub(crate) fn flush(&mut self, cx: &mut Services<'_>, leader: Option<CatalogLeader>) {
         let swap = cx.catalog().pending_swap().filter(|swap| self.reported != Some(*swap));
         let Some((swap, leader)) = swap.zip(leader) else { return };
-        if cx.router().is_drained_for(swap, cx.catalog()) {
+        if cx.connections().is_drained_for(swap, cx.catalog()) {
             self.reported = Some(swap);
             Message::Drained(swap).send(cx, leader.node);
         } else {

@@ -121,7 +121,7 @@ impl Uplink {
     fn acknowledgement(&self, cx: &Services<'_>) -> (u64, u64) {
         let awaited = cx.catalog().topology().relocations().iter().filter_map(|it| match it.phase {
             Phase::Switched(revision) if revision > self.acknowledged.1 && !it.is_trimming() => {
-                cx.router().may_resend_to(&it.sources).then(|| revision - 1)
+                cx.connections().may_resend_to(&it.sources).then(|| revision - 1)
             }
             _ => None,
         });

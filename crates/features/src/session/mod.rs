@@ -229,7 +229,7 @@ impl Sessions {
         };
         let may_start = if client.is_barrier(command, &self.watches, session) {
             let milestone = cx.client(session).add_milestone();
-            client.publications.is_empty() && cx.router().has_reached(session, milestone)
+            client.publications.is_empty() && cx.connections().has_reached(session, milestone)
         } else {
             let classes = self.notifications.classes();
             !client.awaits_publications(command, classes.keyspace() || classes.keyevent())

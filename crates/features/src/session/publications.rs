@@ -140,7 +140,7 @@ impl Publications {
 impl Waiting {
     fn is_due(&self, cx: &Services<'_>) -> bool {
         !matches!(self.publication, Publication::Exec(_, None))
-            && (cx.router().has_reached(self.caller.session, self.milestone)
+            && (cx.connections().has_reached(self.caller.session, self.milestone)
                 || NodeBug::PublishPassesWrite.is_planted())
     }
 }

@@ -172,7 +172,7 @@ impl Scripts {
         require_upgrade(cx)?;
         let request = Request {
             caller,
-            attachment: cx.router().attachment(caller.session),
+            attachment: cx.connections().attachment(caller.session),
             command,
             libraries: Ok(Vec::new()),
             retries: 0,

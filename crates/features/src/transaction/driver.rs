@@ -109,7 +109,7 @@ impl Driver {
         Driver {
             id: AttemptId { node: cx.id(), boot_id: cx.boot_id(), driver: number, attempt: 0 },
             caller,
-            attachment: cx.router().attachment(caller.session).filter(|_| parent_tag.is_none()),
+            attachment: cx.connections().attachment(caller.session).filter(|_| parent_tag.is_none()),
             slot,
             parent_tag,
             request: Arc::new(request),

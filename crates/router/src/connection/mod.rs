@@ -11,6 +11,7 @@ pub(crate) mod queue;
 mod stray_writes;
 mod swaps;
 pub(crate) mod sync_wait;
+pub(crate) mod table;
 pub(crate) mod temporary;
 mod unused_database;
 

@@ -13,6 +13,7 @@ use keypact_shared::wire::Token;
 use keypact_shared::wire::script_messages::Slice;
 
 use super::{Milestone, Routing, Services};
+use crate::connection::table::Connections;
 use crate::router::{Recipient, Router};
 
 /// One client connection.
@@ -75,10 +76,9 @@ impl<'b> Services<'b> {
         Client { session, router: &mut self.plane.router, env: &mut self.env }
     }
 
-    /// What the router knows of the connections and their commands in flight.
     #[inline]
-    pub fn router(&self) -> &Router {
-        &self.plane.router
+    pub fn connections(&self) -> &Connections {
+        self.plane.router.connections()
     }
 
     #[inline]

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! cx.peers().is_alive(node);
-//! cx.router().is_idle(session);
+//! cx.connections().is_idle(session);
 //! cx.jobs_mut().discard(garbage);
 //! let replica = cx.activate(group)?;          // the components of a local replica
 //! replica.locks.release(owner);

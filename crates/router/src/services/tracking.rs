@@ -20,6 +20,10 @@ impl<'b> Services<'b> {
         &self.env.shared.tracking
     }
 
+    pub fn reporters(&self) -> &Reporters {
+        self.plane.router.reporters()
+    }
+
     pub fn tracking_mut(&mut self) -> TrackingMut<'_, 'b> {
         let reporters = self.plane.router.reporters_mut();
         TrackingMut { reporters, groups: &mut self.plane.groups, env: &mut self.env }

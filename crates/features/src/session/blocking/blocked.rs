@@ -80,7 +80,7 @@ impl Blocked {
             routing,
             phase: Phase::Arriving { since_ns: cx.now_ns() },
             evidence: Evidence::None,
-            began_alone: cx.router().is_idle(caller.session),
+            began_alone: cx.connections().is_idle(caller.session),
             has_waited: false,
             registered: None,
             is_unknown: false,

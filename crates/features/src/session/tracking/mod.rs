@@ -384,7 +384,7 @@ impl Tracking {
             Notice::Unreachable(node) if *node != cx.id() => self.subscription.break_stream(cx, *node),
             Notice::CatalogChanged if cx.tracking().is_subscribed => self.subscription.follow_catalog(cx),
             Notice::UnreportedRead { session, group, command } => {
-                if let Some(source) = cx.router().reporters().source_of(*group) {
+                if let Some(source) = cx.reporters().source_of(*group) {
                     cx.learn_leader(*group, source, Some(source));
                 }
                 self.clients.get(session).into_iter().for_each(|client| client.reject(cx, *session, command));
@@ -438,7 +438,7 @@ impl Tracking {
         // After an uncertain write, a client cannot know when its own write happens.
         let own = |(node, session): Writer| {
             Some(SessionId(session))
-                .filter(|session| node == cx.id().0 && !cx.router().has_uncertain_write(*session))
+                .filter(|session| node == cx.id().0 && !cx.connections().has_uncertain_write(*session))
         };
         let keys: Vec<_> = keys.into_iter().map(|(Blob(key), writer)| (key, writer.and_then(own))).collect();
         for (key, writer) in &keys {

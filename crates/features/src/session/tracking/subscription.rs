@@ -71,7 +71,7 @@ impl Subscription {
 
     /// Whether this node hears of every change in the group.
     pub(super) fn covers(&self, cx: &Services<'_>, group: GroupId) -> bool {
-        cx.router().reporters().source_of(group).is_some() && (self.has_quorum || is_gossip(cx, group))
+        cx.reporters().source_of(group).is_some() && (self.has_quorum || is_gossip(cx, group))
     }
 
     pub(super) fn covers_all(&self, cx: &Services<'_>) -> bool {
@@ -141,7 +141,7 @@ impl Subscription {
         }
         self.has_quorum = has_quorum;
         // A gossip group is covered without a quorum, so the change does not affect it.
-        for &(group, _) in cx.router().reporters().sources.iter() {
+        for &(group, _) in cx.reporters().sources.iter() {
             if !is_gossip(cx, group) {
                 self.lose(group);
             }
