@@ -14,11 +14,11 @@ mod window;
 
 use copy::{Copy, Targets};
 use handover::Handovers;
-use keypact_catalog::{Durability, GroupDescriptor, Member, Phase, Relocation};
+use keypact_catalog::{Durability, GroupDescriptor, Member, Phase, Relocation, Sender};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
-use keypact_shared::peers::inquiry::Outstanding;
+use keypact_shared::peers::inquiry::{Outstanding, Retry};
 use keypact_shared::resources::budgets::Work;
 use keypact_support::sorted::{CompactSort, SortedMap};
 use progress::Board;
@@ -53,7 +53,7 @@ struct Attempt {
     copies: SortedMap<GroupId, Copy>,
     /// What was last sent about each local replica other than a copy's progress.
     findings: SortedMap<GroupId, Finding>,
-    report_due_ns: u64,
+    next_report: Retry,
     /// The fence that the findings belong to.
     fence: Option<u64>,
 }
@@ -205,21 +205,21 @@ impl Attempt {
         let own: Vec<_> = senders.filter(|(_, sender)| sender.node == cx.id()).collect();
         let targets =
             if own.is_empty() { Targets::default() } else { Targets::new(cx.catalog(), relocation) };
-        let copy = |(source, sender): (&GroupId, &keypact_catalog::Sender)| {
+        let copy = |(source, sender): (&GroupId, &Sender)| {
             // An earlier process may have copied a part, and its changed keys are unknown.
             (*source, Copy::new(cx.catalog(), relocation, *source, sender.boot_id != cx.boot_id()))
         };
         let copies = own.into_iter().map(copy).collect();
-        Attempt { targets, copies, findings: SortedMap::new(), report_due_ns: 0, fence: None }
+        Attempt { targets, copies, findings: SortedMap::new(), next_report: Retry::default(), fence: None }
     }
 
     fn report(&mut self, cx: &mut Services<'_>, relocation: &Relocation, leader: Option<NodeId>) {
         let attempt = relocation.attempt();
-        let is_due = cx.now_ns() >= self.report_due_ns || self.fence != relocation.fence();
+        let is_due = self.next_report.is_due(cx.now_ns()) || self.fence != relocation.fence();
         if is_due {
             self.fence = relocation.fence();
-            self.report_due_ns =
-                cx.now_ns() + if self.fence.is_some() { FENCED_REPORT_NS } else { REPORT_NS };
+            let interval_ns = if self.fence.is_some() { FENCED_REPORT_NS } else { REPORT_NS };
+            self.next_report = Retry::at(cx.now_ns() + interval_ns);
             self.findings.clear();
         }
         let mut progress = Vec::new();
@@ -228,9 +228,9 @@ impl Attempt {
                 progress.push(Report { attempt, group: *group, finding: Finding::Copied(copy.progress()) });
             }
         }
-        let members: Vec<NodeId> = cx.roster().nodes().iter().map(Member::node_id).collect();
+        let members: Vec<NodeId> = cx.peers().roster().nodes().iter().map(Member::node_id).collect();
         for node in members.into_iter().filter(|_| !progress.is_empty()) {
-            if node == cx.id() || cx.is_alive(node) {
+            if node == cx.id() || cx.peers().is_alive(node) {
                 Message::Relocating(progress.clone()).send(cx, node);
             }
         }

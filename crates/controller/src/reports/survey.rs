@@ -1,6 +1,7 @@
 //! Collects the current status of replicas from the nodes that host them. Needs no catalog quorum.
 
 use keypact_catalog::Feature;
+use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_router::Services;
 use keypact_router::replica::StoppedEntry;
@@ -11,6 +12,7 @@ use keypact_support::sorted::SortedMap;
 
 use crate::controller::silence_limit_ns;
 use crate::message::{Message, ReplicaStatus};
+use crate::stops::lasting_stop;
 
 /// The replicas that answered, by group and node.
 #[derive(Debug, Default)]
@@ -77,7 +79,7 @@ impl Statuses {
 pub(crate) struct Query {
     pub(crate) session: SessionId,
     pub(crate) seq: u64,
-    pub(crate) command: keypact_data::Command,
+    pub(crate) command: Command,
 }
 
 #[derive(Debug)]
@@ -143,14 +145,15 @@ impl Surveys {
     /// Removes the surveys that no reachable node has yet to answer, and those that are overdue.
     pub(crate) fn take_finished(&mut self, cx: &Services<'_>) -> Vec<(Query, Statuses)> {
         let finished = self.running.end_if(|Survey { inquiry, .. }| {
-            inquiry.is_overdue(cx.now_ns()) || !inquiry.awaited().iter().any(|node| cx.is_reachable(*node))
+            inquiry.is_overdue(cx.now_ns())
+                || !inquiry.awaited().iter().any(|node| cx.peers().is_reachable(*node))
         });
         finished.map(|survey| (survey.query, survey.statuses)).collect()
     }
 }
 
 fn is_absent_edge(cx: &Services<'_>, node: NodeId) -> bool {
-    cx.catalog().is_edge(node) && !cx.is_alive(node)
+    cx.catalog().is_edge(node) && !cx.peers().is_alive(node)
 }
 
 pub(crate) fn local_statuses(cx: &Services<'_>, groups: &[GroupId]) -> Vec<ReplicaStatus> {
@@ -175,7 +178,7 @@ fn local_residency(cx: &Services<'_>, groups: &[GroupId]) -> Vec<(u64, Residency
 }
 
 fn local_stops(cx: &Services<'_>, groups: &[GroupId]) -> Vec<StoppedEntry> {
-    groups.iter().filter_map(|group| cx.lasting_stop(*group).cloned()).collect()
+    groups.iter().filter_map(|group| lasting_stop(cx, *group).cloned()).collect()
 }
 
 /// A disk keyspace exists only once all nodes know the longer reply.

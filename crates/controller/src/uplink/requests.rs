@@ -1,6 +1,7 @@
 //! Requests on their way from this node to the catalog's leader.
 
 use keypact_catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceState};
+use keypact_protocol::GroupId;
 use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_shared::env::notices::{Module, Notice};
@@ -29,7 +30,7 @@ pub(crate) enum Origin {
     /// The renewal of the lease on the catalog.
     Lease,
     /// The stranded replica of this group, which repeats its request until it is dropped.
-    Rebuild(keypact_protocol::GroupId),
+    Rebuild(GroupId),
 }
 
 impl Origin {
@@ -138,9 +139,9 @@ impl Requests {
             let is_reached =
                 matches!(pending.stage, Stage::Answered { index, .. } if cx.catalog().applied_index() >= index);
             if matches!(pending.request, Request::Confirm) && is_reached {
-                cx.set_catalog_confirmed(pending.began_ns, pending.origin != Origin::Lease);
-                let lease = cx.catalog_lease();
-                lease.requested_ns = lease.requested_ns.max(Some(pending.began_lease_time_ns));
+                cx.leases_mut().record_confirmation(pending.began_ns, pending.began_lease_time_ns);
+// No command waits for a routine renewal.
+if pending.origin != Origin::Lease { cx.resume_routing(); }
             }
             pending.origin.answer(cx, value);
             false

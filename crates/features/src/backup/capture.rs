@@ -9,11 +9,13 @@
 //! before B's check. The check found no prepare since B's snapshot, and that was taken with none pending.
 
 use bytes::{Bytes, BytesMut};
+use keypact_catalog::Member;
 use keypact_data::backup::put_database;
 use keypact_data::internal::feed::Point;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_shared::resources::budgets::Work;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
@@ -58,7 +60,7 @@ pub(super) struct Capture {
     /// When the pause, the attempt, the read or the wait for the client ends.
     deadline_ns: u64,
     give_up_ns: u64,
-    renew_ns: u64,
+    renewal: Retry,
     groups: Vec<GroupId>,
     /// The catalog's at the survey.
     swap_revision: u64,
@@ -92,7 +94,7 @@ impl Capture {
             round: Round::default(),
             deadline_ns: now_ns,
             give_up_ns: now_ns + BEGIN_NS,
-            renew_ns: now_ns,
+            renewal: Retry::at(now_ns),
             groups: Vec::new(),
             swap_revision: 0,
             catalog_index: 0,
@@ -122,7 +124,7 @@ impl Capture {
         self.phase = phase;
         self.round.begin(questions);
         if self.hold() != hold {
-            self.renew_ns = 0;
+            self.renewal = Retry::default();
         }
     }
 
@@ -152,12 +154,11 @@ impl Capture {
             (Phase::Check, None) => self.finish_opening(cx),
             _ => {}
         }
-        if now_ns >= self.renew_ns {
-            self.renew_ns = now_ns + SECOND_NS;
+        if self.renewal.poll(now_ns, SECOND_NS) {
             Message::Lease { job: self.job, hold: self.hold() }.broadcast(cx);
         }
         self.round.send_due(cx, self.job);
-        wake_at(cx, self.renew_ns.min(self.deadline_ns));
+        wake_at(cx, self.renewal.due_ns().min(self.deadline_ns));
     }
 
     /// The reply to the client's pending command, once that is due.
@@ -250,7 +251,7 @@ impl Capture {
     /// For each member whose gossip writes may be missing: its id, its address, whether it is an edge, and the keyspaces.
     pub(super) fn describe_skipped(&self, cx: &Services<'_>) -> Value {
         let catalog = cx.catalog();
-        let describe = |member: &keypact_catalog::Member| {
+        let describe = |member: &Member| {
             let groups = self.skipped.iter().filter(|(_, node)| *node == member.node_id());
             let names: SortedSet<&String> = groups
                 .filter_map(|(group, _)| Some(&catalog.keyspace(catalog.group(*group)?.keyspace)?.name))
@@ -283,8 +284,8 @@ impl Capture {
         if self.phase == Phase::Read {
             let has_left =
                 cx.catalog().group(group).is_none_or(|it| it.staying().all(|it| it.node.0 != node));
-            let is_drained = has_left
-                && cx.roster().nodes().iter().any(|it| cx.catalog().topology().is_draining(it.node_id()));
+            let is_draining = |member: &Member| cx.catalog().topology().is_draining(member.node_id());
+            let is_drained = has_left && cx.peers().roster().nodes().iter().any(is_draining);
             let cause = if is_drained { super::DRAINED } else { "is no longer available" };
             let reason = format!("the snapshot of {partition} on node {node} {cause}");
             self.reply = Some(Value::error("TRYAGAIN", reason));

@@ -1,7 +1,7 @@
 //! Change feeds: the `FEED` commands (`docs/reference/change-feeds.md`, `docs/decisions/0075-change-feeds.md`).
 //!
 //! ```text
-//! at the client's node    task.rs      one call           plan.rs     its logs, from the cursor and the catalog
+//! at the client's node    task/        one call           plan.rs     its logs, from the cursor and the catalog
 //!                         merge.rs     their order        lane.rs     one log          output.rs   the reply
 //!                         questions.rs retries            consumers.rs  named cursors  cursor.rs
 //!                         shared_reads.rs  one read for many blocked consumers
@@ -129,8 +129,7 @@ fn map<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
 /// While there are indexes it has their revision, so that a follower need not poll the catalog for them.
 fn info(cx: &Services<'_>, is_latest: bool) -> Value {
     let keyspaces = cx.catalog().topology().user_keyspaces().filter(|it| it.can_be_followed());
-    let index_revision =
-        cx.catalog().has_indexes(None).then(|| cx.catalog().table_revision(keypact_catalog::Table::Indexes));
+    let index_revision = cx.catalog().has_indexes(None).then(|| cx.catalog().table_revision(Table::Indexes));
     let rows = keyspaces.map(|keyspace| {
         let name = ("keyspace", Value::bulk(keyspace.name.clone()));
         let database = ("database", Value::Integer(cx.catalog().database_of(keyspace).into()));
@@ -343,7 +342,8 @@ impl Feeds {
     fn schedule_survey(&mut self, cx: &mut Services<'_>, delay_ns: u64) {
         let has_consumers =
             !self.consumers.is_empty() || cx.catalog().records(Table::FeedReaders).next().is_some();
-        if has_consumers && !core::mem::replace(&mut self.is_survey_due, true) {
+        if has_consumers && !self.is_survey_due {
+            self.is_survey_due = true;
             cx.set_timer(tag::SURVEY, cx.now_ns() + delay_ns);
         }
     }
@@ -396,7 +396,7 @@ impl Feeds {
             }
             Notice::JobDone { output, .. } => {
                 let (id, ran): (u64, Ran) = output.take();
-                let Some(running) = self.tasks.get_mut(&id) else { return cx.discard(ran) };
+                let Some(running) = self.tasks.get_mut(&id) else { return cx.jobs_mut().discard(ran) };
                 running.task.on_merged(cx, ran);
                 self.link.incoming.extend(running.postponed.drain(..));
                 self.active.insert(id);

@@ -28,12 +28,12 @@ fn is_distant(cx: &Services<'_>, peer: NodeId) -> bool {
             && !is_local(peer)
             && (catalog.is_edge(peer) || catalog.data_nodes().any(|member| is_local(member.node_id())));
     }
-    peer != cx.id()
-        && catalog.supports(Feature::RegionalWork)
-        && topology
-            .location(cx.id())
-            .zip(topology.location(peer))
-            .is_some_and(|(here, there)| here.is_edge() || there.is_edge() || here.region() != there.region())
+    if peer == cx.id() || !catalog.supports(Feature::RegionalWork) {
+        return false;
+    }
+    let Some(here) = topology.location(cx.id()) else { return false };
+    let Some(there) = topology.location(peer) else { return false };
+    here.is_edge() || there.is_edge() || here.region() != there.region()
 }
 
 /// Whether this node and the peer tell each other of their subscriptions, because one of them may not wait for the other.
@@ -45,12 +45,12 @@ pub(super) fn shares_census(cx: &Services<'_>, peer: NodeId) -> bool {
 pub(super) fn is_awaited(cx: &Services<'_>, node: NodeId) -> bool {
     let is_other_gateway = node != cx.id() && cx.catalog().is_gateway(node);
     !(is_distant(cx, node) || is_other_gateway)
-        || (cx.queued_bytes(node) > CONGESTED_BYTES && cx.is_alive(node) && !is_edge(cx, node))
+        || (cx.queued_bytes(node) > CONGESTED_BYTES && cx.peers().is_alive(node) && !is_edge(cx, node))
 }
 
 /// Whether this node has distant peers, and reaches none of them except edges.
 pub(super) fn is_isolated(cx: &Services<'_>) -> bool {
     let mut distant =
         cx.peers().others().filter(|peer| is_distant(cx, *peer) && !is_edge(cx, *peer)).peekable();
-    distant.peek().is_some() && !distant.any(|peer| cx.is_alive(peer))
+    distant.peek().is_some() && !distant.any(|peer| cx.peers().is_alive(peer))
 }

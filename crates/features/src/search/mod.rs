@@ -1,5 +1,5 @@
-//! Stores the definitions of indexes and their aliases in the catalog. Each replica then builds its own index (`replica/searches.rs`), and
-//! the router asks those (`router/query.rs`).
+//! Stores the definitions of indexes and their aliases in the catalog. Each replica then builds its own index (`searches` in
+//! `keypact_replica`), and the router asks those (`queries` in `keypact_router`).
 //!
 //! Every change goes through the catalog's log, with the revision of the table that it has seen. So even a refusal is never based on an
 //! outdated copy.
@@ -153,7 +153,7 @@ fn plan(
     command: &Command,
     began_at: Option<u64>,
 ) -> (Value, Vec<RecordChange>) {
-    let limit_bytes = cx.memory_budget().empty_indexes_bytes();
+    let limit_bytes = cx.memory().budget().empty_indexes_bytes();
     let (catalog, indexes) = cx.indexes();
     let revision = catalog.table_revision(Table::Indexes);
     let changes = vec![RecordChange::Expect { table: Table::Indexes, revision }];

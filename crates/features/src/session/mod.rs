@@ -33,6 +33,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_router::{Routing, Services};
 use keypact_shared::api::io::LogLevel;
+use keypact_shared::api::options::NodeOptions;
 use keypact_shared::env::notices::Notice;
 use keypact_shared::ids::SessionId;
 use keypact_shared::resources::memory::Budget;
@@ -143,7 +144,7 @@ impl Sessions {
     /// Every client command enters here.
     #[inline]
     pub fn command(&mut self, cx: &mut Services<'_>, session: SessionId, seq: u64, mut command: Command) {
-        select_behaviour(&mut command, cx.catalog(), cx.options(), cx.memory_budget());
+        select_behaviour(&mut command, cx.catalog(), cx.options(), cx.memory().budget());
         let spec = command.spec();
         if spec.place() == Place::Partition
             && !spec.flags.contains(Flags::BLOCKING)
@@ -228,7 +229,7 @@ impl Sessions {
         };
         let may_start = if client.is_barrier(command, &self.watches, session) {
             let milestone = cx.client(session).add_milestone();
-            client.publications.is_empty() && cx.has_reached(session, milestone)
+            client.publications.is_empty() && cx.connections().has_reached(session, milestone)
         } else {
             let classes = self.notifications.classes();
             !client.awaits_publications(command, classes.keyspace() || classes.keyevent())
@@ -404,7 +405,7 @@ impl Sessions {
             Ok(entry) if self.clients.contains_key(&caller.session) => {
                 cx.execute(caller.session, caller.seq, entry, routing)
             }
-            Ok(entry) => cx.discard(entry),
+            Ok(entry) => cx.jobs_mut().discard(entry),
             Err(error) => return Some((caller, error.into())),
         }
         None
@@ -561,12 +562,7 @@ impl Sessions {
 
 /// Marks a client's command with the latest behaviour that all nodes support.
 #[inline(always)]
-pub fn select_behaviour(
-    command: &mut Command,
-    catalog: &Catalog,
-    options: &keypact_shared::api::options::NodeOptions,
-    budget: &Budget,
-) {
+pub fn select_behaviour(command: &mut Command, catalog: &Catalog, options: &NodeOptions, budget: &Budget) {
     if catalog.supports(Feature::RevisedCommands) {
         command.revise();
     } else {

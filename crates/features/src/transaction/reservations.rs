@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use keypact_catalog::Feature;
 use keypact_coordination::two_phase_commit::{Lock, Mode, TransactionId, Work};
-use keypact_data::Command;
 use keypact_data::internal::account::{self, Purpose};
 use keypact_data::internal::spill::Needs;
 use keypact_data::internal::{STAGED_BYTES_MAX, Staging};
 use keypact_data::transaction::{Trial, partition_lock, token_lock};
+use keypact_data::{Command, Partition};
 use keypact_protocol::{Bug, GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
@@ -70,7 +70,7 @@ impl Reservation {
     }
 
     /// The values on disk that its next round uses.
-    fn needs<'a>(&self, partition: &'a keypact_data::Partition) -> Needs<'a> {
+    fn needs<'a>(&self, partition: &'a Partition) -> Needs<'a> {
         let mut needs = Needs::new(&partition.storage());
         // The round repeats the earlier writes first.
         self.trial.iter().for_each(|trial| needs.add_trial(trial));
@@ -225,7 +225,10 @@ impl Reservations {
             locks.iter_mut().for_each(|lock| lock.mode = Mode::Exclusive);
         }
         let token = claim.token.as_ref().filter(|token| !token.is_stream());
-        locks.extend(token.map(token_lock).into_iter().chain(claim.is_whole.then(partition_lock)));
+        locks.extend(token.map(token_lock));
+        if claim.is_whole {
+            locks.push(partition_lock());
+        }
         let owner = id.owner();
         let may_wait = claim.may_wait;
         let reservation = Reservation {
@@ -269,8 +272,10 @@ impl Reservations {
 
     /// Takes the first due round that does not wait for values from disk.
     fn pop_loaded(&mut self, cx: &Services<'_>) -> Option<TransactionId> {
-        let load = |owner| self.by_owner.get(owner)?.load.filter(|load| cx.is_loading(self.group, *load));
-        self.to_evaluate.remove(self.to_evaluate.iter().position(|owner| load(owner).is_none())?)
+        let is_loading = |load| cx.replica(self.group).is_some_and(|replica| replica.misses.is_loading(load));
+        let awaits_disk = |owner| self.by_owner.get(owner).and_then(|it| it.load).is_some_and(is_loading);
+        let position = self.to_evaluate.iter().position(|owner| !awaits_disk(owner))?;
+        self.to_evaluate.remove(position)
     }
 
     /// Evaluates the rounds that are due, in order, until one needs a job.
@@ -292,7 +297,7 @@ impl Reservations {
             let cost_ns = own_ns.saturating_add(reservation.spent_ns);
             let bytes = round::limited_bytes(partition, &reservation.commands);
             let is_small = is_in_memory && bytes <= cx.jobs().unmetered_bytes_max();
-            let is_inline = is_small && cx.jobs().admit_inline(cost_ns);
+            let is_inline = is_small && cx.jobs_mut().admit_inline(cost_ns);
             let may_lend = !is_inline || reservation.commands.iter().any(keypact_data::script::is_call);
             if may_lend && self.owes_turn && cx.has_backlog(group) {
                 return self.to_evaluate.push_front(owner);
@@ -322,7 +327,7 @@ impl Reservations {
     /// Responds with a round's result, unless the reservation has ended meanwhile.
     pub(super) fn finish(&mut self, cx: &mut Services<'_>, link: &mut Link, finished: Finished) {
         let owner = finished.owner;
-        let Some(reservation) = self.by_owner.get_mut(&owner) else { return cx.discard(finished) };
+        let Some(reservation) = self.by_owner.get_mut(&owner) else { return cx.jobs_mut().discard(finished) };
         let id = reservation.id;
         let is_large = finished.result.is_ok() && finished.added_bytes > cx.jobs().account().small_bytes();
         if is_large && cx.catalog().supports(Feature::MeteredRequests) {

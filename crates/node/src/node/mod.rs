@@ -18,7 +18,7 @@ mod sessions;
 mod tracking;
 mod users;
 
-use keypact_catalog::{Feature, MANIFEST, Member};
+use keypact_catalog::{CATALOG, Feature, MANIFEST, Member};
 use keypact_controller::{Controller, JoinProgress, Order, OrderRefusal};
 use keypact_data::{Command, Partition};
 use keypact_features::{Acl, Backups, Caller, Feeds, Search, Sessions, TransactionStats, Transactions};
@@ -227,7 +227,7 @@ impl Node {
 
     fn keep_time(&mut self, context: Context, io: &mut dyn NodeIo) {
         self.observe_clocks(context);
-        if self.shared.lease_clock.take_renewal() && self.shared.fatal.is_none() {
+        if self.shared.leases.clock.take_renewal() && self.shared.fatal.is_none() {
             self.renew_leases(context, io);
         }
         self.shared.peers.keep_time(&self.shared.catalog, context);
@@ -258,7 +258,7 @@ impl Node {
             env.shared.peers.ping_round(version, context, env.io);
         }
         if index != announced_index {
-            env.shared.catalog_lease.has_round_trips = catalog_check::has_round_trips(env.shared);
+            env.shared.leases.catalog.has_round_trips = catalog_check::has_round_trips(env.shared);
             env.shared.indexes.account(&env.shared.catalog, &mut env.shared.used_memory);
             env.notify_all(Notice::CatalogChanged);
             env.shared.routes_changed = true;
@@ -525,7 +525,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
         }
         Event::LogLong(group) => _ = plane.with_replica(group, env, Replica::compact),
         Event::CatalogStore(event) => {
-            _ = plane.with_replica(keypact_catalog::CATALOG, env, |replica, env| {
+            _ = plane.with_replica(CATALOG, env, |replica, env| {
                 replica.drive(env, |adapter, fx| adapter.on_store_event(event, fx))
             })
         }

@@ -15,6 +15,7 @@ pub struct TrackingMut<'a, 'b> {
 }
 
 impl<'b> Services<'b> {
+    #[inline]
     pub fn tracking(&self) -> &Streams {
         &self.env.shared.tracking
     }

@@ -10,6 +10,7 @@ use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::peers::builds::BuildState;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::unknown_variant;
 
 use super::blueprints::{has_drained_target, place_again};
@@ -75,7 +76,7 @@ struct Stage {
     edge_missing_ns: Option<u64>,
     refusal: Option<String>,
     commit: Vec<Call>,
-    commit_ns: u64,
+    commit_retry: Retry,
 }
 
 #[derive(Debug, Default)]
@@ -115,7 +116,7 @@ impl Task {
         if self.stage.version != relocation.version {
             self.enter(cx, relocation);
         }
-        if shared.calls.any_running(&mut self.stage.commit) || cx.now_ns() < self.stage.commit_ns {
+        if shared.calls.any_running(&mut self.stage.commit) || !self.stage.commit_retry.is_due(cx.now_ns()) {
             return;
         }
         let Stage { checks, opens, refusal, .. } = &mut self.stage;
@@ -137,7 +138,7 @@ impl Task {
         };
         log(cx, relocation, &step);
         self.stage.commit.push(shared.calls.change(cx, Change::Relocate(step)));
-        self.stage.commit_ns = cx.now_ns() + RETRY_NS;
+        self.stage.commit_retry = Retry::at(cx.now_ns() + RETRY_NS);
     }
 
     fn enter(&mut self, cx: &Services<'_>, relocation: &Relocation) {
@@ -256,7 +257,11 @@ impl Task {
         let total = shared.board.total(relocation);
         let now_ns = cx.now_ns();
         let has_senders = relocation.senders.iter().all(|sender| shared.nodes.is_alive(sender.node));
-        self.stage.noticed_ns = (!has_senders).then(|| self.stage.noticed_ns.unwrap_or(now_ns));
+        if has_senders {
+            self.stage.noticed_ns = None;
+        } else {
+            self.stage.noticed_ns.get_or_insert(now_ns);
+        }
         let is_displaced = |(source, own): (&GroupDescriptor, &Sender)| {
             sender(cx, shared, source).is_some_and(|best| best.node != own.node)
         };
@@ -265,13 +270,17 @@ impl Task {
             && groups(cx.catalog(), &relocation.sources).zip(&relocation.senders).any(is_displaced);
         let figure = total.imported_bytes.wrapping_add(total.permille.into());
         let is_writable = groups(cx.catalog(), &relocation.targets).all(|target| shared.can_write(target));
+        let has_lost_sender = self.stage.noticed_ns.is_some_and(|since_ns| now_ns > since_ns + SENDER_NS);
         if self.stage.must_restart
             || may_lag
-            || self.stage.noticed_ns.is_some_and(|since_ns| now_ns > since_ns + SENDER_NS)
+            || has_lost_sender
             || (self.is_stalled(cx, relocation, figure) && !(total.is_caught_up && is_writable))
         {
             let restart = self.restart(cx, shared, relocation);
-            self.thaws += u32::from(may_lag && restart.is_some());
+            if may_lag && restart.is_some() {
+                // With the same count, `may_lag` could replace the new senders at once.
+                self.thaws += 1;
+            }
             return restart;
         }
         // Where no other nodes would do, the replicas move after the switch.
@@ -284,14 +293,19 @@ impl Task {
         // A backup is choosing its moment, or a restore is loading the sources.
         let is_restoring = relocation.sources.iter().any(|source| cx.catalog().restores(*source));
         let is_held = is_restoring || now_ns < cx.holds().transactions_until_ns;
-        let may_fence =
-            total.is_caught_up && has_senders && is_writable && !is_held && now_ns >= self.next_fence_ns;
-        (may_fence
-            && !self.awaits_indexes(cx, shared, relocation)
-            && !(is_creating_coordinator(cx.catalog()) && now_ns < self.stage.since_ns + COORDINATOR_NS)
-            && obstacle(cx, shared, relocation).is_none()
-            && cx.catalog().topology().may_fence(relocation))
-        .then_some(Transition::Fence)
+        let is_ready = total.is_caught_up && has_senders && is_writable;
+        if !is_ready || is_held || now_ns < self.next_fence_ns {
+            return None;
+        }
+        if self.awaits_indexes(cx, shared, relocation) {
+            return None;
+        }
+        let awaits_coordinator =
+            is_creating_coordinator(cx.catalog()) && now_ns < self.stage.since_ns + COORDINATOR_NS;
+        if awaits_coordinator || obstacle(cx, shared, relocation).is_some() {
+            return None;
+        }
+        cx.catalog().topology().may_fence(relocation).then_some(Transition::Fence)
     }
 
     /// Whether queries would wait after the switch. Only the targets' leaders matter, since the other replicas pass queries on to those.
@@ -343,7 +357,8 @@ impl Task {
         if is_complete && !relocation.sources.iter().any(|source| cx.catalog().restores(*source)) {
             return Some(Transition::Switch);
         }
-        let live = cx.peers().others().filter(|node| cx.is_alive(*node) && !cx.catalog().is_gateway(*node));
+        let live =
+            cx.peers().others().filter(|node| cx.peers().is_alive(*node) && !cx.catalog().is_gateway(*node));
         let round_trip_ns = live.filter_map(|node| cx.peers().round_trip_ns(node)).max().unwrap_or(0);
         let first_ns = FENCE_NS_MIN.max(FENCE_ROUND_TRIPS * round_trip_ns);
         let taken_ns = cx.now_ns() - self.stage.since_ns;

@@ -49,7 +49,7 @@ impl Needs {
 
     /// Call this before [`Needs::position`]. Returns whether the positions are known.
     pub(super) fn refresh(&mut self, cx: &mut Services<'_>) -> bool {
-        self.awaits_catalog &= cx.catalog_confirmed_ns().is_none();
+        self.awaits_catalog &= cx.leases().catalog_confirmed_ns().is_none();
         if self.awaits_catalog {
             cx.confirm_catalog();
             return false;
@@ -57,7 +57,9 @@ impl Needs {
         let catalog = cx.catalog();
         if self.shape.is_none() || self.applied_index != catalog.applied_index() {
             let shape = Some((catalog.revision(), catalog.records(Table::FeedReaders).count()));
-            if core::mem::replace(&mut self.shape, shape) != shape || cx.now_ns() >= self.pause_until_ns {
+            let has_new_shape = self.shape != shape;
+            self.shape = shape;
+            if has_new_shape || cx.now_ns() >= self.pause_until_ns {
                 self.compute(cx);
             }
         }

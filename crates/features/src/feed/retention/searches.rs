@@ -3,6 +3,7 @@
 //! A search asks all live nodes for the chain that ends with the latest missing segment. Each answer fills that hole, and the next
 //! search looks for the hole before it, if there is one. The consumers' repeated questions drive all of that.
 
+use keypact_catalog::Member;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_router::Services;
 use keypact_shared::peers::inquiry::Inquiry;
@@ -53,7 +54,7 @@ impl Searches {
             search.inquiry.awaited().iter().for_each(|node| link.send(*node, message.clone(), Vec::new()));
         };
         if let Some(search) = self.0.get_mut(&log) {
-            search.inquiry.retain(|node| cx.is_alive(node));
+            search.inquiry.retain(|node| cx.peers().is_alive(node));
             if !search.inquiry.is_complete() {
                 if now_ns >= search.active_ns + RESEND_NS {
                     send(search);
@@ -65,9 +66,10 @@ impl Searches {
             }
             setbacks = search.setbacks + u32::from(hole > search.hole);
         }
-        let nodes = cx.roster().nodes().iter().map(keypact_catalog::Member::node_id);
+        let nodes = cx.peers().roster().nodes().iter().map(Member::node_id);
         let nodes = nodes.filter(|node| !cx.catalog().is_gateway(*node));
-        let awaited: SortedSet<_> = nodes.filter(|node| *node != cx.id() && cx.is_alive(*node)).collect();
+        let awaited: SortedSet<_> =
+            nodes.filter(|node| *node != cx.id() && cx.peers().is_alive(*node)).collect();
         if awaited.is_empty() {
             return Answer::Trimmed;
         }

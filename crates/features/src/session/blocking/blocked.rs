@@ -1,7 +1,7 @@
 //! One blocking command: its attempts, and its registration at the leader.
 
 use keypact_catalog::Feature;
-use keypact_data::Command;
+use keypact_data::{Command, Family};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::{Routing, Services};
@@ -80,7 +80,7 @@ impl Blocked {
             routing,
             phase: Phase::Arriving { since_ns: cx.now_ns() },
             evidence: Evidence::None,
-            began_alone: cx.is_idle(caller.session),
+            began_alone: cx.connections().is_idle(caller.session),
             has_waited: false,
             registered: None,
             is_unknown: false,
@@ -206,7 +206,7 @@ impl Blocked {
     pub(super) fn is_stranded(&self, cx: &Services<'_>, target: Target) -> bool {
         match target {
             Some((group, _)) => {
-                self.command.spec().family() == keypact_data::Family::Stream
+                self.command.spec().family() == Family::Stream
                     && cx.catalog().group(group).is_some_and(|group| group.keeps_own_state())
             }
             None => self.is_group_read() && self.is_swapped_out(cx),
@@ -242,7 +242,7 @@ impl Blocked {
 }
 
 pub(super) fn is_within_reach(cx: &Services<'_>, node: NodeId) -> bool {
-    node == cx.id() || cx.is_reachable(node)
+    node == cx.id() || cx.peers().is_reachable(node)
 }
 
 pub(super) fn error_code(reply: &Value) -> Option<&str> {

@@ -405,7 +405,7 @@ impl Tracking {
         } else if cx.tracking().is_subscribed {
             self.subscription.stop(cx);
             (self.starting, self.naming) = Default::default();
-            cx.discard(core::mem::take(&mut self.keys));
+            cx.jobs_mut().discard(core::mem::take(&mut self.keys));
         }
         cx.tracking_mut().expire(None);
         if self.is_used() || cx.tracking().has_subscribers() {
@@ -418,7 +418,8 @@ impl Tracking {
         match self.subscription.receive(cx, from, report) {
             Some(Event::Changed(keys)) => self.on_changed(cx, keys),
             Some(Event::Read { session, keys }) => {
-                let (session, client) = (SessionId(session), self.clients.get_mut(&SessionId(session)));
+                let session = SessionId(session);
+                let client = self.clients.get_mut(&session);
                 if let Some(client) = client.filter(|it| it.tracks_scripts && !it.options.is_broadcast) {
                     client.groups.insert(group);
                     keys.iter().for_each(|Blob(key)| self.insert(cx, session, key));
@@ -436,7 +437,8 @@ impl Tracking {
         };
         // After an uncertain write, a client cannot know when its own write happens.
         let own = |(node, session): Writer| {
-            Some(SessionId(session)).filter(|session| node == cx.id().0 && !cx.has_uncertain_write(*session))
+            Some(SessionId(session))
+                .filter(|session| node == cx.id().0 && !cx.connections().has_uncertain_write(*session))
         };
         let keys: Vec<_> = keys.into_iter().map(|(Blob(key), writer)| (key, writer.and_then(own))).collect();
         for (key, writer) in &keys {
@@ -470,7 +472,7 @@ impl Tracking {
     fn evict(&mut self, cx: &mut Services<'_>, count: usize) {
         for _ in 0..count {
             let evicted =
-                self.keys.is_over_limit(self.keys_max, cx.memory_budget()).then(|| self.keys.evict());
+                self.keys.is_over_limit(self.keys_max, cx.memory().budget()).then(|| self.keys.evict());
             let Some((key, sessions)) = evicted.flatten() else { return };
             for (session, client) in sessions.iter().filter_map(|session| self.clients.get_key_value(session))
             {
@@ -520,7 +522,7 @@ impl Tracking {
                 self.lose_cache(cx, session, losses.is_total);
             }
             if losses.is_total && self.keys.len() > 0 {
-                cx.discard(core::mem::take(&mut self.keys));
+                cx.jobs_mut().discard(core::mem::take(&mut self.keys));
             }
         }
         for (key, session) in self.naming.step(&mut self.keys) {
@@ -529,7 +531,7 @@ impl Tracking {
             }
         }
         self.evict(cx, EVICTIONS_PER_TURN);
-        if self.naming.is_active() || self.keys.is_over_limit(self.keys_max, cx.memory_budget()) {
+        if self.naming.is_active() || self.keys.is_over_limit(self.keys_max, cx.memory().budget()) {
             cx.set_timer_no_later(tag::EVICTIONS, cx.now_ns() + MS);
         }
         let started = self
