@@ -9,6 +9,7 @@
 mod clocks;
 mod conditions;
 mod director;
+mod faults;
 mod features;
 mod followers;
 pub(super) mod gateways;
@@ -16,6 +17,8 @@ mod layouts;
 mod open_resets;
 mod operations;
 mod peers;
+pub(super) mod plan;
+pub(super) mod settings;
 mod snapshot;
 mod stage;
 mod themes;
@@ -40,6 +43,8 @@ use self::followers::{FollowedBackup, Import, Operator, Standby};
 use self::open_resets::ResetWatch;
 use self::operations::{Backups, Changes, DelayedFrames, Probes, Resets, SlowNode, StandingFault, Stops};
 use self::peers::PeerWatch;
+use self::plan::{Plan, add_observer, loses_disks};
+use self::settings::{Setting, side_generator};
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::themes::{CueWatch, Theme};
 use self::workloads::{
@@ -51,11 +56,9 @@ use super::caching::{CachedKeyspace, CachingWorkload};
 use super::keyspace::Replication;
 use super::regions::geography::Geography;
 use super::topics::{Settings, TopicWorkload};
-use super::{ClusterProcess, ClusterWatch, DAMAGE, assemble};
+use super::{ClusterProcess, ClusterWatch, DAMAGE};
 use crate::clients::{Driver, Mix, Workload};
-use crate::node::disk::NodeDisk;
-use crate::node::front::{self, FrontModel};
-use crate::node::workers::WorkerModel;
+use crate::node::front;
 
 type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
 type SwarmObserver = (ClusterWatch, (ClockWatch, ((PeerWatch, ResetWatch), (StopWatch, CueWatch))));
@@ -130,12 +133,17 @@ const SLOW_NODE_PPM: u32 = 100_000;
 /// Of the seeds with feeds, these have such small ones that readers depend on the changes on disk. They also alter keyspaces, so
 /// that retired logs are among those.
 const SMALL_FEEDS_PPM: u32 = 350_000;
-/// In these seeds, background work is charged so much more than it takes that a few keys yield to the clients.
-const YIELDING_PPM: u32 = 200_000;
-const YIELDING_COST_FACTOR: u64 = 500;
-const STAGING_PPM: u32 = 120_000;
-/// The share of seeds in which gossip repairs are spooled.
-const SPOOLING_PPM: u32 = 200_000;
+
+/// Short timeouts and small limits.
+const SMALL_LIMITS: [Setting; 7] = [
+    Setting::CheckpointAfterBytes(&[4_000, 40_000]),
+    Setting::MemoryBudgetBytes(&[None, None, None, Some(16_000)]),
+    Setting::QuiesceAfterMs(&[100]),
+    Setting::FewHeartbeats { default_ppm: 100_000, quiesce_after_ms: 100 },
+    Setting::ShortTimeouts,
+    Setting::ShortScanLease,
+    Setting::CommandTimeoutMs(COMMAND_TIMEOUT_MS),
+];
 
 fn draw_focus(has_slow_disks: bool, random: &mut Random) -> Vec<Feature> {
     let mut features = if has_slow_disks { Vec::new() } else { random.pick(&FOCUSES).to_vec() };
@@ -146,7 +154,7 @@ fn draw_focus(has_slow_disks: bool, random: &mut Random) -> Vec<Feature> {
 /// Draws the workloads, the operations, and those faults that the simulator does not inject itself.
 fn draw_features(random: &mut Random) -> Vec<Feature> {
     // A generator of their own leaves the seeds without a follower or a later workload as they are, whatever changes here.
-    let mut own = random.clone().fork();
+    let mut own = side_generator(random, 1);
     let followers = Feature::FOLLOWERS.iter().copied().filter(|_| own.chance(FOLLOWER_PPM));
     let mut features: Vec<Feature> = followers.chain([random.pick(Feature::WORKLOADS)]).collect();
     features.extend(Feature::LATER_WORKLOADS.iter().filter(|_| own.chance(LATER_WORKLOAD_PPM)));
@@ -159,7 +167,7 @@ fn draw_features(random: &mut Random) -> Vec<Feature> {
     let common = Feature::WORKLOADS.iter().chain(Feature::OPERATIONS).map(|feature| (*feature, 300_000));
     features.extend(common.chain(rare).filter(|(_, ppm)| random.chance(*ppm)).map(|(feature, _)| feature));
     let has_geography = features.contains(&Feature::Regions) || features.contains(&Feature::Edges);
-    let is_slow = random.clone().fork().fork().chance(SLOW_NODE_PPM);
+    let is_slow = side_generator(random, 2).chance(SLOW_NODE_PPM);
     features.extend((is_slow && !has_geography).then_some(Feature::SlowNode));
     for (feature, companion) in COMPANIONS {
         if features.contains(&feature) && random.chance(500_000) {
@@ -169,9 +177,9 @@ fn draw_features(random: &mut Random) -> Vec<Feature> {
     features
 }
 
-/// The faults of scenario `cluster` in a shorter run, and the stage without its keyspaces.
+/// Draws the [broad](faults::BROAD) faults in a shorter run, and the stage without its keyspaces.
 fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) -> (Swarm, Stage) {
-    let (mut swarm, _) = super::draw_faults(random);
+    let mut swarm = faults::BROAD.draw(random).swarm;
     if is_focused {
         swarm = Swarm { liveness_ns: swarm.liveness_ns, ..Swarm::calm(swarm.nodes) };
     }
@@ -179,7 +187,7 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     // TCP loses no request or push from the middle of a connection.
     swarm.faults = swarm.faults.without(FaultSet::of(&[FaultKind::ClientLoss]));
     swarm.client_loss_ppm = 0;
-    if swarm.faults.and(DAMAGE) != FaultSet::NONE && random.chance(500_000) {
+    if loses_disks(&swarm) && random.chance(500_000) {
         let further = [FaultKind::Skew, FaultKind::SlowDisk];
         swarm.faults = FaultSet::of(&swarm.faults.iter().chain(further).collect::<Vec<_>>());
     }
@@ -195,7 +203,7 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     } else if is_focused {
         // With five nodes, a partition's majority can be a minority of the catalog.
         swarm.nodes = if stage.has(Feature::Swap) { 5 } else { 3 };
-    } else if swarm.faults.and(DAMAGE) == FaultSet::NONE {
+    } else if !loses_disks(&swarm) {
         let sizes: &[usize] = if stage.has(Feature::Swap) { &[3, 4, 5, 5] } else { &[3, 3, 4, 4, 5] };
         swarm.nodes = if random.chance(30_000) { 9 } else { random.pick(sizes) };
     }
@@ -209,7 +217,7 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
         swarm.liveness_ns += ABANDONED_BACKUP_NS;
     }
     stage.nodes = swarm.nodes as u64;
-    stage.loses_disks = swarm.faults.and(DAMAGE) != FaultSet::NONE;
+    stage.loses_disks = loses_disks(&swarm);
     add_clock_faults(&mut swarm, &mut stage, random);
     stage.clocks_jump = swarm.faults.has(FaultKind::Jump);
     // With skew, every clock is off by up to a second in either direction. Otherwise only the skew bound applies.
@@ -227,7 +235,7 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
 
 /// Adds the faults under which the cluster's time matters most. The generator is left as it is.
 fn add_clock_faults(swarm: &mut Swarm, stage: &mut Stage, random: &Random) {
-    let is_drawn = random.clone().fork().chance(600_000);
+    let is_drawn = side_generator(random, 1).chance(600_000);
     if stage.has(Feature::WrongClock) {
         stage.has_outage = is_drawn
             && stage.has(Feature::KeyDeadlines)
@@ -280,7 +288,7 @@ fn draw_stage(theme: Option<&dyn Theme>, random: &mut Random) -> (Swarm, Stage) 
         stage.features.extend(variations.has_definitions.then_some(Feature::Definitions));
         gateways::draw(&mut swarm, &mut stage, random);
     }
-    stage.has_small_feeds = stage.has(Feature::Feeds) && random.clone().fork().chance(SMALL_FEEDS_PPM);
+    stage.has_small_feeds = stage.has(Feature::Feeds) && side_generator(random, 1).chance(SMALL_FEEDS_PPM);
     if stage.has_small_feeds && !stage.has(Feature::Alter) {
         stage.features.push(Feature::Alter);
     }
@@ -399,84 +407,43 @@ fn add_continuous_copies(clients: &mut SwarmClients, shared: &Shared, random: &m
     add(clients, has(Feature::Import).then(|| Operator::new(stage(), Import::new(random), random)));
 }
 
-/// Gives every machine a front end, one the wrong clock, and now and then one a full disk.
-fn draw_machines(disks: &mut [NodeDisk], clock_error_ms: i64, loses_disks: bool, random: &mut Random) {
-    disks[random.index(disks.len())].clock_error_ms = clock_error_ms;
+/// The settings that a seed's features and variations call for.
+fn settings_of(stage: &Stage) -> Vec<Setting> {
+    let mut settings = Vec::new();
+    if stage.has(Feature::Gateways) {
+        settings.push(Setting::Gateway);
+    }
+    if stage.has(Feature::Upgrade) {
+        settings.push(Setting::OldRelease(stage.variations.released_version));
+    }
+    settings.extend([Setting::Workers, Setting::Relocations, Setting::ClockErrorMs(stage.clock_error_ms)]);
     // A bypassed node leaves fewer copies than a lost disk needs.
-    if !loses_disks && random.chance(150_000) {
-        super::fill_disk(disks, random);
+    if !stage.loses_disks {
+        settings.push(Setting::FullDisk { ppm: 150_000 });
     }
-    let model = FrontModel { expects_full_disk: disks.iter().any(|disk| !disk.full_during_ns.is_empty()) };
-    disks.iter_mut().for_each(|disk| disk.front = Some(model));
+    settings.push(Setting::FrontEnds);
+    settings.extend(SMALL_LIMITS);
+    if stage.variations.spills_buffers {
+        settings.push(Setting::SpilledBuffers);
+    }
+    settings.extend([Setting::FeedDisks, Setting::Yielding]);
+    // A write in parts takes dozens of slow syncs, and its progress extends every deadline.
+    if !stage.variations.has_slow_disks {
+        settings.push(Setting::Staging);
+    }
+    settings.push(Setting::Spooling);
+    if stage.has(Feature::Repairs) {
+        settings.push(Setting::Repairs);
+    }
+    if stage.has(Feature::Storage) && !stage.has(Feature::Upgrade) {
+        settings.push(Setting::Residency);
+    }
+    settings
 }
 
-/// It leaves the generator as it is, so that the other seeds do not depend on it.
-fn draw_yielding<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
-    if random.clone().fork().fork().fork().chance(YIELDING_PPM) {
-        setup
-            .configs
-            .iter_mut()
-            .for_each(|(options, _)| options.background_cost_factor = YIELDING_COST_FACTOR);
-    }
-}
-
-/// In some seeds, leaders log the longer writes in several entries, as they do with large values. The generator is left as it is.
-fn draw_staging<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
-    let mut own = random.clone().fork().fork().fork().fork();
-    if own.chance(STAGING_PPM) {
-        for (options, _) in &mut setup.configs {
-            options.large_value_bytes = 512 << 20;
-            options.staging_above_bytes = own.pick(&[0, 80]);
-            options.entry_part_bytes = own.pick(&[48, 256]);
-        }
-    }
-}
-
-/// In some seeds, makes gossip repairs of a few keys take the path of those that do not fit in memory.
-fn draw_spooling<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
-    let mut own = random.clone().fork().fork().fork().fork().fork();
-    if own.chance(SPOOLING_PPM) {
-        for (options, _) in &mut setup.configs {
-            options.spooled_part_bytes = Some(own.pick(&[64, 200]));
-        }
-    }
-}
-
-/// Gives each node its own memory for the values of disk keyspaces, so that the replicas of a partition differ in what they keep there.
-fn draw_residency<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &mut Random) {
-    for (options, _) in &mut setup.configs {
-        options.resident_value_bytes = Some(random.pick(&[0, 0, 0, 16, 200, 1 << 20]));
-        options.checkpoint_chunk_bytes = random.pick(&[512, 4_096, options.checkpoint_chunk_bytes]);
-    }
-}
-
-/// Gives all nodes the same short timeouts and small limits.
-fn draw_settings<C>(
-    setup: &mut Setup<ClusterProcess, C, ClusterWatch>,
-    geography: Option<&Geography>,
-    random: &mut Random,
-) {
-    let checkpoint_after_bytes = random.pick(&[4_000, 40_000]);
-    let memory_budget_bytes = random.pick(&[None, None, None, Some(16_000)]);
-    // Heartbeats are much of a seed's cost, so few seeds have as many as the defaults send.
-    let has_default_timers = random.chance(100_000);
-    for (options, _) in &mut setup.configs {
-        options.config.hold_ms = 800;
-        options.config.forward_timeout_ms = 1_000;
-        options.config.checkpoint_after_bytes = checkpoint_after_bytes;
-        options.memory_budget_bytes = memory_budget_bytes;
-        // An abandoned scan delays the end of a relocation for this long.
-        options.scan_lease_ns = stage::SCAN_LEASE_NS;
-        options.quiesce_after_ms = 100;
-        options.command_timeout_ms = COMMAND_TIMEOUT_MS;
-        if !has_default_timers {
-            options.config.heartbeat_ms = 100;
-            options.quiesce_all_above_groups = 0;
-        }
-        if let Some(geography) = geography {
-            options.location = geography.location(options.config.id).clone();
-        }
-    }
+/// Gives the nodes of a further cluster the same kind of limits as the seed's own.
+fn draw_settings<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &mut Random) {
+    settings::apply(&SMALL_LIMITS, setup, random);
 }
 
 impl Scenario for SwarmScenario {
@@ -492,50 +459,17 @@ impl Scenario for SwarmScenario {
         let theme = themes::draw(random);
         let (swarm, stage) = draw_stage(theme, random);
         let variations = stage.variations;
-        let [has_gateway, has_storage, has_repairs] =
-            [Feature::Gateways, Feature::Storage, Feature::Repairs].map(|feature| stage.has(feature));
-        let geography = stage.geography.clone();
-        let loses_disks = stage.loses_disks;
-        let is_upgrading = stage.has(Feature::Upgrade);
-        let clock_error_ms = stage.clock_error_ms;
-        let mut setup = assemble(swarm, assemble_clients(stage, theme, random));
-        if has_gateway {
-            setup.configs.iter_mut().for_each(|(options, _)| gateways::configure(options));
-            setup.disks.iter_mut().for_each(|disk| disk.admits_gateways = true);
-        }
-        if is_upgrading {
-            let version = variations.released_version;
-            setup.disks.fill_with(|| NodeDisk::released(version, Some(version)));
-            // A node with a corrupt disk stays down, and so prevents the upgrade.
-            let is_possible = !setup.swarm.faults.has(FaultKind::BitRot);
-            setup.disks.iter_mut().for_each(|disk| disk.must_upgrade = is_possible);
-        }
-        WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
-        super::draw_relocations(&mut setup, random);
-        draw_machines(&mut setup.disks, clock_error_ms, loses_disks, random);
-        draw_settings(&mut setup, geography.as_ref(), random);
-        for (options, _) in &mut setup.configs {
-            options.resident_buffer_bytes = variations.spills_buffers.then_some(0);
-        }
-        super::draw_feed_disks(&mut setup, random);
-        draw_yielding(&mut setup, random);
-        // A write in parts takes dozens of slow syncs, and its progress extends every deadline.
-        if !variations.has_slow_disks {
-            draw_staging(&mut setup, random);
-        }
-        draw_spooling(&mut setup, random);
-        setup.disks.iter_mut().for_each(|disk| disk.is_repaired = has_repairs);
-        if has_storage && !is_upgrading {
-            draw_residency(&mut setup, random);
-        }
-        let Setup { swarm, configs, disks, clients, observer } = setup;
-        let clocks = ClockWatch::new(Shared::clone(clients.director().stage()), &disks);
-        let peers = PeerWatch(Shared::clone(clients.director().stage()));
-        let resets = ResetWatch::new(Shared::clone(clients.director().stage()));
-        let cues = CueWatch::new(Shared::clone(clients.director().stage()));
-        let stops = StopWatch(Shared::clone(clients.director().stage()));
-        let observer = (observer, (clocks, ((peers, resets), (stops, cues))));
-        let mut setup = Setup { swarm, configs, disks, clients, observer };
+        let plan =
+            Plan { geography: stage.geography.clone(), settings: settings_of(&stage), ..Plan::new(swarm) };
+        let clients = assemble_clients(stage, theme, random);
+        let stage = Shared::clone(clients.director().stage());
+        let setup = plan.assemble(clients, random);
+        let clocks = ClockWatch::new(Shared::clone(&stage), &setup.disks);
+        let peers = PeerWatch(Shared::clone(&stage));
+        let resets = ResetWatch::new(Shared::clone(&stage));
+        let cues = CueWatch::new(Shared::clone(&stage));
+        let stops = StopWatch(stage);
+        let mut setup = add_observer(setup, (clocks, ((peers, resets), (stops, cues))));
         if let Some(theme) = theme {
             theme.configure(&mut setup, random);
         } else if variations.has_slow_disks || variations.ends_with_probes {

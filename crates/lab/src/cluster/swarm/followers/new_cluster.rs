@@ -125,7 +125,7 @@ impl NewCluster {
         script: impl FnOnce(&mut NewCluster) -> Result<T, Violation>,
     ) -> Result<T, Violation> {
         let mut setup = assemble(Swarm::calm(nodes), Driver::new(Terminal::default()).closing_connections());
-        draw_settings(&mut setup, None, &mut random);
+        draw_settings(&mut setup, &mut random);
         for ((options, _), disk) in setup.configs.iter_mut().zip(&mut setup.disks) {
             configure(options);
             options.memory_budget_bytes = None;

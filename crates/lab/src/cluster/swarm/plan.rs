@@ -1,0 +1,51 @@
+//! The cluster of one seed, before it is assembled.
+
+use keypact_simulator::{FaultSet, Observer, Random, Setup, Swarm};
+
+use super::settings::{self, Setting};
+use crate::cluster::keyspace::Replication;
+use crate::cluster::regions::geography::Geography;
+use crate::cluster::{ClusterProcess, ClusterWatch, DAMAGE, assemble};
+
+pub(in crate::cluster) struct Plan {
+    pub(in crate::cluster) swarm: Swarm,
+    /// The replications whose contracts hold under these faults.
+    pub(in crate::cluster) replications: Vec<Replication>,
+    pub(in crate::cluster) geography: Option<Geography>,
+    pub(in crate::cluster) settings: Vec<Setting>,
+}
+
+impl Plan {
+    pub(super) fn new(swarm: Swarm) -> Plan {
+        Plan { swarm, replications: Replication::ALL.to_vec(), geography: None, settings: Vec::new() }
+    }
+
+    /// Builds the nodes, and draws their settings.
+    pub(super) fn assemble<C>(
+        self,
+        clients: C,
+        random: &mut Random,
+    ) -> Setup<ClusterProcess, C, ClusterWatch> {
+        let mut setup = assemble(self.swarm, clients);
+        if let Some(geography) = &self.geography {
+            for (options, _) in &mut setup.configs {
+                options.location = geography.location(options.config.id).clone();
+            }
+        }
+        settings::apply(&self.settings, &mut setup, random);
+        setup
+    }
+}
+
+/// Whether the faults can destroy synced data.
+pub(super) fn loses_disks(swarm: &Swarm) -> bool {
+    swarm.faults.and(DAMAGE) != FaultSet::NONE
+}
+
+pub(super) fn add_observer<C, O: Observer<ClusterProcess>>(
+    setup: Setup<ClusterProcess, C, ClusterWatch>,
+    added: O,
+) -> Setup<ClusterProcess, C, (ClusterWatch, O)> {
+    let Setup { swarm, configs, disks, clients, observer } = setup;
+    Setup { swarm, configs, disks, clients, observer: (observer, added) }
+}
