@@ -27,7 +27,7 @@ mod removals;
 pub(crate) mod swarm;
 #[cfg(test)]
 mod tests;
-pub(crate) mod topics;
+mod topics;
 pub(crate) mod transactions;
 
 use keypact_node::{NodeConfig, NodeOptions};

@@ -37,8 +37,7 @@ use crate::cluster::caching::CachingScenario;
 use crate::cluster::feeds::FeedsScenario;
 use crate::cluster::partial_partitions::PartialPartitionsScenario;
 use crate::cluster::regions::RegionsScenario;
-use crate::cluster::swarm::SwarmScenario;
-use crate::cluster::topics::TopicsScenario;
+use crate::cluster::swarm::{SwarmScenario, presets};
 use crate::cluster::transactions::TransactionsScenario;
 use crate::sim::{Options, SimReport, run_scenario};
 
@@ -116,7 +115,7 @@ pub(crate) static ENTRIES: &[Entry] = &[
         |seeds, options| run_scenario(&TransactionsScenario, seeds, options),
     ),
     entry("topics", "whole nodes with publishers and subscribers of each order", |seeds, options| {
-        run_scenario(&TopicsScenario, seeds, options)
+        run_scenario(&presets::TOPICS, seeds, options)
     }),
     entry("caching", "whole nodes with clients whose caches must not stay stale", |seeds, options| {
         run_scenario(&CachingScenario, seeds, options)

@@ -129,3 +129,17 @@ fn damage_disk(plan: &mut Plan, random: &mut Random) {
         plan.replications.retain(|replication| *replication != Replication::Chain);
     }
 }
+
+/// The nodes and faults of a preset.
+#[derive(Debug)]
+pub(super) enum Faults {
+    Mixed(FaultMix),
+}
+
+impl Faults {
+    pub(super) fn draw(&self, random: &mut Random) -> Plan {
+        match self {
+            Faults::Mixed(mix) => mix.draw(random),
+        }
+    }
+}

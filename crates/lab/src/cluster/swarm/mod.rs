@@ -4,6 +4,8 @@
 //! every pair of features meets, sometimes undisturbed by the rest. All clients use the same few keyspaces, so that an operation hits the
 //! partitions that the workloads are using. The [`stage`] tells them what they may expect, and [`features`] counts the pairs.
 //!
+//! A seed's cluster is a [`plan`] with [`faults`] and [`settings`]. The [`presets`] are fixed choices of those, each with its own clients.
+//!
 //! To add a feature, give it a row in [`features`], write its workload or operation, and add its clients in [`assemble_clients`].
 
 mod clocks;
@@ -18,6 +20,7 @@ mod open_resets;
 mod operations;
 mod peers;
 pub(super) mod plan;
+pub(crate) mod presets;
 pub(super) mod settings;
 mod snapshot;
 mod stage;

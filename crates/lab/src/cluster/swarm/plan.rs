@@ -20,6 +20,10 @@ impl Plan {
         Plan { swarm, replications: Replication::ALL.to_vec(), geography: None, settings: Vec::new() }
     }
 
+    pub(in crate::cluster) fn loses_disks(&self) -> bool {
+        loses_disks(&self.swarm)
+    }
+
     /// Builds the nodes, and draws their settings.
     pub(super) fn assemble<C>(
         self,

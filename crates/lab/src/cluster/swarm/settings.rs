@@ -23,6 +23,8 @@ const SPOOLING_PPM: u32 = 200_000;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::cluster) enum Setting {
     CheckpointAfterBytes(&'static [usize]),
+    LogLimitBytes(&'static [u64]),
+    SegmentBytes(u64),
     /// A small budget forces checkpoints, paces writes, and leaves no space to load a snapshot beside the old data.
     MemoryBudgetBytes(&'static [Option<u64>]),
     QuiesceAfterMs(&'static [u64]),
@@ -101,6 +103,12 @@ impl Nodes<'_> {
         match setting {
             Setting::CheckpointAfterBytes(values) => {
                 self.pick_option(values, random, |options| &mut options.config.checkpoint_after_bytes);
+            }
+            Setting::LogLimitBytes(values) => {
+                self.pick_option(values, random, |options| &mut options.log_limit_bytes);
+            }
+            Setting::SegmentBytes(bytes) => {
+                self.configs.iter_mut().for_each(|(_, wal)| wal.segment_bytes = bytes)
             }
             Setting::MemoryBudgetBytes(values) => {
                 self.pick_option(values, random, |options| &mut options.memory_budget_bytes);

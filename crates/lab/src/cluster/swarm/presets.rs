@@ -1,0 +1,96 @@
+//! The scenarios that each explore one subject in every seed. Each is a row that names its faults, its clients and its settings.
+//!
+//! A preset's clients create and change their own keyspaces, so that they know each one's contract. It therefore has no
+//! [stage](super::stage), and its clients speak to the nodes without a front end.
+
+use keypact_simulator::{
+    Clients, FaultKind, FaultSet, Judged, Observer, Random, SECOND_NS, Scenario, Setup, Violation, World,
+};
+
+use super::faults::{FaultMix, Faults, Profile};
+use super::plan::{Plan, add_observer};
+use super::settings::Setting;
+use crate::clients::{Driver, judged};
+use crate::cluster::topics::{self, TopicWorkload};
+use crate::cluster::{ClusterProcess, ClusterWatch, DAMAGE};
+
+pub(in crate::cluster) type PresetWorld<C, O> = World<ClusterProcess, C, (ClusterWatch, O)>;
+type FinalCheck<C, O> = fn(&PresetWorld<C, O>) -> Result<(), Violation>;
+
+/// `O` is the observer that it has besides [`ClusterWatch`].
+pub(crate) struct Preset<C, O = ()> {
+    name: &'static str,
+    faults: Faults,
+    /// Draws the clients, which may add to the plan what they need.
+    clients: fn(&mut Plan, &mut Random) -> (C, O),
+    settings: &'static [Setting],
+    /// A check that needs more than the clients and the observer have seen.
+    final_check: Option<FinalCheck<C, O>>,
+    /// The coverage counters that its seeds must reach.
+    counters: &'static [&'static str],
+}
+
+impl<C: Clients<ClusterProcess>, O: Observer<ClusterProcess>> Scenario for Preset<C, O> {
+    type Process = ClusterProcess;
+    type Clients = C;
+    type Observer = (ClusterWatch, O);
+
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn setup(&self, random: &mut Random) -> Setup<ClusterProcess, C, Self::Observer> {
+        let mut plan = self.faults.draw(random);
+        plan.settings.extend(self.settings);
+        let (clients, observer) = (self.clients)(&mut plan, random);
+        add_observer(plan.assemble(clients, random), observer)
+    }
+
+    /// The clients have judged their histories by now.
+    fn judge(&self, world: &PresetWorld<C, O>) -> Result<Judged, Violation> {
+        if let Some(check) = self.final_check {
+            check(world)?;
+        }
+        Ok(judged(world.counters()))
+    }
+
+    fn sometimes(&self) -> &'static [&'static str] {
+        self.counters
+    }
+}
+
+/// The faults for clients that take pushes. TCP loses none from the middle of a connection.
+const WITHOUT_LOST_PUSHES: FaultSet =
+    FaultSet::ALL.without(DAMAGE).without(FaultSet::of(&[FaultKind::ClientLoss]));
+const CUTS_AND_CRASHES: FaultSet =
+    FaultSet::of(&[FaultKind::Partition, FaultKind::Partial, FaultKind::OneWay, FaultKind::Crash]);
+const LOST_DISK_AND_CRASHES: FaultSet =
+    FaultSet::of(&[FaultKind::DiskLost, FaultKind::Partition, FaultKind::Crash]);
+
+pub(crate) static TOPICS: Preset<Driver<TopicWorkload>> = Preset {
+    name: "topics",
+    faults: Faults::Mixed(FaultMix {
+        nodes: &[3, 3, 4, 5],
+        kinds: WITHOUT_LOST_PUSHES,
+        safety_ns: (5 * SECOND_NS, 9 * SECOND_NS),
+        fault_max_ns: 3 * SECOND_NS,
+        profiles: &[
+            (Profile::OneAtATime { kinds: CUTS_AND_CRASHES, gap_ns: SECOND_NS }, 3),
+            (Profile::OneAtATime { kinds: LOST_DISK_AND_CRASHES, gap_ns: SECOND_NS }, 1),
+            (Profile::Random, 4),
+        ],
+    }),
+    clients: topics::draw_clients,
+    settings: &[Setting::Workers, Setting::CheckpointAfterBytes(&[4_000]), Setting::ShortTimeouts],
+    final_check: None,
+    counters: &[
+        "job-completed",
+        topics::RECEIVED[0],
+        topics::RECEIVED[1],
+        topics::RECEIVED[2],
+        topics::DISCONNECTED[0],
+        topics::DISCONNECTED[1],
+        topics::DISCONNECTED[2],
+        "uncertain-received",
+    ],
+};
