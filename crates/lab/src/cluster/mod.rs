@@ -11,7 +11,7 @@
 //! As a control, asynchronous histories also go to the linearizability check, which must reject some of them.
 
 mod admin;
-pub(crate) mod caching;
+mod caching;
 mod changes;
 mod clients;
 mod contract;

@@ -33,7 +33,6 @@ mod two_phase_commit;
 use std::ops::Range;
 
 use crate::cluster::ClusterScenario;
-use crate::cluster::caching::CachingScenario;
 use crate::cluster::feeds::FeedsScenario;
 use crate::cluster::partial_partitions::PartialPartitionsScenario;
 use crate::cluster::regions::RegionsScenario;
@@ -118,7 +117,7 @@ pub(crate) static ENTRIES: &[Entry] = &[
         run_scenario(&presets::TOPICS, seeds, options)
     }),
     entry("caching", "whole nodes with clients whose caches must not stay stale", |seeds, options| {
-        run_scenario(&CachingScenario, seeds, options)
+        run_scenario(&presets::CACHING, seeds, options)
     }),
     entry("feeds", "whole nodes with readers that build mirrors from change feeds", |seeds, options| {
         run_scenario(&FeedsScenario, seeds, options)

@@ -46,6 +46,8 @@ pub(super) struct FaultMix {
 pub(super) enum Profile {
     /// A random subset of the mix's kinds.
     Random,
+    /// No fault at all.
+    Calm,
     /// Faults that do not overlap, and may last long enough for a failover.
     OneAtATime { kinds: FaultSet, gap_ns: u64 },
     /// One disk is lost or corrupted.
@@ -71,6 +73,7 @@ impl FaultMix {
         let swarm = &mut plan.swarm;
         match self.draw_profile(random) {
             Profile::Random => {}
+            Profile::Calm => *swarm = without_faults(swarm),
             Profile::OneAtATime { kinds, gap_ns } => {
                 let may_damage_several =
                     kinds.and(DAMAGE) != FaultSet::NONE && swarm.nodes > DAMAGED_NODES_MAX;

@@ -7,10 +7,11 @@ use keypact_simulator::{
     Clients, FaultKind, FaultSet, Judged, Observer, Random, SECOND_NS, Scenario, Setup, Violation, World,
 };
 
-use super::faults::{FaultMix, Faults, Profile};
+use super::faults::{FaultMix, Faults, OUTAGES, Profile};
 use super::plan::{Plan, add_observer};
 use super::settings::Setting;
 use crate::clients::{Driver, judged};
+use crate::cluster::caching::{self, CachingWorkload};
 use crate::cluster::topics::{self, TopicWorkload};
 use crate::cluster::{ClusterProcess, ClusterWatch, DAMAGE};
 
@@ -92,5 +93,41 @@ pub(crate) static TOPICS: Preset<Driver<TopicWorkload>> = Preset {
         topics::DISCONNECTED[1],
         topics::DISCONNECTED[2],
         "uncertain-received",
+    ],
+};
+
+pub(crate) static CACHING: Preset<Driver<CachingWorkload>> = Preset {
+    name: "caching",
+    faults: Faults::Mixed(FaultMix {
+        nodes: &[3, 4, 4, 5],
+        kinds: WITHOUT_LOST_PUSHES,
+        safety_ns: (5 * SECOND_NS, 9 * SECOND_NS),
+        fault_max_ns: 4 * SECOND_NS,
+        profiles: &[
+            // Faults invalidate whole caches, which hides a single missed key.
+            (Profile::Calm, 1),
+            (Profile::OneAtATime { kinds: OUTAGES, gap_ns: SECOND_NS }, 1),
+            (Profile::Random, 1),
+        ],
+    }),
+    clients: caching::draw_clients,
+    settings: &[
+        Setting::Workers,
+        Setting::Relocations,
+        Setting::QuiesceAllAboveGroups(&[0, usize::MAX]),
+        Setting::TwoRegions,
+        Setting::CheckpointAfterBytes(&[4_000]),
+        Setting::ShortTimeouts,
+    ],
+    final_check: None,
+    counters: &[
+        "key-invalidated",
+        "cache-flushed",
+        "invalidation-held",
+        "cached-value-confirmed",
+        "key-evicted",
+        "field-expired",
+        "job-completed",
+        "switch-for-alter",
     ],
 };

@@ -28,6 +28,7 @@ pub(in crate::cluster) enum Setting {
     /// A small budget forces checkpoints, paces writes, and leaves no space to load a snapshot beside the old data.
     MemoryBudgetBytes(&'static [Option<u64>]),
     QuiesceAfterMs(&'static [u64]),
+    QuiesceAllAboveGroups(&'static [usize]),
     CommandTimeoutMs(u64),
     /// Nodes soon give up on a command that they hold or have forwarded.
     ShortTimeouts,
@@ -44,6 +45,8 @@ pub(in crate::cluster) enum Setting {
     Relocations,
     /// The last node is a gateway.
     Gateway,
+    /// Five nodes are in two regions. A node without a replica then sends stale reads to its neighbor, which need not lead.
+    TwoRegions,
     /// All nodes begin with the release that has this cluster version.
     OldRelease(u32),
     /// One node's clock is ahead by this much.
@@ -116,6 +119,9 @@ impl Nodes<'_> {
             Setting::QuiesceAfterMs(values) => {
                 self.pick_option(values, random, |options| &mut options.quiesce_after_ms);
             }
+            Setting::QuiesceAllAboveGroups(values) => {
+                self.pick_option(values, random, |options| &mut options.quiesce_all_above_groups);
+            }
             Setting::CommandTimeoutMs(ms) => self.configure(|options| options.command_timeout_ms = ms),
             Setting::ShortTimeouts => self.shorten_timeouts(),
             Setting::ShortScanLease => self.configure(|options| options.scan_lease_ns = SCAN_LEASE_NS),
@@ -125,6 +131,7 @@ impl Nodes<'_> {
             Setting::Workers => WorkerModel::draw(self.swarm, random).install(self.disks),
             Setting::Relocations => self.draw_relocations(random),
             Setting::Gateway => self.add_gateway(),
+            Setting::TwoRegions => self.place_in_two_regions(),
             Setting::OldRelease(version) => self.install_release(version),
             Setting::ClockErrorMs(error_ms) => self.pick_disk(random).clock_error_ms = error_ms,
             Setting::FullDisk { ppm } => self.draw_full_disk(ppm, random),
@@ -193,6 +200,16 @@ impl Nodes<'_> {
     fn add_gateway(&mut self) {
         self.configure(gateways::configure);
         self.equip(|disk| disk.admits_gateways = true);
+    }
+
+    fn place_in_two_regions(&mut self) {
+        if self.swarm.nodes != 5 {
+            return;
+        }
+        self.configure(|options| {
+            let region = if options.config.id.0 <= 3 { "us" } else { "eu" };
+            options.location = options.location.clone().with_region(region);
+        });
     }
 
     fn install_release(&mut self, version: u32) {
