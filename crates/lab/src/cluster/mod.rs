@@ -19,7 +19,7 @@ pub(crate) mod feeds;
 mod history;
 mod judge;
 mod keyspace;
-pub(crate) mod partial_partitions;
+mod partial_partitions;
 mod process;
 pub(crate) mod regions;
 mod relocations;

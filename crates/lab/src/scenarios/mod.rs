@@ -34,7 +34,6 @@ use std::ops::Range;
 
 use crate::cluster::ClusterScenario;
 use crate::cluster::feeds::FeedsScenario;
-use crate::cluster::partial_partitions::PartialPartitionsScenario;
 use crate::cluster::regions::RegionsScenario;
 use crate::cluster::swarm::{SwarmScenario, presets};
 use crate::cluster::transactions::TransactionsScenario;
@@ -125,7 +124,7 @@ pub(crate) static ENTRIES: &[Entry] = &[
     entry(
         "partial-partitions",
         "whole nodes that must keep serving while links stay cut in one or both directions",
-        |seeds, options| run_scenario(&PartialPartitionsScenario, seeds, options),
+        |seeds, options| run_scenario(&presets::PARTIAL_PARTITIONS, seeds, options),
     ),
     entry(
         "regions",

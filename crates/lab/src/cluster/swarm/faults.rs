@@ -1,6 +1,8 @@
 //! The random faults of `swarm` and its presets.
 
-use keypact_simulator::{FaultKind, FaultSet, Limits, Random, SECOND_NS, Swarm};
+use keypact_simulator::{
+    FaultKind, FaultSet, Limits, MICROSECOND_NS, MILLISECOND_NS, Random, SECOND_NS, Swarm,
+};
 
 use super::plan::Plan;
 use crate::cluster::DAMAGE;
@@ -137,12 +139,28 @@ fn damage_disk(plan: &mut Plan, random: &mut Random) {
 #[derive(Debug)]
 pub(super) enum Faults {
     Mixed(FaultMix),
+    /// The simulator injects none, because the clients cut the links themselves.
+    CutLinks,
 }
 
 impl Faults {
     pub(super) fn draw(&self, random: &mut Random) -> Plan {
         match self {
             Faults::Mixed(mix) => mix.draw(random),
+            Faults::CutLinks => draw_network(random),
         }
     }
+}
+
+/// Draws only the nodes and delays. The simulator's fault phase has no length.
+fn draw_network(random: &mut Random) -> Plan {
+    Plan::new(Swarm {
+        safety_ns: 0,
+        liveness_ns: 60 * SECOND_NS,
+        delay_spread_ns: random.pick(&[100, 2_000]) * MICROSECOND_NS,
+        outlives_cut: random.chance(500_000),
+        wire: random.chance(250_000),
+        sync_ns: random.pick(&[200 * MICROSECOND_NS, 2 * MILLISECOND_NS]),
+        ..Swarm::calm(random.pick(&[3, 3, 4, 5, 5]))
+    })
 }

@@ -12,6 +12,7 @@ use super::plan::{Plan, add_observer};
 use super::settings::Setting;
 use crate::clients::{Driver, judged};
 use crate::cluster::caching::{self, CachingWorkload};
+use crate::cluster::partial_partitions::{self, ProgressWorkload};
 use crate::cluster::topics::{self, TopicWorkload};
 use crate::cluster::{ClusterProcess, ClusterWatch, DAMAGE};
 
@@ -129,5 +130,22 @@ pub(crate) static CACHING: Preset<Driver<CachingWorkload>> = Preset {
         "field-expired",
         "job-completed",
         "switch-for-alter",
+    ],
+};
+
+pub(crate) static PARTIAL_PARTITIONS: Preset<Driver<ProgressWorkload>> = Preset {
+    name: "partial-partitions",
+    faults: Faults::CutLinks,
+    clients: partial_partitions::draw_clients,
+    settings: &[Setting::QuiesceAllAboveGroups(&[0, usize::MAX]), Setting::Workers],
+    final_check: None,
+    counters: &[
+        "one-way-link",
+        "one-relay",
+        "several-relays",
+        "node-left-out",
+        "cut-while-idle",
+        "relayed",
+        "job-completed",
     ],
 };
