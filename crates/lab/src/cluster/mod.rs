@@ -28,7 +28,7 @@ pub(crate) mod swarm;
 #[cfg(test)]
 mod tests;
 mod topics;
-pub(crate) mod transactions;
+mod transactions;
 
 use keypact_node::{NodeConfig, NodeOptions};
 use keypact_protocol::NodeId;

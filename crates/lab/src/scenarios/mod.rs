@@ -36,7 +36,6 @@ use crate::cluster::ClusterScenario;
 use crate::cluster::feeds::FeedsScenario;
 use crate::cluster::regions::RegionsScenario;
 use crate::cluster::swarm::{SwarmScenario, presets};
-use crate::cluster::transactions::TransactionsScenario;
 use crate::sim::{Options, SimReport, run_scenario};
 
 pub use beyond::BeyondScenario;
@@ -110,7 +109,7 @@ pub(crate) static ENTRIES: &[Entry] = &[
     entry(
         "transactions",
         "whole nodes with list-append and bank transactions across partitions",
-        |seeds, options| run_scenario(&TransactionsScenario, seeds, options),
+        |seeds, options| run_scenario(&presets::TRANSACTIONS, seeds, options),
     ),
     entry("topics", "whole nodes with publishers and subscribers of each order", |seeds, options| {
         run_scenario(&presets::TOPICS, seeds, options)

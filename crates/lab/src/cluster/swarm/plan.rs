@@ -3,6 +3,7 @@
 use keypact_simulator::{FaultSet, Observer, Random, Setup, Swarm};
 
 use super::settings::{self, Setting};
+use crate::cluster::admin::Admin;
 use crate::cluster::keyspace::Replication;
 use crate::cluster::regions::geography::Geography;
 use crate::cluster::{ClusterProcess, ClusterWatch, DAMAGE, assemble};
@@ -22,6 +23,25 @@ impl Plan {
 
     pub(in crate::cluster) fn loses_disks(&self) -> bool {
         loses_disks(&self.swarm)
+    }
+
+    /// An administrator who relocates no keys, and uses only the replications that survive the faults.
+    pub(in crate::cluster) fn admin(&self) -> Admin {
+        Admin {
+            nodes: self.swarm.nodes as u64,
+            geography: self.geography.clone(),
+            replications: self.replications.clone(),
+            loses_disks: self.loses_disks(),
+            ..Admin::default()
+        }
+    }
+
+    /// Leaves only linearizable replications, which transactions across partitions need.
+    pub(in crate::cluster) fn require_linearizable(&mut self) {
+        self.replications.retain(|replication| replication.is_linearizable());
+        if self.replications.is_empty() {
+            self.replications = Replication::LINEARIZABLE.to_vec();
+        }
     }
 
     /// Builds the nodes, and draws their settings.

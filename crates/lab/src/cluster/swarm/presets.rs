@@ -7,13 +7,14 @@ use keypact_simulator::{
     Clients, FaultKind, FaultSet, Judged, Observer, Random, SECOND_NS, Scenario, Setup, Violation, World,
 };
 
-use super::faults::{FaultMix, Faults, OUTAGES, Profile};
+use super::faults::{BROAD, FaultMix, Faults, OUTAGES, Profile};
 use super::plan::{Plan, add_observer};
 use super::settings::Setting;
 use crate::clients::{Driver, judged};
 use crate::cluster::caching::{self, CachingWorkload};
 use crate::cluster::partial_partitions::{self, ProgressWorkload};
 use crate::cluster::topics::{self, TopicWorkload};
+use crate::cluster::transactions::{self, TransactionWorkload};
 use crate::cluster::{ClusterProcess, ClusterWatch, DAMAGE};
 
 pub(in crate::cluster) type PresetWorld<C, O> = World<ClusterProcess, C, (ClusterWatch, O)>;
@@ -68,6 +69,51 @@ const CUTS_AND_CRASHES: FaultSet =
     FaultSet::of(&[FaultKind::Partition, FaultKind::Partial, FaultKind::OneWay, FaultKind::Crash]);
 const LOST_DISK_AND_CRASHES: FaultSet =
     FaultSet::of(&[FaultKind::DiskLost, FaultKind::Partition, FaultKind::Crash]);
+
+pub(crate) static TRANSACTIONS: Preset<Driver<TransactionWorkload>> = Preset {
+    name: "transactions",
+    faults: Faults::Mixed(BROAD),
+    clients: transactions::draw_clients,
+    settings: &[
+        Setting::CheckpointAfterBytes(&[4_000, 40_000]),
+        Setting::QuiesceAfterMs(&[100, 1_000]),
+        Setting::MemoryBudgetBytes(&[None, None, Some(4_000), Some(16_000)]),
+        Setting::RollingUpgrade,
+        Setting::Workers,
+        Setting::Relocations,
+        Setting::ShortTimeouts,
+        Setting::CommandTimeoutMs(4_000),
+    ],
+    final_check: None,
+    counters: &[
+        "job-completed",
+        "crash-during-job",
+        "leader-change-during-job",
+        "list-committed",
+        "transfer-committed",
+        "watch-committed",
+        "watch-aborted",
+        "total-checked",
+        "token-repeated",
+        "token-resolved-doubt",
+        "listed-in-doubt",
+        "keyspace-dropped",
+        "move-accepted",
+        "split",
+        "switch-for-alter",
+        "switch-for-split",
+        "switch-for-merge",
+        "switch-for-adopt",
+        "switch-for-keep",
+        "change-cancelled",
+        "fence-lifted",
+        "copy-restarted",
+        "crash-during-fence",
+        "manual-failover",
+        "snapshot-installed",
+        "lost-disk-rebuilt",
+    ],
+};
 
 pub(crate) static TOPICS: Preset<Driver<TopicWorkload>> = Preset {
     name: "topics",

@@ -41,6 +41,8 @@ pub(in crate::cluster) enum Setting {
     },
     /// Draws which commands become jobs, and how long those take.
     Workers,
+    /// Every command becomes a slow job. This must follow [`Setting::Workers`].
+    SlowJobs,
     /// Draws how fast relocations copy, and which faults aim at them.
     Relocations,
     /// The last node is a gateway.
@@ -49,6 +51,8 @@ pub(in crate::cluster) enum Setting {
     TwoRegions,
     /// All nodes begin with the release that has this cluster version.
     OldRelease(u32),
+    /// One seed in four is in a rolling upgrade from a version between 2 and 5, which ends when its first node restarts.
+    RollingUpgrade,
     /// One node's clock is ahead by this much.
     ClockErrorMs(i64),
     /// In this share of the seeds, one disk is full for a while.
@@ -129,10 +133,12 @@ impl Nodes<'_> {
                 self.draw_heartbeats(default_ppm, quiesce_after_ms, random);
             }
             Setting::Workers => WorkerModel::draw(self.swarm, random).install(self.disks),
+            Setting::SlowJobs => self.equip(|disk| disk.workers = disk.workers.with_slow_jobs()),
             Setting::Relocations => self.draw_relocations(random),
             Setting::Gateway => self.add_gateway(),
             Setting::TwoRegions => self.place_in_two_regions(),
             Setting::OldRelease(version) => self.install_release(version),
+            Setting::RollingUpgrade => self.draw_rolling_upgrade(random),
             Setting::ClockErrorMs(error_ms) => self.pick_disk(random).clock_error_ms = error_ms,
             Setting::FullDisk { ppm } => self.draw_full_disk(ppm, random),
             Setting::FrontEnds => self.add_front_ends(),
@@ -217,6 +223,20 @@ impl Nodes<'_> {
         // A node with a corrupt disk stays down, and so prevents the upgrade.
         let can_upgrade = !self.swarm.faults.has(FaultKind::BitRot);
         self.equip(|disk| disk.must_upgrade = can_upgrade);
+    }
+
+    /// It replaces the disks, so it must precede the settings that change them.
+    fn draw_rolling_upgrade(&mut self, random: &mut Random) {
+        if !random.chance(250_000) {
+            return;
+        }
+        let mut side = side_generator(random, 1);
+        let older = side.pick(&[3, 4]);
+        let recent = side.pick(&[older, older, 5]);
+        let version = random.pick(&[2, 2, recent]);
+        for (at, disk) in self.disks.iter_mut().enumerate() {
+            *disk = NodeDisk::released(version, (at == 0).then_some(version));
+        }
     }
 
     fn draw_full_disk(&mut self, ppm: u32, random: &mut Random) {
