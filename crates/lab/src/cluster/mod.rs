@@ -15,7 +15,7 @@ mod caching;
 mod changes;
 mod clients;
 mod contract;
-pub(crate) mod feeds;
+mod feeds;
 mod history;
 mod judge;
 mod keyspace;
@@ -125,15 +125,6 @@ fn draw_relocations<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, rando
     let faults = AimedFaults::draw(&setup.swarm, random);
     setup.configs.iter_mut().for_each(|(options, _)| pace.configure(options));
     setup.disks.iter_mut().for_each(|disk| disk.aimed_faults = faults);
-}
-
-/// Gives the nodes disk space for the changes of named readers. In half of the seeds, some have too little or none, and so depend on the
-/// others. It leaves the generator as it is, so that the seeds without small feeds do not depend on it.
-fn draw_feed_disks<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
-    let mut own = random.clone().fork().fork();
-    let sizes: &[u64] =
-        if own.chance(500_000) { &[1 << 30] } else { &[0, 1, 1, 200 << 10, 1 << 30, 1 << 30, 1 << 30] };
-    setup.configs.iter_mut().for_each(|(options, _)| options.feed_disk_bytes = own.pick(sizes));
 }
 
 /// The share of the administrator's requests that relocate keys. With none, groups live long enough for long histories.

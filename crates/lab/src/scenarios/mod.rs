@@ -33,7 +33,6 @@ mod two_phase_commit;
 use std::ops::Range;
 
 use crate::cluster::ClusterScenario;
-use crate::cluster::feeds::FeedsScenario;
 use crate::cluster::regions::RegionsScenario;
 use crate::cluster::swarm::{SwarmScenario, presets};
 use crate::sim::{Options, SimReport, run_scenario};
@@ -118,7 +117,7 @@ pub(crate) static ENTRIES: &[Entry] = &[
         run_scenario(&presets::CACHING, seeds, options)
     }),
     entry("feeds", "whole nodes with readers that build mirrors from change feeds", |seeds, options| {
-        run_scenario(&FeedsScenario, seeds, options)
+        run_scenario(&presets::FEEDS, seeds, options)
     }),
     entry(
         "partial-partitions",

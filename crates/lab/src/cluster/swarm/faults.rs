@@ -139,6 +139,10 @@ fn damage_disk(plan: &mut Plan, random: &mut Random) {
 #[derive(Debug)]
 pub(super) enum Faults {
     Mixed(FaultMix),
+    /// [`BROAD`] in a smaller and shorter run. This share of the seeds is calm.
+    Short {
+        calm_ppm: u32,
+    },
     /// The simulator injects none, because the clients cut the links themselves.
     CutLinks,
 }
@@ -147,9 +151,27 @@ impl Faults {
     pub(super) fn draw(&self, random: &mut Random) -> Plan {
         match self {
             Faults::Mixed(mix) => mix.draw(random),
+            Faults::Short { calm_ppm } => draw_short(*calm_ppm, random),
             Faults::CutLinks => draw_network(random),
         }
     }
+}
+
+fn draw_short(calm_ppm: u32, random: &mut Random) -> Plan {
+    let is_calm = random.chance(calm_ppm);
+    let mut plan = Plan { is_calm, ..BROAD.draw(random) };
+    let swarm = &mut plan.swarm;
+    swarm.nodes = swarm.nodes.min(random.pick(&[3, 4, 5]));
+    if is_calm {
+        *swarm = Swarm { safety_ns: 3 * SECOND_NS, ..without_faults(swarm) };
+    } else {
+        // Clients need several partitions at once, and a short run must leave them time for that.
+        swarm.fault_gap_ns = swarm.fault_gap_ns.max(SECOND_NS / 2);
+        swarm.loss_ppm = swarm.loss_ppm.min(20_000);
+        // Under faults, creating the keyspaces takes a few seconds.
+        swarm.safety_ns = random.between(6, 8) * SECOND_NS;
+    }
+    plan
 }
 
 /// Draws only the nodes and delays. The simulator's fault phase has no length.

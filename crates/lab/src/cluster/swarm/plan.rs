@@ -13,12 +13,20 @@ pub(in crate::cluster) struct Plan {
     /// The replications whose contracts hold under these faults.
     pub(in crate::cluster) replications: Vec<Replication>,
     pub(in crate::cluster) geography: Option<Geography>,
+    /// Whether the seed was chosen to have no random faults.
+    pub(in crate::cluster) is_calm: bool,
     pub(in crate::cluster) settings: Vec<Setting>,
 }
 
 impl Plan {
     pub(super) fn new(swarm: Swarm) -> Plan {
-        Plan { swarm, replications: Replication::ALL.to_vec(), geography: None, settings: Vec::new() }
+        Plan {
+            swarm,
+            replications: Replication::ALL.to_vec(),
+            geography: None,
+            is_calm: false,
+            settings: Vec::new(),
+        }
     }
 
     pub(in crate::cluster) fn loses_disks(&self) -> bool {

@@ -12,6 +12,7 @@ use super::plan::{Plan, add_observer};
 use super::settings::Setting;
 use crate::clients::{Driver, judged};
 use crate::cluster::caching::{self, CachingWorkload};
+use crate::cluster::feeds::{self, FeedWorkload, SwitchWatch};
 use crate::cluster::partial_partitions::{self, ProgressWorkload};
 use crate::cluster::topics::{self, TopicWorkload};
 use crate::cluster::transactions::{self, TransactionWorkload};
@@ -176,6 +177,51 @@ pub(crate) static CACHING: Preset<Driver<CachingWorkload>> = Preset {
         "field-expired",
         "job-completed",
         "switch-for-alter",
+    ],
+};
+
+pub(crate) static FEEDS: Preset<Driver<FeedWorkload>, SwitchWatch> = Preset {
+    name: "feeds",
+    faults: Faults::Short { calm_ppm: 125_000 },
+    clients: feeds::draw_clients,
+    settings: &[
+        Setting::WorkersUnderFaults,
+        Setting::Relocations,
+        Setting::CheckpointAfterBytes(&[4_000, 40_000]),
+        Setting::MemoryBudgetBytes(&[None, None, Some(16_000)]),
+        Setting::QuiesceAfterMs(&[100]),
+        Setting::FewHeartbeats { default_ppm: 150_000, quiesce_after_ms: 100 },
+        Setting::ShortTimeouts,
+        Setting::ShortScanLease,
+        Setting::CommandTimeoutMs(4_000),
+        Setting::FeedDisks,
+    ],
+    final_check: Some(feeds::check_times),
+    counters: &[
+        "mirror-compared",
+        "total-checked",
+        "completeness-checked",
+        "zero-lag-checked",
+        "dependency-checked",
+        "cross-partition-delivered",
+        "expiry-delivered",
+        "field-expiry-delivered",
+        "eviction-delivered",
+        "flush-delivered",
+        "pending-entry-delivered",
+        "blocked-pop-served",
+        "cursor-reused",
+        "cursor-across-split",
+        "cursor-across-merge",
+        "cursor-across-finished-alter",
+        "gap-behind-retention",
+        "feed-bytes-read-from-disk",
+        "gap-after-restart",
+        "loss-reported",
+        "scan-during-writes",
+        "move-accepted",
+        "snapshot-installed",
+        "job-completed",
     ],
 };
 

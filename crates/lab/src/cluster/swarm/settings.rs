@@ -1,7 +1,7 @@
 //! The options and machines of a seed's nodes. Most settings make a state common that a few small keys would never reach.
 
 use keypact_node::NodeOptions;
-use keypact_simulator::{FaultKind, MILLISECOND_NS, Random, SECOND_NS, Setup, Swarm};
+use keypact_simulator::{FaultKind, FaultSet, MILLISECOND_NS, Random, SECOND_NS, Setup, Swarm};
 use keypact_storage::WalOptions;
 
 use super::gateways;
@@ -41,6 +41,8 @@ pub(in crate::cluster) enum Setting {
     },
     /// Draws which commands become jobs, and how long those take.
     Workers,
+    /// The same, except in a seed without faults, because a stalled job is one.
+    WorkersUnderFaults,
     /// Every command becomes a slow job. This must follow [`Setting::Workers`].
     SlowJobs,
     /// Draws how fast relocations copy, and which faults aim at them.
@@ -55,6 +57,10 @@ pub(in crate::cluster) enum Setting {
     RollingUpgrade,
     /// One node's clock is ahead by this much.
     ClockErrorMs(i64),
+    /// In this share of the seeds, all clocks are set back together, so that the partitions rebase their times.
+    ClocksSetBack {
+        ppm: u32,
+    },
     /// In this share of the seeds, one disk is full for a while.
     FullDisk {
         ppm: u32,
@@ -132,7 +138,10 @@ impl Nodes<'_> {
             Setting::FewHeartbeats { default_ppm, quiesce_after_ms } => {
                 self.draw_heartbeats(default_ppm, quiesce_after_ms, random);
             }
-            Setting::Workers => WorkerModel::draw(self.swarm, random).install(self.disks),
+            Setting::WorkersUnderFaults if self.swarm.faults == FaultSet::NONE => {}
+            Setting::Workers | Setting::WorkersUnderFaults => {
+                WorkerModel::draw(self.swarm, random).install(self.disks)
+            }
             Setting::SlowJobs => self.equip(|disk| disk.workers = disk.workers.with_slow_jobs()),
             Setting::Relocations => self.draw_relocations(random),
             Setting::Gateway => self.add_gateway(),
@@ -140,6 +149,7 @@ impl Nodes<'_> {
             Setting::OldRelease(version) => self.install_release(version),
             Setting::RollingUpgrade => self.draw_rolling_upgrade(random),
             Setting::ClockErrorMs(error_ms) => self.pick_disk(random).clock_error_ms = error_ms,
+            Setting::ClocksSetBack { ppm } => self.draw_clocks_set_back(ppm, random),
             Setting::FullDisk { ppm } => self.draw_full_disk(ppm, random),
             Setting::FrontEnds => self.add_front_ends(),
             Setting::Repairs => self.equip(|disk| disk.is_repaired = true),
@@ -237,6 +247,17 @@ impl Nodes<'_> {
         for (at, disk) in self.disks.iter_mut().enumerate() {
             *disk = NodeDisk::released(version, (at == 0).then_some(version));
         }
+    }
+
+    fn draw_clocks_set_back(&mut self, ppm: u32, random: &mut Random) {
+        if !random.chance(ppm) {
+            return;
+        }
+        let lasts_ms = random.between(4_000, 6_000);
+        self.equip(|disk| {
+            disk.clock_error_ms = 60_000;
+            disk.clock_error_lasts_ms = lasts_ms;
+        });
     }
 
     fn draw_full_disk(&mut self, ppm: u32, random: &mut Random) {
