@@ -21,7 +21,7 @@ mod judge;
 mod keyspace;
 mod partial_partitions;
 mod process;
-pub(crate) mod regions;
+mod regions;
 mod relocations;
 mod removals;
 pub(crate) mod swarm;

@@ -33,7 +33,6 @@ mod two_phase_commit;
 use std::ops::Range;
 
 use crate::cluster::ClusterScenario;
-use crate::cluster::regions::RegionsScenario;
 use crate::cluster::swarm::{SwarmScenario, presets};
 use crate::sim::{Options, SimReport, run_scenario};
 
@@ -127,7 +126,7 @@ pub(crate) static ENTRIES: &[Entry] = &[
     entry(
         "regions",
         "whole nodes at long distances, with readers, lost regions and absent edge nodes",
-        |seeds, options| run_scenario(&RegionsScenario, seeds, options),
+        |seeds, options| run_scenario(&presets::REGIONS, seeds, options),
     ),
     entry(
         "swarm",

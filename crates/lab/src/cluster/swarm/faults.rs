@@ -7,6 +7,7 @@ use keypact_simulator::{
 use super::plan::Plan;
 use crate::cluster::DAMAGE;
 use crate::cluster::keyspace::Replication;
+use crate::cluster::regions::geography::Geography;
 
 /// With at most this many nodes, the simulator damages only one disk.
 const DAMAGED_NODES_MAX: usize = 4;
@@ -145,6 +146,10 @@ pub(super) enum Faults {
     },
     /// The simulator injects none, because the clients cut the links themselves.
     CutLinks,
+    /// The nodes are in several regions, whose outages the clients schedule. This share of the seeds has no other fault.
+    RegionalOutages {
+        calm_ppm: u32,
+    },
 }
 
 impl Faults {
@@ -153,6 +158,7 @@ impl Faults {
             Faults::Mixed(mix) => mix.draw(random),
             Faults::Short { calm_ppm } => draw_short(*calm_ppm, random),
             Faults::CutLinks => draw_network(random),
+            Faults::RegionalOutages { calm_ppm } => draw_regions(*calm_ppm, random),
         }
     }
 }
@@ -185,4 +191,12 @@ fn draw_network(random: &mut Random) -> Plan {
         sync_ns: random.pick(&[200 * MICROSECOND_NS, 2 * MILLISECOND_NS]),
         ..Swarm::calm(random.pick(&[3, 3, 4, 5, 5]))
     })
+}
+
+fn draw_regions(calm_ppm: u32, random: &mut Random) -> Plan {
+    let geography = Geography::draw(random);
+    let is_calm = random.chance(calm_ppm);
+    let liveness_ns = geography.stretch(40 * SECOND_NS, 400);
+    let swarm = Swarm { safety_ns: 0, liveness_ns, ..Swarm::calm(geography.nodes().count()) };
+    Plan { geography: Some(geography), is_calm, ..Plan::new(swarm) }
 }

@@ -13,7 +13,9 @@ use super::settings::Setting;
 use crate::clients::{Driver, judged};
 use crate::cluster::caching::{self, CachingWorkload};
 use crate::cluster::feeds::{self, FeedWorkload, SwitchWatch};
+use crate::cluster::keyspace::Replication;
 use crate::cluster::partial_partitions::{self, ProgressWorkload};
+use crate::cluster::regions::{self, PlacementWatch, RegionClients};
 use crate::cluster::topics::{self, TopicWorkload};
 use crate::cluster::transactions::{self, TransactionWorkload};
 use crate::cluster::{ClusterProcess, ClusterWatch, DAMAGE};
@@ -238,6 +240,45 @@ pub(crate) static PARTIAL_PARTITIONS: Preset<Driver<ProgressWorkload>> = Preset 
         "node-left-out",
         "cut-while-idle",
         "relayed",
+        "job-completed",
+    ],
+};
+
+pub(crate) static REGIONS: Preset<RegionClients, PlacementWatch> = Preset {
+    name: "regions",
+    faults: Faults::RegionalOutages { calm_ppm: 300_000 },
+    clients: regions::draw_clients,
+    settings: &[
+        Setting::Workers,
+        Setting::Relocations,
+        Setting::CheckpointAfterBytes(&[2_000, 20_000]),
+        Setting::MemoryBudgetBytes(&[None, None, Some(16_000)]),
+        Setting::FewHeartbeats { default_ppm: 150_000, quiesce_after_ms: 200 },
+    ],
+    final_check: None,
+    counters: &[
+        Replication::Raft.counter(),
+        Replication::Chain.counter(),
+        Replication::Synchronous.counter(),
+        Replication::Asynchronous.counter(),
+        Replication::Gossip.counter(),
+        "transfer-committed",
+        "total-checked",
+        "regions-altered",
+        "switch-for-alter",
+        "rebalanced",
+        "drained",
+        "copy-left-excluded-region",
+        "reader-snapshot",
+        "read-at-reader",
+        "bounded-read-was-stale",
+        "region-lost",
+        "region-cut-off",
+        "region-congested",
+        "region-loss-survived",
+        "leader-cut-off-with-reader",
+        "edge-restarted-alone",
+        "edge-served-alone",
         "job-completed",
     ],
 };
