@@ -1,4 +1,15 @@
-//! The clients of a cluster. Client 0 is the administrator; the others send pipelines of reads and writes to any node.
+//! The clients of preset `cluster`. Client 0 is the administrator, who creates, alters, moves, splits and drops keyspaces of every
+//! replication. The others send pipelines of reads and writes to any node.
+//!
+//! | keyspace | judged by |
+//! |---|---|
+//! | any | reads show only writes that were sent and not refused, once each; replicas converge; a drop leaves nothing |
+//! | Raft, chain, leader-follower with `ACKS 1` | linearizability, and the order of each connection |
+//! | leader-follower with `ACKS 0` | every lost write is covered by `KEYSPACE LOSSES` |
+//! | gossip | every acknowledged write reaches every replica |
+//!
+//! A keyspace whose replication changes is judged as [`contract`](super::contract) describes.
+//! As a control, asynchronous histories also go to the linearizability check, which must reject some of them.
 
 use keypact_node::Node;
 use keypact_resp::Value;
@@ -8,7 +19,8 @@ use super::admin::{Admin, Task, unfinished};
 use super::history::{Operation, SCRIPT};
 use super::keyspace::{Keyspace, KeyspacePhase, Replication};
 use super::removals;
-use crate::clients::{self, Answer, Workload, require};
+use super::swarm::plan::Plan;
+use crate::clients::{self, Answer, Driver, Workload, require};
 
 type Client<'a> = clients::Client<'a, Vec<Awaited>>;
 /// Commands, each with what its reply belongs to.
@@ -59,6 +71,22 @@ pub(crate) struct ClusterWorkload {
     healed_ns: Option<u64>,
     /// The administrator's last request, and its reply.
     last_request: (String, Option<Value>),
+}
+
+pub(super) fn draw_clients(plan: &mut Plan, random: &mut Random) -> (Driver<ClusterWorkload>, ()) {
+    let mut admin = plan.admin();
+    random.shuffle(&mut admin.replications);
+    // It begins with keyspaces of at least two of them.
+    let first_wanted = random.index(admin.replications.len() - 1);
+    admin.wanted = admin.replications[first_wanted..].to_vec();
+    admin.relocation_ppm = super::draw_relocation_ppm(random);
+    let pace = Pace {
+        clients: random.between(3, 8) as u32,
+        pipeline: random.pick(&[1, 3, 6]),
+        think_max_ns: random.pick(&[60, 150, 600]) * MILLISECOND_NS,
+        admin_max_ns: random.pick(&[100, 400, 2_000]) * MILLISECOND_NS,
+    };
+    (Driver::new(ClusterWorkload::new(pace, admin, vec![Keyspace::initial()])), ())
 }
 
 impl ClusterWorkload {

@@ -1,13 +1,15 @@
 //! Clusters without random faults.
 
 use keypact_node::CATALOG;
-use keypact_simulator::Costs;
+use keypact_simulator::{Costs, MILLISECOND_NS, SECOND_NS, World};
 
-use super::keyspace::KeyspacePhase;
+use super::admin::Admin;
+use super::clients::{ClusterWorkload, Pace};
+use super::keyspace::{Keyspace, KeyspacePhase, Replication};
 use super::*;
-use crate::clients::WholeNode;
+use crate::clients::{Driver, WholeNode};
 
-type Cluster = World<ClusterProcess, ClusterClients, ClusterWatch>;
+type Cluster = World<ClusterProcess, Driver<ClusterWorkload>, ClusterWatch>;
 
 /// The value for the size of test that is running: `full` if `KEYPACT_FULL_TESTS=1` is set.
 fn scale<T>(small: T, full: T) -> T {

@@ -32,7 +32,6 @@ mod two_phase_commit;
 
 use std::ops::Range;
 
-use crate::cluster::ClusterScenario;
 use crate::cluster::swarm::{SwarmScenario, presets};
 use crate::sim::{Options, SimReport, run_scenario};
 
@@ -102,7 +101,7 @@ pub(crate) static ENTRIES: &[Entry] = &[
     entry(
         "cluster",
         "whole nodes while keyspaces of every replication are created, moved, split and dropped",
-        |seeds, options| run_scenario(&ClusterScenario, seeds, options),
+        |seeds, options| run_scenario(&presets::CLUSTER, seeds, options),
     ),
     entry(
         "transactions",

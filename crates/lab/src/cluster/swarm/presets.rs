@@ -12,6 +12,7 @@ use super::plan::{Plan, add_observer};
 use super::settings::Setting;
 use crate::clients::{Driver, judged};
 use crate::cluster::caching::{self, CachingWorkload};
+use crate::cluster::clients::{self, ClusterWorkload};
 use crate::cluster::feeds::{self, FeedWorkload, SwitchWatch};
 use crate::cluster::keyspace::Replication;
 use crate::cluster::partial_partitions::{self, ProgressWorkload};
@@ -72,6 +73,76 @@ const CUTS_AND_CRASHES: FaultSet =
     FaultSet::of(&[FaultKind::Partition, FaultKind::Partial, FaultKind::OneWay, FaultKind::Crash]);
 const LOST_DISK_AND_CRASHES: FaultSet =
     FaultSet::of(&[FaultKind::DiskLost, FaultKind::Partition, FaultKind::Crash]);
+
+pub(crate) static CLUSTER: Preset<Driver<ClusterWorkload>> = Preset {
+    name: "cluster",
+    faults: Faults::Mixed(BROAD),
+    clients: clients::draw_clients,
+    settings: &[
+        Setting::CheckpointAfterBytes(&[2_000, 20_000]),
+        Setting::LogLimitBytes(&[512 << 10, 8 << 20]),
+        Setting::QuiesceAfterMs(&[100, 1_000]),
+        Setting::QuiesceAllAboveGroups(&[0, 0, usize::MAX]),
+        Setting::Joiner,
+        Setting::MemoryBudgetBytes(&[None, None, Some(4_000), Some(16_000)]),
+        Setting::RollingUpgrade,
+        Setting::Workers,
+        Setting::Relocations,
+        Setting::FullDisks(&[0, 0, 0, 1, 1, 2]),
+        Setting::ShortTimeouts,
+    ],
+    final_check: None,
+    counters: &[
+        "read-on-clones",
+        "job-completed",
+        "crash-during-job",
+        "leader-change-during-job",
+        "job-out-of-order",
+        "checkpoint-waited-for-job",
+        Replication::Raft.counter(),
+        Replication::Chain.counter(),
+        Replication::Synchronous.counter(),
+        Replication::Asynchronous.counter(),
+        Replication::Gossip.counter(),
+        "keyspace-created",
+        "keyspace-dropped",
+        "move-accepted",
+        "split",
+        "switch-for-alter",
+        "switch-for-split",
+        "switch-for-merge",
+        "switch-for-adopt",
+        "switch-for-keep",
+        "change-cancelled",
+        "fence-lifted",
+        "copy-restarted",
+        "crash-during-fence",
+        "switch-to-gossip",
+        "switch-from-gossip",
+        "switch-to-asynchronous",
+        "switch-from-asynchronous",
+        "key-deleted",
+        "key-expired",
+        "field-expired",
+        "node-joined",
+        "upgraded-to-newest",
+        "replicas-altered",
+        "manual-failover",
+        "rebalanced",
+        "drained",
+        "forwarded",
+        "snapshot-installed",
+        "snapshot-reloaded",
+        "checkpoint-for-memory",
+        "paced-for-memory",
+        "quiesced",
+        "lost-disk-rebuilt",
+        "full-disk-bypassed",
+        "traffic-class-cut",
+        "asynchronous-write-lost",
+        "asynchronous-not-linearizable",
+    ],
+};
 
 pub(crate) static TRANSACTIONS: Preset<Driver<TransactionWorkload>> = Preset {
     name: "transactions",

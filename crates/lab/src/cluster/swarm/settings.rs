@@ -5,6 +5,7 @@ use keypact_simulator::{FaultKind, FaultSet, MILLISECOND_NS, Random, SECOND_NS, 
 use keypact_storage::WalOptions;
 
 use super::gateways;
+use super::plan::loses_disks;
 use super::stage::SCAN_LEASE_NS;
 use crate::cluster::relocations::CopyPace;
 use crate::cluster::{AimedFaults, ClusterProcess};
@@ -49,6 +50,8 @@ pub(in crate::cluster) enum Setting {
     Relocations,
     /// The last node is a gateway.
     Gateway,
+    /// In half of the seeds that can spare it, the last node joins later.
+    Joiner,
     /// Five nodes are in two regions. A node without a replica then sends stale reads to its neighbor, which need not lead.
     TwoRegions,
     /// All nodes begin with the release that has this cluster version.
@@ -65,6 +68,8 @@ pub(in crate::cluster) enum Setting {
     FullDisk {
         ppm: u32,
     },
+    /// So many times, a disk is full for a while. No disk is in a seed that loses one.
+    FullDisks(&'static [usize]),
     /// Every node runs behind its front end. This must follow the settings that fill disks.
     FrontEnds,
     /// Damaged files are repaired.
@@ -145,12 +150,14 @@ impl Nodes<'_> {
             Setting::SlowJobs => self.equip(|disk| disk.workers = disk.workers.with_slow_jobs()),
             Setting::Relocations => self.draw_relocations(random),
             Setting::Gateway => self.add_gateway(),
+            Setting::Joiner => self.draw_joiner(random),
             Setting::TwoRegions => self.place_in_two_regions(),
             Setting::OldRelease(version) => self.install_release(version),
             Setting::RollingUpgrade => self.draw_rolling_upgrade(random),
             Setting::ClockErrorMs(error_ms) => self.pick_disk(random).clock_error_ms = error_ms,
             Setting::ClocksSetBack { ppm } => self.draw_clocks_set_back(ppm, random),
             Setting::FullDisk { ppm } => self.draw_full_disk(ppm, random),
+            Setting::FullDisks(counts) => self.draw_full_disks(counts, random),
             Setting::FrontEnds => self.add_front_ends(),
             Setting::Repairs => self.equip(|disk| disk.is_repaired = true),
             Setting::SpilledBuffers => self.configure(|options| options.resident_buffer_bytes = Some(0)),
@@ -218,6 +225,20 @@ impl Nodes<'_> {
         self.equip(|disk| disk.admits_gateways = true);
     }
 
+    fn draw_joiner(&mut self, random: &mut Random) {
+        let can_spare_node = self.swarm.nodes > 3 && !loses_disks(self.swarm);
+        if !can_spare_node || !random.chance(500_000) {
+            return;
+        }
+        let founders = self.swarm.nodes - 1;
+        self.configure(|options| {
+            options.config.founder = options.config.id.0 <= founders as u64;
+            if options.config.founder {
+                options.config.members.truncate(founders);
+            }
+        });
+    }
+
     fn place_in_two_regions(&mut self) {
         if self.swarm.nodes != 5 {
             return;
@@ -262,6 +283,16 @@ impl Nodes<'_> {
 
     fn draw_full_disk(&mut self, ppm: u32, random: &mut Random) {
         if random.chance(ppm) {
+            self.fill_disk(random);
+        }
+    }
+
+    fn draw_full_disks(&mut self, counts: &[usize], random: &mut Random) {
+        // A bypassed node leaves fewer copies than a lost disk needs.
+        if loses_disks(self.swarm) {
+            return;
+        }
+        for _ in 0..random.pick(counts) {
             self.fill_disk(random);
         }
     }
