@@ -76,7 +76,9 @@ impl Observer<ClusterProcess> for ClockWatch {
             if node.cluster_version() < CLUSTER_TIME_VERSION {
                 stage.last_guess_ns = Some(now_ns);
             }
-            self.confirmed.extend(node.members().is_time_confirmed().then_some(id));
+            if node.members().is_time_confirmed() {
+                self.confirmed.insert(id);
+            }
         }
         Ok(())
     }

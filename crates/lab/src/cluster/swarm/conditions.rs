@@ -65,11 +65,12 @@ impl Conditions {
         let seen = self.nodes.entry(node.id()).or_insert_with(|| Seen::of(node, now_ns));
         let has_changed =
             seen.index != node.catalog().applied_index() || seen.version != node.cluster_version();
-        let before = has_changed.then(|| std::mem::replace(seen, Seen::of(node, now_ns)));
-        seen.at_ns = now_ns;
+        let mut before = None;
         if has_changed {
+            before = Some(std::mem::replace(seen, Seen::of(node, now_ns)));
             self.changed_ns = now_ns;
         }
+        seen.at_ns = now_ns;
         self.newest_index = self.newest_index.max(seen.index);
         for each in before.iter().chain([&*seen]) {
             self.version_ns.insert(each.version, now_ns);
@@ -90,7 +91,8 @@ impl Conditions {
 
     /// Call after each step of a node, with the number of its events of quarantine.
     pub(super) fn observe_quarantines(&mut self, node: NodeId, events: u64, now_ns: u64) {
-        if events > self.quarantine_events.insert(node, events).unwrap_or(0) {
+        let earlier_events = self.quarantine_events.insert(node, events).unwrap_or(0);
+        if events > earlier_events {
             self.quarantined_ns = Some(now_ns);
         }
     }

@@ -33,8 +33,11 @@ pub(crate) struct SwarmDirector {
 impl SwarmDirector {
     pub(super) fn new(shared: &Shared, random: &mut Random) -> SwarmDirector {
         let stage = &mut *shared.borrow_mut();
-        let mut missing: BTreeMap<_, _> =
-            stage.has(Feature::Feeds).then(|| (0, stage.feed_option().to_owned())).into_iter().collect();
+        let mut missing = BTreeMap::new();
+        // `default` exists from the start, and lacks only its feed.
+        if stage.has(Feature::Feeds) {
+            missing.insert(0, stage.feed_option().to_owned());
+        }
         for at in 1..stage.keyspaces.len() {
             if !stage.keyspaces[at].is_in_default {
                 missing.insert(at, stage.draw_policy(at, random));
@@ -68,7 +71,9 @@ impl SwarmDirector {
     }
 
     fn take_set_up(&mut self, at: usize, replies: &[Value], random: &mut Random) {
-        if replies[0].is_ok() || at > 0 && has_state(&replies[1], "active") {
+        // `default` is active before its `ALTER` too.
+        let was_created = || at > 0 && has_state(&replies[1], "active");
+        if replies[0].is_ok() || was_created() {
             self.missing.remove(&at);
         } else if matches!(&replies[0], Value::Error(error) if error.message.starts_with("SURVIVE")) {
             // The regional options rule each other out.
@@ -104,7 +109,9 @@ impl SwarmDirector {
             stage.keyspaces.iter().filter(|each| has_failed_node && each.class != Class::Linearizable);
         let mut commands: Vec<String> =
             blocked.map(|each| format!("KEYSPACE ALTER {} CANCEL", each.name)).collect();
-        commands.extend(self.is_restoring.then(|| "BACKUP ABORT".to_owned()));
+        if self.is_restoring {
+            commands.push("BACKUP ABORT".to_owned());
+        }
         commands.extend(["BACKUP INFO", "KEYSPACE MOVES"].map(str::to_owned));
         commands
     }

@@ -10,6 +10,7 @@ use keypact_node::NodeOptions;
 use keypact_simulator::{Random, Swarm, Violation};
 
 use super::features::Feature;
+use super::settings::side_generator;
 use super::stage::Stage;
 use crate::clients::{WholeNode, require};
 use crate::cluster::ClusterProcess;
@@ -23,7 +24,7 @@ pub(super) fn draw(swarm: &mut Swarm, stage: &mut Stage, random: &Random) {
         && !stage.loses_disks
         && stage.geography.is_none()
         && !stage.has(Feature::Upgrade);
-    if is_possible && random.clone().fork().fork().fork().chance(GATEWAY_PPM) {
+    if is_possible && side_generator(random, 3).chance(GATEWAY_PPM) {
         stage.features.push(Feature::Gateways);
         swarm.nodes += 1;
     }
@@ -50,8 +51,8 @@ pub(in crate::cluster) fn check_settled(process: &ClusterProcess) -> Result<(), 
         .group_layouts()
         .find(|layout| layout.members.contains(&id) || layout.readers.contains(&id));
     let group = placed.map(|layout| layout.group);
-    let seat = node.seat(keypact_node::CATALOG);
-    require(group.is_none() && seat.is_none(), "gateway-holds-nothing", || {
-        format!("the gateway {id} has a copy of {group:?}, and the seat {seat:?} in the catalog")
+    let role = node.seat(keypact_node::CATALOG);
+    require(group.is_none() && role.is_none(), "gateway-holds-nothing", || {
+        format!("the gateway {id} has a copy of {group:?}, and the role {role:?} in the catalog")
     })
 }

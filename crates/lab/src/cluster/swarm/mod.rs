@@ -158,8 +158,9 @@ fn draw_focus(has_slow_disks: bool, random: &mut Random) -> Vec<Feature> {
 fn draw_features(random: &mut Random) -> Vec<Feature> {
     // A generator of their own leaves the seeds without a follower or a later workload as they are, whatever changes here.
     let mut own = side_generator(random, 1);
-    let followers = Feature::FOLLOWERS.iter().copied().filter(|_| own.chance(FOLLOWER_PPM));
-    let mut features: Vec<Feature> = followers.chain([random.pick(Feature::WORKLOADS)]).collect();
+    let mut features: Vec<Feature> =
+        Feature::FOLLOWERS.iter().copied().filter(|_| own.chance(FOLLOWER_PPM)).collect();
+    features.push(random.pick(Feature::WORKLOADS));
     features.extend(Feature::LATER_WORKLOADS.iter().filter(|_| own.chance(LATER_WORKLOAD_PPM)));
     let rare = [
         (Feature::WrongClock, 250_000),
@@ -168,10 +169,16 @@ fn draw_features(random: &mut Random) -> Vec<Feature> {
         (Feature::Edges, 60_000),
     ];
     let common = Feature::WORKLOADS.iter().chain(Feature::OPERATIONS).map(|feature| (*feature, 300_000));
-    features.extend(common.chain(rare).filter(|(_, ppm)| random.chance(*ppm)).map(|(feature, _)| feature));
+    for (feature, ppm) in common.chain(rare) {
+        if random.chance(ppm) {
+            features.push(feature);
+        }
+    }
     let has_geography = features.contains(&Feature::Regions) || features.contains(&Feature::Edges);
     let is_slow = side_generator(random, 2).chance(SLOW_NODE_PPM);
-    features.extend((is_slow && !has_geography).then_some(Feature::SlowNode));
+    if is_slow && !has_geography {
+        features.push(Feature::SlowNode);
+    }
     for (feature, companion) in COMPANIONS {
         if features.contains(&feature) && random.chance(500_000) {
             features.push(companion);
@@ -191,8 +198,7 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     swarm.faults = swarm.faults.without(FaultSet::of(&[FaultKind::ClientLoss]));
     swarm.client_loss_ppm = 0;
     if loses_disks(&swarm) && random.chance(500_000) {
-        let further = [FaultKind::Skew, FaultKind::SlowDisk];
-        swarm.faults = FaultSet::of(&swarm.faults.iter().chain(further).collect::<Vec<_>>());
+        add_faults(&mut swarm, &[FaultKind::Skew, FaultKind::SlowDisk]);
     }
     if stage.has(Feature::WrongClock) {
         stage.clock_error_ms =
@@ -202,7 +208,8 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     }
     if stage.has(Feature::Regions) || stage.has(Feature::Edges) {
         let geography = stage.geography.insert(Geography::draw(random).within(30 * MILLISECOND_NS));
-        (swarm.nodes, swarm.faults) = (geography.nodes().count(), swarm.faults.without(DAMAGE));
+        swarm.nodes = geography.nodes().count();
+        swarm.faults = swarm.faults.without(DAMAGE);
     } else if is_focused {
         // With five nodes, a partition's majority can be a minority of the catalog.
         swarm.nodes = if stage.has(Feature::Swap) { 5 } else { 3 };
@@ -215,8 +222,7 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     swarm.loss_ppm = swarm.loss_ppm.min(20_000);
     swarm.crash_after_send_ppm /= 5;
     swarm.safety_ns = if is_focused { 7 * SECOND_NS } else { random.between(3 * SECOND_NS, 6 * SECOND_NS) };
-    if [Feature::Backup, Feature::Restore].iter().chain(Feature::FOLLOWERS).any(|feature| stage.has(*feature))
-    {
+    if stage.has_any(&[Feature::Backup, Feature::Restore]) || stage.has_any(Feature::FOLLOWERS) {
         swarm.liveness_ns += ABANDONED_BACKUP_NS;
     }
     stage.nodes = swarm.nodes as u64;
@@ -231,9 +237,16 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     if !is_focused {
         stage.replications.push(Replication::Synchronous);
         // Other faults can shorten a chain to the one member whose disk is then damaged.
-        stage.replications.extend((!stage.loses_disks).then_some(Replication::Chain));
+        if !stage.loses_disks {
+            stage.replications.push(Replication::Chain);
+        }
     }
     (swarm, stage)
+}
+
+fn add_faults(swarm: &mut Swarm, added: &[FaultKind]) {
+    let kinds: Vec<FaultKind> = swarm.faults.iter().chain(added.iter().copied()).collect();
+    swarm.faults = FaultSet::of(&kinds);
 }
 
 /// Adds the faults under which the cluster's time matters most. The generator is left as it is.
@@ -244,9 +257,11 @@ fn add_clock_faults(swarm: &mut Swarm, stage: &mut Stage, random: &Random) {
             && stage.has(Feature::KeyDeadlines)
             && !stage.loses_disks
             && !stage.has(Feature::SlowNode);
-        swarm.safety_ns += if stage.has_outage { Deadlines::OUTAGE_NS } else { 0 };
+        if stage.has_outage {
+            swarm.safety_ns += Deadlines::OUTAGE_NS;
+        }
     } else if is_drawn && stage.has(Feature::FollowedBackup) {
-        swarm.faults = FaultSet::of(&swarm.faults.iter().chain([FaultKind::Skew]).collect::<Vec<_>>());
+        add_faults(swarm, &[FaultKind::Skew]);
     }
 }
 
@@ -287,8 +302,12 @@ fn draw_stage(theme: Option<&dyn Theme>, random: &mut Random) -> (Swarm, Stage) 
     let (mut swarm, mut stage) = draw_faults(features, is_focused, random);
     stage.variations = variations;
     if !is_focused {
-        stage.features.extend(variations.has_panics.then_some(Feature::Panics));
-        stage.features.extend(variations.has_definitions.then_some(Feature::Definitions));
+        if variations.has_panics {
+            stage.features.push(Feature::Panics);
+        }
+        if variations.has_definitions {
+            stage.features.push(Feature::Definitions);
+        }
         gateways::draw(&mut swarm, &mut stage, random);
     }
     stage.has_small_feeds = stage.has(Feature::Feeds) && side_generator(random, 1).chance(SMALL_FEEDS_PPM);
@@ -314,96 +333,118 @@ fn draw_caching(stage: &Stage, random: &mut Random) -> CachingWorkload {
     let at = stage.pick(|keyspace| keyspace.class != Class::Imported, random).expect("`default` is one");
     let database = stage.keyspaces[at].database;
     let local = stage.keyspaces.iter().filter(|keyspace| keyspace.database == database);
-    let mut keyspaces: Vec<_> = local
-        .map(|each| {
-            CachedKeyspace::existing(
-                &each.prefix,
-                each.class == Class::Linearizable && random.chance(250_000),
-            )
-        })
-        .collect();
+    let mut keyspaces = Vec::new();
+    for keyspace in local {
+        let holds_hashes = keyspace.class == Class::Linearizable && random.chance(250_000);
+        keyspaces.push(CachedKeyspace::existing(&keyspace.prefix, holds_hashes));
+    }
     random.shuffle(&mut keyspaces);
     keyspaces.truncate(2);
     CachingWorkload::new(database, keyspaces, 1, 2)
 }
 
 fn add<W: Workload + 'static>(clients: &mut SwarmClients, workload: Option<W>) {
-    workload.into_iter().for_each(|workload| clients.add(Driver::new(workload).closing_connections()));
+    if let Some(workload) = workload {
+        clients.add(Driver::new(workload).closing_connections());
+    }
 }
 
-/// Adds the clients of each feature that the seed has drawn.
+/// Adds the clients of each feature that the seed has drawn. Their order decides their numbers, and so what every seed does.
 fn assemble_clients(stage: Stage, theme: Option<&dyn Theme>, random: &mut Random) -> SwarmClients {
     keypact_data::containment::injected::allow();
-    let features = stage.features.clone();
-    let loses_disks = stage.loses_disks;
-    let any = |wanted: &[Feature]| wanted.iter().any(|feature| features.contains(feature));
-    let caching = any(&[Feature::Tracking]).then(|| draw_caching(&stage, random));
+    let caching = stage.has(Feature::Tracking).then(|| draw_caching(&stage, random));
     let shared: Shared = Rc::new(RefCell::new(stage));
-    let stage = || Shared::clone(&shared);
-    let mut mix = Mix::new(Driver::new(SwarmDirector::new(&shared, random)).closing_connections());
-    let clients = &mut mix;
-    add(clients, any(Histories::FEATURES).then(|| Histories::new(stage())));
-    add(clients, any(&[Feature::Blocking]).then(|| Queues::of_lists(stage())));
-    add(clients, any(&[Feature::Groups]).then(|| Queues::of_streams(stage())));
-    add(clients, any(&[Feature::Transactions]).then(|| Bank::new(stage())));
-    add(clients, any(Deadlines::FEATURES).then(|| Deadlines::new(stage())));
-    add(clients, any(&[Feature::Eviction]).then(|| Evictions::new(stage())));
-    add(clients, caching);
-    add(clients, any(&[Feature::Feeds]).then(|| Mirrors::new(stage(), random)));
-    let topics = Settings {
+    let director = SwarmDirector::new(&shared, random);
+    let mut clients = Mix::new(Driver::new(director).closing_connections());
+    add_workloads(&mut clients, &shared, caching, random);
+    add_operations(&mut clients, &shared, random);
+    add_continuous_copies(&mut clients, &shared, random);
+    add_later_workloads(&mut clients, &shared, random);
+    match theme {
+        Some(theme) => theme.add_clients(&mut clients, &shared, random),
+        None => add_variations(&mut clients, &shared),
+    }
+    clients
+}
+
+fn draw_topics(stage: &Stage, random: &mut Random) -> TopicWorkload {
+    let settings = Settings {
         clients_per_topic: 4,
         think_max_ns: 400 * MILLISECOND_NS,
         retains_all: false,
-        loses_disks,
+        loses_disks: stage.loses_disks,
     };
-    add(
-        clients,
-        any(&[Feature::Topics]).then(|| TopicWorkload::new(topics, &[random.pick(&DeliveryOrder::ALL)])),
-    );
-    add(clients, any(&[Feature::Users]).then(|| Users::new(stage())));
-    add(clients, any(Changes::FEATURES).then(|| Changes::new(stage())));
-    add(clients, any(Resets::FEATURES).then(|| Resets::new(stage())));
-    add(clients, any(&[Feature::Backup, Feature::Restore]).then(|| Backups::new(stage())));
-    add(clients, any(&[Feature::PlannedStop, Feature::Upgrade]).then(|| Stops::new(stage(), random)));
-    add(clients, any(&[Feature::DelayedFrames]).then(|| DelayedFrames::new(stage())));
+    TopicWorkload::new(settings, &[random.pick(&DeliveryOrder::ALL)])
+}
+
+fn add_workloads(
+    clients: &mut SwarmClients,
+    shared: &Shared,
+    caching: Option<CachingWorkload>,
+    random: &mut Random,
+) {
+    let has = |feature| shared.borrow().has(feature);
+    let has_any = |features| shared.borrow().has_any(features);
+    let stage = || Shared::clone(shared);
+    add(clients, has_any(Histories::FEATURES).then(|| Histories::new(stage())));
+    add(clients, has(Feature::Blocking).then(|| Queues::of_lists(stage())));
+    add(clients, has(Feature::Groups).then(|| Queues::of_streams(stage())));
+    add(clients, has(Feature::Transactions).then(|| Bank::new(stage())));
+    add(clients, has_any(Deadlines::FEATURES).then(|| Deadlines::new(stage())));
+    add(clients, has(Feature::Eviction).then(|| Evictions::new(stage())));
+    add(clients, caching);
+    add(clients, has(Feature::Feeds).then(|| Mirrors::new(stage(), random)));
+    add(clients, has(Feature::Topics).then(|| draw_topics(&shared.borrow(), random)));
+    add(clients, has(Feature::Users).then(|| Users::new(stage())));
+}
+
+fn add_operations(clients: &mut SwarmClients, shared: &Shared, random: &mut Random) {
+    let has = |feature| shared.borrow().has(feature);
+    let has_any = |features| shared.borrow().has_any(features);
+    let stage = || Shared::clone(shared);
+    add(clients, has_any(Changes::FEATURES).then(|| Changes::new(stage())));
+    add(clients, has_any(Resets::FEATURES).then(|| Resets::new(stage())));
+    add(clients, has_any(&[Feature::Backup, Feature::Restore]).then(|| Backups::new(stage())));
+    add(clients, has_any(&[Feature::PlannedStop, Feature::Upgrade]).then(|| Stops::new(stage(), random)));
+    add(clients, has(Feature::DelayedFrames).then(|| DelayedFrames::new(stage())));
     let standing_faults = StandingFault::of_variations(&shared.borrow(), random);
     add(clients, Probes::new(stage(), standing_faults));
-    add(clients, any(&[Feature::SlowNode]).then(|| SlowNode::new(stage())));
-    add_continuous_copies(clients, &shared, random);
-    add(clients, any(&[Feature::Filters]).then(|| Filters::new(stage())));
-    add(clients, any(&[Feature::Announcements]).then(|| Announcements::new(stage())));
-    add(clients, any(&[Feature::Resends]).then(|| Resends::new(stage())));
-    add(clients, any(&[Feature::Quotas]).then(|| Quotas::new(stage())));
-    add(clients, any(&[Feature::Documents]).then(|| Documents::new(stage(), random)));
-    add(clients, (any(&[Feature::Documents]) && !any(&[Feature::Upgrade])).then(|| Revisions::new(stage())));
-    add(
-        clients,
-        (any(&[Feature::Panics]) && !any(&[Feature::Upgrade])).then(|| Panics::new(stage(), random)),
-    );
-    add(clients, any(&[Feature::Users]).then(|| Revocations::new(stage())));
-    add(
-        clients,
-        (any(&[Feature::Definitions]) && !any(&[Feature::Upgrade])).then(|| Definitions::new(stage())),
-    );
-    add(clients, (any(&[Feature::Documents]) && !any(&[Feature::Upgrade])).then(|| Cursors::new(stage())));
-    // An edge takes no lease on the catalog, so it may not know a new index yet.
-    let has_temporaries =
-        shared.borrow().variations.has_temporaries && !any(&[Feature::Upgrade, Feature::Edges]);
-    add(
-        clients,
-        (has_temporaries && theme.is_none() && any(&[Feature::Documents])).then(|| Temporaries::new(stage())),
-    );
-    let has_backlogs =
-        shared.borrow().variations.has_backlogs && theme.is_none() && !any(&[Feature::Upgrade]);
-    add(clients, (has_backlogs && any(&[Feature::Storage])).then(|| Backlogs::new(stage())));
-    if let Some(theme) = theme {
-        theme.add_clients(clients, &shared, random);
+    add(clients, has(Feature::SlowNode).then(|| SlowNode::new(stage())));
+}
+
+fn add_later_workloads(clients: &mut SwarmClients, shared: &Shared, random: &mut Random) {
+    let has = |feature| shared.borrow().has(feature);
+    // Some workloads need the newest cluster version from the start.
+    let has_without_upgrade = |feature| has(feature) && !has(Feature::Upgrade);
+    let stage = || Shared::clone(shared);
+    add(clients, has(Feature::Filters).then(|| Filters::new(stage())));
+    add(clients, has(Feature::Announcements).then(|| Announcements::new(stage())));
+    add(clients, has(Feature::Resends).then(|| Resends::new(stage())));
+    add(clients, has(Feature::Quotas).then(|| Quotas::new(stage())));
+    add(clients, has(Feature::Documents).then(|| Documents::new(stage(), random)));
+    add(clients, has_without_upgrade(Feature::Documents).then(|| Revisions::new(stage())));
+    add(clients, has_without_upgrade(Feature::Panics).then(|| Panics::new(stage(), random)));
+    add(clients, has(Feature::Users).then(|| Revocations::new(stage())));
+    add(clients, has_without_upgrade(Feature::Definitions).then(|| Definitions::new(stage())));
+    add(clients, has_without_upgrade(Feature::Documents).then(|| Cursors::new(stage())));
+}
+
+/// Adds the workloads that join another one in some seeds. They need the newest cluster version from the start.
+fn add_variations(clients: &mut SwarmClients, shared: &Shared) {
+    let has = |feature| shared.borrow().has(feature);
+    if has(Feature::Upgrade) {
+        return;
     }
-    mix
+    let variations = shared.borrow().variations;
+    // An edge takes no lease on the catalog, so it may not know a new index yet.
+    let has_temporaries = variations.has_temporaries && has(Feature::Documents) && !has(Feature::Edges);
+    add(clients, has_temporaries.then(|| Temporaries::new(Shared::clone(shared))));
+    let has_backlogs = variations.has_backlogs && has(Feature::Storage);
+    add(clients, has_backlogs.then(|| Backlogs::new(Shared::clone(shared))));
 }
 
 fn add_continuous_copies(clients: &mut SwarmClients, shared: &Shared, random: &mut Random) {
-    let has = |feature| shared.borrow().features.contains(&feature);
+    let has = |feature| shared.borrow().has(feature);
     let stage = || Shared::clone(shared);
     add(clients, has(Feature::FollowedBackup).then(|| Operator::new(stage(), FollowedBackup::new(), random)));
     add(clients, has(Feature::Standby).then(|| Operator::new(stage(), Standby::new(random), random)));

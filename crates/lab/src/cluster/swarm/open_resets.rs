@@ -51,13 +51,16 @@ impl ResetWatch {
         if view.index == catalog.applied_index() && view.routes.len() == stage.keyspaces.len() {
             return;
         }
-        let previous_index = std::mem::replace(&mut view.index, catalog.applied_index());
+        let previous_index = view.index;
+        view.index = catalog.applied_index();
         view.is_restoring = process.node().is_restoring();
         view.routes.resize(stage.keyspaces.len(), None);
         self.newest_index = self.newest_index.max(view.index);
         for (keyspace, known) in stage.keyspaces.iter_mut().zip(&mut view.routes) {
             let route = catalog.resolve(keyspace.database, format!("{}:", keyspace.prefix).as_bytes());
-            if std::mem::replace(known, route) != route && keyspace.may_be_rerouted(previous_index) {
+            let is_rerouted = *known != route;
+            *known = route;
+            if is_rerouted && keyspace.may_be_rerouted(previous_index) {
                 keyspace.end_epoch();
             }
             if view.index == self.newest_index
@@ -72,10 +75,11 @@ impl ResetWatch {
     fn is_changing(&self, at: usize, stage: &Stage) -> bool {
         let keyspace = &stage.keyspaces[at];
         let routes = || self.views.values().map(|view| view.routes.get(at));
-        let is_restoring = || self.views.values().any(|view| view.is_restoring);
-        routes().min() != routes().max()
-            && self.views.values().any(|view| keyspace.may_be_rerouted(view.index))
-            || keyspace.open_resets.contains(&Feature::Restore) && is_restoring()
+        let routes_differ = routes().min() != routes().max();
+        let is_rerouting =
+            routes_differ && self.views.values().any(|view| keyspace.may_be_rerouted(view.index));
+        let may_restore = keyspace.open_resets.contains(&Feature::Restore);
+        is_rerouting || (may_restore && self.views.values().any(|view| view.is_restoring))
     }
 }
 
@@ -100,10 +104,14 @@ impl Observer<ClusterProcess> for ResetWatch {
             if has_flushed && keyspace.open_resets.contains(&Feature::Flush) {
                 keyspace.end_epoch();
             }
-            match self.is_changing(at, stage) {
-                true if self.changing.insert(at) => stage.begin_reset(&[at]),
-                false if self.changing.remove(&at) => stage.end_reset(&[at]),
-                _ => {}
+            let was_changing = self.changing.contains(&at);
+            let is_changing = self.is_changing(at, stage);
+            if is_changing && !was_changing {
+                self.changing.insert(at);
+                stage.begin_reset(&[at]);
+            } else if was_changing && !is_changing {
+                self.changing.remove(&at);
+                stage.end_reset(&[at]);
             }
         }
         Ok(())

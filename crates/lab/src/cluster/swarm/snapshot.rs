@@ -14,11 +14,16 @@ use crate::cluster::history::items;
 /// A time before every deadline, at which keys are loaded and read.
 pub(super) const FROZEN_MS: u64 = 1;
 
+struct Record {
+    database: u8,
+    key: Vec<u8>,
+    encoded: Vec<u8>,
+}
+
 #[derive(Default)]
 struct Records {
     database: u8,
-    /// Each encoded record, with its database and key.
-    all: Vec<(u8, Vec<u8>, Vec<u8>)>,
+    all: Vec<Record>,
 }
 
 impl Sink for Records {
@@ -32,7 +37,7 @@ impl Sink for Records {
     }
 
     fn data(&mut self, key: &[u8], record: &[u8], _: Option<&Command>) -> Result<(), ErrorReply> {
-        self.all.push((self.database, key.to_vec(), record.to_vec()));
+        self.all.push(Record { database: self.database, key: key.to_vec(), encoded: record.to_vec() });
         Ok(())
     }
 }
@@ -57,7 +62,8 @@ impl Snapshot {
 
     /// Takes a reply to `BACKUP READ`.
     pub(super) fn add_page(&mut self, page: &Value) -> Result<(), Violation> {
-        self.add(items(page).and_then(|parts| parts.get(1)?.as_bytes()).ok_or_else(|| unexpected(page))?)
+        let bytes = items(page).and_then(|parts| parts.get(1)?.as_bytes()).ok_or_else(|| unexpected(page))?;
+        self.add(bytes)
     }
 
     /// Loads the keys, once the stream has ended.
@@ -93,7 +99,8 @@ impl Snapshot {
     /// The records of a database's keys with this prefix.
     pub(super) fn records(&self, database: u8, prefix: &str) -> Vec<u8> {
         let all = self.records.all.iter();
-        let fitting = all.filter(|(own, key, _)| *own == database && key.starts_with(prefix.as_bytes()));
-        fitting.flat_map(|(.., record)| record).copied().collect()
+        let fitting =
+            all.filter(|record| record.database == database && record.key.starts_with(prefix.as_bytes()));
+        fitting.flat_map(|record| &record.encoded).copied().collect()
     }
 }

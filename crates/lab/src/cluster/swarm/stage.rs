@@ -13,6 +13,7 @@
 //! intact, so no check needs to know of resets.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use keypact_protocol::NodeId;
@@ -22,6 +23,8 @@ use keypact_simulator::{Counters, MILLISECOND_NS, Random, Violation};
 use super::conditions::Conditions;
 use super::features::Feature;
 use super::operations::Backup;
+use super::themes::Cue;
+use super::variations::Variations;
 use crate::clients::{Answer, Client, parse_command, unexpected};
 use crate::cluster::feeds::change::received;
 use crate::cluster::keyspace::Replication;
@@ -134,13 +137,13 @@ pub(super) struct Site {
 #[derive(Default)]
 pub(super) struct Stage {
     pub(super) features: Vec<Feature>,
-    pub(super) variations: super::variations::Variations,
+    pub(super) variations: Variations,
     pub(super) nodes: u64,
     pub(super) geography: Option<Geography>,
     /// The linearizable replications that survive the seed's faults.
     pub(super) replications: Vec<Replication>,
     /// By index, the replications with which keyspaces are created, unless they are left to chance.
-    pub(super) first_replications: std::collections::BTreeMap<usize, Replication>,
+    pub(super) first_replications: BTreeMap<usize, Replication>,
     pub(super) loses_disks: bool,
     /// Whether each link keeps the order of its frames, as TCP does.
     pub(super) are_links_ordered: bool,
@@ -168,7 +171,7 @@ pub(super) struct Stage {
     /// The keyspace of the latest operation. Clients prefer it, so that they meet the operation.
     pub(super) focus: usize,
     /// What has changed in the nodes so far, if the seed has clients that aim at it.
-    pub(super) cues: Option<Vec<super::themes::Cue>>,
+    pub(super) cues: Option<Vec<Cue>>,
     /// No operation begins once the faults have ended, and the final checks wait for those that are running.
     pub(super) have_faults_ended: bool,
     pub(super) running_operations: u32,
@@ -191,13 +194,13 @@ pub(super) struct Stage {
     /// When a node last ran that took another for dead.
     pub(super) last_unreachable_ns: u64,
     /// By node, when it last ran by its last known definitions, because it could not renew its lease on the catalog.
-    pub(super) without_catalog_until_ns: std::collections::BTreeMap<NodeId, u64>,
+    pub(super) without_catalog_until_ns: BTreeMap<NodeId, u64>,
     /// By node, from when on its own clock it will do so, as of its last batch.
-    pub(super) fallback_from_ns: std::collections::BTreeMap<NodeId, Option<u64>>,
+    pub(super) fallback_from_ns: BTreeMap<NodeId, Option<u64>>,
     /// By node, the keyspace and name of each entry at which one of its replicas has stopped.
-    pub(super) stops: std::collections::BTreeMap<NodeId, Vec<String>>,
+    pub(super) stops: BTreeMap<NodeId, Vec<String>>,
     /// By keyspace name, when a node last ran with such a replica.
-    pub(super) last_stop_ns: std::collections::BTreeMap<String, u64>,
+    pub(super) last_stop_ns: BTreeMap<String, u64>,
     /// The node that has such a replica and a damaged disk, from which it may be unable to reload.
     pub(super) stopped_on_damaged_disk: Option<NodeId>,
     pub(super) backups: Vec<Backup>,
@@ -207,6 +210,10 @@ pub(super) struct Stage {
 impl Stage {
     pub(super) fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
+    }
+
+    pub(super) fn has_any(&self, features: &[Feature]) -> bool {
+        features.iter().any(|feature| self.has(*feature))
     }
 
     /// One of `candidates` that the seed has, if there is any.
@@ -365,15 +372,20 @@ impl Stage {
         if self.has_small_feeds { "FEED 4kb" } else { "FEED 8mb" }
     }
 
-    /// Draws the options of a policy that fits the keyspace's class.
-    pub(super) fn draw_policy(&mut self, at: usize, random: &mut Random) -> String {
-        let replication = match self.keyspaces[at].class {
-            _ if let Some(replication) = self.first_replications.remove(&at) => replication,
+    fn draw_replication(&self, class: Class, random: &mut Random) -> Replication {
+        match class {
             Class::Convergent if random.chance(700_000) => Replication::Gossip,
             Class::Cache if random.chance(400_000) => Replication::Asynchronous,
             Class::Cache if !self.has(Feature::Feeds) && random.chance(300_000) => Replication::Gossip,
             _ => random.pick(&self.replications),
-        };
+        }
+    }
+
+    /// Draws the options of a policy that fits the keyspace's class.
+    pub(super) fn draw_policy(&mut self, at: usize, random: &mut Random) -> String {
+        let prescribed = self.first_replications.remove(&at);
+        let replication =
+            prescribed.unwrap_or_else(|| self.draw_replication(self.keyspaces[at].class, random));
         let is_gossip = replication == Replication::Gossip;
         let range_ppm = if self.has(Feature::Split) || self.has(Feature::Merge) { 700_000 } else { 200_000 };
         let is_ranged = !is_gossip && random.chance(range_ppm);
@@ -402,7 +414,9 @@ impl Stage {
         if self.has(Feature::Storage) && !self.has(Feature::Upgrade) {
             options += if !is_gossip && random.chance(800_000) { " STORAGE disk" } else { " STORAGE memory" };
         }
-        if let Some(geography) = self.geography.as_ref().filter(|_| random.chance(600_000)) {
+        if let Some(geography) = &self.geography
+            && random.chance(600_000)
+        {
             let may_use_gossip = self.keyspaces[at].class != Class::Linearizable;
             options += &format!(" {}", geography.draw_options(None, may_use_gossip, random));
         }

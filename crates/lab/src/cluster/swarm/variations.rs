@@ -20,7 +20,7 @@ pub(super) struct Variations {
     pub(super) strains_search: bool,
     /// The workload of documents is joined by that of temporary indexes.
     pub(super) has_temporaries: bool,
-    /// Disk keyspaces get collections that leave memory in runs.
+    /// Disk keyspaces get collections that leave memory in runs of pages.
     pub(super) has_backlogs: bool,
 }
 
