@@ -93,6 +93,18 @@ impl Admin {
         self.geography.as_ref().map(draw).unwrap_or_default()
     }
 
+    fn draw_keyspace(&self, number: usize, replication: Replication, random: &mut Random) -> Keyspace {
+        let relocates = self.relocation_ppm > 0;
+        let changes_later = relocates && random.chance(700_000);
+        let later = changes_later.then(|| random.pick(&self.replications));
+        let mut keyspace = Keyspace::draw(number, replication, later, self.loses_disks, random);
+        if relocates && keyspace.contract.weak.is_none() && random.chance(300_000) {
+            keyspace.begin_in_default();
+        }
+        keyspace.placement = self.draw_placement(&keyspace, random);
+        keyspace
+    }
+
     /// A random change.
     pub(super) fn draw(
         &mut self,
@@ -101,30 +113,30 @@ impl Admin {
         random: &mut Random,
     ) -> Option<(Task, String)> {
         if let Some(replication) = self.wanted.pop() {
-            let later =
-                (self.relocation_ppm > 0 && random.chance(700_000)).then(|| random.pick(&self.replications));
-            let mut keyspace = Keyspace::draw(keyspaces.len(), replication, later, self.loses_disks, random);
-            if self.relocation_ppm > 0 && keyspace.contract.weak.is_none() && random.chance(300_000) {
-                keyspace.begin_in_default();
-            }
-            keyspace.placement = self.draw_placement(&keyspace, random);
+            let keyspace = self.draw_keyspace(keyspaces.len(), replication, random);
             keyspaces.push(keyspace);
             return unfinished(keyspaces);
         }
         if self.replications.is_empty() {
             return None;
         }
-        if let Some(at) = self.relocated.take().filter(|_| random.chance(200_000)) {
+        let relocated = self.relocated.take();
+        if let Some(at) = relocated
+            && random.chance(200_000)
+        {
             let command = format!("KEYSPACE ALTER {} CANCEL", keyspaces[at].name);
             return Some((Task::Change("change-cancelled"), command));
         }
         let active: Vec<usize> =
             (0..keyspaces.len()).filter(|at| keyspaces[*at].state == KeyspacePhase::Active).collect();
         let adoptable = active.iter().copied().find(|at| keyspaces[*at].is_in_default);
-        let at = adoptable.filter(|_| random.chance(300_000)).unwrap_or_else(|| random.pick(&active));
+        let at = match adoptable {
+            Some(at) if random.chance(300_000) => at,
+            _ => random.pick(&active),
+        };
         let keyspace = &mut keyspaces[at];
         if random.chance(self.relocation_ppm)
-            && let Some((task, words)) = self.draw_relocation((at, keyspace), now_ns, random)
+            && let Some((task, words)) = self.draw_relocation(at, keyspace, now_ns, random)
         {
             self.relocated = matches!(task, Task::Relocate(_) | Task::Weaken(_)).then_some(at);
             return Some((task, format!("KEYSPACE {words}")));
@@ -145,7 +157,9 @@ impl Admin {
                 ("regions-altered", format!("ALTER {name} {}", self.draw_placement(keyspace, random)))
             }
             9 | 10 => {
-                let replicas = random.between(2 + u64::from(self.loses_disks), self.nodes.min(4));
+                // Of two replicas, one lost disk is no minority.
+                let fewest = if self.loses_disks { 3 } else { 2 };
+                let replicas = random.between(fewest, self.nodes.min(4));
                 ("replicas-altered", format!("ALTER {name} REPLICAS {replicas}"))
             }
             11 | 12 => ("manual-failover", format!("FAILOVER {name}")),
@@ -158,7 +172,8 @@ impl Admin {
 
     /// The next request of the audit; `None` when it is complete.
     pub(super) fn next_audit(&mut self, keyspaces: &[Keyspace]) -> Option<(Task, String)> {
-        let task = *self.audit.get_or_insert_with(|| plan_audit(keyspaces, self.loses_disks)).front()?;
+        let tasks = self.audit.get_or_insert_with(|| plan_audit(keyspaces, self.loses_disks));
+        let task = *tasks.front()?;
         let command = match task {
             Task::FinalRead(at, key) | Task::ReadDropped(at, key) => keyspaces[at].keys[key].read_command(),
             Task::ListKeys(at) => format!("KEYS {}:k?", keyspaces[at].name),
@@ -169,6 +184,12 @@ impl Admin {
             other => unreachable!("{other:?} is not part of the audit"),
         };
         Some((task, command))
+    }
+
+    fn advance_audit(&mut self) {
+        if let Some(tasks) = &mut self.audit {
+            tasks.pop_front();
+        }
     }
 
     pub(super) fn answered(&mut self, task: Task, reply: &Value, keyspaces: &mut [Keyspace], now_ns: u64) {
@@ -198,10 +219,8 @@ impl Admin {
             }
             Task::Weaken(at) if is_definite => keyspaces[at].contract.weakening_answered(),
             Task::Observe(at) => keyspaces[at].contract.observe(reply, now_ns),
-            Task::Cancel(_) if is_definite => _ = self.audit.as_mut().and_then(VecDeque::pop_front),
-            _ if !is_error && passes_audit(task, reply, keyspaces) => {
-                self.audit.as_mut().and_then(VecDeque::pop_front);
-            }
+            Task::Cancel(_) if is_definite => self.advance_audit(),
+            _ if !is_error && passes_audit(task, reply, keyspaces) => self.advance_audit(),
             _ => {}
         }
     }
@@ -228,6 +247,7 @@ fn plan_audit(keyspaces: &[Keyspace], loses_disks: bool) -> VecDeque<Task> {
     tasks
 }
 
+/// Whether the reply is satisfactory. That of `KEYSPACE LOSSES` is kept for the judgement.
 fn passes_audit(task: Task, reply: &Value, keyspaces: &mut [Keyspace]) -> bool {
     match task {
         Task::AwaitMoves => items(reply).is_some_and(|rows| rows.iter().all(awaits_node)),

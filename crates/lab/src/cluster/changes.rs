@@ -9,7 +9,8 @@ impl Admin {
     /// A request about the keyspace with index `at`; `None` if none is allowed now.
     pub(super) fn draw_relocation(
         &self,
-        (at, keyspace): (usize, &mut Keyspace),
+        at: usize,
+        keyspace: &mut Keyspace,
         now_ns: u64,
         random: &mut Random,
     ) -> Option<(Task, String)> {
@@ -26,10 +27,8 @@ impl Admin {
         let words = match random.below(16) {
             _ if keyspace.is_in_default => {
                 keyspace.is_in_default = false;
-                format!(
-                    "CREATE {name} ADOPT {}",
-                    self.draw_policy(keyspace, self.draw_strong(random)?, random)
-                )
+                let replication = self.draw_strong(random)?;
+                format!("CREATE {name} ADOPT {}", self.draw_policy(keyspace, replication, random))
             }
             0..=3 if may_leave => {
                 keyspace.is_in_default = true;
@@ -38,14 +37,15 @@ impl Admin {
             }
             4..=7 if keyspace.is_ranged => format!("MERGE {name}"),
             8 if keyspace.is_ranged => format!("SPLIT {name} {}", keyspace.draw_point(random)),
-            _ => return self.draw_alter((at, keyspace), now_ns, random),
+            _ => return self.draw_alter(at, keyspace, now_ns, random),
         };
         Some((Task::Relocate(at), words))
     }
 
     fn draw_alter(
         &self,
-        (at, keyspace): (usize, &mut Keyspace),
+        at: usize,
+        keyspace: &mut Keyspace,
         now_ns: u64,
         random: &mut Random,
     ) -> Option<(Task, String)> {
@@ -71,7 +71,9 @@ impl Admin {
 
     /// Options that replace every structural option of the current policy.
     fn draw_policy(&self, keyspace: &mut Keyspace, replication: Replication, random: &mut Random) -> String {
-        let layout = match random.below(if replication == Replication::Gossip { 3 } else { 7 }) {
+        // Gossip has no ranges.
+        let choices = if replication == Replication::Gossip { 3 } else { 7 };
+        let layout = match random.below(choices) {
             0 | 1 => format!("hash PARTITIONS {}", random.pick(&[1, 1, 2, 3])),
             2 => format!("ring PARTITIONS {}", random.between(1, 2)),
             3 => "range ORDER bytes".to_owned(),

@@ -57,6 +57,12 @@ pub(crate) struct Awaited {
     task: Option<Task>,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Burst {
+    keyspace: usize,
+    until_ns: u64,
+}
+
 #[derive(Debug)]
 pub(crate) struct ClusterWorkload {
     pace: Pace,
@@ -64,13 +70,13 @@ pub(crate) struct ClusterWorkload {
     pub(super) keyspaces: Vec<Keyspace>,
     elements: u64,
     calls_in_flight: usize,
-    /// The keyspace and the end of the latest burst.
-    burst: Option<(usize, u64)>,
+    latest_burst: Option<Burst>,
     bursts: u32,
     /// When the faults ended.
     healed_ns: Option<u64>,
     /// The administrator's last request, and its reply.
-    last_request: (String, Option<Value>),
+    last_request: String,
+    last_reply: Option<Value>,
 }
 
 pub(super) fn draw_clients(plan: &mut Plan, random: &mut Random) -> (Driver<ClusterWorkload>, ()) {
@@ -97,10 +103,11 @@ impl ClusterWorkload {
             keyspaces,
             elements: 0,
             calls_in_flight: 0,
-            burst: None,
+            latest_burst: None,
             bursts: 0,
             healed_ns: None,
-            last_request: (String::new(), None),
+            last_request: String::new(),
+            last_reply: None,
         }
     }
 
@@ -127,6 +134,14 @@ impl ClusterWorkload {
         Awaited { operation: Some((at, key, operations.len() - 1)), ..Awaited::default() }
     }
 
+    fn draw_removal(&mut self, at: usize, random: &mut Random) -> Option<(String, Awaited)> {
+        let keyspace = &mut self.keyspaces[at];
+        let has_field_expiry = !keyspace.may_use_gossip();
+        let (index, step, command) =
+            removals::draw(&keyspace.name, has_field_expiry, &mut keyspace.removals, random)?;
+        Some((command, Awaited { removal: Some((at, index, step)), ..Awaited::default() }))
+    }
+
     fn draw_pipeline(&mut self, client: &mut Client<'_>) -> Pipeline {
         let open = self.open_keys();
         let mut pipeline = Vec::new();
@@ -134,28 +149,22 @@ impl ClusterWorkload {
             return pipeline;
         }
         let keys = [(); 2].map(|()| client.random.pick(&open));
-        let has_field_expiry = !self.keyspaces[keys[0].0].may_use_gossip();
-        let Keyspace { name, removals, .. } = &mut self.keyspaces[keys[0].0];
-        if self.healed_ns.is_none()
-            && client.random.chance(500_000)
-            && let Some((index, step, command)) =
-                removals::draw(name, has_field_expiry, removals, client.random)
-        {
-            pipeline
-                .push((command, Awaited { removal: Some((keys[0].0, index, step)), ..Awaited::default() }));
+        if self.healed_ns.is_none() && client.random.chance(500_000) {
+            let (at, _) = keys[0];
+            pipeline.extend(self.draw_removal(at, client.random));
         }
         for _ in 0..client.random.between(1, self.pace.pipeline) {
             let (at, index) = client.random.pick(&keys);
             self.elements += 1;
-            let element =
-                (self.healed_ns.is_some() || client.random.chance(600_000)).then_some(self.elements);
+            let is_write = self.healed_ns.is_some() || client.random.chance(600_000);
+            let element = is_write.then_some(self.elements);
             let awaited = self.record(client, (at, index), element);
             let key = &self.keyspaces[at].keys[index];
             let is_strong = self.keyspaces[at].contract.weak.is_none();
             let command = element.map_or_else(|| key.read_command(), |element| key.write_command(element));
             let ignored = |command: String| (command, Awaited::default());
             match client.random.below(10) {
-                0 if element.is_some() => {
+                0 if is_write => {
                     pipeline.extend([
                         ignored("MULTI".to_owned()),
                         ignored(command),
@@ -174,8 +183,10 @@ impl ClusterWorkload {
 
     /// The keyspace that this client writes to in a burst.
     fn burst_keyspace(&self, client: usize, now_ns: u64) -> Option<usize> {
-        let (at, until_ns) = self.burst.filter(|_| client == BURST_CLIENT && self.healed_ns.is_none())?;
-        (now_ns < until_ns && self.keyspaces[at].state == KeyspacePhase::Active).then_some(at)
+        let Burst { keyspace, until_ns } = self.latest_burst?;
+        let is_running = now_ns < until_ns && self.healed_ns.is_none();
+        let is_active = self.keyspaces[keyspace].state == KeyspacePhase::Active;
+        (client == BURST_CLIENT && is_running && is_active).then_some(keyspace)
     }
 
     fn draw_write(&mut self, client: &mut Client<'_>, at: usize) -> Pipeline {
@@ -206,11 +217,13 @@ impl ClusterWorkload {
             && self.burst_keyspace(BURST_CLIENT, now_ns).is_none()
             && self.keyspaces[at].contract.was_always_linearizable()
         {
-            (self.burst, self.bursts) = (Some((at, now_ns + BURST_NS)), self.bursts + 1);
+            self.latest_burst = Some(Burst { keyspace: at, until_ns: now_ns + BURST_NS });
+            self.bursts += 1;
             let start_ns = now_ns + client.random.between(1, BURST_THINK_NS_MAX);
             client.wake(BURST_CLIENT, start_ns);
         }
-        self.last_request = (command.clone(), None);
+        self.last_request.clone_from(&command);
+        self.last_reply = None;
         vec![(command, Awaited { task: Some(task), ..awaited })]
     }
 
@@ -224,14 +237,17 @@ impl ClusterWorkload {
         }
         if let Some((at, index, step)) = awaited.removal
             && self.keyspaces[at].state == KeyspacePhase::Active
-            && let Err(violation) = self.keyspaces[at].removals[index].answered(step, &reply)
-            && self.keyspaces[at].contract.was_always_linearizable()
         {
-            return Err(violation);
+            let keyspace = &mut self.keyspaces[at];
+            // Every keyspace records the reply, but a weak one may contradict itself.
+            let verdict = keyspace.removals[index].answered(step, &reply);
+            if keyspace.contract.was_always_linearizable() {
+                verdict?;
+            }
         }
         if let Some(task) = awaited.task {
             self.admin.answered(task, &reply, &mut self.keyspaces, now_ns);
-            self.last_request.1 = Some(reply);
+            self.last_reply = Some(reply);
         }
         Ok(())
     }
@@ -291,7 +307,7 @@ impl Workload for ClusterWorkload {
     fn unfinished(&self) -> Option<String> {
         (!self.is_audited()).then(|| match self.open_keys().first().map(|(at, _)| &self.keyspaces[*at]) {
             Some(keyspace) => format!("writes to {} ({})", keyspace.name, keyspace.options),
-            None => format!("{}, whose last reply was {:?}", self.last_request.0, self.last_request.1),
+            None => format!("{}, whose last reply was {:?}", self.last_request, self.last_reply),
         })
     }
 
@@ -320,13 +336,13 @@ impl Workload for ClusterWorkload {
             counters.add(if removal.expires { "key-expired" } else { "key-deleted" }, removal.is_gone.into());
             counters.add("field-expired", (removal.is_hash && removal.is_gone).into());
         }
-        let is_audited = |keyspace: &&Keyspace| self.is_audited() && keyspace.state == KeyspacePhase::Active;
-        for keyspace in self
-            .keyspaces
-            .iter()
-            .filter(is_audited)
-            .filter(|keyspace| keyspace.replication == Replication::Asynchronous)
-        {
+        if !self.is_audited() {
+            return;
+        }
+        let is_asynchronous = |keyspace: &&Keyspace| {
+            keyspace.state == KeyspacePhase::Active && keyspace.replication == Replication::Asynchronous
+        };
+        for keyspace in self.keyspaces.iter().filter(is_asynchronous) {
             counters.add(
                 "asynchronous-write-lost",
                 keyspace.keys.iter().map(|key| key.missing().len() as u64).sum(),

@@ -109,10 +109,10 @@ impl Contract {
 
     /// The history without the acknowledgements of writes that may be lost without a record.
     pub(super) fn accountable(&self, key: &Key) -> Key {
-        let from_ns = self.weak_from_ns.filter(|_| self.has_retired_losses);
-        let Some(from_ns) = from_ns.map(|from_ns| if self.is_volatile { 0 } else { from_ns }) else {
+        let Some(weak_from_ns) = self.weak_from_ns.filter(|_| self.has_retired_losses) else {
             return key.clone();
         };
+        let from_ns = if self.is_volatile { 0 } else { weak_from_ns };
         let until_ns = self.weak_until_ns.unwrap_or(u64::MAX);
         key.without(|op| op.element.is_some() && op.returned_ns >= from_ns && op.invoked_ns < until_ns)
     }

@@ -169,16 +169,14 @@ impl Key {
         let elements: Option<Vec<u64>> = match (self.kind, reply) {
             (Kind::Counter | Kind::Text, Value::Null) => Some(Vec::new()),
             (Kind::Counter, _) => {
-                return Some(Outcome::Read(
-                    str::from_utf8(reply.as_bytes()?).ok()?.parse().ok()?,
-                    Vec::new(),
-                ));
+                let value = str::from_utf8(reply.as_bytes()?).ok()?.parse().ok()?;
+                return Some(Outcome::Read(value, Vec::new()));
             }
             (Kind::Text, _) => reply.as_bytes()?.chunks(ELEMENT_BYTES).map(parse_element).collect(),
             (_, Value::Bulks(bulks)) => {
                 let lines = bulks.text().split(u8::is_ascii_whitespace);
-                Some(lines.filter_map(parse_element).collect())
-                    .filter(|all: &Vec<u64>| all.len() == bulks.len())
+                let elements: Vec<u64> = lines.filter_map(parse_element).collect();
+                (elements.len() == bulks.len()).then_some(elements)
             }
             _ => items(reply)?.iter().map(|item| parse_element(item.as_bytes()?)).collect(),
         };

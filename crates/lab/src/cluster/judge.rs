@@ -48,7 +48,8 @@ fn ranks(key: &Key) -> Result<BTreeMap<u64, u64>, Violation> {
         }
         for (rank, element) in (1..).zip(elements) {
             let next = ranks.len() as u64 + 1;
-            if *ranks.entry(element).or_insert(next) != rank {
+            let known_rank = *ranks.entry(element).or_insert(next);
+            if known_rank != rank {
                 let detail =
                     format!("two reads of {} disagree on the order of writes; one is {read:?}", key.name);
                 return Err(Violation::new("linearizable", detail));

@@ -52,7 +52,8 @@ impl Replication {
                 )
             }
             // Without a second copy, the contract allows a lost disk to take writes along.
-            Self::Gossip => format!("gossip ACKS {}", u8::from(loses_disks || random.chance(300_000))),
+            Self::Gossip if loses_disks || random.chance(300_000) => "gossip ACKS 1".to_owned(),
+            Self::Gossip => "gossip ACKS 0".to_owned(),
         }
     }
 }

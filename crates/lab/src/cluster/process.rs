@@ -172,7 +172,9 @@ impl Process for ClusterProcess {
             guards.step(&mut self.driver, context);
         }
         self.driver.end_batch(context, |frame| frame, out);
-        disk.guards.iter().for_each(|guards| guards.note_synced(self.driver.wal().durable()));
+        if let Some(guards) = &disk.guards {
+            guards.note_synced(self.driver.wal().durable());
+        }
         self.samples.take(self.driver.node());
         self.samples.end_batch(self.driver.node());
         self.paced_steps += u64::from(self.node().memory_report().is_pacing);

@@ -15,16 +15,24 @@ const OUTAGE_NS_MAX: u64 = 1_500 * MILLISECOND_NS;
 
 /// How fast nodes copy. A few keys would take no time, so most seeds spread them over many steps, between which clients write.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CopyPace(Option<(usize, u64)>);
+pub(super) enum CopyPace {
+    Default,
+    Slow { turn_bytes: usize, pause_ms: u64 },
+}
 
 impl CopyPace {
     pub(super) fn draw(random: &mut Random) -> CopyPace {
-        CopyPace(random.pick(&[None, Some((300, 10)), Some((600, 25)), Some((1_500, 60))]))
+        random.pick(&[
+            CopyPace::Default,
+            CopyPace::Slow { turn_bytes: 300, pause_ms: 10 },
+            CopyPace::Slow { turn_bytes: 600, pause_ms: 25 },
+            CopyPace::Slow { turn_bytes: 1_500, pause_ms: 60 },
+        ])
     }
 
     pub(super) fn configure(self, options: &mut NodeOptions) {
-        if let Some((bytes, pause_ms)) = self.0 {
-            options.copy_turn_bytes = bytes;
+        if let CopyPace::Slow { turn_bytes, pause_ms } = self {
+            options.copy_turn_bytes = turn_bytes;
             options.copy_pause_ns = pause_ms * MILLISECOND_NS;
         }
     }
@@ -124,13 +132,16 @@ pub(super) struct RelocationWatch {
 
 impl RelocationWatch {
     pub(super) fn stepped(&mut self, id: NodeId, node: &Node) {
-        if node.figures().background.pauses > 0 && self.paused.insert(id) {
+        if node.figures().background.pauses > 0 && !self.paused.contains(&id) {
+            self.paused.insert(id);
             self.counters.add("background-work-paused", 1);
         }
         self.fenced.remove(&id);
         for state in node.catalog().relocation_states() {
             let RelocationState { version, is_fenced, is_switched, restarts, .. } = state;
-            self.fenced.extend(is_fenced.then_some(id));
+            if is_fenced {
+                self.fenced.insert(id);
+            }
             let seen = self.seen.entry(state.id).or_default();
             if version <= seen.version {
                 continue;
@@ -168,6 +179,7 @@ impl RelocationWatch {
     }
 
     pub(super) fn crashed(&mut self, id: NodeId) {
-        self.counters.add("crash-during-fence", self.fenced.remove(&id).into());
+        let was_fenced = self.fenced.remove(&id);
+        self.counters.add("crash-during-fence", was_fenced.into());
     }
 }

@@ -58,10 +58,15 @@ pub(super) fn draw(
         removal.may_be_gone = true;
         return Some((at, Step::Delete, format!("DEL {}", removal.key)));
     }
-    let command = match (&removal.key, if removal.is_hash { random.index(3) } else { 0 }) {
-        (key, 0) => format!("EXISTS {key}"),
-        (key, 1) => format!("HLEN {key}"),
-        (key, _) => format!("HEXISTS {key} f"),
+    let key = &removal.key;
+    let command = if removal.is_hash {
+        match random.index(3) {
+            0 => format!("EXISTS {key}"),
+            1 => format!("HLEN {key}"),
+            _ => format!("HEXISTS {key} f"),
+        }
+    } else {
+        format!("EXISTS {key}")
     };
     Some((at, Step::Read { must_be_gone: removal.is_gone }, command))
 }
@@ -73,7 +78,8 @@ impl Removal {
             (_, Value::Error(_)) | (Step::Read { must_be_gone: false }, Value::Integer(1)) => {}
             (Step::Set, _) => self.is_set = true,
             (Step::Delete, Value::Integer(1)) if !self.is_deleted => {
-                (self.is_gone, self.is_deleted) = (true, true)
+                self.is_gone = true;
+                self.is_deleted = true;
             }
             (_, Value::Integer(0)) if self.may_be_gone => self.is_gone = true,
             _ => {

@@ -17,8 +17,10 @@ pub(crate) enum Purpose {
     Nothing,
     Start,
     Create(usize),
-    /// With whether a leader answers.
-    Fill(String, bool),
+    Fill {
+        key: String,
+        is_from_leader: bool,
+    },
     Compare(String),
     /// The client's own write, of which `NOLOOP` says nothing.
     Forget([String; 2]),
@@ -43,7 +45,8 @@ pub(super) struct Connection {
     /// The last key that an invalidation took from the cache, until it is read again.
     pub(super) dropped: Option<String>,
     /// When the pipeline in flight was sent, and the one before it.
-    pub(super) sent_ns: [u64; 2],
+    pub(super) sent_ns: u64,
+    pub(super) previous_sent_ns: u64,
     /// Each invalidation that came during a call, with the number of replies that precede it.
     held: VecDeque<(u64, Value)>,
 }
@@ -117,21 +120,25 @@ impl Connection {
                 return error.message.contains("exists").then_some(at);
             }
             (Purpose::Create(at), _) => return Some(at),
-            (Purpose::Forget(keys), _) => keys.iter().for_each(|key| _ = self.cache.remove(key)),
+            (Purpose::Forget(keys), _) => {
+                for key in &keys {
+                    self.cache.remove(key);
+                }
+            }
             (Purpose::Nothing, _) | (_, Value::Error(_)) => {}
-            (Purpose::Fill(key, is_from_leader), value) => {
+            (Purpose::Fill { key, is_from_leader }, value) => {
                 self.cache.insert(key, Entry { value, is_from_leader, confirmed_ns: 0, differs: None });
             }
             (Purpose::Compare(key), value) => {
                 let entry = self.cache.get_mut(&key)?;
                 if value == entry.value {
-                    entry.confirmed_ns = self.sent_ns[0];
+                    entry.confirmed_ns = self.sent_ns;
                     entry.differs = None;
                     counters.add("cached-value-confirmed", 1);
                 } else {
                     Exemption::InvalidationInFlight.applies(entry.differs.is_none());
-                    entry.differs =
-                        Some((entry.differs.take().map_or(now_ns, |(since_ns, _)| since_ns), value));
+                    let since_ns = entry.differs.as_ref().map_or(now_ns, |(since_ns, _)| *since_ns);
+                    entry.differs = Some((since_ns, value));
                 }
             }
         }
@@ -145,7 +152,7 @@ impl Connection {
                 && entry
                     .differs
                     .as_ref()
-                    .is_some_and(|(since_ns, _)| self.sent_ns[1] > since_ns + STALE_MAX_NS)
+                    .is_some_and(|(since_ns, _)| self.previous_sent_ns > since_ns + STALE_MAX_NS)
         };
         let (key, _) = self.cache.iter().find(|(_, entry)| is_overdue(entry))?;
         Some(self.describe(key))

@@ -63,7 +63,9 @@ impl CachingWorkload {
         if let Some(at) = self.keyspaces.iter().position(|keyspace| keyspace.must_be_created) {
             return Some((self.keyspaces[at].create(), Purpose::Create(at)));
         }
-        let at = self.change_gap_ns.map(|_| client.random.index(self.keyspaces.len()))?;
+        // Without a pause between changes, there are none.
+        self.change_gap_ns?;
+        let at = client.random.index(self.keyspaces.len());
         Some((self.keyspaces[at].change(self.nodes, client.now_ns, client.random), Purpose::Nothing))
     }
 
@@ -123,7 +125,7 @@ impl CachingWorkload {
                 command = "EXEC".to_owned();
             }
             let is_from_leader = keyspace.is_read_at_leader && !connection.is_read_only;
-            pipeline.push((command, Purpose::Fill(key, is_from_leader)));
+            pipeline.push((command, Purpose::Fill { key, is_from_leader }));
         }
     }
 
@@ -173,8 +175,9 @@ impl Workload for CachingWorkload {
             }
         }
         if !pipeline.is_empty() {
-            let sent_ns = &mut self.connections[client.index].sent_ns;
-            *sent_ns = [client.now_ns, sent_ns[0]];
+            let connection = &mut self.connections[client.index];
+            connection.previous_sent_ns = connection.sent_ns;
+            connection.sent_ns = client.now_ns;
             let (commands, purposes) =
                 pipeline.into_iter().map(|(text, purpose)| (parse_command(&text), purpose)).unzip();
             client.call_in(self.database, purposes, commands, TIMEOUT_NS);

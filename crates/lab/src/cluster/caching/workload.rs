@@ -37,7 +37,8 @@ impl Keyspace {
         let (replication, is_read_at_leader) = random.pick(&REPLICATIONS);
         // Gossip has no ranges and no field expiry, and runs without eviction here.
         let has_log = !replication.starts_with("gossip");
-        let layout = random.pick(&["hash", "hash PARTITIONS 2", "range"][..if has_log { 3 } else { 2 }]);
+        let layouts = ["hash", "hash PARTITIONS 2", "range"];
+        let layout = random.pick(if has_log { &layouts } else { &layouts[..2] });
         let limit = if has_log && random.chance(250_000) { MEMORY_LIMIT } else { "" };
         Keyspace {
             name: format!("s{number}"),
@@ -104,8 +105,12 @@ impl Keyspace {
             5..=8 => format!("KEYSPACE FAILOVER {name}"),
             9 | 10 => {
                 // Reads that are judged as a leader's must remain so.
-                let fitting = REPLICATIONS.iter().filter(|each| each.1 || !self.is_read_at_leader);
-                let replication = random.pick(&fitting.map(|each| each.0).collect::<Vec<_>>());
+                let fitting: Vec<&str> = REPLICATIONS
+                    .into_iter()
+                    .filter(|(_, is_read_at_leader)| *is_read_at_leader || !self.is_read_at_leader)
+                    .map(|(replication, _)| replication)
+                    .collect();
+                let replication = random.pick(&fitting);
                 let layout = random.pick(&["hash PARTITIONS 1", "hash PARTITIONS 2", "range"]);
                 format!("KEYSPACE ALTER {name} REPLICATION {replication} PARTITIONING {layout}")
             }

@@ -28,7 +28,10 @@ impl Audit {
     pub(super) fn answered(&mut self, replies: &[Value]) -> Option<Vec<String>> {
         let mut replies = replies.iter().map(received);
         let Some(keys) = &self.keys else {
-            items(&replies.next()?)?.iter().all(awaits_node).then_some(())?;
+            let moves = replies.next()?;
+            if !items(&moves)?.iter().all(awaits_node) {
+                return None;
+            }
             let keys = self.keys.insert(each(&replies.next()?, parse)?);
             return Some(keys.iter().map(|key| format!("TYPE {key}")).collect());
         };
@@ -154,8 +157,9 @@ fn pending(rows: &Value) -> Option<BTreeMap<StreamId, PendingEntry>> {
     each(rows, |row| {
         let [id, consumer, delivered, deliveries] = items(row)? else { return None };
         let mut entry = PendingEntry::default();
-        (entry.consumer, entry.delivered_ms, entry.deliveries) =
-            (text(consumer)?, parse(delivered)?, parse(deliveries)?);
+        entry.consumer = text(consumer)?;
+        entry.delivered_ms = parse(delivered)?;
+        entry.deliveries = parse(deliveries)?;
         Some((parse(id)?, entry))
     })
 }

@@ -45,13 +45,14 @@ pub(super) trait Role {
 
 pub(crate) struct FeedWorkload {
     pub(super) facts: Facts,
-    /// Each with whether it had nothing to send at its last turn.
-    roles: Vec<(Box<dyn Role>, bool)>,
+    roles: Vec<Box<dyn Role>>,
+    /// For each role, whether it had nothing to send at its last turn.
+    is_idle: Vec<bool>,
 }
 
 impl FeedWorkload {
     pub(super) fn new(facts: Facts, roles: Vec<Box<dyn Role>>) -> FeedWorkload {
-        FeedWorkload { facts, roles: roles.into_iter().map(|role| (role, false)).collect() }
+        FeedWorkload { facts, is_idle: vec![false; roles.len()], roles }
     }
 }
 
@@ -63,14 +64,17 @@ impl Workload for FeedWorkload {
     }
 
     fn act(&mut self, client: &mut Client<'_, ()>) {
-        let (role, is_idle) = &mut self.roles[client.index];
+        let role = &mut self.roles[client.index];
         let call = role.call(&mut self.facts, client.now_ns, client.random);
-        *is_idle = call.is_none();
+        self.is_idle[client.index] = call.is_none();
         let Some(call) = call else { return };
         match call.node {
             Some(node) if client.node() != Some(node) => client.connect(node),
             Some(_) => {}
-            None => _ = client.connect_anywhere(if call.is_continuation { 0 } else { 200_000 }),
+            None => {
+                let move_ppm = if call.is_continuation { 0 } else { 200_000 };
+                client.connect_anywhere(move_ppm);
+            }
         }
         let timeout_ns = if self.facts.is_healed { 4 * TIMEOUT_NS } else { TIMEOUT_NS };
         client.call((), &call.commands, call.block_ms * MILLISECOND_NS + timeout_ns);
@@ -78,7 +82,7 @@ impl Workload for FeedWorkload {
 
     fn answered(&mut self, client: &mut Client<'_, ()>, (): (), answer: Answer) -> Result<(), Violation> {
         let was_isolating = self.facts.isolation.is_some();
-        self.roles[client.index].0.answered(&answer, &mut self.facts, client.random)?;
+        self.roles[client.index].answered(&answer, &mut self.facts, client.random)?;
         if let Some((node, period)) = self.facts.isolation.as_ref().filter(|_| !was_isolating) {
             client.controls.outage_at(period.start, Outage::CutOff, vec![*node], period.end - period.start);
         }
@@ -90,9 +94,12 @@ impl Workload for FeedWorkload {
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_, ()>) -> Option<u64> {
-        let (role, is_idle) = &self.roles[client.index];
-        let pause_max_ns =
-            if *is_idle { SECOND_NS / 20 } else { role.pause_max_ns(&self.facts, client.random) };
+        let role = &self.roles[client.index];
+        let pause_max_ns = if self.is_idle[client.index] {
+            SECOND_NS / 20
+        } else {
+            role.pause_max_ns(&self.facts, client.random)
+        };
         Some(client.random.between(1, pause_max_ns))
     }
 
@@ -101,15 +108,16 @@ impl Workload for FeedWorkload {
     }
 
     fn unfinished(&self) -> Option<String> {
-        let work = self.roles.iter().enumerate().filter_map(|(index, (role, _))| {
-            Some(format!("client {index}: {}", role.unfinished(&self.facts)?))
-        });
+        let work =
+            self.roles.iter().enumerate().filter_map(|(index, role)| {
+                Some(format!("client {index}: {}", role.unfinished(&self.facts)?))
+            });
         work.reduce(|all, each| format!("{all}; {each}"))
     }
 
     fn count(&self, counters: &mut Counters) {
         counters.merge(&self.facts.counters);
         counters.merge(&self.facts.bank.counters);
-        self.roles.iter().for_each(|(role, _)| role.count(counters));
+        self.roles.iter().for_each(|role| role.count(counters));
     }
 }

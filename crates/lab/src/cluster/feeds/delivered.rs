@@ -56,17 +56,18 @@ impl Delivered {
         require(scope.allows(keyspace, key) && change.database == 0, "feed-in-scope", || {
             format!("it did not ask for {change:?}")
         })?;
-        if let Some(Err(error)) =
-            self.mirror.as_mut().map(|copy| copy.apply(keyspace, key, operation, values))
+        if let Some(mirror) = &mut self.mirror
+            && let Err(error) = mirror.apply(keyspace, key, operation, values)
         {
             return Err(Violation::new("mirror-accepts", format!("{change:?} is refused, because {error}")));
         }
         match key {
-            None => self
-                .counters
-                .iter_mut()
-                .filter(|(name, _)| name.0 == *keyspace)
-                .for_each(|entry| *entry.1 = 0),
+            // A change without a key is a flush.
+            None => {
+                for (_, value) in self.counters.iter_mut().filter(|((owner, _), _)| owner == keyspace) {
+                    *value = 0;
+                }
+            }
             Some(key) if key.ends_with('c') => {
                 self.counters.insert((keyspace.clone(), key.to_owned()), change.number('c').unwrap_or(0));
             }
@@ -91,7 +92,8 @@ impl Delivered {
         let is_uniform =
             |change: &Change| change.transaction.as_ref() == Some(id) && change.time_ms == *time_ms;
         require(changes.iter().all(is_uniform), "feed-whole", describe)?;
-        require(self.transactions.insert(id.clone()), "feed-once", || format!("a repeated id: {changes:?}"))?;
+        let is_new = self.transactions.insert(id.clone());
+        require(is_new, "feed-once", || format!("a repeated id: {changes:?}"))?;
         if let Some(index) = changes.iter().find_map(|change| change.number('m')) {
             self.check_marker(index as usize, changes, scope, facts)?;
         }
@@ -137,7 +139,8 @@ impl Delivered {
                 format!("{change:?} follows the value {before}")
             })?;
         }
-        check_time(change, self.times_ms.insert(name, change.time_ms), facts);
+        let previous_ms = self.times_ms.insert(name, change.time_ms);
+        check_time(change, previous_ms, facts);
         Ok(())
     }
 

@@ -109,7 +109,8 @@ impl Operator {
         if self.next.is_none() && items(answer.last()).is_some() {
             facts.is_ready = true;
             if facts.finished_writers == WRITERS && facts.store.is_none() {
-                self.next = Some(Audit::begin()).map(|(audit, commands)| (Awaited::Audit(audit), commands));
+                let (audit, commands) = Audit::begin();
+                self.next = Some((Awaited::Audit(audit), commands));
             }
         }
     }
@@ -119,8 +120,7 @@ impl Role for Operator {
     fn call(&mut self, facts: &mut Facts, now_ns: u64, random: &mut Random) -> Option<Call> {
         let must_inspect =
             !facts.is_ready || facts.is_healed || !self.admin.never_drops && random.chance(300_000);
-        let commands;
-        (self.awaited, commands) = match (self.next.take(), unfinished(&facts.keyspaces)) {
+        let (awaited, commands) = match (self.next.take(), unfinished(&facts.keyspaces)) {
             (Some(next), _) => next,
             (_, Some((task, command))) => (Awaited::Task(task), vec![command]),
             _ if must_inspect => {
@@ -128,6 +128,7 @@ impl Role for Operator {
             }
             _ => self.draw(facts, now_ns, random).map(|(awaited, command)| (awaited, vec![command]))?,
         };
+        self.awaited = awaited;
         Some(Call::of(commands))
     }
 
@@ -156,11 +157,15 @@ impl Role for Operator {
     }
 
     fn pause_max_ns(&self, facts: &Facts, _: &mut Random) -> u64 {
-        match facts.is_healed {
-            _ if !facts.is_ready || matches!(self.next, Some((Awaited::Audit(_), _))) => 10 * MILLISECOND_NS,
-            true => 300 * MILLISECOND_NS,
-            false if self.must_isolate(facts) => 100 * MILLISECOND_NS,
-            false => self.think_max_ns,
+        let is_auditing = matches!(self.next, Some((Awaited::Audit(_), _)));
+        if !facts.is_ready || is_auditing {
+            10 * MILLISECOND_NS
+        } else if facts.is_healed {
+            300 * MILLISECOND_NS
+        } else if self.must_isolate(facts) {
+            100 * MILLISECOND_NS
+        } else {
+            self.think_max_ns
         }
     }
 

@@ -23,7 +23,7 @@ use crate::cluster::history::{field, items};
 /// A mirror may differ for this long at the end. The store hides an expired key before it removes it, and a write without a reply may
 /// still take effect.
 const SETTLE_NS: u64 = 8 * SECOND_NS;
-/// Without faults, a blocked reader hears of a change within this time, also across a failover that the operator has asked for.
+/// Without faults, a blocked reader learns of a change within this time, also across a failover that the operator has asked for.
 const WAKE_NS: u64 = SECOND_NS;
 
 /// A cursor, and everything before it.
@@ -115,23 +115,23 @@ impl Reader {
     ) -> Result<(), Violation> {
         let has_restarted = self.scope.any(|at| facts.may_have_restarted(at));
         let is_small = self.scope.any(|at| facts.feeds[at].is_small);
-        let (counter, property) = match &*error.code {
+        let unexplained = |property| Err(Violation::new(property, format!("{error:?}")));
+        let counter = match &*error.code {
             "CLUSTERDOWN" | "TRYAGAIN" => return Ok(()),
             "UNCERTAIN" if error.message == NO_REPLY => return Ok(()),
             // The node may not know yet that there is a feed.
             "NOFEED" if self.position.is_at_start() || has_restarted => return Ok(()),
             "FEEDGAP" if self.position.is_scanning && (!facts.is_calm || facts.has_drained) => {
-                (Some("scan-interrupted"), "")
+                "scan-interrupted"
             }
-            "FEEDGAP" if has_restarted && is_small => (Some("gap-of-either-kind"), ""),
-            "FEEDGAP" if has_restarted => (Some("gap-after-restart"), ""),
-            "FEEDGAP" => (is_small.then_some("gap-behind-retention"), "gap-has-cause"),
-            "FEEDLOST" => {
-                (self.scope.any(|at| facts.may_lose_writes(at)).then_some("loss-reported"), "loss-has-cause")
-            }
-            _ => (None, "expected-reply"),
+            "FEEDGAP" if has_restarted && is_small => "gap-of-either-kind",
+            "FEEDGAP" if has_restarted => "gap-after-restart",
+            "FEEDGAP" if is_small => "gap-behind-retention",
+            "FEEDGAP" => return unexplained("gap-has-cause"),
+            "FEEDLOST" if self.scope.any(|at| facts.may_lose_writes(at)) => "loss-reported",
+            "FEEDLOST" => return unexplained("loss-has-cause"),
+            _ => return unexplained("expected-reply"),
         };
-        let counter = counter.ok_or_else(|| Violation::new(property, format!("{error:?}")))?;
         facts.counters.add(counter, 1);
         self.start_again(random);
         Ok(())
@@ -208,7 +208,9 @@ impl Reader {
         if let Some(mirror) = &self.position.delivered.mirror {
             let store = self.scope.select(store);
             if let Some(difference) = mirror.difference(&store) {
-                if answer.now_ns < *self.differs_since_ns.get_or_insert(answer.now_ns) + SETTLE_NS {
+                let since_ns = *self.differs_since_ns.get_or_insert(answer.now_ns);
+                if answer.now_ns < since_ns + SETTLE_NS {
+                    // The operator then reads the store again.
                     facts.store = None;
                     return Ok(());
                 }
@@ -254,9 +256,10 @@ impl Reader {
             self.begin(answer, facts);
         }
         let reply = received(answer.last());
-        match self.position.is_scanning {
-            true => self.scanned(&reply, answer.now_ns, facts),
-            false => self.read(&reply, answer, facts),
+        if self.position.is_scanning {
+            self.scanned(&reply, answer.now_ns, facts)
+        } else {
+            self.read(&reply, answer, facts)
         }
     }
 }
@@ -282,7 +285,9 @@ impl Role for Reader {
         }
         let blocks: &[u64] = if facts.is_healed { &[20] } else { &[0, 20, 300, 1_500] };
         let block_ms = (!is_scanning && random.chance(400_000)).then(|| random.pick(blocks));
-        command.extend(block_ms.map(|block_ms| format!(" BLOCK {block_ms}")));
+        if let Some(block_ms) = block_ms {
+            command += &format!(" BLOCK {block_ms}");
+        }
         let mut commands = vec![command];
         if self.position.is_at_start() {
             self.markers_at_start = facts.markers.len();
@@ -292,9 +297,11 @@ impl Role for Reader {
             }
         } else if !is_scanning && random.chance(200_000) {
             let selection = self.scope.selection();
-            let before = match self.is_named && random.chance(300_000) {
-                true => format!("FEED SAVE {selection} reader {cursor}"),
-                false => format!("FEED LAG {selection} {cursor}"),
+            let saves = self.is_named && random.chance(300_000);
+            let before = if saves {
+                format!("FEED SAVE {selection} reader {cursor}")
+            } else {
+                format!("FEED LAG {selection} {cursor}")
             };
             commands.insert(0, before);
         }

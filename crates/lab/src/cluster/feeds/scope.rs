@@ -8,13 +8,17 @@ use keypact_simulator::Random;
 use super::facts::{CACHE, Facts, Flushes, NAMES, owner};
 
 /// A `MATCH` option, and the same as a function.
-type Pattern = (&'static str, fn(&str) -> bool);
+#[derive(Clone, Copy, Debug)]
+struct Pattern {
+    option: &'static str,
+    matches: fn(&str) -> bool,
+}
 
-const EVERY_KEY: Pattern = ("", |_| true);
+const EVERY_KEY: Pattern = Pattern { option: "", matches: |_| true };
 const PATTERNS: [Pattern; 3] = [
-    (" MATCH *[aq]", |key| key.ends_with(['a', 'q'])),
-    (" MATCH *[cmw]", |key| key.ends_with(['c', 'm', 'w'])),
-    (" MATCH *:k0*", |key| key.contains(":k0")),
+    Pattern { option: " MATCH *[aq]", matches: |key| key.ends_with(['a', 'q']) },
+    Pattern { option: " MATCH *[cmw]", matches: |key| key.ends_with(['c', 'm', 'w']) },
+    Pattern { option: " MATCH *:k0*", matches: |key| key.contains(":k0") },
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +50,7 @@ impl Scope {
     }
 
     pub(super) fn command(&self, subcommand: &str, cursor: &str) -> String {
-        format!("FEED {subcommand} {} {cursor}{}", self.selection(), self.pattern.0)
+        format!("FEED {subcommand} {} {cursor}{}", self.selection(), self.pattern.option)
     }
 
     pub(super) fn any(&self, holds: impl Fn(usize) -> bool) -> bool {
@@ -55,7 +59,7 @@ impl Scope {
 
     /// Whether a change of this key, or a flush, may be delivered.
     pub(super) fn allows(&self, keyspace: &str, key: Option<&str>) -> bool {
-        self.any(|at| NAMES[at] == keyspace) && key.is_none_or(self.pattern.1)
+        self.any(|at| NAMES[at] == keyspace) && key.is_none_or(self.pattern.matches)
     }
 
     /// Whether every change of this key must be delivered. `*` leaves out a keyspace while it has no feed.
@@ -69,7 +73,7 @@ impl Scope {
     pub(super) fn covers_bank(&self, facts: &Facts) -> bool {
         let sees =
             |at: usize| self.keyspaces.contains(&at) && !(self.is_wildcard && facts.may_have_restarted(at));
-        facts.flushes != Flushes::Plain && (0..CACHE).all(sees) && (self.pattern.1)("k3a")
+        facts.flushes != Flushes::Plain && (0..CACHE).all(sees) && (self.pattern.matches)("k3a")
     }
 
     pub(super) fn select(&self, store: &Mirror) -> Mirror {

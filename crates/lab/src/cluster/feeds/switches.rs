@@ -57,17 +57,22 @@ impl Observer<ClusterProcess> for SwitchWatch {
         let mut switches = self.switches.get();
         let node = process.node();
         for state in node.catalog().relocation_states().filter(|state| state.is_switched) {
-            self.switched.entry(state.id).or_insert_with(|| {
-                switches.splits += u64::from(state.purpose == "split");
-                switches.merges += u64::from(state.purpose == "merge");
-                switches.alters += u64::from(state.purpose == "alter");
-                (state.purpose == "alter").then_some(id)
-            });
+            if self.switched.contains_key(&state.id) {
+                continue;
+            }
+            match state.purpose {
+                "split" => switches.splits += 1,
+                "merge" => switches.merges += 1,
+                "alter" => switches.alters += 1,
+                _ => {}
+            }
+            let witness = (state.purpose == "alter").then_some(id);
+            self.switched.insert(state.id, witness);
         }
         for (relocation, witness) in self.switched.iter_mut().filter(|(_, witness)| **witness == Some(id)) {
             if node.catalog().relocation_states().all(|state| state.id != *relocation) {
                 *witness = None;
-                switches.finished_alters = switches.finished_alters + 1;
+                switches.finished_alters += 1;
             }
         }
         self.switches.set(switches);

@@ -23,8 +23,11 @@ enum Awaited {
     #[default]
     Nothing,
     Transfer(Order),
-    /// The index of a marker, and whether it is this client's last write.
-    Marker(usize, bool),
+    /// `is_last` says whether it is this client's last write.
+    Marker {
+        index: usize,
+        is_last: bool,
+    },
     BlockingPop,
 }
 
@@ -58,7 +61,7 @@ impl Writer {
         let index = facts.markers.len();
         let keys = prefixes.iter().map(|prefix| format!("{prefix}m"));
         facts.markers.push(Marker { keys: keys.collect(), sent_ns: now_ns, ..Marker::default() });
-        self.awaited = Awaited::Marker(index, facts.is_healed);
+        self.awaited = Awaited::Marker { index, is_last: facts.is_healed };
         let pairs = prefixes.iter().map(|prefix| format!("{prefix}m {index}"));
         if random.chance(300_000) {
             return vec![format!("MSET {}", pairs.collect::<Vec<_>>().join(" "))];
@@ -134,23 +137,26 @@ impl Role for Writer {
                 // An error ends the connection, and the watch with it.
                 self.next = facts.bank.answered(order, answer, random)?.filter(|_| answer.error().is_none());
             }
-            (Awaited::Marker(index, _), Value::Error(error)) => {
+            (Awaited::Marker { index, .. }, Value::Error(error)) => {
                 facts.markers[index].is_refused = error.code != "UNCERTAIN";
                 facts.markers[index].check()?;
             }
-            (Awaited::Marker(index, is_last), _) => {
+            (Awaited::Marker { index, is_last }, _) => {
                 facts.markers[index].acknowledged_ns = Some(answer.now_ns);
                 self.is_finished = is_last;
-                facts.finished_writers += usize::from(is_last);
+                if is_last {
+                    facts.finished_writers += 1;
+                }
             }
         }
         Ok(())
     }
 
     fn pause_max_ns(&self, facts: &Facts, random: &mut Random) -> u64 {
-        match facts.is_healed {
-            true => 20 * MILLISECOND_NS,
-            false => random.pick(&[1_000, self.think_max_ns, self.think_max_ns]),
+        if facts.is_healed {
+            20 * MILLISECOND_NS
+        } else {
+            random.pick(&[1_000, self.think_max_ns, self.think_max_ns])
         }
     }
 

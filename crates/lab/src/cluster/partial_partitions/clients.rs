@@ -14,14 +14,20 @@ const TIMEOUT_NS: u64 = 3_600 * SECOND_NS;
 const STALL_MAX_NS: u64 = 3 * SECOND_NS;
 /// How long each topology lasts: long enough for a stall to exceed the limit.
 const PHASE_NS: u64 = 4 * SECOND_NS;
-/// Name, options, and whether the keyspace is linearizable. The linearizable ones take part in the transaction.
-const KEYSPACES: [(&str, &str, bool); 5] = [
-    ("raft", "REPLICATION raft PARTITIONS 2", true),
-    ("chain", "REPLICATION chain", true),
-    ("sync", "REPLICATION leader-follower ACKS 1", true),
-    ("async", "REPLICATION leader-follower ACKS 0", false),
-    ("gossip", "REPLICATION gossip", false),
+/// The linearizable ones take part in the transaction.
+const KEYSPACES: [Keyspace; 5] = [
+    Keyspace { name: "raft", options: "REPLICATION raft PARTITIONS 2", is_linearizable: true },
+    Keyspace { name: "chain", options: "REPLICATION chain", is_linearizable: true },
+    Keyspace { name: "sync", options: "REPLICATION leader-follower ACKS 1", is_linearizable: true },
+    Keyspace { name: "async", options: "REPLICATION leader-follower ACKS 0", is_linearizable: false },
+    Keyspace { name: "gossip", options: "REPLICATION gossip", is_linearizable: false },
 ];
+
+struct Keyspace {
+    name: &'static str,
+    options: &'static str,
+    is_linearizable: bool,
+}
 
 /// Alternately increments its counter and reads it. The one without a keyspace writes across keyspaces instead.
 #[derive(Debug, Default)]
@@ -42,7 +48,7 @@ struct User {
 impl User {
     fn next_command(&mut self) -> String {
         let node = self.node;
-        match self.keyspace.map(|at| KEYSPACES[at].0) {
+        match self.keyspace.map(|at| KEYSPACES[at].name) {
             None => format!("MSET raft:t{node} 1 chain:t{node} 1 sync:t{node} 1"),
             Some(name) if self.reads_next => format!("GET {name}:{node}"),
             Some(name) => {
@@ -54,8 +60,9 @@ impl User {
 
     /// A linearizable counter never falls, and counts no increment twice.
     fn check_counter(&mut self, reply: &Value) -> Result<(), Violation> {
-        let was_read = core::mem::replace(&mut self.reads_next, matches!(reply, Value::Integer(_)));
-        if self.keyspace.is_none_or(|at| !KEYSPACES[at].2) {
+        let was_read = self.reads_next;
+        self.reads_next = matches!(reply, Value::Integer(_));
+        if self.keyspace.is_none_or(|at| !KEYSPACES[at].is_linearizable) {
             return Ok(());
         }
         let value = match reply {
@@ -63,7 +70,8 @@ impl User {
             Value::Bulk(text) => str::from_utf8(text).ok().and_then(|text| text.parse().ok()),
             _ => None,
         };
-        let allowed = self.value + i64::from(!was_read)..=self.increments;
+        let lowest = if was_read { self.value } else { self.value + 1 };
+        let allowed = lowest..=self.increments;
         self.value = value.filter(|value| allowed.contains(value)).ok_or_else(|| {
             Violation::new("linearizable", format!("{} returned {reply:?}, not in {allowed:?}", self.command))
         })?;
@@ -83,8 +91,9 @@ pub(crate) struct ProgressWorkload {
     users: Vec<User>,
     created: usize,
     phases: Vec<Phase>,
-    /// The current phase, and when it began.
-    phase: (usize, u64),
+    /// The index of the current phase.
+    phase: usize,
+    phase_began_ns: u64,
 }
 
 impl ProgressWorkload {
@@ -98,22 +107,23 @@ impl ProgressWorkload {
         let mut phases = vec![whole(random.chance(400_000))];
         phases.extend([(); 2].map(|()| Phase { topology: Topology::draw(nodes, random), is_idle: false }));
         phases.push(whole(false));
-        ProgressWorkload { users, created: 0, phases, phase: (0, 0) }
+        ProgressWorkload { users, created: 0, phases, phase: 0, phase_began_ns: 0 }
     }
 
     /// Returns the administrator's next command, if there is one.
     fn administer(&mut self, client: &mut Client<'_, ()>) -> Option<String> {
         let now_ns = client.now_ns;
-        if let Some((name, options, _)) = KEYSPACES.get(self.created) {
-            self.phase.1 = now_ns;
+        if let Some(Keyspace { name, options, .. }) = KEYSPACES.get(self.created) {
+            self.phase_began_ns = now_ns;
             return Some(format!("KEYSPACE CREATE {name} {options}"));
         }
         if let Err(violation) = (1..self.users.len()).try_for_each(|at| self.check_progress(at, now_ns)) {
             client.report(violation);
         }
-        if now_ns >= self.phase.1 + PHASE_NS {
-            self.phase = (self.phase.0 + 1, now_ns);
-            client.controls.set_cut_links(self.phases.get(self.phase.0)?.topology.cuts());
+        if now_ns >= self.phase_began_ns + PHASE_NS {
+            self.phase += 1;
+            self.phase_began_ns = now_ns;
+            client.controls.set_cut_links(self.phases.get(self.phase)?.topology.cuts());
         }
         None
     }
@@ -121,7 +131,8 @@ impl ProgressWorkload {
     /// A node that has just been reconnected is exempt: its commands from before may run into their timeouts.
     fn check_progress(&self, at: usize, now_ns: u64) -> Result<(), Violation> {
         let user = &self.users[at];
-        let (index, began_ns) = self.phase;
+        let index = self.phase;
+        let began_ns = self.phase_began_ns;
         let Some((phase, stalled_ns)) = self.phases.get(index).zip(user.stalled_ns) else { return Ok(()) };
         let is_served = |phase: &Phase| phase.topology.serves(user.node);
         let is_overdue = now_ns > stalled_ns.max(began_ns) + STALL_MAX_NS
@@ -148,7 +159,7 @@ impl Workload for ProgressWorkload {
     }
 
     fn act(&mut self, client: &mut Client<'_, ()>) {
-        let Some(phase) = self.phases.get(self.phase.0) else { return };
+        let Some(phase) = self.phases.get(self.phase) else { return };
         let command = if client.index == ADMIN {
             self.administer(client)
         } else if self.created == KEYSPACES.len() && !phase.is_idle {
@@ -158,7 +169,8 @@ impl Workload for ProgressWorkload {
         } else {
             None
         };
-        let (user, Some(command)) = (&mut self.users[client.index], command) else { return };
+        let Some(command) = command else { return };
+        let user = &mut self.users[client.index];
         if client.node().is_none() {
             client.connect(NodeId(user.node));
         }
@@ -184,7 +196,7 @@ impl Workload for ProgressWorkload {
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_, ()>) -> Option<u64> {
-        self.phases.get(self.phase.0)?;
+        self.phases.get(self.phase)?;
         Some(match client.index {
             _ if client.now_ns < SECOND_NS => SECOND_NS + client.random.below(SECOND_NS / 4),
             ADMIN if self.created == KEYSPACES.len() => 100 * MILLISECOND_NS,
@@ -194,7 +206,7 @@ impl Workload for ProgressWorkload {
     }
 
     fn unfinished(&self) -> Option<String> {
-        let is_running = self.phase.0 < self.phases.len();
+        let is_running = self.phase < self.phases.len();
         let waiting = self.users.iter().find(|user| user.is_waiting);
         waiting.or(is_running.then_some(&self.users[ADMIN])).map(|user| format!("{user:?}"))
     }

@@ -3,6 +3,33 @@
 use keypact_protocol::NodeId;
 use keypact_simulator::{Counters, Random};
 
+/// Which links are left.
+#[derive(Clone, Copy)]
+enum Shape {
+    AllButOne,
+    Star,
+    Line,
+    /// One node keeps one link.
+    Pendant,
+    /// One node keeps none.
+    Isolated,
+    Random,
+}
+
+/// In which directions the other links are cut.
+#[derive(Clone, Copy)]
+enum Directions {
+    Forward,
+    Backward,
+    Either,
+    Both,
+}
+
+const SHAPES: [Shape; 6] =
+    [Shape::AllButOne, Shape::Star, Shape::Line, Shape::Pendant, Shape::Isolated, Shape::Random];
+const DIRECTIONS: [Directions; 5] =
+    [Directions::Forward, Directions::Backward, Directions::Either, Directions::Both, Directions::Both];
+
 #[derive(Clone, Debug)]
 pub(in crate::cluster) struct Topology {
     nodes: u64,
@@ -20,25 +47,28 @@ impl Topology {
         loop {
             let mut order: Vec<u64> = (1..=nodes).collect();
             random.shuffle(&mut order);
-            let shape = random.below(6);
-            let directions = random.below(5);
+            let shape = random.pick(&SHAPES);
+            let directions = random.pick(&DIRECTIONS);
             let mut cuts = Vec::new();
             for (i, j) in (0..order.len()).flat_map(|j| (0..j).map(move |i| (i, j))) {
                 let is_cut = match shape {
-                    0 => j == 1,          // One link.
-                    1 => i > 0,           // A star.
-                    2 => j > i + 1,       // A line.
-                    3 => i == 0 && j > 1, // One node keeps one link.
-                    4 => i == 0,          // One node keeps none.
-                    _ => random.chance(400_000),
+                    Shape::AllButOne => j == 1,
+                    Shape::Star => i > 0,
+                    Shape::Line => j > i + 1,
+                    Shape::Pendant => i == 0 && j > 1,
+                    Shape::Isolated => i == 0,
+                    Shape::Random => random.chance(400_000),
                 };
-                let both = [(order[i], order[j]), (order[j], order[i])];
+                if !is_cut {
+                    continue;
+                }
+                let forward = (order[i], order[j]);
+                let backward = (order[j], order[i]);
                 match directions {
-                    _ if !is_cut => {}
-                    0 => cuts.push(both[0]),
-                    1 => cuts.push(both[1]),
-                    2 => cuts.push(random.pick(&both)),
-                    _ => cuts.extend(both),
+                    Directions::Forward => cuts.push(forward),
+                    Directions::Backward => cuts.push(backward),
+                    Directions::Either => cuts.push(random.pick(&[forward, backward])),
+                    Directions::Both => cuts.extend([forward, backward]),
                 }
             }
             let topology = Topology { nodes, cuts };

@@ -15,16 +15,25 @@ use crate::cluster::history::{Operation, Outcome, field, items};
 
 type Client<'a> = clients::Client<'a, Awaited>;
 
-/// Each client's probe, region, percentage of writes, and longest pause in milliseconds. Every probe has writers in two regions.
-const ROLES: [(usize, &str, u64, u64); 8] = [
-    (BOUNDED, LARGE, 50, 300),
-    (ASYNCHRONOUS, LARGE, 100, 250),
-    (GOSSIP, LARGE, 100, 1_500),
-    (BOUNDED, SMALL, 50, 400),
-    (BOUNDED, EDGE, 5, 300),
-    (BOUNDED, "eu", 0, 400),
-    (ASYNCHRONOUS, SMALL, 100, 600),
-    (GOSSIP, EDGE, 100, 600),
+/// What one client does.
+#[derive(Clone, Copy)]
+struct Role {
+    probe: usize,
+    region: &'static str,
+    write_percent: u64,
+    pause_max_ms: u64,
+}
+
+/// Every probe has writers in two regions. The client with a probe's index creates it.
+const ROLES: [Role; 8] = [
+    Role { probe: BOUNDED, region: LARGE, write_percent: 50, pause_max_ms: 300 },
+    Role { probe: ASYNCHRONOUS, region: LARGE, write_percent: 100, pause_max_ms: 250 },
+    Role { probe: GOSSIP, region: LARGE, write_percent: 100, pause_max_ms: 1_500 },
+    Role { probe: BOUNDED, region: SMALL, write_percent: 50, pause_max_ms: 400 },
+    Role { probe: BOUNDED, region: EDGE, write_percent: 5, pause_max_ms: 300 },
+    Role { probe: BOUNDED, region: "eu", write_percent: 0, pause_max_ms: 400 },
+    Role { probe: ASYNCHRONOUS, region: SMALL, write_percent: 100, pause_max_ms: 600 },
+    Role { probe: GOSSIP, region: EDGE, write_percent: 100, pause_max_ms: 600 },
 ];
 /// The chance that the creator of the bounded probe alters it instead of using it.
 const CHANGE_PPM: u32 = 20_000;
@@ -99,7 +108,7 @@ impl ProbeWorkload {
     fn send_next(&mut self, client: &mut Client<'_>) {
         let at = client.index;
         let mut commands = Vec::new();
-        let (probe, region, write_percent, _) = ROLES[at];
+        let Role { probe, region, write_percent, .. } = ROLES[at];
         let is_new = client.node().is_none() || client.random.chance(50_000);
         if is_new {
             let node = client.random.pick(&self.geography.nodes_in(&[region]));
@@ -141,7 +150,7 @@ impl ProbeWorkload {
             }
         };
         let is_proof = |write: &Operation| {
-            let region = ROLES[write.client as usize].1;
+            let region = ROLES[write.client as usize].region;
             let is_covered =
                 if let Promise::Survival(lost, _) = promise { region != *lost } else { region == EDGE };
             is_covered
@@ -165,7 +174,7 @@ impl Workload for ProbeWorkload {
 
     fn act(&mut self, client: &mut Client<'_>) {
         self.advance_phase(client);
-        if client.index < self.probes.len() || self.is_created[ROLES[client.index].0] {
+        if client.index < self.probes.len() || self.is_created[ROLES[client.index].probe] {
             self.send_next(client);
         }
     }
@@ -177,7 +186,7 @@ impl Workload for ProbeWorkload {
         answer: Answer,
     ) -> Result<(), Violation> {
         let progress = &mut self.clients[client.index];
-        let probe = &mut self.probes[ROLES[client.index].0];
+        let probe = &mut self.probes[ROLES[client.index].probe];
         if answer.first_place == 0 {
             let name = Value::bulk(probe.name);
             let mut rows = items(&answer.replies[0]).unwrap_or_default().iter();
@@ -207,7 +216,7 @@ impl Workload for ProbeWorkload {
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        let pause_max_ns = self.geography.stretch(ROLES[client.index].3 * MILLISECOND_NS, 1);
+        let pause_max_ns = self.geography.stretch(ROLES[client.index].pause_max_ms * MILLISECOND_NS, 1);
         (!self.clients[client.index].is_done).then(|| client.random.between(1, pause_max_ns))
     }
 
@@ -218,7 +227,7 @@ impl Workload for ProbeWorkload {
     fn unfinished(&self) -> Option<String> {
         let uncreated = self.is_created.iter().position(|is_created| !is_created);
         let at = uncreated.or_else(|| self.clients.iter().position(|client| !client.is_done))?;
-        let Probe { name, options, .. } = &self.probes[ROLES[at].0];
+        let Probe { name, options, .. } = &self.probes[ROLES[at].probe];
         Some(format!("client {at} of {name} ({options})"))
     }
 

@@ -59,28 +59,29 @@ impl Schedule<'_> {
         self.lose_region(self.geography.stretch(6 * SECOND_NS, 30), random)
     }
 
+    /// Outages beside the random faults, under which nothing is promised.
     pub(super) fn draw_several(&mut self, random: &mut Random) {
         for _ in 0..2 {
             self.end_ns += self.geography.stretch(random.between(SECOND_NS / 2, SECOND_NS), 5);
             let length_ns = self.geography.stretch(random.between(SECOND_NS, 3 * SECOND_NS), 8);
             let region = random.pick(self.geography.regions);
             match random.below(8) {
-                0 => _ = self.restart_edge_alone(),
-                // Replicas hear how far their leader is, but get no entries.
+                0 => {
+                    self.restart_edge_alone();
+                }
+                // Replicas learn how far their leader is, but get no entries.
                 1 | 2 => {
-                    _ = self.add(
-                        "region-congested",
-                        Outage::Congested,
-                        &[random.pick(&[EDGE, EDGE, region])],
-                        length_ns,
-                    )
+                    let congested = random.pick(&[EDGE, EDGE, region]);
+                    self.add("region-congested", Outage::Congested, &[congested], length_ns);
                 }
                 // The asynchronous probe's reader copies writes that the failover discards.
                 3 | 4 => {
                     let length_ns = self.geography.stretch(5 * SECOND_NS, 15);
                     self.add("leader-cut-off-with-reader", Outage::CutOff, &[SMALL, EDGE], length_ns);
                 }
-                _ => _ = self.lose_region(length_ns, random),
+                _ => {
+                    self.lose_region(length_ns, random);
+                }
             }
         }
     }

@@ -130,7 +130,9 @@ impl PlacementWatch {
                 Some(layout) if self.voteless.contains(&edge) => {
                     return Err(violation("edge-has-no-vote", edge, layout));
                 }
-                None if !is_moving => _ = self.voteless.insert(edge),
+                None if !is_moving => {
+                    self.voteless.insert(edge);
+                }
                 _ => {}
             }
         }

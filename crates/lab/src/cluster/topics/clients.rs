@@ -39,6 +39,13 @@ pub(crate) enum Awaited {
     Publish(usize),
 }
 
+/// What a reply means for its connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    Continue,
+    Disconnect,
+}
+
 /// What lasts as long as one connection.
 #[derive(Debug, Default)]
 struct Connection {
@@ -92,7 +99,8 @@ impl TopicWorkload {
         let now_ns = client.now_ns;
         let random = &mut *client.random;
         let mut pipeline = Vec::new();
-        let token = self.token.clone().filter(|_| now_ns < self.healed_ns && random.chance(300_000));
+        let uses_token = self.token.is_some() && now_ns < self.healed_ns && random.chance(300_000);
+        let token = if uses_token { self.token.clone() } else { None };
         let (connection, topic) = self.parts(client.index);
         let mut causes = delivered_at(topic, node);
         if let Some((token, covered)) = token.filter(|_| topic.order == DeliveryOrder::Causal) {
@@ -101,11 +109,14 @@ impl TopicWorkload {
         }
         for _ in 0..random.between(1, 4) {
             let index = topic.messages.len();
+            let previous = connection.last_message.replace(index);
+            // The later messages follow these causes through the first.
+            let causes = std::mem::take(&mut causes);
             topic.messages.push(Message {
                 node,
                 sent_ns: now_ns,
-                previous: connection.last_message.replace(index),
-                causes: std::mem::take(&mut causes),
+                previous,
+                causes,
                 outcome: Outcome::Unknown,
                 is_received: false,
                 has_spread: false,
@@ -120,8 +131,8 @@ impl TopicWorkload {
         pipeline
     }
 
-    /// Returns whether the connection goes on, or `None` if the reply is not a possible one.
-    fn take_reply(&mut self, index: usize, awaited: Awaited, value: &Value, answer: &Answer) -> Option<bool> {
+    /// Returns `None` if the reply is not a possible one.
+    fn take_reply(&mut self, index: usize, awaited: Awaited, value: &Value, answer: &Answer) -> Option<Next> {
         let (connection, topic) = self.parts(index);
         match awaited {
             Awaited::Ignored => {}
@@ -131,17 +142,17 @@ impl TopicWorkload {
             Awaited::Confirmation(_) | Awaited::Token(_)
                 if Exemption::StoppedNode.applies(clients::is_cut_short(value)) =>
             {
-                return Some(false);
+                return Some(Next::Disconnect);
             }
             // A node that knows its catalog to be out of date refuses every command.
             Awaited::Confirmation(_) | Awaited::Token(_)
                 if Exemption::Refused.applies(*value == Value::Error(CatalogCheck::REFUSAL)) =>
             {
-                return Some(false);
+                return Some(Next::Disconnect);
             }
             Awaited::Confirmation(at) => {
-                topic.subscriptions[at].confirmed_ns =
-                    matches!(value, Value::Push(_)).then_some(answer.now_ns)?
+                let Value::Push(_) = value else { return None };
+                topic.subscriptions[at].confirmed_ns = answer.now_ns;
             }
             Awaited::Token(causes) => {
                 connection.served_ns = answer.sent_ns;
@@ -163,10 +174,12 @@ impl TopicWorkload {
                     _ => return None,
                 };
                 topic.messages[index].outcome = outcome;
-                return Some(outcome != Outcome::Refused);
+                if outcome == Outcome::Refused {
+                    return Some(Next::Disconnect);
+                }
             }
         }
-        Some(true)
+        Some(Next::Continue)
     }
 
     /// Returns `None` if the push is not a possible one.
@@ -207,13 +220,17 @@ impl Workload for TopicWorkload {
         }
         let name = topic.order.name();
         let pipeline = if !connection.knows_topic {
-            let creation = (format!("TOPIC CREATE {name} ORDER {name}"), Awaited::Ignored);
-            let creation = (publishes && !is_new).then_some(creation);
-            creation.into_iter().chain([(format!("TOPIC INFO {name}"), Awaited::Info)]).collect()
+            let mut pipeline = Vec::new();
+            if publishes && !is_new {
+                pipeline.push((format!("TOPIC CREATE {name} ORDER {name}"), Awaited::Ignored));
+            }
+            pipeline.push((format!("TOPIC INFO {name}"), Awaited::Info));
+            pipeline
         } else if publishes {
             self.publish(client, node)
         } else if connection.subscription.is_none() {
-            let at = *connection.subscription.insert(topic.subscriptions.len());
+            let at = topic.subscriptions.len();
+            connection.subscription = Some(at);
             let confirmed_ns = u64::MAX;
             let received = Vec::new();
             topic.subscriptions.push(Subscription { node, confirmed_ns, received, is_disconnected: false });
@@ -232,7 +249,9 @@ impl Workload for TopicWorkload {
         answer: Answer,
     ) -> Result<(), Violation> {
         for (awaited, reply) in awaited.into_iter().zip(&answer.replies) {
-            if !self.take_reply(client.index, awaited, reply, &answer).ok_or_else(|| unexpected(reply))? {
+            let next =
+                self.take_reply(client.index, awaited, reply, &answer).ok_or_else(|| unexpected(reply))?;
+            if next == Next::Disconnect {
                 client.disconnect();
                 break;
             }
@@ -281,6 +300,7 @@ impl Workload for TopicWorkload {
         for (index, connection) in self.connections.iter().enumerate().filter(|_| self.settings.loses_disks) {
             let topic = &self.topics[index / self.settings.clients_per_topic];
             let lost = connection.subscription.and_then(|at| topic.missing(&topic.subscriptions[at], 0));
+            // `unfinished` has excused this loss many times. It is counted once, here.
             Exemption::TopicOnLostDisk.applies(lost.is_some());
         }
         self.topics.iter().try_for_each(|topic| topic.check(&replaced))

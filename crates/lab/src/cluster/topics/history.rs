@@ -98,7 +98,8 @@ impl Topic {
             if self.messages[id].outcome == Outcome::Refused {
                 return wrong(format!("{id}, whose PUBLISH was refused"));
             }
-            if !past.insert(id) {
+            let is_new = past.insert(id);
+            if !is_new {
                 return wrong(format!("{id} twice, or after one of its successors"));
             }
             let mut stack = vec![id];
@@ -108,7 +109,11 @@ impl Topic {
                     .iter()
                     .filter(|(node, _)| !Exemption::TopicOnLostDisk.applies(replaced.contains(node)))
                     .map(|cause| cause.1);
-                for earlier in causes.chain(message.previous).filter(|earlier| past.insert(*earlier)) {
+                for earlier in causes.chain(message.previous) {
+                    let is_new = past.insert(earlier);
+                    if !is_new {
+                        continue;
+                    }
                     if self.is_owed(subscription, earlier) {
                         return wrong(format!("{id} without its predecessor {earlier}"));
                     }

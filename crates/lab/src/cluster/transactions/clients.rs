@@ -1,4 +1,4 @@
-//! The clients of scenario `transactions`. Client 0 is the administrator.
+//! The clients of preset `transactions`. Client 0 is the administrator.
 //!
 //! After the faults, each client must commit a transaction over all partitions and check the total. Then nothing may be in doubt.
 
@@ -90,24 +90,31 @@ impl TransactionWorkload {
             self.keyspaces[SCRATCH].state = KeyspacePhase::Dropping;
             next = unfinished(&self.keyspaces);
         }
-        next.map_or((Kind::Doubts, vec!["TXN LIST".to_owned()]), |(task, command)| {
-            (Kind::Task(task), vec![command])
-        })
+        match next {
+            Some((task, command)) => (Kind::Task(task), vec![command]),
+            None => (Kind::Doubts, vec!["TXN LIST".to_owned()]),
+        }
     }
 
     fn next_order(&mut self, client: &mut Client<'_>) -> Option<(Kind, Vec<String>)> {
         let progress = &mut self.clients[client.index];
         let places = &Places::of(&self.keyspaces);
-        let (order, kind): (_, fn(Order) -> Kind) = match (progress.next.take(), progress.final_jobs) {
-            (Some(order), _) => (order, Kind::Order),
-            _ if client.index == PROBER && self.transactions.is_probing() => {
-                (self.transactions.probe(), Kind::Order)
+        let mut kind: fn(Order) -> Kind = Kind::Order;
+        let order = if let Some(order) = progress.next.take() {
+            order
+        } else if client.index == PROBER && self.transactions.is_probing() {
+            self.transactions.probe()
+        } else if !self.is_healed {
+            self.transactions.draw(places, client.random)
+        } else if unfinished(&self.keyspaces).is_some() {
+            return None;
+        } else {
+            kind = Kind::FinalOrder;
+            match progress.final_jobs {
+                0 => self.transactions.touch_all(places),
+                1 => total(places),
+                _ => return None,
             }
-            _ if !self.is_healed => (self.transactions.draw(places, client.random), Kind::Order),
-            _ if unfinished(&self.keyspaces).is_some() => return None,
-            (_, 0) => (self.transactions.touch_all(places), Kind::FinalOrder),
-            (_, 1) => (total(places), Kind::FinalOrder),
-            _ => return None,
         };
         connect_for(client, &order);
         let commands = order.1.clone();
@@ -131,11 +138,8 @@ impl Workload for TransactionWorkload {
             self.next_order(client)
         };
         if let Some((kind, commands)) = next {
-            client.call(
-                Awaited(kind),
-                &commands,
-                self.admin.timeout_ns(TIMEOUT_NS) << u8::from(self.is_healed),
-            );
+            let patience = if self.is_healed { 2 } else { 1 };
+            client.call(Awaited(kind), &commands, patience * self.admin.timeout_ns(TIMEOUT_NS));
         }
         if self.transactions.is_probing() && !was_probing {
             let start_ns = client.now_ns + client.random.between(1, 1_000);

@@ -37,6 +37,13 @@ pub(in crate::cluster) enum Job {
     Total,
 }
 
+/// One step of a transaction over lists, with its key.
+#[derive(Clone)]
+enum Access {
+    Read(String),
+    Append(String),
+}
+
 /// A job and its pipeline.
 pub(in crate::cluster) type Order = (Job, Vec<String>);
 
@@ -49,8 +56,9 @@ pub(in crate::cluster) fn connect_for<T>(client: &mut Client<'_, T>, (job, _): &
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Transactions {
     history: Vec<ListTransaction>,
-    /// The transaction whose keys are being probed, and how many probes are left.
-    probed: (usize, usize),
+    /// The index of the transaction whose keys are being probed.
+    probed: usize,
+    probes_left: usize,
     events: u64,
     elements: i64,
     pub(in crate::cluster) counters: Counters,
@@ -165,36 +173,41 @@ impl Transactions {
     fn draw_list(&mut self, places: &Places, random: &mut Random) -> Order {
         let lists = self.lists(places);
         if random.chance(150_000) {
-            let (job, _) = self.begin(lists.iter().map(|key| (key.clone(), false)).collect(), 0);
+            let (job, _) = self.begin(lists.iter().cloned().map(Access::Read).collect(), 0);
             return (job, vec![format!("MGET {}", lists.join(" "))]);
         }
         let count = random.pick(&[1, 1, 2, 3, 4]);
-        let operations: Vec<_> =
-            (0..count).map(|_| (lists[random.index(lists.len())].clone(), random.chance(550_000))).collect();
-        let first_key = operations[0].0.clone();
+        let mut accesses = Vec::new();
+        for _ in 0..count {
+            let key = &lists[random.index(lists.len())];
+            let appends = random.chance(550_000);
+            accesses.push(if appends { Access::Append(key.clone()) } else { Access::Read(key.clone()) });
+        }
+        let (Access::Read(first_key) | Access::Append(first_key)) = accesses[0].clone();
         let has_token = count > 1 && random.chance(400_000);
-        let (job, mut commands) = self.begin(operations, has_token.into());
+        let (job, mut commands) = self.begin(accesses, has_token.into());
         if random.chance(100_000) {
             commands[0] = format!("EVAL {SCRIPT} 1 {first_key} {}", commands[0]);
         }
         if count > 1 && !self.is_probing() && random.chance(500_000) {
-            self.probed = (self.history.len() - 1, PROBES_MAX);
+            self.probed = self.history.len() - 1;
+            self.probes_left = PROBES_MAX;
         }
         let token = has_token.then(|| format!("ONCE {}-{}", places.stems[0], self.history.len()));
         (job, if count == 1 { commands } else { multi(token.into_iter().chain(commands)) })
     }
 
     pub(super) fn is_probing(&self) -> bool {
-        self.probed.1 > 0 && self.history[self.probed.0].returned.is_none()
+        self.probes_left > 0 && self.history[self.probed].returned.is_none()
     }
 
     /// A plain command against a running transaction: reads a key that it writes, or writes one that it reads.
     pub(super) fn probe(&mut self) -> Order {
-        self.probed.1 -= 1;
-        let operations = &self.history[self.probed.0].operations;
-        let wanted = match &operations[self.probed.1 % operations.len()] {
-            MicroOperation::Append { key, .. } => (key.to_string(), false),
-            MicroOperation::Read { key, .. } => (key.to_string(), true),
+        self.probes_left -= 1;
+        let operations = &self.history[self.probed].operations;
+        let wanted = match &operations[self.probes_left % operations.len()] {
+            MicroOperation::Append { key, .. } => Access::Read(key.to_string()),
+            MicroOperation::Read { key, .. } => Access::Append(key.to_string()),
         };
         self.begin(vec![wanted], 0)
     }
@@ -203,25 +216,30 @@ impl Transactions {
     pub(in crate::cluster) fn touch_all(&mut self, places: &Places) -> Order {
         let generations = 0..=self.history.len() / TRANSACTIONS_PER_GENERATION;
         let reads =
-            generations.flat_map(|generation| places.keys(&format!("l{generation}"))).map(|key| (key, false));
-        let (job, commands) =
-            self.begin(self.lists(places).into_iter().map(|key| (key, true)).chain(reads).collect(), 0);
+            generations.flat_map(|generation| places.keys(&format!("l{generation}"))).map(Access::Read);
+        let appends = self.lists(places).into_iter().map(Access::Append);
+        let (job, commands) = self.begin(appends.chain(reads).collect(), 0);
         (job, multi(commands))
     }
 
-    /// Each operation is a key, and whether it appends.
-    fn begin(&mut self, wanted: Vec<(String, bool)>, tries: u32) -> Order {
-        let describe = |(key, appends): (String, bool)| {
+    /// Records a transaction as invoked.
+    fn begin(&mut self, accesses: Vec<Access>, tries: u32) -> Order {
+        let mut commands = Vec::new();
+        let mut operations = Vec::new();
+        for access in accesses {
             self.elements += 1;
-            match appends {
-                true => (
-                    format!("APPEND {key} {},", self.elements),
-                    MicroOperation::Append { key: key.into(), element: Element::Integer(self.elements) },
-                ),
-                false => (format!("GET {key}"), MicroOperation::Read { key: key.into(), list: None }),
+            match access {
+                Access::Append(key) => {
+                    commands.push(format!("APPEND {key} {},", self.elements));
+                    let element = Element::Integer(self.elements);
+                    operations.push(MicroOperation::Append { key: key.into(), element });
+                }
+                Access::Read(key) => {
+                    commands.push(format!("GET {key}"));
+                    operations.push(MicroOperation::Read { key: key.into(), list: None });
+                }
             }
-        };
-        let (commands, operations) = wanted.into_iter().map(describe).unzip();
+        }
         let index = self.history.len();
         self.counters.add(crate::clients::HISTORY_CHECKED, self.history.is_empty().into());
         let invoked = self.moment();
@@ -276,7 +294,8 @@ impl Transactions {
                 return Ok((tries > 0 && random.chance(300_000)).then_some((repeat, commands)));
             }
             (Job::List { index, tries: 0 | 1, first_reply: None }, ListOutcome::Aborted) => {
-                (self.history[index].outcome, self.history[index].returned) = (outcome, Some(self.moment()));
+                self.history[index].outcome = outcome;
+                self.history[index].returned = Some(self.moment());
             }
             (Job::List { index, tries: tries @ 1..TRIES_MAX, first_reply: None }, _) => {
                 return Ok(Some((Job::List { index, tries: tries + 1, first_reply: None }, commands)));
@@ -304,7 +323,8 @@ impl Transactions {
     fn commit(&mut self, index: usize, reply: &Value) {
         let returned = Some(self.moment());
         let transaction = &mut self.history[index];
-        (transaction.outcome, transaction.returned) = (ListOutcome::Committed, returned);
+        transaction.outcome = ListOutcome::Committed;
+        transaction.returned = returned;
         // From the end, since a token has a reply too.
         let replies = items(reply).unwrap_or(std::slice::from_ref(reply));
         for (operation, reply) in transaction.operations.iter_mut().rev().zip(replies.iter().rev()) {
