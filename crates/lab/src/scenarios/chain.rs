@@ -18,9 +18,8 @@ use keypact_simulator::{
     key_of_command,
 };
 
-use super::judge::check_history;
+use super::judge::{check_history, registers};
 use super::pace::let_laggards_catch_up;
-use super::raft::registers;
 use super::seat::{Seat, SeatConfig};
 
 pub(crate) use catalog::CatalogConfig;

@@ -16,9 +16,8 @@ use keypact_simulator::{
 };
 
 use super::failing_service::{
-    Ask, EffectWatch, Kind, Mood, Reached, RecordLog, Reply, Service, ServiceConfig, Told,
+    Ask, EffectWatch, Kind, Mood, Reached, RecordLog, Reply, Service, ServiceConfig, Told, draw_swarm,
 };
-use super::idempotency::draw_swarm;
 use referee::{Referee, Seen};
 
 const TIMEOUT: u64 = 1 << 62;

@@ -3,9 +3,10 @@
 //! It takes one request at a time from a bounded queue. An operation's effect and answer are one record on a simulated disk; the answer
 //! leaves when the record is durable. What it has applied, it lists: who watches can count.
 
-use std::cell::RefCell;
+mod harness;
+mod watch;
+
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
 
 use bytes::Bytes;
 use keypact_protocol::{Context, DecodeError, NodeId, Wire};
@@ -14,10 +15,13 @@ use keypact_recovery::idempotency::{
 };
 use keypact_simulator::{
     ClientId, Counters, Disk, DiskWork, Effects, Loss, MILLISECOND_NS, Observer, Process, ProcessInput,
-    Random, StartRefused, Swarm, Violation,
+    Random, StartRefused, Swarm,
 };
 
-/// Services say nothing to each other.
+pub(super) use harness::draw_swarm;
+pub use watch::{EffectWatch, Reached};
+
+/// Services send no messages to each other.
 #[derive(Clone, Debug)]
 pub enum Silence {}
 
@@ -496,69 +500,5 @@ impl Process for Service {
         counters.add("forgotten", counts.forgotten);
         counters.add("answer-dropped", counts.dropped);
         counters.add("session-dropped", counts.sessions_dropped);
-    }
-}
-
-/// Sees that no operation has its effect twice, whatever was lost.
-#[derive(Debug, Default)]
-pub struct EffectWatch {
-    /// By node: how many of its effects were looked at, and how often each operation is among them.
-    seen: BTreeMap<u64, (usize, BTreeMap<u64, u32>)>,
-}
-
-impl EffectWatch {
-    fn look(&mut self, node: NodeId, service: &Service) -> Result<(), Violation> {
-        let (looked_at, times) = self.seen.entry(node.0).or_default();
-        for operation in &service.effects()[*looked_at..] {
-            let times = times.entry(*operation).or_default();
-            *times += 1;
-            if *times > 1 {
-                let detail = format!("operation {operation} took effect {times} times on {node}");
-                return Err(Violation::new("effect-at-most-once", detail));
-            }
-        }
-        *looked_at = service.effects().len();
-        Ok(())
-    }
-}
-
-impl Observer<Service> for EffectWatch {
-    fn started(
-        &mut self,
-        _now_ns: u64,
-        node: NodeId,
-        process: &Service,
-        _disk: &RecordLog,
-    ) -> Result<(), Violation> {
-        // What this life has recovered is the truth now.
-        self.seen.remove(&node.0);
-        self.look(node, process)
-    }
-
-    fn stepped(
-        &mut self,
-        _now_ns: u64,
-        node: NodeId,
-        process: &Service,
-        _disk: &RecordLog,
-    ) -> Result<(), Violation> {
-        self.look(node, process)
-    }
-}
-
-/// What clients have reached, for the report: clients hold one end, the observer the other.
-#[derive(Clone, Debug, Default)]
-pub struct Reached(Rc<RefCell<Counters>>);
-
-impl Reached {
-    /// One more of these.
-    pub fn add(&self, name: &'static str) {
-        self.0.borrow_mut().add(name, 1);
-    }
-}
-
-impl Observer<Service> for Reached {
-    fn count(&self, counters: &mut Counters) {
-        counters.merge(&self.0.borrow());
     }
 }

@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use keypact_protocol::NodeId;
 use keypact_recovery::idempotency::{Answer, Config, Refused, Ticket, Token};
 use keypact_simulator::{
-    ClientEffects, ClientId, Clients, FaultKind, FaultSet, Limits, MILLISECOND_NS, Random, SECOND_NS,
-    Scenario, Setup, Swarm, Tally, Violation,
+    ClientEffects, ClientId, Clients, MILLISECOND_NS, Random, Scenario, Setup, Tally, Violation,
 };
 
-use super::failing_service::{Ask, EffectWatch, Kind, Mood, RecordLog, Reply, Service, ServiceConfig, Told};
+use super::failing_service::{
+    Ask, EffectWatch, Kind, Mood, RecordLog, Reply, Service, ServiceConfig, Told, draw_swarm,
+};
 
 /// Unix milliseconds at true time 0, as the simulator has it.
 const WALL_START_MS: u64 = 1_704_067_200_000;
@@ -24,36 +25,6 @@ const TIMEOUT: u64 = 1 << 62;
 /// Tokens and sessions, alone.
 #[derive(Clone, Copy, Debug)]
 pub struct IdempotencyScenario;
-
-/// One seed's faults: those of one process and its disk, and lost answers.
-pub(super) fn draw_swarm(random: &mut Random) -> Swarm {
-    let faults = FaultSet::of(&[
-        FaultKind::ClientLoss,
-        FaultKind::Crash,
-        FaultKind::CrashAll,
-        FaultKind::Pause,
-        FaultKind::Suspend,
-        FaultKind::Slow,
-        FaultKind::UnsyncedLost,
-        FaultKind::Torn,
-        FaultKind::SlowDisk,
-        FaultKind::HungDisk,
-        FaultKind::FailedSync,
-        FaultKind::Skew,
-        FaultKind::Drift,
-    ]);
-    let limits = Limits {
-        nodes: vec![1, 1, 2, 3],
-        faults,
-        safety_ns: (2 * SECOND_NS, 8 * SECOND_NS),
-        ..Limits::default()
-    };
-    let mut swarm = Swarm::draw(&limits, random);
-    if swarm.faults.has(FaultKind::ClientLoss) {
-        swarm.client_loss_ppm = random.pick(&[1_000, 20_000, 100_000, 300_000]);
-    }
-    swarm
-}
 
 impl Scenario for IdempotencyScenario {
     type Process = Service;

@@ -1,7 +1,15 @@
 //! The checker's verdict on one seed's history.
 
-use keypact_checker::{History, Limits, ModelKind, Value, Verdict, Violation as Witness, check};
-use keypact_simulator::{Judged, Violation};
+use std::collections::BTreeSet;
+
+use keypact_checker::history::Moment;
+use keypact_checker::{
+    Answer, Call, History, Limits, ModelKind, Operation, Outcome, Value, Verdict, Violation as Witness, check,
+};
+use keypact_protocol::ReadLevel;
+use keypact_simulator::{
+    Judged, Kv, KvAnswer, KvClients, KvCommand, KvOperation, KvOutcome, KvWork, Violation,
+};
 
 /// Steps that the checker may take for one seed. Steps, not time: nothing may depend on the machine.
 const CHECK_STEPS: u64 = 300_000;
@@ -23,4 +31,77 @@ pub(crate) fn check_history(
 
 fn explain(witness: &Witness) -> String {
     format!("key {}: no linearization includes {:?}", witness.key, witness.operation)
+}
+
+/// The history of the registers. Those of lists and counters, whose answers tell their own order, the clients have judged themselves.
+pub(crate) fn registers(clients: &KvClients) -> Result<History, Violation> {
+    let first = clients.workload().lists + clients.workload().counters;
+    let operations =
+        clients.history().iter().enumerate().filter_map(|(index, op)| operation(index, op, first));
+    History::merge(operations.collect()).map_err(|problem| Violation::new("history", problem.to_string()))
+}
+
+pub(crate) fn operation(index: usize, op: &KvOperation, first_register: u16) -> Option<Operation> {
+    let number = |value: i64| Value::Integer(value);
+    let (key, call) = match op.work {
+        // May be of any moment before.
+        KvWork::Read(_, ReadLevel::Stale) => return None,
+        KvWork::Read(key, _) => (key, Call::Read),
+        KvWork::Write(KvCommand::Set { key, value }) => (key, Call::Write(number(value))),
+        KvWork::Write(KvCommand::CompareAndSet { key, expected, value }) => {
+            (key, Call::CompareAndSet { expected: number(expected), new: number(value) })
+        }
+        KvWork::Write(KvCommand::Increment { .. } | KvCommand::Append { .. }) => return None,
+    };
+    if key < first_register {
+        return None;
+    }
+    let outcome = match (op.outcome, &call) {
+        (KvOutcome::Failed, _) => Outcome::Failed,
+        (KvOutcome::Unknown, _) => Outcome::Unknown,
+        (KvOutcome::Ok(KvAnswer::Number(value)), Call::Read) => Outcome::Ok(Answer::Value(number(value))),
+        (KvOutcome::Ok(KvAnswer::Swapped(swapped)), _) => Outcome::Ok(Answer::Applied(swapped)),
+        (KvOutcome::Ok(_), _) => Outcome::Ok(Answer::Nothing),
+    };
+    let moment = |time_ns| Moment { position: 0, time_ns: Some(time_ns), line: 0 };
+    Some(Operation {
+        // A client that gave an operation up goes on with the next, so each operation is a process of its own.
+        process: index as u64,
+        key: format!("register{key}").into(),
+        call,
+        outcome,
+        invoked: moment(op.invoked_ns),
+        returned: op.returned_ns.map(moment),
+    })
+}
+
+/// What holds even where a promotion may lose what was acknowledged.
+pub(super) fn judge_lossy(clients: &KvClients, machine: &Kv) -> Result<(), Violation> {
+    let mut refused = BTreeSet::new();
+    let mut asked = BTreeSet::new();
+    for operation in clients.history() {
+        if let KvWork::Write(KvCommand::Append { element, .. }) = operation.work {
+            asked.insert(element);
+            if operation.outcome == KvOutcome::Failed {
+                refused.insert(element);
+            }
+        }
+    }
+    for key in 0..clients.workload().lists {
+        let mut seen = BTreeSet::new();
+        for element in machine.list(key) {
+            if !seen.insert(*element) {
+                return Err(Violation::new(
+                    "applied-once",
+                    format!("list {key} contains element {element} twice"),
+                ));
+            }
+            if refused.contains(element) || !asked.contains(element) {
+                let detail =
+                    format!("list {key} contains element {element}, whose append was refused or never sent");
+                return Err(Violation::new("refused-is-not-applied", detail));
+            }
+        }
+    }
+    Ok(())
 }

@@ -14,7 +14,7 @@ mod spans;
 mod truth;
 mod watch;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -22,15 +22,13 @@ use keypact_checker::{ModelKind, Value};
 use keypact_protocol::{NodeId, ReadLevel};
 use keypact_replication::leader_follower::{Config, HardState, Record, SuccessionConfig};
 use keypact_simulator::{
-    ClientEffects, ClientId, Clients, FaultKind, FaultSet, Judged, Kv, KvClients, KvCommand, KvOutcome,
-    KvWork, Limits, MILLISECOND_NS, MachineOutcome, MachineReply, MachineRequest, ProcessConfig,
-    ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario, Setup, Standing, Swarm, Tally, Violation,
-    Workload, World,
+    ClientEffects, ClientId, Clients, FaultKind, FaultSet, Judged, Kv, KvClients, Limits, MILLISECOND_NS,
+    MachineOutcome, MachineReply, MachineRequest, ProcessConfig, ProtocolProcess, Random, RecordDisk,
+    SECOND_NS, Scenario, Setup, Standing, Swarm, Tally, Violation, Workload, World,
 };
 
-use super::judge::check_history;
+use super::judge::{check_history, judge_lossy, registers};
 use super::pace::let_laggards_catch_up;
-use super::raft::registers;
 use super::seat::{Seat, SeatConfig, SeatRecord};
 use board::SharedBoard;
 use disks::Disks;
@@ -243,37 +241,6 @@ pub struct LeaderFollowerClients {
     /// Nothing acknowledged may be lost.
     keeps_all: bool,
     first_epoch: u64,
-}
-
-/// What holds even where a promotion may lose what was acknowledged.
-pub(super) fn judge_lossy(clients: &KvClients, machine: &Kv) -> Result<(), Violation> {
-    let mut refused = BTreeSet::new();
-    let mut asked = BTreeSet::new();
-    for operation in clients.history() {
-        if let KvWork::Write(KvCommand::Append { element, .. }) = operation.work {
-            asked.insert(element);
-            if operation.outcome == KvOutcome::Failed {
-                refused.insert(element);
-            }
-        }
-    }
-    for key in 0..clients.workload().lists {
-        let mut seen = BTreeSet::new();
-        for element in machine.list(key) {
-            if !seen.insert(*element) {
-                return Err(Violation::new(
-                    "applied-once",
-                    format!("list {key} contains element {element} twice"),
-                ));
-            }
-            if refused.contains(element) || !asked.contains(element) {
-                let detail =
-                    format!("list {key} contains element {element}, whose append was refused or never sent");
-                return Err(Violation::new("refused-is-not-applied", detail));
-            }
-        }
-    }
-    Ok(())
 }
 
 type Out = ClientEffects<Process>;

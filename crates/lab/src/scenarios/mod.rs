@@ -11,6 +11,7 @@ mod causal;
 mod chain;
 mod circuit_breaker;
 mod crdt;
+mod disk;
 mod failing_service;
 mod fifo;
 mod gossip;

@@ -22,10 +22,8 @@ use keypact_simulator::{
     RecordDisk, SECOND_NS, Scenario, Setup, Swarm, Tally, Violation, Workload, World, key_of_command,
 };
 
-use super::judge::check_history;
-use super::leader_follower::judge_lossy;
+use super::judge::{check_history, judge_lossy, registers};
 use super::pace::let_laggards_catch_up;
-use super::raft::registers;
 use super::seat::{Catalog, Seat, SeatConfig, Way, Wishes};
 use super::{Assigner, ChainCatalog};
 

@@ -6,17 +6,16 @@
 
 mod seat;
 
-use keypact_checker::history::Moment;
-use keypact_checker::{Answer, Call, History, ModelKind, Operation, Outcome, Value};
+use keypact_checker::{ModelKind, Value};
 use keypact_coordination::raft::{Config, Membership};
 use keypact_protocol::{Incarnation, NodeId, ReadLevel};
 use keypact_simulator::{
-    Agreement, Counters, FaultKind, FaultSet, Judged, Kv, KvAnswer, KvClients, KvCommand, KvOperation,
-    KvOutcome, KvWork, Limits, MILLISECOND_NS, Observer, ProcessConfig, ProtocolProcess, Random, RecordDisk,
-    SECOND_NS, Scenario, Setup, Swarm, Violation, Workload, World,
+    Agreement, Counters, FaultKind, FaultSet, Judged, Kv, KvClients, Limits, MILLISECOND_NS, Observer,
+    ProcessConfig, ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario, Setup, Swarm, Violation,
+    Workload, World,
 };
 
-use super::judge::check_history;
+use super::judge::{check_history, registers};
 use super::pace::let_laggards_catch_up;
 use crate::watch::{RAFT_SOMETIMES, RaftWatch};
 
@@ -372,46 +371,4 @@ impl Observer<Process> for MemberWatch {
             counters.add(name, count);
         }
     }
-}
-
-/// The history of the registers. Those of lists and counters, whose answers tell their own order, the clients have judged themselves.
-pub(crate) fn registers(clients: &KvClients) -> Result<History, Violation> {
-    let first = clients.workload().lists + clients.workload().counters;
-    let operations =
-        clients.history().iter().enumerate().filter_map(|(index, op)| operation(index, op, first));
-    History::merge(operations.collect()).map_err(|problem| Violation::new("history", problem.to_string()))
-}
-
-pub(crate) fn operation(index: usize, op: &KvOperation, first_register: u16) -> Option<Operation> {
-    let number = |value: i64| Value::Integer(value);
-    let (key, call) = match op.work {
-        // May be of any moment before.
-        KvWork::Read(_, ReadLevel::Stale) => return None,
-        KvWork::Read(key, _) => (key, Call::Read),
-        KvWork::Write(KvCommand::Set { key, value }) => (key, Call::Write(number(value))),
-        KvWork::Write(KvCommand::CompareAndSet { key, expected, value }) => {
-            (key, Call::CompareAndSet { expected: number(expected), new: number(value) })
-        }
-        KvWork::Write(KvCommand::Increment { .. } | KvCommand::Append { .. }) => return None,
-    };
-    if key < first_register {
-        return None;
-    }
-    let outcome = match (op.outcome, &call) {
-        (KvOutcome::Failed, _) => Outcome::Failed,
-        (KvOutcome::Unknown, _) => Outcome::Unknown,
-        (KvOutcome::Ok(KvAnswer::Number(value)), Call::Read) => Outcome::Ok(Answer::Value(number(value))),
-        (KvOutcome::Ok(KvAnswer::Swapped(swapped)), _) => Outcome::Ok(Answer::Applied(swapped)),
-        (KvOutcome::Ok(_), _) => Outcome::Ok(Answer::Nothing),
-    };
-    let moment = |time_ns| Moment { position: 0, time_ns: Some(time_ns), line: 0 };
-    Some(Operation {
-        // A client that gave an operation up goes on with the next, so each operation is a process of its own.
-        process: index as u64,
-        key: format!("register{key}").into(),
-        call,
-        outcome,
-        invoked: moment(op.invoked_ns),
-        returned: op.returned_ns.map(moment),
-    })
 }

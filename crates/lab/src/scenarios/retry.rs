@@ -15,9 +15,8 @@ use keypact_simulator::{
 };
 
 use super::failing_service::{
-    Ask, EffectWatch, Kind, Mood, Reached, RecordLog, Reply, Service, ServiceConfig, Told,
+    Ask, EffectWatch, Kind, Mood, Reached, RecordLog, Reply, Service, ServiceConfig, Told, draw_swarm,
 };
-use super::idempotency::draw_swarm;
 use referee::Referee;
 
 /// Unix milliseconds at true time 0, as the simulator has it.

@@ -8,8 +8,7 @@ use keypact_protocol::NodeId;
 use keypact_simulator::{Judged, Kv, KvClients, KvCommand, KvWork, StateMachine, Violation};
 
 use super::Process;
-use crate::scenarios::judge::check_history;
-use crate::scenarios::raft::operation;
+use crate::scenarios::judge::{check_history, operation};
 
 /// One leader's time.
 #[derive(Debug)]

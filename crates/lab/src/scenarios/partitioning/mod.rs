@@ -7,7 +7,6 @@
 
 mod catalog;
 mod clients;
-mod disk;
 mod history;
 mod message;
 mod owner;
@@ -20,8 +19,8 @@ use keypact_partitioning::{Map, Member, Position, Slice};
 use keypact_protocol::NodeId;
 use keypact_simulator::{FaultKind, FaultSet, Limits, MILLISECOND_NS, Random, SECOND_NS, Setup, Swarm};
 
+use super::disk::PlainDisk;
 pub(crate) use clients::{PartitionClients, Workload};
-pub(crate) use disk::PlainDisk;
 pub(crate) use message::Report;
 pub(crate) use process::{Shard, ShardConfig};
 pub(crate) use watch::{PartitionWatch, SOMETIMES};

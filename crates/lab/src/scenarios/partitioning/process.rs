@@ -11,9 +11,9 @@ use keypact_simulator::{
 
 use super::Scheme;
 use super::catalog::{Catalog, Done};
-use super::disk::PlainDisk;
 use super::message::{Answer, Message, Record, Reply, Request};
 use super::owner::{Owner, Served};
+use crate::scenarios::disk::PlainDisk;
 
 /// A record's size on disk, about.
 const RECORD_BYTES: u64 = 100;

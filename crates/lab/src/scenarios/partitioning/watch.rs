@@ -8,9 +8,9 @@ use keypact_protocol::NodeId;
 use keypact_simulator::{Counters, Observer, Violation};
 
 use super::Scheme;
-use super::disk::PlainDisk;
 use super::message::{Key, Record};
 use super::process::Shard;
+use crate::scenarios::disk::PlainDisk;
 
 /// What should be reached over many seeds, in all three scenarios.
 pub(crate) const SOMETIMES: [&str; 13] = [
