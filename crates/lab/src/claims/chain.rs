@@ -1,6 +1,6 @@
 //! Claims about chain replication.
 
-use super::experiment::{capacity, claim, growth, replicated, scales};
+use super::experiment::{capacities, claim, growth, replicated, scales};
 use super::{Claim, Effort, Finding};
 use crate::testbed::history::History;
 use crate::testbed::workload::{self, Fault, KEYS};
@@ -62,12 +62,10 @@ pub(super) const TAIL_READS: Claim = claim!(
 
 fn tail_reads(effort: Effort) -> Result<Finding> {
     const SIZES: [u64; 3] = [2, 4, 7];
-    let rates = |sizes, options, read_share| {
-        effort.sweep(sizes, &|nodes, seed| capacity(replicated(nodes, options, seed)?, read_share))
-    };
-    let tail = rates(&SIZES, "chain READS tail", 1.0)?;
-    let any = rates(&SIZES, "chain READS any", 1.0)?;
-    let writes = rates(&[2, 7], "chain READS any", 0.0)?;
+
+    let tail = capacities(effort, &SIZES, "chain READS tail", 1.0)?;
+    let any = capacities(effort, &SIZES, "chain READS any", 1.0)?;
+    let writes = capacities(effort, &[2, 7], "chain READS any", 0.0)?;
     let because = format!(
         "3.5 times the members serve {:.1} times the reads through the tail, and {:.1} times with READS any.",
         growth(&tail),

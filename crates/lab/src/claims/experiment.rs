@@ -99,11 +99,21 @@ pub(super) fn replicated(nodes: u64, replication: &str, seed: u64) -> Result<Tes
 }
 
 /// Requests per second with clients at every node.
-pub(super) fn capacity(mut bed: Testbed, read_share: f64) -> Result<f64> {
+fn capacity(mut bed: Testbed, read_share: f64) -> Result<f64> {
     workload::fill(&mut bed)?;
     let nodes = bed.nodes();
     let clients = workload::mixed(&nodes, 48 * nodes.len(), read_share);
     Ok(workload::run(&mut bed, clients, 20 * MS)?.per_second())
+}
+
+/// The capacity of a keyspace that is replicated on each of these numbers of nodes.
+pub(super) fn capacities(
+    effort: Effort,
+    sizes: &[u64],
+    replication: &str,
+    read_share: f64,
+) -> Result<Vec<f64>> {
+    effort.sweep(sizes, &|nodes, seed| capacity(replicated(nodes, replication, seed)?, read_share))
 }
 
 /// The last value as a multiple of the first.

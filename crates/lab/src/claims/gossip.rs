@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::experiment::{capacity, claim, growth, replicated, scales};
+use super::experiment::{capacities, claim, growth, replicated, scales};
 use super::{Claim, Effort, Finding};
 use crate::testbed::workload::{self, Fault, without};
 use crate::testbed::{Client, Cluster, MS, Result, SECOND, admin};
@@ -16,13 +16,11 @@ pub(super) const SCALES: Claim = claim!(
 
 fn scaling(effort: Effort) -> Result<Finding> {
     const SIZES: [u64; 3] = [2, 4, 7];
-    let rates = |sizes, options, read_share| {
-        effort.sweep(sizes, &|nodes, seed| capacity(replicated(nodes, options, seed)?, read_share))
-    };
-    let reads = rates(&SIZES, "gossip", 1.0)?;
-    let writes = rates(&SIZES, "gossip", 0.0)?;
-    let led_reads = rates(&[2, 7], "raft", 1.0)?;
-    let led_writes = rates(&[2, 7], "raft", 0.0)?;
+
+    let reads = capacities(effort, &SIZES, "gossip", 1.0)?;
+    let writes = capacities(effort, &SIZES, "gossip", 0.0)?;
+    let led_reads = capacities(effort, &[2, 7], "raft", 1.0)?;
+    let led_writes = capacities(effort, &[2, 7], "raft", 0.0)?;
     let because = format!(
         "3.5 times the replicas serve {:.1} times the reads and {:.1} times the writes.",
         growth(&reads),

@@ -1,6 +1,6 @@
 //! Claims about leader-follower replication.
 
-use super::experiment::{capacity, claim, growth, replicated, scales};
+use super::experiment::{capacities, claim, growth, replicated, scales};
 use super::{Claim, Effort, Finding};
 use crate::testbed::history::{percentile, stale_percent};
 use crate::testbed::{Cluster, MS, Result, SECOND, Testbed, workload};
@@ -17,10 +17,8 @@ pub(super) const READS_SCALE: Claim = claim!(
 );
 
 fn reads_scale(effort: Effort) -> Result<Finding> {
-    let rates =
-        |sizes, options| effort.sweep(sizes, &|nodes, seed| capacity(replicated(nodes, options, seed)?, 1.0));
-    let local = rates(&SIZES, ASYNCHRONOUS)?;
-    let forwarded = rates(&[2, 7], AT_LEADER)?;
+    let local = capacities(effort, &SIZES, ASYNCHRONOUS, 1.0)?;
+    let forwarded = capacities(effort, &[2, 7], AT_LEADER, 1.0)?;
     Ok(Finding::new(
         scales(&SIZES, &local),
         format!("Seven replicas serve {:.1} times the reads of two.", growth(&local)),

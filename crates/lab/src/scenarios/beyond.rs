@@ -4,13 +4,12 @@
 //! What is promised then: a node that finds damage refuses to start, so perhaps nobody serves in the end; whatever is answered by those that
 //! do serve is right. Damage is told for certain up to the last durable record that a later one confirms; only there do bits turn.
 
-use keypact_checker::ModelKind;
 use keypact_node::Reads;
 use keypact_simulator::{
     FaultKind, FaultSet, Judged, Limits, Random, SECOND_NS, Scenario, Setup, Swarm, Violation, World,
 };
 
-use super::judge::check_history;
+use super::judge::check_key_values;
 use super::node::{FAULTS, draw_disks, draw_setups};
 use crate::node::clients::{NodeClients, NodeWorkload};
 use crate::node::process::NodeProcess;
@@ -67,8 +66,7 @@ impl Scenario for BeyondScenario {
     }
 
     fn judge(&self, world: &World<NodeProcess, NodeClients, NodeWatch>) -> Result<Judged, Violation> {
-        let kind = ModelKind::Kv;
-        check_history(&world.clients().history()?, &kind, &kind.default_initial())
+        check_key_values(&world.clients().history()?)
     }
 
     fn sometimes(&self) -> &'static [&'static str] {

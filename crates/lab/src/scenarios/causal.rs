@@ -10,14 +10,16 @@ use keypact_ordering::causal::CausalOrder;
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::NodeId;
 use keypact_simulator::{
-    Counters, Judged, Observer, ProcessConfig, ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario,
-    Setup, Swarm, Violation, World,
+    Counters, Judged, Observer, ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario, Setup, Swarm,
+    Violation, World,
 };
 
 use super::broadcast::{
     BroadcastClients, BroadcastWork, Directed, DirectedConfig, Enveloped, Inbox, Recorder, Views,
 };
+use super::coverage::zeroed;
 use super::fifo::{draw_config, limits};
+use super::setup::{empty_disks, node_ids, process_configs};
 
 /// One node.
 type Process = ProtocolProcess<Directed<CausalOrder>, Inbox<Enveloped>>;
@@ -37,7 +39,7 @@ impl Scenario for CausalScenario {
 
     fn setup(&self, random: &mut Random) -> Setup<Process, BroadcastClients, CausalWatch> {
         let swarm = Swarm::draw(&limits(vec![2, 3, 3, 4, 5]), random);
-        let members: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
+        let members = node_ids(swarm.nodes);
         let drawn = draw_config(&members, random);
         let views = Views {
             members: members.clone(),
@@ -56,11 +58,8 @@ impl Scenario for CausalScenario {
         };
         Setup {
             swarm,
-            configs: members
-                .iter()
-                .map(|id| ProcessConfig { protocol: config(id), pending_limit: 256 })
-                .collect(),
-            disks: members.iter().map(|_| RecordDisk::default()).collect(),
+            configs: process_configs(members.iter().map(config)),
+            disks: empty_disks(members.len()),
             clients: BroadcastClients::new(work),
             observer: CausalWatch::new(&members, views.clone()),
         }
@@ -98,7 +97,7 @@ pub struct CausalWatch {
     newest: u64,
     recorder: Recorder,
     invariants: BroadcastInvariants,
-    reached: [u64; SOMETIMES.len()],
+    reached: Counters,
 }
 
 impl CausalWatch {
@@ -110,7 +109,7 @@ impl CausalWatch {
             newest: 0,
             recorder: Recorder::new(members),
             invariants: BroadcastInvariants::default(),
-            reached: [0; SOMETIMES.len()],
+            reached: zeroed(&SOMETIMES),
         }
     }
 
@@ -158,27 +157,20 @@ impl Observer<Process> for CausalWatch {
 
     fn ended(&mut self, _node: NodeId, process: &Process) {
         let life = process.protocol().member().counters();
-        let life = [
-            life.held_back_for_gap,
-            life.held_back_for_others,
-            life.released,
-            life.dropped_full,
-            life.asked,
-            life.repaired,
-            life.checkpoints,
-            life.views,
-            life.jumps,
-            life.refused_strangers,
-        ];
-        for (sum, life) in self.reached.iter_mut().zip(life) {
-            *sum += life;
-        }
+        self.reached.add("gap-held-back", life.held_back_for_gap);
+        self.reached.add("held-back-for-causes", life.held_back_for_others);
+        self.reached.add("released", life.released);
+        self.reached.add("dropped-full", life.dropped_full);
+        self.reached.add("asked-for-missing", life.asked);
+        self.reached.add("repaired", life.repaired);
+        self.reached.add("checkpoint-asked", life.checkpoints);
+        self.reached.add("view-changed", life.views);
+        self.reached.add("begun-anew", life.jumps);
+        self.reached.add("stranger-refused", life.refused_strangers);
     }
 
     fn count(&self, counters: &mut Counters) {
-        for (name, count) in SOMETIMES.iter().zip(self.reached) {
-            counters.add(name, count);
-        }
+        counters.merge(&self.reached);
         counters.add("delivered-again", self.recorder.redelivered());
     }
 }

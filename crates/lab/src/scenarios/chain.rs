@@ -9,18 +9,18 @@ mod catalog;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use keypact_checker::{ModelKind, Value};
 use keypact_protocol::{GroupId, NodeId, ReadLevel};
 use keypact_replication::chain::{ChainInvariants, Config, MemberState};
 use keypact_simulator::{
-    Counters, FaultKind, FaultSet, Judged, Kv, KvClients, Limits, MILLISECOND_NS, Observer, ProcessConfig,
-    ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario, Setup, Swarm, Violation, Workload, World,
-    key_of_command,
+    Counters, FaultKind, FaultSet, Judged, Kv, KvClients, Limits, MILLISECOND_NS, Observer, ProtocolProcess,
+    Random, RecordDisk, SECOND_NS, Scenario, Setup, Swarm, Violation, Workload, World, key_of_command,
 };
 
-use super::judge::{check_history, registers};
+use super::coverage::zeroed;
+use super::judge::check_registers;
 use super::pace::let_laggards_catch_up;
-use super::seat::{Seat, SeatConfig};
+use super::seat::{Seat, seat_config};
+use super::setup::{KEPT_DISK_FAULTS, disable_message_faults, drift_bound_ppm, node_ids, process_configs};
 
 pub(crate) use catalog::CatalogConfig;
 pub use catalog::ChainCatalog;
@@ -50,8 +50,7 @@ fn draw_config(members: &[NodeId], drift_max_ppm: u32, random: &mut Random) -> C
     let mut config = Config::new(members[0], GroupId(7), members.to_vec());
     config.keys_of = key_of_command;
     config.heartbeat_ms = random.pick(&[20, 50]);
-    // Two clocks part by twice what one is off.
-    config.drift_bound_ppm = u64::from(drift_max_ppm) * 2 + 100;
+    config.drift_bound_ppm = drift_bound_ppm(drift_max_ppm);
     config.max_append_bytes = random.pick(&[100, 1_000, 256 * 1024]);
     config.max_inflight_entries = random.pick(&[1, 8, 4_096]);
     config.sync_lag_entries = random.pick(&[0, 2, 100]);
@@ -62,13 +61,6 @@ fn draw_config(members: &[NodeId], drift_max_ppm: u32, random: &mut Random) -> C
     config.tail_limit_bytes = config.checkpoint_after_bytes * random.pick(&[4, 20]);
     config.max_command_bytes = 200;
     config
-}
-
-fn calm_messages(swarm: &mut Swarm) {
-    swarm.loss_ppm = 0;
-    swarm.duplicate_ppm = 0;
-    swarm.reorder_ppm = 0;
-    swarm.client_loss_ppm = 0;
 }
 
 fn busy_clients(workload: &mut Workload, random: &mut Random) {
@@ -106,7 +98,7 @@ fn shape(theme: Theme, swarm: &mut Swarm, workload: &mut Workload, random: &mut 
             swarm.sync_ns = swarm.sync_ns.max(MILLISECOND_NS);
         }
     }
-    calm_messages(swarm);
+    disable_message_faults(swarm);
     swarm.safety_ns = 8 * SECOND_NS;
     busy_clients(workload, random);
 }
@@ -121,12 +113,9 @@ impl Scenario for ChainScenario {
     }
 
     fn setup(&self, random: &mut Random) -> Setup<Process, KvClients, ChainWatch> {
-        // A disk of typed records has no bytes to damage; it may be lost whole.
-        let damage =
-            [FaultKind::BitRot, FaultKind::MisdirectedWrite, FaultKind::DiskFull, FaultKind::DiskLost];
         let limits = Limits {
             nodes: vec![1, 2, 3, 3, 3, 4, 5],
-            faults: FaultSet::ALL.without(FaultSet::of(&damage)),
+            faults: KEPT_DISK_FAULTS,
             liveness_ns: 20 * SECOND_NS,
             ..Limits::default()
         };
@@ -135,7 +124,7 @@ impl Scenario for ChainScenario {
         let theme = random.pick(&[Theme::Anything, Theme::Resplices, Theme::Crashes]);
         shape(theme, &mut swarm, &mut workload, random);
         let lease_ms = if theme == Theme::Anything { random.pick(&[150, 400, 1_000]) } else { 150 };
-        let members: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
+        let members = node_ids(swarm.nodes);
         let mut drawn = draw_config(&members, swarm.drift_max_ppm, random);
         drawn.renew_ms = lease_ms / 4;
         // Entries are counted, not frames.
@@ -153,18 +142,12 @@ impl Scenario for ChainScenario {
             drift_bound_ppm: drawn.drift_bound_ppm,
             of_nodes: random.chance(500_000),
         };
-        let config = |id: &NodeId| SeatConfig {
-            member: Config { id: *id, ..drawn.clone() },
-            catalog_at,
-            catalog: (*id == catalog_at).then(|| catalog.clone()),
-        };
+        let config =
+            |id: &NodeId| seat_config(*id, Config { id: *id, ..drawn.clone() }, catalog_at, &catalog);
         let observer = ChainWatch::new(&members, catalog_at);
         Setup {
             swarm,
-            configs: members
-                .iter()
-                .map(|id| ProcessConfig { protocol: config(id), pending_limit: 256 })
-                .collect(),
+            configs: process_configs(members.iter().map(config)),
             disks: observer.losable.iter().map(|flag| RecordDisk::losable(flag.clone(), None)).collect(),
             clients: KvClients::new(workload),
             observer,
@@ -172,7 +155,7 @@ impl Scenario for ChainScenario {
     }
 
     fn judge(&self, world: &World<Process, KvClients, ChainWatch>) -> Result<Judged, Violation> {
-        check_history(&registers(world.clients())?, &ModelKind::CasRegister, &Value::Integer(0))
+        check_registers(world.clients())
     }
 
     fn sometimes(&self) -> &'static [&'static str] {
@@ -223,7 +206,7 @@ pub struct ChainWatch {
     /// By member. Set while the catalog knows, durably, that it does not serve, and could not begin the group again.
     losable: Vec<Arc<AtomicBool>>,
     losses: Vec<u64>,
-    reached: [u64; SOMETIMES.len()],
+    reached: Counters,
 }
 
 impl ChainWatch {
@@ -235,7 +218,7 @@ impl ChainWatch {
             catalog_at,
             losable: members.iter().map(|_| Arc::default()).collect(),
             losses: vec![0; members.len()],
-            reached: [0; SOMETIMES.len()],
+            reached: zeroed(&SOMETIMES),
         }
     }
 
@@ -281,49 +264,40 @@ impl Observer<Process> for ChainWatch {
         let seat = process.protocol();
         let member = seat.member().counters();
         let catalog = seat.catalog().map(|catalog| catalog.reached).unwrap_or_default();
-        let life = [
-            member.promoted,
-            member.syncs,
-            member.synced_reports,
-            member.refused_stale,
-            member.refused_ahead,
-            member.refused_other_life,
-            member.refused_past_lease,
-            member.refused_leases,
-            member.disk_hangs,
-            member.tail_reads,
-            member.clean_reads,
-            member.asked_reads,
-            member.reads_given_up,
-            member.gaps,
-            member.resent,
-            member.truncated_entries,
-            member.checkpoints,
-            member.snapshots_sent,
-            member.snapshots_installed,
-            catalog.removed,
-            catalog.several_removed,
-            catalog.head_removed,
-            catalog.middle_removed,
-            catalog.tail_removed,
-            catalog.syncing_removed,
-            catalog.all_gone,
-            catalog.began_again,
-            catalog.restarted,
-            member.counted_under_way,
-        ];
-        for (sum, life) in self.reached.iter_mut().zip(life) {
-            *sum += life;
-        }
+        self.reached.add("promoted", member.promoted);
+        self.reached.add("began-to-sync", member.syncs);
+        self.reached.add("synced-reported", member.synced_reports);
+        self.reached.add("stale-epoch-refused", member.refused_stale);
+        self.reached.add("coming-epoch-refused", member.refused_ahead);
+        self.reached.add("earlier-life-refused", member.refused_other_life);
+        self.reached.add("refused-past-lease", member.refused_past_lease);
+        self.reached.add("other-epochs-lease-refused", member.refused_leases);
+        self.reached.add("renewal-held-back", member.disk_hangs);
+        self.reached.add("tail-read", member.tail_reads);
+        self.reached.add("clean-read", member.clean_reads);
+        self.reached.add("tail-asked", member.asked_reads);
+        self.reached.add("read-given-up", member.reads_given_up);
+        self.reached.add("gap-found", member.gaps);
+        self.reached.add("entries-resent", member.resent);
+        self.reached.add("entries-truncated", member.truncated_entries);
+        self.reached.add("checkpoint-asked", member.checkpoints);
+        self.reached.add("snapshot-sent", member.snapshots_sent);
+        self.reached.add("snapshot-taken-over", member.snapshots_installed);
+        self.reached.add("member-removed", catalog.removed);
+        self.reached.add("several-removed-at-once", catalog.several_removed);
+        self.reached.add("head-removed", catalog.head_removed);
+        self.reached.add("middle-removed", catalog.middle_removed);
+        self.reached.add("tail-removed", catalog.tail_removed);
+        self.reached.add("syncing-member-removed", catalog.syncing_removed);
+        self.reached.add("all-gone", catalog.all_gone);
+        self.reached.add("last-server-began-again", catalog.began_again);
+        self.reached.add("serving-member-restarted", catalog.restarted);
+        self.reached.add("resync-during-writes", member.counted_under_way);
     }
 
     fn count(&self, counters: &mut Counters) {
-        let mut reached = self.reached;
-        let [.., lost, committed] = &mut reached;
-        *lost = self.losses.iter().sum();
-        *committed = self.invariants.committed();
-        for (name, count) in SOMETIMES.iter().zip(reached) {
-            counters.add(name, count);
-        }
+        counters.add("disk-lost", self.losses.iter().sum());
+        counters.add("entries-committed", self.invariants.committed());
+        counters.merge(&self.reached);
     }
 }

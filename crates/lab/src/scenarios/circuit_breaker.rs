@@ -16,11 +16,11 @@ use keypact_simulator::{
 };
 
 use super::failing_service::{
-    Ask, EffectWatch, Kind, Mood, Reached, RecordLog, Reply, Service, ServiceConfig, Told, draw_swarm,
+    Ask, EffectWatch, Kind, Mood, Reached, Reply, Service, ServiceConfig, TIMEOUT, Told, draw_swarm,
+    slowest_healthy_ns, wake_clients,
 };
+use super::setup::empty_disks;
 use referee::{Referee, Seen};
-
-const TIMEOUT: u64 = 1 << 62;
 
 /// Breakers, alone.
 #[derive(Clone, Copy, Debug)]
@@ -74,9 +74,8 @@ impl Scenario for CircuitBreakerScenario {
             // All probes at once are no overload; else a breaker that wants many could never close.
             config.queue_max = config.queue_max.max(16);
         }
-        let healthy = configs.iter().map(|config| config.healthy_ns(&swarm, 12)).max();
-        let healthy_ns = healthy.expect("the scenario has at least one service");
-        let disks = (0..swarm.nodes).map(|_| RecordLog::default()).collect();
+        let healthy_ns = slowest_healthy_ns(&configs, &swarm);
+        let disks = empty_disks(swarm.nodes);
         let reached = Reached::default();
         let clients = BreakerClients::draw(swarm.nodes, healthy_ns, reached.clone(), random);
         Setup { swarm, configs, disks, clients, observer: (EffectWatch::default(), reached) }
@@ -243,9 +242,7 @@ impl Clients<Service> for BreakerClients {
 
     fn start(&mut self, nodes: &[NodeId], random: &mut Random, out: &mut Out) {
         self.nodes = nodes.to_vec();
-        for id in 0..self.clients.len() as u32 {
-            out.wake_at(random.below(20 * MILLISECOND_NS), ClientId(id), 0);
-        }
+        wake_clients(self.clients.len() as u32, 0, 20 * MILLISECOND_NS, random, out);
     }
 
     fn wake(&mut self, now_ns: u64, id: ClientId, token: u64, random: &mut Random, out: &mut Out) {
@@ -293,9 +290,7 @@ impl Clients<Service> for BreakerClients {
 
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
         self.finishing = true;
-        for id in 0..self.clients.len() as u32 {
-            out.wake_at(now_ns + random.below(MILLISECOND_NS), ClientId(id), 0);
-        }
+        wake_clients(self.clients.len() as u32, now_ns, MILLISECOND_NS, random, out);
     }
 
     fn satisfied(&self) -> bool {

@@ -12,10 +12,11 @@ pub(super) mod replica;
 
 use std::rc::Rc;
 
-use keypact_protocol::NodeId;
 use keypact_simulator::{
     FaultKind, FaultSet, Limits, MILLISECOND_NS, Random, SECOND_NS, Scenario, Setup, Swarm,
 };
+
+use super::setup::{empty_disks, node_ids};
 
 pub use clients::{BoardClients, BoardWatch, BoardWork};
 pub use replica::{Replica, ReplicaConfig, ReplicaDisk};
@@ -54,7 +55,7 @@ impl Scenario for CrdtScenario {
             swarm.faults = swarm.faults.without(FaultSet::of(&[FaultKind::Jump]));
             drift_max_ms = 500;
         }
-        let members: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
+        let members = node_ids(swarm.nodes);
         let config = ReplicaConfig {
             members: members.clone(),
             ask_ms: random.pick(&[20, 60, 200]),
@@ -76,7 +77,7 @@ impl Scenario for CrdtScenario {
             observer: BoardWatch::new(members.len(), every, Rc::clone(&ledger)),
             clients: BoardClients::new(work, ledger),
             configs: vec![config; members.len()],
-            disks: members.iter().map(|_| ReplicaDisk::default()).collect(),
+            disks: empty_disks(members.len()),
             swarm,
         }
     }

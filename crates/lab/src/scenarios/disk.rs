@@ -44,14 +44,18 @@ impl<R> PlainDisk<R> {
 
 impl<R> Disk for PlainDisk<R> {
     fn crash(&mut self, loss: Loss, random: &mut Random) {
-        let unsynced = self.records.len() - self.durable;
-        let kept = match loss {
-            Loss::Nothing => unsynced,
-            Loss::Unsynced => 0,
-            Loss::Part => random.below(unsynced as u64 + 1) as usize,
-        };
-        self.records.truncate(self.durable + kept);
+        let kept = surviving_records(self.records.len(), self.durable, loss, random);
+        self.records.truncate(kept);
         // Recovery syncs what it found before it believes it.
         self.durable = self.records.len();
+    }
+}
+
+/// How many of `written` records survive a crash, if the first `durable` were synced.
+pub(super) fn surviving_records(written: usize, durable: usize, loss: Loss, random: &mut Random) -> usize {
+    match loss {
+        Loss::Nothing => written,
+        Loss::Unsynced => durable,
+        Loss::Part => durable + random.index(written - durable + 1),
     }
 }

@@ -18,7 +18,9 @@ use keypact_simulator::{
     Random, StartRefused, Swarm,
 };
 
-pub(super) use harness::draw_swarm;
+use super::disk::surviving_records;
+
+pub(super) use harness::{TIMEOUT, draw_swarm, slowest_healthy_ns, wake_clients, wall_ms};
 pub use watch::{EffectWatch, Reached};
 
 /// Services send no messages to each other.
@@ -203,13 +205,8 @@ pub struct RecordLog {
 
 impl Disk for RecordLog {
     fn crash(&mut self, loss: Loss, random: &mut Random) {
-        let unsynced = self.records.len() - self.synced;
-        let kept = match loss {
-            Loss::Nothing => unsynced,
-            Loss::Unsynced => 0,
-            Loss::Part => random.index(unsynced + 1),
-        };
-        self.records.truncate(self.synced + kept);
+        let kept = surviving_records(self.records.len(), self.synced, loss, random);
+        self.records.truncate(kept);
         self.synced = self.records.len();
     }
 }

@@ -5,15 +5,17 @@
 //! members serve and have equal states.
 
 use keypact_checker::DeliveryOrder;
-use keypact_ordering::broadcast::{BroadcastInvariants, Config, Counters as MemberCounters};
+use keypact_ordering::broadcast::{BroadcastInvariants, Config};
 use keypact_ordering::fifo::{Fifo, FifoOrder};
 use keypact_protocol::NodeId;
 use keypact_simulator::{
-    Counters, FaultKind, FaultSet, Judged, Limits, Observer, ProcessConfig, ProtocolProcess, Random,
-    RecordDisk, SECOND_NS, Scenario, Setup, Swarm, Violation, World,
+    Counters, Judged, Limits, Observer, ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario, Setup,
+    Swarm, Violation, World,
 };
 
 use super::broadcast::{BroadcastClients, BroadcastWork, Enveloped, Inbox, Recorder};
+use super::coverage::zeroed;
+use super::setup::{RECORD_DISK_FAULTS, empty_disks, node_ids, process_configs};
 
 /// One member.
 type Process = ProtocolProcess<Fifo, Inbox<Enveloped>>;
@@ -34,12 +36,11 @@ pub(crate) fn draw_config(members: &[NodeId], random: &mut Random) -> Config {
     config
 }
 
-/// Disks of typed records have no bytes to damage.
+/// The limits of a broadcast group of one of these sizes.
 pub(crate) fn limits(nodes: Vec<usize>) -> Limits {
-    let damage = [FaultKind::BitRot, FaultKind::MisdirectedWrite, FaultKind::DiskFull];
     Limits {
         nodes,
-        faults: FaultSet::ALL.without(FaultSet::of(&damage)),
+        faults: RECORD_DISK_FAULTS,
         safety_ns: (SECOND_NS, 4 * SECOND_NS),
         liveness_ns: 20 * SECOND_NS,
         ..Limits::default()
@@ -57,16 +58,13 @@ impl Scenario for FifoScenario {
 
     fn setup(&self, random: &mut Random) -> Setup<Process, BroadcastClients, FifoWatch> {
         let swarm = Swarm::draw(&limits(vec![1, 2, 3, 3, 5]), random);
-        let members: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
+        let members = node_ids(swarm.nodes);
         let drawn = draw_config(&members, random);
         let config = |id: &NodeId| Config { id: *id, ..drawn.clone() };
         Setup {
             swarm,
-            configs: members
-                .iter()
-                .map(|id| ProcessConfig { protocol: config(id), pending_limit: 256 })
-                .collect(),
-            disks: members.iter().map(|_| RecordDisk::default()).collect(),
+            configs: process_configs(members.iter().map(config)),
+            disks: empty_disks(members.len()),
             clients: BroadcastClients::new(BroadcastWork::draw(random)),
             observer: FifoWatch::new(&members),
         }
@@ -78,12 +76,12 @@ impl Scenario for FifoScenario {
     }
 
     fn sometimes(&self) -> &'static [&'static str] {
-        &BROADCAST_SOMETIMES
+        &SOMETIMES
     }
 }
 
 /// What should be reached over many seeds.
-pub(crate) const BROADCAST_SOMETIMES: [&str; 8] = [
+const SOMETIMES: [&str; 8] = [
     "gap-held-back",
     "released",
     "duplicate-dropped",
@@ -94,26 +92,12 @@ pub(crate) const BROADCAST_SOMETIMES: [&str; 8] = [
     "checkpoint-asked",
 ];
 
-/// Sums of what members did, in the order of [`BROADCAST_SOMETIMES`].
-pub(crate) fn reached(life: &MemberCounters) -> [u64; BROADCAST_SOMETIMES.len()] {
-    [
-        life.held_back_for_gap,
-        life.released,
-        life.duplicates,
-        life.dropped_full,
-        life.refused,
-        life.asked,
-        life.repaired,
-        life.checkpoints,
-    ]
-}
-
 /// The group's invariants, the history, and what was reached.
 #[derive(Debug)]
 pub struct FifoWatch {
     recorder: Recorder,
     invariants: BroadcastInvariants,
-    reached: [u64; BROADCAST_SOMETIMES.len()],
+    reached: Counters,
 }
 
 impl FifoWatch {
@@ -123,7 +107,7 @@ impl FifoWatch {
         FifoWatch {
             recorder: Recorder::new(members),
             invariants: BroadcastInvariants::default(),
-            reached: [0; BROADCAST_SOMETIMES.len()],
+            reached: zeroed(&SOMETIMES),
         }
     }
 
@@ -161,15 +145,19 @@ impl Observer<Process> for FifoWatch {
     }
 
     fn ended(&mut self, _node: NodeId, process: &Process) {
-        for (sum, life) in self.reached.iter_mut().zip(reached(process.protocol().counters())) {
-            *sum += life;
-        }
+        let life = process.protocol().counters();
+        self.reached.add("gap-held-back", life.held_back_for_gap);
+        self.reached.add("released", life.released);
+        self.reached.add("duplicate-dropped", life.duplicates);
+        self.reached.add("dropped-full", life.dropped_full);
+        self.reached.add("broadcast-refused", life.refused);
+        self.reached.add("asked-for-missing", life.asked);
+        self.reached.add("repaired", life.repaired);
+        self.reached.add("checkpoint-asked", life.checkpoints);
     }
 
     fn count(&self, counters: &mut Counters) {
-        for (name, count) in BROADCAST_SOMETIMES.iter().zip(self.reached) {
-            counters.add(name, count);
-        }
+        counters.merge(&self.reached);
         counters.add("delivered-again", self.recorder.redelivered());
     }
 }

@@ -19,11 +19,12 @@ use std::rc::Rc;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_replication::gossip::{Config, Record, RosterConfig, View};
 use keypact_simulator::{
-    FaultKind, FaultSet, Limits, MILLISECOND_NS, ProcessConfig, ProtocolProcess, Random, RecordDisk,
-    SECOND_NS, Scenario, Setup, Standing, Swarm,
+    FaultKind, FaultSet, Limits, MILLISECOND_NS, ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario,
+    Setup, Standing, Swarm,
 };
 
-use super::seat::{Seat, SeatConfig, SeatRecord};
+use super::seat::{Seat, SeatRecord, seat_config};
+use super::setup::{RECORD_DISK_FAULTS, node_ids, process_configs};
 use clients::{GossipClients, GossipWork};
 use roll::{Roll, RollConfig};
 use shelf::Shelf;
@@ -79,11 +80,9 @@ impl Scenario for GossipScenario {
     }
 
     fn setup(&self, random: &mut Random) -> Setup<Process, GossipClients, GossipWatch> {
-        // A disk of typed records has no bytes to damage; it may be lost whole.
-        let damage = [FaultKind::BitRot, FaultKind::MisdirectedWrite, FaultKind::DiskFull];
         let limits = Limits {
             nodes: vec![2, 3, 3, 4, 5],
-            faults: FaultSet::ALL.without(FaultSet::of(&damage)),
+            faults: RECORD_DISK_FAULTS,
             safety_ns: (SECOND_NS, 4 * SECOND_NS),
             liveness_ns: 30 * SECOND_NS,
             ..Limits::default()
@@ -98,7 +97,7 @@ impl Scenario for GossipScenario {
             swarm.duplicate_ppm = 0;
             swarm.reorder_ppm = 0;
         }
-        let members: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
+        let members = node_ids(swarm.nodes);
         let drawn = draw_config(&members, random);
         let catalog_at = random.pick(&members);
         let serving_min = members.len() / 2 + 1;
@@ -116,11 +115,7 @@ impl Scenario for GossipScenario {
             period_ms: random.pick(&[100, 300]),
             salt: random.bits(),
         };
-        let config = |id: &NodeId| SeatConfig {
-            member: Config { id: *id, ..drawn.clone() },
-            catalog_at,
-            catalog: (*id == catalog_at).then(|| roll.clone()),
-        };
+        let config = |id: &NodeId| seat_config(*id, Config { id: *id, ..drawn.clone() }, catalog_at, &roll);
         // The catalog is one process here; its disk is never lost.
         let disk = |id: &NodeId| match *id == catalog_at {
             true => RecordDisk::default(),
@@ -129,10 +124,7 @@ impl Scenario for GossipScenario {
         let book = Rc::new(RefCell::default());
         Setup {
             swarm,
-            configs: members
-                .iter()
-                .map(|id| ProcessConfig { protocol: config(id), pending_limit: 256 })
-                .collect(),
+            configs: process_configs(members.iter().map(config)),
             disks: members.iter().map(disk).collect(),
             clients: GossipClients::new(GossipWork::draw(random), Rc::clone(&book)),
             observer: GossipWatch::new(drawn.acks, serving_min, random.pick(&[3, 8]), book),

@@ -13,14 +13,14 @@ use keypact_simulator::{
 };
 
 use super::failing_service::{
-    Ask, EffectWatch, Kind, Mood, RecordLog, Reply, Service, ServiceConfig, Told, draw_swarm,
+    Ask, EffectWatch, Kind, Mood, Reply, Service, ServiceConfig, TIMEOUT, Told, draw_swarm, wake_clients,
+    wall_ms,
 };
+use super::judge::FirstViolation;
+use super::setup::empty_disks;
 
-/// Unix milliseconds at true time 0, as the simulator has it.
-const WALL_START_MS: u64 = 1_704_067_200_000;
 /// A client whose operation was refused so often, or not answered, gives it up.
 const ATTEMPTS_MAX: u32 = 12;
-const TIMEOUT: u64 = 1 << 62;
 
 /// Tokens and sessions, alone.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +49,7 @@ impl Scenario for IdempotencyScenario {
         };
         let moods = [Mood::Failing(300_000), Mood::Silent(500_000), Mood::Silent(1_000_000), Mood::Slow(20)];
         let configs = (0..swarm.nodes).map(|_| ServiceConfig::draw(ledger, &moods, random)).collect();
-        let disks = (0..swarm.nodes).map(|_| RecordLog::default()).collect();
+        let disks = empty_disks(swarm.nodes);
         let clients = TokenClients::draw(random);
         Setup { swarm, configs, disks, clients, observer: EffectWatch::default() }
     }
@@ -118,7 +118,7 @@ pub struct TokenClients {
     /// By number, from 0.
     asked: Vec<Operation>,
     finishing: bool,
-    violation: Option<Violation>,
+    violation: FirstViolation,
     tally: Tally,
 }
 
@@ -140,7 +140,7 @@ impl TokenClients {
             nodes: Vec::new(),
             asked: Vec::new(),
             finishing: false,
-            violation: None,
+            violation: FirstViolation::default(),
             tally: Tally::default(),
         }
     }
@@ -169,8 +169,7 @@ impl TokenClients {
     fn next_operation(&mut self, now_ns: u64, id: ClientId, random: &mut Random) -> u64 {
         let kind = random.pick(&[Kind::Nil, Kind::Empty, Kind::Zero, Kind::Number, Kind::Number]);
         let mut node = random.index(self.nodes.len());
-        let mut ticket =
-            Ticket::Free(Token::new(WALL_START_MS + now_ns / MILLISECOND_NS, random_bits(random)));
+        let mut ticket = Ticket::Free(Token::new(wall_ms(now_ns), random_bits(random)));
         let mut acknowledged = 0;
         let client = &mut self.clients[id.0 as usize];
         if !self.finishing && random.chance(self.reuse_ppm) && !self.asked.is_empty() {
@@ -250,7 +249,7 @@ impl TokenClients {
             Some(first) => {
                 let detail =
                     format!("operation {number} returned {first:?}, but a repeat returned {answer:?}");
-                self.violation.get_or_insert(Violation::new("same-answer", detail));
+                self.violation.record("same-answer", detail);
             }
         }
     }
@@ -267,9 +266,7 @@ impl Clients<Service> for TokenClients {
 
     fn start(&mut self, nodes: &[NodeId], random: &mut Random, out: &mut Out) {
         self.nodes = nodes.to_vec();
-        for id in 0..self.count {
-            out.wake_at(random.below(20 * MILLISECOND_NS), ClientId(id), 0);
-        }
+        wake_clients(self.count, 0, 20 * MILLISECOND_NS, random, out);
     }
 
     fn wake(&mut self, now_ns: u64, id: ClientId, token: u64, random: &mut Random, out: &mut Out) {
@@ -339,12 +336,11 @@ impl Clients<Service> for TokenClients {
 
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
         self.finishing = true;
-        for id in 0..self.count {
-            let client = &mut self.clients[id as usize];
+        for client in &mut self.clients {
             client.current = None;
             client.tries += 1;
-            out.wake_at(now_ns + random.below(MILLISECOND_NS), ClientId(id), 0);
         }
+        wake_clients(self.count, now_ns, MILLISECOND_NS, random, out);
     }
 
     fn satisfied(&self) -> bool {
@@ -364,9 +360,7 @@ impl Clients<Service> for TokenClients {
     }
 
     fn judge(&self, processes: &[&Service]) -> Result<(), Violation> {
-        if let Some(violation) = &self.violation {
-            return Err(violation.clone());
-        }
+        self.violation.verdict()?;
         for (number, operation) in self.asked.iter().enumerate() {
             let Some(answer) = &operation.answer else { continue };
             let node = self.nodes[operation.node];

@@ -1,4 +1,4 @@
-//! The checker's verdict on one seed's history.
+//! The verdicts that several scenarios share.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +15,7 @@ use keypact_simulator::{
 const CHECK_STEPS: u64 = 300_000;
 
 /// Has the checker judge what clients were told; it may be too hard for the steps allowed.
-pub(crate) fn check_history(
-    history: &History,
-    kind: &ModelKind,
-    initial: &Value,
-) -> Result<Judged, Violation> {
+fn check_history(history: &History, kind: &ModelKind, initial: &Value) -> Result<Judged, Violation> {
     let checked = check(history, kind, initial, &Limits::steps(CHECK_STEPS))
         .map_err(|error| Violation::new("history", error.to_string()))?;
     match checked.verdict {
@@ -33,15 +29,32 @@ fn explain(witness: &Witness) -> String {
     format!("key {}: no linearization includes {:?}", witness.key, witness.operation)
 }
 
-/// The history of the registers. Those of lists and counters, whose answers tell their own order, the clients have judged themselves.
-pub(crate) fn registers(clients: &KvClients) -> Result<History, Violation> {
+/// Checks the history of a key-value store, whose keys are missing at first.
+pub(super) fn check_key_values(history: &History) -> Result<Judged, Violation> {
+    let kind = ModelKind::Kv;
+    check_history(history, &kind, &kind.default_initial())
+}
+
+/// Checks the history of the registers. The clients check lists and counters themselves, because those replies reveal their order.
+pub(super) fn check_registers(clients: &KvClients) -> Result<Judged, Violation> {
     let first = clients.workload().lists + clients.workload().counters;
     let operations =
         clients.history().iter().enumerate().filter_map(|(index, op)| operation(index, op, first));
-    History::merge(operations.collect()).map_err(|problem| Violation::new("history", problem.to_string()))
+    check_register_operations(operations.collect(), 0)
 }
 
-pub(crate) fn operation(index: usize, op: &KvOperation, first_register: u16) -> Option<Operation> {
+/// Checks operations on registers that all start at `initial`.
+pub(super) fn check_register_operations(
+    operations: Vec<Operation>,
+    initial: i64,
+) -> Result<Judged, Violation> {
+    let history =
+        History::merge(operations).map_err(|problem| Violation::new("history", problem.to_string()))?;
+    check_history(&history, &ModelKind::CasRegister, &Value::Integer(initial))
+}
+
+/// Converts a client's operation for the checker. Returns `None` for a stale read, and for any key that is not a register.
+pub(super) fn operation(index: usize, op: &KvOperation, first_register: u16) -> Option<Operation> {
     let number = |value: i64| Value::Integer(value);
     let (key, call) = match op.work {
         // May be of any moment before.
@@ -104,4 +117,25 @@ pub(super) fn judge_lossy(clients: &KvClients, machine: &Kv) -> Result<(), Viola
         }
     }
     Ok(())
+}
+
+/// Returns the first process that is running at the end. It is a violation if there is none.
+pub(super) fn first_running<'a, P>(processes: &[&'a P]) -> Result<&'a P, Violation> {
+    processes.first().copied().ok_or_else(|| Violation::new("liveness", "no node is running at the end"))
+}
+
+/// Keeps the first violation that clients notice, because they can report one only at the end.
+#[derive(Debug, Default)]
+pub(super) struct FirstViolation(Option<Violation>);
+
+impl FirstViolation {
+    pub(super) fn record(&mut self, property: &'static str, detail: String) {
+        if self.0.is_none() {
+            self.0 = Some(Violation::new(property, detail));
+        }
+    }
+
+    pub(super) fn verdict(&self) -> Result<(), Violation> {
+        self.0.clone().map_or(Ok(()), Err)
+    }
 }

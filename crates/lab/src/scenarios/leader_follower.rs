@@ -18,18 +18,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use keypact_checker::{ModelKind, Value};
 use keypact_protocol::{NodeId, ReadLevel};
 use keypact_replication::leader_follower::{Config, HardState, Record, SuccessionConfig};
 use keypact_simulator::{
     ClientEffects, ClientId, Clients, FaultKind, FaultSet, Judged, Kv, KvClients, Limits, MILLISECOND_NS,
-    MachineOutcome, MachineReply, MachineRequest, ProcessConfig, ProtocolProcess, Random, RecordDisk,
-    SECOND_NS, Scenario, Setup, Standing, Swarm, Tally, Violation, Workload, World,
+    MachineOutcome, MachineReply, MachineRequest, ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario,
+    Setup, Standing, Swarm, Tally, Violation, Workload, World,
 };
 
-use super::judge::{check_history, judge_lossy, registers};
+use super::judge::{check_registers, first_running, judge_lossy};
 use super::pace::let_laggards_catch_up;
-use super::seat::{Seat, SeatConfig, SeatRecord};
+use super::seat::{Seat, SeatRecord, seat_config};
+use super::setup::{KEPT_DISK_FAULTS, drift_bound_ppm, node_ids, process_configs};
 use board::SharedBoard;
 use disks::Disks;
 use sessions::Sessions;
@@ -55,8 +55,7 @@ fn draw_config(members: &[NodeId], drift_max_ppm: u32, random: &mut Random) -> C
     let mut config = Config::new(members[0], members.to_vec(), acks);
     config.leader = random.pick(members);
     config.heartbeat_ms = random.pick(&[20, 50]);
-    // Two clocks part by twice what one is off.
-    config.drift_bound_ppm = u64::from(drift_max_ppm) * 2 + 100;
+    config.drift_bound_ppm = drift_bound_ppm(drift_max_ppm);
     config.max_append_bytes = random.pick(&[100, 1_000, 256 * 1024]);
     config.max_inflight_entries = random.pick(&[1, 8, 4_096]);
     config.resend_ms = random.pick(&[50, 300]);
@@ -141,12 +140,9 @@ impl Scenario for LeaderFollowerScenario {
     }
 
     fn setup(&self, random: &mut Random) -> Setup<Process, LeaderFollowerClients, LeaderFollowerWatch> {
-        let damage =
-            [FaultKind::BitRot, FaultKind::MisdirectedWrite, FaultKind::DiskFull, FaultKind::DiskLost];
         let limits = Limits {
             nodes: vec![1, 2, 3, 3, 5, 5],
-            // A disk of typed records has no bytes to damage.
-            faults: FaultSet::ALL.without(FaultSet::of(&damage)),
+            faults: KEPT_DISK_FAULTS,
             liveness_ns: 20 * SECOND_NS,
             ..Limits::default()
         };
@@ -161,7 +157,7 @@ impl Scenario for LeaderFollowerScenario {
             // Often in the moment in which one has said that it leads, and has perhaps not written it.
             swarm.crash_after_send_ppm = 20_000;
         }
-        let members: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
+        let members = node_ids(swarm.nodes);
         let mut drawn = draw_config(&members, swarm.drift_max_ppm, random);
         drawn.renew_ms = lease_ms / 4;
         // Entries are counted, not frames.
@@ -179,13 +175,9 @@ impl Scenario for LeaderFollowerScenario {
         let assigner = draw_assigner(&drawn, lease_ms * MILLISECOND_NS, random);
         // One member alone has nobody to lose anything to.
         let keeps_all = assigner.force_after_ns.is_none() || members.len() == 1;
-        let config = |id: &NodeId| SeatConfig {
-            member: Config { id: *id, ..drawn.clone() },
-            catalog_at,
-            catalog: (*id == catalog_at).then(|| assigner.clone()),
-        };
-        let configs =
-            members.iter().map(|id| ProcessConfig { protocol: config(id), pending_limit: 256 }).collect();
+        let config =
+            |id: &NodeId| seat_config(*id, Config { id: *id, ..drawn.clone() }, catalog_at, &assigner);
+        let configs = process_configs(members.iter().map(config));
         let board = SharedBoard::default();
         let first_key = workload.lists + workload.counters + workload.registers;
         let sessions = 1 + random.below(3) as u32;
@@ -222,7 +214,7 @@ impl Scenario for LeaderFollowerScenario {
         if !clients.keeps_all {
             return world.observer().spans().judge(&clients.inner, &clients.answered);
         }
-        check_history(&registers(&clients.inner)?, &ModelKind::CasRegister, &Value::Integer(0))
+        check_registers(&clients.inner)
     }
 
     fn sometimes(&self) -> &'static [&'static str] {
@@ -314,9 +306,7 @@ impl Clients<Process> for LeaderFollowerClients {
     }
 
     fn judge(&self, processes: &[&Process]) -> Result<(), Violation> {
-        let Some(process) = processes.first() else {
-            return Err(Violation::new("liveness", "no node is running at the end"));
-        };
+        let process = first_running(processes)?;
         assert!(self.sessions.satisfied(), "all session clients are served before the final check");
         let never_promoted = processes.iter().all(|p| p.protocol().member().epoch() == self.first_epoch);
         if self.keeps_all || never_promoted {

@@ -11,20 +11,20 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 
 use bytes::{Buf, Bytes};
-use keypact_checker::{ModelKind, Value};
 use keypact_protocol::{DecodeError, GroupId, NodeId, Protocol, Wire};
 use keypact_replication::control::{Decisions, Frame, Lease, Phase, Placement};
 use keypact_replication::leader_follower::{Durability, Succession, SuccessionConfig};
 use keypact_replication::{chain, leader_follower};
 use keypact_simulator::{
-    ClientEffects, ClientId, Clients, Counters, FaultKind, FaultSet, Judged, Kv, KvClients, Limits,
-    MILLISECOND_NS, MachineReply, MachineRequest, Observer, ProcessConfig, ProtocolProcess, Random,
-    RecordDisk, SECOND_NS, Scenario, Setup, Swarm, Tally, Violation, Workload, World, key_of_command,
+    ClientEffects, ClientId, Clients, Counters, Judged, Kv, KvClients, Limits, MILLISECOND_NS, MachineReply,
+    MachineRequest, Observer, ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario, Setup, Swarm, Tally,
+    Violation, Workload, World, key_of_command,
 };
 
-use super::judge::{check_history, judge_lossy, registers};
+use super::judge::{check_registers, judge_lossy};
 use super::pace::let_laggards_catch_up;
-use super::seat::{Catalog, Seat, SeatConfig, Way, Wishes};
+use super::seat::{Catalog, Seat, Way, Wishes, seat_config};
+use super::setup::{KEPT_DISK_FAULTS, drift_bound_ppm, empty_disks, node_ids, process_configs};
 use super::{Assigner, ChainCatalog};
 
 const GROUP: GroupId = GroupId(7);
@@ -60,7 +60,7 @@ impl Schedule {
             steps: (0..STEPS).map(step).collect(),
             durability: if lossy { random.pick(&durabilities) } else { Durability::Synced },
             lease_ms: random.pick(&[200, 400]),
-            drift_bound_ppm: u64::from(swarm.drift_max_ppm) * 2 + 100,
+            drift_bound_ppm: drift_bound_ppm(swarm.drift_max_ppm),
             checkpoint_after_bytes: random.pick(&[2_000, 100_000]),
         }
     }
@@ -452,31 +452,27 @@ impl<C: Steered> Scenario for MovesScenario<C> {
     }
 
     fn setup(&self, random: &mut Random) -> Setup<Process<C>, MovesClients, MovesWatch> {
-        // A disk of typed records has no bytes to damage.
-        let damage =
-            [FaultKind::BitRot, FaultKind::MisdirectedWrite, FaultKind::DiskFull, FaultKind::DiskLost];
-        let faults = FaultSet::ALL.without(FaultSet::of(&damage));
-        let limits =
-            Limits { nodes: vec![3, 4, 5], faults, liveness_ns: 30 * SECOND_NS, ..Limits::default() };
+        let limits = Limits {
+            nodes: vec![3, 4, 5],
+            faults: KEPT_DISK_FAULTS,
+            liveness_ns: 30 * SECOND_NS,
+            ..Limits::default()
+        };
         let mut swarm = Swarm::draw(&limits, random);
         let_laggards_catch_up(&mut swarm, 8, 256 * 1024);
         swarm.safety_ns = 8 * SECOND_NS;
         let workload =
             Workload { operations: 1_000, think_max_ns: 40 * MILLISECOND_NS, ..Workload::draw(random) };
         let lossy = C::HAS_LOSSY_POLICIES && random.chance(400_000);
-        let nodes: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
+        let nodes = node_ids(swarm.nodes);
         let schedule = Schedule::draw(&nodes, lossy, &swarm, random);
         let catalog_at = random.pick(&nodes);
-        let config = |id: &NodeId| {
-            let catalog = (*id == catalog_at).then(|| schedule.clone());
-            let protocol = SeatConfig { member: C::member_config(*id, &schedule), catalog_at, catalog };
-            ProcessConfig { protocol, pending_limit: 256 }
-        };
+        let config = |id: &NodeId| seat_config(*id, C::member_config(*id, &schedule), catalog_at, &schedule);
         let observer = MovesWatch::default();
         Setup {
             swarm,
-            configs: nodes.iter().map(config).collect(),
-            disks: nodes.iter().map(|_| RecordDisk::default()).collect(),
+            configs: process_configs(nodes.iter().map(config)),
+            disks: empty_disks(nodes.len()),
             clients: MovesClients {
                 inner: KvClients::new(workload),
                 finished: observer.finished.clone(),
@@ -490,7 +486,7 @@ impl<C: Steered> Scenario for MovesScenario<C> {
         if world.clients().lossy {
             return Ok(Judged::default());
         }
-        check_history(&registers(&world.clients().inner)?, &ModelKind::CasRegister, &Value::Integer(0))
+        check_registers(&world.clients().inner)
     }
 
     fn sometimes(&self) -> &'static [&'static str] {

@@ -1,6 +1,5 @@
 //! Scenario `node`: whole nodes with clients, on simulated disks, under all faults.
 
-use keypact_checker::ModelKind;
 use keypact_node::{Member, NodeConfig, Reads};
 use keypact_protocol::NodeId;
 use keypact_simulator::{
@@ -9,7 +8,8 @@ use keypact_simulator::{
 };
 use keypact_storage::WalOptions;
 
-use super::judge::check_history;
+use super::judge::check_key_values;
+use super::setup::{disable_message_faults, drift_bound_ppm};
 use crate::node::clients::{NodeClients, NodeWorkload};
 use crate::node::process::{NodeDisk, NodeProcess, NodeSetup};
 use crate::node::watch::NodeWatch;
@@ -56,8 +56,7 @@ pub(crate) fn draw_setups(nodes: usize, drift_max_ppm: u32, random: &mut Random)
             let mut node = NodeConfig::new(NodeId(id), members(nodes));
             node.hash_key = [7; 16];
             node.reads = reads;
-            // Two clocks part by twice what one is off.
-            node.drift_bound_ppm = u64::from(drift_max_ppm) * 2 + 100;
+            node.drift_bound_ppm = drift_bound_ppm(drift_max_ppm);
             node.disk_hang_ms = disk_hang_ms;
             node.hold_ms = 1_500;
             node.forward_timeout_ms = 1_500;
@@ -117,10 +116,7 @@ fn torn_writes(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Rand
     swarm.safety_ns = 6 * SECOND_NS;
     swarm.fault_max_ns = SECOND_NS / 5;
     swarm.sync_ns = random.pick(&[2, 8]) * MILLISECOND_NS;
-    swarm.loss_ppm = 0;
-    swarm.duplicate_ppm = 0;
-    swarm.reorder_ppm = 0;
-    swarm.client_loss_ppm = 0;
+    disable_message_faults(swarm);
     workload.clients = workload.clients.max(3);
     // Enough to do until the faults end, and values that stay short where they are appended to.
     workload.operations = 5_000;
@@ -138,10 +134,7 @@ fn rotten_logs(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Rand
     swarm.fault_gap_ns = SECOND_NS / 4;
     swarm.crash_after_send_ppm = 0;
     swarm.safety_ns = 6 * SECOND_NS;
-    swarm.loss_ppm = 0;
-    swarm.duplicate_ppm = 0;
-    swarm.reorder_ppm = 0;
-    swarm.client_loss_ppm = 0;
+    disable_message_faults(swarm);
     workload.operations = 100;
     workload.think_max_ns = random.pick(&[60, 150]) * MILLISECOND_NS;
 }
@@ -156,10 +149,7 @@ fn deposed_leaders(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut 
     swarm.fault_max_ns = 2 * SECOND_NS;
     swarm.active_max = 1;
     swarm.safety_ns = 8 * SECOND_NS;
-    swarm.loss_ppm = 0;
-    swarm.duplicate_ppm = 0;
-    swarm.reorder_ppm = 0;
-    swarm.client_loss_ppm = 0;
+    disable_message_faults(swarm);
     swarm.crash_after_send_ppm = 0;
     // Writes take a while, and their connections go on speaking.
     swarm.delay_spread_ns = random.pick(&[2, 10]) * MILLISECOND_NS;
@@ -249,10 +239,7 @@ fn lost_folders(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Ran
 }
 
 fn let_members_change(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Random) {
-    swarm.loss_ppm = 0;
-    swarm.duplicate_ppm = 0;
-    swarm.reorder_ppm = 0;
-    swarm.client_loss_ppm = 0;
+    disable_message_faults(swarm);
     swarm.crash_after_send_ppm = 0;
     swarm.fault_gap_ns = random.pick(&[200, 500, 1_200]) * MILLISECOND_NS;
     swarm.fault_max_ns = random.pick(&[200, 800]) * MILLISECOND_NS;
@@ -341,8 +328,7 @@ impl Scenario for NodeScenario {
     }
 
     fn judge(&self, world: &World<NodeProcess, NodeClients, NodeWatch>) -> Result<Judged, Violation> {
-        let kind = ModelKind::Kv;
-        check_history(&world.clients().history()?, &kind, &kind.default_initial())
+        check_key_values(&world.clients().history()?)
     }
 
     fn sometimes(&self) -> &'static [&'static str] {

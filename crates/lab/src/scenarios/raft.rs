@@ -6,17 +6,17 @@
 
 mod seat;
 
-use keypact_checker::{ModelKind, Value};
 use keypact_coordination::raft::{Config, Membership};
 use keypact_protocol::{Incarnation, NodeId, ReadLevel};
 use keypact_simulator::{
     Agreement, Counters, FaultKind, FaultSet, Judged, Kv, KvClients, Limits, MILLISECOND_NS, Observer,
-    ProcessConfig, ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario, Setup, Swarm, Violation,
-    Workload, World,
+    ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario, Setup, Swarm, Violation, Workload, World,
 };
 
-use super::judge::{check_history, registers};
+use super::coverage::{concat, zeroed};
+use super::judge::check_registers;
 use super::pace::let_laggards_catch_up;
+use super::setup::{KEPT_DISK_FAULTS, disable_message_faults, drift_bound_ppm, node_ids, process_configs};
 use crate::watch::{RAFT_SOMETIMES, RaftWatch};
 
 pub use seat::{Member, MemberConfig, MemberMessage, MemberRecord, MemberRecovering, MemberTimer};
@@ -65,8 +65,7 @@ fn draw_config(
     } else {
         config.election_timeout_ms
     };
-    // Two clocks part by twice what one is off.
-    config.drift_bound_ppm = u64::from(drift_max_ppm) * 2 + 100;
+    config.drift_bound_ppm = drift_bound_ppm(drift_max_ppm);
     config.lease = random.chance(750_000);
     config.resend_ms = random.pick(&[50, 300]);
     config.max_append_bytes = random.pick(&[100, 1_000, 256 * 1024]);
@@ -180,10 +179,7 @@ fn lost_disks(swarm: &mut Swarm, workload: &mut Workload, random: &mut Random) {
 }
 
 fn calm_messages(swarm: &mut Swarm) {
-    swarm.loss_ppm = 0;
-    swarm.duplicate_ppm = 0;
-    swarm.reorder_ppm = 0;
-    swarm.client_loss_ppm = 0;
+    disable_message_faults(swarm);
     swarm.crash_after_send_ppm = 0;
 }
 
@@ -197,12 +193,9 @@ impl Scenario for RaftScenario {
     }
 
     fn setup(&self, random: &mut Random) -> Setup<Process, KvClients, Self::Observer> {
-        let damage =
-            [FaultKind::BitRot, FaultKind::MisdirectedWrite, FaultKind::DiskFull, FaultKind::DiskLost];
         let limits = Limits {
             nodes: self.nodes.clone(),
-            // A disk of typed records has no bytes to damage.
-            faults: FaultSet::ALL.without(FaultSet::of(&damage)),
+            faults: KEPT_DISK_FAULTS,
             safety_ns: (SECOND_NS, 12 * SECOND_NS),
             ..Limits::default()
         };
@@ -224,7 +217,7 @@ impl Scenario for RaftScenario {
             Theme::LostDisks => lost_disks(&mut swarm, &mut workload, random),
         }
         let operated = matches!(theme, Theme::ChangingMembers | Theme::LostDisks);
-        let ids: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
+        let ids = node_ids(swarm.nodes);
         // The others found the group, these join.
         let spares = if operated { random.below(ids.len() as u64 - 2) as usize } else { 0 };
         let founders = ids.len() - spares;
@@ -247,17 +240,14 @@ impl Scenario for RaftScenario {
             drawn.disk_hang_ms = 60;
         }
         let_laggards_catch_up(&mut swarm, drawn.max_inflight, drawn.max_append_bytes);
-        let configs = ids
-            .iter()
-            .map(|id| {
-                let mut raft = Config { id: *id, ..drawn.clone() };
-                if !members.iter().any(|(member, _)| member == id) {
-                    raft.members.clear();
-                }
-                let protocol = MemberConfig { raft, nodes: ids.clone(), operator_ms };
-                ProcessConfig { protocol, pending_limit: 256 }
-            })
-            .collect();
+        let config = |id: &NodeId| {
+            let mut raft = Config { id: *id, ..drawn.clone() };
+            if !members.iter().any(|(member, _)| member == id) {
+                raft.members.clear();
+            }
+            MemberConfig { raft, nodes: ids.clone(), operator_ms }
+        };
+        let configs = process_configs(ids.iter().map(config));
         let disks = ids.iter().map(|_| RecordDisk::with_standing(Member::standing())).collect();
         let watch = RaftWatch::of(&ids, &Membership::founding(&members));
         let clients = KvClients::new(workload);
@@ -265,8 +255,7 @@ impl Scenario for RaftScenario {
     }
 
     fn judge(&self, world: &World<Process, KvClients, Self::Observer>) -> Result<Judged, Violation> {
-        let history = registers(world.clients())?;
-        check_history(&history, &ModelKind::CasRegister, &Value::Integer(0))
+        check_registers(world.clients())
     }
 
     fn sometimes(&self) -> &'static [&'static str] {
@@ -278,7 +267,7 @@ impl Scenario for RaftScenario {
 #[derive(Debug)]
 pub struct MemberWatch {
     raft: RaftWatch,
-    reached: [u64; CHANGES.len()],
+    reached: Counters,
 }
 
 /// What should be reached of changes of members over many seeds.
@@ -300,20 +289,11 @@ const CHANGES: [&str; 14] = [
 ];
 
 /// All of them.
-static SOMETIMES: [&str; RAFT_SOMETIMES.len() + CHANGES.len()] = {
-    let mut all = [""; RAFT_SOMETIMES.len() + CHANGES.len()];
-    let mut at = 0;
-    while at < all.len() {
-        let raft = at < RAFT_SOMETIMES.len();
-        all[at] = if raft { RAFT_SOMETIMES[at] } else { CHANGES[at - RAFT_SOMETIMES.len()] };
-        at += 1;
-    }
-    all
-};
+static SOMETIMES: [&str; RAFT_SOMETIMES.len() + CHANGES.len()] = concat(&RAFT_SOMETIMES, &CHANGES);
 
 impl MemberWatch {
     fn new(raft: RaftWatch) -> MemberWatch {
-        MemberWatch { raft, reached: [0; CHANGES.len()] }
+        MemberWatch { raft, reached: zeroed(&CHANGES) }
     }
 }
 
@@ -344,31 +324,24 @@ impl Observer<Process> for MemberWatch {
         self.raft.ended(member.raft());
         let raft = member.raft().counters();
         let operator = member.counts();
-        let life = [
-            operator.begun,
-            operator.refused,
-            operator.readmitted,
-            raft.joint_configurations,
-            raft.settled_configurations,
-            raft.changes_inherited,
-            raft.configurations_undone,
-            raft.configurations_by_snapshot,
-            raft.stepped_down_removed,
-            raft.transfers_told,
-            raft.transfers_given_up,
-            raft.campaigns_by_transfer,
-            raft.refused_strangers,
-            u64::from(member.raft().config().incarnation.0 > 1),
-        ];
-        for (sum, life) in self.reached.iter_mut().zip(life) {
-            *sum += life;
-        }
+        self.reached.add("change-begun", operator.begun);
+        self.reached.add("change-refused", operator.refused);
+        self.reached.add("lost-disk-readmitted", operator.readmitted);
+        self.reached.add("configuration-joint", raft.joint_configurations);
+        self.reached.add("configuration-settled", raft.settled_configurations);
+        self.reached.add("change-inherited", raft.changes_inherited);
+        self.reached.add("configuration-undone", raft.configurations_undone);
+        self.reached.add("configuration-by-snapshot", raft.configurations_by_snapshot);
+        self.reached.add("stepped-down-removed", raft.stepped_down_removed);
+        self.reached.add("transfer-told", raft.transfers_told);
+        self.reached.add("transfer-given-up", raft.transfers_given_up);
+        self.reached.add("campaign-by-transfer", raft.campaigns_by_transfer);
+        self.reached.add("stranger-refused", raft.refused_strangers);
+        self.reached.add("life-lost", u64::from(member.raft().config().incarnation.0 > 1));
     }
 
     fn count(&self, counters: &mut Counters) {
         self.raft.count(counters);
-        for (name, count) in CHANGES.iter().zip(self.reached) {
-            counters.add(name, count);
-        }
+        counters.merge(&self.reached);
     }
 }

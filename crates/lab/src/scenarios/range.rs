@@ -11,6 +11,7 @@ use keypact_partitioning::{Assigned, Map, Member, Slice};
 use keypact_protocol::NodeId;
 use keypact_simulator::{Random, Scenario, Setup};
 
+use super::coverage::concat;
 use super::partitioning::{
     PartitionClients, PartitionWatch, Report, SOMETIMES, Scheme, Shard, Workload, draw_swarm, setup,
 };
@@ -169,19 +170,8 @@ impl Scenario for RangeScenario {
     }
 
     fn sometimes(&self) -> &'static [&'static str] {
-        static ALL: [&str; SOMETIMES.len() + 4] = {
-            let mut all = [""; SOMETIMES.len() + 4];
-            let mut at = 0;
-            while at < SOMETIMES.len() {
-                all[at] = SOMETIMES[at];
-                at += 1;
-            }
-            all[at] = "slice-split";
-            all[at + 1] = "slices-merged";
-            all[at + 2] = "range-answered";
-            all[at + 3] = "range-refused";
-            all
-        };
+        static ALL: [&str; SOMETIMES.len() + 4] =
+            concat(&SOMETIMES, &["slice-split", "slices-merged", "range-answered", "range-refused"]);
         &ALL
     }
 }

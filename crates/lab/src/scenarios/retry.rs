@@ -15,13 +15,13 @@ use keypact_simulator::{
 };
 
 use super::failing_service::{
-    Ask, EffectWatch, Kind, Mood, Reached, RecordLog, Reply, Service, ServiceConfig, Told, draw_swarm,
+    Ask, EffectWatch, Kind, Mood, Reached, Reply, Service, ServiceConfig, TIMEOUT, Told, draw_swarm,
+    slowest_healthy_ns, wake_clients, wall_ms,
 };
+use super::setup::empty_disks;
 use referee::Referee;
 
-/// Unix milliseconds at true time 0, as the simulator has it.
-const WALL_START_MS: u64 = 1_704_067_200_000;
-const TIMEOUT: u64 = 1 << 62;
+/// Marks a wake-up as the end of a backoff.
 const RETRY: u64 = 1 << 63;
 
 /// Policy and budget, alone.
@@ -72,15 +72,14 @@ impl Scenario for RetryScenario {
         ];
         let mut configs: Vec<ServiceConfig> =
             (0..swarm.nodes).map(|_| ServiceConfig::draw(Config::default(), &moods, random)).collect();
-        let disks = (0..swarm.nodes).map(|_| RecordLog::default()).collect();
+        let disks = empty_disks(swarm.nodes);
         let reached = Reached::default();
         let mut clients = RetryClients::draw(reached.clone(), random);
         if random.chance(250_000) {
             clients.be_patient(random);
             configs[0].moods.push((Mood::Failing(1_000_000), 2_000 * MILLISECOND_NS));
         }
-        let healthy = configs.iter().map(|config| config.healthy_ns(&swarm, 12)).max();
-        clients.timeout_ns = clients.timeout_ns.max(healthy.expect("the scenario has at least one service"));
+        clients.timeout_ns = clients.timeout_ns.max(slowest_healthy_ns(&configs, &swarm));
         Setup { swarm, configs, disks, clients, observer: (EffectWatch::default(), reached) }
     }
 
@@ -190,7 +189,7 @@ impl RetryClients {
         }
         let number = self.next_number;
         self.next_number += 1;
-        let token = Token::new(WALL_START_MS + now_ns / MILLISECOND_NS, u128::from(random.bits()));
+        let token = Token::new(wall_ms(now_ns), u128::from(random.bits()));
         let ticket = random.chance(self.tokens_ppm).then_some(Ticket::Free(token));
         let invalid = !self.finishing && random.chance(self.invalid_ppm);
         let current = Current {
@@ -278,9 +277,7 @@ impl Clients<Service> for RetryClients {
 
     fn start(&mut self, nodes: &[NodeId], random: &mut Random, out: &mut Out) {
         self.nodes = nodes.to_vec();
-        for id in 0..self.count {
-            out.wake_at(random.below(20 * MILLISECOND_NS), ClientId(id), 0);
-        }
+        wake_clients(self.count, 0, 20 * MILLISECOND_NS, random, out);
     }
 
     fn wake(&mut self, now_ns: u64, id: ClientId, token: u64, random: &mut Random, out: &mut Out) {
@@ -348,12 +345,11 @@ impl Clients<Service> for RetryClients {
 
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
         self.finishing = true;
-        for id in 0..self.count {
-            let client = &mut self.clients[id as usize];
+        for client in &mut self.clients {
             client.current = None;
             client.steps += 1;
-            out.wake_at(now_ns + random.below(MILLISECOND_NS), ClientId(id), 0);
         }
+        wake_clients(self.count, now_ns, MILLISECOND_NS, random, out);
     }
 
     fn satisfied(&self) -> bool {

@@ -4,10 +4,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keypact_protocol::{
-    Context, DecodeError, Delivery, Input, Lsn, NodeId, Protocol, Recover, RecoveryError, Reply, Sink,
-    SnapshotChunk, SnapshotRead, Wire,
+    Context, DecodeError, Input, Lsn, NodeId, Protocol, Recover, RecoveryError, Sink, Wire,
 };
 use keypact_replication::control::Decisions;
+
+use super::sink::forward_to;
 
 type Message<C> = <<C as Catalog>::Member as Protocol>::Message;
 type Record<C> = <<C as Catalog>::Member as Protocol>::Record;
@@ -101,6 +102,16 @@ pub struct SeatConfig<M, K> {
     pub catalog_at: NodeId,
     /// The catalog, if it is here.
     pub catalog: Option<K>,
+}
+
+/// The configuration of node `id` in a group whose catalog is on node `catalog_at`.
+pub(super) fn seat_config<M, K: Clone>(
+    id: NodeId,
+    member: M,
+    catalog_at: NodeId,
+    catalog: &K,
+) -> SeatConfig<M, K> {
+    SeatConfig { member, catalog_at, catalog: (id == catalog_at).then(|| catalog.clone()) }
 }
 
 /// A record of either.
@@ -336,6 +347,8 @@ impl<C: Catalog, S: Sink<Seat<C>>> MemberSink<'_, C, S> {
 }
 
 impl<C: Catalog, S: Sink<Seat<C>>> Sink<C::Member> for MemberSink<'_, C, S> {
+    forward_to!(out);
+
     fn append(&mut self, record: Record<C>) -> Lsn {
         self.wiring.last_append = self.out.append(SeatRecord::Member(record));
         self.wiring.last_append
@@ -355,22 +368,6 @@ impl<C: Catalog, S: Sink<Seat<C>>> Sink<C::Member> for MemberSink<'_, C, S> {
         }
     }
 
-    fn reply(&mut self, reply: Reply) {
-        self.out.reply(reply);
-    }
-
-    fn reply_early(&mut self, reply: Reply) {
-        self.out.reply_early(reply);
-    }
-
-    fn deliver(&mut self, delivery: Delivery) {
-        self.out.deliver(delivery);
-    }
-
-    fn deliver_early(&mut self, delivery: Delivery) {
-        self.out.deliver_early(delivery);
-    }
-
     fn set_timer(&mut self, timer: Timer<C>, at_ns: u64) {
         self.out.set_timer(SeatTimer::Member(timer), at_ns);
     }
@@ -379,19 +376,7 @@ impl<C: Catalog, S: Sink<Seat<C>>> Sink<C::Member> for MemberSink<'_, C, S> {
         self.out.cancel_timer(SeatTimer::Member(timer));
     }
 
-    fn checkpoint(&mut self, meta: Bytes) {
-        self.out.checkpoint(meta);
-    }
-
     fn drop_log_before(&mut self, lsn: Lsn) {
         self.out.drop_log_before(self.wiring.catalog_record.map_or(lsn, |kept| kept.min(lsn)));
-    }
-
-    fn snapshot_out(&mut self, read: SnapshotRead) {
-        self.out.snapshot_out(read);
-    }
-
-    fn snapshot_in(&mut self, chunk: SnapshotChunk) {
-        self.out.snapshot_in(chunk);
     }
 }

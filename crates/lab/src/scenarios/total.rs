@@ -15,13 +15,15 @@ use keypact_ordering::total::sequencer::{self, SequencerInvariants};
 use keypact_ordering::total::{BySequencer, Config, ReplicatedLog, Total};
 use keypact_protocol::{Incarnation, NodeId, Protocol};
 use keypact_simulator::{
-    Counters, FaultKind, FaultSet, Judged, Limits, MICROSECOND_NS, MILLISECOND_NS, Observer, ProcessConfig,
-    ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario, Setup, Swarm, Violation, World,
+    Counters, FaultKind, FaultSet, Judged, Limits, MICROSECOND_NS, MILLISECOND_NS, Observer, ProtocolProcess,
+    Random, RecordDisk, SECOND_NS, Scenario, Setup, Swarm, Violation, World,
 };
 
 use super::broadcast::{BroadcastClients, BroadcastWork, Inbox, Opened, Opens};
+use super::coverage::zeroed;
 use super::pace::let_laggards_catch_up;
-use super::seat::{Seat, SeatConfig};
+use super::seat::{Seat, SeatConfig, seat_config};
+use super::setup::{KEPT_DISK_FAULTS, empty_disks, node_ids, process_configs};
 pub(crate) use appointer::{Appointer, AppointerConfig};
 use recorder::Recorder;
 
@@ -58,17 +60,21 @@ pub(crate) trait Kind: Sized + std::fmt::Debug + 'static {
     /// The member.
     fn total(node: &Self::Node) -> &Total<Self::Log>;
 
-    /// What a life reached of the log, in the order of the last of [`Kind::SOMETIMES`].
-    fn reached(node: &Self::Node) -> Vec<u64>;
+    /// Adds the coverage counters of the log.
+    fn count_log(node: &Self::Node, reached: &mut Counters);
 
     /// What must hold over the members' logs.
     fn check(invariants: &mut SequencerInvariants, id: NodeId, node: &Self::Node) -> Result<(), Violation>;
 }
 
-/// What an order did, in the order of the names in `sometimes`.
-fn order_reached<L: ReplicatedLog>(total: &Total<L>) -> Vec<u64> {
+/// Adds the coverage counters of the order, which are the same over every log.
+fn count_order<L: ReplicatedLog>(total: &Total<L>, reached: &mut Counters) {
     let life = total.counters();
-    vec![life.sessions_opened, life.sessions_refused, life.duplicates, life.misdirected, life.refused]
+    reached.add("session-opened", life.sessions_opened);
+    reached.add("session-refused", life.sessions_refused);
+    reached.add("in-the-log-twice", life.duplicates);
+    reached.add("submitted-elsewhere", life.misdirected);
+    reached.add("refused-at-once", life.refused);
 }
 
 fn draw_order<C>(members: &[NodeId], log: C, random: &mut Random) -> Config<C> {
@@ -182,7 +188,7 @@ impl Kind for SequencerKind {
         let config = |id: &NodeId| {
             let mut member = Config { id: *id, ..drawn.clone() };
             member.log.id = *id;
-            SeatConfig { member, catalog_at, catalog: (*id == catalog_at).then(|| appointer.clone()) }
+            seat_config(*id, member, catalog_at, &appointer)
         };
         members.iter().map(config).collect()
     }
@@ -191,24 +197,22 @@ impl Kind for SequencerKind {
         node.member()
     }
 
-    fn reached(node: &Seat<Appointer>) -> Vec<u64> {
+    fn count_log(node: &Seat<Appointer>, reached: &mut Counters) {
         let log = node.member().log().counters();
-        vec![
-            node.member().counters().passed_over,
-            node.catalog().map_or(0, |catalog| catalog.appointments),
-            log.epochs_opened,
-            log.stepped_down,
-            log.fetches,
-            log.too_far_behind,
-            log.refused_stale,
-            log.refused_to_resume,
-            log.gaps,
-            log.resent,
-            log.conflicts,
-            log.truncated,
-            log.checkpoints,
-            log.snapshots_installed,
-        ]
+        reached.add("passed-over", node.member().counters().passed_over);
+        reached.add("appointed", node.catalog().map_or(0, |catalog| catalog.appointments));
+        reached.add("epoch-opened", log.epochs_opened);
+        reached.add("stepped-down", log.stepped_down);
+        reached.add("latest-log-fetched", log.fetches);
+        reached.add("too-far-behind", log.too_far_behind);
+        reached.add("stale-epoch-refused", log.refused_stale);
+        reached.add("not-resumed", log.refused_to_resume);
+        reached.add("gap-told", log.gaps);
+        reached.add("sent-again", log.resent);
+        reached.add("log-conflict", log.conflicts);
+        reached.add("entries-truncated", log.truncated);
+        reached.add("checkpoint-asked", log.checkpoints);
+        reached.add("snapshot-taken-over", log.snapshots_installed);
     }
 
     fn check(
@@ -271,9 +275,11 @@ impl Kind for RaftKind {
         node
     }
 
-    fn reached(node: &Total<RaftLog>) -> Vec<u64> {
+    fn count_log(node: &Total<RaftLog>, reached: &mut Counters) {
         let log = node.log().counters();
-        vec![log.leaderships, log.checkpoints, log.snapshots_installed]
+        reached.add("leader-elected", log.leaderships);
+        reached.add("checkpoint-asked", log.checkpoints);
+        reached.add("snapshot-taken-over", log.snapshots_installed);
     }
 
     fn check(_: &mut SequencerInvariants, _: NodeId, _: &Total<RaftLog>) -> Result<(), Violation> {
@@ -305,28 +311,22 @@ impl<K: Kind> Scenario for TotalScenario<K> {
     }
 
     fn setup(&self, random: &mut Random) -> Setup<Process<K>, BroadcastClients, TotalWatch<K>> {
-        // A disk of typed records has no bytes to damage.
-        let damage =
-            [FaultKind::BitRot, FaultKind::MisdirectedWrite, FaultKind::DiskFull, FaultKind::DiskLost];
         let limits = Limits {
             nodes: vec![1, 2, 3, 3, 3, 5],
-            faults: FaultSet::ALL.without(FaultSet::of(&damage)),
+            faults: KEPT_DISK_FAULTS,
             safety_ns: (SECOND_NS, 4 * SECOND_NS),
             liveness_ns: 20 * SECOND_NS,
             ..Limits::default()
         };
         let mut swarm = Swarm::draw(&limits, random);
-        let members: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
+        let members = node_ids(swarm.nodes);
         let configs = K::configs(&members, &mut swarm, random);
         let mut work = BroadcastWork::draw(random);
         work.lively_timeout_ns = 3 * SECOND_NS;
         Setup {
             swarm,
-            configs: configs
-                .into_iter()
-                .map(|protocol| ProcessConfig { protocol, pending_limit: 256 })
-                .collect(),
-            disks: members.iter().map(|_| RecordDisk::default()).collect(),
+            configs: process_configs(configs),
+            disks: empty_disks(members.len()),
             clients: BroadcastClients::new(work),
             observer: TotalWatch::new(&members),
         }
@@ -346,7 +346,7 @@ impl<K: Kind> Scenario for TotalScenario<K> {
 pub(crate) struct TotalWatch<K> {
     recorder: Recorder,
     invariants: SequencerInvariants,
-    reached: Vec<u64>,
+    reached: Counters,
     kind: PhantomData<K>,
 }
 
@@ -355,7 +355,7 @@ impl<K: Kind> TotalWatch<K> {
         TotalWatch {
             recorder: Recorder::new(members),
             invariants: SequencerInvariants::default(),
-            reached: vec![0; K::SOMETIMES.len()],
+            reached: zeroed(K::SOMETIMES),
             kind: PhantomData,
         }
     }
@@ -395,17 +395,12 @@ impl<K: Kind> Observer<Process<K>> for TotalWatch<K> {
 
     fn ended(&mut self, _id: NodeId, process: &Process<K>) {
         let node = process.protocol();
-        let life: Vec<u64> = order_reached(K::total(node)).into_iter().chain(K::reached(node)).collect();
-        assert!(life.len() == self.reached.len(), "there is one value per counter name");
-        for (sum, life) in self.reached.iter_mut().zip(life) {
-            *sum += life;
-        }
+        count_order(K::total(node), &mut self.reached);
+        K::count_log(node, &mut self.reached);
     }
 
     fn count(&self, counters: &mut Counters) {
-        for (name, count) in K::SOMETIMES.iter().zip(&self.reached) {
-            counters.add(name, *count);
-        }
+        counters.merge(&self.reached);
         counters.add("delivered-again", self.recorder.redelivered);
         counters.add("passed-over-by-snapshot", self.recorder.passed_over);
     }

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use keypact_protocol::{NodeId, Protocol};
 use keypact_simulator::{
-    Ask, ClientEffects, ClientId, Clients, MILLISECOND_NS, MachineOutcome, MachineReply, MachineRequest,
-    ProtocolProcess, Random, SECOND_NS, Tally, Violation,
+    Ask, ClientEffects, ClientId, Clients, MILLISECOND_NS, MachineReply, MachineRequest, ProtocolProcess,
+    Random, SECOND_NS, Tally, Violation,
 };
 
 use super::{Inbox, Note, Opens};
+use crate::scenarios::judge::first_running;
+use crate::scenarios::outcome::RequestOutcome;
 
 /// What clients do in one seed.
 #[derive(Clone, Copy, Debug)]
@@ -144,7 +146,7 @@ impl BroadcastClients {
         now_ns: u64,
         client: ClientId,
         token: u64,
-        outcome: Option<bool>,
+        outcome: RequestOutcome,
         random: &mut Random,
         out: &mut ClientEffects<ProtocolProcess<P, Inbox<K>>>,
     ) where
@@ -153,20 +155,18 @@ impl BroadcastClients {
         let state = &mut self.clients[client.0 as usize];
         let Some(note) = state.waits.filter(|note| u64::from(note.number) == token) else { return };
         state.waits = None;
+        outcome.add_to(&mut self.tally);
         match outcome {
-            Some(true) => {
-                self.tally.ok += 1;
+            RequestOutcome::Done => {
                 self.done.insert(note);
                 if self.lively {
-                    let target = state.target;
-                    state.to_do.retain(|node| *node != target);
+                    state.to_do.retain(|node| *node != state.target);
                 }
             }
-            Some(false) => {
-                self.tally.failed += 1;
+            RequestOutcome::Refused => {
                 self.refused.insert(note);
             }
-            None => self.tally.unknown += 1,
+            RequestOutcome::Unknown => {}
         }
         // Who began anew behind the last note of a stream shows where it is with the next one. In between all is quiet.
         let pause_ns = if self.lively && state.to_do.is_empty() { SECOND_NS / 2 } else { 1 };
@@ -206,7 +206,7 @@ where
         if token == 0 {
             self.go_on(now_ns, client, random, out);
         } else {
-            self.settle(now_ns, client, token, None, random, out);
+            self.settle(now_ns, client, token, RequestOutcome::Unknown, random, out);
         }
     }
 
@@ -219,12 +219,7 @@ where
         random: &mut Random,
         out: &mut ClientEffects<ProtocolProcess<P, Inbox<K>>>,
     ) {
-        let outcome = match reply.outcome {
-            MachineOutcome::Done(_) => Some(true),
-            MachineOutcome::Refused(_) => Some(false),
-            MachineOutcome::Uncertain => None,
-        };
-        self.settle(now_ns, client, reply.token, outcome, random, out);
+        self.settle(now_ns, client, reply.token, RequestOutcome::of(&reply), random, out);
     }
 
     fn refused(
@@ -236,7 +231,7 @@ where
         random: &mut Random,
         out: &mut ClientEffects<ProtocolProcess<P, Inbox<K>>>,
     ) {
-        self.settle(now_ns, client, request.token, Some(false), random, out);
+        self.settle(now_ns, client, request.token, RequestOutcome::Refused, random, out);
     }
 
     fn liveness_begins(
@@ -277,9 +272,7 @@ where
     }
 
     fn judge(&self, processes: &[&ProtocolProcess<P, Inbox<K>>]) -> Result<(), Violation> {
-        if processes.is_empty() {
-            return Err(Violation::new("liveness", "no node is running at the end"));
-        }
+        first_running(processes)?;
         Ok(())
     }
 }

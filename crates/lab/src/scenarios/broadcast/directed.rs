@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use keypact_ordering::broadcast::{Body, Broadcast, CATALOG, Config, Order, Record, Recovering, Timer, View};
-use keypact_protocol::{
-    Context, Delivery, Input, Lsn, NodeId, Protocol, Recover, RecoveryError, Reply, Sink, SnapshotChunk,
-    SnapshotRead,
-};
+use keypact_protocol::{Context, Input, Lsn, NodeId, Protocol, Recover, RecoveryError, Sink};
+
+use crate::scenarios::setup::choose_other;
+use crate::scenarios::sink::forward_to;
 
 /// Which views come one after the other. The same numbers give the same views, whenever they are asked for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,9 +29,7 @@ impl Views {
         if number >= self.last || number.is_multiple_of(3) {
             return View::new(number, self.members.clone());
         }
-        let draw = (number ^ self.salt).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
-        let others: Vec<NodeId> = self.members.iter().copied().filter(|node| *node != self.stays).collect();
-        let out = others[(draw % others.len() as u64) as usize];
+        let out = choose_other(&self.members, self.stays, number ^ self.salt);
         View::new(number, self.members.iter().copied().filter(|node| *node != out).collect())
     }
 
@@ -110,7 +108,7 @@ impl<O: Order> Protocol for Directed<O> {
                 let Some(views) = &self.views else { return };
                 let view = views.view(next);
                 let message = Input::Message { from: CATALOG, message: Body::View(view) };
-                self.member.handle(message, context, &mut Tagged(out));
+                self.member.handle(message, context, &mut Tagged { out });
                 return self.plan_change(context, out);
             }
             Input::Timer(DirectedTimer::Member(timer)) => Input::Timer(timer),
@@ -121,11 +119,11 @@ impl<O: Order> Protocol for Directed<O> {
             Input::Snapshot(input) => Input::Snapshot(input),
             Input::Compact => Input::Compact,
         };
-        self.member.handle(input, context, &mut Tagged(out));
+        self.member.handle(input, context, &mut Tagged { out });
     }
 
     fn flush(&mut self, context: Context, out: &mut impl Sink<Self>) {
-        self.member.flush(context, &mut Tagged(out));
+        self.member.flush(context, &mut Tagged { out });
     }
 
     fn assert_invariants(&self) {
@@ -151,58 +149,34 @@ impl<O: Order> Recover<Directed<O>> for DirectedRecovering<O> {
 }
 
 /// The member's sink: tags its timer and forwards.
-struct Tagged<'a, S>(&'a mut S);
+struct Tagged<'a, S> {
+    out: &'a mut S,
+}
 
 impl<O: Order, S: Sink<Directed<O>>> Sink<Broadcast<O>> for Tagged<'_, S> {
+    forward_to!(out);
+
     fn append(&mut self, record: Record) -> Lsn {
-        self.0.append(record)
+        self.out.append(record)
     }
 
     fn send(&mut self, to: NodeId, message: Body) {
-        self.0.send(to, message);
+        self.out.send(to, message);
     }
 
     fn send_early(&mut self, to: NodeId, message: Body) {
-        self.0.send_early(to, message);
-    }
-
-    fn reply(&mut self, reply: Reply) {
-        self.0.reply(reply);
-    }
-
-    fn reply_early(&mut self, reply: Reply) {
-        self.0.reply_early(reply);
-    }
-
-    fn deliver(&mut self, delivery: Delivery) {
-        self.0.deliver(delivery);
-    }
-
-    fn deliver_early(&mut self, delivery: Delivery) {
-        self.0.deliver_early(delivery);
+        self.out.send_early(to, message);
     }
 
     fn set_timer(&mut self, timer: Timer, at_ns: u64) {
-        self.0.set_timer(DirectedTimer::Member(timer), at_ns);
+        self.out.set_timer(DirectedTimer::Member(timer), at_ns);
     }
 
     fn cancel_timer(&mut self, timer: Timer) {
-        self.0.cancel_timer(DirectedTimer::Member(timer));
-    }
-
-    fn checkpoint(&mut self, meta: Bytes) {
-        self.0.checkpoint(meta);
+        self.out.cancel_timer(DirectedTimer::Member(timer));
     }
 
     fn drop_log_before(&mut self, lsn: Lsn) {
-        self.0.drop_log_before(lsn);
-    }
-
-    fn snapshot_out(&mut self, read: SnapshotRead) {
-        self.0.snapshot_out(read);
-    }
-
-    fn snapshot_in(&mut self, chunk: SnapshotChunk) {
-        self.0.snapshot_in(chunk);
+        self.out.drop_log_before(lsn);
     }
 }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use keypact_checker::{DeliveryHistory, DeliveryOrder, check_delivery};
+use keypact_checker::{DeliveryHistory, DeliveryOrder};
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::{Delivery, NodeId};
 use keypact_simulator::{Judged, Violation};
 
-use super::{BroadcastClients, Note, Opened, Opens};
+use super::{
+    BroadcastClients, BroadcastHistory, Note, Opened, Opens, check_orders, check_refused, open_delivery,
+};
 
 /// One member's deliveries, by index.
 #[derive(Debug, Default)]
@@ -17,24 +19,19 @@ struct Seen {
     reached: BTreeMap<u64, u64>,
     /// Jumps that were not yet followed by a delivery: the last delivery before, and where to.
     jumps: Vec<(u64, Vec<(u64, u64)>)>,
-    /// The last note that each client broadcast here.
-    sessions: BTreeMap<u32, u32>,
 }
 
 /// All members' deliveries.
 #[derive(Debug)]
 pub(crate) struct Recorder {
-    history: DeliveryHistory,
+    history: BroadcastHistory,
     seen: BTreeMap<NodeId, Seen>,
     redelivered: u64,
 }
 
 impl Recorder {
     pub(crate) fn new(members: &[NodeId]) -> Recorder {
-        let mut history = DeliveryHistory::new();
-        for member in members {
-            history.process(member.0);
-        }
+        let history = BroadcastHistory::new(members);
         let seen = members.iter().map(|member| (*member, Seen::default())).collect();
         Recorder { history, seen, redelivered: 0 }
     }
@@ -46,12 +43,7 @@ impl Recorder {
         deliveries: &[Delivery],
     ) -> Result<(), Violation> {
         for delivery in deliveries.iter().filter(|delivery| !delivery.command.is_empty()) {
-            let opened = K::open(&delivery.command).map_err(|error| {
-                Violation::new(
-                    "delivers-what-was-sent",
-                    format!("{node} delivered a malformed message: {error}"),
-                )
-            })?;
+            let opened = open_delivery::<K>(node, delivery)?;
             self.take(node, delivery.index, opened)?;
         }
         Ok(())
@@ -77,23 +69,15 @@ impl Recorder {
         }
         let Opened { stream, number, note } = opened;
         for (_, to) in seen.jumps.extract_if(.., |(after_index, _)| *after_index < index) {
-            skip(&mut self.history, node, &mut seen.reached, &to);
+            skip(&mut self.history.events, node, &mut seen.reached, &to);
         }
         seen.notes.push(opened);
         if note.node == node {
-            let last = seen.sessions.insert(note.client, note.number).unwrap_or(0);
-            if last > note.number {
-                let detail =
-                    format!("{node} broadcast {note:?} after the same client's later message {last}");
-                return Err(Violation::new("broadcasts-in-session-order", detail));
-            }
-            self.history
-                .broadcast(node.0, &note.name(), 0)
-                .map_err(|error| Violation::new("broadcasts-once", error))?;
+            self.history.broadcast(note)?;
         }
         let reached = seen.reached.entry(stream).or_default();
         *reached = (*reached).max(number);
-        self.history.deliver(node.0, &note.name(), 0);
+        self.history.events.deliver(node.0, &note.name(), 0);
         Ok(())
     }
 
@@ -122,18 +106,14 @@ impl Recorder {
         orders: &[DeliveryOrder],
         clients: &BroadcastClients,
     ) -> Result<Judged, Violation> {
-        let mut history = self.history.clone();
+        let mut history = self.history.events.clone();
         for (node, seen) in &self.seen {
             let mut reached = seen.reached.clone();
             for (_, to) in &seen.jumps {
                 skip(&mut history, *node, &mut reached, to);
             }
         }
-        history.comes_to_rest();
-        for order in orders {
-            check_delivery(&history, *order)
-                .map_err(|violation| Violation::new(violation.property, violation.witness))?;
-        }
+        check_orders(history, orders)?;
         self.judge_clients(clients)?;
         Ok(Judged::all_right(orders.len() as u64))
     }
@@ -148,12 +128,7 @@ impl Recorder {
                 format!("{note:?} was acknowledged, but its sender never delivered it"),
             ));
         }
-        match clients.refused_notes().intersection(&broadcast).next() {
-            None => Ok(()),
-            Some(note) => {
-                Err(Violation::new("refused-is-not-delivered", format!("{note:?} was refused but delivered")))
-            }
-        }
+        check_refused(clients, &broadcast)
     }
 }
 

@@ -3,7 +3,8 @@
 use keypact_recovery::circuit_breaker::{Config, Outcome, State, WindowKind};
 use keypact_simulator::Violation;
 
-use super::super::failing_service::Reached;
+use crate::scenarios::failing_service::Reached;
+use crate::scenarios::judge::FirstViolation;
 
 /// A call that was let through: when, and in which period.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +36,7 @@ pub(super) struct Referee {
     since_ns: u64,
     /// Since when a rate has been too high.
     above_since_ns: Option<u64>,
-    violation: Option<Violation>,
+    violation: FirstViolation,
     reached: Reached,
 }
 
@@ -49,17 +50,13 @@ impl Referee {
             probe_ns: 0,
             since_ns: 0,
             above_since_ns: None,
-            violation: None,
+            violation: FirstViolation::default(),
             reached,
         }
     }
 
-    fn object(&mut self, property: &'static str, detail: String) {
-        self.violation.get_or_insert_with(|| Violation::new(property, detail));
-    }
-
     pub(super) fn verdict(&self) -> std::result::Result<(), Violation> {
-        self.violation.clone().map_or(Ok(()), Err)
+        self.violation.verdict()
     }
 
     /// Calls, errors and slow calls of the last of these calls or buckets.
@@ -101,13 +98,13 @@ impl Referee {
         let open_for_ns = now_ns - self.since_ns;
         if before != after {
             if (before, after) != (State::Open, State::HalfOpen) {
-                self.object(
+                self.violation.record(
                     "no-other-change",
                     format!("admitting a call changed the breaker from {before} to {after}"),
                 );
             }
             if open_for_ns < self.config.cool_down_ns {
-                self.object(
+                self.violation.record(
                     "open-until-cooled-down",
                     format!(
                         "the breaker became half-open after {open_for_ns} ns, before its cool-down ended"
@@ -117,7 +114,7 @@ impl Referee {
             self.change(now_ns);
         }
         if after == State::Open {
-            self.object(
+            self.violation.record(
                 "open-lets-nothing-through",
                 format!("the open breaker admitted a call {open_for_ns} ns after it opened"),
             );
@@ -130,7 +127,7 @@ impl Referee {
                     "the half-open breaker admitted {} probes, but the limit is {}",
                     self.probes, self.config.probes
                 );
-                self.object("probes-only", detail);
+                self.violation.record("probes-only", detail);
             }
         }
         Seen { at_ns: now_ns, period: self.period }
@@ -139,7 +136,7 @@ impl Referee {
     /// A call was not.
     pub(super) fn rejected(&mut self, now_ns: u64, before: State, after: State) {
         if before == State::Closed || after == State::Closed {
-            self.object(
+            self.violation.record(
                 "closed-lets-through",
                 format!("a closed breaker rejected a call (state before: {before}, after: {after})"),
             );
@@ -148,7 +145,7 @@ impl Referee {
             self.reached.add("probes-timed-out");
             let waited_ns = now_ns - self.probe_ns;
             if waited_ns < self.config.probe_timeout_ns || self.probes as usize == self.results.len() {
-                self.object(
+                self.violation.record(
                     "probes-have-their-time",
                     format!("the breaker reopened {waited_ns} ns after the last of {} probes, although none had timed out", self.probes),
                 );
@@ -156,20 +153,20 @@ impl Referee {
             return self.change(now_ns);
         }
         if before != after {
-            self.object(
+            self.violation.record(
                 "no-other-change",
                 format!("rejecting a call changed the breaker from {before} to {after}"),
             );
         }
         let open_for_ns = now_ns - self.since_ns;
         if after == State::Open && open_for_ns >= self.config.cool_down_ns {
-            self.object(
+            self.violation.record(
                 "half-open-after-cool-down",
                 format!("the breaker rejected a call {open_for_ns} ns after it opened, past its cool-down"),
             );
         }
         if after == State::HalfOpen && self.probes < self.config.probes {
-            self.object(
+            self.violation.record(
                 "probes-are-let-through",
                 format!("the half-open breaker rejected a call after only {} probes", self.probes),
             );
@@ -193,7 +190,7 @@ impl Referee {
                 self.probes -= u32::from(before == State::HalfOpen);
             }
             if before != after {
-                self.object(
+                self.violation.record(
                     "no-other-change",
                     format!("a late or ignored result changed the breaker from {before} to {after}"),
                 );
@@ -205,7 +202,7 @@ impl Referee {
         match before {
             State::Closed => self.recorded_closed(now_ns, after),
             State::HalfOpen => self.recorded_probe(now_ns, after),
-            State::Open => self.object(
+            State::Open => self.violation.record(
                 "open-lets-nothing-through",
                 String::from("a result arrived for a call admitted while the breaker was open"),
             ),
@@ -250,7 +247,7 @@ impl Referee {
             let detail = format!(
                 "the breaker is {after}, expected {expected}: of {calls} calls, {errors} failed and {slow} were slow; ns at or above a threshold: {above_ns:?}"
             );
-            self.object(property, detail);
+            self.violation.record(property, detail);
         }
         if after != State::Closed {
             self.reached.add("opened");
@@ -276,7 +273,7 @@ impl Referee {
         };
         if after != expected {
             let property = if expected == State::Closed { "closes-again" } else { "probes-decide" };
-            self.object(
+            self.violation.record(
                 property,
                 format!("the breaker is {after} after {calls} probes, expected {expected}"),
             );

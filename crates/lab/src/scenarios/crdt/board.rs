@@ -7,6 +7,9 @@ use keypact_crdt::{
 };
 use keypact_ordering::clock::{DotContext, HybridClock, HybridStamp, ReplicaId};
 use keypact_protocol::{DecodeError, Wire};
+use keypact_simulator::Random;
+
+use super::{ITEMS, KEYS};
 
 /// What lies under a key of the map: one of each kind that can lie in maps.
 pub(in crate::scenarios) type Field =
@@ -30,6 +33,10 @@ pub enum Kind {
     /// A map of counters.
     Inner,
 }
+
+/// Every kind, by its number on the wire.
+pub(crate) const KINDS: [Kind; 7] =
+    [Kind::Tally, Kind::Latest, Kind::Values, Kind::Enable, Kind::Disable, Kind::Set, Kind::Inner];
 
 /// What a client wants done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,6 +72,22 @@ pub enum Action {
         /// The set's element, the inner map's key.
         item: u64,
     },
+}
+
+/// Draws an action on the map. `takes_ppm` of them remove something, and `removes_ppm` of those a whole key.
+pub(in crate::scenarios) fn draw_map_action(
+    kinds: &[Kind],
+    takes_ppm: u32,
+    removes_ppm: u32,
+    random: &mut Random,
+) -> Action {
+    let key = random.below(KEYS);
+    let item = random.below(ITEMS);
+    let kind = random.pick(kinds);
+    if !random.chance(takes_ppm) {
+        return Action::Put { key, kind, item, by: random.between(1, 9) as i64 - 3 };
+    }
+    if random.chance(removes_ppm) { Action::Remove { key } } else { Action::Take { key, kind, item } }
 }
 
 /// One of every type.
@@ -232,20 +255,16 @@ impl Digest {
     }
 }
 
-type Put<'a> = &'a dyn Fn(&mut Vec<u8>);
-
-/// Each with its length before it.
-fn put_parts(parts: &[Put<'_>], out: &mut Vec<u8>) {
-    for put in parts {
-        let at = out.len();
-        out.put_u32_le(0);
-        put(out);
-        let len = (out.len() - at - 4) as u32;
-        out[at..at + 4].copy_from_slice(&len.to_le_bytes());
-    }
+/// Appends a value with its length before it.
+fn encode_field(value: &impl Wire, out: &mut Vec<u8>) {
+    let at = out.len();
+    out.put_u32_le(0);
+    value.encode(out);
+    let len = (out.len() - at - 4) as u32;
+    out[at..at + 4].copy_from_slice(&len.to_le_bytes());
 }
 
-fn take_part_of<T: Wire>(bytes: &mut Bytes) -> Result<T, DecodeError> {
+fn decode_field<T: Wire>(bytes: &mut Bytes) -> Result<T, DecodeError> {
     if bytes.len() < 4 {
         return Err(DecodeError::new("a length prefix"));
     }
@@ -262,23 +281,18 @@ fn end(bytes: &Bytes) -> Result<(), DecodeError> {
 
 impl Wire for Board {
     fn encode(&self, out: &mut Vec<u8>) {
-        put_parts(
-            &[
-                &|out| self.grow.encode(out),
-                &|out| self.level.encode(out),
-                &|out| self.latest.encode(out),
-                &|out| self.map.encode(out),
-            ],
-            out,
-        );
+        encode_field(&self.grow, out);
+        encode_field(&self.level, out);
+        encode_field(&self.latest, out);
+        encode_field(&self.map, out);
     }
 
     fn decode(mut bytes: Bytes) -> Result<Board, DecodeError> {
         let board = Board {
-            grow: take_part_of(&mut bytes)?,
-            level: take_part_of(&mut bytes)?,
-            latest: take_part_of(&mut bytes)?,
-            map: take_part_of(&mut bytes)?,
+            grow: decode_field(&mut bytes)?,
+            level: decode_field(&mut bytes)?,
+            latest: decode_field(&mut bytes)?,
+            map: decode_field(&mut bytes)?,
         };
         end(&bytes)?;
         Ok(board)
@@ -287,23 +301,18 @@ impl Wire for Board {
 
 impl Wire for BoardDelta {
     fn encode(&self, out: &mut Vec<u8>) {
-        put_parts(
-            &[
-                &|out| self.grow.encode(out),
-                &|out| self.level.encode(out),
-                &|out| self.latest.encode(out),
-                &|out| self.map.encode(out),
-            ],
-            out,
-        );
+        encode_field(&self.grow, out);
+        encode_field(&self.level, out);
+        encode_field(&self.latest, out);
+        encode_field(&self.map, out);
     }
 
     fn decode(mut bytes: Bytes) -> Result<BoardDelta, DecodeError> {
         let delta = BoardDelta {
-            grow: take_part_of(&mut bytes)?,
-            level: take_part_of(&mut bytes)?,
-            latest: take_part_of(&mut bytes)?,
-            map: take_part_of(&mut bytes)?,
+            grow: decode_field(&mut bytes)?,
+            level: decode_field(&mut bytes)?,
+            latest: decode_field(&mut bytes)?,
+            map: decode_field(&mut bytes)?,
         };
         end(&bytes)?;
         Ok(delta)
@@ -321,22 +330,17 @@ fn rank_as_register(rank: Option<(HybridStamp, ReplicaId)>) -> LwwRegister<u64> 
 
 impl Wire for Digest {
     fn encode(&self, out: &mut Vec<u8>) {
-        put_parts(
-            &[
-                &|out| self.grow.encode(out),
-                &|out| self.level.encode(out),
-                &|out| rank_as_register(self.latest).encode(out),
-                &|out| self.map.encode(out),
-            ],
-            out,
-        );
+        encode_field(&self.grow, out);
+        encode_field(&self.level, out);
+        encode_field(&rank_as_register(self.latest), out);
+        encode_field(&self.map, out);
     }
 
     fn decode(mut bytes: Bytes) -> Result<Digest, DecodeError> {
-        let grow = take_part_of(&mut bytes)?;
-        let level = take_part_of(&mut bytes)?;
-        let register: LwwRegister<u64> = take_part_of(&mut bytes)?;
-        let map = take_part_of(&mut bytes)?;
+        let grow = decode_field(&mut bytes)?;
+        let level = decode_field(&mut bytes)?;
+        let register: LwwRegister<u64> = decode_field(&mut bytes)?;
+        let map = decode_field(&mut bytes)?;
         end(&bytes)?;
         Ok(Digest { grow, level, latest: register.stamp().zip(register.replica()), map })
     }

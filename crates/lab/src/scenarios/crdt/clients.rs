@@ -7,10 +7,9 @@ use keypact_crdt::Lattice;
 use keypact_protocol::NodeId;
 use keypact_simulator::{ClientEffects, ClientId, Clients, Counters, Observer, Random, Tally, Violation};
 
-use super::board::{Action, Kind};
+use super::board::{Action, KINDS, draw_map_action};
 use super::ledger::Ledger;
 use super::replica::{ActionReply, ActionRequest, Replica, ReplicaDisk};
-use super::{ITEMS, KEYS};
 
 /// How clients behave in one seed.
 #[derive(Clone, Debug)]
@@ -51,10 +50,6 @@ pub struct BoardClients {
 
 type Out = ClientEffects<Replica>;
 
-/// What is under a key, every kind as often.
-const KINDS: [Kind; 7] =
-    [Kind::Tally, Kind::Latest, Kind::Values, Kind::Enable, Kind::Disable, Kind::Set, Kind::Inner];
-
 impl BoardClients {
     /// Clients whose actions are judged by this ledger.
     pub fn new(work: BoardWork, ledger: Rc<RefCell<Ledger>>) -> BoardClients {
@@ -79,13 +74,7 @@ impl BoardClients {
                 _ => Action::Write,
             };
         }
-        let key = random.below(KEYS);
-        let item = random.below(ITEMS);
-        let kind = random.pick(&KINDS);
-        if !random.chance(self.work.takes_ppm) {
-            return Action::Put { key, kind, item, by: random.between(1, 9) as i64 - 3 };
-        }
-        if random.chance(250_000) { Action::Remove { key } } else { Action::Take { key, kind, item } }
+        draw_map_action(&KINDS, self.work.takes_ppm, 250_000, random)
     }
 
     fn act(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
@@ -267,10 +256,6 @@ impl Observer<Replica> for BoardWatch {
     }
 
     fn count(&self, counters: &mut Counters) {
-        let reached = &self.ledger.borrow().reached;
-        counters.add("add-won", reached.add_won);
-        counters.add("values-side-by-side", reached.siblings);
-        counters.add("states-evaluated", reached.evaluated);
-        counters.add("forgotten-unheard", reached.forgotten);
+        self.ledger.borrow().reached.add_to(counters);
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keypact_crdt::{Lattice, OrMap};
 use keypact_ordering::clock::{Dot, DotContext, HybridStamp, ReplicaId};
 use keypact_protocol::NodeId;
-use keypact_simulator::Violation;
+use keypact_simulator::{Counters, Violation};
 
 use super::board::{Action, Board, Field, Kind};
 use super::replica::Made;
@@ -67,6 +67,15 @@ pub struct Reached {
     pub evaluated: u64,
     /// Actions that a crash took from the disk before anybody had heard of them.
     pub forgotten: u64,
+}
+
+impl Reached {
+    pub(crate) fn add_to(&self, counters: &mut Counters) {
+        counters.add("add-won", self.add_won);
+        counters.add("values-side-by-side", self.siblings);
+        counters.add("states-evaluated", self.evaluated);
+        counters.add("forgotten-unheard", self.forgotten);
+    }
 }
 
 /// All that was done.

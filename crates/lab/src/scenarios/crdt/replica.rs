@@ -12,6 +12,8 @@ use keypact_simulator::{
 };
 
 use super::board::{Action, Board, BoardDelta, Digest};
+use crate::scenarios::coverage::zeroed;
+use crate::scenarios::disk::surviving_records;
 
 /// Settings of one replica.
 #[derive(Clone, Debug)]
@@ -163,11 +165,7 @@ impl ReplicaDisk {
 
 impl Disk for ReplicaDisk {
     fn crash(&mut self, loss: Loss, random: &mut Random) {
-        let kept = match loss {
-            Loss::Nothing => self.records.len(),
-            Loss::Unsynced => self.synced,
-            Loss::Part => self.synced + random.below((self.records.len() - self.synced + 1) as u64) as usize,
-        };
+        let kept = surviving_records(self.records.len(), self.synced, loss, random);
         self.records.truncate(kept);
         self.synced = kept;
     }
@@ -207,9 +205,8 @@ struct Transfer {
     parts: BTreeMap<u32, Bytes>,
 }
 
-const COUNTS: usize = 9;
 /// What a replica counts.
-const COUNTED: [&str; COUNTS] = [
+const COUNTED: [&str; 9] = [
     "delta-taught-nothing",
     "superseded-before-it-came",
     "sent-in-parts",
@@ -239,7 +236,7 @@ pub struct Replica {
     transfers_sent: u64,
     /// Its disk is lost, or was, and nobody has told it yet what it lacks.
     lacks_all: bool,
-    counts: [u64; COUNTS],
+    counts: Counters,
 }
 
 #[derive(Debug)]
@@ -285,7 +282,7 @@ impl Replica {
             self.actions += 1;
             let counter = self.board.map.context().max(self.replica);
             let counter = if before == counter { 0 } else { counter };
-            self.counts[8] += u64::from(delta.is_empty());
+            self.counts.add("removed-nothing", u64::from(delta.is_empty()));
             let replica = self.replica;
             let number = self.actions;
             let stamp = self.clock.last();
@@ -310,7 +307,7 @@ impl Replica {
             .collect();
         for stamp in decoded.iter().filter_map(|delta| delta.latest.stamp()) {
             if self.clock.observe(stamp, wall_ms).is_err() {
-                self.counts[4] += 1;
+                self.counts.add("stamp-refused", 1);
                 return;
             }
         }
@@ -321,10 +318,10 @@ impl Replica {
         if taught {
             disk.records.push(Record::Deltas { number: None, deltas: parts, clock: self.clock.last() });
         } else {
-            self.counts[0] += 1;
+            self.counts.add("delta-taught-nothing", 1);
         }
         let heard_only = self.board.map.context().dot_count() > self.board.map.version().dot_count();
-        self.counts[1] += u64::from(heard_only);
+        self.counts.add("superseded-before-it-came", u64::from(heard_only));
     }
 
     fn ask(&mut self, peer: NodeId, back: bool, disk: &ReplicaDisk) {
@@ -340,14 +337,14 @@ impl Replica {
             self.transfers_sent += 1;
             let transfer = self.transfers_sent;
             let count = parts.len() as u32;
-            self.counts[2] += u64::from(count > 1);
+            self.counts.add("sent-in-parts", u64::from(count > 1));
             for (index, part) in (0..).zip(parts) {
                 let delta = bytes_of(&part);
                 self.hold(disk, Held::Send(from, Message::Part { asker, transfer, index, count, delta }));
             }
         }
         if back && self.board.digest().lacks(&digest) {
-            self.counts[7] += 1;
+            self.counts.add("asked-back", 1);
             self.ask(from, false, disk);
         }
     }
@@ -366,7 +363,7 @@ impl Replica {
         }
         self.lacks_all = false;
         let parts = self.transfers.remove(&from).expect("the completed transfer is in the table").parts;
-        self.counts[3] += u64::from(count > 1);
+        self.counts.add("parts-complete", u64::from(count > 1));
         // In the order of their numbers: the last is applied last.
         self.learn(parts.into_values().collect(), wall_ms, disk);
     }
@@ -419,12 +416,12 @@ impl Process for Replica {
         context: Context,
         out: &mut Effects<Replica>,
     ) -> Result<Replica, StartRefused> {
-        let mut counts = [0; COUNTS];
+        let mut counts = zeroed(&COUNTED);
         let lacks_all = disk.lost;
         if disk.lost {
             // All that was here is gone, and with it how far this identity has counted.
             *disk = ReplicaDisk { incarnation: disk.incarnation + 1, ..ReplicaDisk::default() };
-            counts[5] += 1;
+            counts.add("came-back-with-nothing", 1);
         }
         let replica = disk.replica(id);
         let mut board = Board::default();
@@ -434,7 +431,7 @@ impl Process for Replica {
                 Record::Snapshot { board: bytes, clock, .. } => {
                     board = Board::decode(bytes.clone()).expect("a stored snapshot is well-formed");
                     last = *clock;
-                    counts[6] += 1;
+                    counts.add("snapshot-read", 1);
                 }
                 Record::Deltas { deltas, clock, .. } => {
                     for delta in deltas {
@@ -524,8 +521,6 @@ impl Process for Replica {
     }
 
     fn count(&self, counters: &mut Counters) {
-        for (name, count) in COUNTED.iter().zip(self.counts) {
-            counters.add(name, count);
-        }
+        counters.merge(&self.counts);
     }
 }

@@ -5,15 +5,17 @@ use std::rc::Rc;
 
 use keypact_protocol::{NodeId, ReadLevel};
 use keypact_simulator::{
-    Ask, ClientEffects, ClientId, Clients, MILLISECOND_NS, MachineOutcome, MachineReply, MachineRequest,
-    Random, SECOND_NS, Tally, Violation,
+    Ask, ClientEffects, ClientId, Clients, MILLISECOND_NS, MachineReply, MachineRequest, Random, SECOND_NS,
+    Tally, Violation,
 };
 
 use super::Process;
-use super::shelf::{Command, KINDS, Shelf};
+use super::shelf::{Command, Shelf};
 use super::watch::Book;
-use crate::scenarios::crdt::board::{Action, Kind};
-use crate::scenarios::crdt::{ITEMS, KEYS};
+use crate::scenarios::crdt::KEYS;
+use crate::scenarios::crdt::board::{KINDS, Kind, draw_map_action};
+use crate::scenarios::judge::first_running;
+use crate::scenarios::outcome::RequestOutcome;
 
 /// What clients do in one seed.
 #[derive(Clone, Debug)]
@@ -99,22 +101,8 @@ impl GossipClients {
         }
     }
 
-    fn draw(&self, random: &mut Random) -> Action {
-        let key = random.below(KEYS);
-        let item = random.below(ITEMS);
-        let kind = random.pick(&self.work.kinds);
-        if !random.chance(self.work.takes_ppm) {
-            return Action::Put { key, kind, item, by: random.between(1, 9) as i64 - 3 };
-        }
-        if random.chance(self.work.removes_ppm) {
-            Action::Remove { key }
-        } else {
-            Action::Take { key, kind, item }
-        }
-    }
-
     fn go_on(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
-        let action = self.draw(random);
+        let action = draw_map_action(&self.work.kinds, self.work.takes_ppm, self.work.removes_ppm, random);
         let count = self.nodes.len();
         let state = &mut self.clients[client.0 as usize];
         if state.waiting > 0 {
@@ -153,7 +141,7 @@ impl GossipClients {
         now_ns: u64,
         client: ClientId,
         token: u64,
-        outcome: Option<bool>,
+        outcome: RequestOutcome,
         random: &mut Random,
         out: &mut Out,
     ) {
@@ -162,16 +150,9 @@ impl GossipClients {
             return;
         }
         state.waiting = 0;
-        match outcome {
-            Some(true) => {
-                self.tally.ok += 1;
-                let target = state.target;
-                if self.lively {
-                    state.to_do.retain(|node| *node != target);
-                }
-            }
-            Some(false) => self.tally.failed += 1,
-            None => self.tally.unknown += 1,
+        outcome.add_to(&mut self.tally);
+        if outcome == RequestOutcome::Done && self.lively {
+            state.to_do.retain(|node| *node != state.target);
         }
         let pause_ns = if self.lively { 10 * MILLISECOND_NS } else { 1 };
         out.wake_at(now_ns + pause_ns + random.below(self.work.think_max_ns), client, 0);
@@ -195,7 +176,7 @@ impl Clients<Process> for GossipClients {
         if token == 0 {
             self.go_on(now_ns, client, random, out);
         } else {
-            self.settle(now_ns, client, token, None, random, out);
+            self.settle(now_ns, client, token, RequestOutcome::Unknown, random, out);
         }
     }
 
@@ -208,12 +189,7 @@ impl Clients<Process> for GossipClients {
         random: &mut Random,
         out: &mut Out,
     ) {
-        let outcome = match reply.outcome {
-            MachineOutcome::Done(_) => Some(true),
-            MachineOutcome::Refused(_) => Some(false),
-            MachineOutcome::Uncertain => None,
-        };
-        self.settle(now_ns, client, reply.token, outcome, random, out);
+        self.settle(now_ns, client, reply.token, RequestOutcome::of(&reply), random, out);
     }
 
     fn refused(
@@ -225,7 +201,7 @@ impl Clients<Process> for GossipClients {
         random: &mut Random,
         out: &mut Out,
     ) {
-        self.settle(now_ns, client, request.token, Some(false), random, out);
+        self.settle(now_ns, client, request.token, RequestOutcome::Refused, random, out);
     }
 
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
@@ -252,9 +228,7 @@ impl Clients<Process> for GossipClients {
     }
 
     fn judge(&self, processes: &[&Process]) -> Result<(), Violation> {
-        let Some(first) = processes.first() else {
-            return Err(Violation::new("liveness", "no node is running at the end"));
-        };
+        let first = first_running(processes)?;
         let mut book = self.book.borrow_mut();
         for process in processes {
             let member = process.protocol().member();

@@ -8,6 +8,7 @@ use keypact_replication::gossip::{
 
 use super::shelf::Shelf;
 use crate::scenarios::seat::{Catalog, Way, Wishes};
+use crate::scenarios::setup::choose_other;
 
 /// What the catalog is told, in every life.
 #[derive(Clone, Debug)]
@@ -28,9 +29,7 @@ pub(crate) struct RollConfig {
 
 impl RollConfig {
     fn who(&self, step: u64) -> NodeId {
-        let draw = ((step / 2 + 1) ^ self.salt).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
-        let others: Vec<NodeId> = self.members.iter().copied().filter(|node| *node != self.stays).collect();
-        others[(draw % others.len() as u64) as usize]
+        choose_other(&self.members, self.stays, (step / 2 + 1) ^ self.salt)
     }
 }
 

@@ -7,7 +7,7 @@ use keypact_protocol::{DecodeError, Delivery, Refusal, Wire};
 use keypact_replication::gossip::{Change, Replicated, Writer};
 use keypact_simulator::{Applied, StateMachine, TraceHash};
 
-use crate::scenarios::crdt::board::{Action, Field, Kind, put_part, take_part};
+use crate::scenarios::crdt::board::{Action, Field, KINDS, Kind, put_part, take_part};
 use crate::scenarios::crdt::replica::Made;
 
 /// What a client writes.
@@ -18,10 +18,6 @@ pub(crate) struct Command {
     /// What.
     pub action: Action,
 }
-
-/// Every kind, by its number on the wire.
-pub(crate) const KINDS: [Kind; 7] =
-    [Kind::Tally, Kind::Latest, Kind::Values, Kind::Enable, Kind::Disable, Kind::Set, Kind::Inner];
 
 impl Command {
     fn encode(self, out: &mut BytesMut) {

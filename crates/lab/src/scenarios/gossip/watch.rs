@@ -110,7 +110,7 @@ pub(crate) struct GossipWatch {
     /// What each node said in this life that it has, in its last view.
     said: BTreeMap<NodeId, (u64, DotContext)>,
     changes: u64,
-    reached: BTreeMap<&'static str, u64>,
+    reached: Counters,
 }
 
 impl GossipWatch {
@@ -128,7 +128,7 @@ impl GossipWatch {
             catalog: None,
             said: BTreeMap::new(),
             changes: 0,
-            reached: BTreeMap::new(),
+            reached: Counters::default(),
         }
     }
 
@@ -257,10 +257,6 @@ impl GossipWatch {
         self.changes += 1;
         if self.changes.is_multiple_of(self.every) { book.check_map(node, process) } else { Ok(()) }
     }
-
-    fn add(&mut self, name: &'static str, count: u64) {
-        *self.reached.entry(name).or_default() += count;
-    }
 }
 
 impl Observer<Process> for GossipWatch {
@@ -345,56 +341,44 @@ impl Observer<Process> for GossipWatch {
     fn ended(&mut self, _node: NodeId, process: &Process) {
         let seat = process.protocol();
         let life = *seat.member().counters();
-        let counted = [
-            ("deltas-sent", life.deltas_sent),
-            ("deltas-joined", life.deltas_applied),
-            ("delta-known-already", life.redundant),
-            ("cut-to-budget", life.cut_to_budget),
-            ("idle-round", life.idle_rounds),
-            ("transfer-in-parts", life.transfers_in_parts),
-            ("transfer-joined", life.transfers_joined),
-            ("transfer-ended", life.transfers_ended),
-            ("transfer-given-up", life.transfers_given_up),
-            ("acknowledged-by-peers", life.acknowledged),
-            ("uncertain", life.uncertain),
-            ("view-entered", life.views),
-            ("re-entered", life.reentered),
-            ("unspread-dropped", life.unspread),
-            ("caught-up", life.caught_up),
-            ("identity-forgotten", life.forgotten),
-            ("checkpoint-asked", life.checkpoints),
-            ("stamp-refused", life.stamps_refused),
-            ("stale-view-refused", life.refused_stale),
-            ("stranger-refused", life.refused_strangers),
-            ("not-serving-refused", life.refused_not_serving),
-            ("no-room-refused", life.refused_full),
-            ("writes", life.writes),
-        ];
-        counted.into_iter().for_each(|(name, count)| self.add(name, count));
+        self.reached.add("deltas-sent", life.deltas_sent);
+        self.reached.add("deltas-joined", life.deltas_applied);
+        self.reached.add("delta-known-already", life.redundant);
+        self.reached.add("cut-to-budget", life.cut_to_budget);
+        self.reached.add("idle-round", life.idle_rounds);
+        self.reached.add("transfer-in-parts", life.transfers_in_parts);
+        self.reached.add("transfer-joined", life.transfers_joined);
+        self.reached.add("transfer-ended", life.transfers_ended);
+        self.reached.add("transfer-given-up", life.transfers_given_up);
+        self.reached.add("acknowledged-by-peers", life.acknowledged);
+        self.reached.add("uncertain", life.uncertain);
+        self.reached.add("view-entered", life.views);
+        self.reached.add("re-entered", life.reentered);
+        self.reached.add("unspread-dropped", life.unspread);
+        self.reached.add("caught-up", life.caught_up);
+        self.reached.add("identity-forgotten", life.forgotten);
+        self.reached.add("checkpoint-asked", life.checkpoints);
+        self.reached.add("stamp-refused", life.stamps_refused);
+        self.reached.add("stale-view-refused", life.refused_stale);
+        self.reached.add("stranger-refused", life.refused_strangers);
+        self.reached.add("not-serving-refused", life.refused_not_serving);
+        self.reached.add("no-room-refused", life.refused_full);
+        self.reached.add("writes", life.writes);
         if let Some(roll) = seat.catalog() {
             let roster = &roll.roster;
-            let counted = [
-                ("expelled", roster.expelled),
-                ("left-after-draining", roster.left),
-                ("admitted", roster.admitted),
-                ("roster-forgot", roster.forgotten),
-            ];
-            counted.into_iter().for_each(|(name, count)| self.add(name, count));
+            self.reached.add("expelled", roster.expelled);
+            self.reached.add("left-after-draining", roster.left);
+            self.reached.add("admitted", roster.admitted);
+            self.reached.add("roster-forgot", roster.forgotten);
         }
     }
 
     fn count(&self, counters: &mut Counters) {
-        for (name, count) in &self.reached {
-            counters.add(name, *count);
-        }
+        counters.merge(&self.reached);
         let book = self.book.borrow();
         let missing = book.acknowledged.values().filter(|dot| book.copies.is_lost(**dot));
         counters.add("acknowledged-lost", missing.count() as u64);
         counters.add("name-dropped", book.copies.forgotten_count());
-        let reached = &book.ledger.reached;
-        counters.add("add-won", reached.add_won);
-        counters.add("values-side-by-side", reached.siblings);
-        counters.add("states-evaluated", reached.evaluated);
-        counters.add("forgotten-unheard", reached.forgotten);
+        book.ledger.reached.add_to(counters);
     }
 }

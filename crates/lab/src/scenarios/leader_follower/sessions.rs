@@ -11,6 +11,7 @@ use keypact_simulator::{
 
 use super::Out;
 use super::board::{SharedBoard, Token};
+use crate::scenarios::judge::FirstViolation;
 
 const TIMEOUT: u64 = 1 << 62;
 const RETRY: u64 = 1 << 63;
@@ -53,7 +54,7 @@ pub(super) struct Sessions {
     board: SharedBoard,
     next_element: u64,
     finishing: bool,
-    broken: Option<Violation>,
+    violation: FirstViolation,
 }
 
 fn encoded(command: &KvCommand) -> Bytes {
@@ -81,7 +82,7 @@ impl Sessions {
             // Apart from what other clients append.
             next_element: 1 << 40,
             finishing: false,
-            broken: None,
+            violation: FirstViolation::default(),
         }
     }
 
@@ -109,7 +110,7 @@ impl Sessions {
     }
 
     pub(super) fn judge(&self) -> Result<(), Violation> {
-        self.broken.clone().map_or(Ok(()), Err)
+        self.violation.verdict()
     }
 
     fn command(&self, at: usize, element: u64) -> KvCommand {
@@ -208,12 +209,12 @@ impl Sessions {
                 self.begin(now_ns, client, Doing::Reading(token, *length), random, out);
             }
             (Doing::Reading(token, wrote), MachineOutcome::Done(KvAnswer::List { length, .. })) => {
-                if *length < wrote && self.broken.is_none() {
+                if *length < wrote {
                     let detail = format!(
                         "client {} read {length} elements with session token {token:?}, but its own write had made the length {wrote}",
                         client.0
                     );
-                    self.broken = Some(Violation::new("own-writes-are-read", detail));
+                    self.violation.record("own-writes-are-read", detail);
                 }
                 self.end(now_ns, client, random, out);
             }

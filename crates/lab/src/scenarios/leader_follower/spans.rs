@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use keypact_checker::{Call, History, ModelKind, Operation, Outcome, Value};
+use keypact_checker::{Call, Operation, Outcome};
 use keypact_protocol::NodeId;
 use keypact_simulator::{Judged, Kv, KvClients, KvCommand, KvWork, StateMachine, Violation};
 
 use super::Process;
-use crate::scenarios::judge::{check_history, operation};
+use crate::scenarios::judge::{check_register_operations, operation};
 
 /// One leader's time.
 #[derive(Debug)]
@@ -78,10 +78,7 @@ impl Spans {
             }
             for (key, operations) in by_key {
                 if operations.iter().any(|operation| operation.returned.is_some()) {
-                    let history = History::merge(operations)
-                        .map_err(|problem| Violation::new("history", problem.to_string()))?;
-                    let initial = Value::Integer(span.machine.number(key));
-                    judged += check_history(&history, &ModelKind::CasRegister, &initial)?;
+                    judged += check_register_operations(operations, span.machine.number(key))?;
                 }
             }
         }

@@ -17,6 +17,7 @@ use super::sessions::note_places;
 use super::spans::Spans;
 use super::truth::Truth;
 use super::{LeaderFollowerSeat, Process};
+use crate::scenarios::coverage::zeroed;
 
 /// What should be reached over many seeds.
 pub(super) const SOMETIMES: [&str; 37] = [
@@ -76,7 +77,7 @@ pub struct LeaderFollowerWatch {
     disks: Disks,
     session_keys: Range<u64>,
     board: SharedBoard,
-    reached: BTreeMap<&'static str, u64>,
+    reached: Counters,
 }
 
 impl LeaderFollowerWatch {
@@ -98,7 +99,7 @@ impl LeaderFollowerWatch {
             disks,
             session_keys,
             board,
-            reached: SOMETIMES.iter().map(|name| (*name, 0)).collect(),
+            reached: zeroed(&SOMETIMES),
         }
     }
 
@@ -112,10 +113,6 @@ impl LeaderFollowerWatch {
 
     pub(super) fn truth(&self) -> &Truth {
         &self.truth
-    }
-
-    fn reach(&mut self, name: &'static str, count: u64) {
-        *self.reached.entry(name).or_default() += count;
     }
 
     fn check(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
@@ -205,7 +202,7 @@ impl LeaderFollowerWatch {
         for (_, (epoch, index)) in &places {
             self.truth.acknowledged(now_ns, *epoch, *index, node);
         }
-        self.reach("acknowledged", places.len() as u64);
+        self.reached.add("acknowledged", places.len() as u64);
         note_places(&self.session_keys, places.into_iter(), &mut self.board.borrow_mut().placed);
     }
 }
@@ -274,45 +271,35 @@ impl Observer<Process> for LeaderFollowerWatch {
     fn ended(&mut self, _node: NodeId, process: &Process) {
         let seat = process.protocol();
         for (name, count) in of_member(seat.member().counters()) {
-            self.reach(name, count);
+            self.reached.add(name, count);
         }
         let member = seat.member();
-        self.reach("staleness-known", u64::from(member.fresh_as_of_ns().is_some()));
-        self.reach("served-by-follower", u64::from(!member.leads() && member.delivered_index() > 0));
+        self.reached.add("staleness-known", u64::from(member.fresh_as_of_ns().is_some()));
+        self.reached.add("served-by-follower", u64::from(!member.leads() && member.delivered_index() > 0));
         let Some(assigner) = seat.catalog() else { return };
         let reached = assigner.counters();
-        for (name, count) in [
-            ("promoted", reached.promotions),
-            ("forced-promotion", reached.forced),
-            ("lease-waited-out", reached.leases_waited_out),
-            ("leader-resigned", reached.resigned),
-            ("disk-lost", reached.replaced),
-            ("waited-for-members", reached.waited_for_members),
-            ("tail-noted", reached.tails_noted),
-            ("allowance-raised", reached.allowed_more),
-        ] {
-            self.reach(name, count);
-        }
+        self.reached.add("promoted", reached.promotions);
+        self.reached.add("forced-promotion", reached.forced);
+        self.reached.add("lease-waited-out", reached.leases_waited_out);
+        self.reached.add("leader-resigned", reached.resigned);
+        self.reached.add("disk-lost", reached.replaced);
+        self.reached.add("waited-for-members", reached.waited_for_members);
+        self.reached.add("tail-noted", reached.tails_noted);
+        self.reached.add("allowance-raised", reached.allowed_more);
         // What is wrong with it is said by the judge; here only what was met.
         if let Ok(Some(met)) = self.truth.judge(assigner.group()) {
-            for (name, count) in [
-                ("account-judged", 1),
-                ("acknowledged-and-lost", met.acknowledged_lost),
-                ("loss-reported", met.known),
-                ("loss-unknown", met.unknown),
-                ("loss-listed", met.listed),
-            ] {
-                self.reach(name, count);
-            }
+            self.reached.add("account-judged", 1);
+            self.reached.add("acknowledged-and-lost", met.acknowledged_lost);
+            self.reached.add("loss-reported", met.known);
+            self.reached.add("loss-unknown", met.unknown);
+            self.reached.add("loss-listed", met.listed);
             // Too rare to be asked of every hundred seeds.
-            self.reach("loss-withdrawn", met.withdrawn);
+            self.reached.add("loss-withdrawn", met.withdrawn);
         }
     }
 
     fn count(&self, counters: &mut Counters) {
-        for (name, count) in &self.reached {
-            counters.add(name, *count);
-        }
+        counters.merge(&self.reached);
     }
 }
 

@@ -16,10 +16,9 @@ mod watch;
 use std::fmt::Debug;
 
 use keypact_partitioning::{Map, Member, Position, Slice};
-use keypact_protocol::NodeId;
 use keypact_simulator::{FaultKind, FaultSet, Limits, MILLISECOND_NS, Random, SECOND_NS, Setup, Swarm};
 
-use super::disk::PlainDisk;
+use super::setup::{RECORD_DISK_FAULTS, empty_disks, node_ids};
 pub(crate) use clients::{PartitionClients, Workload};
 pub(crate) use message::Report;
 pub(crate) use process::{Shard, ShardConfig};
@@ -75,12 +74,11 @@ pub(crate) trait Scheme: Clone + Debug + Send + Sync + 'static {
     }
 }
 
-/// One seed's swarm. No disk of typed records can be damaged.
+/// One seed's swarm.
 pub(crate) fn draw_swarm(random: &mut Random) -> Swarm {
-    let damage = [FaultKind::BitRot, FaultKind::MisdirectedWrite, FaultKind::DiskFull];
     let limits = Limits {
         nodes: vec![2, 3, 4, 4, 5],
-        faults: FaultSet::ALL.without(FaultSet::of(&damage)),
+        faults: RECORD_DISK_FAULTS,
         safety_ns: (SECOND_NS, 5 * SECOND_NS),
         liveness_ns: 20 * SECOND_NS,
         ..Limits::default()
@@ -109,7 +107,7 @@ pub(crate) fn setup<S: Scheme>(
     workload: Workload,
     random: &mut Random,
 ) -> Setup<Shard<S>, PartitionClients<S>, PartitionWatch<S>> {
-    let nodes: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
+    let nodes = node_ids(swarm.nodes);
     let catalog_at = random.pick(&nodes);
     let config = ShardConfig {
         catalog_at,
@@ -125,7 +123,7 @@ pub(crate) fn setup<S: Scheme>(
     };
     Setup {
         configs: nodes.iter().map(|_| config.clone()).collect(),
-        disks: nodes.iter().map(|_| PlainDisk::default()).collect(),
+        disks: empty_disks(nodes.len()),
         observer: PartitionWatch::new(&scheme, &workload.keys, catalog_at),
         clients: PartitionClients::new(scheme, workload),
         swarm,

@@ -10,10 +10,11 @@ use keypact_coordination::raft::{
     Body, Change, Config, Message, OPERATOR, Raft, Record, Recovering, Role, Seat as RaftSeat, Timer,
 };
 use keypact_protocol::{
-    Context, DecodeError, Delivery, Incarnation, Input, Lsn, NodeId, Protocol, Recover, RecoveryError, Reply,
-    Sink, SnapshotChunk, SnapshotRead, Wire,
+    Context, DecodeError, Incarnation, Input, Lsn, NodeId, Protocol, Recover, RecoveryError, Sink, Wire,
 };
 use keypact_simulator::{MILLISECOND_NS, Random, Standing};
+
+use crate::scenarios::sink::forward_to;
 
 /// What a seat is told, in every life.
 #[derive(Clone, Debug)]
@@ -379,6 +380,8 @@ struct MemberSink<'a, S> {
 }
 
 impl<S: Sink<Member>> Sink<Raft> for MemberSink<'_, S> {
+    forward_to!(out);
+
     fn append(&mut self, record: Record) -> Lsn {
         self.out.append(MemberRecord::Raft(record))
     }
@@ -397,22 +400,6 @@ impl<S: Sink<Member>> Sink<Raft> for MemberSink<'_, S> {
         }
     }
 
-    fn reply(&mut self, reply: Reply) {
-        self.out.reply(reply);
-    }
-
-    fn reply_early(&mut self, reply: Reply) {
-        self.out.reply_early(reply);
-    }
-
-    fn deliver(&mut self, delivery: Delivery) {
-        self.out.deliver(delivery);
-    }
-
-    fn deliver_early(&mut self, delivery: Delivery) {
-        self.out.deliver_early(delivery);
-    }
-
     fn set_timer(&mut self, timer: Timer, at_ns: u64) {
         self.out.set_timer(MemberTimer::Raft(timer), at_ns);
     }
@@ -421,19 +408,7 @@ impl<S: Sink<Member>> Sink<Raft> for MemberSink<'_, S> {
         self.out.cancel_timer(MemberTimer::Raft(timer));
     }
 
-    fn checkpoint(&mut self, meta: Bytes) {
-        self.out.checkpoint(meta);
-    }
-
     fn drop_log_before(&mut self, lsn: Lsn) {
         self.out.drop_log_before(lsn);
-    }
-
-    fn snapshot_out(&mut self, read: SnapshotRead) {
-        self.out.snapshot_out(read);
-    }
-
-    fn snapshot_in(&mut self, chunk: SnapshotChunk) {
-        self.out.snapshot_in(chunk);
     }
 }

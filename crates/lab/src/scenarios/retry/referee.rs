@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use keypact_recovery::retry::{BudgetConfig, Failure, GiveUp, Jitter, Policy};
 use keypact_simulator::{SECOND_NS, Violation};
 
-use super::super::failing_service::Reached;
+use crate::scenarios::failing_service::Reached;
+use crate::scenarios::judge::FirstViolation;
 
 /// What is known of one operation.
 #[derive(Debug)]
@@ -33,7 +34,7 @@ pub(super) struct Referee {
     refused: (u64, u64, u64),
     /// Since when nothing but failures came, and how many.
     failing: Option<(u64, u32)>,
-    violation: Option<Violation>,
+    violation: FirstViolation,
     reached: Reached,
 }
 
@@ -48,17 +49,13 @@ impl Referee {
             granted: 0,
             refused: (0, 0, 0),
             failing: None,
-            violation: None,
+            violation: FirstViolation::default(),
             reached,
         }
     }
 
-    fn object(&mut self, property: &'static str, detail: String) {
-        self.violation.get_or_insert_with(|| Violation::new(property, detail));
-    }
-
     pub(super) fn verdict(&self) -> Result<(), Violation> {
-        self.violation.clone().map_or(Ok(()), Err)
+        self.violation.verdict()
     }
 
     pub(super) fn begun(&mut self, now_ns: u64, number: u64, token: bool) {
@@ -82,7 +79,7 @@ impl Referee {
         }
         match failure {
             Failure::Permanent => {
-                self.object(
+                self.violation.record(
                     "permanent-is-final",
                     format!("operation {number} was retried after a permanent failure"),
                 );
@@ -91,19 +88,19 @@ impl Referee {
                 let detail = format!(
                     "operation {number} was retried without an idempotency token, although it may have been applied"
                 );
-                self.object("uncertain-needs-a-token", detail);
+                self.violation.record("uncertain-needs-a-token", detail);
             }
             Failure::Uncertain => self.reached.add("retried-uncertain"),
             Failure::NotApplied => {}
         }
         if self.policy.deadline_ns.is_some_and(|deadline_ns| now_ns > begun_ns + deadline_ns) {
-            self.object(
+            self.violation.record(
                 "nothing-after-the-deadline",
                 format!("operation {number} was retried after {} ns, past its deadline", now_ns - begun_ns),
             );
         }
         if attempt > self.policy.retries_max {
-            self.object(
+            self.violation.record(
                 "retries-are-limited",
                 format!("retry {attempt} of operation {number} exceeds the retry limit"),
             );
@@ -134,7 +131,7 @@ impl Referee {
         if !(low..=high).contains(&u128::from(wait_ns)) {
             let detail =
                 format!("retry {attempt} of operation {number} waited {wait_ns} ns, expected {low}..={high}");
-            self.object("waits-by-the-formula", detail);
+            self.violation.record("waits-by-the-formula", detail);
         }
     }
 
@@ -147,7 +144,7 @@ impl Referee {
                 "the retry budget is exceeded: {} first attempts and {} retries after {now_ns} ns",
                 self.first_tries, self.retries
             );
-            self.object("amplification", detail);
+            self.violation.record("amplification", detail);
         }
     }
 
@@ -175,7 +172,7 @@ impl Referee {
             return;
         }
         let Some(budget) = self.budget else {
-            return self.object(
+            return self.violation.record(
                 "budget-refuses",
                 String::from("a retry was refused for lack of budget, but no budget is configured"),
             );
@@ -191,7 +188,7 @@ impl Referee {
             let detail = format!(
                 "the budget refused a retry, although it gained {level} and spent at most {taken_out} millionths of a retry since its last refusal"
             );
-            self.object("budget-grants-what-it-has", detail);
+            self.violation.record("budget-grants-what-it-has", detail);
         }
         self.refused = (self.first_tries, self.granted, now_ns);
     }

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keypact_checker::{DeliveryHistory, DeliveryOrder, check_delivery};
+use keypact_checker::DeliveryOrder;
 use keypact_ordering::total::TotalInvariants;
 use keypact_protocol::{Delivery, NodeId};
 use keypact_simulator::{Judged, Violation};
 
-use super::super::broadcast::{BroadcastClients, Enveloped, Note, Opens};
+use crate::scenarios::broadcast::{
+    BroadcastClients, BroadcastHistory, Enveloped, Note, check_orders, check_refused, open_delivery,
+};
 
 /// How far one member is.
 #[derive(Debug, Default)]
@@ -16,14 +18,12 @@ struct Seen {
     index: u64,
     /// Of each member's notes, how many that covers.
     counts: BTreeMap<NodeId, u64>,
-    /// The last note that each client broadcast here.
-    sessions: BTreeMap<u32, u32>,
 }
 
 /// All members' deliveries.
 #[derive(Debug)]
 pub(super) struct Recorder {
-    history: DeliveryHistory,
+    history: BroadcastHistory,
     invariants: TotalInvariants,
     /// What was delivered at each index, by whoever came first; the invariants say that all others deliver the same.
     order: BTreeMap<u64, Option<Note>>,
@@ -34,10 +34,7 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(members: &[NodeId]) -> Recorder {
-        let mut history = DeliveryHistory::new();
-        for member in members {
-            history.process(member.0);
-        }
+        let history = BroadcastHistory::new(members);
         Recorder {
             history,
             invariants: TotalInvariants::default(),
@@ -59,18 +56,10 @@ impl Recorder {
             .check(node, deliveries)
             .map_err(|violation| Violation::new(violation.property, violation.detail))?;
         for delivery in deliveries {
-            let note = match delivery.command.is_empty() {
-                true => None,
-                false => Some(
-                    Enveloped::open(&delivery.command)
-                        .map_err(|error| {
-                            Violation::new(
-                                "delivers-what-was-sent",
-                                format!("{node} delivered a malformed message: {error}"),
-                            )
-                        })?
-                        .note,
-                ),
+            let note = if delivery.command.is_empty() {
+                None
+            } else {
+                Some(open_delivery::<Enveloped>(node, delivery)?.note)
             };
             self.order.entry(delivery.index).or_insert(note);
             if delivery.index <= self.seen[&node].index {
@@ -107,32 +96,20 @@ impl Recorder {
         *count += 1;
         let count = *count;
         if note.node == node {
-            let last = seen.sessions.insert(note.client, note.number).unwrap_or(0);
-            if last > note.number {
-                let detail =
-                    format!("{node} broadcast {note:?} after the same client's later message {last}");
-                return Err(Violation::new("broadcasts-in-session-order", detail));
-            }
-            self.history
-                .broadcast(node.0, &note.name(), 0)
-                .map_err(|error| Violation::new("broadcasts-once", error))?;
+            self.history.broadcast(note)?;
         }
         if passed_over {
-            self.history.skip(node.0, note.node.0, count, 0);
+            self.history.events.skip(node.0, note.node.0, count, 0);
         } else {
-            self.history.deliver(node.0, &note.name(), 0);
+            self.history.events.deliver(node.0, &note.name(), 0);
         }
         Ok(())
     }
 
     /// Everything has come to rest: the whole history is judged, and what clients were told.
     pub(super) fn judge(&self, clients: &BroadcastClients) -> Result<Judged, Violation> {
-        let mut history = self.history.clone();
-        history.comes_to_rest();
-        for order in [DeliveryOrder::Total, DeliveryOrder::Fifo] {
-            check_delivery(&history, order)
-                .map_err(|violation| Violation::new(violation.property, violation.witness))?;
-        }
+        let orders = [DeliveryOrder::Total, DeliveryOrder::Fifo];
+        check_orders(self.history.events.clone(), &orders)?;
         let delivered: BTreeSet<Note> = self.order.values().copied().flatten().collect();
         if let Some(note) = clients.done().difference(&delivered).next() {
             return Err(Violation::new(
@@ -140,11 +117,7 @@ impl Recorder {
                 format!("{note:?} was acknowledged but never delivered"),
             ));
         }
-        match clients.refused_notes().intersection(&delivered).next() {
-            None => Ok(Judged::all_right(2)),
-            Some(note) => {
-                Err(Violation::new("refused-is-not-delivered", format!("{note:?} was refused but delivered")))
-            }
-        }
+        check_refused(clients, &delivered)?;
+        Ok(Judged::all_right(orders.len() as u64))
     }
 }

@@ -26,8 +26,10 @@ use clients::{ListClients, Workload};
 use watch::TwoPhaseWatch;
 
 use ledger::LedgerConfig;
-use process::{MachineConfig, MachineDisk, MachineProcess};
+use process::{MachineConfig, MachineProcess};
 use replica::{ReplicaConfig, Role};
+
+use super::setup::{RECORD_DISK_FAULTS, empty_disks, node_ids};
 
 /// Several groups of either kind.
 #[derive(Clone, Copy, Debug, Default)]
@@ -97,7 +99,7 @@ struct Layout {
 }
 
 fn draw_layout(nodes: usize, theme: Theme, random: &mut Random) -> Layout {
-    let ids: Vec<NodeId> = (1..=nodes as u64).map(NodeId).collect();
+    let ids = node_ids(nodes);
     let copies_ppm = random.pick(&[0, 0, 0, 50_000]);
     let machine =
         MachineConfig { ledgers: Vec::new(), replicas: Vec::new(), places: BTreeMap::new(), copies_ppm };
@@ -209,11 +211,9 @@ impl Scenario for TwoPhaseCommitScenario {
     }
 
     fn setup(&self, random: &mut Random) -> Setup<MachineProcess, ListClients, TwoPhaseWatch> {
-        let damage = [FaultKind::BitRot, FaultKind::MisdirectedWrite, FaultKind::DiskFull];
         let limits = Limits {
             nodes: vec![2, 3, 3, 4, 5],
-            // A disk of typed facts has no bytes to damage.
-            faults: FaultSet::ALL.without(FaultSet::of(&damage)),
+            faults: RECORD_DISK_FAULTS,
             safety_ns: (SECOND_NS, 5 * SECOND_NS),
             liveness_ns: 30 * SECOND_NS,
             fault_max_ns: SECOND_NS,
@@ -250,7 +250,7 @@ impl Scenario for TwoPhaseCommitScenario {
         }
         let coordinators: Vec<GroupId> = layout.coordinators.iter().map(|(group, _)| *group).collect();
         Setup {
-            disks: layout.machines.iter().map(|_| MachineDisk::default()).collect(),
+            disks: empty_disks(layout.machines.len()),
             configs: layout.machines,
             clients: ListClients::new(workload),
             observer: TwoPhaseWatch::new(&coordinators, &layout.remembered),

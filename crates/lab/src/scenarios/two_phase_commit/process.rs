@@ -14,6 +14,7 @@ use super::ledger::{Fact, Ledger, LedgerConfig};
 use super::mail::{Body, Mail};
 use super::replica::{AnyRecord, Given, Kept, Machine, Replica, ReplicaConfig};
 use super::store::{ListOperation, encode};
+use crate::scenarios::disk::surviving_records;
 
 /// What a machine is told, in every life.
 #[derive(Clone, Debug)]
@@ -38,13 +39,8 @@ pub(crate) struct MachineDisk {
 
 impl Disk for MachineDisk {
     fn crash(&mut self, loss: Loss, random: &mut Random) {
-        let unsynced = (self.facts.len() - self.durable) as u64;
-        let kept = match loss {
-            Loss::Nothing => unsynced,
-            Loss::Unsynced => 0,
-            Loss::Part => random.below(unsynced + 1),
-        };
-        self.facts.truncate(self.durable + kept as usize);
+        let kept = surviving_records(self.facts.len(), self.durable, loss, random);
+        self.facts.truncate(kept);
         self.durable = self.facts.len();
     }
 }
