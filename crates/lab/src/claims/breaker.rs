@@ -29,11 +29,19 @@ fn calls(after_ns: u64) -> impl Iterator<Item = u64> {
 /// Returns whether the call was admitted.
 fn call(breaker: &mut CircuitBreaker, now_ns: u64, fails: bool) -> bool {
     let outcome = if fails { Outcome::Error } else { Outcome::Success };
-    breaker.admit(now_ns).map(|permit| breaker.record(permit, outcome, now_ns)).is_ok()
+    let Ok(permit) = breaker.admit(now_ns) else { return false };
+    breaker.record(permit, outcome, now_ns);
+    true
 }
 
 fn opens_at(breaker: &mut CircuitBreaker, fails: &mut dyn FnMut(u64) -> bool) -> Option<u64> {
-    calls(0).find(|now_ns| call(breaker, *now_ns, fails(*now_ns)) && breaker.state() == State::Open)
+    for now_ns in calls(0) {
+        let is_admitted = call(breaker, now_ns, fails(now_ns));
+        if is_admitted && breaker.state() == State::Open {
+            return Some(now_ns);
+        }
+    }
+    None
 }
 
 fn opened(cool_down_ns: u64) -> Result<(CircuitBreaker, u64)> {
@@ -61,11 +69,9 @@ fn opens(effort: Effort) -> Result<Finding> {
             })
         };
         let delay_ms = run(|second| second >= 10).map_or(f64::NAN, |at_ns| (at_ns / MS) as f64 - 10_000.0);
-        Ok([
-            f64::from((2_000.0..=3_100.0).contains(&delay_ms)),
-            delay_ms,
-            f64::from(run(|second| second.is_multiple_of(4)).is_some()),
-        ])
+        let is_in_time = (2_000.0..=3_100.0).contains(&delay_ms);
+        let opens_after_bursts = run(|second| second.is_multiple_of(4)).is_some();
+        Ok([f64::from(is_in_time), delay_ms, f64::from(opens_after_bursts)])
     })?;
     Ok(Finding::new(
         in_time == runs.seeds as f64,
@@ -84,11 +90,11 @@ pub(super) const COOLS_DOWN: Claim = claim!(
 );
 
 fn cools_down(_: Effort) -> Result<Finding> {
-    let first_call = |cool_down_ns| {
-        opened(cool_down_ns).map(|(mut breaker, opened_ns)| {
-            let admitted_ns = calls(opened_ns).find(|now_ns| breaker.admit(*now_ns).is_ok());
-            (admitted_ns.map_or(f64::NAN, |at_ns| ((at_ns - opened_ns) / MS) as f64), breaker.state())
-        })
+    let first_call = |cool_down_ns| -> Result<(f64, State)> {
+        let (mut breaker, opened_ns) = opened(cool_down_ns)?;
+        let admitted_ns = calls(opened_ns).find(|now_ns| breaker.admit(*now_ns).is_ok());
+        let after_ms = admitted_ns.map_or(f64::NAN, |at_ns| ((at_ns - opened_ns) / MS) as f64);
+        Ok((after_ms, breaker.state()))
     };
     let (after_ms, state) = first_call(5 * SECOND)?;
     let (shorter_ms, _) = first_call(SECOND)?;
@@ -105,30 +111,41 @@ pub(super) const CLOSES: Claim = claim!(
     47,
     "A half-open breaker closes when the probe succeeds",
     "After a successful probe the breaker must be closed and admit the next ten calls.",
-    |_| probe(false, (State::Closed, 10))
+    |_| probe(false, AfterProbe { state: State::Closed, admitted: 10 })
 );
 
 pub(super) const REOPENS: Claim = claim!(
     48,
     "A half-open breaker opens when the probe fails",
     "After a failed probe the breaker must be open and refuse the next ten calls.",
-    |_| probe(true, (State::Open, 0))
+    |_| probe(true, AfterProbe { state: State::Open, admitted: 0 })
 );
 
-fn probe(fails: bool, expected: (State, usize)) -> Result<Finding> {
-    let after_probe = |fails| {
-        opened(SECOND).map(|(mut breaker, opened_ns)| {
-            call(&mut breaker, opened_ns + SECOND, fails);
-            (
-                breaker.state(),
-                calls(opened_ns + SECOND).take(10).filter(|now_ns| breaker.admit(*now_ns).is_ok()).count(),
-            )
-        })
-    };
+/// A breaker's state after its probe, and how many of the next ten calls it admits.
+#[derive(PartialEq, Eq)]
+struct AfterProbe {
+    state: State,
+    admitted: usize,
+}
+
+fn after_probe(fails: bool) -> Result<AfterProbe> {
+    let (mut breaker, opened_ns) = opened(SECOND)?;
+    call(&mut breaker, opened_ns + SECOND, fails);
+    let state = breaker.state();
+    let mut admitted = 0;
+    for now_ns in calls(opened_ns + SECOND).take(10) {
+        if breaker.admit(now_ns).is_ok() {
+            admitted += 1;
+        }
+    }
+    Ok(AfterProbe { state, admitted })
+}
+
+fn probe(fails: bool, expected: AfterProbe) -> Result<Finding> {
     let seen = after_probe(fails)?;
     let opposite = after_probe(!fails)?;
-    Ok(Finding::new(seen == expected, format!("After the probe it is {}.", seen.0))
-        .figure("calls admitted, of 10", seen.1 as f64, "")
+    Ok(Finding::new(seen == expected, format!("After the probe it is {}.", seen.state))
+        .figure("calls admitted, of 10", seen.admitted as f64, "")
         .control("the probe has the opposite outcome", opposite != expected)
-        .figure("calls admitted, of 10", opposite.1 as f64, ""))
+        .figure("calls admitted, of 10", opposite.admitted as f64, ""))
 }

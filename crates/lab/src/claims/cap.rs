@@ -71,10 +71,13 @@ pub struct CapReport {
     pub cut_s: f64,
 }
 
-const CUT_NS: u64 = 5 * SECOND;
+const PARTITION_NS: u64 = 5 * SECOND;
 const PAUSE_NS: u64 = SECOND / 2;
 const INTERVAL_NS: u64 = SECOND / 10;
-const OPERATIONS: [&str; 3] = ["write", "strict read", "local read"];
+const WRITE: &str = "write";
+const STRICT_READ: &str = "strict read";
+const LOCAL_READ: &str = "local read";
+const OPERATIONS: [&str; 3] = [WRITE, STRICT_READ, LOCAL_READ];
 /// Name, options, and the role that takes writes.
 const POLICIES: [[&str; 3]; 5] = [
     ["raft", "raft", "leader"],
@@ -90,14 +93,17 @@ fn seconds(ns: u64) -> f64 {
 
 /// A write adds a unique member to `set`, which reveals losses, and increments the counter that the readers read.
 fn clients(nodes: [u64; 2], set: &'static str, has_strict_reads: bool) -> Vec<Client> {
-    let at = |node| {
-        let writer = Client::new(OPERATIONS[0], node, move |count| {
+    let mut clients = Vec::new();
+    for node in nodes {
+        clients.push(Client::new(WRITE, node, move |count| {
             format!("SADD {set} {node}.{count};INCR lab:counter")
-        });
-        let [strict, local] = [1, 2].map(|at| Client::repeating(OPERATIONS[at], node, "GET lab:counter"));
-        [writer, local.read_only(true)].into_iter().chain(has_strict_reads.then_some(strict))
-    };
-    nodes.into_iter().flat_map(at).map(|client| client.every(20 * MS).timeout(INTERVAL_NS)).collect()
+        }));
+        clients.push(Client::repeating(LOCAL_READ, node, "GET lab:counter").read_only(true));
+        if has_strict_reads {
+            clients.push(Client::repeating(STRICT_READ, node, "GET lab:counter"));
+        }
+    }
+    clients.into_iter().map(|client| client.every(20 * MS).timeout(INTERVAL_NS)).collect()
 }
 
 fn row(
@@ -105,7 +111,7 @@ fn row(
     side: Side,
     operation: &'static str,
     successes_ns: &[u64],
-    cut: &Range<u64>,
+    partition: &Range<u64>,
 ) -> CapRow {
     let within = |span: Range<u64>| {
         successes_ns
@@ -113,17 +119,17 @@ fn row(
             .filter(move |at_ns| (span.start..span.end).contains(at_ns))
             .map(move |at_ns| at_ns - span.start)
     };
-    let intervals: BTreeSet<u64> = within(cut.clone()).map(|after_ns| after_ns / INTERVAL_NS).collect();
-    let marks: Vec<u64> = [0].into_iter().chain(within(cut.clone())).chain([CUT_NS]).collect();
+    let intervals: BTreeSet<u64> = within(partition.clone()).map(|after_ns| after_ns / INTERVAL_NS).collect();
+    let marks: Vec<u64> = [0].into_iter().chain(within(partition.clone())).chain([PARTITION_NS]).collect();
     let pause = marks.windows(2).find(|pair| pair[1] - pair[0] > PAUSE_NS);
     CapRow {
         replication,
         side,
         operation,
-        before_per_s: within(cut.start - SECOND / 2..cut.start).count() as f64 * 2.0,
-        available_percent: 100.0 * intervals.len() as f64 / (CUT_NS / INTERVAL_NS) as f64,
+        before_per_s: within(partition.start - SECOND / 2..partition.start).count() as f64 * 2.0,
+        available_percent: 100.0 * intervals.len() as f64 / (PARTITION_NS / INTERVAL_NS) as f64,
         stopped_after_s: pause.map(|pair| seconds(pair[0])),
-        resumed_after_s: pause.filter(|pair| pair[1] < CUT_NS).map(|pair| seconds(pair[1])),
+        resumed_after_s: pause.filter(|pair| pair[1] < PARTITION_NS).map(|pair| seconds(pair[1])),
         after_healing_s: None,
     }
 }
@@ -131,10 +137,11 @@ fn row(
 struct Partitioned {
     rows: Vec<CapRow>,
     end: CapEnd,
-    /// Whether the history is linearizable: without the `READONLY` reads, and with them.
-    is_linearizable: [bool; 2],
-    /// Whether the contract promises consistency, and availability.
-    promises: [bool; 2],
+    /// Whether the history is linearizable without the `READONLY` reads.
+    is_linearizable: bool,
+    is_linearizable_with_local_reads: bool,
+    promises_consistency: bool,
+    promises_availability: bool,
 }
 
 fn partition([replication, options, role]: [&'static str; 3], seed: u64) -> Result<Partitioned> {
@@ -143,17 +150,18 @@ fn partition([replication, options, role]: [&'static str; 3], seed: u64) -> Resu
     let states = |field, promise| admin::text(admin::field(&contract, field)).contains(promise);
     let victim = bed.node_with_role(role)?;
     let nodes = [victim, victim % 3 + 1];
-    let run =
-        workload::run_with(&mut bed, clients(nodes, "lab:during", role != "peer"), SECOND / 2, &mut |bed| {
-            let end_ns = bed.now_ns() + CUT_NS;
-            bed.isolate(victim);
-            admin::confirm_unreachable(bed, nodes[1], victim)?;
-            bed.run_for(end_ns.saturating_sub(bed.now_ns()))
-        })?;
+    let has_strict_reads = role != "peer";
+    let clients_during = clients(nodes, "lab:during", has_strict_reads);
+    let run = workload::run_with(&mut bed, clients_during, SECOND / 2, &mut |bed| {
+        let end_ns = bed.now_ns() + PARTITION_NS;
+        bed.isolate(victim);
+        admin::confirm_unreachable(bed, nodes[1], victim)?;
+        bed.run_for(end_ns.saturating_sub(bed.now_ns()))
+    })?;
     ensure(bed.nodes_with_role(role).iter().any(|node| *node != victim), "the majority side takes over")?;
     bed.heal();
-    let healed_ns = bed.now_ns();
-    bed.start_clients(clients(nodes, "lab:after", role != "peer"));
+    let recovered_ns = bed.now_ns();
+    bed.start_clients(clients(nodes, "lab:after", has_strict_reads));
     let agreed_ns = admin::wait_until(&mut bed, "the replicas converge", &mut |bed| {
         let mut view = |node| {
             bed.call(node, "READONLY;SMEMBERS lab:during")
@@ -170,13 +178,13 @@ fn partition([replication, options, role]: [&'static str; 3], seed: u64) -> Resu
         rows.extend(OPERATIONS.map(|operation| {
             let times = history.labelled(operation).filter(&|sample| sample.node == node).success_times();
             let after_healing_s =
-                times.iter().find(|at_ns| **at_ns > healed_ns).map(|at_ns| seconds(at_ns - healed_ns));
+                times.iter().find(|at_ns| **at_ns > recovered_ns).map(|at_ns| seconds(at_ns - recovered_ns));
             CapRow { after_healing_s, ..row(replication, side, operation, &times, &run.window) }
         }));
     }
-    let writes = run.all().labelled(OPERATIONS[0]).ok();
+    let writes = run.all().labelled(WRITE).ok();
     let lost = workload::lost_writes(&mut bed, &nodes, &writes)?;
-    let strict = history.filter(&|sample| sample.label != OPERATIONS[2]);
+    let strict = history.filter(&|sample| sample.label != LOCAL_READ);
     Ok(Partitioned {
         rows,
         end: CapEnd {
@@ -185,11 +193,10 @@ fn partition([replication, options, role]: [&'static str; 3], seed: u64) -> Resu
             acknowledged: writes.0.len() as u64,
             lost,
         },
-        is_linearizable: [strict.is_linearizable_counter(), history.is_linearizable_counter()],
-        promises: [
-            states("loss", "Nothing acknowledged"),
-            states("network_partition", "serving reads and writes"),
-        ],
+        is_linearizable: strict.is_linearizable_counter(),
+        is_linearizable_with_local_reads: history.is_linearizable_counter(),
+        promises_consistency: states("loss", "Nothing acknowledged"),
+        promises_availability: states("network_partition", "serving reads and writes"),
     })
 }
 
@@ -199,7 +206,7 @@ fn partition([replication, options, role]: [&'static str; 3], seed: u64) -> Resu
 /// If a cluster does not fail over or converge, which is a bug in the node.
 #[must_use]
 pub fn cap(seed: u64) -> CapReport {
-    let mut report = CapReport { rows: Vec::new(), ends: Vec::new(), seed, cut_s: seconds(CUT_NS) };
+    let mut report = CapReport { rows: Vec::new(), ends: Vec::new(), seed, cut_s: seconds(PARTITION_NS) };
     for result in in_parallel(POLICIES.len(), &|index| partition(POLICIES[index], seed)) {
         let result = result.expect("every replication recovers from a partition");
         report.rows.extend(result.rows);
@@ -221,12 +228,14 @@ impl Partitioned {
     /// As 0 or 1: consistent, available, in breach of its contract, linearizable with stale reads. Then the worse side's write
     /// availability in percent, and the writes lost.
     fn outcome(&self) -> Vec<f64> {
-        let writes = self.rows.iter().filter(|row| row.operation == OPERATIONS[0]);
+        let writes = self.rows.iter().filter(|row| row.operation == WRITE);
         let worst_percent = writes.map(|row| row.available_percent).fold(100.0, f64::min);
-        let is_consistent = self.is_linearizable[0] && self.end.lost == 0;
+        let is_consistent = self.is_linearizable && self.end.lost == 0;
         let is_available = worst_percent >= 95.0;
-        let is_breached = (self.promises[0] && !is_consistent) || (self.promises[1] && !is_available);
-        let properties = [is_consistent, is_available, is_breached, self.is_linearizable[1]].map(f64::from);
+        let is_breached =
+            (self.promises_consistency && !is_consistent) || (self.promises_availability && !is_available);
+        let properties =
+            [is_consistent, is_available, is_breached, self.is_linearizable_with_local_reads].map(f64::from);
         properties.into_iter().chain([worst_percent, self.end.lost as f64]).collect()
     }
 }
@@ -241,11 +250,14 @@ fn trade_off(effort: Effort) -> Result<Finding> {
     let mut details = Vec::new();
     for policy @ [name, ..] in POLICIES {
         let columns = effort.columns(&|seed| partition(policy, seed).map(|run| run.outcome()))?;
+        let [consistent, available, breached, accepted, worst_percents, lost] = &columns[..] else {
+            unreachable!("an outcome has six figures")
+        };
         let [consistent, available, breached, accepted] =
-            [0, 1, 2, 3].map(|at| columns[at].iter().sum::<f64>());
-        let most_lost = columns[5].iter().copied().fold(0.0, f64::max);
+            [consistent, available, breached, accepted].map(|column| column.iter().sum::<f64>());
+        let most_lost = lost.iter().copied().fold(0.0, f64::max);
         details.extend([
-            Figure::new(format!("{name}: write availability of the worse side"), median(&columns[4]), "%"),
+            Figure::new(format!("{name}: write availability of the worse side"), median(worst_percents), "%"),
             Figure::new(format!("{name}: most writes lost in a run"), most_lost, ""),
         ]);
         let property = match (consistent == runs, available == runs) {
@@ -254,7 +266,9 @@ fn trade_off(effort: Effort) -> Result<Finding> {
             (false, true) => "availability",
             (false, false) => "neither",
         };
-        neither.extend((property == "neither").then_some(name));
+        if property == "neither" {
+            neither.push(name);
+        }
         kept.push(format!("{name} keeps {property}"));
         figures.extend([
             (format!("{name}: consistent runs"), consistent),
@@ -263,7 +277,7 @@ fn trade_off(effort: Effort) -> Result<Finding> {
         breaches += breached;
         stale_accepted += accepted;
     }
-    let finding = Finding::new(
+    let mut finding = Finding::new(
         breaches == 0.0 && neither.is_empty(),
         format!("In the partition, {}.", kept.join("; ")),
     )
@@ -271,10 +285,10 @@ fn trade_off(effort: Effort) -> Result<Finding> {
         breaches == 0.0 && neither == [POLICIES[2][0]],
         "it is not asynchronous leader-follower, whose contract promises neither",
     );
-    let mut finding = figures
-        .into_iter()
-        .fold(finding, |finding, (name, count)| finding.figure(name, 100.0 * count / runs, "%"))
-        .figure("runs that break their contract", breaches, "");
+    for (name, count) in figures {
+        finding = finding.figure(name, 100.0 * count / runs, "%");
+    }
+    finding = finding.figure("runs that break their contract", breaches, "");
     finding.figures.extend(details);
     Ok(finding.control("the histories with READONLY reads included", stale_accepted == 0.0).figure(
         "histories accepted as linearizable",
@@ -297,9 +311,12 @@ mod tests {
 
     #[test]
     fn an_isolated_head_stops_and_the_rest_of_the_chain_continues() {
-        let Partitioned { rows, end, is_linearizable, promises } = partition(POLICIES[1], 1).unwrap();
+        let result = partition(POLICIES[1], 1).unwrap();
+        let Partitioned { rows, end, .. } = &result;
         assert!(rows[0].stopped_after_s.is_some() && rows[0].resumed_after_s.is_none(), "{rows:?}");
         assert!(rows[3].resumed_after_s.is_some() && end.acknowledged > 0, "{rows:?}");
-        assert_eq!((end.lost, is_linearizable, promises), (0, [true, false], [true, false]));
+        assert_eq!(end.lost, 0);
+        assert!(result.is_linearizable && !result.is_linearizable_with_local_reads);
+        assert!(result.promises_consistency && !result.promises_availability);
     }
 }

@@ -144,7 +144,10 @@ fn head_failure(effort: Effort) -> Result<Finding> {
     let [middle] = gap(Some("middle"))?;
     let [tail] = gap(Some("tail"))?;
     let [other] = gap(None)?;
-    Ok(Finding::new(head > 100.0, format!("Writes pause for {head:.0} ms without the head, {middle:.0} ms without the middle and {tail:.0} ms without the tail."))
+    let because = format!(
+        "Writes pause for {head:.0} ms without the head, {middle:.0} ms without the middle and {tail:.0} ms without the tail."
+    );
+    Ok(Finding::new(head > 100.0, because)
         .figure("write gap, head killed", head, "ms")
         .figure("write gap, middle killed", middle, "ms")
         .figure("write gap, tail killed", tail, "ms")
@@ -167,7 +170,9 @@ fn head_change(effort: Effort) -> Result<Finding> {
         bed.fill(KEYS, VALUE_BYTES)?;
         let head = bed.node_with_role("head")?;
         let new = bystander(&bed)?;
-        let watched = [bed.node_with_role("middle")?, bed.node_with_role("tail")?, new];
+        let middle = bed.node_with_role("middle")?;
+        let tail = bed.node_with_role("tail")?;
+        let watched = [middle, tail, new];
         let before = watched.map(|node| bed.received_bytes(node));
         admin::run(&mut bed, 1, &format!("KEYSPACE MOVE lab 0 {head} {new}"))?;
         let after = admin::settle(&mut bed)?.remove(0);
@@ -175,10 +180,11 @@ fn head_change(effort: Effort) -> Result<Finding> {
             after.role_of(head).is_none() && after.keys == KEYS,
             "the head is replaced and no key is lost",
         )?;
-        let share = |at: usize| {
-            100.0 * (bed.received_bytes(watched[at]) - before[at]) as f64 / (KEYS * VALUE_BYTES) as f64
-        };
-        Ok([share(0).max(share(1)), share(2)])
+        let [to_middle, to_tail, to_new] = std::array::from_fn(|at| {
+            let received = bed.received_bytes(watched[at]) - before[at];
+            100.0 * received as f64 / (KEYS * VALUE_BYTES) as f64
+        });
+        Ok([to_middle.max(to_tail), to_new])
     })?;
     Ok(Finding::new(
         others < 10.0,

@@ -42,7 +42,9 @@ pub(super) const RESOLVE: Claim = claim!(
 /// Reads after the partition, and how many are wrong.
 fn merge(conflicts: &[Conflict], seed: u64) -> Result<[f64; 2]> {
     let mut bed = replicated(3, "gossip", seed)?;
-    conflicts.iter().try_for_each(|[before, ..]| admin::run(&mut bed, 3, before).map(drop))?;
+    for [before, ..] in conflicts {
+        admin::run(&mut bed, 3, before)?;
+    }
     converge(&mut bed)?;
     bed.isolate(1);
     for [_, left, right, ..] in conflicts {
@@ -94,12 +96,12 @@ fn shuffle_operations(seed: u64) -> [f64; 2] {
         let at = random.index(3);
         let element = random.below(ELEMENTS);
         let adds = random.chance(600_000);
-        let other = replicas[random.index(3)].clone();
+        let (other_set, other_seen) = replicas[random.index(3)].clone();
         let (set, seen) = &mut replicas[at];
         let id = ReplicaId(at as u64 + 1);
         if random.chance(300_000) {
-            set.merge(other.0);
-            seen.extend(other.1);
+            set.merge(other_set);
+            seen.extend(other_seen);
         }
         if adds {
             seen.insert((element, step));
@@ -107,23 +109,32 @@ fn shuffle_operations(seed: u64) -> [f64; 2] {
         } else {
             surviving.retain(|add| add.0 != element || !seen.contains(add));
         }
-        operations.push((if adds { set.add(element, id) } else { set.remove(&element, id) }, adds, element));
+        let delta = if adds { set.add(element, id) } else { set.remove(&element, id) };
+        operations.push((delta, adds, element));
     }
     let expected: BTreeSet<u64> = surviving.into_iter().map(|(element, _)| element).collect();
-    let mut wrong = [0.0; 2];
+    let mut wrong_sets = 0.0;
+    let mut wrong_plain_sets = 0.0;
     for _ in 0..100 {
         random.shuffle(&mut operations);
         let mut set = OrSet::<u64>::default();
         let mut plain = BTreeSet::new();
         for (delta, adds, element) in &operations {
             set.apply(delta.clone());
-            _ = if *adds { plain.insert(*element) } else { plain.remove(element) };
+            if *adds {
+                plain.insert(*element);
+            } else {
+                plain.remove(element);
+            }
         }
-        wrong[0] +=
-            f64::from((0..ELEMENTS).any(|element| set.contains(&element) != expected.contains(&element)));
-        wrong[1] += f64::from(plain != expected);
+        if (0..ELEMENTS).any(|element| set.contains(&element) != expected.contains(&element)) {
+            wrong_sets += 1.0;
+        }
+        if plain != expected {
+            wrong_plain_sets += 1.0;
+        }
     }
-    wrong
+    [wrong_sets, wrong_plain_sets]
 }
 
 fn commute(effort: Effort) -> Result<Finding> {

@@ -136,6 +136,7 @@ impl Finding {
         self
     }
 
+    /// Adds a figure to the claim, or to the control once that has been named.
     pub(super) fn figure(mut self, name: impl Into<String>, value: f64, unit: &'static str) -> Finding {
         let figures =
             if self.control.what.is_empty() { &mut self.figures } else { &mut self.control.figures };
@@ -169,7 +170,10 @@ impl Finding {
                 });
             }
         }
-        xs.iter().zip(ys).fold(self, |finding, (at, y)| finding.figure(format!("{name}, {at} {x}"), *y, unit))
+        for (at, y) in xs.iter().zip(ys) {
+            self = self.figure(format!("{name}, {at} {x}"), *y, unit);
+        }
+        self
     }
 
     pub(super) fn control(mut self, what: &str, differs: bool) -> Finding {

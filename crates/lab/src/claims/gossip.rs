@@ -49,11 +49,22 @@ pub(super) const NO_MASTER: Claim = claim!(
     no_master
 );
 
-fn availability(replication: &str, only_leader: bool, seed: u64) -> Result<[f64; 1]> {
+/// Which nodes fail, one at a time.
+#[derive(Clone, Copy)]
+enum Victims {
+    EachNode,
+    Leader,
+}
+
+fn availability(replication: &str, victims: Victims, seed: u64) -> Result<[f64; 1]> {
     let mut bed = replicated(5, replication, seed)?;
     let mut worst: f64 = 100.0;
     for fault in [Fault::Crash, Fault::Isolation] {
-        for victim in if only_leader { vec![bed.node_with_role("leader")?] } else { bed.nodes() } {
+        let nodes = match victims {
+            Victims::EachNode => bed.nodes(),
+            Victims::Leader => vec![bed.node_with_role("leader")?],
+        };
+        for victim in nodes {
             let others = without(&bed.nodes(), victim);
             let run = fault.run(&mut bed, victim, workload::probes(&others, 200 * MS), SECOND)?;
             admin::confirm_unreachable(&mut bed, others[0], victim)?;
@@ -66,9 +77,9 @@ fn availability(replication: &str, only_leader: bool, seed: u64) -> Result<[f64;
 }
 
 fn no_master(effort: Effort) -> Result<Finding> {
-    let [alone] = effort.median(&|seed| availability("gossip ACKS 0", false, seed))?;
-    let [copied] = effort.median(&|seed| availability("gossip ACKS 1", false, seed))?;
-    let [led] = effort.median(&|seed| availability("leader-follower", true, seed))?;
+    let [alone] = effort.median(&|seed| availability("gossip ACKS 0", Victims::EachNode, seed))?;
+    let [copied] = effort.median(&|seed| availability("gossip ACKS 1", Victims::EachNode, seed))?;
+    let [led] = effort.median(&|seed| availability("leader-follower", Victims::Leader, seed))?;
     Ok(Finding::new(
         alone.min(copied) >= 99.0,
         format!("Whichever node fails, the others acknowledge {:.0} % of their writes.", alone.min(copied)),

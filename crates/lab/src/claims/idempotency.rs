@@ -73,7 +73,8 @@ fn client_chooses(effort: Effort) -> Result<Finding> {
             let first = bed.complete(vec![client("first").timeout(MS)])?;
             ensure(History::of(&first).ok().count() == 0.0, "every first reply is lost")?;
             bed.complete(vec![client(retry_token)])?;
-            Ok([admin::number(&admin::run(&mut bed, leader, "GET lab:counter")?) as f64 - CALLS as f64])
+            let counter = admin::run(&mut bed, leader, "GET lab:counter")?;
+            Ok([admin::number(&counter) as f64 - CALLS as f64])
         })
     };
     let [per_attempt] = duplicates("second")?;
@@ -98,19 +99,26 @@ pub(super) const IMMUTABLE: Claim = claim!(
     immutable
 );
 
-fn immutable(effort: Effort) -> Result<Finding> {
-    let refused = |retries: [&str; 3]| {
-        effort.total(&|seed| {
-        let mut bed = replicated(3, "raft", seed)?;
-        admin::run(&mut bed, 1, "ONCE used INCRBY lab:a 5")?;
-        let mut refused = 0.0;
-        for (node, retry) in (1..).zip(retries) {
-            let is_refused = matches!(bed.call(node, &format!("ONCE {retry}"))?, Value::Error(error) if error.code == "ONCEMISMATCH");
-            refused += f64::from(is_refused && admin::strings(&admin::run(&mut bed, node, "MGET lab:a lab:b")?) == ["5", ""]);
+/// Counts the retries that are refused without effect, after the token `used` has been used.
+fn refused_retries(retries: [&str; 3], seed: u64) -> Result<[f64; 1]> {
+    let mut bed = replicated(3, "raft", seed)?;
+    admin::run(&mut bed, 1, "ONCE used INCRBY lab:a 5")?;
+    let mut refused = 0.0;
+    for (node, retry) in (1..).zip(retries) {
+        let reply = bed.call(node, &format!("ONCE {retry}"))?;
+        if !matches!(reply, Value::Error(error) if error.code == "ONCEMISMATCH") {
+            continue;
         }
-        Ok([refused])
-    })
-    };
+        let values = admin::run(&mut bed, node, "MGET lab:a lab:b")?;
+        if admin::strings(&values) == ["5", ""] {
+            refused += 1.0;
+        }
+    }
+    Ok([refused])
+}
+
+fn immutable(effort: Effort) -> Result<Finding> {
+    let refused = |retries: [&str; 3]| effort.total(&|seed| refused_retries(retries, seed));
     let [misused] = refused(["used INCRBY lab:a 6", "used INCRBY lab:b 5", "used DECRBY lab:a 5"])?;
     let [proper] = refused(["used INCRBY lab:a 5", "new INCRBY lab:a 0", "newer INCRBY lab:a 6"])?;
     let sent = 3.0 * effort.seeds as f64;

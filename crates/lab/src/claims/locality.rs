@@ -14,7 +14,10 @@ const PARTITIONS: u64 = 12;
 /// How many of these keys each partition owns, by the running catalog.
 fn keys_by_partition<'a>(bed: &Testbed, keys: impl Iterator<Item = &'a str>) -> Vec<u64> {
     let mut counts = BTreeMap::new();
-    keys.for_each(|key| *counts.entry(bed.node(1).catalog().resolve(0, key.as_bytes())).or_default() += 1);
+    for key in keys {
+        let partition = bed.node(1).catalog().resolve(0, key.as_bytes());
+        *counts.entry(partition).or_default() += 1;
+    }
     counts.into_values().collect()
 }
 
@@ -85,14 +88,24 @@ pub(super) const HOTSPOTS: Claim = claim!(
     hotspots
 );
 
-fn hottest_percent(options: &str, is_ascending: bool, seconds: u64, seed: u64) -> Result<[f64; 1]> {
+/// How a writer chooses its keys.
+#[derive(Clone, Copy)]
+enum Keys {
+    Ascending,
+    Zipf,
+}
+
+fn hottest_percent(options: &str, keys: Keys, seconds: u64, seed: u64) -> Result<[f64; 1]> {
     let mut bed = Testbed::with_keyspace(3, options, seed)?;
     workload::fill(&mut bed)?;
     let mut random = Random::new(seed);
     let writer = Client::new("write", 1, move |count| {
         // A log-uniform rank has density 1/rank.
         let rank = (KEYS as f64).powf(random.below(1_000_000) as f64 / 1e6) as u64;
-        workload::set(if is_ascending { KEYS + count } else { rank })
+        workload::set(match keys {
+            Keys::Ascending => KEYS + count,
+            Keys::Zipf => rank,
+        })
     });
     let run = workload::run_with(&mut bed, vec![writer.every(5 * MS)], seconds * SECOND, &mut |bed| {
         bed.run_for(SECOND)
@@ -103,17 +116,16 @@ fn hottest_percent(options: &str, is_ascending: bool, seconds: u64, seed: u64) -
 }
 
 fn hotspots(effort: Effort) -> Result<Finding> {
-    let range = |is_ascending, split_load: u64| {
+    let range = |keys, split_load: u64| {
         let options = format!("SPLITLOAD {split_load} {}", partitioned("range", 3));
-        effort.median(&|seed| {
-            hottest_percent(&options, is_ascending, if split_load > 0 { 10 } else { 0 }, seed)
-        })
+        let seconds = if split_load > 0 { 10 } else { 0 };
+        effort.median(&|seed| hottest_percent(&options, keys, seconds, seed))
     };
-    let [ascending] = range(true, 0)?;
-    let [zipf] = range(false, 0)?;
-    let [ascending_split] = range(true, 80)?;
-    let [zipf_split] = range(false, 80)?;
-    let [hashed] = effort.median(&|seed| hottest_percent("PARTITIONS 3", true, 0, seed))?;
+    let [ascending] = range(Keys::Ascending, 0)?;
+    let [zipf] = range(Keys::Zipf, 0)?;
+    let [ascending_split] = range(Keys::Ascending, 80)?;
+    let [zipf_split] = range(Keys::Zipf, 80)?;
+    let [hashed] = effort.median(&|seed| hottest_percent("PARTITIONS 3", Keys::Ascending, 0, seed))?;
     let is_hot = ascending.min(zipf) > 50.0;
     let because = format!(
         "One partition takes {ascending:.0} % of ascending and {zipf:.0} % of Zipf writes; after splits, {ascending_split:.0} % and {zipf_split:.0} %."

@@ -23,8 +23,15 @@ pub(super) const SAFE_TO_COMMIT: Claim = claim!(
 /// Scenario seeds for each of the effort's.
 const RUNS: u64 = 60;
 
-/// A place in the log.
+/// An entry's index and term.
 type Place = (u64, u64);
+
+/// The newest leader's term when an entry reached a majority.
+#[derive(Clone, Copy, Debug)]
+enum ReachedIn {
+    OwnTerm,
+    LaterTerm,
+}
 
 /// What became of entries on disks.
 #[derive(Debug, Default)]
@@ -32,10 +39,10 @@ struct Disks {
     nodes: usize,
     /// Each node's durable log since its checkpoint: term by index.
     logs: BTreeMap<NodeId, BTreeMap<u64, u64>>,
-    /// Index and term of entries that a majority had at one time, and whether their term was then the newest leader's.
-    on_majority: BTreeMap<Place, bool>,
+    /// Entries that a majority had at one time.
+    on_majority: BTreeMap<Place, ReachedIn>,
     /// Those that some disk had.
-    on_any: BTreeMap<Place, ()>,
+    on_any: BTreeSet<Place>,
     /// Each node's last durable entry, term before index, as voters compare them.
     lasts: BTreeMap<NodeId, (u64, u64)>,
     /// Up to where each node's checkpoint has everything.
@@ -50,7 +57,7 @@ struct Disks {
 }
 
 impl Disks {
-    fn look(&mut self, node: NodeId, raft: &Raft) {
+    fn observe(&mut self, node: NodeId, raft: &Raft) {
         let tail = raft.tail();
         if raft.term_start().is_some() && raft.term() > self.newest_leader_term {
             self.newest_leader_term = raft.term();
@@ -70,18 +77,20 @@ impl Disks {
         // Logs that agree in one place agree before it.
         for index in (base + 1..=durable).rev() {
             let term = tail.term_at(index).expect("the tail has what follows its base");
-            if log.insert(index, term) == Some(term) {
+            let previous = log.insert(index, term);
+            if previous == Some(term) {
                 break;
             }
             new.push((index, term));
         }
         for (index, term) in new {
             let copies = self.logs.values().filter(|log| log.get(&index) == Some(&term)).count();
-            self.on_any.insert((index, term), ());
+            self.on_any.insert((index, term));
             let is_majority = copies > self.nodes / 2;
             if is_majority {
-                let own = term == self.newest_leader_term;
-                self.on_majority.entry((index, term)).or_insert(own);
+                let reached_in =
+                    if term == self.newest_leader_term { ReachedIn::OwnTerm } else { ReachedIn::LaterTerm };
+                self.on_majority.entry((index, term)).or_insert(reached_in);
             }
             if self.can_be_lacked((index, term)) {
                 let endangered = if is_majority { &mut self.endangered } else { &mut self.endangered_before };
@@ -90,7 +99,8 @@ impl Disks {
         }
         for index in (base + 1..=raft.commit_index().min(tail.last().index)).rev() {
             let term = tail.term_at(index).expect("the tail has what follows its base");
-            if self.committed.insert(index, term).is_some() {
+            let previous = self.committed.insert(index, term);
+            if previous.is_some() {
                 break;
             }
         }
@@ -120,7 +130,7 @@ impl Observer<Process> for Disks {
         process: &Process,
         _disk: &RecordDisk<Member>,
     ) -> Result<(), Violation> {
-        self.look(node, process.protocol().raft());
+        self.observe(node, process.protocol().raft());
         Ok(())
     }
 
@@ -131,18 +141,50 @@ impl Observer<Process> for Disks {
         process: &Process,
         _disk: &RecordDisk<Member>,
     ) -> Result<(), Violation> {
-        self.look(node, process.protocol().raft());
+        self.observe(node, process.protocol().raft());
         Ok(())
     }
 }
 
-/// Entries that were followed up, how many of them an electable member lacked, a later leader lacked, and how many were
-/// replaced: of the own term, older, and of a minority.
+/// What became of one class of entries.
+#[derive(Clone, Copy, Default)]
+struct Counts {
+    entries: u64,
+    missing_at_electable_member: u64,
+    missing_at_later_leader: u64,
+    overwritten: u64,
+}
+
+impl Counts {
+    fn is_safe(self) -> bool {
+        self.entries > 0
+            && self.missing_at_electable_member == 0
+            && self.missing_at_later_leader == 0
+            && self.overwritten == 0
+    }
+
+    fn add_to(self, finding: Finding, class: &str) -> Finding {
+        finding
+            .figure(format!("{class}: entries"), self.entries as f64, "")
+            .figure(
+                format!("{class}: missing at an electable member"),
+                self.missing_at_electable_member as f64,
+                "",
+            )
+            .figure(format!("{class}: missing at a later leader"), self.missing_at_later_leader as f64, "")
+            .figure(format!("{class}: overwritten"), self.overwritten as f64, "")
+    }
+}
+
+/// What became of all entries, over all runs.
 #[derive(Default)]
 struct Fates {
-    own: [u64; 4],
-    older: [u64; 4],
-    minority: [u64; 4],
+    /// Entries that reached a majority in their own term.
+    own: Counts,
+    /// Entries that reached a majority in a later term.
+    older: Counts,
+    /// Entries that never reached a majority.
+    minority: Counts,
     /// Runs that a violation ended early.
     ended_early: u64,
 }
@@ -154,23 +196,20 @@ fn follow(seed: u64, fates: &mut Fates) {
     let observer = Disks { nodes: swarm.nodes, ..Disks::default() };
     let mut world = World::new(Setup { swarm, configs, disks, clients, observer }, seed);
     // Nothing watches here but this; a cluster that is not served in the end would still be one. What was seen until then counts.
-    fates.ended_early += u64::from(world.run().is_err());
+    if world.run().is_err() {
+        fates.ended_early += 1;
+    }
     let disks = world.observer();
-    for place in disks.on_any.keys() {
-        let replaced = u64::from(disks.was_replaced(*place));
-        let count = match disks.on_majority.get(place) {
-            Some(true) => &mut fates.own,
-            Some(false) => &mut fates.older,
-            None => &mut fates.minority,
+    for place in &disks.on_any {
+        let (counts, endangered) = match disks.on_majority.get(place) {
+            Some(ReachedIn::OwnTerm) => (&mut fates.own, &disks.endangered),
+            Some(ReachedIn::LaterTerm) => (&mut fates.older, &disks.endangered),
+            None => (&mut fates.minority, &disks.endangered_before),
         };
-        count[0] += 1;
-        let endangered = match disks.on_majority.contains_key(place) {
-            true => &disks.endangered,
-            false => &disks.endangered_before,
-        };
-        count[1] += u64::from(endangered.contains(place));
-        count[2] += u64::from(disks.missed.contains(place));
-        count[3] += replaced;
+        counts.entries += 1;
+        counts.missing_at_electable_member += u64::from(endangered.contains(place));
+        counts.missing_at_later_leader += u64::from(disks.missed.contains(place));
+        counts.overwritten += u64::from(disks.was_replaced(*place));
     }
 }
 
@@ -181,21 +220,19 @@ fn measure(effort: Effort) -> Finding {
         follow(seed, &mut fates);
     }
     let Fates { own, older, minority, ended_early } = fates;
-    let is_safe = |counts: [u64; 4]| counts[0] > 0 && counts[1..] == [0; 3];
-    let listed = |finding: Finding, name: &str, counts: [u64; 4]| {
-        let fates = ["entries", "missing at an electable member", "missing at a later leader", "overwritten"];
-        fates.into_iter().zip(counts).fold(finding, |finding, (fate, count)| {
-            finding.figure(format!("{name}: {fate}"), count as f64, "")
-        })
-    };
     let because = format!(
         "An electable member lacked {} entries of the leader's term, and {} of older terms; {ended_early} runs violate a property.",
-        own[1], older[1]
+        own.missing_at_electable_member, older.missing_at_electable_member
     );
-    let finding = Finding::new(is_safe(own) && is_safe(older) && ended_early == 0, because)
-        .or_only_if(is_safe(own) && ended_early == 0, "the entry is from the leader's current term");
-    let finding = listed(listed(finding, "current term", own), "older term", older)
+    let finding = Finding::new(own.is_safe() && older.is_safe() && ended_early == 0, because)
+        .or_only_if(own.is_safe() && ended_early == 0, "the entry is from the leader's current term");
+    let finding = own.add_to(finding, "current term");
+    let finding = older
+        .add_to(finding, "older term")
         .figure(format!("violations in {seeds} seeds"), ended_early as f64, "")
-        .control("entries that reached only a minority", minority[1] > 0 && minority[3] > 0);
-    listed(finding, "minority", minority)
+        .control(
+            "entries that reached only a minority",
+            minority.missing_at_electable_member > 0 && minority.overwritten > 0,
+        );
+    minority.add_to(finding, "minority")
 }

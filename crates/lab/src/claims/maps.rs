@@ -40,7 +40,9 @@ fn max_over_mean(loads: &[f64]) -> f64 {
 
 fn imbalance(keys: &[Vec<u8>], owner: Lookup<'_>) -> f64 {
     let mut loads = [0.0; NODES as usize];
-    keys.iter().for_each(|key| loads[owner(key).0 as usize - 1] += 1.0);
+    for key in keys {
+        loads[owner(key).0 as usize - 1] += 1.0;
+    }
     max_over_mean(&loads)
 }
 
@@ -48,7 +50,9 @@ fn imbalance(keys: &[Vec<u8>], owner: Lookup<'_>) -> f64 {
 fn lookup_ns(keys: &[Vec<u8>], owner: Lookup<'_>) -> f64 {
     let pass = |_| {
         let began = Instant::now();
-        keys.iter().for_each(|key| _ = black_box(owner(black_box(key))));
+        for key in keys {
+            black_box(owner(black_box(key)));
+        }
         began.elapsed().as_nanos() as f64 / keys.len() as f64
     };
     (0..7).map(pass).fold(f64::INFINITY, f64::min)
@@ -112,24 +116,36 @@ pub(super) const RING_IS_COMPLEX: Claim = claim!(
     |effort| compare_maps(effort, 1.2)
 );
 
+/// The medians of [`smallest_balanced`].
+#[derive(Clone, Copy)]
+struct MapCost {
+    bytes: f64,
+    lookup_ns: f64,
+    coarsest_imbalance: f64,
+}
+
 /// Whether a ring costs at least `factor` times as much as ranges.
 fn compare_maps(effort: Effort, factor: f64) -> Result<Finding> {
-    let of = |tokens| effort.median(&|seed| smallest_balanced(tokens, seed));
+    let of = |tokens| -> Result<MapCost> {
+        let [bytes, lookup_ns, coarsest_imbalance] =
+            effort.median(&|seed| smallest_balanced(tokens, seed))?;
+        Ok(MapCost { bytes, lookup_ns, coarsest_imbalance })
+    };
     let ranges = of(None)?;
     let random = of(Some(Tokens::Random))?;
     let allocated = of(Some(Tokens::Allocated))?;
-    let is_larger = |ring: [f64; 3]| ring[0] >= factor * ranges[0];
-    let is_slower = random[1].min(allocated[1]) >= factor * ranges[1];
+    let is_larger = |ring: MapCost| ring.bytes >= factor * ranges.bytes;
+    let is_slower = random.lookup_ns.min(allocated.lookup_ns) >= factor * ranges.lookup_ns;
     let because = format!(
         "At equal balance a ring takes {:.2} times the memory of ranges with random tokens, {:.2} times with allocated ones, and {:.2} times the lookup time.",
-        random[0] / ranges[0],
-        allocated[0] / ranges[0],
-        random[1] / ranges[1]
+        random.bytes / ranges.bytes,
+        allocated.bytes / ranges.bytes,
+        random.lookup_ns / ranges.lookup_ns
     );
     let mut finding = Finding::new(is_larger(random) && is_larger(allocated) && is_slower, because)
         .or_only_if(is_larger(random) && is_larger(allocated), "memory counts and lookup time does not")
         .or_only_if(is_larger(random), "memory alone counts, and the ring's tokens are random");
-    for (name, [bytes, ns, _]) in
+    for (name, MapCost { bytes, lookup_ns: ns, .. }) in
         [("ranges", ranges), ("ring, random tokens", random), ("ring, allocated tokens", allocated)]
     {
         finding = finding.figure(format!("{name}: memory"), bytes, "bytes").figure(
@@ -139,9 +155,12 @@ fn compare_maps(effort: Effort, factor: f64) -> Result<Finding> {
         );
     }
     Ok(finding
-        .control("about one entry per node misses the balance", ranges[2].min(random[2]) > BALANCED)
-        .figure("ranges: fullest node / mean", ranges[2], "x")
-        .figure("ring: fullest node / mean", random[2], "x"))
+        .control(
+            "about one entry per node misses the balance",
+            ranges.coarsest_imbalance.min(random.coarsest_imbalance) > BALANCED,
+        )
+        .figure("ranges: fullest node / mean", ranges.coarsest_imbalance, "x")
+        .figure("ring: fullest node / mean", random.coarsest_imbalance, "x"))
 }
 
 pub(super) const HASH_IS_EVEN: Claim = claim!(
@@ -252,20 +271,22 @@ fn only_adjacent(effort: Effort) -> Result<Finding> {
             Ok([donors as f64, 100.0 * before.moved(&after, NodeId(21)).elsewhere])
         })
     };
-    let one = join(1, 0)?;
-    let many = join(128, 0)?;
-    let rebuilt = join(1, u64::MAX)?;
+    let [donors_one, moved_one] = join(1, 0)?;
+    let [donors_many, moved_many] = join(128, 0)?;
+    let [_, moved_rebuilt] = join(1, u64::MAX)?;
+    let holds_with_one = donors_one == 1.0 && moved_one == 0.0;
+    let holds_with_many = donors_many == 1.0 && moved_many == 0.0;
     let because =
-        format!("Of 20 nodes, {} loses keys with one token each, and {} do with 128.", one[0], many[0]);
-    Ok(Finding::new(one == [1.0, 0.0] && many == one, because)
-        .or_only_if(one == [1.0, 0.0], "each node has a single token (no virtual nodes)")
-        .figure("nodes that lose keys, 1 token", one[0], "")
-        .figure("nodes that lose keys, 128 tokens", many[0], "")
-        .figure("moved between old nodes", one[1].max(many[1]), "%")
-        .figure("moved between old nodes, 1 token", one[1], "%")
-        .figure("moved between old nodes, 128 tokens", many[1], "%")
-        .control("all tokens are drawn again at the join", rebuilt[1] > 0.0)
-        .figure("moved between old nodes", rebuilt[1], "%"))
+        format!("Of 20 nodes, {donors_one} loses keys with one token each, and {donors_many} do with 128.");
+    Ok(Finding::new(holds_with_one && holds_with_many, because)
+        .or_only_if(holds_with_one, "each node has a single token (no virtual nodes)")
+        .figure("nodes that lose keys, 1 token", donors_one, "")
+        .figure("nodes that lose keys, 128 tokens", donors_many, "")
+        .figure("moved between old nodes", moved_one.max(moved_many), "%")
+        .figure("moved between old nodes, 1 token", moved_one, "%")
+        .figure("moved between old nodes, 128 tokens", moved_many, "%")
+        .control("all tokens are drawn again at the join", moved_rebuilt > 0.0)
+        .figure("moved between old nodes", moved_rebuilt, "%"))
 }
 
 pub(super) const RING_IS_UNEVEN: Claim = claim!(

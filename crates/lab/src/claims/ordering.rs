@@ -27,7 +27,7 @@ fn received(bed: &Testbed, node: u64) -> Vec<&str> {
 }
 
 /// Publishes at every node while the link between nodes 1 and 3 fails three times.
-fn publish_through_cuts(bed: &mut Testbed) -> Result<Vec<Sample>> {
+fn publish_through_link_failures(bed: &mut Testbed) -> Result<Vec<Sample>> {
     bed.start_clients((1..=3).map(|node| publisher(node, 20 * MS)).collect());
     for _ in 0..3 {
         bed.run_for(200 * MS)?;
@@ -53,21 +53,23 @@ fn fifo(effort: Effort) -> Result<Finding> {
     let broken = |order| {
         effort.total(&|seed| {
             let mut bed = subscribed(order, seed)?;
-            let samples = publish_through_cuts(&mut bed)?;
-            let mut broken = 0;
+            let samples = publish_through_link_failures(&mut bed)?;
+            let mut broken = 0.0;
             for from in 1..=3 {
                 let sent: Vec<&str> = samples
                     .iter()
                     .filter(|sample| sample.node == from && sample.is_ok())
                     .map(|sample| sample.word(2))
                     .collect();
-                broken += (1..=3)
-                    .filter(|to| {
-                        received(&bed, *to).iter().filter(|message| sent.contains(message)).ne(&sent)
-                    })
-                    .count();
+                for to in 1..=3 {
+                    let mut delivered = received(&bed, to);
+                    delivered.retain(|message| sent.contains(message));
+                    if delivered != sent {
+                        broken += 1.0;
+                    }
+                }
             }
-            Ok([broken as f64])
+            Ok([broken])
         })
     };
     let [topic] = broken(Some("fifo"))?;
@@ -135,13 +137,11 @@ fn total(effort: Effort) -> Result<Finding> {
     let deviating = |order| {
         effort.total(&|seed| {
             let mut bed = subscribed(Some(order), seed)?;
-            let samples = publish_through_cuts(&mut bed)?;
+            let samples = publish_through_link_failures(&mut bed)?;
             let first = received(&bed, 1);
             let is_complete = samples.iter().all(|sample| !sample.is_ok() || first.contains(&sample.word(2)));
-            Ok([
-                (1..=3).filter(|node| !is_complete || received(&bed, *node) != first).count() as f64,
-                first.len() as f64,
-            ])
+            let deviating = (1..=3).filter(|node| !is_complete || received(&bed, *node) != first).count();
+            Ok([deviating as f64, first.len() as f64])
         })
     };
     let [total, messages] = deviating("total")?;
@@ -179,10 +179,9 @@ fn broadcast(order: &str, seed: u64) -> Result<[f64; 2]> {
             (1..=3).flat_map(|node| bed.messages(node)).filter(|(_, message)| *message == sample.word(2));
         deliveries.map(|(at_ns, _)| (at_ns - sample.began_ns) as f64 / MS as f64).fold(0.0, f64::max)
     };
-    Ok([
-        median(&samples.iter().map(latency_ms).collect::<Vec<_>>()),
-        (bed.traffic()[1] - before) / samples.len() as f64,
-    ])
+    let latencies_ms: Vec<f64> = samples.iter().map(latency_ms).collect();
+    let [_, after] = bed.traffic();
+    Ok([median(&latencies_ms), (after - before) / samples.len() as f64])
 }
 
 fn latency(effort: Effort) -> Result<Finding> {

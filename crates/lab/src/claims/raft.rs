@@ -66,16 +66,21 @@ fn reconnect(connected: usize, seed: u64) -> Result<[f64; 2]> {
     let others = workload::without(&bed.nodes(), leader);
     bed.start_clients(workload::probes(&[leader, others[0]], 100 * MS));
     bed.run_for(100 * MS)?;
-    (1..=5).for_each(|node| bed.isolate(node));
+    for node in 1..=5 {
+        bed.isolate(node);
+    }
     bed.run_for(2 * SECOND)?;
     ensure(bed.node_with_role("leader").is_err(), "no isolated node leads")?;
     bed.heal();
-    others[connected..].iter().chain([&leader]).for_each(|node| bed.isolate(*node));
-    let healed_ns = bed.now_ns();
+    for node in &others[connected..] {
+        bed.isolate(*node);
+    }
+    bed.isolate(leader);
+    let reconnected_ns = bed.now_ns();
     bed.run_for(3 * SECOND)?;
-    let first_ns =
-        History::of(&bed.stop_clients()?).success_times().into_iter().find(|at_ns| *at_ns > healed_ns);
-    Ok(first_ns.map_or([0.0; 2], |at_ns| [1.0, (at_ns - healed_ns) as f64 / MS as f64]))
+    let samples = bed.stop_clients()?;
+    let first_ns = History::of(&samples).success_times().into_iter().find(|at_ns| *at_ns > reconnected_ns);
+    Ok(first_ns.map_or([0.0; 2], |at_ns| [1.0, (at_ns - reconnected_ns) as f64 / MS as f64]))
 }
 
 fn live(effort: Effort) -> Result<Finding> {

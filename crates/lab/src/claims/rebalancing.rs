@@ -21,24 +21,28 @@ struct Join<'a> {
     splits: &'a [u64],
 }
 
+/// What a join costs, as medians over the seeds.
+#[derive(Clone, Copy)]
+struct Costs {
+    moved_percent: f64,
+    moved_kb: f64,
+    duration_ms: f64,
+    client_p99_ms: f64,
+}
+
 impl Join<'_> {
     fn of(nodes: u64, options: &str) -> Join<'_> {
         Join { nodes, options, keys: KEYS, value_bytes: 1_000, splits: &[] }
     }
 
-    /// The share of the data that moved; its kilobytes; the duration; the clients' p99.
-    fn run(self, effort: Effort) -> Result<[f64; 4]> {
-        effort.median(&|seed| {
+    fn run(self, effort: Effort) -> Result<Costs> {
+        let [moved_percent, moved_kb, duration_ms, client_p99_ms] = effort.median(&|seed| {
             let mut bed = Testbed::new(self.nodes + 1, seed)?;
             admin::reserve(&mut bed, self.nodes + 1)?;
             admin::create(&mut bed, self.options)?;
             bed.fill(self.keys, self.value_bytes)?;
-            bed.start_clients(
-                workload::probes(&[1, 2, 3], 50 * MS)
-                    .into_iter()
-                    .map(|client| client.timeout(10_000 * MS))
-                    .collect(),
-            );
+            let probes = workload::probes(&[1, 2, 3], 50 * MS);
+            bed.start_clients(probes.into_iter().map(|client| client.timeout(10_000 * MS)).collect());
             let began_ns = bed.now_ns();
             for point in self.splits {
                 admin::run(&mut bed, 1, &format!("KEYSPACE SPLIT lab {}", key(*point)))?;
@@ -52,20 +56,21 @@ impl Join<'_> {
                 splitting_ms + joined.duration_ms,
                 p99,
             ])
-        })
+        })?;
+        Ok(Costs { moved_percent, moved_kb, duration_ms, client_p99_ms })
     }
 }
 
-fn with_costs(finding: Finding, name: &str, [_, kilobytes, duration, p99]: [f64; 4]) -> Finding {
+fn with_costs(finding: Finding, name: &str, costs: Costs) -> Finding {
     finding
-        .figure(format!("{name}: moved"), kilobytes, "kB")
-        .figure(format!("{name}: join time"), duration, "ms")
-        .figure(format!("{name}: client p99"), p99, "ms")
+        .figure(format!("{name}: moved"), costs.moved_kb, "kB")
+        .figure(format!("{name}: join time"), costs.duration_ms, "ms")
+        .figure(format!("{name}: client p99"), costs.client_p99_ms, "ms")
 }
 
 /// Whether a join moves over twice the bytes of `baseline`, or takes over twice as long.
-fn costs_more(join: [f64; 4], baseline: [f64; 4]) -> bool {
-    join[1] > 2.0 * baseline[1] || join[2] > 2.0 * baseline[2]
+fn costs_more(join: Costs, baseline: Costs) -> bool {
+    join.moved_kb > 2.0 * baseline.moved_kb || join.duration_ms > 2.0 * baseline.duration_ms
 }
 
 pub(super) const RANGE: Claim = claim!(
@@ -85,9 +90,9 @@ fn range(effort: Effort) -> Result<Finding> {
     let coarse = Join { splits: &splits, ..Join::of(3, &partitioned("range", 3)) }.run(effort)?;
     let because = format!(
         "Ranges move {:.1} times the bytes of hash in {:.1} times the time, or {:.1} times with splits.",
-        fine[1] / hash[1],
-        fine[2] / hash[2],
-        coarse[2] / hash[2]
+        fine.moved_kb / hash.moved_kb,
+        fine.duration_ms / hash.duration_ms,
+        coarse.duration_ms / hash.duration_ms
     );
     let mut finding = Finding::new(costs_more(fine, hash), because)
         .or_only_if(costs_more(coarse, hash), "ranges must be split before they can move");
@@ -110,7 +115,7 @@ pub(super) const HASH: Claim = claim!(
 );
 
 fn hash(effort: Effort) -> Result<Finding> {
-    let [slots, ..] = Join::of(10, "PARTITIONS 66 REPLICAS 1").run(effort)?;
+    let slots = Join::of(10, "PARTITIONS 66 REPLICAS 1").run(effort)?.moved_percent;
     let owner = |nodes, index| {
         Modulo::new(NonZeroU32::new(nodes).expect("there are nodes")).index(key(index).as_bytes())
     };
@@ -141,7 +146,9 @@ fn ring(effort: Effort) -> Result<Finding> {
     const SIZES: [u64; 3] = [10, 30, 100];
     let join = |nodes, keys| Join { keys, ..Join::of(nodes, &partitioned("ring", 2 * nodes)) }.run(effort);
     let joins = SIZES.iter().map(|nodes| join(*nodes, 30 * nodes)).collect::<Result<Vec<_>>>()?;
-    let [moved, time, p99] = [1, 2, 3].map(|at| joins.iter().map(|join| join[at]).collect::<Vec<_>>());
+    let moved: Vec<f64> = joins.iter().map(|join| join.moved_kb).collect();
+    let time: Vec<f64> = joins.iter().map(|join| join.duration_ms).collect();
+    let p99: Vec<f64> = joins.iter().map(|join| join.client_p99_ms).collect();
     let denser = join(SIZES[0], 120 * SIZES[0])?;
     let because = format!(
         "With ten times the nodes, a join takes {:.1} times as long and moves {:.1} times the bytes, at {:.1} times the client p99.",

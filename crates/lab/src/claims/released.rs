@@ -20,8 +20,11 @@ impl Alias {
     fn parse(row: &'static str) -> Option<Alias> {
         let columns: Vec<&str> = row.split('|').map(str::trim).collect();
         let [claim, list, name, unit, source_list, source, factor] = columns[..] else { return None };
-        let is_control =
-            |list| ["claim", "control"].iter().position(|known| *known == list).map(|at| at == 1);
+        let is_control = |list| match list {
+            "claim" => Some(false),
+            "control" => Some(true),
+            _ => None,
+        };
         Some(Alias {
             claim: claim.parse().ok()?,
             is_control: is_control(list)?,
@@ -39,8 +42,12 @@ impl Alias {
         let (prefix, suffix) = self.source.split_once('*').unwrap_or((self.source, ""));
         figures.iter().find_map(|figure| {
             let number = figure.name.strip_prefix(prefix)?.strip_suffix(suffix)?;
+            // A source with a wildcard matches a name with a number there. Any other matches only itself.
+            let has_number = !number.is_empty();
+            if has_number != self.source.contains('*') {
+                return None;
+            }
             match self.factor {
-                _ if number.is_empty() == self.source.contains('*') => None,
                 Some(factor) => Some(figure.value * factor),
                 None => number.parse().ok(),
             }
@@ -63,9 +70,9 @@ impl ClaimsReport {
             for alias in aliases().filter(|alias| alias.claim == *number) {
                 let figures =
                     if alias.is_control { &mut finding.control.figures } else { &mut finding.figures };
-                figures.extend(
-                    alias.value(&current.finding).map(|value| Figure::new(alias.name, value, alias.unit)),
-                );
+                if let Some(value) = alias.value(&current.finding) {
+                    figures.push(Figure::new(alias.name, value, alias.unit));
+                }
             }
         }
         report

@@ -32,6 +32,13 @@ pub(super) const SCHEDULE: Claim = claim!(
     schedule
 );
 
+fn with_waits(mut finding: Finding, waits_s: &[f64]) -> Finding {
+    for (retry, wait_s) in (1..).zip(waits_s) {
+        finding = finding.figure(format!("wait before retry {retry}"), *wait_s, "s");
+    }
+    finding
+}
+
 fn schedule(effort: Effort) -> Result<Finding> {
     const EXPECTED: [f64; 4] = [1.0, 2.0, 4.0, 8.0];
     let [plain, jittered] = [PLAIN, Policy { jitter: Jitter::Full, ..PLAIN }].map(|policy| {
@@ -40,13 +47,9 @@ fn schedule(effort: Effort) -> Result<Finding> {
             .map(|ns| ns as f64 / SECOND as f64)
             .collect::<Vec<_>>()
     });
-    let listed = |finding, waits: &[f64]| {
-        (1..).zip(waits).fold(finding, |finding: Finding, (retry, wait)| {
-            finding.figure(format!("wait before retry {retry}"), *wait, "s")
-        })
-    };
     let finding = Finding::new(plain == EXPECTED, format!("After the first attempt it waits {plain:?} s."));
-    Ok(listed(listed(finding, &plain).control("full jitter", jittered != EXPECTED), &jittered))
+    let finding = with_waits(finding, &plain).control("full jitter", jittered != EXPECTED);
+    Ok(with_waits(finding, &jittered))
 }
 
 pub(super) const HERD: Claim = claim!(
@@ -97,7 +100,8 @@ fn formula(effort: Effort) -> Result<Finding> {
     let check = |is_capped| {
         effort.total(&|seed| {
             let mut random = Random::new(seed);
-            let mut counts = [0.0; 2];
+            let mut outside = 0.0;
+            let mut inside = 0.0;
             for _ in 0..250 {
                 let base_ns = random.between(1, SECOND);
                 let jitter_ns = random.below(SECOND);
@@ -107,10 +111,14 @@ fn formula(effort: Effort) -> Result<Finding> {
                     Policy { base_ns, max_ns, jitter: Jitter::Added { jitter_ns }, retries_max: 80, ..PLAIN };
                 for (attempt, wait_ns) in waits(&policy, &mut random).into_iter().enumerate() {
                     let least_ns = (u128::from(base_ns) << attempt).min(cap_ns.into()) as u64;
-                    counts[usize::from((least_ns..=least_ns + jitter_ns).contains(&wait_ns))] += 1.0;
+                    if (least_ns..=least_ns + jitter_ns).contains(&wait_ns) {
+                        inside += 1.0;
+                    } else {
+                        outside += 1.0;
+                    }
                 }
             }
-            Ok(counts)
+            Ok([outside, inside])
         })
     };
     let [outside, inside] = check(true)?;

@@ -89,7 +89,8 @@ fn torn(is_transaction: bool, seed: u64) -> Result<[f64; 2]> {
     }
     bed.stop_clients()?;
     bed.run_for(OUTAGE_NS)?;
-    let mut counts = [0.0; 2];
+    let mut in_either = 0.0;
+    let mut in_only_one = 0.0;
     for node in 1..=5 {
         let mut read = |set| {
             admin::run(&mut bed, 1, &format!("SMEMBERS lab:{set}{node}"))
@@ -97,10 +98,10 @@ fn torn(is_transaction: bool, seed: u64) -> Result<[f64; 2]> {
         };
         let one = read('a')?;
         let other = read('z')?;
-        counts[0] += one.union(&other).count() as f64;
-        counts[1] += one.symmetric_difference(&other).count() as f64;
+        in_either += one.union(&other).count() as f64;
+        in_only_one += one.symmetric_difference(&other).count() as f64;
     }
-    Ok(counts)
+    Ok([in_either, in_only_one])
 }
 
 fn atomic(effort: Effort) -> Result<Finding> {
@@ -132,14 +133,20 @@ fn locked_ms(killed: usize, key: &str, seed: u64) -> Result<[f64; 1]> {
     let node = participants[0];
     bed.start_clients(vec![Client::repeating("transaction", node, "MSET lab:a 1 lab:z 1").times(1)]);
     bed.wait_until("a participant prepares", &|bed| bed.node(node).transaction_stats().in_doubt > 0)?;
-    coordinators[..killed].iter().try_for_each(|node| bed.kill(*node))?;
+    for coordinator in &coordinators[..killed] {
+        bed.kill(*coordinator)?;
+    }
     let killed_ns = bed.now_ns();
     bed.start_clients(vec![Client::repeating("write", node, &format!("SET {key} 2")).every(50 * MS)]);
     bed.run_for(OUTAGE_NS)?;
-    coordinators[..killed].iter().try_for_each(|node| bed.restart(*node))?;
+    for coordinator in &coordinators[..killed] {
+        bed.restart(*coordinator)?;
+    }
     bed.run_for(OUTAGE_NS)?;
-    let first_ns = History::of(&bed.stop_clients()?).labelled("write").success_times().first().copied();
-    Ok([(first_ns.ok_or_else(|| Error::new("the key stays locked"))? - killed_ns) as f64 / MS as f64])
+    let samples = bed.stop_clients()?;
+    let successes_ns = History::of(&samples).labelled("write").success_times();
+    let first_ns = successes_ns.first().ok_or_else(|| Error::new("the key stays locked"))?;
+    Ok([(first_ns - killed_ns) as f64 / MS as f64])
 }
 
 fn blocks(effort: Effort) -> Result<Finding> {
@@ -176,14 +183,14 @@ fn probes(node: u64, second: &'static str) -> impl Iterator<Item = Client> {
 }
 
 fn partitions(effort: Effort) -> Result<Finding> {
-    let committed = |cuts_participant| {
+    let committed = |isolates_participant| {
         effort.median(&|seed| {
             let Separated { mut bed, coordinators, participants } = separated(seed)?;
-            let victim = if cuts_participant { participants[1] } else { coordinators[0] };
+            let victim = if isolates_participant { participants[1] } else { coordinators[0] };
             let clients =
                 probes(participants[0], OTHER_PARTITION).chain(probes(participants[0], SAME_PARTITION));
             let run = Fault::Isolation.run(&mut bed, victim, clients.collect(), OUTAGE_NS)?;
-            if cuts_participant {
+            if isolates_participant {
                 admin::confirm_unreachable(&mut bed, participants[0], victim)?;
             } else {
                 ensure(
@@ -196,7 +203,10 @@ fn partitions(effort: Effort) -> Result<Finding> {
     };
     let [leader, _] = committed(false)?;
     let [participant, local] = committed(true)?;
-    Ok(Finding::new(leader == 0.0 && participant == 0.0, format!("{leader:.0} % commit without the coordinator's leader, and {participant:.0} % without a participant."))
+    let because = format!(
+        "{leader:.0} % commit without the coordinator's leader, and {participant:.0} % without a participant."
+    );
+    Ok(Finding::new(leader == 0.0 && participant == 0.0, because)
         .or_only_if(participant == 0.0, "the partition cuts off a quorum of some group in the transaction")
         .figure("committed, coordinator's leader cut off", leader, "%")
         .figure("committed, participant cut off", participant, "%")
@@ -257,7 +267,9 @@ fn throughput(effort: Effort) -> Result<Finding> {
     let rate = |replicas, second, slowdown| {
         effort.median(&|seed| {
             let mut bed = cluster(3, replicas, seed)?;
-            (1..=3).for_each(|node| bed.slow_down(node, slowdown));
+            for node in 1..=3 {
+                bed.slow_down(node, slowdown);
+            }
             let clients = (0..96).map(|index| writer(index % 3 + 1, index, second)).collect();
             Ok([workload::run(&mut bed, clients, 120 * MS)?.per_second()])
         })
