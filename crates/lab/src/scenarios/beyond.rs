@@ -24,7 +24,7 @@ pub struct BeyondScenario;
 const DRIFT_MAX_PPM: u32 = 100_000;
 
 /// Bits turn on one disk after the other, and each node is started again soon: in the end a majority may have refused.
-fn rot(swarm: &mut Swarm) {
+fn damage_disks(swarm: &mut Swarm) {
     swarm.faults = FaultSet::of(&[FaultKind::BitRot, FaultKind::Crash]);
     swarm.fault_gap_ns = SECOND_NS / 4;
     swarm.safety_ns = 6 * SECOND_NS;
@@ -51,7 +51,7 @@ impl Scenario for BeyondScenario {
         };
         let mut swarm = Swarm::draw(&limits, random);
         if random.chance(250_000) {
-            rot(&mut swarm);
+            damage_disks(&mut swarm);
         }
         assert!(swarm.beyond, "the fault mix keeps the `beyond` setting of its limits");
         let mut configs = draw_setups(swarm.nodes, 0, random);

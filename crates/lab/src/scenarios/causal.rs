@@ -113,7 +113,7 @@ impl CausalWatch {
         }
     }
 
-    fn look(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
+    fn observe(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
         let member = process.protocol().member();
         self.newest = self.newest.max(member.view().number);
         if member.counters().jumps > 0 && !self.views.take_out_any(self.newest) {
@@ -142,7 +142,7 @@ impl Observer<Process> for CausalWatch {
     ) -> Result<(), Violation> {
         let delivered = process.protocol().member().delivered();
         self.recorder.restarted(node, |stream| delivered.get(ReplicaId(stream)));
-        self.look(node, process)
+        self.observe(node, process)
     }
 
     fn stepped(
@@ -152,21 +152,21 @@ impl Observer<Process> for CausalWatch {
         process: &Process,
         _disk: &RecordDisk<Directed<CausalOrder>>,
     ) -> Result<(), Violation> {
-        self.look(node, process)
+        self.observe(node, process)
     }
 
     fn ended(&mut self, _node: NodeId, process: &Process) {
-        let life = process.protocol().member().counters();
-        self.reached.add("gap-held-back", life.held_back_for_gap);
-        self.reached.add("held-back-for-causes", life.held_back_for_others);
-        self.reached.add("released", life.released);
-        self.reached.add("dropped-full", life.dropped_full);
-        self.reached.add("asked-for-missing", life.asked);
-        self.reached.add("repaired", life.repaired);
-        self.reached.add("checkpoint-asked", life.checkpoints);
-        self.reached.add("view-changed", life.views);
-        self.reached.add("begun-anew", life.jumps);
-        self.reached.add("stranger-refused", life.refused_strangers);
+        let counts = process.protocol().member().counters();
+        self.reached.add("gap-held-back", counts.held_back_for_gap);
+        self.reached.add("held-back-for-causes", counts.held_back_for_others);
+        self.reached.add("released", counts.released);
+        self.reached.add("dropped-full", counts.dropped_full);
+        self.reached.add("asked-for-missing", counts.asked);
+        self.reached.add("repaired", counts.repaired);
+        self.reached.add("checkpoint-asked", counts.checkpoints);
+        self.reached.add("view-changed", counts.views);
+        self.reached.add("begun-anew", counts.jumps);
+        self.reached.add("stranger-refused", counts.refused_strangers);
     }
 
     fn count(&self, counters: &mut Counters) {

@@ -73,7 +73,7 @@ fn busy_clients(workload: &mut Workload, random: &mut Random) {
     workload.levels = vec![ReadLevel::Linearizable];
 }
 
-fn shape(theme: Theme, swarm: &mut Swarm, workload: &mut Workload, random: &mut Random) {
+fn apply_theme(theme: Theme, swarm: &mut Swarm, workload: &mut Workload, random: &mut Random) {
     match theme {
         Theme::Anything => return,
         Theme::Resplices => {
@@ -122,7 +122,7 @@ impl Scenario for ChainScenario {
         let mut swarm = Swarm::draw(&limits, random);
         let mut workload = Workload::draw(random);
         let theme = random.pick(&[Theme::Anything, Theme::Resplices, Theme::Crashes]);
-        shape(theme, &mut swarm, &mut workload, random);
+        apply_theme(theme, &mut swarm, &mut workload, random);
         let lease_ms = if theme == Theme::Anything { random.pick(&[150, 400, 1_000]) } else { 150 };
         let members = node_ids(swarm.nodes);
         let mut drawn = draw_config(&members, swarm.drift_max_ppm, random);
@@ -132,12 +132,10 @@ impl Scenario for ChainScenario {
         let_laggards_catch_up(&mut swarm, drawn.max_inflight_entries.min(8) as usize, frame_bytes);
         let catalog_at = random.pick(&members);
         let mut order = members.clone();
+        order.rotate_left(random.index(members.len()));
         let catalog = CatalogConfig {
             group: drawn.group,
-            members: {
-                order.rotate_left(random.index(members.len()));
-                order
-            },
+            members: order,
             lease_ns: lease_ms * MILLISECOND_NS,
             drift_bound_ppm: drawn.drift_bound_ppm,
             of_nodes: random.chance(500_000),

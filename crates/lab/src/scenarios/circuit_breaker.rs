@@ -128,7 +128,7 @@ pub struct BreakerClients {
     clients: Vec<Client>,
     nodes: Vec<NodeId>,
     next_number: u64,
-    finishing: bool,
+    is_liveness_phase: bool,
     /// Since faults were over: calls that each service has answered.
     served: Vec<u32>,
     reached: Reached,
@@ -152,7 +152,7 @@ impl BreakerClients {
             clients: (0..clients).map(|_| Client::default()).collect(),
             nodes: Vec::new(),
             next_number: 0,
-            finishing: false,
+            is_liveness_phase: false,
             served: vec![0; nodes],
             reached,
             tally: Tally::default(),
@@ -163,14 +163,14 @@ impl BreakerClients {
         self.breakers.breaker(&node).map_or(State::Closed, |breaker| breaker.state())
     }
 
-    fn well(&self, node: usize) -> bool {
+    fn has_recovered(&self, node: usize) -> bool {
         self.served[node] > 0 && self.state(node) == State::Closed
     }
 
     fn begin(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
         let client = &self.clients[id.0 as usize];
-        let wants = self.finishing || client.begun < self.operations;
-        if !wants || client.call.is_some() || (self.finishing && self.satisfied()) {
+        let wants = self.is_liveness_phase || client.begun < self.operations;
+        if !wants || client.call.is_some() || (self.is_liveness_phase && self.satisfied()) {
             return;
         }
         let node = random.index(self.nodes.len());
@@ -187,7 +187,7 @@ impl BreakerClients {
             }
             Ok(permit) => {
                 let seen = self.referees[node].admitted(now_ns, before, after);
-                let invalid = !self.finishing && random.chance(self.invalid_ppm);
+                let invalid = !self.is_liveness_phase && random.chance(self.invalid_ppm);
                 let ask = Ask {
                     operation: self.next_number,
                     attempt: 0,
@@ -195,7 +195,7 @@ impl BreakerClients {
                     ticket: None,
                     acknowledged: 0,
                     open: false,
-                    calm: self.finishing,
+                    calm: self.is_liveness_phase,
                 };
                 self.next_number += 1;
                 out.request(id, self.nodes[node], ask);
@@ -210,15 +210,20 @@ impl BreakerClients {
     fn end(&mut self, now_ns: u64, id: ClientId, outcome: Outcome, random: &mut Random, out: &mut Out) {
         let call = self.clients[id.0 as usize].call.take().expect("the client has a call in flight");
         // Its caller has lost interest: that says nothing about the service.
-        let outcome =
-            if !self.finishing && random.chance(self.cancel_ppm) { Outcome::Ignored } else { outcome };
+        let outcome = if !self.is_liveness_phase && random.chance(self.cancel_ppm) {
+            Outcome::Ignored
+        } else {
+            outcome
+        };
         let before = self.state(call.node);
         self.breakers.record(call.permit, outcome, now_ns);
         let after = self.state(call.node);
         self.referees[call.node].recorded(now_ns, call.seen, outcome, before, after);
         if outcome == Outcome::Success {
             self.tally.ok += 1;
-            self.served[call.node] += u32::from(self.finishing);
+            if self.is_liveness_phase {
+                self.served[call.node] += 1;
+            }
         } else {
             self.tally.unknown += 1;
         }
@@ -228,10 +233,6 @@ impl BreakerClients {
     fn pause(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
         self.clients[id.0 as usize].steps += 1;
         out.wake_at(now_ns + random.below(self.think_max_ns + 1), id, 0);
-    }
-
-    fn satisfied(&self) -> bool {
-        (0..self.served.len()).all(|node| self.well(node))
     }
 }
 
@@ -289,16 +290,16 @@ impl Clients<Service> for BreakerClients {
     }
 
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
-        self.finishing = true;
+        self.is_liveness_phase = true;
         wake_clients(self.clients.len() as u32, now_ns, MILLISECOND_NS, random, out);
     }
 
     fn satisfied(&self) -> bool {
-        BreakerClients::satisfied(self)
+        (0..self.served.len()).all(|node| self.has_recovered(node))
     }
 
     fn waiting_for(&self) -> String {
-        let waiting = (0..self.served.len()).filter(|node| !self.well(*node));
+        let waiting = (0..self.served.len()).filter(|node| !self.has_recovered(*node));
         waiting
             .map(|node| format!("the service on n{} (breaker {})", node + 1, self.state(node)))
             .collect::<Vec<_>>()

@@ -162,7 +162,7 @@ impl ServiceConfig {
 
 /// Records on their way to the disk.
 #[derive(Debug, Default)]
-pub(super) struct Gathered {
+pub(super) struct PendingRecords {
     records: Vec<Record>,
     position: u64,
     bytes: u64,
@@ -170,13 +170,13 @@ pub(super) struct Gathered {
     replaced: Option<Vec<Record>>,
 }
 
-impl Store for Gathered {
+impl Store for PendingRecords {
     type Error = Never;
 
     fn append(&mut self, record: &Record) -> Result<u64, Never> {
         self.records.push(record.clone());
         self.position += 1;
-        self.bytes += 40;
+        self.bytes += RECORD_BYTES;
         Ok(self.position)
     }
 
@@ -186,7 +186,7 @@ impl Store for Gathered {
 
     fn replace(&mut self, records: &mut dyn Iterator<Item = Record>) -> Result<(), Never> {
         let records: Vec<Record> = records.collect();
-        self.bytes = records.len() as u64 * 40;
+        self.bytes = records.len() as u64 * RECORD_BYTES;
         self.replaced = Some(records);
         Ok(())
     }
@@ -211,7 +211,26 @@ impl Disk for RecordLog {
     }
 }
 
+/// A client, its operation and its attempt.
 type Waiter = (ClientId, u64, u32);
+
+/// The request that the service is working on.
+#[derive(Clone, Copy, Debug)]
+struct Serving {
+    client: ClientId,
+    ask: Ask,
+    until_ns: u64,
+}
+
+/// A request whose record is not durable yet.
+#[derive(Debug)]
+struct Appended {
+    client: ClientId,
+    ask: Ask,
+    told: Told,
+    /// False if a silent phase withholds the reply.
+    replies: bool,
+}
 
 /// One life of the service.
 #[derive(Debug)]
@@ -221,12 +240,12 @@ pub struct Service {
     random: Random,
     begun_ns: u64,
     calm: bool,
-    once: Once<Gathered, Waiter>,
+    once: Once<PendingRecords, Waiter>,
     queue: VecDeque<(ClientId, Ask)>,
     /// What is being worked on, until when.
-    serving: Option<(ClientId, Ask, u64)>,
+    serving: Option<Serving>,
     /// Appended, by position: whom to answer, what.
-    appended: BTreeMap<u64, (ClientId, Ask, Told, bool)>,
+    appended: BTreeMap<u64, Appended>,
     /// The position up to which a disk job is under way.
     syncing: Option<u64>,
     /// Where this life's positions begin on the disk.
@@ -236,6 +255,8 @@ pub struct Service {
     counts: Counters,
 }
 
+/// The size that each record is taken to have on disk.
+const RECORD_BYTES: u64 = 40;
 /// The disk job's name.
 const SYNC: u64 = 1;
 /// How often waiters are looked after.
@@ -272,7 +293,7 @@ impl Service {
         self.calm |= ask.calm;
         if self.queue.len() >= self.config.queue_max {
             self.counts.add("overloaded", 1);
-            return tell(client, &ask, Told::Overloaded, out);
+            return send_reply(client, &ask, Told::Overloaded, out);
         }
         self.queue.push_back((client, ask));
     }
@@ -281,7 +302,7 @@ impl Service {
     fn work(&mut self, context: Context, out: &mut Effects<Service>) {
         loop {
             match self.serving {
-                Some((client, ask, until_ns)) if until_ns <= context.now_ns => {
+                Some(Serving { client, ask, until_ns }) if until_ns <= context.now_ns => {
                     self.serving = None;
                     self.serve(client, ask, context, out);
                 }
@@ -289,7 +310,8 @@ impl Service {
                 None => {
                     let Some((client, ask)) = self.queue.pop_front() else { return };
                     let factor = if let Mood::Slow(factor) = self.mood(context.now_ns) { factor } else { 1 };
-                    self.serving = Some((client, ask, context.now_ns + self.config.service_ns * factor));
+                    let until_ns = context.now_ns + self.config.service_ns * factor;
+                    self.serving = Some(Serving { client, ask, until_ns });
                 }
             }
         }
@@ -297,47 +319,48 @@ impl Service {
 
     fn serve(&mut self, client: ClientId, ask: Ask, context: Context, out: &mut Effects<Service>) {
         if ask.kind == Kind::Invalid {
-            return tell(client, &ask, Told::Invalid, out);
+            return send_reply(client, &ask, Told::Invalid, out);
         }
-        let mut answers = true;
+        let mut replies = true;
         match self.mood(context.now_ns) {
             Mood::Failing(ppm) if self.random.chance(ppm) => {
                 self.counts.add("failed-by-mood", 1);
-                return tell(client, &ask, Told::Failed, out);
+                return send_reply(client, &ask, Told::Failed, out);
             }
-            Mood::Silent(ppm) => answers = !self.random.chance(ppm),
+            Mood::Silent(ppm) => replies = !self.random.chance(ppm),
             _ => {}
         }
-        self.counts.add("answer-kept-back", u64::from(!answers));
+        self.counts.add("answer-kept-back", u64::from(!replies));
         if ask.open {
             return self.open(client, ask, context);
         }
-        let Some(ticket) = ask.ticket else { return self.run(client, ask, answers) };
+        let Some(ticket) = ask.ticket else { return self.execute(client, ask, replies) };
         if let Ticket::Sequenced { session, .. } = ticket {
             // Of a session that is unknown, the next line tells.
             let _ = self.once.ledger_mut().acknowledge(session, ask.acknowledged);
         }
         let waiter = (client, ask.operation, ask.attempt);
         match self.once.begin(ticket, ask.fingerprint(), waiter, context.wall_ms) {
-            Ok(Begun::New) => self.run(client, ask, answers),
+            Ok(Begun::New) => self.execute(client, ask, replies),
             Ok(Begun::Waits) => {}
             Ok(Begun::Done(answer)) => {
-                if answers {
-                    tell(client, &ask, Told::Done(answer), out);
+                if replies {
+                    send_reply(client, &ask, Told::Done(answer), out);
                 }
             }
-            Err(refused) => tell(client, &ask, Told::Refused(refused), out),
+            Err(refused) => send_reply(client, &ask, Told::Refused(refused), out),
         }
     }
 
     fn open(&mut self, client: ClientId, ask: Ask, context: Context) {
         // Refused if all sessions are busy: the client asks again.
         if let Ok((session, position)) = self.once.open(context.wall_ms) {
-            self.appended.insert(position, (client, ask, Told::Opened(session), true));
+            self.appended
+                .insert(position, Appended { client, ask, told: Told::Opened(session), replies: true });
         }
     }
 
-    fn run(&mut self, client: ClientId, ask: Ask, answers: bool) {
+    fn execute(&mut self, client: ClientId, ask: Ask, replies: bool) {
         let answer = match ask.kind {
             Kind::Nil | Kind::Invalid => None,
             Kind::Empty => Some(Vec::new()),
@@ -347,7 +370,7 @@ impl Service {
         let effect = ask.operation.to_le_bytes().to_vec();
         let position =
             self.once.append(ask.ticket, answer.clone(), effect).expect("the in-memory store cannot fail");
-        self.appended.insert(position, (client, ask, Told::Done(answer), answers));
+        self.appended.insert(position, Appended { client, ask, told: Told::Done(answer), replies });
     }
 
     /// What was appended is durable up to here: it is applied, and answered.
@@ -355,7 +378,7 @@ impl Service {
         let finished = self.once.durable(upto).expect("the in-memory store cannot fail");
         let mut waiting = finished.into_iter();
         while let Some(entry) = self.appended.first_entry().filter(|entry| *entry.key() <= upto) {
-            let (client, ask, told, answers) = entry.remove();
+            let Appended { client, ask, told, replies } = entry.remove();
             if let Told::Done(_) = told {
                 self.effects.push(ask.operation);
                 let finished = waiting.next().expect("each durable operation has a waiting request");
@@ -366,8 +389,8 @@ impl Service {
                     );
                 }
             }
-            if answers {
-                tell(client, &ask, told, out);
+            if replies {
+                send_reply(client, &ask, told, out);
             }
         }
     }
@@ -380,7 +403,7 @@ impl Service {
         let behind = disk.records.len() - disk.synced;
         if self.syncing.is_none() && behind > 0 {
             self.syncing = Some(position);
-            out.disk(SYNC, DiskWork::LogSync { bytes: 40 * behind as u64 });
+            out.disk(SYNC, DiskWork::LogSync { bytes: RECORD_BYTES * behind as u64 });
         }
     }
 
@@ -401,11 +424,11 @@ impl Service {
     }
 }
 
-fn tell(client: ClientId, ask: &Ask, told: Told, out: &mut Effects<Service>) {
+fn send_reply(client: ClientId, ask: &Ask, told: Told, out: &mut Effects<Service>) {
     out.reply(client, Reply { operation: ask.operation, attempt: ask.attempt, told });
 }
 
-fn take_numbers(bytes: &[u8], effects: &mut Vec<u64>) {
+fn decode_numbers(bytes: &[u8], effects: &mut Vec<u64>) {
     for number in bytes.chunks_exact(8) {
         effects.push(u64::from_le_bytes(number.try_into().expect("the slice has eight bytes")));
     }
@@ -427,10 +450,11 @@ impl Process for Service {
         out: &mut Effects<Service>,
     ) -> Result<Service, StartRefused> {
         let mut effects = Vec::new();
-        let store = Gathered { bytes: 40 * disk.records.len() as u64, ..Gathered::default() };
+        let store =
+            PendingRecords { bytes: RECORD_BYTES * disk.records.len() as u64, ..PendingRecords::default() };
         let once = Once::recover(config.ledger, store, disk.records.iter().cloned(), |replayed| {
             let (Replayed::State(bytes) | Replayed::Effect(bytes)) = replayed;
-            take_numbers(bytes, &mut effects);
+            decode_numbers(bytes, &mut effects);
         });
         out.wake_at(context.now_ns + SWEEP_NS);
         Ok(Service {
@@ -479,7 +503,7 @@ impl Process for Service {
         self.compact(disk);
         self.once.ledger().assert_invariants();
         let sweep_ns = context.now_ns + SWEEP_NS;
-        out.wake_at(self.serving.map_or(sweep_ns, |(_, _, until_ns)| until_ns.min(sweep_ns)));
+        out.wake_at(self.serving.map_or(sweep_ns, |serving| serving.until_ns.min(sweep_ns)));
     }
 
     fn fingerprint(&self) -> u64 {

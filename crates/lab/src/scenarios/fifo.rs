@@ -111,7 +111,7 @@ impl FifoWatch {
         }
     }
 
-    fn look(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
+    fn observe(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
         let member = process.protocol();
         if member.counters().jumps > 0 {
             return Err(Violation::new("nobody-jumps", format!("{node} skipped undelivered messages")));
@@ -131,7 +131,7 @@ impl Observer<Process> for FifoWatch {
         process: &Process,
         _disk: &RecordDisk<Fifo>,
     ) -> Result<(), Violation> {
-        self.look(node, process)
+        self.observe(node, process)
     }
 
     fn stepped(
@@ -141,19 +141,19 @@ impl Observer<Process> for FifoWatch {
         process: &Process,
         _disk: &RecordDisk<Fifo>,
     ) -> Result<(), Violation> {
-        self.look(node, process)
+        self.observe(node, process)
     }
 
     fn ended(&mut self, _node: NodeId, process: &Process) {
-        let life = process.protocol().counters();
-        self.reached.add("gap-held-back", life.held_back_for_gap);
-        self.reached.add("released", life.released);
-        self.reached.add("duplicate-dropped", life.duplicates);
-        self.reached.add("dropped-full", life.dropped_full);
-        self.reached.add("broadcast-refused", life.refused);
-        self.reached.add("asked-for-missing", life.asked);
-        self.reached.add("repaired", life.repaired);
-        self.reached.add("checkpoint-asked", life.checkpoints);
+        let counts = process.protocol().counters();
+        self.reached.add("gap-held-back", counts.held_back_for_gap);
+        self.reached.add("released", counts.released);
+        self.reached.add("duplicate-dropped", counts.duplicates);
+        self.reached.add("dropped-full", counts.dropped_full);
+        self.reached.add("broadcast-refused", counts.refused);
+        self.reached.add("asked-for-missing", counts.asked);
+        self.reached.add("repaired", counts.repaired);
+        self.reached.add("checkpoint-asked", counts.checkpoints);
     }
 
     fn count(&self, counters: &mut Counters) {

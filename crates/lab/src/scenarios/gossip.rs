@@ -117,9 +117,8 @@ impl Scenario for GossipScenario {
         };
         let config = |id: &NodeId| seat_config(*id, Config { id: *id, ..drawn.clone() }, catalog_at, &roll);
         // The catalog is one process here; its disk is never lost.
-        let disk = |id: &NodeId| match *id == catalog_at {
-            true => RecordDisk::default(),
-            false => RecordDisk::with_standing(standing()),
+        let disk = |id: &NodeId| {
+            if *id == catalog_at { RecordDisk::default() } else { RecordDisk::with_standing(standing()) }
         };
         let book = Rc::new(RefCell::default());
         Setup {

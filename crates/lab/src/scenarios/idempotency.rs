@@ -117,7 +117,7 @@ pub struct TokenClients {
     nodes: Vec<NodeId>,
     /// By number, from 0.
     asked: Vec<Operation>,
-    finishing: bool,
+    is_liveness_phase: bool,
     violation: FirstViolation,
     tally: Tally,
 }
@@ -139,7 +139,7 @@ impl TokenClients {
             clients: (0..count).map(|_| Client::default()).collect(),
             nodes: Vec::new(),
             asked: Vec::new(),
-            finishing: false,
+            is_liveness_phase: false,
             violation: FirstViolation::default(),
             tally: Tally::default(),
         }
@@ -147,14 +147,14 @@ impl TokenClients {
 
     fn begin(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
         let client = &self.clients[id.0 as usize];
-        let wants = if self.finishing { !client.served } else { client.begun < self.operations };
+        let wants = if self.is_liveness_phase { !client.served } else { client.begun < self.operations };
         if !wants || client.current.is_some() {
             return;
         }
         self.clients[id.0 as usize].begun += 1;
         self.clients[id.0 as usize].opens = false;
-        let old = !self.finishing && !self.asked.is_empty() && random.chance(self.again_ppm);
-        let number = if old {
+        let repeats = !self.is_liveness_phase && !self.asked.is_empty() && random.chance(self.again_ppm);
+        let number = if repeats {
             // Mostly a late one, sometimes one that is still in flight.
             let number = random.index(self.asked.len());
             self.asked[number].attempts = 0;
@@ -172,7 +172,7 @@ impl TokenClients {
         let mut ticket = Ticket::Free(Token::new(wall_ms(now_ns), random_bits(random)));
         let mut acknowledged = 0;
         let client = &mut self.clients[id.0 as usize];
-        if !self.finishing && random.chance(self.reuse_ppm) && !self.asked.is_empty() {
+        if !self.is_liveness_phase && random.chance(self.reuse_ppm) && !self.asked.is_empty() {
             // Someone's mistake: a ticket of another operation.
             let other = &self.asked[random.index(self.asked.len())];
             node = other.node;
@@ -186,7 +186,7 @@ impl TokenClients {
                     acknowledged = session.answered;
                 }
                 // Each try opens one, and with fewer places than clients they put each other's out: nobody is promised one.
-                None => client.opens = !self.finishing,
+                None => client.opens = !self.is_liveness_phase,
             }
         }
         let ticket = Some(ticket);
@@ -205,7 +205,7 @@ impl TokenClients {
             ticket: operation.ticket,
             acknowledged: operation.acknowledged,
             open: client.opens,
-            calm: self.finishing,
+            calm: self.is_liveness_phase,
         };
         operation.attempts += 1;
         client.tries += 1;
@@ -224,10 +224,10 @@ impl TokenClients {
         out.wake_at(now_ns + random.below(self.think_max_ns + 1), id, 0);
     }
 
-    fn again(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
+    fn resend_or_give_up(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
         let client = &self.clients[id.0 as usize];
         let number = client.current.expect("the client has an operation in flight");
-        if self.asked[number as usize].attempts >= ATTEMPTS_MAX && !self.finishing {
+        if self.asked[number as usize].attempts >= ATTEMPTS_MAX && !self.is_liveness_phase {
             self.tally.unknown += 1;
             self.lose_session(id, number);
             return self.end(now_ns, id, random, out);
@@ -241,7 +241,7 @@ impl TokenClients {
         self.clients[id.0 as usize].sessions.remove(&node);
     }
 
-    fn done(&mut self, number: u64, answer: Answer) {
+    fn check_answer(&mut self, number: u64, answer: Answer) {
         let operation = &mut self.asked[number as usize];
         match &operation.answer {
             None => operation.answer = Some(answer),
@@ -275,7 +275,7 @@ impl Clients<Service> for TokenClients {
         } else if self.clients[id.0 as usize].tries | TIMEOUT == token
             && self.clients[id.0 as usize].current.is_some()
         {
-            self.again(now_ns, id, random, out);
+            self.resend_or_give_up(now_ns, id, random, out);
         }
     }
 
@@ -290,7 +290,7 @@ impl Clients<Service> for TokenClients {
     ) {
         // What comes late is judged too.
         if let Told::Done(answer) = &reply.told {
-            self.done(reply.operation, answer.clone());
+            self.check_answer(reply.operation, answer.clone());
         }
         if self.clients[id.0 as usize].current != Some(reply.operation) {
             return;
@@ -299,7 +299,7 @@ impl Clients<Service> for TokenClients {
             Told::Done(_) => {
                 self.tally.ok += 1;
                 let client = &mut self.clients[id.0 as usize];
-                client.served |= self.finishing;
+                client.served |= self.is_liveness_phase;
                 let operation = &self.asked[reply.operation as usize];
                 if let Some(Ticket::Sequenced { session, sequence }) = operation.ticket
                     && let Some(known) = client.sessions.get_mut(&operation.node)
@@ -335,7 +335,7 @@ impl Clients<Service> for TokenClients {
     }
 
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
-        self.finishing = true;
+        self.is_liveness_phase = true;
         for client in &mut self.clients {
             client.current = None;
             client.tries += 1;

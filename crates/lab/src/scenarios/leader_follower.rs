@@ -180,8 +180,8 @@ impl Scenario for LeaderFollowerScenario {
         let configs = process_configs(members.iter().map(config));
         let board = SharedBoard::default();
         let first_key = workload.lists + workload.counters + workload.registers;
-        let sessions = 1 + random.below(3) as u32;
-        let sessions = Sessions::new(workload.clients, first_key, sessions, 200, board.clone());
+        let session_count = 1 + random.below(3) as u32;
+        let sessions = Sessions::new(workload.clients, first_key, session_count, 200, board.clone());
         let kept_acks = if keeps_all { drawn.acks } else { 0 };
         // The catalog's own disk is as safe as a Raft group's.
         let disks = Disks::new(members.iter().copied().filter(|node| *node != catalog_at), kept_acks);
@@ -267,7 +267,9 @@ impl Clients<Process> for LeaderFollowerClients {
         if self.sessions.has(client) {
             return self.sessions.reply(now_ns, client, &reply, random, out);
         }
-        if let Some(epoch) = epoch.filter(|_| matches!(reply.outcome, MachineOutcome::Done(_))) {
+        if let Some(epoch) = epoch
+            && matches!(reply.outcome, MachineOutcome::Done(_))
+        {
             self.answered.insert((client.0, now_ns), epoch);
         }
         self.inner.reply(now_ns, client, from, reply, random, out);

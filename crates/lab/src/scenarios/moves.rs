@@ -32,11 +32,17 @@ const STEPS: usize = 8;
 const STEP_NS: u64 = 500 * MILLISECOND_NS;
 const GENERATION: u64 = 1;
 
+/// One configuration of the group.
+#[derive(Clone, Debug)]
+struct Step {
+    members: Vec<NodeId>,
+    acks: usize,
+}
+
 /// One seed's settings and sequence of configurations.
 #[derive(Clone, Debug)]
 pub(super) struct Schedule {
-    /// Members and `acks`.
-    steps: Vec<(Vec<NodeId>, usize)>,
+    steps: Vec<Step>,
     durability: Durability,
     lease_ms: u64,
     drift_bound_ppm: u64,
@@ -51,9 +57,9 @@ impl Schedule {
             if at + 1 < STEPS {
                 members.truncate(2 + random.index(nodes.len() - 1));
             }
-            let least = usize::from(!lossy);
+            let least = if lossy { 0 } else { 1 };
             let acks = least + random.index(members.len() - least);
-            (members, acks)
+            Step { members, acks }
         };
         let durabilities = [Durability::Synced, Durability::Deferred, Durability::Unlogged];
         Schedule {
@@ -70,8 +76,8 @@ impl Schedule {
     }
 
     fn placements(&self, step: usize) -> Vec<Placement> {
-        let old = &self.steps[step.saturating_sub(1)].0;
-        let new = &self.steps[step].0;
+        let old = &self.steps[step.saturating_sub(1)].members;
+        let new = &self.steps[step].members;
         let staying =
             new.iter().map(|node| (*node, if old.contains(node) { Phase::Active } else { Phase::Joining }));
         let leaving = old.iter().filter(|node| !new.contains(node)).map(|node| (*node, Phase::Leaving));
@@ -129,7 +135,7 @@ impl Steered for chain::Controller {
     }
 
     fn open(schedule: &Schedule, saved: Option<Bytes>, now_ns: u64) -> Self {
-        let layout = saved.map_or_else(|| Ok(chain::Layout::new(&schedule.steps[0].0)), Wire::decode);
+        let layout = saved.map_or_else(|| Ok(chain::Layout::new(&schedule.steps[0].members)), Wire::decode);
         Self::new(
             GROUP,
             layout.expect("the controller's saved state is well-formed"),
@@ -193,7 +199,7 @@ impl Steered for leader_follower::Controller {
     }
 
     fn open(schedule: &Schedule, saved: Option<Bytes>, now_ns: u64) -> Self {
-        let (members, acks) = schedule.steps[0].clone();
+        let Step { members, acks } = schedule.steps[0].clone();
         let group =
             saved.map_or_else(|| Ok(Succession::new(SuccessionConfig::new(members, acks))), Wire::decode);
         Self::new(group.expect("the controller's saved state is well-formed"), schedule.lease(), now_ns)
@@ -204,8 +210,12 @@ impl Steered for leader_follower::Controller {
     }
 
     fn aim(&mut self, schedule: &Schedule, step: usize, now_ns: u64) {
-        let decisions =
-            self.set_target(schedule.placements(step), schedule.steps[step].1, schedule.durability, now_ns);
+        let decisions = self.set_target(
+            schedule.placements(step),
+            schedule.steps[step].acks,
+            schedule.durability,
+            now_ns,
+        );
         assert!(decisions.orders.is_empty(), "no replica is replaced in this scenario");
     }
 
@@ -233,16 +243,20 @@ impl Steered for leader_follower::Controller {
 
 /// The current step and the controller's state.
 #[derive(Clone, Debug)]
-pub(super) struct Saved(u8, Bytes);
+pub(super) struct Saved {
+    step: u8,
+    state: Bytes,
+}
 
 impl Wire for Saved {
     fn encode(&self, out: &mut Vec<u8>) {
-        out.push(self.0);
-        out.extend_from_slice(&self.1);
+        out.push(self.step);
+        out.extend_from_slice(&self.state);
     }
 
     fn decode(mut bytes: Bytes) -> Result<Saved, DecodeError> {
-        Ok(Saved(bytes.try_get_u8().map_err(|_| DecodeError::new("a schedule's step number"))?, bytes))
+        let step = bytes.try_get_u8().map_err(|_| DecodeError::new("a schedule's step number"))?;
+        Ok(Saved { step, state: bytes })
     }
 }
 
@@ -261,7 +275,7 @@ impl<C: Steered> Operator<C> {
         let record = decisions.save.then(|| {
             let mut state = Vec::new();
             self.controller.save(&mut state);
-            Saved(self.step as u8, state.into())
+            Saved { step: self.step as u8, state: state.into() }
         });
         Wishes { record, messages: decisions.orders }
     }
@@ -288,18 +302,21 @@ impl<C: Steered> Catalog for Operator<C> {
     }
 
     fn way(frame: &Frame<C::Message>) -> Way {
-        frame
-            .message()
-            .map_or(if frame.is_controller_signal() { Way::FromCatalog } else { Way::ToCatalog }, C::way)
+        match frame.message() {
+            Some(message) => C::way(message),
+            None if frame.is_controller_signal() => Way::FromCatalog,
+            None => Way::ToCatalog,
+        }
     }
 
-    fn replay(&mut self, Saved(step, state): Saved) {
+    fn replay(&mut self, Saved { step, state }: Saved) {
         self.step = usize::from(step);
         self.saved = Some(state);
     }
 
     fn start(&mut self, now_ns: u64) {
-        self.controller = C::open(&self.schedule, self.saved.take(), now_ns);
+        let saved = self.saved.take();
+        self.controller = C::open(&self.schedule, saved, now_ns);
         self.controller.aim(&self.schedule, self.step, now_ns);
     }
 
@@ -308,12 +325,16 @@ impl<C: Steered> Catalog for Operator<C> {
             let decisions = self.controller.on_tick(now_ns);
             return self.wishes(decisions);
         }
-        self.step = self.step + 1;
+        self.step += 1;
         self.next_step_ns = now_ns + STEP_NS;
         self.controller.aim(&self.schedule, self.step, now_ns);
-        let moved = if self.step.is_multiple_of(3) { self.controller.move_leader(now_ns) } else { None };
-        self.failovers += u64::from(moved.is_some());
-        let mut decisions = moved.unwrap_or_default();
+        let mut decisions = Decisions::default();
+        if self.step.is_multiple_of(3)
+            && let Some(failover) = self.controller.move_leader(now_ns)
+        {
+            self.failovers += 1;
+            decisions = failover;
+        }
         decisions.save = true;
         self.wishes(decisions)
     }

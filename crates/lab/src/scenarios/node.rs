@@ -76,11 +76,11 @@ pub(crate) fn draw_setups(nodes: usize, drift_max_ppm: u32, random: &mut Random)
 pub(crate) fn draw_disks(nodes: usize, random: &mut Random) -> Vec<NodeDisk> {
     const MIXES: [(u32, &[u32]); 8] =
         [(1, &[]), (1, &[1]), (1, &[1, 2]), (1, &[2]), (2, &[]), (2, &[2]), (2, &[2, 3]), (3, &[3])];
-    let mix = random.chance(500_000).then(|| random.pick(&MIXES));
-    let disk = |at| {
-        mix.map_or_else(NodeDisk::current, |(format, old)| NodeDisk::released(format, old.get(at).copied()))
-    };
-    (0..nodes).map(disk).collect()
+    if !random.chance(500_000) {
+        return (0..nodes).map(|_| NodeDisk::current()).collect();
+    }
+    let (format, old_releases) = random.pick(&MIXES);
+    (0..nodes).map(|at| NodeDisk::released(format, old_releases.get(at).copied())).collect()
 }
 
 /// What a seed is about.
@@ -88,13 +88,37 @@ pub(crate) fn draw_disks(nodes: usize, random: &mut Random) -> Vec<NodeDisk> {
 enum Theme {
     Anything,
     TornWrites,
-    RottenLogs,
+    DamagedLogs,
     ChangingMembers,
-    LostFolders,
+    LostDirectories,
     DeposedLeaders,
     SlowWorkers,
     LaggingReplica,
     ExpiringKeys,
+}
+
+impl Theme {
+    fn draw(random: &mut Random) -> Theme {
+        // A theme is listed as often as its weight.
+        let theme = random.pick(&[
+            Theme::Anything,
+            Theme::Anything,
+            Theme::Anything,
+            Theme::TornWrites,
+            Theme::TornWrites,
+            Theme::DamagedLogs,
+            Theme::DamagedLogs,
+            Theme::ChangingMembers,
+            Theme::LostDirectories,
+            Theme::DeposedLeaders,
+            Theme::DeposedLeaders,
+            Theme::SlowWorkers,
+            Theme::SlowWorkers,
+            Theme::LaggingReplica,
+            Theme::LaggingReplica,
+        ]);
+        if theme == Theme::Anything && random.chance(300_000) { Theme::ExpiringKeys } else { theme }
+    }
 }
 
 /// Writes are sparse, so that keys are read after their expiry time and before any entry has passed it.
@@ -128,7 +152,7 @@ fn torn_writes(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Rand
 }
 
 /// A bit turns in the log of a node, which then dies and comes back; little else. What it finds must not be taken for a torn end.
-fn rotten_logs(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Random) {
+fn damaged_logs(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Random) {
     swarm.nodes = random.pick(&[3, 3, 5]);
     swarm.faults = FaultSet::of(&[FaultKind::BitRot, FaultKind::Crash]);
     swarm.fault_gap_ns = SECOND_NS / 4;
@@ -185,17 +209,21 @@ fn lagging_replica(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut 
 fn adjust_setups(theme: Theme, configs: &mut [NodeSetup]) {
     if matches!(theme, Theme::DeposedLeaders | Theme::SlowWorkers | Theme::LaggingReplica) {
         // The next leader is there before a connection falls silent.
-        configs.iter_mut().for_each(|config| config.election_timeout(150));
+        for config in configs.iter_mut() {
+            config.election_timeout(150);
+        }
     }
     if matches!(theme, Theme::SlowWorkers | Theme::LaggingReplica) {
-        configs.iter_mut().for_each(|config| config.node.checkpoint_after_bytes = 2_000);
+        for config in configs.iter_mut() {
+            config.node.checkpoint_after_bytes = 2_000;
+        }
     }
     if theme == Theme::LaggingReplica {
         // A replica refuses snapshots while its own checkpoint waits for the backlog.
         configs[0].node.checkpoint_after_bytes = 1 << 20;
         configs[0].log_long_bytes = 16 << 20;
     }
-    if theme == Theme::RottenLogs {
+    if theme == Theme::DamagedLogs {
         // Every sync fills a page, so a short log would drop the damaged segment before a restart reads it.
         for config in configs {
             config.wal.segment_bytes = 256 << 10;
@@ -230,7 +258,7 @@ fn changing_members(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut
 }
 
 /// Nodes lose their folders, never a second before the first votes again: with at most four nodes the world allows one.
-fn lost_folders(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Random) {
+fn lost_directories(swarm: &mut Swarm, workload: &mut NodeWorkload, random: &mut Random) {
     swarm.nodes = random.pick(&[3, 3, 4]);
     let kinds = [FaultKind::DiskLost, FaultKind::Partition, FaultKind::OneWay];
     let also = [FaultKind::DiskLost, FaultKind::Crash, FaultKind::Partition, FaultKind::Pause];
@@ -281,47 +309,37 @@ impl Scenario for NodeScenario {
         };
         let mut swarm = Swarm::draw(&limits, random);
         let mut workload = NodeWorkload::draw(random);
-        let anything = Theme::Anything;
-        let torn = Theme::TornWrites;
-        let members = Theme::ChangingMembers;
-        let folders = Theme::LostFolders;
-        let rotten = Theme::RottenLogs;
-        let deposed = Theme::DeposedLeaders;
-        let slow = Theme::SlowWorkers;
-        let lagging = Theme::LaggingReplica;
-        let theme = random.pick(&[
-            anything, anything, anything, torn, torn, rotten, rotten, members, folders, deposed, deposed,
-            slow, slow, lagging, lagging,
-        ]);
-        let theme = if theme == anything && random.chance(300_000) { Theme::ExpiringKeys } else { theme };
+        let theme = Theme::draw(random);
         match theme {
             Theme::ExpiringKeys => expiring_keys(&mut workload),
             Theme::Anything => {}
             Theme::ChangingMembers => changing_members(&mut swarm, &mut workload, random),
-            Theme::LostFolders => lost_folders(&mut swarm, &mut workload, random),
+            Theme::LostDirectories => lost_directories(&mut swarm, &mut workload, random),
             Theme::DeposedLeaders => deposed_leaders(&mut swarm, &mut workload, random),
             Theme::SlowWorkers => slow_workers(&mut swarm, &mut workload, random),
             Theme::LaggingReplica => lagging_replica(&mut swarm, &mut workload, random),
             Theme::TornWrites => torn_writes(&mut swarm, &mut workload, random),
-            Theme::RottenLogs => rotten_logs(&mut swarm, &mut workload, random),
+            Theme::DamagedLogs => damaged_logs(&mut swarm, &mut workload, random),
         }
         let mut configs = draw_setups(swarm.nodes, swarm.drift_max_ppm, random);
         adjust_setups(theme, &mut configs);
         let mut founders = swarm.nodes;
-        if matches!(theme, Theme::ChangingMembers | Theme::LostFolders) {
+        if matches!(theme, Theme::ChangingMembers | Theme::LostDirectories) {
             founders -= random.below(swarm.nodes as u64 - 2) as usize;
             let_join(&mut configs, founders);
             let operator_ms = random.pick(&[50, 200]);
-            configs.iter_mut().for_each(|config| config.operator_ms = operator_ms);
+            for config in &mut configs {
+                config.operator_ms = operator_ms;
+            }
         }
         let mut disks = draw_disks(configs.len(), random);
         let mut clients = NodeClients::new(workload);
         // A leader is then often deposed between the parts of a script's effects.
-        if theme == slow && random.chance(500_000) {
+        if theme == Theme::SlowWorkers && random.chance(500_000) {
             clients.use_scripts();
             disks.fill_with(NodeDisk::current);
         }
-        let modelled = if theme == lagging { 1 } else { disks.len() };
+        let modelled = if theme == Theme::LaggingReplica { 1 } else { disks.len() };
         draw_workers(theme, &swarm, random).install(&mut disks[..modelled]);
         let observer = NodeWatch::new(swarm.nodes, founders, swarm.drift_max_ppm);
         Setup { swarm, configs, disks, clients, observer }

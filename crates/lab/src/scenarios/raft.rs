@@ -127,11 +127,13 @@ fn disruptive_candidates(swarm: &mut Swarm, workload: &mut Workload, config: &mu
 
 /// A mix in which leaders come and go before they get anywhere: what earlier terms left behind is the rule.
 fn changing_leaders(swarm: &mut Swarm, workload: &mut Workload, random: &mut Random) {
-    let kinds =
-        [FaultKind::Crash, FaultKind::Partition, FaultKind::OneWay, FaultKind::Partial, FaultKind::Pause];
+    let mut kinds =
+        vec![FaultKind::Crash, FaultKind::Partition, FaultKind::OneWay, FaultKind::Partial, FaultKind::Pause];
     // A leader also goes because its disk hangs, and then can't stand again.
     let hangs = random.chance(500_000);
-    let kinds: Vec<FaultKind> = kinds.into_iter().chain(hangs.then_some(FaultKind::HungDisk)).collect();
+    if hangs {
+        kinds.push(FaultKind::HungDisk);
+    }
     swarm.faults = FaultSet::of(&kinds);
     calm_messages(swarm);
     swarm.crash_after_send_ppm = random.pick(&[1_000, 5_000, 20_000]);

@@ -50,8 +50,8 @@ impl Scheme for RangeScheme {
     }
 
     fn splits(&self, map: &Map<RangeKey>, reports: &[Report<RangeKey>]) -> Vec<RangeKey> {
-        let room = SLICES_MAX.saturating_sub(map.parts().len());
-        reports.iter().filter_map(|report| report.split_at.clone()).take(room).collect()
+        let capacity = SLICES_MAX.saturating_sub(map.parts().len());
+        reports.iter().filter_map(|report| report.split_at.clone()).take(capacity).collect()
     }
 
     fn merges(&self, round: u64, map: &Map<RangeKey>) -> Vec<RangeKey> {
@@ -70,11 +70,9 @@ impl Scheme for RangeScheme {
         let members: Vec<Member> =
             self.members.iter().zip(weights).map(|(member, weight)| member.with_weight(*weight)).collect();
         let size = |slice: &Slice<RangeKey>| -> u64 {
-            1 + reports
-                .iter()
-                .filter(|report| slice.contains(&report.low))
-                .map(|report| report.bytes)
-                .sum::<u64>()
+            let inside = reports.iter().filter(|report| slice.contains(&report.low));
+            let bytes: u64 = inside.map(|report| report.bytes).sum();
+            1 + bytes
         };
         let unit =
             |part: &Assigned<RangeKey>| Unit { size: size(&part.slice), replicas: part.replicas.clone() };

@@ -137,7 +137,7 @@ pub struct RetryClients {
     next_number: u64,
     /// Acknowledged operations, and their nodes.
     acknowledged: Vec<(u64, usize)>,
-    finishing: bool,
+    is_liveness_phase: bool,
     referee: Referee,
     reached: Reached,
     tally: Tally,
@@ -163,7 +163,7 @@ impl RetryClients {
             nodes: Vec::new(),
             next_number: 0,
             acknowledged: Vec::new(),
-            finishing: false,
+            is_liveness_phase: false,
             referee: Referee::new(policy, budget, reached.clone()),
             reached,
             tally: Tally::default(),
@@ -183,7 +183,7 @@ impl RetryClients {
 
     fn begin(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
         let client = &self.clients[id.0 as usize];
-        let wants = if self.finishing { !client.served } else { client.begun < self.operations };
+        let wants = if self.is_liveness_phase { !client.served } else { client.begun < self.operations };
         if !wants || client.current.is_some() {
             return;
         }
@@ -191,7 +191,7 @@ impl RetryClients {
         self.next_number += 1;
         let token = Token::new(wall_ms(now_ns), u128::from(random.bits()));
         let ticket = random.chance(self.tokens_ppm).then_some(Ticket::Free(token));
-        let invalid = !self.finishing && random.chance(self.invalid_ppm);
+        let invalid = !self.is_liveness_phase && random.chance(self.invalid_ppm);
         let current = Current {
             number,
             node: random.index(self.nodes.len()),
@@ -221,7 +221,7 @@ impl RetryClients {
             ticket: current.ticket,
             acknowledged: 0,
             open: false,
-            calm: self.finishing,
+            calm: self.is_liveness_phase,
         };
         current.asking = true;
         self.referee.tried(now_ns, current.number, current.attempt);
@@ -281,12 +281,15 @@ impl Clients<Service> for RetryClients {
     }
 
     fn wake(&mut self, now_ns: u64, id: ClientId, token: u64, random: &mut Random, out: &mut Out) {
-        let client = &self.clients[id.0 as usize];
         if token == 0 {
-            self.begin(now_ns, id, random, out);
-        } else if client.current.is_none() || client.steps != token & !(TIMEOUT | RETRY) {
-            // Of an earlier step.
-        } else if token & RETRY != 0 {
+            return self.begin(now_ns, id, random, out);
+        }
+        let client = &self.clients[id.0 as usize];
+        let is_stale = client.current.is_none() || client.steps != token & !(TIMEOUT | RETRY);
+        if is_stale {
+            return;
+        }
+        if token & RETRY != 0 {
             self.send(now_ns, id, out);
         } else {
             self.failed(now_ns, id, Failure::Uncertain, random, out);
@@ -314,7 +317,7 @@ impl Clients<Service> for RetryClients {
             self.acknowledged.push((current.number, current.node));
             self.tally.ok += 1;
             self.referee.succeeded();
-            self.clients[id.0 as usize].served |= self.finishing;
+            self.clients[id.0 as usize].served |= self.is_liveness_phase;
             return self.end(now_ns, id, random, out);
         }
         if current.attempt != reply.attempt || !current.asking {
@@ -344,7 +347,7 @@ impl Clients<Service> for RetryClients {
     }
 
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
-        self.finishing = true;
+        self.is_liveness_phase = true;
         for client in &mut self.clients {
             client.current = None;
             client.steps += 1;

@@ -82,20 +82,20 @@ impl Scheme for RingScheme {
 
     fn check(&self, round: u64, before: &Map<Point>, after: &Map<Point>) -> Result<(), String> {
         let Some(earlier) = round.checked_sub(1) else { return Ok(()) };
-        let was = self.ring(earlier);
-        let is = self.ring(round);
+        let old_ring = self.ring(earlier);
+        let new_ring = self.ring(round);
         let changed = self.changes[earlier as usize];
         for probe in &self.probes {
             let from = before.find(probe).owner();
             let to = after.find(probe).owner();
-            if is.owner(*probe) != Some(to) {
+            if new_ring.owner(*probe) != Some(to) {
                 return Err(format!(
                     "the map assigns {probe:?} to {to}, but the ring assigns it to {:?}",
-                    is.owner(*probe)
+                    new_ring.owner(*probe)
                 ));
             }
             // A plan that was cancelled leaves behind what the next one moves, too.
-            let in_place = was.owner(*probe) == Some(from);
+            let in_place = old_ring.owner(*probe) == Some(from);
             if in_place && from != to && from != changed && to != changed {
                 return Err(format!(
                     "{probe:?} moved from {from} to {to}, although only {changed} joined or left"
@@ -116,18 +116,18 @@ fn draw_scheme(nodes: usize, keys: &[Vec<u8>], random: &mut Random) -> RingSchem
     let members: Vec<Member> = (1..=nodes as u64).map(|id| member(id, random.between(1, 2) as u32)).collect();
     let first = random.between(1, nodes as u64) as usize;
     let replicas = (random.between(1, 3) as usize).min(hosts(members[..first].iter()));
-    let mut there: Vec<Member> = members[..first].to_vec();
+    let mut present: Vec<Member> = members[..first].to_vec();
     let mut changes = Vec::new();
     for _ in 0..random.between(2, 6) {
         let member = members[random.index(nodes)];
-        match there.iter().position(|other| other.node == member.node) {
-            None => there.push(member),
+        match present.iter().position(|other| other.node == member.node) {
+            None => present.push(member),
             Some(at) => {
-                let rest = there.iter().filter(|other| other.node != member.node);
+                let rest = present.iter().filter(|other| other.node != member.node);
                 if hosts(rest) < replicas {
                     continue;
                 }
-                there.remove(at);
+                present.remove(at);
             }
         }
         changes.push(member.node);

@@ -73,17 +73,13 @@ pub struct Wishes<C: Catalog> {
 impl<C: Catalog> Wishes<C> {
     /// A controller's decisions for a fixed group, whose members exchange plain messages.
     pub(super) fn unframed(decisions: &Decisions<Message<C>>, state: impl FnOnce() -> C::Kept) -> Self {
-        let orders = decisions.orders.iter();
-        let messages = orders.map(|(to, frame)| {
-            (
-                *to,
-                frame
-                    .message()
-                    .expect("a group with fixed membership receives only protocol messages")
-                    .clone(),
-            )
-        });
-        Wishes { record: decisions.save.then(state), messages: messages.collect() }
+        let mut messages = Vec::new();
+        for (to, frame) in &decisions.orders {
+            let message =
+                frame.message().expect("a group with fixed membership receives only protocol messages");
+            messages.push((*to, message.clone()));
+        }
+        Wishes { record: decisions.save.then(state), messages }
     }
 }
 
@@ -192,12 +188,12 @@ impl<C: Catalog> Seat<C> {
         self.catalog.as_ref().filter(|_| settled)
     }
 
-    fn give_member(&mut self, input: Input<C::Member>, context: Context, out: &mut impl Sink<Self>) {
+    fn forward_input(&mut self, input: Input<C::Member>, context: Context, out: &mut impl Sink<Self>) {
         self.member.handle(input, context, &mut MemberSink::<C, _> { wiring: &mut self.wiring, out });
     }
 
     /// Carries out what the catalog wants.
-    fn grant(&mut self, wishes: Wishes<C>, out: &mut impl Sink<Self>) {
+    fn execute(&mut self, wishes: Wishes<C>, out: &mut impl Sink<Self>) {
         if let Some(record) = wishes.record {
             let lsn = out.append(SeatRecord::Catalog(record));
             self.wiring.last_append = lsn;
@@ -212,25 +208,25 @@ impl<C: Catalog> Seat<C> {
         }
     }
 
-    fn hear(&mut self, from: NodeId, message: Message<C>, context: Context, out: &mut impl Sink<Self>) {
+    fn receive(&mut self, from: NodeId, message: Message<C>, context: Context, out: &mut impl Sink<Self>) {
         match C::way(&message) {
             Way::ToCatalog => {
                 let Some(catalog) = &mut self.catalog else { return };
                 let wishes = catalog.hear(from, &message, context.now_ns);
-                self.grant(wishes, out);
+                self.execute(wishes, out);
             }
             Way::FromCatalog => {
                 assert!(from == self.wiring.catalog_at, "only the catalog's node sends catalog messages");
-                self.give_member(Input::Message { from: C::NODE, message }, context, out);
+                self.forward_input(Input::Message { from: C::NODE, message }, context, out);
             }
-            Way::Between => self.give_member(Input::Message { from, message }, context, out),
+            Way::Between => self.forward_input(Input::Message { from, message }, context, out),
         }
     }
 
-    fn hear_local(&mut self, context: Context, out: &mut impl Sink<Self>) {
-        while self.wiring.local.front().is_some_and(|(lsn, _)| *lsn <= self.wiring.durable) {
-            let (_, message) = self.wiring.local.pop_front().expect("the queue is not empty");
-            self.hear(self.wiring.id, message, context, out);
+    fn receive_local(&mut self, context: Context, out: &mut impl Sink<Self>) {
+        while let Some((_, message)) = self.wiring.local.pop_front_if(|(lsn, _)| *lsn <= self.wiring.durable)
+        {
+            self.receive(self.wiring.id, message, context, out);
         }
     }
 }
@@ -263,7 +259,7 @@ impl<C: Catalog> Protocol for Seat<C> {
     fn handle(&mut self, input: Input<Self>, context: Context, out: &mut impl Sink<Self>) {
         match input {
             Input::Start => {
-                self.give_member(Input::Start, context, out);
+                self.forward_input(Input::Start, context, out);
                 if let Some(catalog) = &mut self.catalog {
                     catalog.start(context.now_ns);
                     out.set_timer(SeatTimer::Tick, context.now_ns + self.wiring.tick_ns);
@@ -273,21 +269,21 @@ impl<C: Catalog> Protocol for Seat<C> {
                 if let Some(catalog) = &mut self.catalog {
                     out.set_timer(SeatTimer::Tick, context.now_ns + self.wiring.tick_ns);
                     let wishes = catalog.tick(context.now_ns);
-                    self.grant(wishes, out);
+                    self.execute(wishes, out);
                 }
             }
-            Input::Timer(SeatTimer::Member(timer)) => self.give_member(Input::Timer(timer), context, out),
-            Input::Message { from, message } => self.hear(from, message, context, out),
+            Input::Timer(SeatTimer::Member(timer)) => self.forward_input(Input::Timer(timer), context, out),
+            Input::Message { from, message } => self.receive(from, message, context, out),
             Input::Durable(lsn) => {
                 self.wiring.durable = lsn;
-                self.give_member(Input::Durable(lsn), context, out);
+                self.forward_input(Input::Durable(lsn), context, out);
             }
-            Input::Request(request) => self.give_member(Input::Request(request), context, out),
-            Input::Unreachable(peer) => self.give_member(Input::Unreachable(peer), context, out),
-            Input::Snapshot(input) => self.give_member(Input::Snapshot(input), context, out),
-            Input::Compact => self.give_member(Input::Compact, context, out),
+            Input::Request(request) => self.forward_input(Input::Request(request), context, out),
+            Input::Unreachable(peer) => self.forward_input(Input::Unreachable(peer), context, out),
+            Input::Snapshot(input) => self.forward_input(Input::Snapshot(input), context, out),
+            Input::Compact => self.forward_input(Input::Compact, context, out),
         }
-        self.hear_local(context, out);
+        self.receive_local(context, out);
     }
 
     fn flush(&mut self, context: Context, out: &mut impl Sink<Self>) {

@@ -69,12 +69,12 @@ pub(crate) trait Kind: Sized + std::fmt::Debug + 'static {
 
 /// Adds the coverage counters of the order, which are the same over every log.
 fn count_order<L: ReplicatedLog>(total: &Total<L>, reached: &mut Counters) {
-    let life = total.counters();
-    reached.add("session-opened", life.sessions_opened);
-    reached.add("session-refused", life.sessions_refused);
-    reached.add("in-the-log-twice", life.duplicates);
-    reached.add("submitted-elsewhere", life.misdirected);
-    reached.add("refused-at-once", life.refused);
+    let counts = total.counters();
+    reached.add("session-opened", counts.sessions_opened);
+    reached.add("session-refused", counts.sessions_refused);
+    reached.add("in-the-log-twice", counts.duplicates);
+    reached.add("submitted-elsewhere", counts.misdirected);
+    reached.add("refused-at-once", counts.refused);
 }
 
 fn draw_order<C>(members: &[NodeId], log: C, random: &mut Random) -> Config<C> {
@@ -112,7 +112,7 @@ fn short_epochs(
 }
 
 /// Senders that die soon and come back at once, while what they have submitted is still on its way.
-fn short_lives(swarm: &mut Swarm) {
+fn short_incarnations(swarm: &mut Swarm) {
     swarm.faults = FaultSet::of(&[FaultKind::Crash]);
     swarm.fault_gap_ns = 200 * MILLISECOND_NS;
     swarm.crash_after_send_ppm = 300;
@@ -179,7 +179,7 @@ impl Kind for SequencerKind {
         };
         match random.below(4) {
             0 | 1 => short_epochs(swarm, &mut log, &mut appointer, random),
-            2 => short_lives(swarm),
+            2 => short_incarnations(swarm),
             _ => {}
         }
         let_laggards_catch_up(swarm, log.max_inflight.min(8) as usize, log.max_batch_bytes);
@@ -360,7 +360,7 @@ impl<K: Kind> TotalWatch<K> {
         }
     }
 
-    fn look(&mut self, id: NodeId, process: &Process<K>) -> Result<(), Violation> {
+    fn observe(&mut self, id: NodeId, process: &Process<K>) -> Result<(), Violation> {
         K::check(&mut self.invariants, id, process.protocol())?;
         if K::total(process.protocol()).counters().usurped > 0 {
             let detail = format!(
@@ -380,7 +380,7 @@ impl<K: Kind> Observer<Process<K>> for TotalWatch<K> {
         process: &Process<K>,
         _disk: &RecordDisk<K::Node>,
     ) -> Result<(), Violation> {
-        self.look(id, process)
+        self.observe(id, process)
     }
 
     fn stepped(
@@ -390,7 +390,7 @@ impl<K: Kind> Observer<Process<K>> for TotalWatch<K> {
         process: &Process<K>,
         _disk: &RecordDisk<K::Node>,
     ) -> Result<(), Violation> {
-        self.look(id, process)
+        self.observe(id, process)
     }
 
     fn ended(&mut self, _id: NodeId, process: &Process<K>) {

@@ -12,6 +12,9 @@ use super::{Inbox, Note, Opens};
 use crate::scenarios::judge::first_running;
 use crate::scenarios::outcome::RequestOutcome;
 
+/// The token of a wake-up that starts the next note. Any other token is the number of a note that times out.
+const NEXT_NOTE: u64 = 0;
+
 /// What clients do in one seed.
 #[derive(Clone, Copy, Debug)]
 pub struct BroadcastWork {
@@ -55,9 +58,9 @@ struct Client {
     /// Notes begun.
     number: u32,
     /// The note that waits for an answer.
-    waits: Option<Note>,
+    in_flight: Option<Note>,
     /// Nodes at which a note still has to succeed.
-    to_do: Vec<usize>,
+    unserved_nodes: Vec<usize>,
 }
 
 /// All clients, and what they were told.
@@ -69,7 +72,7 @@ pub struct BroadcastClients {
     done: BTreeSet<Note>,
     refused: BTreeSet<Note>,
     tally: Tally,
-    lively: bool,
+    is_liveness_phase: bool,
     calm_until_ns: u64,
 }
 
@@ -77,7 +80,7 @@ impl BroadcastClients {
     /// Clients that do this.
     #[must_use]
     pub fn new(work: BroadcastWork) -> BroadcastClients {
-        let client = |_| Client { target: 0, number: 0, waits: None, to_do: Vec::new() };
+        let client = |_| Client { target: 0, number: 0, in_flight: None, unserved_nodes: Vec::new() };
         BroadcastClients {
             work,
             nodes: Vec::new(),
@@ -85,7 +88,7 @@ impl BroadcastClients {
             done: BTreeSet::new(),
             refused: BTreeSet::new(),
             tally: Tally::default(),
-            lively: false,
+            is_liveness_phase: false,
             calm_until_ns: 0,
         }
     }
@@ -102,7 +105,7 @@ impl BroadcastClients {
         &self.refused
     }
 
-    fn go_on<P: Protocol, K: Opens>(
+    fn send_next<P: Protocol, K: Opens>(
         &mut self,
         now_ns: u64,
         client: ClientId,
@@ -113,14 +116,14 @@ impl BroadcastClients {
     {
         let count = self.nodes.len();
         let state = &mut self.clients[client.0 as usize];
-        if state.waits.is_some() {
+        if state.in_flight.is_some() {
             return;
         }
-        if self.lively {
+        if self.is_liveness_phase {
             if now_ns < self.calm_until_ns {
                 return;
             }
-            match state.to_do.last() {
+            match state.unserved_nodes.last() {
                 Some(next) => state.target = *next,
                 None if self.work.calm_ns > 0 => state.target = (state.target + 1) % count,
                 None => return,
@@ -133,10 +136,11 @@ impl BroadcastClients {
         state.number += 1;
         let node = self.nodes[state.target];
         let note = Note { client: client.0, number: state.number, node };
-        state.waits = Some(note);
+        state.in_flight = Some(note);
         let token = u64::from(state.number);
         out.request(client, node, MachineRequest { token, ask: Ask::Write(note) });
-        let timeout_ns = if self.lively { self.work.lively_timeout_ns } else { self.work.timeout_ns };
+        let timeout_ns =
+            if self.is_liveness_phase { self.work.lively_timeout_ns } else { self.work.timeout_ns };
         out.wake_at(now_ns + timeout_ns, client, token);
     }
 
@@ -153,14 +157,14 @@ impl BroadcastClients {
         P::Config: Clone,
     {
         let state = &mut self.clients[client.0 as usize];
-        let Some(note) = state.waits.filter(|note| u64::from(note.number) == token) else { return };
-        state.waits = None;
+        let Some(note) = state.in_flight.filter(|note| u64::from(note.number) == token) else { return };
+        state.in_flight = None;
         outcome.add_to(&mut self.tally);
         match outcome {
             RequestOutcome::Done => {
                 self.done.insert(note);
-                if self.lively {
-                    state.to_do.retain(|node| *node != state.target);
+                if self.is_liveness_phase {
+                    state.unserved_nodes.retain(|node| *node != state.target);
                 }
             }
             RequestOutcome::Refused => {
@@ -169,8 +173,9 @@ impl BroadcastClients {
             RequestOutcome::Unknown => {}
         }
         // Who began anew behind the last note of a stream shows where it is with the next one. In between all is quiet.
-        let pause_ns = if self.lively && state.to_do.is_empty() { SECOND_NS / 2 } else { 1 };
-        out.wake_at(now_ns + pause_ns + random.below(self.work.think_max_ns), client, 0);
+        let pause_ns =
+            if self.is_liveness_phase && state.unserved_nodes.is_empty() { SECOND_NS / 2 } else { 1 };
+        out.wake_at(now_ns + pause_ns + random.below(self.work.think_max_ns), client, NEXT_NOTE);
     }
 }
 
@@ -191,7 +196,7 @@ where
         self.nodes = nodes.to_vec();
         for client in 0..self.work.clients {
             self.clients[client as usize].target = random.index(nodes.len());
-            out.wake_at(random.below(self.work.think_max_ns), ClientId(client), 0);
+            out.wake_at(random.below(self.work.think_max_ns), ClientId(client), NEXT_NOTE);
         }
     }
 
@@ -203,8 +208,8 @@ where
         random: &mut Random,
         out: &mut ClientEffects<ProtocolProcess<P, Inbox<K>>>,
     ) {
-        if token == 0 {
-            self.go_on(now_ns, client, random, out);
+        if token == NEXT_NOTE {
+            self.send_next(now_ns, client, random, out);
         } else {
             self.settle(now_ns, client, token, RequestOutcome::Unknown, random, out);
         }
@@ -240,27 +245,31 @@ where
         random: &mut Random,
         out: &mut ClientEffects<ProtocolProcess<P, Inbox<K>>>,
     ) {
-        self.lively = true;
+        self.is_liveness_phase = true;
         for client in 0..self.work.clients {
             // At every node: a member that can't broadcast any more would else not be noticed.
-            self.clients[client as usize].to_do = (0..self.nodes.len()).collect();
+            self.clients[client as usize].unserved_nodes = (0..self.nodes.len()).collect();
             self.calm_until_ns = now_ns + self.work.calm_ns;
-            out.wake_at(self.calm_until_ns + random.below(self.work.think_max_ns), ClientId(client), 0);
+            out.wake_at(
+                self.calm_until_ns + random.below(self.work.think_max_ns),
+                ClientId(client),
+                NEXT_NOTE,
+            );
         }
     }
 
     fn satisfied(&self) -> bool {
-        self.clients.iter().all(|client| client.to_do.is_empty())
+        self.clients.iter().all(|client| client.unserved_nodes.is_empty())
     }
 
     fn waiting_for(&self) -> String {
         let waiting: Vec<String> = (0..)
             .zip(&self.clients)
-            .filter(|(_, client)| !client.to_do.is_empty())
+            .filter(|(_, client)| !client.unserved_nodes.is_empty())
             .map(|(number, client)| {
                 format!(
                     "client {number}, which has yet to broadcast at the nodes with indexes {:?}",
-                    client.to_do
+                    client.unserved_nodes
                 )
             })
             .collect();

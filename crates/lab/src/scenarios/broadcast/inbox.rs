@@ -131,7 +131,9 @@ impl<K: Opens> StateMachine for Inbox<K> {
         let digest = bytes.try_get_u64_le().map_err(bad)?;
         let mut last = BTreeMap::new();
         while bytes.has_remaining() {
-            last.insert(bytes.try_get_u64_le().map_err(bad)?, bytes.try_get_u64_le().map_err(bad)?);
+            let stream = bytes.try_get_u64_le().map_err(bad)?;
+            let number = bytes.try_get_u64_le().map_err(bad)?;
+            last.insert(stream, number);
         }
         Ok(Inbox { last, count, digest, kind: PhantomData })
     }

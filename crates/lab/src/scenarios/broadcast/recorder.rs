@@ -1,15 +1,22 @@
 //! Writes down what members deliver, and has the checker judge it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keypact_checker::{DeliveryHistory, DeliveryOrder};
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::{Delivery, NodeId};
 use keypact_simulator::{Judged, Violation};
 
-use super::{
-    BroadcastClients, BroadcastHistory, Note, Opened, Opens, check_orders, check_refused, open_delivery,
-};
+use super::{BroadcastClients, BroadcastHistory, Opened, Opens, check_orders, check_refused, open_delivery};
+
+/// A member's skip over messages that it will never deliver.
+#[derive(PartialEq, Eq, Debug)]
+struct Jump {
+    /// The index of its last delivery before the jump.
+    after_index: u64,
+    /// Each stream, and the last number that is skipped in it.
+    to: Vec<(u64, u64)>,
+}
 
 /// One member's deliveries, by index.
 #[derive(Debug, Default)]
@@ -17,8 +24,8 @@ struct Seen {
     notes: Vec<Opened>,
     /// Of each stream, the last that was delivered or skipped.
     reached: BTreeMap<u64, u64>,
-    /// Jumps that were not yet followed by a delivery: the last delivery before, and where to.
-    jumps: Vec<(u64, Vec<(u64, u64)>)>,
+    /// Jumps that no delivery has followed yet.
+    jumps: Vec<Jump>,
 }
 
 /// All members' deliveries.
@@ -44,12 +51,12 @@ impl Recorder {
     ) -> Result<(), Violation> {
         for delivery in deliveries.iter().filter(|delivery| !delivery.command.is_empty()) {
             let opened = open_delivery::<K>(node, delivery)?;
-            self.take(node, delivery.index, opened)?;
+            self.record(node, delivery.index, opened)?;
         }
         Ok(())
     }
 
-    fn take(&mut self, node: NodeId, index: u64, opened: Opened) -> Result<(), Violation> {
+    fn record(&mut self, node: NodeId, index: u64, opened: Opened) -> Result<(), Violation> {
         let seen = self.seen.get_mut(&node).expect("only members deliver messages");
         let place = usize::try_from(index).expect("a delivery index fits in usize") - 1;
         if let Some(before) = seen.notes.get(place) {
@@ -68,8 +75,8 @@ impl Recorder {
             return Err(Violation::new("leaves-no-gap", detail));
         }
         let Opened { stream, number, note } = opened;
-        for (_, to) in seen.jumps.extract_if(.., |(after_index, _)| *after_index < index) {
-            skip(&mut self.history.events, node, &mut seen.reached, &to);
+        for jump in seen.jumps.extract_if(.., |jump| jump.after_index < index) {
+            skip(&mut self.history.events, node, &mut seen.reached, &jump.to);
         }
         seen.notes.push(opened);
         if note.node == node {
@@ -84,15 +91,15 @@ impl Recorder {
     /// A member begins a new life: a jump that did not reach the disk was none. `counted` says how far it counts a stream as delivered.
     pub(crate) fn restarted(&mut self, node: NodeId, counted: impl Fn(u64) -> u64) {
         let jumps = &mut self.seen.get_mut(&node).expect("only members restart").jumps;
-        jumps.retain(|(_, to)| to.iter().all(|(stream, upto)| counted(*stream) >= *upto));
+        jumps.retain(|jump| jump.to.iter().all(|(stream, upto)| counted(*stream) >= *upto));
     }
 
     /// A member takes everything up to `to` for delivered, pairs of a stream and a number, after the delivery at `after_index`.
     pub(crate) fn jump(&mut self, node: NodeId, after_index: u64, to: impl Iterator<Item = (u64, u64)>) {
         let jumps = &mut self.seen.get_mut(&node).expect("only members skip messages").jumps;
-        let to: Vec<_> = to.collect();
-        if jumps.last().is_none_or(|(index, last)| *index != after_index || *last != to) {
-            jumps.push((after_index, to));
+        let jump = Jump { after_index, to: to.collect() };
+        if jumps.last() != Some(&jump) {
+            jumps.push(jump);
         }
     }
 
@@ -109,8 +116,8 @@ impl Recorder {
         let mut history = self.history.events.clone();
         for (node, seen) in &self.seen {
             let mut reached = seen.reached.clone();
-            for (_, to) in &seen.jumps {
-                skip(&mut history, *node, &mut reached, to);
+            for jump in &seen.jumps {
+                skip(&mut history, *node, &mut reached, &jump.to);
             }
         }
         check_orders(history, orders)?;
@@ -119,9 +126,11 @@ impl Recorder {
     }
 
     fn judge_clients(&self, clients: &BroadcastClients) -> Result<(), Violation> {
-        let own = |node: &NodeId| self.seen[node].notes.iter().map(|opened| opened.note);
-        let broadcast: std::collections::BTreeSet<Note> =
-            self.seen.keys().flat_map(|node| own(node).filter(|note| note.node == *node)).collect();
+        let mut broadcast = BTreeSet::new();
+        for (node, seen) in &self.seen {
+            let delivered = seen.notes.iter().map(|opened| opened.note);
+            broadcast.extend(delivered.filter(|note| note.node == *node));
+        }
         if let Some(note) = clients.done().difference(&broadcast).next() {
             return Err(Violation::new(
                 "acknowledged-is-delivered",

@@ -103,9 +103,9 @@ impl Catalog for ChainCatalog {
     fn tick(&mut self, now_ns: u64) -> Wishes<ChainCatalog> {
         let mut wishes = self.step(|controller| controller.tick(now_ns));
         if self.config.of_nodes && wishes.record.is_none() {
-            wishes
-                .messages
-                .extend(self.config.members.iter().map(|node| (*node, self.controller.assignment())));
+            for node in &self.config.members {
+                wishes.messages.push((*node, self.controller.assignment()));
+            }
         }
         wishes
     }
@@ -119,7 +119,7 @@ impl Catalog for ChainCatalog {
             let body = Body::Grant { life, sent_ns, lease_ns: self.config.lease_ns };
             let grant = Message { group: self.config.group, epoch: self.layout().epoch, body };
             let is_current = self.layout().member(from).is_some_and(|member| member.life == life);
-            wishes.messages = is_current.then_some((from, grant)).into_iter().collect();
+            wishes.messages = if is_current { vec![(from, grant)] } else { Vec::new() };
         }
         wishes
     }
@@ -148,8 +148,12 @@ impl ChainCatalog {
         for old in &before.members {
             let new = *self.layout().member(old.node).expect("the membership is fixed");
             let resumed = old.state == MemberState::LastServer && new.state == MemberState::Serving;
-            self.reached.began_again += u64::from(resumed && old.life.copy > 0);
-            self.reached.restarted += u64::from(old.state == MemberState::Serving && old.life != new.life);
+            if resumed && old.life.copy > 0 {
+                self.reached.began_again += 1;
+            }
+            if old.state == MemberState::Serving && old.life != new.life {
+                self.reached.restarted += 1;
+            }
             if old.state <= MemberState::Waiting && new.state > MemberState::Waiting {
                 gone.push(old.node);
             }

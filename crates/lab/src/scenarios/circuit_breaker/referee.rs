@@ -14,20 +14,40 @@ pub(super) struct Seen {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Result {
+struct CallResult {
     at_ns: u64,
     error: bool,
     slow: bool,
 }
 
-/// Holds one breaker to its settings.
+/// The totals of some results.
+#[derive(Clone, Copy, Debug)]
+struct Totals {
+    calls: u64,
+    errors: u64,
+    slow: u64,
+}
+
+impl Totals {
+    fn of<'a>(results: impl Iterator<Item = &'a CallResult>) -> Totals {
+        let mut totals = Totals { calls: 0, errors: 0, slow: 0 };
+        for result in results {
+            totals.calls += 1;
+            totals.errors += u64::from(result.error);
+            totals.slow += u64::from(result.slow);
+        }
+        totals
+    }
+}
+
+/// Checks one breaker against its configuration.
 #[derive(Debug)]
 pub(super) struct Referee {
     config: Config,
     /// Counts changes of state.
     period: u64,
     /// Results of this period.
-    results: Vec<Result>,
+    results: Vec<CallResult>,
     /// Probes let through in this period, less those given back.
     probes: u32,
     /// When the last of them was.
@@ -55,37 +75,36 @@ impl Referee {
         }
     }
 
-    pub(super) fn verdict(&self) -> std::result::Result<(), Violation> {
+    pub(super) fn verdict(&self) -> Result<(), Violation> {
         self.violation.verdict()
     }
 
-    /// Calls, errors and slow calls of the last of these calls or buckets.
-    fn counted(&self, results: &[Result], now_ns: u64) -> (u64, u64, u64) {
-        let counts = |result: &&Result| match self.config.window {
-            WindowKind::Count { .. } => true,
+    /// The totals of those results that are in the window at `now_ns`.
+    fn in_window(&self, results: &[CallResult], now_ns: u64) -> Totals {
+        match self.config.window {
+            WindowKind::Count { calls } => Totals::of(results.iter().rev().take(calls as usize)),
             WindowKind::Time { buckets, bucket_ns } => {
-                now_ns / bucket_ns - result.at_ns / bucket_ns < u64::from(buckets)
+                let is_recent =
+                    |result: &&CallResult| now_ns / bucket_ns - result.at_ns / bucket_ns < u64::from(buckets);
+                Totals::of(results.iter().filter(is_recent))
             }
-        };
-        let last = match self.config.window {
-            WindowKind::Count { calls } => results.len().saturating_sub(calls as usize),
-            WindowKind::Time { .. } => 0,
-        };
-        let counted: Vec<&Result> = results[last..].iter().filter(counts).collect();
-        let errors = counted.iter().filter(|result| result.error).count();
-        let slow = counted.iter().filter(|result| result.slow).count();
-        (counted.len() as u64, errors as u64, slow as u64)
+        }
     }
 
-    /// Whether errors, or slow calls, are too many.
-    fn too_many(&self, (calls, errors, slow): (u64, u64, u64)) -> (bool, bool) {
-        let percent = |of: u64| 100.0 * of as f64 / calls.max(1) as f64;
-        let errors = percent(errors) >= f64::from(self.config.error_rate_percent);
-        let looks = self.config.slow_call_ns.is_some();
-        (errors, looks && percent(slow) >= f64::from(self.config.slow_rate_percent))
+    fn has_too_many_errors(&self, totals: Totals) -> bool {
+        percent(totals.errors, totals.calls) >= f64::from(self.config.error_rate_percent)
     }
 
-    fn change(&mut self, now_ns: u64) {
+    fn has_too_many_slow_calls(&self, totals: Totals) -> bool {
+        self.config.slow_call_ns.is_some()
+            && percent(totals.slow, totals.calls) >= f64::from(self.config.slow_rate_percent)
+    }
+
+    fn reaches_a_threshold(&self, totals: Totals) -> bool {
+        self.has_too_many_errors(totals) || self.has_too_many_slow_calls(totals)
+    }
+
+    fn begin_period(&mut self, now_ns: u64) {
         self.period += 1;
         self.results.clear();
         self.probes = 0;
@@ -111,7 +130,7 @@ impl Referee {
                     ),
                 );
             }
-            self.change(now_ns);
+            self.begin_period(now_ns);
         }
         if after == State::Open {
             self.violation.record(
@@ -150,7 +169,7 @@ impl Referee {
                     format!("the breaker reopened {waited_ns} ns after the last of {} probes, although none had timed out", self.probes),
                 );
             }
-            return self.change(now_ns);
+            return self.begin_period(now_ns);
         }
         if before != after {
             self.violation.record(
@@ -187,7 +206,10 @@ impl Referee {
                 self.reached.add("late");
             } else {
                 self.reached.add("ignored");
-                self.probes -= u32::from(before == State::HalfOpen);
+                if before == State::HalfOpen {
+                    // An ignored probe is given back.
+                    self.probes -= 1;
+                }
             }
             if before != after {
                 self.violation.record(
@@ -198,7 +220,7 @@ impl Referee {
             return;
         }
         let slow = self.config.slow_call_ns.is_some_and(|slow_ns| now_ns - seen.at_ns > slow_ns);
-        self.results.push(Result { at_ns: now_ns, error: outcome == Outcome::Error, slow });
+        self.results.push(CallResult { at_ns: now_ns, error: outcome == Outcome::Error, slow });
         match before {
             State::Closed => self.recorded_closed(now_ns, after),
             State::HalfOpen => self.recorded_probe(now_ns, after),
@@ -210,9 +232,8 @@ impl Referee {
     }
 
     /// Whether so many are enough for a rate, and one is too high.
-    fn above(&self, counted: (u64, u64, u64)) -> bool {
-        let (errors, slow) = self.too_many(counted);
-        counted.0 >= u64::from(self.config.minimum_calls) && (errors || slow)
+    fn above(&self, totals: Totals) -> bool {
+        totals.calls >= u64::from(self.config.minimum_calls) && self.reaches_a_threshold(totals)
     }
 
     /// Whether no rate was too high at some time between the last two results, because calls had left the window.
@@ -223,17 +244,16 @@ impl Referee {
         let from = last.at_ns / bucket_ns + 1;
         // With so many buckets gone, nothing is left.
         let to = (now_ns / bucket_ns).min(from + u64::from(buckets));
-        (from..=to).any(|bucket| !self.above(self.counted(earlier, bucket * bucket_ns)))
+        (from..=to).any(|bucket| !self.above(self.in_window(earlier, bucket * bucket_ns)))
     }
 
     fn recorded_closed(&mut self, now_ns: u64, after: State) {
-        let counted = self.counted(&self.results, now_ns);
-        let (errors, slow) = self.too_many(counted);
+        let totals = self.in_window(&self.results, now_ns);
         if self.above_since_ns.is_some() && self.dipped(now_ns) {
             self.reached.add("dipped-in-silence");
             self.above_since_ns = None;
         }
-        if self.above(counted) {
+        if self.above(totals) {
             self.above_since_ns.get_or_insert(now_ns);
         } else {
             self.above_since_ns = None;
@@ -243,7 +263,7 @@ impl Referee {
         let expected = if must_open { State::Open } else { State::Closed };
         if after != expected {
             let property = if must_open { "opens-in-time" } else { "opens-with-cause-only" };
-            let (calls, errors, slow) = counted;
+            let Totals { calls, errors, slow } = totals;
             let detail = format!(
                 "the breaker is {after}, expected {expected}: of {calls} calls, {errors} failed and {slow} were slow; ns at or above a threshold: {above_ns:?}"
             );
@@ -254,10 +274,10 @@ impl Referee {
             if self.config.duration_ns > 0 {
                 self.reached.add("opened-after-duration");
             }
-            if slow && !errors {
+            if self.has_too_many_slow_calls(totals) && !self.has_too_many_errors(totals) {
                 self.reached.add("opened-by-slowness");
             }
-            self.change(now_ns);
+            self.begin_period(now_ns);
         }
     }
 
@@ -265,11 +285,10 @@ impl Referee {
         let calls = self.results.len() as u64;
         let expected = if calls < u64::from(self.config.probes) {
             State::HalfOpen
+        } else if self.reaches_a_threshold(Totals::of(self.results.iter())) {
+            State::Open
         } else {
-            let errors = self.results.iter().filter(|result| result.error).count() as u64;
-            let slow = self.results.iter().filter(|result| result.slow).count() as u64;
-            let (errors, slow) = self.too_many((calls, errors, slow));
-            if errors || slow { State::Open } else { State::Closed }
+            State::Closed
         };
         if after != expected {
             let property = if expected == State::Closed { "closes-again" } else { "probes-decide" };
@@ -280,7 +299,11 @@ impl Referee {
         }
         if after != State::HalfOpen {
             self.reached.add(if after == State::Closed { "closed-again" } else { "probe-failed" });
-            self.change(now_ns);
+            self.begin_period(now_ns);
         }
     }
+}
+
+fn percent(count: u64, calls: u64) -> f64 {
+    100.0 * count as f64 / calls.max(1) as f64
 }

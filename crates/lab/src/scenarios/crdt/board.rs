@@ -199,7 +199,8 @@ impl Board {
         let grow = self.grow.apply(delta.grow);
         let level = self.level.apply(delta.level);
         let latest = self.latest.apply(delta.latest);
-        self.map.apply(delta.map) || grow || level || latest
+        let map = self.map.apply(delta.map);
+        grow || level || latest || map
     }
 
     /// What was applied here.
@@ -275,7 +276,7 @@ fn decode_field<T: Wire>(bytes: &mut Bytes) -> Result<T, DecodeError> {
     T::decode(bytes.split_to(len))
 }
 
-fn end(bytes: &Bytes) -> Result<(), DecodeError> {
+fn expect_end(bytes: &Bytes) -> Result<(), DecodeError> {
     if bytes.is_empty() { Ok(()) } else { Err(DecodeError::new("a replica state with trailing bytes")) }
 }
 
@@ -294,7 +295,7 @@ impl Wire for Board {
             latest: decode_field(&mut bytes)?,
             map: decode_field(&mut bytes)?,
         };
-        end(&bytes)?;
+        expect_end(&bytes)?;
         Ok(board)
     }
 }
@@ -314,7 +315,7 @@ impl Wire for BoardDelta {
             latest: decode_field(&mut bytes)?,
             map: decode_field(&mut bytes)?,
         };
-        end(&bytes)?;
+        expect_end(&bytes)?;
         Ok(delta)
     }
 }
@@ -341,7 +342,7 @@ impl Wire for Digest {
         let level = decode_field(&mut bytes)?;
         let register: LwwRegister<u64> = decode_field(&mut bytes)?;
         let map = decode_field(&mut bytes)?;
-        end(&bytes)?;
+        expect_end(&bytes)?;
         Ok(Digest { grow, level, latest: register.stamp().zip(register.replica()), map })
     }
 }

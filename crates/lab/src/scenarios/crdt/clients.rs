@@ -44,7 +44,7 @@ pub struct BoardClients {
     clients: Vec<Client>,
     tokens: u64,
     tally: Tally,
-    last_phase: bool,
+    is_liveness_phase: bool,
     ledger: Rc<RefCell<Ledger>>,
 }
 
@@ -61,7 +61,7 @@ impl BoardClients {
             clients,
             tokens: 0,
             tally: Tally::default(),
-            last_phase: false,
+            is_liveness_phase: false,
             ledger,
         }
     }
@@ -88,11 +88,12 @@ impl BoardClients {
     }
 
     /// Goes on after an outcome, unless the client has done enough.
-    fn go_on(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
+    fn finish_action(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
         let state = &mut self.clients[client.0 as usize];
         state.waiting = 0;
         state.left = state.left.saturating_sub(1);
-        if (self.last_phase && state.served) || (!self.last_phase && state.left == 0) {
+        let is_finished = if self.is_liveness_phase { state.served } else { state.left == 0 };
+        if is_finished {
             return;
         }
         out.wake_at(now_ns + random.below(self.work.think_max_ns + 1), client, 0);
@@ -117,7 +118,7 @@ impl Clients<Replica> for BoardClients {
             self.act(now_ns, client, random, out);
         } else if token > 0 && token == waiting {
             self.tally.unknown += 1;
-            self.go_on(now_ns, client, random, out);
+            self.finish_action(now_ns, client, random, out);
         }
     }
 
@@ -136,11 +137,11 @@ impl Clients<Replica> for BoardClients {
         }
         if reply.done {
             self.tally.ok += 1;
-            state.served |= self.last_phase;
+            state.served |= self.is_liveness_phase;
         } else {
             self.tally.failed += 1;
         }
-        self.go_on(now_ns, client, random, out);
+        self.finish_action(now_ns, client, random, out);
     }
 
     fn refused(
@@ -154,12 +155,12 @@ impl Clients<Replica> for BoardClients {
     ) {
         if request.token == self.clients[client.0 as usize].waiting {
             self.tally.failed += 1;
-            self.go_on(now_ns, client, random, out);
+            self.finish_action(now_ns, client, random, out);
         }
     }
 
     fn liveness_begins(&mut self, now_ns: u64, _random: &mut Random, out: &mut Out) {
-        self.last_phase = true;
+        self.is_liveness_phase = true;
         for client in 0..self.work.clients {
             self.clients[client as usize].waiting = 0;
             out.wake_at(now_ns, ClientId(client), 0);

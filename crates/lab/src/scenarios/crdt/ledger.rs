@@ -36,7 +36,7 @@ struct Event {
 }
 
 /// Whether an action of `own` supersedes what another event made live at `at`, if it sees it.
-fn reaches(action: Action, own: ReplicaId, other: ReplicaId, at: Place) -> bool {
+fn overrides(action: Action, own: ReplicaId, other: ReplicaId, at: Place) -> bool {
     match action {
         Action::Remove { key } => key == at.0,
         Action::Take { key, kind, item } => place(key, kind, item) == at,
@@ -50,7 +50,7 @@ fn reaches(action: Action, own: ReplicaId, other: ReplicaId, at: Place) -> bool 
 
 /// One identity's actions, in order.
 #[derive(Debug, Default)]
-struct Life {
+struct Incarnation {
     made: Vec<Made>,
     /// Its disk was lost, or is away at the end: the others need not have all of it.
     lost: bool,
@@ -81,7 +81,7 @@ impl Reached {
 /// All that was done.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    lives: BTreeMap<ReplicaId, Life>,
+    incarnations: BTreeMap<ReplicaId, Incarnation>,
     events: BTreeMap<Dot, Event>,
     acknowledged: BTreeSet<u64>,
     /// Of each write of the register: the writes that it had seen.
@@ -109,7 +109,7 @@ impl Ledger {
             let own = Dot::new(made.replica, made.counter);
             let live = self.live(&made.seen);
             let superseded =
-                live.iter().filter(|(dot, at)| reaches(made.action, own.replica, dot.replica, *at));
+                live.iter().filter(|(dot, at)| overrides(made.action, own.replica, dot.replica, *at));
             let supersedes: BTreeSet<Dot> = superseded.map(|(dot, _)| *dot).collect();
             let (makes, by) = match made.action {
                 Action::Put { key, kind, item, by } => (Some(place(key, kind, item)), by),
@@ -118,15 +118,13 @@ impl Ledger {
             let before: i64 = supersedes.iter().map(|dot| self.events[dot].part).sum();
             let counts = makes.is_some_and(|at| matches!(at.1, Kind::Tally | Kind::Inner));
             let part = if counts { before + by } else { 0 };
-            let stamp = made.stamp;
-            let token = made.token;
-            let action = made.action;
-            let event = Event { stamp, token, makes, part, supersedes, action };
+            let event =
+                Event { stamp: made.stamp, token: made.token, makes, part, supersedes, action: made.action };
             if self.events.insert(own, event).is_some() {
                 return violation("one-event-one-name", format!("two events have the same dot {own}"));
             }
         }
-        self.lives.entry(made.replica).or_default().made.push(made.clone());
+        self.incarnations.entry(made.replica).or_default().made.push(made.clone());
         Ok(())
     }
 
@@ -137,8 +135,8 @@ impl Ledger {
 
     /// A node has started under this identity: if it had others before, their disk was lost.
     pub fn started(&mut self, replica: ReplicaId) {
-        for (other, life) in &mut self.lives {
-            life.lost |= *other != replica && other.life().0 == replica.life().0;
+        for (other, incarnation) in &mut self.incarnations {
+            incarnation.lost |= *other != replica && other.life().0 == replica.life().0;
         }
     }
 
@@ -147,12 +145,12 @@ impl Ledger {
     /// # Errors
     /// It lost one that was acknowledged.
     pub fn crashed(&mut self, replica: ReplicaId, kept: u64, lost: bool) -> Result<(), Violation> {
-        let life = self.lives.entry(replica).or_default();
-        life.lost |= lost;
-        if life.lost {
+        let incarnation = self.incarnations.entry(replica).or_default();
+        incarnation.lost |= lost;
+        if incarnation.lost {
             return Ok(());
         }
-        for made in life.made.drain((kept as usize).min(life.made.len())..) {
+        for made in incarnation.made.drain((kept as usize).min(incarnation.made.len())..) {
             self.reached.forgotten += 1;
             if self.acknowledged.contains(&made.token) {
                 return violation(
@@ -173,7 +171,9 @@ impl Ledger {
         let lost = Dot::new(replica, last.saturating_add(1))..=Dot::new(replica, u64::MAX);
         let lost: Vec<Dot> = self.events.range(lost).map(|(dot, _)| *dot).collect();
         self.reached.forgotten += lost.len() as u64;
-        lost.iter().for_each(|dot| drop(self.events.remove(dot)));
+        for dot in &lost {
+            self.events.remove(dot);
+        }
     }
 
     /// Judges what one replica shows in its map against the events that it has applied.
@@ -201,18 +201,18 @@ impl Ledger {
                 format!("{node} has applied {version}, but only {known} of these events were ever created");
             return violation("events-are-known", detail);
         }
-        let mut shown = Shown::default();
+        let mut expected = ExpectedMap::default();
         for (dot, at) in self.live(version) {
-            shown.add(dot, &self.events[&dot], at);
+            expected.add(dot, &self.events[&dot], at);
             let rival = |(own, other): (&Dot, &Event)| {
                 version.contains(*own)
                     && other.makes.is_none()
-                    && reaches(other.action, own.replica, dot.replica, at)
+                    && overrides(other.action, own.replica, dot.replica, at)
             };
             self.reached.add_won += u64::from(self.events.iter().any(rival));
         }
-        self.reached.siblings += u64::from(shown.values.values().any(|values| values.len() > 1));
-        shown.compare(node, map)
+        self.reached.siblings += u64::from(expected.values.values().any(|values| values.len() > 1));
+        expected.compare(node, map)
     }
 
     /// What lives, and where, once exactly these events have been applied: what was made and not superseded by any of them.
@@ -236,13 +236,13 @@ impl Ledger {
     ) -> Result<(), Violation> {
         self.check_map(node, &board.map)?;
         // Who is away at the end still has on its disk what nobody has heard of.
-        for (replica, life) in &mut self.lives {
-            life.lost |= !present.contains(&replica.life().0);
+        for (replica, incarnation) in &mut self.incarnations {
+            incarnation.lost |= !present.contains(&replica.life().0);
         }
         let version = board.map.version();
-        for (replica, life) in &self.lives {
-            self.check_counters(*replica, life, board)?;
-            for made in life.made.iter().filter(|made| made.counter > 0 && !life.lost) {
+        for (replica, incarnation) in &self.incarnations {
+            self.check_counters(*replica, incarnation, board)?;
+            for made in incarnation.made.iter().filter(|made| made.counter > 0 && !incarnation.lost) {
                 if !version.contains(Dot::new(*replica, made.counter)) {
                     return violation(
                         "events-spread",
@@ -251,7 +251,7 @@ impl Ledger {
                 }
             }
         }
-        let made: BTreeSet<ReplicaId> = self.lives.keys().copied().collect();
+        let made: BTreeSet<ReplicaId> = self.incarnations.keys().copied().collect();
         if let Some(stranger) =
             version.spans().map(|span| span.replica).find(|replica| !made.contains(replica))
         {
@@ -264,25 +264,33 @@ impl Ledger {
     }
 
     /// Each replica's part of the counters is what it did: all of it, or all up to some place if its disk was lost.
-    fn check_counters(&self, replica: ReplicaId, life: &Life, board: &Board) -> Result<(), Violation> {
+    fn check_counters(
+        &self,
+        replica: ReplicaId,
+        incarnation: &Incarnation,
+        board: &Board,
+    ) -> Result<(), Violation> {
         let level = board.level.of_replica(replica);
         let shown = (board.grow.of(replica), level.0, level.1);
-        let mut sum = (0, 0, 0);
-        let mut prefixes = vec![sum];
-        for made in &life.made {
+        let mut grown = 0;
+        let mut added = 0;
+        let mut subtracted = 0;
+        let mut grow_prefixes = vec![0];
+        let mut level_prefixes = vec![(0, 0)];
+        for made in &incarnation.made {
             match made.action {
-                Action::Grow(by) => sum.0 += by,
-                Action::Level(by) if by < 0 => sum.2 += by.unsigned_abs(),
-                Action::Level(by) => sum.1 += by.unsigned_abs(),
+                Action::Grow(by) => grown += by,
+                Action::Level(by) if by < 0 => subtracted += by.unsigned_abs(),
+                Action::Level(by) => added += by.unsigned_abs(),
                 _ => continue,
             }
-            prefixes.push(sum);
+            grow_prefixes.push(grown);
+            level_prefixes.push((added, subtracted));
         }
-        // The two counters travel apart, so what a lost disk leaves of them need not be one prefix.
-        let known =
-            |pick: fn(&(u64, u64, u64)) -> (u64, u64), of: (u64, u64)| prefixes.iter().any(|p| pick(p) == of);
-        let right = if life.lost {
-            known(|p| (p.0, 0), (shown.0, 0)) && known(|p| (p.1, p.2), (shown.1, shown.2))
+        let sum = (grown, added, subtracted);
+        let right = if incarnation.lost {
+            // The two counters are sent separately, so a lost disk may leave a different prefix of each.
+            grow_prefixes.contains(&board.grow.of(replica)) && level_prefixes.contains(&level)
         } else {
             shown == sum
         };
@@ -293,7 +301,7 @@ impl Ledger {
             "counted-once",
             format!(
                 "{replica}'s updates sum to {sum:?}, but the counters show {shown:?} (replica lost: {})",
-                life.lost
+                incarnation.lost
             ),
         )
     }
@@ -301,8 +309,8 @@ impl Ledger {
     /// No write may lose against one that its writer had seen.
     fn check_register(&self, board: &Board) -> Result<(), Violation> {
         let winner = board.latest.value();
-        for life in self.lives.values().filter(|life| !life.lost) {
-            for made in life.made.iter().filter(|made| made.action == Action::Write) {
+        for incarnation in self.incarnations.values().filter(|incarnation| !incarnation.lost) {
+            for made in incarnation.made.iter().filter(|made| made.action == Action::Write) {
                 let Some(winner) = winner else {
                     return violation(
                         "last-write-wins",
@@ -328,7 +336,7 @@ impl Ledger {
 
 /// What a map shows.
 #[derive(Debug, Default, PartialEq)]
-struct Shown {
+struct ExpectedMap {
     tallies: BTreeMap<u64, i128>,
     latest: BTreeMap<u64, (HybridStamp, Dot, u64)>,
     values: BTreeMap<u64, Vec<u64>>,
@@ -338,7 +346,7 @@ struct Shown {
     inner: BTreeMap<(u64, u64), i128>,
 }
 
-impl Shown {
+impl ExpectedMap {
     fn add(&mut self, dot: Dot, event: &Event, at: Place) {
         let (key, kind, item) = at;
         let part = event.part;
@@ -350,9 +358,15 @@ impl Shown {
                 *latest = (*latest).max(written);
             }
             Kind::Values => self.values.entry(key).or_default().push(event.token),
-            Kind::Enable => drop(self.enabled.insert(key)),
-            Kind::Disable => drop(self.disabled.insert(key)),
-            Kind::Set => drop(self.elements.insert((key, item))),
+            Kind::Enable => {
+                self.enabled.insert(key);
+            }
+            Kind::Disable => {
+                self.disabled.insert(key);
+            }
+            Kind::Set => {
+                self.elements.insert((key, item));
+            }
             Kind::Inner => *self.inner.entry((key, item)).or_default() += i128::from(part),
         }
     }

@@ -67,7 +67,7 @@ impl Wire for Message {
                 out.extend_from_slice(delta);
             }
             Message::Ask { asker, digest, back } => {
-                out.push(1 + u8::from(*back));
+                out.push(if *back { 2 } else { 1 });
                 out.put_u64_le(asker.0);
                 out.extend_from_slice(digest);
             }
@@ -198,6 +198,14 @@ pub struct Made {
     pub stamp: HybridStamp,
 }
 
+/// One part of a transfer, as in [`Message::Part`].
+struct Part {
+    transfer: u64,
+    index: u32,
+    count: u32,
+    delta: Bytes,
+}
+
 /// Parts that wait for the others.
 #[derive(Debug)]
 struct Transfer {
@@ -311,17 +319,17 @@ impl Replica {
                 return;
             }
         }
-        let mut taught = false;
+        let mut changed = false;
         for delta in decoded {
-            taught |= self.board.apply(delta);
+            changed |= self.board.apply(delta);
         }
-        if taught {
+        if changed {
             disk.records.push(Record::Deltas { number: None, deltas: parts, clock: self.clock.last() });
         } else {
             self.counts.add("delta-taught-nothing", 1);
         }
-        let heard_only = self.board.map.context().dot_count() > self.board.map.version().dot_count();
-        self.counts.add("superseded-before-it-came", u64::from(heard_only));
+        let has_unapplied_dots = self.board.map.context().dot_count() > self.board.map.version().dot_count();
+        self.counts.add("superseded-before-it-came", u64::from(has_unapplied_dots));
     }
 
     fn ask(&mut self, peer: NodeId, back: bool, disk: &ReplicaDisk) {
@@ -350,8 +358,8 @@ impl Replica {
     }
 
     /// Keeps a part until all of its transfer are there, then applies them: the last one last.
-    fn part(&mut self, from: NodeId, message: (u64, u32, u32, Bytes), wall_ms: u64, disk: &mut ReplicaDisk) {
-        let (number, index, count, delta) = message;
+    fn receive_part(&mut self, from: NodeId, part: Part, wall_ms: u64, disk: &mut ReplicaDisk) {
+        let Part { transfer: number, index, count, delta } = part;
         let transfer =
             self.transfers.entry(from).or_insert_with(|| Transfer { number, parts: BTreeMap::new() });
         if transfer.number != number {
@@ -371,21 +379,23 @@ impl Replica {
     fn synced(&mut self, disk: &mut ReplicaDisk, out: &mut Effects<Replica>) {
         let upto = self.syncing.take().expect("a sync is in flight");
         disk.synced = upto;
-        let mut waits = Vec::new();
+        let mut still_held = Vec::new();
         for (place, held) in self.held.drain(..) {
             match held {
-                held if place > upto => waits.push((place, held)),
+                held if place > upto => still_held.push((place, held)),
                 Held::Send(to, message) => out.send(to, Traffic::Bulk, message),
                 Held::Reply(client, reply) => out.reply(client, reply),
             }
         }
-        self.held = waits;
+        self.held = still_held;
         // What the snapshot covers is dropped only now that it is durable.
         let snapshot = |record: &Record| matches!(record, Record::Snapshot { .. });
         if let Some(at) = disk.records[..upto].iter().rposition(snapshot).filter(|at| *at > 0) {
             disk.records.drain(..at);
             disk.synced -= at;
-            self.held.iter_mut().for_each(|(place, _)| *place -= at);
+            for (place, _) in &mut self.held {
+                *place -= at;
+            }
         }
     }
 
@@ -435,8 +445,8 @@ impl Process for Replica {
                 }
                 Record::Deltas { deltas, clock, .. } => {
                     for delta in deltas {
-                        board
-                            .apply(BoardDelta::decode(delta.clone()).expect("a stored delta is well-formed"));
+                        let delta = BoardDelta::decode(delta.clone()).expect("a stored delta is well-formed");
+                        board.apply(delta);
                     }
                     last = *clock;
                 }
@@ -489,7 +499,12 @@ impl Process for Replica {
                     message: Message::Part { asker, transfer, index, count, delta },
                 } => {
                     if asker == self.replica {
-                        self.part(from, (transfer, index, count, delta), context.wall_ms, disk);
+                        self.receive_part(
+                            from,
+                            Part { transfer, index, count, delta },
+                            context.wall_ms,
+                            disk,
+                        );
                     }
                 }
                 ProcessInput::WakeUp => {

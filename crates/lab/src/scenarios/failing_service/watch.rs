@@ -12,22 +12,29 @@ use super::{RecordLog, Service};
 /// Sees that no operation has its effect twice, whatever was lost.
 #[derive(Debug, Default)]
 pub struct EffectWatch {
-    /// By node: how many of its effects were looked at, and how often each operation is among them.
-    seen: BTreeMap<u64, (usize, BTreeMap<u64, u32>)>,
+    seen: BTreeMap<NodeId, SeenEffects>,
+}
+
+/// The effects of one node that have been checked.
+#[derive(Debug, Default)]
+struct SeenEffects {
+    count: usize,
+    /// How often each operation is among them.
+    times: BTreeMap<u64, u32>,
 }
 
 impl EffectWatch {
-    fn look(&mut self, node: NodeId, service: &Service) -> Result<(), Violation> {
-        let (looked_at, times) = self.seen.entry(node.0).or_default();
-        for operation in &service.effects()[*looked_at..] {
-            let times = times.entry(*operation).or_default();
+    fn observe(&mut self, node: NodeId, service: &Service) -> Result<(), Violation> {
+        let seen = self.seen.entry(node).or_default();
+        for operation in &service.effects()[seen.count..] {
+            let times = seen.times.entry(*operation).or_default();
             *times += 1;
             if *times > 1 {
                 let detail = format!("operation {operation} took effect {times} times on {node}");
                 return Err(Violation::new("effect-at-most-once", detail));
             }
         }
-        *looked_at = service.effects().len();
+        seen.count = service.effects().len();
         Ok(())
     }
 }
@@ -41,8 +48,8 @@ impl Observer<Service> for EffectWatch {
         _disk: &RecordLog,
     ) -> Result<(), Violation> {
         // What this life has recovered is the truth now.
-        self.seen.remove(&node.0);
-        self.look(node, process)
+        self.seen.remove(&node);
+        self.observe(node, process)
     }
 
     fn stepped(
@@ -52,7 +59,7 @@ impl Observer<Service> for EffectWatch {
         process: &Service,
         _disk: &RecordLog,
     ) -> Result<(), Violation> {
-        self.look(node, process)
+        self.observe(node, process)
     }
 }
 

@@ -77,7 +77,7 @@ pub(crate) struct GossipClients {
     clients: Vec<Client>,
     tokens: u64,
     tally: Tally,
-    lively: bool,
+    is_liveness_phase: bool,
     calm_until_ns: u64,
     book: Rc<RefCell<Book>>,
 }
@@ -95,13 +95,14 @@ impl GossipClients {
             clients,
             tokens: 0,
             tally: Tally::default(),
-            lively: false,
+            is_liveness_phase: false,
             calm_until_ns: 0,
             book,
         }
     }
 
-    fn go_on(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
+    fn send_next(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
+        // The action is drawn even if it is not sent. Drawing it later would change the run of every seed.
         let action = draw_map_action(&self.work.kinds, self.work.takes_ppm, self.work.removes_ppm, random);
         let count = self.nodes.len();
         let state = &mut self.clients[client.0 as usize];
@@ -109,7 +110,7 @@ impl GossipClients {
             return;
         }
         let mut reads = false;
-        if self.lively {
+        if self.is_liveness_phase {
             if now_ns < self.calm_until_ns {
                 return;
             }
@@ -127,9 +128,10 @@ impl GossipClients {
         self.tokens += 1;
         let token = self.tokens;
         state.waiting = token;
-        let ask = match reads {
-            true => Ask::Read(random.below(KEYS), ReadLevel::Stale),
-            false => Ask::Write(Command { token, action }),
+        let ask = if reads {
+            Ask::Read(random.below(KEYS), ReadLevel::Stale)
+        } else {
+            Ask::Write(Command { token, action })
         };
         out.request(client, self.nodes[state.target], MachineRequest { token, ask });
         out.wake_at(now_ns + self.work.timeout_ns, client, token);
@@ -151,10 +153,10 @@ impl GossipClients {
         }
         state.waiting = 0;
         outcome.add_to(&mut self.tally);
-        if outcome == RequestOutcome::Done && self.lively {
+        if outcome == RequestOutcome::Done && self.is_liveness_phase {
             state.to_do.retain(|node| *node != state.target);
         }
-        let pause_ns = if self.lively { 10 * MILLISECOND_NS } else { 1 };
+        let pause_ns = if self.is_liveness_phase { 10 * MILLISECOND_NS } else { 1 };
         out.wake_at(now_ns + pause_ns + random.below(self.work.think_max_ns), client, 0);
     }
 }
@@ -174,7 +176,7 @@ impl Clients<Process> for GossipClients {
 
     fn wake(&mut self, now_ns: u64, client: ClientId, token: u64, random: &mut Random, out: &mut Out) {
         if token == 0 {
-            self.go_on(now_ns, client, random, out);
+            self.send_next(now_ns, client, random, out);
         } else {
             self.settle(now_ns, client, token, RequestOutcome::Unknown, random, out);
         }
@@ -205,7 +207,7 @@ impl Clients<Process> for GossipClients {
     }
 
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
-        self.lively = true;
+        self.is_liveness_phase = true;
         self.calm_until_ns = now_ns + self.work.calm_ns;
         for client in 0..self.work.clients {
             // At every node: one that can't take writes any more would else not be noticed.

@@ -8,7 +8,7 @@ use keypact_replication::gossip::View;
 
 /// What one node's disk has.
 #[derive(Clone, Debug, Default)]
-struct Copy {
+struct DiskCopy {
     losses: u64,
     replica: Option<ReplicaId>,
     /// It drains: what it takes from now on may leave with it.
@@ -19,7 +19,7 @@ struct Copy {
 /// All disks.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
-    disks: BTreeMap<NodeId, Copy>,
+    disks: BTreeMap<NodeId, DiskCopy>,
     /// What each node has ever had on a disk while it did not drain, or made.
     ever: BTreeMap<NodeId, DotContext>,
     /// Every copy was lost, or dropped by who came back too late.
@@ -36,7 +36,7 @@ impl Copies {
         let before = self.disks.entry(node).or_default().losses;
         if losses > before {
             self.drop_copy(node);
-            self.disks.insert(node, Copy { losses, ..Copy::default() });
+            self.disks.insert(node, DiskCopy { losses, ..DiskCopy::default() });
         }
     }
 
@@ -93,7 +93,7 @@ impl Copies {
     }
 
     /// The node says that all of this is on its disk; `present`: it is still who it was.
-    pub(crate) fn said(&mut self, node: NodeId, version: &DotContext, present: bool) {
+    pub(crate) fn advertised(&mut self, node: NodeId, version: &DotContext, present: bool) {
         if present {
             self.durable(node, version);
         } else {

@@ -28,7 +28,7 @@ pub(crate) struct RollConfig {
 }
 
 impl RollConfig {
-    fn who(&self, step: u64) -> NodeId {
+    fn node_of_step(&self, step: u64) -> NodeId {
         choose_other(&self.members, self.stays, (step / 2 + 1) ^ self.salt)
     }
 }
@@ -63,7 +63,7 @@ pub(crate) struct Roll {
 
 impl Roll {
     /// After a change: written down, and told to everybody.
-    fn tell(&self) -> Wishes<Roll> {
+    fn announce(&self) -> Wishes<Roll> {
         let record = RollRecord { step: self.step, roster: self.roster.record() };
         let message = self.roster.message();
         let messages = self.config.members.iter().map(|node| (*node, message.clone())).collect();
@@ -112,7 +112,7 @@ impl Catalog for Roll {
     fn tick(&mut self, now_ns: u64) -> Wishes<Roll> {
         let mut changed = self.roster.tick(now_ns);
         if self.step < self.config.last && now_ns >= self.next_step_ns {
-            let node = self.config.who(self.step);
+            let node = self.config.node_of_step(self.step);
             if self.step.is_multiple_of(2) {
                 self.roster.drain(node);
             } else {
@@ -122,12 +122,12 @@ impl Catalog for Roll {
             self.next_step_ns = now_ns + self.config.period_ms * 1_000_000;
             changed = true;
         }
-        if changed { self.tell() } else { Wishes::default() }
+        if changed { self.announce() } else { Wishes::default() }
     }
 
     fn hear(&mut self, from: NodeId, message: &Message, now_ns: u64) -> Wishes<Roll> {
         if self.roster.hear(from, message, now_ns) {
-            return self.tell();
+            return self.announce();
         }
         let mut wishes = Wishes::default();
         if message.view < self.roster.view().number {

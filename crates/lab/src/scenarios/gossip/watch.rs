@@ -93,6 +93,31 @@ pub(crate) const SOMETIMES: [&str; 33] = [
     "writes",
 ];
 
+/// What has been observed of one node.
+#[derive(Debug, Default)]
+struct Seen {
+    /// How many of the writes of its incarnation are in the ledger.
+    writes: usize,
+    view: u64,
+    applied: DotContext,
+}
+
+/// The catalog's state when it was last observed.
+#[derive(Debug)]
+struct SeenCatalog {
+    /// How many members had left after draining.
+    left: u64,
+    expelled: u64,
+    view: View,
+}
+
+/// What a node has told others that it has on disk.
+#[derive(Debug, Default)]
+struct Advertised {
+    view: u64,
+    version: DotContext,
+}
+
 /// Feeds the book, and has it judge.
 #[derive(Debug)]
 pub(crate) struct GossipWatch {
@@ -103,12 +128,11 @@ pub(crate) struct GossipWatch {
     invariants: GossipInvariants,
     /// Identities under which somebody has served.
     served: BTreeSet<ReplicaId>,
-    /// Of each node: how much of what it made was noted, its view, and what it had applied.
-    seen: BTreeMap<NodeId, (usize, u64, DotContext)>,
-    /// How many had left after draining or were expelled, and the view, when this life of the catalog was looked at last.
-    catalog: Option<(u64, u64, View)>,
-    /// What each node said in this life that it has, in its last view.
-    said: BTreeMap<NodeId, (u64, DotContext)>,
+    seen: BTreeMap<NodeId, Seen>,
+    /// `None` until the catalog's current incarnation has been observed.
+    catalog: Option<SeenCatalog>,
+    /// By node, for its current incarnation and its last view.
+    advertised: BTreeMap<NodeId, Advertised>,
     changes: u64,
     reached: Counters,
 }
@@ -126,7 +150,7 @@ impl GossipWatch {
             served: BTreeSet::new(),
             seen: BTreeMap::new(),
             catalog: None,
-            said: BTreeMap::new(),
+            advertised: BTreeMap::new(),
             changes: 0,
             reached: Counters::default(),
         }
@@ -134,7 +158,7 @@ impl GossipWatch {
 
     fn note_view(&mut self, node: NodeId, process: &Process) {
         let view = process.protocol().member().view();
-        let seen = &mut self.seen.entry(node).or_default().1;
+        let seen = &mut self.seen.entry(node).or_default().view;
         if *seen != view.number {
             *seen = view.number;
             self.book.borrow_mut().copies.view(view);
@@ -144,7 +168,7 @@ impl GossipWatch {
     fn note_made(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
         let member = process.protocol().member();
         let made = member.state().made();
-        let noted = &mut self.seen.entry(node).or_default().0;
+        let noted = &mut self.seen.entry(node).or_default().writes;
         let mut book = self.book.borrow_mut();
         for made in &made[*noted..] {
             let mut made = made.clone();
@@ -165,13 +189,13 @@ impl GossipWatch {
         let left = roll.roster.left;
         let expelled = roll.roster.expelled;
         let view = roll.roster.view();
-        let Some((left_before, expelled_before, before)) =
-            self.catalog.replace((left, expelled, view.clone()))
+        let previous = self.catalog.replace(SeenCatalog { left, expelled, view: view.clone() });
+        let Some(SeenCatalog { left: left_before, expelled: expelled_before, view: before }) = previous
         else {
             return Ok(());
         };
-        let sound = |row: &&Member| self.book.borrow().copies.losses_of(row.node) == row.folder.0;
-        let lost = before.members.iter().filter(|row| !view.has_replica(row.replica)).filter(sound);
+        let has_its_disk = |row: &&Member| self.book.borrow().copies.losses_of(row.node) == row.folder.0;
+        let lost = before.members.iter().filter(|row| !view.has_replica(row.replica)).filter(has_its_disk);
         if lost.clone().count() as u64 > left - left_before + expelled - expelled_before {
             let detail = format!("{:?}", lost.collect::<Vec<_>>());
             return Err(Violation::new("places-are-kept", detail));
@@ -210,9 +234,9 @@ impl GossipWatch {
     }
 
     /// What a replica said that it has, it still has after a crash: others count on it. If the disk was lost, it is in no view.
-    fn check_said(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
+    fn check_advertised(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
         let member = process.protocol().member();
-        let Some((view, version)) = self.said.remove(&node) else { return Ok(()) };
+        let Some(Advertised { view, version }) = self.advertised.remove(&node) else { return Ok(()) };
         if member.view().number == view && !member.version().contains_all(&version) {
             let detail =
                 format!("{node} advertised version {version}, but recovered only {}", member.version());
@@ -221,7 +245,7 @@ impl GossipWatch {
         Ok(())
     }
 
-    fn look(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
+    fn observe(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
         self.check_left(process)?;
         self.note_view(node, process);
         self.note_made(node, process)?;
@@ -250,10 +274,10 @@ impl GossipWatch {
                 return Err(Violation::new("the-parent-has-the-same", detail));
             }
         }
-        if seen.2 == *member.version() {
+        if seen.applied == *member.version() {
             return Ok(());
         }
-        seen.2.clone_from(member.version());
+        seen.applied.clone_from(member.version());
         self.changes += 1;
         if self.changes.is_multiple_of(self.every) { book.check_map(node, process) } else { Ok(()) }
     }
@@ -268,8 +292,8 @@ impl Observer<Process> for GossipWatch {
         disk: &RecordDisk<Seat<Roll>>,
     ) -> Result<(), Violation> {
         let member = process.protocol().member();
-        self.check_said(node, process)?;
-        self.seen.entry(node).or_default().0 = 0;
+        self.check_advertised(node, process)?;
+        self.seen.entry(node).or_default().writes = 0;
         self.invariants.restarted(node);
         if process.protocol().catalog().is_some() {
             self.catalog = None;
@@ -281,7 +305,7 @@ impl Observer<Process> for GossipWatch {
                 book.ledger.kept(replica, member.version().max(replica));
             }
         }
-        self.look(node, process)
+        self.observe(node, process)
     }
 
     fn stepped(
@@ -291,18 +315,19 @@ impl Observer<Process> for GossipWatch {
         process: &Process,
         _disk: &RecordDisk<Seat<Roll>>,
     ) -> Result<(), Violation> {
-        self.look(node, process)
+        self.observe(node, process)
     }
 
     fn sent(&mut self, _: u64, from: NodeId, _to: NodeId, message: &Message) -> Result<(), Violation> {
         // Both leave once all of it is on the disk.
         if let Body::Digest { version, .. } | Body::Report { version, .. } = &message.body {
-            let present = self.seen.get(&from).is_some_and(|seen| seen.1 == message.view);
-            self.book.borrow_mut().copies.said(from, version, present);
-            let said = self.said.entry(from).or_default();
-            match said.0 == message.view {
-                true => said.1.merge(version),
-                false => *said = (message.view, version.clone()),
+            let present = self.seen.get(&from).is_some_and(|seen| seen.view == message.view);
+            self.book.borrow_mut().copies.advertised(from, version, present);
+            let advertised = self.advertised.entry(from).or_default();
+            if advertised.view == message.view {
+                advertised.version.merge(version);
+            } else {
+                *advertised = Advertised { view: message.view, version: version.clone() };
             }
         }
         Ok(())
@@ -316,8 +341,10 @@ impl Observer<Process> for GossipWatch {
         reply: &MachineReply<Shelf>,
     ) -> Result<(), Violation> {
         let mut book = self.book.borrow_mut();
-        let done = matches!(reply.outcome, MachineOutcome::Done(_));
-        let Some(dot) = book.events.get(&reply.token).copied().filter(|_| done) else { return Ok(()) };
+        if !matches!(reply.outcome, MachineOutcome::Done(_)) {
+            return Ok(());
+        }
+        let Some(dot) = book.events.get(&reply.token).copied() else { return Ok(()) };
         book.acknowledged.insert(reply.token, dot);
         book.copies.acknowledged(node, dot);
         let copies = book.copies.count(dot);
@@ -340,30 +367,30 @@ impl Observer<Process> for GossipWatch {
 
     fn ended(&mut self, _node: NodeId, process: &Process) {
         let seat = process.protocol();
-        let life = *seat.member().counters();
-        self.reached.add("deltas-sent", life.deltas_sent);
-        self.reached.add("deltas-joined", life.deltas_applied);
-        self.reached.add("delta-known-already", life.redundant);
-        self.reached.add("cut-to-budget", life.cut_to_budget);
-        self.reached.add("idle-round", life.idle_rounds);
-        self.reached.add("transfer-in-parts", life.transfers_in_parts);
-        self.reached.add("transfer-joined", life.transfers_joined);
-        self.reached.add("transfer-ended", life.transfers_ended);
-        self.reached.add("transfer-given-up", life.transfers_given_up);
-        self.reached.add("acknowledged-by-peers", life.acknowledged);
-        self.reached.add("uncertain", life.uncertain);
-        self.reached.add("view-entered", life.views);
-        self.reached.add("re-entered", life.reentered);
-        self.reached.add("unspread-dropped", life.unspread);
-        self.reached.add("caught-up", life.caught_up);
-        self.reached.add("identity-forgotten", life.forgotten);
-        self.reached.add("checkpoint-asked", life.checkpoints);
-        self.reached.add("stamp-refused", life.stamps_refused);
-        self.reached.add("stale-view-refused", life.refused_stale);
-        self.reached.add("stranger-refused", life.refused_strangers);
-        self.reached.add("not-serving-refused", life.refused_not_serving);
-        self.reached.add("no-room-refused", life.refused_full);
-        self.reached.add("writes", life.writes);
+        let counts = *seat.member().counters();
+        self.reached.add("deltas-sent", counts.deltas_sent);
+        self.reached.add("deltas-joined", counts.deltas_applied);
+        self.reached.add("delta-known-already", counts.redundant);
+        self.reached.add("cut-to-budget", counts.cut_to_budget);
+        self.reached.add("idle-round", counts.idle_rounds);
+        self.reached.add("transfer-in-parts", counts.transfers_in_parts);
+        self.reached.add("transfer-joined", counts.transfers_joined);
+        self.reached.add("transfer-ended", counts.transfers_ended);
+        self.reached.add("transfer-given-up", counts.transfers_given_up);
+        self.reached.add("acknowledged-by-peers", counts.acknowledged);
+        self.reached.add("uncertain", counts.uncertain);
+        self.reached.add("view-entered", counts.views);
+        self.reached.add("re-entered", counts.reentered);
+        self.reached.add("unspread-dropped", counts.unspread);
+        self.reached.add("caught-up", counts.caught_up);
+        self.reached.add("identity-forgotten", counts.forgotten);
+        self.reached.add("checkpoint-asked", counts.checkpoints);
+        self.reached.add("stamp-refused", counts.stamps_refused);
+        self.reached.add("stale-view-refused", counts.refused_stale);
+        self.reached.add("stranger-refused", counts.refused_strangers);
+        self.reached.add("not-serving-refused", counts.refused_not_serving);
+        self.reached.add("no-room-refused", counts.refused_full);
+        self.reached.add("writes", counts.writes);
         if let Some(roll) = seat.catalog() {
             let roster = &roll.roster;
             self.reached.add("expelled", roster.expelled);

@@ -28,7 +28,7 @@ impl Disks {
             missing: BTreeMap::new(),
             at_once,
         };
-        disks.allow();
+        disks.update_flags();
         disks
     }
 
@@ -37,7 +37,7 @@ impl Disks {
         self.losable.get(&node).cloned()
     }
 
-    fn allow(&self) {
+    fn update_flags(&self) {
         for (node, flag) in &self.losable {
             let others = self.missing.keys().filter(|missing| *missing != node).count();
             flag.store(others < self.at_once, Ordering::Relaxed);
@@ -46,10 +46,11 @@ impl Disks {
 
     /// A life begins. Returns whether the disk was lost before it.
     pub(super) fn opened(&mut self, node: NodeId, losses: u64) -> bool {
-        let lost = self.losses.insert(node, losses).unwrap_or(0) < losses;
+        let losses_before = self.losses.insert(node, losses).unwrap_or(0);
+        let lost = losses_before < losses;
         if lost {
             self.missing.insert(node, None);
-            self.allow();
+            self.update_flags();
         }
         lost
     }
@@ -64,7 +65,7 @@ impl Disks {
         let tail = member.tail();
         if tail.term_at(tail.durable_index()).is_some_and(|term| term >= since) {
             self.missing.remove(&node);
-            self.allow();
+            self.update_flags();
         }
     }
 }

@@ -13,7 +13,9 @@ use super::Out;
 use super::board::{SharedBoard, Token};
 use crate::scenarios::judge::FirstViolation;
 
+/// Marks a wake-up as the timeout of the operation whose token is in the low bits.
 const TIMEOUT: u64 = 1 << 62;
+/// Marks a wake-up as the next attempt of that operation.
 const RETRY: u64 = 1 << 63;
 /// An operation without an answer for so long is given up.
 const TIMEOUT_NS: u64 = 500 * MILLISECOND_NS;
@@ -53,7 +55,7 @@ pub(super) struct Sessions {
     nodes: Vec<NodeId>,
     board: SharedBoard,
     next_element: u64,
-    finishing: bool,
+    is_liveness_phase: bool,
     violation: FirstViolation,
 }
 
@@ -81,7 +83,7 @@ impl Sessions {
             board,
             // Apart from what other clients append.
             next_element: 1 << 40,
-            finishing: false,
+            is_liveness_phase: false,
             violation: FirstViolation::default(),
         }
     }
@@ -102,7 +104,7 @@ impl Sessions {
     }
 
     pub(super) fn finish(&mut self) {
-        self.finishing = true;
+        self.is_liveness_phase = true;
     }
 
     pub(super) fn satisfied(&self) -> bool {
@@ -159,7 +161,7 @@ impl Sessions {
     ) {
         let session = &mut self.sessions[(client.0 - self.first) as usize];
         if token == 0 {
-            if session.doing != Doing::Nothing || session.left == 0 || self.finishing {
+            if session.doing != Doing::Nothing || session.left == 0 || self.is_liveness_phase {
                 return;
             }
             session.left -= 1;

@@ -32,8 +32,10 @@ impl Spans {
         let member = process.protocol().member();
         let Some(start) = member.epoch_start() else { return };
         if let Some(span) = self.by_epoch.get_mut(&member.epoch()) {
-            let fresh = process.delivered().iter().filter(|_| span.leader == node);
-            for delivery in fresh {
+            if span.leader != node {
+                return;
+            }
+            for delivery in process.delivered() {
                 if delivery.index == span.applied + 1 && delivery.index <= span.start {
                     span.applied += 1;
                     if !delivery.command.is_empty() {
@@ -67,7 +69,10 @@ impl Spans {
                     (Outcome::Ok(_), Some(_)) | (Outcome::Failed, _) => continue,
                     // Nobody knows whose answer, or there was none: a write may be in any epoch.
                     _ if operation.call == Call::Read => continue,
-                    _ => (operation.outcome, operation.returned) = (Outcome::Unknown, None),
+                    _ => {
+                        operation.outcome = Outcome::Unknown;
+                        operation.returned = None;
+                    }
                 }
                 let (KvWork::Read(key, _)
                 | KvWork::Write(KvCommand::Set { key, .. } | KvCommand::CompareAndSet { key, .. })) = op.work

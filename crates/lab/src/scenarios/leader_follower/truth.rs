@@ -7,20 +7,22 @@ use keypact_protocol::NodeId;
 use keypact_replication::leader_follower::{Extent, Loss, Succession};
 use keypact_simulator::Violation;
 
+use super::board::Token;
+
 /// Seen from above: which epochs there were and where each began, and every write that was acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct Truth {
     /// The end of the log with which an epoch's leader began. An epoch whose leader never began made no entry.
     begins: BTreeMap<u64, Position>,
     /// Places of acknowledged writes, and who answered.
-    acknowledged: BTreeMap<(u64, u64), NodeId>,
+    acknowledged: BTreeMap<Token, NodeId>,
     /// The same in the order of time, with when it was.
-    acknowledged_at: Vec<(u64, (u64, u64))>,
+    acknowledged_at: Vec<(u64, Token)>,
 }
 
 /// What the comparison has met.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Met {
+pub(super) struct LossCounts {
     pub(super) acknowledged_lost: u64,
     pub(super) known: u64,
     pub(super) unknown: u64,
@@ -53,11 +55,12 @@ impl Truth {
 
     /// What a member lacks that has applied so much, and says that it has all that was acknowledged before this time: the last of it. What no log
     /// keeps any more nobody can have.
-    pub(super) fn lacks(&self, before_ns: u64, applied: u64) -> Option<(u64, u64)> {
+    pub(super) fn lacks(&self, before_ns: u64, applied: u64) -> Option<Token> {
         let count = self.acknowledged_at.partition_point(|(at_ns, _)| *at_ns < before_ns);
-        let (_, entry) = self.acknowledged_at[..count].last()?;
+        let &(_, (epoch, index)) = self.acknowledged_at[..count].last()?;
         let (newest, _) = self.begins.last_key_value()?;
-        (entry.1 > applied && self.keeps(*newest, *entry)).then_some(*entry)
+        let is_lacking = index > applied && self.keeps(*newest, (epoch, index));
+        is_lacking.then_some((epoch, index))
     }
 
     /// Up to which index logs that end there are equal: back from epoch to epoch until both are in one.
@@ -77,29 +80,29 @@ impl Truth {
     }
 
     /// Whether the log that ends at `last` has this entry.
-    pub(super) fn has(&self, last: Position, (epoch, index): (u64, u64)) -> bool {
+    pub(super) fn has(&self, last: Position, (epoch, index): Token) -> bool {
         self.shared(last, Position { index, term: epoch }) >= index
     }
 
     /// Whether this entry is in the log with which an epoch goes on.
-    pub(super) fn keeps(&self, epoch: u64, entry: (u64, u64)) -> bool {
+    pub(super) fn keeps(&self, epoch: u64, entry: Token) -> bool {
         self.has(Position { index: u64::MAX, term: epoch }, entry)
     }
 
-    fn covers(&self, loss: &Loss, entry: (u64, u64)) -> bool {
-        if loss.withdrawn || !loss.answered || entry.1 <= loss.after {
+    fn covers(&self, loss: &Loss, (epoch, index): Token) -> bool {
+        if loss.withdrawn || !loss.answered || index <= loss.after {
             return false;
         }
         match &loss.extent {
-            Extent::Known { last, .. } => self.has(*last, entry),
-            Extent::Unknown { at_most, .. } => entry.1 - loss.after <= *at_most,
+            Extent::Known { last, .. } => self.has(*last, (epoch, index)),
+            Extent::Unknown { at_most, .. } => index - loss.after <= *at_most,
         }
     }
 
     /// The catalog's account is right: whatever was acknowledged and is lost stands in a report, and nothing stands there that is kept. `None` while
     /// no leader has begun the newest epoch.
-    pub(super) fn judge(&self, catalog: &Succession) -> Result<Option<Met>, Violation> {
-        let mut met = Met::default();
+    pub(super) fn judge(&self, catalog: &Succession) -> Result<Option<LossCounts>, Violation> {
+        let mut counts = LossCounts::default();
         let epoch = catalog.current().epoch;
         if catalog.sealing().is_some() || !self.begins.contains_key(&epoch) {
             return Ok(None);
@@ -109,7 +112,7 @@ impl Truth {
             if self.has(kept, *entry) {
                 continue;
             }
-            met.acknowledged_lost += 1;
+            counts.acknowledged_lost += 1;
             if catalog.losses_forgotten() == 0
                 && !catalog.losses().iter().any(|loss| self.covers(loss, *entry))
             {
@@ -122,11 +125,11 @@ impl Truth {
         }
         for loss in catalog.losses() {
             match &loss.extent {
-                _ if loss.withdrawn => met.withdrawn += 1,
-                Extent::Unknown { .. } => met.unknown += 1,
+                _ if loss.withdrawn => counts.withdrawn += 1,
+                Extent::Unknown { .. } => counts.unknown += 1,
                 Extent::Known { last, listed } => {
-                    met.known += 1;
-                    met.listed += listed.len() as u64;
+                    counts.known += 1;
+                    counts.listed += listed.len() as u64;
                     let shared = self.shared(kept, *last);
                     if shared > loss.after {
                         let detail = format!(
@@ -143,6 +146,6 @@ impl Truth {
                 }
             }
         }
-        Ok(Some(met))
+        Ok(Some(counts))
     }
 }

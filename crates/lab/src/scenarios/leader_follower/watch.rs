@@ -137,13 +137,17 @@ impl LeaderFollowerWatch {
     }
 
     /// A member cuts off its own entries only once they stand in a report, or if the leader has them.
-    fn check_cut(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
+    fn check_truncation(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
         let member = process.protocol().member();
         let last = member.tail().last();
-        let Some(before) = self.ends.insert(node, last) else { return Ok(()) };
-        let goes_on = last.term == before.term && last.index >= before.index;
+        let previous = self.ends.insert(node, last);
+        let Some(before) = previous else { return Ok(()) };
+        let is_extended = last.term == before.term && last.index >= before.index;
         let end = (before.term, before.index);
-        if goes_on || before.index == 0 || self.truth.has(last, end) || self.truth.keeps(member.epoch(), end)
+        if is_extended
+            || before.index == 0
+            || self.truth.has(last, end)
+            || self.truth.keeps(member.epoch(), end)
         {
             return Ok(());
         }
@@ -222,7 +226,7 @@ impl Observer<Process> for LeaderFollowerWatch {
         // What was not yet on the disk is gone.
         self.ends.remove(&node);
         self.note(now_ns, node, process);
-        self.check_cut(node, process)?;
+        self.check_truncation(node, process)?;
         self.check(node, process)
     }
 
@@ -234,7 +238,7 @@ impl Observer<Process> for LeaderFollowerWatch {
         _disk: &RecordDisk<LeaderFollowerSeat>,
     ) -> Result<(), Violation> {
         self.note(now_ns, node, process);
-        self.check_cut(node, process)?;
+        self.check_truncation(node, process)?;
         self.check_staleness(now_ns, node, process)?;
         self.check(node, process)
     }
@@ -270,9 +274,7 @@ impl Observer<Process> for LeaderFollowerWatch {
 
     fn ended(&mut self, _node: NodeId, process: &Process) {
         let seat = process.protocol();
-        for (name, count) in of_member(seat.member().counters()) {
-            self.reached.add(name, count);
-        }
+        count_member(seat.member().counters(), &mut self.reached);
         let member = seat.member();
         self.reached.add("staleness-known", u64::from(member.fresh_as_of_ns().is_some()));
         self.reached.add("served-by-follower", u64::from(!member.leads() && member.delivered_index() > 0));
@@ -287,14 +289,14 @@ impl Observer<Process> for LeaderFollowerWatch {
         self.reached.add("tail-noted", reached.tails_noted);
         self.reached.add("allowance-raised", reached.allowed_more);
         // What is wrong with it is said by the judge; here only what was met.
-        if let Ok(Some(met)) = self.truth.judge(assigner.group()) {
+        if let Ok(Some(counts)) = self.truth.judge(assigner.group()) {
             self.reached.add("account-judged", 1);
-            self.reached.add("acknowledged-and-lost", met.acknowledged_lost);
-            self.reached.add("loss-reported", met.known);
-            self.reached.add("loss-unknown", met.unknown);
-            self.reached.add("loss-listed", met.listed);
+            self.reached.add("acknowledged-and-lost", counts.acknowledged_lost);
+            self.reached.add("loss-reported", counts.known);
+            self.reached.add("loss-unknown", counts.unknown);
+            self.reached.add("loss-listed", counts.listed);
             // Too rare to be asked of every hundred seeds.
-            self.reached.add("loss-withdrawn", met.withdrawn);
+            self.reached.add("loss-withdrawn", counts.withdrawn);
         }
     }
 
@@ -303,29 +305,27 @@ impl Observer<Process> for LeaderFollowerWatch {
     }
 }
 
-fn of_member(member: &MemberCounters) -> [(&'static str, u64); 22] {
-    [
-        ("leader-began", member.leaderships),
-        ("stepped-down", member.stepped_down),
-        ("stale-epoch-refused", member.refused_stale),
-        ("not-led-again", member.refused_to_lead_again),
-        ("refused-past-lease", member.refused_past_lease),
-        ("lease-read", member.lease_reads),
-        ("log-conflict", member.conflicts),
-        ("entries-truncated", member.truncated_entries),
-        ("applied-what-was-lost", member.diverged),
-        ("refused-while-diverged", member.refused_diverged),
-        ("taken-back", member.taken_back),
-        ("tail-rebuilt", u64::from(member.taken_back > 0)),
-        ("checkpoint-asked", member.checkpoints),
-        ("shown-again", member.shown_again),
-        ("follower-left-behind", member.left_behind),
-        ("snapshot-sent", member.snapshots_sent),
-        ("snapshot-taken-over", member.snapshots_installed),
-        ("tail-reported", member.tails_reported),
-        ("refused-past-allowance", member.refused_past_allowance),
-        ("token-read", member.session_reads),
-        ("token-not-yet", member.session_reads_behind),
-        ("token-lost", member.session_reads_lost),
-    ]
+fn count_member(member: &MemberCounters, reached: &mut Counters) {
+    reached.add("leader-began", member.leaderships);
+    reached.add("stepped-down", member.stepped_down);
+    reached.add("stale-epoch-refused", member.refused_stale);
+    reached.add("not-led-again", member.refused_to_lead_again);
+    reached.add("refused-past-lease", member.refused_past_lease);
+    reached.add("lease-read", member.lease_reads);
+    reached.add("log-conflict", member.conflicts);
+    reached.add("entries-truncated", member.truncated_entries);
+    reached.add("applied-what-was-lost", member.diverged);
+    reached.add("refused-while-diverged", member.refused_diverged);
+    reached.add("taken-back", member.taken_back);
+    reached.add("tail-rebuilt", u64::from(member.taken_back > 0));
+    reached.add("checkpoint-asked", member.checkpoints);
+    reached.add("shown-again", member.shown_again);
+    reached.add("follower-left-behind", member.left_behind);
+    reached.add("snapshot-sent", member.snapshots_sent);
+    reached.add("snapshot-taken-over", member.snapshots_installed);
+    reached.add("tail-reported", member.tails_reported);
+    reached.add("refused-past-allowance", member.refused_past_allowance);
+    reached.add("token-read", member.session_reads);
+    reached.add("token-not-yet", member.session_reads_behind);
+    reached.add("token-lost", member.session_reads_lost);
 }

@@ -14,14 +14,14 @@ use super::message::{Message, Record, Report};
 const CANCELLED_EVERY: u64 = 4;
 
 /// What is to be written down, and what is to be said once it is durable.
-pub(crate) struct Done<A> {
+pub(crate) struct Output<A> {
     pub(crate) records: Vec<Record<A>>,
     pub(crate) messages: Vec<(NodeId, Message<A>)>,
 }
 
-impl<A> Default for Done<A> {
+impl<A> Default for Output<A> {
     fn default() -> Self {
-        Done { records: Vec::new(), messages: Vec::new() }
+        Output { records: Vec::new(), messages: Vec::new() }
     }
 }
 
@@ -118,27 +118,27 @@ impl<S: Scheme> Catalog<S> {
     }
 
     /// Some time has passed: goes on, and says again what was not answered.
-    pub(crate) fn tick(&mut self, now_ns: u64) -> Done<S::At> {
-        let mut done = Done::default();
-        self.begin_round(now_ns, &mut done);
-        self.cancel_sometimes(&mut done);
-        self.go_on(now_ns, &mut done);
+    pub(crate) fn tick(&mut self, now_ns: u64) -> Output<S::At> {
+        let mut output = Output::default();
+        self.begin_round(now_ns, &mut output);
+        self.cancel_sometimes(&mut output);
+        self.start_steps(now_ns, &mut output);
         for id in self.executor.started() {
-            self.tell_started(id, &mut done);
+            self.send_started(id, &mut output);
         }
         for id in self.switched() {
-            self.tell_switched(id, &mut done);
+            self.send_switched(id, &mut output);
         }
         let version = self.executor.map().version();
         for node in &self.nodes {
             if self.known.get(node).is_none_or(|known| *known < version) {
-                done.messages.push((*node, Message::Map(self.executor.map().clone())));
+                output.messages.push((*node, Message::Map(self.executor.map().clone())));
             }
         }
-        done
+        output
     }
 
-    fn begin_round(&mut self, now_ns: u64, done: &mut Done<S::At>) {
+    fn begin_round(&mut self, now_ns: u64, output: &mut Output<S::At>) {
         let round = self.executor.plan_id() + 1;
         if round > self.scheme.rounds() || !self.is_settled() || now_ns < self.next_round_ns {
             return;
@@ -147,13 +147,13 @@ impl<S: Scheme> Catalog<S> {
         for at in self.scheme.merges(round, self.executor.map()) {
             if let Ok(record) = self.executor.merge(&at) {
                 self.counts.merges += 1;
-                done.records.push(Record::Executor(record));
+                output.records.push(Record::Executor(record));
             }
         }
         for at in self.scheme.splits(self.executor.map(), &reports) {
             if let Ok(record) = self.executor.split(&at) {
                 self.counts.splits += 1;
-                done.records.push(Record::Executor(record));
+                output.records.push(Record::Executor(record));
             }
         }
         let map = self.executor.map();
@@ -165,14 +165,14 @@ impl<S: Scheme> Catalog<S> {
         let record =
             self.executor.begin(round, plan).expect("a plan computed from the current map is valid for it");
         self.counts.plans += 1;
-        done.records.push(Record::Executor(record));
+        output.records.push(Record::Executor(record));
         self.active.clear();
         self.released.clear();
         self.reports.clear();
         self.next_round_ns = now_ns + self.round_gap_ns;
     }
 
-    fn cancel_sometimes(&mut self, done: &mut Done<S::At>) {
+    fn cancel_sometimes(&mut self, output: &mut Output<S::At>) {
         let round = self.executor.plan_id();
         let half_way = self.executor.states().contains(&StepState::Done);
         if self.is_cancelled(round)
@@ -180,7 +180,7 @@ impl<S: Scheme> Catalog<S> {
             && let Some(record) = self.executor.cancel()
         {
             self.counts.cancelled += 1;
-            done.records.push(Record::Executor(record));
+            output.records.push(Record::Executor(record));
         }
     }
 
@@ -188,51 +188,51 @@ impl<S: Scheme> Catalog<S> {
         round % CANCELLED_EVERY == 3 && round < self.scheme.rounds()
     }
 
-    fn go_on(&mut self, now_ns: u64, done: &mut Done<S::At>) {
+    fn start_steps(&mut self, now_ns: u64, output: &mut Output<S::At>) {
         while let Some((id, record)) = self.executor.start_next(now_ns / MILLISECOND_NS) {
-            done.records.push(Record::Executor(record));
-            self.tell_started(id, done);
+            output.records.push(Record::Executor(record));
+            self.send_started(id, output);
         }
         // Where the owner stays nothing is copied here. Of a restart, too: the crash may have come between the two records.
         let staying: Vec<MoveId> = self.executor.started().filter(|id| self.pair(*id).is_none()).collect();
         for id in staying {
             let record = self.executor.switch(id).expect("the move is in progress");
-            done.records.push(Record::Executor(record));
+            output.records.push(Record::Executor(record));
         }
         self.counts.throttled += u64::from(self.executor.next_start_ms() > now_ns / MILLISECOND_NS);
     }
 
-    fn tell_started(&self, id: MoveId, done: &mut Done<S::At>) {
+    fn send_started(&self, id: MoveId, output: &mut Output<S::At>) {
         if let Some((giver, to)) = self.pair(id)
             && let Some((step, _)) = self.executor.step(id)
         {
-            done.messages.push((giver, Message::Give { id, slice: step.slice.clone(), to }));
+            output.messages.push((giver, Message::Give { id, slice: step.slice.clone(), to }));
         }
     }
 
-    fn tell_switched(&self, id: MoveId, done: &mut Done<S::At>) {
+    fn send_switched(&self, id: MoveId, output: &mut Output<S::At>) {
         let Some((giver, taker)) = self.pair(id) else { return };
         // Not older than the switch; all that counts is that no earlier owner's version is as high.
         let version = self.executor.map().version();
         if !self.active.contains(&id) {
-            done.messages.push((taker, Message::Activate { id, version }));
+            output.messages.push((taker, Message::Activate { id, version }));
         }
         if !self.released.contains(&id) {
-            done.messages.push((giver, Message::Release { id }));
+            output.messages.push((giver, Message::Release { id }));
         }
     }
 
     /// A node says something.
-    pub(crate) fn hear(&mut self, from: NodeId, message: Message<S::At>, now_ns: u64) -> Done<S::At> {
-        let mut done = Done::default();
+    pub(crate) fn receive(&mut self, from: NodeId, message: Message<S::At>, now_ns: u64) -> Output<S::At> {
+        let mut output = Output::default();
         match message {
             Message::Took { id } => match self.executor.switch(id) {
                 Ok(record) => {
                     self.counts.switched += 1;
-                    done.records.push(Record::Executor(record));
-                    self.tell_switched(id, &mut done);
-                    self.tell_map(&mut done);
-                    self.go_on(now_ns, &mut done);
+                    output.records.push(Record::Executor(record));
+                    self.send_switched(id, &mut output);
+                    self.send_map(&mut output);
+                    self.start_steps(now_ns, &mut output);
                 }
                 Err(_) => self.counts.stale += 1,
             },
@@ -251,12 +251,12 @@ impl<S: Scheme> Catalog<S> {
             }
             _ => {}
         }
-        done
+        output
     }
 
-    fn tell_map(&self, done: &mut Done<S::At>) {
+    fn send_map(&self, output: &mut Output<S::At>) {
         for node in &self.nodes {
-            done.messages.push((*node, Message::Map(self.executor.map().clone())));
+            output.messages.push((*node, Message::Map(self.executor.map().clone())));
         }
     }
 

@@ -80,6 +80,13 @@ impl ListHistory {
     }
 }
 
+/// An acknowledged append, and its position in the final list.
+struct Acknowledged {
+    invoked_ns: u64,
+    returned_ns: u64,
+    place: usize,
+}
+
 /// Acknowledged appends are there, in the order in which they happened.
 fn judge_appends(name: &str, appends: &[Append], places: &BTreeMap<u64, usize>) -> Result<(), Violation> {
     let mut done = Vec::new();
@@ -90,13 +97,12 @@ fn judge_appends(name: &str, appends: &[Append], places: &BTreeMap<u64, usize>) 
                 let detail = format!("list {name} lost the acknowledged element {}", append.element);
                 return Err(Violation::new("no-key-lost", detail));
             };
-            done.push((append.invoked_ns, returned_ns, *place));
+            done.push(Acknowledged { invoked_ns: append.invoked_ns, returned_ns, place: *place });
         }
     }
-    for (_, returned_ns, place) in &done {
-        if let Some((_, _, later)) =
-            done.iter().find(|(invoked, _, later)| invoked > returned_ns && later < place)
-        {
+    for Acknowledged { returned_ns, place, .. } in &done {
+        let overtaking = done.iter().find(|other| other.invoked_ns > *returned_ns && other.place < *place);
+        if let Some(Acknowledged { place: later, .. }) = overtaking {
             let detail = format!(
                 "list {name}: the append at position {later} began after the one at position {place} had completed"
             );

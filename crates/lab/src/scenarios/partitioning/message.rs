@@ -1,6 +1,6 @@
 //! What nodes, clients and disks are told.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use keypact_partitioning::placement::ExecutorRecord;
 use keypact_partitioning::{Map, MoveId, Position, Slice};
 use keypact_protocol::{DecodeError, NodeId, Wire};
@@ -111,49 +111,49 @@ pub(crate) enum Answer<A> {
     Crossing,
 }
 
-fn number(bytes: &mut Bytes) -> Result<u64, DecodeError> {
+fn decode_number(bytes: &mut Bytes) -> Result<u64, DecodeError> {
     let Some(head) = bytes.first_chunk::<8>().copied() else { return Err(DecodeError::new("a number")) };
-    drop(bytes.split_to(8));
+    bytes.advance(8);
     Ok(u64::from_le_bytes(head))
 }
 
-fn part(bytes: &mut Bytes) -> Result<Bytes, DecodeError> {
-    let len = number(bytes)? as usize;
+fn decode_part(bytes: &mut Bytes) -> Result<Bytes, DecodeError> {
+    let len = decode_number(bytes)? as usize;
     if len > bytes.len() {
         return Err(DecodeError::new("a length-prefixed field"));
     }
     Ok(bytes.split_to(len))
 }
 
-fn push(number: u64, out: &mut Vec<u8>) {
+fn encode_number(number: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(&number.to_le_bytes());
 }
 
-fn push_part(part: &[u8], out: &mut Vec<u8>) {
-    push(part.len() as u64, out);
+fn encode_part(part: &[u8], out: &mut Vec<u8>) {
+    encode_number(part.len() as u64, out);
     out.extend_from_slice(part);
 }
 
-fn push_wire(value: &impl Wire, out: &mut Vec<u8>) {
+fn encode_value(value: &impl Wire, out: &mut Vec<u8>) {
     let mut part = Vec::new();
     value.encode(&mut part);
-    push_part(&part, out);
+    encode_part(&part, out);
 }
 
-fn id(bytes: &mut Bytes) -> Result<MoveId, DecodeError> {
-    Ok(MoveId { plan: number(bytes)?, step: number(bytes)? as u32 })
+fn decode_id(bytes: &mut Bytes) -> Result<MoveId, DecodeError> {
+    Ok(MoveId { plan: decode_number(bytes)?, step: decode_number(bytes)? as u32 })
 }
 
-fn push_id(id: MoveId, out: &mut Vec<u8>) {
-    push(id.plan, out);
-    push(id.step.into(), out);
+fn encode_id(id: MoveId, out: &mut Vec<u8>) {
+    encode_number(id.plan, out);
+    encode_number(id.step.into(), out);
 }
 
-fn list<T>(
+fn decode_list<T>(
     bytes: &mut Bytes,
     mut one: impl FnMut(&mut Bytes) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
-    let count = number(bytes)?;
+    let count = decode_number(bytes)?;
     if count > bytes.len() as u64 {
         return Err(DecodeError::new("a length-prefixed list"));
     }
@@ -165,57 +165,59 @@ impl<A: Position> Wire for Message<A> {
         match self {
             Message::Give { id, slice, to } => {
                 out.push(0);
-                push_id(*id, out);
-                push_wire(slice, out);
-                push(to.0, out);
+                encode_id(*id, out);
+                encode_value(slice, out);
+                encode_number(to.0, out);
             }
             Message::Content { id, slice, rows } => {
                 out.push(1);
-                push_id(*id, out);
-                push_wire(slice, out);
-                push(rows.len() as u64, out);
+                encode_id(*id, out);
+                encode_value(slice, out);
+                encode_number(rows.len() as u64, out);
                 for (key, elements) in rows {
-                    push_part(key, out);
-                    push(elements.len() as u64, out);
-                    elements.iter().for_each(|element| push(*element, out));
+                    encode_part(key, out);
+                    encode_number(elements.len() as u64, out);
+                    for element in elements {
+                        encode_number(*element, out);
+                    }
                 }
             }
             Message::Took { id } => {
                 out.push(2);
-                push_id(*id, out);
+                encode_id(*id, out);
             }
             Message::Activate { id, version } => {
                 out.push(3);
-                push_id(*id, out);
-                push(*version, out);
+                encode_id(*id, out);
+                encode_number(*version, out);
             }
             Message::Active { id } => {
                 out.push(4);
-                push_id(*id, out);
+                encode_id(*id, out);
             }
             Message::Release { id } => {
                 out.push(5);
-                push_id(*id, out);
+                encode_id(*id, out);
             }
             Message::Released { id } => {
                 out.push(6);
-                push_id(*id, out);
+                encode_id(*id, out);
             }
             Message::Map(map) => {
                 out.push(7);
-                push_wire(map, out);
+                encode_value(map, out);
             }
             Message::Known { version } => {
                 out.push(8);
-                push(*version, out);
+                encode_number(*version, out);
             }
             Message::Reports(reports) => {
                 out.push(9);
-                push(reports.len() as u64, out);
+                encode_number(reports.len() as u64, out);
                 for report in reports {
                     report.low.encode(out);
-                    push(report.bytes, out);
-                    push(report.requests, out);
+                    encode_number(report.bytes, out);
+                    encode_number(report.requests, out);
                     out.push(u8::from(report.split_at.is_some()));
                     if let Some(at) = &report.split_at {
                         at.encode(out);
@@ -232,28 +234,32 @@ impl<A: Position> Wire for Message<A> {
         let kind = bytes.split_to(1)[0];
         let from = &mut bytes;
         let message = match kind {
-            0 => {
-                Message::Give { id: id(from)?, slice: Slice::decode(part(from)?)?, to: NodeId(number(from)?) }
-            }
+            0 => Message::Give {
+                id: decode_id(from)?,
+                slice: Slice::decode(decode_part(from)?)?,
+                to: NodeId(decode_number(from)?),
+            },
             1 => {
-                let id = id(from)?;
-                let slice = Slice::decode(part(from)?)?;
-                let rows = list(from, |from| Ok((part(from)?.to_vec(), list(from, number)?)))?;
+                let id = decode_id(from)?;
+                let slice = Slice::decode(decode_part(from)?)?;
+                let rows = decode_list(from, |from| {
+                    Ok((decode_part(from)?.to_vec(), decode_list(from, decode_number)?))
+                })?;
                 Message::Content { id, slice, rows }
             }
-            2 => Message::Took { id: id(from)? },
-            3 => Message::Activate { id: id(from)?, version: number(from)? },
-            4 => Message::Active { id: id(from)? },
-            5 => Message::Release { id: id(from)? },
-            6 => Message::Released { id: id(from)? },
-            7 => Message::Map(Map::decode(part(from)?)?),
-            8 => Message::Known { version: number(from)? },
-            9 => Message::Reports(list(from, |from| {
+            2 => Message::Took { id: decode_id(from)? },
+            3 => Message::Activate { id: decode_id(from)?, version: decode_number(from)? },
+            4 => Message::Active { id: decode_id(from)? },
+            5 => Message::Release { id: decode_id(from)? },
+            6 => Message::Released { id: decode_id(from)? },
+            7 => Message::Map(Map::decode(decode_part(from)?)?),
+            8 => Message::Known { version: decode_number(from)? },
+            9 => Message::Reports(decode_list(from, |from| {
                 let low = A::decode(from)?;
-                let bytes = number(from)?;
-                let requests = number(from)?;
-                let has = !from.is_empty() && from.split_to(1)[0] == 1;
-                let split_at = if has { Some(A::decode(from)?) } else { None };
+                let bytes = decode_number(from)?;
+                let requests = decode_number(from)?;
+                let has_split = !from.is_empty() && from.split_to(1)[0] == 1;
+                let split_at = if has_split { Some(A::decode(from)?) } else { None };
                 Ok(Report { low, bytes, requests, split_at })
             })?),
             _ => return Err(DecodeError::new("a message of an unknown type")),

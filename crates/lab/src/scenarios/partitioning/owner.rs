@@ -6,6 +6,7 @@ use keypact_partitioning::{HoldingState, Holdings, Map, MoveId, Slice};
 use keypact_protocol::NodeId;
 
 use super::Scheme;
+use super::catalog::Output;
 use super::message::{Ask, Key, Message, Record, Report, Rows};
 
 /// More slices than this are never held.
@@ -40,9 +41,6 @@ pub(crate) struct OwnerCounts {
     pub(crate) ranges_refused: u64,
     pub(crate) stale_plans: u64,
 }
-
-/// What is to be written down, and what is then to be said to whom.
-pub(crate) type Heard<A> = (Option<Record<A>>, Option<(NodeId, Message<A>)>);
 
 /// What became of a request.
 pub(crate) enum Served<A> {
@@ -87,7 +85,7 @@ impl<S: Scheme> Owner<S> {
             Record::Activated { id, version } => {
                 self.holdings.activate(*id, *version);
             }
-            Record::Released { id } => self.let_go(*id),
+            Record::Released { id } => self.release(*id),
             Record::Executor(_) => {}
         }
     }
@@ -104,7 +102,7 @@ impl<S: Scheme> Owner<S> {
         }
     }
 
-    fn let_go(&mut self, id: MoveId) {
+    fn release(&mut self, id: MoveId) {
         for slice in self.holdings.release(id) {
             let gone: Vec<_> = self.range(&slice).map(|(place, _)| place.clone()).collect();
             for place in gone {
@@ -165,54 +163,56 @@ impl<S: Scheme> Owner<S> {
     }
 
     /// The catalog, or another owner, says something. What is to be written down, and then said.
-    pub(crate) fn hear(&mut self, message: Message<S::At>, catalog_at: NodeId) -> Heard<S::At> {
+    pub(crate) fn receive(&mut self, message: Message<S::At>, catalog_at: NodeId) -> Output<S::At> {
         self.changes += 1;
+        let mut output = Output::default();
         match message {
             Message::Give { id, slice, to } => {
-                if self.giving.contains_key(&id) {
-                    return (None, Some((to, self.content(id, &slice))));
+                let is_repeat = self.giving.contains_key(&id);
+                if !is_repeat {
+                    if self.holdings.give(id, &slice).is_err() {
+                        self.counts.stale_plans += 1;
+                        return output;
+                    }
+                    self.counts.given += 1;
+                    self.giving.insert(id, (slice.clone(), to));
+                    output.records.push(Record::Gave { id, slice: slice.clone(), to });
                 }
-                if self.holdings.give(id, &slice).is_err() {
-                    self.counts.stale_plans += 1;
-                    return (None, None);
-                }
-                self.counts.given += 1;
-                self.giving.insert(id, (slice.clone(), to));
-                let content = self.content(id, &slice);
-                (Some(Record::Gave { id, slice, to }), Some((to, content)))
+                output.messages.push((to, self.content(id, &slice)));
             }
-            Message::Content { id, slice, rows } => match self.holdings.take(id, &slice) {
-                Ok(true) => {
+            Message::Content { id, slice, rows } => {
+                let Ok(is_new) = self.holdings.take(id, &slice) else {
+                    self.counts.stale_plans += 1;
+                    return output;
+                };
+                if is_new {
                     self.counts.taken += 1;
                     self.insert(&rows);
-                    (Some(Record::Took { id, slice, rows }), Some((catalog_at, Message::Took { id })))
-                }
-                Ok(false) => {
+                    output.records.push(Record::Took { id, slice, rows });
+                } else {
                     self.counts.taken_again += 1;
-                    (None, Some((catalog_at, Message::Took { id })))
                 }
-                Err(_) => {
-                    self.counts.stale_plans += 1;
-                    (None, None)
-                }
-            },
+                output.messages.push((catalog_at, Message::Took { id }));
+            }
             Message::Activate { id, version } => {
                 let changed = self.holdings.activate(id, version);
-                self.counts.activated += u64::from(changed);
-                let record = changed.then_some(Record::Activated { id, version });
-                (record, Some((catalog_at, Message::Active { id })))
+                if changed {
+                    self.counts.activated += 1;
+                    output.records.push(Record::Activated { id, version });
+                }
+                output.messages.push((catalog_at, Message::Active { id }));
             }
             Message::Release { id } => {
-                let gives = self.giving.contains_key(&id);
-                if gives {
+                if self.giving.contains_key(&id) {
                     self.counts.released += 1;
-                    self.let_go(id);
+                    self.release(id);
+                    output.records.push(Record::Released { id });
                 }
-                let record = gives.then_some(Record::Released { id });
-                (record, Some((catalog_at, Message::Released { id })))
+                output.messages.push((catalog_at, Message::Released { id }));
             }
-            _ => (None, None),
+            _ => {}
         }
+        output
     }
 
     fn content(&self, id: MoveId, slice: &Slice<S::At>) -> Message<S::At> {

@@ -10,7 +10,7 @@ use keypact_simulator::{
 };
 
 use super::Scheme;
-use super::catalog::{Catalog, Done};
+use super::catalog::{Catalog, Output};
 use super::message::{Answer, Message, Record, Reply, Request};
 use super::owner::{Owner, Served};
 use crate::scenarios::disk::PlainDisk;
@@ -70,16 +70,16 @@ impl<S: Scheme> Shard<S> {
         self.held.push_back((disk.records().len(), what));
     }
 
-    fn carry_out(&mut self, done: Done<S::At>, disk: &mut PlainDisk<Record<S::At>>) {
-        for record in done.records {
+    fn execute(&mut self, output: Output<S::At>, disk: &mut PlainDisk<Record<S::At>>) {
+        for record in output.records {
             disk.append(record);
         }
-        for (to, message) in done.messages {
+        for (to, message) in output.messages {
             self.hold(Held::Send(to, message), disk);
         }
     }
 
-    fn hear(
+    fn receive(
         &mut self,
         from: NodeId,
         message: Message<S::At>,
@@ -100,15 +100,13 @@ impl<S: Scheme> Shard<S> {
             | Message::Known { .. }
             | Message::Reports(_) => {
                 if let Some(catalog) = &mut self.catalog {
-                    let done = catalog.hear(from, message, now_ns);
-                    self.carry_out(done, disk);
+                    let output = catalog.receive(from, message, now_ns);
+                    self.execute(output, disk);
                 }
             }
             _ => {
-                let (record, answer) = self.owner.hear(message, self.config.catalog_at);
-                let done =
-                    Done { records: record.into_iter().collect(), messages: answer.into_iter().collect() };
-                self.carry_out(done, disk);
+                let output = self.owner.receive(message, self.config.catalog_at);
+                self.execute(output, disk);
             }
         }
     }
@@ -132,8 +130,8 @@ impl<S: Scheme> Shard<S> {
         if now_ns >= self.next_tick_ns {
             self.next_tick_ns = now_ns + self.config.tick_ns;
             if let Some(catalog) = &mut self.catalog {
-                let done = catalog.tick(now_ns);
-                self.carry_out(done, disk);
+                let output = catalog.tick(now_ns);
+                self.execute(output, disk);
             }
             let reports = self.owner.reports(self.id, &self.map);
             let version = self.map.version();
@@ -145,10 +143,10 @@ impl<S: Scheme> Shard<S> {
     }
 
     /// Lets go what the disk has, and has it write what it has not. What is for this node itself is heard at once.
-    fn pump(&mut self, now_ns: u64, disk: &mut PlainDisk<Record<S::At>>, out: &mut Effects<Self>) {
-        while self.held.front().is_some_and(|(records, _)| *records <= disk.durable()) {
-            match self.held.pop_front().expect("the queue is not empty").1 {
-                Held::Send(to, message) if to == self.id => self.hear(to, message, now_ns, disk),
+    fn flush(&mut self, now_ns: u64, disk: &mut PlainDisk<Record<S::At>>, out: &mut Effects<Self>) {
+        while let Some((_, held)) = self.held.pop_front_if(|(records, _)| *records <= disk.durable()) {
+            match held {
+                Held::Send(to, message) if to == self.id => self.receive(to, message, now_ns, disk),
                 Held::Send(to, message) => out.send(to, Traffic::Bulk, message),
                 Held::Reply(client, reply) => out.reply(client, reply),
             }
@@ -213,7 +211,7 @@ impl<S: Scheme> Process for Shard<S> {
     ) {
         for input in batch.drain(..) {
             match input {
-                ProcessInput::Peer { from, message } => self.hear(from, message, context.now_ns, disk),
+                ProcessInput::Peer { from, message } => self.receive(from, message, context.now_ns, disk),
                 ProcessInput::Client { client, request } => self.serve(client, request, disk),
                 ProcessInput::WakeUp => self.tick(context.now_ns, disk, out),
                 ProcessInput::DiskDone { ok: true, .. } => {
@@ -224,7 +222,7 @@ impl<S: Scheme> Process for Shard<S> {
                 ProcessInput::Unreachable(_) => {}
             }
         }
-        self.pump(context.now_ns, disk, out);
+        self.flush(context.now_ns, disk, out);
         self.owner.holdings.assert_invariants();
     }
 

@@ -75,9 +75,10 @@ impl<S: Scheme> PartitionWatch<S> {
         }
     }
 
-    fn look(&mut self, node: NodeId, process: &Shard<S>) -> Result<(), Violation> {
+    fn observe(&mut self, node: NodeId, process: &Shard<S>) -> Result<(), Violation> {
         let owner = process.owner();
-        if self.seen.insert(node, owner.changes) != Some(owner.changes) {
+        let changes_before = self.seen.insert(node, owner.changes);
+        if changes_before != Some(owner.changes) {
             self.one_owner.check(node, &owner.holdings).map_err(violated)?;
         }
         let Some(catalog) = process.catalog() else { return Ok(()) };
@@ -117,7 +118,7 @@ impl<S: Scheme> Observer<Shard<S>> for PartitionWatch<S> {
         _disk: &PlainDisk<Record<S::At>>,
     ) -> Result<(), Violation> {
         self.seen.remove(&node);
-        self.look(node, process)
+        self.observe(node, process)
     }
 
     fn stepped(
@@ -127,7 +128,7 @@ impl<S: Scheme> Observer<Shard<S>> for PartitionWatch<S> {
         process: &Shard<S>,
         _disk: &PlainDisk<Record<S::At>>,
     ) -> Result<(), Violation> {
-        self.look(node, process)
+        self.observe(node, process)
     }
 
     fn crashed(

@@ -59,9 +59,9 @@ impl Wire for MemberMessage {
     fn decode(bytes: Bytes) -> Result<MemberMessage, DecodeError> {
         match (bytes.first(), bytes.get(1..9)) {
             (Some(0), _) => Ok(MemberMessage::Raft(Message::decode(bytes.slice(1..))?)),
-            (Some(1), Some(life)) => {
+            (Some(1), Some(encoded)) => {
                 let incarnation =
-                    Incarnation(u64::from_le_bytes(life.try_into().expect("the slice has eight bytes")));
+                    Incarnation(u64::from_le_bytes(encoded.try_into().expect("the slice has eight bytes")));
                 Ok(MemberMessage::Asks { incarnation })
             }
             (Some(2), _) => Ok(MemberMessage::Outside),
@@ -96,9 +96,9 @@ impl Wire for MemberRecord {
     fn decode(bytes: Bytes) -> Result<MemberRecord, DecodeError> {
         match (bytes.first(), bytes.get(1..9)) {
             (Some(0), _) => Ok(MemberRecord::Raft(Record::decode(bytes.slice(1..))?)),
-            (Some(1), Some(life)) => {
-                let life = u64::from_le_bytes(life.try_into().expect("the slice has eight bytes"));
-                Ok(MemberRecord::Born(Incarnation(life)))
+            (Some(1), Some(encoded)) => {
+                let number = u64::from_le_bytes(encoded.try_into().expect("the slice has eight bytes"));
+                Ok(MemberRecord::Born(Incarnation(number)))
             }
             _ => Err(DecodeError::new("a record's type tag")),
         }
@@ -166,7 +166,7 @@ impl Member {
         }
     }
 
-    fn give(&mut self, input: Input<Raft>, context: Context, out: &mut impl Sink<Member>) {
+    fn forward_input(&mut self, input: Input<Raft>, context: Context, out: &mut impl Sink<Member>) {
         self.raft.handle(input, context, &mut MemberSink { out });
     }
 
@@ -182,15 +182,23 @@ impl Member {
         Some(Message { body: Body::Append { prev, entries, commit, shared, round }, ..*message })
     }
 
-    fn hear(&mut self, from: NodeId, message: MemberMessage, context: Context, out: &mut impl Sink<Member>) {
+    fn receive(
+        &mut self,
+        from: NodeId,
+        message: MemberMessage,
+        context: Context,
+        out: &mut impl Sink<Member>,
+    ) {
         match message {
             MemberMessage::Raft(message) => {
-                let leads = matches!(message.body, Body::Append { .. } | Body::Snapshot { .. });
-                self.operator.outside &= !leads;
-                if let Some(message) = self.draw_prefix(&message) {
-                    self.give(Input::Message { from, message }, context, out);
+                let is_from_leader = matches!(message.body, Body::Append { .. } | Body::Snapshot { .. });
+                if is_from_leader {
+                    self.operator.outside = false;
                 }
-                self.give(Input::Message { from, message }, context, out);
+                if let Some(message) = self.draw_prefix(&message) {
+                    self.forward_input(Input::Message { from, message }, context, out);
+                }
+                self.forward_input(Input::Message { from, message }, context, out);
             }
             MemberMessage::Asks { incarnation } => {
                 if self.raft.role() == Role::Leader {
@@ -224,22 +232,22 @@ impl Member {
                 out.send(*node, MemberMessage::Outside);
             }
         }
-        let Some(body) = self.operator.wish(&self.raft) else { return };
+        let Some(body) = self.operator.draw_request(&self.raft) else { return };
         let begins = matches!(body, Body::Change(_));
         let before = *self.raft.counters();
         let message = Message { term: 0, incarnation: Incarnation(0), body };
-        self.give(Input::Message { from: OPERATOR, message }, context, out);
+        self.forward_input(Input::Message { from: OPERATOR, message }, context, out);
         if self.raft.counters().changes_refused > before.changes_refused {
             self.operator.counts.refused += 1;
-        } else {
-            self.operator.counts.begun += u64::from(begins);
+        } else if begins {
+            self.operator.counts.begun += 1;
         }
     }
 }
 
 impl Operator {
     /// What the operator wants now, if anything. Three voters stay, unless one of them lost its disk and must go to come back.
-    fn wish(&mut self, raft: &Raft) -> Option<Body> {
+    fn draw_request(&mut self, raft: &Raft) -> Option<Body> {
         let membership = raft.membership();
         if self.random.chance(500_000) {
             for (node, incarnation) in &self.asked {
@@ -249,10 +257,12 @@ impl Operator {
                 }
             }
         }
-        let voters = || membership.members().iter().filter(|m| m.seat == RaftSeat::Voter).map(|m| m.id);
-        let learners: Vec<NodeId> =
-            membership.members().iter().filter(|m| m.seat == RaftSeat::Learner).map(|m| m.id).collect();
-        let mut voters: Vec<NodeId> = voters().collect();
+        let with_role = |role| -> Vec<NodeId> {
+            let members = membership.members().iter();
+            members.filter(|member| member.seat == role).map(|member| member.id).collect()
+        };
+        let learners = with_role(RaftSeat::Learner);
+        let mut voters = with_role(RaftSeat::Voter);
         if self.random.chance(200_000) {
             return Some(Body::Transfer { to: self.random.pick(&voters) });
         }
@@ -261,13 +271,16 @@ impl Operator {
         let mut count = voters.len();
         let promotes = !learners.is_empty() && self.random.chance(700_000);
         if promotes {
-            change = learners.iter().fold(change, |change, node| change.promote(*node));
+            for learner in &learners {
+                change = change.promote(*learner);
+            }
             count += learners.len();
         }
         let removes = self.random.chance(400_000);
         while removes && count > 3 && !voters.is_empty() {
             let at = self.random.index(voters.len());
-            change = change.remove(voters.swap_remove(at));
+            let voter = voters.swap_remove(at);
+            change = change.remove(voter);
             count -= 1;
             if self.random.chance(300_000) {
                 break;
@@ -299,16 +312,16 @@ impl Protocol for Member {
                 if self.operator.tick_ns > 0 {
                     out.set_timer(MemberTimer::Tick, context.now_ns + self.operator.tick_ns);
                 }
-                self.give(Input::Start, context, out);
+                self.forward_input(Input::Start, context, out);
             }
-            Input::Message { from, message } => self.hear(from, message, context, out),
-            Input::Timer(MemberTimer::Raft(timer)) => self.give(Input::Timer(timer), context, out),
+            Input::Message { from, message } => self.receive(from, message, context, out),
+            Input::Timer(MemberTimer::Raft(timer)) => self.forward_input(Input::Timer(timer), context, out),
             Input::Timer(MemberTimer::Tick) => self.tick(context, out),
-            Input::Durable(lsn) => self.give(Input::Durable(lsn), context, out),
-            Input::Request(request) => self.give(Input::Request(request), context, out),
-            Input::Unreachable(peer) => self.give(Input::Unreachable(peer), context, out),
-            Input::Snapshot(input) => self.give(Input::Snapshot(input), context, out),
-            Input::Compact => self.give(Input::Compact, context, out),
+            Input::Durable(lsn) => self.forward_input(Input::Durable(lsn), context, out),
+            Input::Request(request) => self.forward_input(Input::Request(request), context, out),
+            Input::Unreachable(peer) => self.forward_input(Input::Unreachable(peer), context, out),
+            Input::Snapshot(input) => self.forward_input(Input::Snapshot(input), context, out),
+            Input::Compact => self.forward_input(Input::Compact, context, out),
         }
     }
 

@@ -20,7 +20,15 @@ struct Known {
     waited_ns: Option<u64>,
 }
 
-/// Holds the clients to their policy.
+/// The totals at a moment when the budget refused a retry.
+#[derive(Clone, Copy, Debug, Default)]
+struct Refusal {
+    first_tries: u64,
+    granted: u64,
+    at_ns: u64,
+}
+
+/// Checks the clients against their policy.
 #[derive(Debug)]
 pub(super) struct Referee {
     policy: Policy,
@@ -30,8 +38,8 @@ pub(super) struct Referee {
     retries: u64,
     /// Retries that clients were granted; some have not begun yet, some never will.
     granted: u64,
-    /// First tries and granted retries when the budget last refused one, and when: from there on what it must hold can be counted.
-    refused: (u64, u64, u64),
+    /// What the budget must hold can be counted from its last refusal on.
+    last_refusal: Refusal,
     /// Since when nothing but failures came, and how many.
     failing: Option<(u64, u32)>,
     violation: FirstViolation,
@@ -47,7 +55,7 @@ impl Referee {
             first_tries: 0,
             retries: 0,
             granted: 0,
-            refused: (0, 0, 0),
+            last_refusal: Refusal::default(),
             failing: None,
             violation: FirstViolation::default(),
             reached,
@@ -178,7 +186,7 @@ impl Referee {
             );
         };
         // Whatever it held at the last refusal: this much went in since then, and this much out.
-        let (first_tries, granted, at_ns) = self.refused;
+        let Refusal { first_tries, granted, at_ns } = self.last_refusal;
         let paid_in = u128::from(self.first_tries - first_tries) * u128::from(budget.ratio_ppm)
             + u128::from(now_ns - at_ns) * u128::from(budget.minimum_per_s) / 1_000;
         let taken_out = u128::from(self.granted - granted) * 1_000_000;
@@ -190,6 +198,6 @@ impl Referee {
             );
             self.violation.record("budget-grants-what-it-has", detail);
         }
-        self.refused = (self.first_tries, self.granted, now_ns);
+        self.last_refusal = Refusal { first_tries: self.first_tries, granted: self.granted, at_ns: now_ns };
     }
 }

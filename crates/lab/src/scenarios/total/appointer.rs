@@ -51,8 +51,8 @@ impl Wire for Appointed {
 #[derive(Clone, Debug)]
 pub(crate) struct Appointer {
     config: AppointerConfig,
-    now: Option<Appointed>,
-    heard_ns: u64,
+    current: Option<Appointed>,
+    last_contact_ns: u64,
     since_ns: u64,
     /// Appointments in this life.
     pub(super) appointments: u64,
@@ -61,12 +61,13 @@ pub(crate) struct Appointer {
 impl Appointer {
     fn next(&self) -> Appointed {
         let members = &self.config.members;
-        let Some(now) = self.now else { return Appointed { epoch: 1, sequencer: members[0] } };
+        let Some(current) = self.current else { return Appointed { epoch: 1, sequencer: members[0] } };
         if planted(Plant::TwoSequencers) && members.len() > 1 {
-            let others: Vec<&NodeId> = members.iter().filter(|member| **member != now.sequencer).collect();
-            return Appointed { epoch: now.epoch, sequencer: *others[0] };
+            let others: Vec<&NodeId> =
+                members.iter().filter(|member| **member != current.sequencer).collect();
+            return Appointed { epoch: current.epoch, sequencer: *others[0] };
         }
-        let epoch = now.epoch + 1;
+        let epoch = current.epoch + 1;
         let turn = Random::new(self.config.seed.wrapping_add(epoch)).index(members.len());
         Appointed { epoch, sequencer: members[turn] }
     }
@@ -80,7 +81,7 @@ impl Catalog for Appointer {
     const NODE: NodeId = CATALOG;
 
     fn new(config: AppointerConfig) -> Appointer {
-        Appointer { config, now: None, heard_ns: 0, since_ns: 0, appointments: 0 }
+        Appointer { config, current: None, last_contact_ns: 0, since_ns: 0, appointments: 0 }
     }
 
     fn tick_ns(config: &AppointerConfig) -> u64 {
@@ -100,28 +101,28 @@ impl Catalog for Appointer {
     }
 
     fn replay(&mut self, kept: Appointed) {
-        self.now = Some(kept);
+        self.current = Some(kept);
     }
 
     fn start(&mut self, now_ns: u64) {
-        self.heard_ns = now_ns;
+        self.last_contact_ns = now_ns;
         self.since_ns = now_ns;
     }
 
     fn tick(&mut self, now_ns: u64) -> Wishes<Appointer> {
         let mut wishes = Wishes::default();
-        let silent = now_ns.saturating_sub(self.heard_ns) > self.config.patience_ns;
-        let restless = self.now.is_some_and(|now| now.epoch <= self.config.restless)
+        let silent = now_ns.saturating_sub(self.last_contact_ns) > self.config.patience_ns;
+        let restless = self.current.is_some_and(|current| current.epoch <= self.config.restless)
             && now_ns.saturating_sub(self.since_ns) > self.config.restless_ns;
-        if self.now.is_none() || silent || restless {
+        if self.current.is_none() || silent || restless {
             let next = self.next();
             self.appointments += 1;
-            self.now = Some(next);
-            self.heard_ns = now_ns;
+            self.current = Some(next);
+            self.last_contact_ns = now_ns;
             self.since_ns = now_ns;
             wishes.record = Some(next);
         }
-        let Appointed { epoch, sequencer } = self.now.expect("a sequencer has been appointed");
+        let Appointed { epoch, sequencer } = self.current.expect("a sequencer has been appointed");
         let assign = Message::Log(sequencer::Message { epoch, body: Body::Assign });
         wishes.messages.push((sequencer, assign));
         wishes
@@ -133,10 +134,10 @@ impl Catalog for Appointer {
         message: &Message<sequencer::Message>,
         now_ns: u64,
     ) -> Wishes<Appointer> {
-        if let (Some(now), Message::Log(sequencer::Message { epoch, .. })) = (self.now, message)
-            && (now.epoch, now.sequencer) == (*epoch, from)
+        if let (Some(current), Message::Log(sequencer::Message { epoch, .. })) = (self.current, message)
+            && (current.epoch, current.sequencer) == (*epoch, from)
         {
-            self.heard_ns = now_ns;
+            self.last_contact_ns = now_ns;
         }
         Wishes::default()
     }

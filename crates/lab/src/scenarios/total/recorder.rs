@@ -20,6 +20,13 @@ struct Seen {
     counts: BTreeMap<NodeId, u64>,
 }
 
+/// How a member has advanced over an index.
+#[derive(Clone, Copy, Debug)]
+enum Advance {
+    Delivery,
+    Snapshot,
+}
+
 /// All members' deliveries.
 #[derive(Debug)]
 pub(super) struct Recorder {
@@ -67,7 +74,7 @@ impl Recorder {
                 continue;
             }
             self.pass_over(node, delivery.index - 1)?;
-            self.take(node, note, false)?;
+            self.advance(node, note, Advance::Delivery)?;
         }
         self.pass_over(node, applied)
     }
@@ -82,13 +89,13 @@ impl Recorder {
                 return Err(Violation::new("passes-over-what-was-delivered", detail));
             };
             self.passed_over += 1;
-            self.take(node, note, true)?;
+            self.advance(node, note, Advance::Snapshot)?;
         }
         Ok(())
     }
 
     /// The next index of a member.
-    fn take(&mut self, node: NodeId, note: Option<Note>, passed_over: bool) -> Result<(), Violation> {
+    fn advance(&mut self, node: NodeId, note: Option<Note>, by: Advance) -> Result<(), Violation> {
         let seen = self.seen.get_mut(&node).expect("only members deliver messages");
         seen.index += 1;
         let Some(note) = note else { return Ok(()) };
@@ -98,10 +105,13 @@ impl Recorder {
         if note.node == node {
             self.history.broadcast(note)?;
         }
-        if passed_over {
-            self.history.events.skip(node.0, note.node.0, count, 0);
-        } else {
-            self.history.events.deliver(node.0, &note.name(), 0);
+        match by {
+            Advance::Snapshot => {
+                self.history.events.skip(node.0, note.node.0, count, 0);
+            }
+            Advance::Delivery => {
+                self.history.events.deliver(node.0, &note.name(), 0);
+            }
         }
         Ok(())
     }

@@ -41,12 +41,19 @@ pub(crate) struct Workload {
 #[derive(Debug, Default)]
 struct Client {
     /// The transaction it waits for, by its place in the history.
-    waits: Option<usize>,
+    in_flight: Option<usize>,
     /// Its token; answers to others are late.
     token: u64,
     process: u64,
     /// Served since faults were over.
     served: bool,
+}
+
+/// A key that transactions draw until it has had enough appends.
+#[derive(Debug)]
+struct KeyInUse {
+    key: u32,
+    appends: u32,
 }
 
 /// All clients.
@@ -61,10 +68,9 @@ pub(crate) struct ListClients {
     next_token: u64,
     next_element: u64,
     next_process: u64,
-    /// Appends to each key in use, and the key.
-    slots: Vec<(u32, u32)>,
+    slots: Vec<KeyInUse>,
     keys_used: u32,
-    liveness: bool,
+    is_liveness_phase: bool,
     /// Transactions begun before: whether the groups serve again they don't tell.
     asked_before: usize,
     /// Keys that are still to be read at the end.
@@ -88,9 +94,9 @@ impl ListClients {
             next_token: 1,
             next_element: 1,
             next_process: u64::from(workload.clients),
-            slots: (0..workload.keys).map(|key| (0, key)).collect(),
+            slots: (0..workload.keys).map(|key| KeyInUse { key, appends: 0 }).collect(),
             keys_used: workload.keys,
-            liveness: false,
+            is_liveness_phase: false,
             asked_before: 0,
             unread: Vec::new(),
             reading: Vec::new(),
@@ -118,7 +124,7 @@ impl ListClients {
         let only_reads = random.chance(if all { self.workload.reads_ppm } else { 125_000 });
         for at in 0..count {
             let slot = if all { at } else { random.index(self.slots.len()) };
-            let (appends, key) = &mut self.slots[slot];
+            let KeyInUse { key, appends } = &mut self.slots[slot];
             let key_now = *key;
             if only_reads || (!all && random.chance(self.workload.reads_ppm)) {
                 operations.push(ListOperation::Read { key: key_now });
@@ -140,20 +146,22 @@ impl ListClients {
     }
 
     fn think(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
-        let most_ns = if self.liveness { 20 * MILLISECOND_NS } else { self.workload.think_max_ns };
+        let most_ns = if self.is_liveness_phase { 20 * MILLISECOND_NS } else { self.workload.think_max_ns };
         out.wake_at(now_ns + random.below(most_ns + 1), client, 0);
     }
 
     /// Asks for something new.
     fn ask(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
-        if self.liveness && self.clients[client.0 as usize].served && (client.0 > 0 || self.unread.is_empty())
-        {
+        // The first client also reads every key at the end.
+        let has_final_reads = client.0 == 0 && !self.unread.is_empty();
+        if self.is_liveness_phase && self.clients[client.0 as usize].served && !has_final_reads {
             return;
         }
-        if !self.liveness && self.history.len() >= self.workload.transactions as usize {
+        if !self.is_liveness_phase && self.history.len() >= self.workload.transactions as usize {
             return;
         }
-        let last_reads = self.liveness && client.0 == 0 && self.clients.iter().all(|client| client.served);
+        let last_reads =
+            self.is_liveness_phase && client.0 == 0 && self.clients.iter().all(|client| client.served);
         let operations = if last_reads {
             self.reading = self.unread.iter().take(4).copied().collect();
             self.reading.iter().map(|key| ListOperation::Read { key: *key }).collect()
@@ -175,14 +183,14 @@ impl ListClients {
             returned: None,
         });
         self.asked.push(operations);
-        self.clients[client.0 as usize].waits = Some(self.history.len() - 1);
+        self.clients[client.0 as usize].in_flight = Some(self.history.len() - 1);
         self.send(now_ns, client, random, out);
     }
 
     /// Sends what the client waits for to some replica of some coordinator.
     fn send(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
         let state = &mut self.clients[client.0 as usize];
-        let index = state.waits.expect("the client has a transaction in flight");
+        let index = state.in_flight.expect("the client has a transaction in flight");
         state.token = self.next_token;
         self.next_token += 1;
         let mut parts: Vec<(GroupId, Vec<ListOperation>)> = Vec::new();
@@ -212,7 +220,7 @@ impl ListClients {
     ) {
         let returned = self.moment(now_ns);
         let state = &mut self.clients[client.0 as usize];
-        let index = state.waits.take().expect("the client has a transaction in flight");
+        let index = state.in_flight.take().expect("the client has a transaction in flight");
         state.token = 0;
         if outcome == ListOutcome::Unknown {
             // What it asked may still happen, so this client goes on as another one.
@@ -224,7 +232,7 @@ impl ListClients {
         transaction.returned = Some(returned);
         if outcome == ListOutcome::Committed {
             fill(transaction, &self.asked[index], &self.workload.participants, answers);
-            if self.liveness && index >= self.asked_before {
+            if self.is_liveness_phase && index >= self.asked_before {
                 let state = &mut self.clients[client.0 as usize];
                 if state.served && client.0 == 0 {
                     let read = std::mem::take(&mut self.reading);
@@ -286,7 +294,7 @@ impl Clients<MachineProcess> for ListClients {
 
     fn wake(&mut self, now_ns: u64, client: ClientId, token: u64, random: &mut Random, out: &mut Out) {
         let state = &self.clients[client.0 as usize];
-        match (state.waits, token) {
+        match (state.in_flight, token) {
             (None, 0) => self.ask(now_ns, client, random, out),
             (Some(_), 0) if state.token == 0 => self.send(now_ns, client, random, out),
             (Some(_), token) if token != 0 && token == state.token => {
@@ -306,7 +314,7 @@ impl Clients<MachineProcess> for ListClients {
         out: &mut Out,
     ) {
         let state = &mut self.clients[client.0 as usize];
-        if state.token != reply.token || state.waits.is_none() {
+        if state.token != reply.token || state.in_flight.is_none() {
             return;
         }
         match reply.outcome {
@@ -336,18 +344,18 @@ impl Clients<MachineProcess> for ListClients {
         out: &mut Out,
     ) {
         let state = &mut self.clients[client.0 as usize];
-        if state.token == request.token && state.waits.is_some() {
+        if state.token == request.token && state.in_flight.is_some() {
             state.token = 0;
             out.wake_at(now_ns + random.below(20 * MILLISECOND_NS), client, 0);
         }
     }
 
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
-        self.liveness = true;
+        self.is_liveness_phase = true;
         self.asked_before = self.history.len();
         self.unread = (0..self.keys_used).collect();
         for index in 0..self.workload.clients {
-            if self.clients[index as usize].waits.is_none() {
+            if self.clients[index as usize].in_flight.is_none() {
                 self.think(now_ns, ClientId(index), random, out);
             }
         }

@@ -11,7 +11,7 @@ use keypact_protocol::{GroupId, NodeId};
 use super::mail::{Body, Mail};
 
 /// Entries in one message, at most.
-const PUSH_MAX: usize = 64;
+pub(super) const PUSH_MAX: usize = 64;
 
 /// One durable fact.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ pub(crate) struct Ledger {
     granted: u64,
     /// Whom it was granted to, in this life of the machine.
     leader: Option<NodeId>,
-    heard_ns: u64,
+    last_contact_ns: u64,
     entries: Vec<(u64, Bytes)>,
     durable: usize,
     /// How many entries of each epoch there are: the next number wanted.
@@ -71,7 +71,7 @@ impl Ledger {
             config,
             granted: 0,
             leader: None,
-            heard_ns: now_ns,
+            last_contact_ns: now_ns,
             entries: Vec::new(),
             durable: 0,
             counts: BTreeMap::new(),
@@ -103,26 +103,26 @@ impl Ledger {
     }
 
     /// Takes one message; `out` is what is said at once.
-    pub(crate) fn hear(&mut self, from: NodeId, body: Body, now_ns: u64, out: &mut Vec<(NodeId, Mail)>) {
+    pub(crate) fn receive(&mut self, from: NodeId, body: Body, now_ns: u64, out: &mut Vec<(NodeId, Mail)>) {
         let group = self.config.group;
-        let mut say = |to: NodeId, body: Body| out.push((to, Mail { group, body }));
+        let mut send = |to: NodeId, body: Body| out.push((to, Mail { group, body }));
         match body {
             Body::Campaign { forced, life } => {
                 let alone = self.leader.is_none_or(|leader| leader == from);
-                if forced || alone || now_ns.saturating_sub(self.heard_ns) >= self.config.lease_ns {
+                if forced || alone || now_ns.saturating_sub(self.last_contact_ns) >= self.config.lease_ns {
                     self.granted += 1;
                     self.leader = Some(from);
-                    self.heard_ns = now_ns;
+                    self.last_contact_ns = now_ns;
                     self.unwritten.push(Fact::Granted(self.granted));
                     self.held.push((from, Body::Elected { epoch: self.granted, life }));
                 }
             }
             Body::Append { epoch, first, records } => {
                 if epoch == self.granted {
-                    self.heard_ns = now_ns;
+                    self.last_contact_ns = now_ns;
                 }
                 if epoch < self.granted {
-                    say(from, Body::Deposed { epoch: self.granted });
+                    send(from, Body::Deposed { epoch: self.granted });
                     if self.config.fences {
                         return;
                     }
@@ -130,7 +130,7 @@ impl Ledger {
                 let next = self.counts.get(&epoch).copied().unwrap_or(0);
                 let known = next.saturating_sub(first);
                 if first > next {
-                    return say(from, Body::Wanted { epoch, next });
+                    return send(from, Body::Wanted { epoch, next });
                 }
                 for record in records.into_iter().skip(known as usize) {
                     self.unwritten.push(Fact::Entry { epoch, record: record.clone() });
@@ -141,11 +141,11 @@ impl Ledger {
                 self.held.push((from, Body::Wanted { epoch, next }));
             }
             Body::Prove { epoch, token } if self.newest() <= epoch => {
-                say(from, Body::Proven { epoch, token })
+                send(from, Body::Proven { epoch, token })
             }
             Body::Fetch { next } => {
                 if let Some(body) = self.entries_from(next as usize) {
-                    say(from, body);
+                    send(from, body);
                 }
             }
             // What ledgers say.

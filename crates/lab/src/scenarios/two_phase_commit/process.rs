@@ -12,9 +12,12 @@ use keypact_simulator::{
 use super::copies::Copies;
 use super::ledger::{Fact, Ledger, LedgerConfig};
 use super::mail::{Body, Mail};
-use super::replica::{AnyRecord, Given, Kept, Machine, Replica, ReplicaConfig};
+use super::replica::{AnyRecord, Checkpoint, Machine, Output, Replica, ReplicaConfig};
 use super::store::{ListOperation, encode};
 use crate::scenarios::disk::surviving_records;
+
+/// The size of a fact on disk, without its record.
+const FACT_HEADER_BYTES: u64 = 16;
 
 /// What a machine is told, in every life.
 #[derive(Clone, Debug)]
@@ -34,7 +37,7 @@ pub(crate) struct MachineConfig {
 pub(crate) struct MachineDisk {
     facts: Vec<(GroupId, Fact)>,
     durable: usize,
-    checkpoints: BTreeMap<GroupId, Kept>,
+    checkpoints: BTreeMap<GroupId, Checkpoint>,
 }
 
 impl Disk for MachineDisk {
@@ -89,7 +92,7 @@ impl MachineProcess {
         &self.applied
     }
 
-    fn client(&mut self, client: ClientId, request: Request, now_ns: u64, given: &mut Given) {
+    fn client(&mut self, client: ClientId, request: Request, now_ns: u64, output: &mut Output) {
         let id = RequestId(self.next_request);
         self.next_request += 1;
         self.requests.insert(id, (client, request.token));
@@ -113,82 +116,84 @@ impl MachineProcess {
             .replicas
             .get_mut(&request.coordinator)
             .expect("clients contact only nodes that host the coordinator");
-        replica.begin(id, parts, now_ns, given);
+        replica.begin(id, parts, now_ns, output);
     }
 
     /// Takes a mail that is for something here.
-    fn mail(&mut self, from: NodeId, mail: Mail, now_ns: u64, given: &mut Given) {
+    fn mail(&mut self, from: NodeId, mail: Mail, now_ns: u64, output: &mut Output) {
         let Mail { group, body } = mail;
         match body {
             Body::Campaign { .. } | Body::Append { .. } | Body::Prove { .. } | Body::Fetch { .. } => {
                 if let Some(ledger) = self.ledgers.get_mut(&group) {
-                    ledger.hear(from, body, now_ns, &mut given.mail);
+                    ledger.receive(from, body, now_ns, &mut output.mail);
                 }
             }
             Body::TwoPhase { from, message } => {
                 if let Some(replica) = self.replicas.get_mut(&group) {
-                    replica.message(from, message, now_ns, given);
+                    replica.message(from, message, now_ns, output);
                 }
             }
             body => {
                 self.deposed += u64::from(matches!(body, Body::Deposed { .. }));
                 if let Some(replica) = self.replicas.get_mut(&group) {
-                    replica.hear(body, now_ns, given).expect("the log returns only well-formed records");
+                    replica.receive(body, now_ns, output).expect("the log returns only well-formed records");
                 }
             }
         }
-        self.address(group, given);
+        self.address(group, output);
     }
 
     /// Messages of a group's replica here go to all replicas of the other group: whoever leads it will answer.
-    fn address(&self, from: GroupId, given: &mut Given) {
-        for (to, message) in given.messages.drain(..) {
+    fn address(&self, from: GroupId, output: &mut Output) {
+        for (to, message) in output.messages.drain(..) {
             for place in self.places.get(&to).into_iter().flatten() {
                 let body = Body::TwoPhase { from, message: message.clone() };
-                given.mail.push((*place, Mail { group: to, body }));
+                output.mail.push((*place, Mail { group: to, body }));
             }
         }
     }
 
     /// What was given leaves, what is for this machine itself is taken at once.
-    fn carry_out(&mut self, given: &mut Given, now_ns: u64, out: &mut Effects<Self>) {
+    fn execute(&mut self, output: &mut Output, now_ns: u64, out: &mut Effects<Self>) {
         let mut here: VecDeque<Mail> = VecDeque::new();
         loop {
-            for (to, mail) in given.mail.drain(..) {
+            for (to, mail) in output.mail.drain(..) {
                 if to == self.id {
                     here.push_back(mail);
                 } else {
                     out.send(to, Traffic::Control, mail);
                 }
             }
-            for (id, outcome) in given.answers.drain(..) {
+            for (id, outcome) in output.answers.drain(..) {
                 let (client, token) = self.requests.remove(&id).expect("a request is answered only once");
                 out.reply(client, Reply { token, outcome });
             }
-            self.applied.append(&mut given.applied);
+            self.applied.append(&mut output.applied);
             let Some(mail) = here.pop_front() else { return };
-            self.mail(self.id, mail, now_ns, given);
+            self.mail(self.id, mail, now_ns, output);
         }
     }
 
     fn end_step(&mut self, disk: &mut MachineDisk, now_ns: u64, out: &mut Effects<Self>) {
-        let mut given = Given::default();
+        let mut output = Output::default();
         let groups: Vec<GroupId> = self.replicas.keys().copied().collect();
         for group in groups {
             let replica = self.replicas.get_mut(&group).expect("this node hosts a replica of the group");
-            replica.tick(now_ns, &mut given);
+            replica.tick(now_ns, &mut output);
             if let Some(kept) = replica.checkpoint() {
                 disk.checkpoints.insert(group, kept);
             }
-            self.address(group, &mut given);
-            self.carry_out(&mut given, now_ns, out);
+            self.address(group, &mut output);
+            self.execute(&mut output, now_ns, out);
         }
         if self.syncing.is_none() && self.ledgers.values().any(Ledger::wants_sync) {
             let mut bytes = 0;
             for (group, ledger) in &mut self.ledgers {
                 for fact in ledger.sync_begins() {
-                    bytes +=
-                        if let Fact::Entry { record, .. } = &fact { record.len() as u64 + 16 } else { 16 };
+                    bytes += FACT_HEADER_BYTES;
+                    if let Fact::Entry { record, .. } = &fact {
+                        bytes += record.len() as u64;
+                    }
                     disk.facts.push((*group, fact));
                 }
             }
@@ -255,19 +260,19 @@ impl Process for MachineProcess {
     ) {
         self.applied.clear();
         let now_ns = context.now_ns;
-        let mut given = Given::default();
+        let mut output = Output::default();
         for input in batch.drain(..) {
             match input {
                 ProcessInput::Peer { from, message } => {
                     for copy in self.copies.before(&message) {
-                        self.mail(from, copy, now_ns, &mut given);
+                        self.mail(from, copy, now_ns, &mut output);
                     }
-                    self.mail(from, message, now_ns, &mut given);
+                    self.mail(from, message, now_ns, &mut output);
                 }
                 ProcessInput::Client { client, request } => {
                     let coordinator = request.coordinator;
-                    self.client(client, request, now_ns, &mut given);
-                    self.address(coordinator, &mut given);
+                    self.client(client, request, now_ns, &mut output);
+                    self.address(coordinator, &mut output);
                 }
                 ProcessInput::DiskDone { ok: false, .. } => {
                     out.stop("a sync failed");
@@ -276,21 +281,23 @@ impl Process for MachineProcess {
                 ProcessInput::DiskDone { .. } => {
                     disk.durable = self.syncing.take().expect("a sync is in flight");
                     for ledger in self.ledgers.values_mut() {
-                        ledger.synced(&mut given.mail);
+                        ledger.synced(&mut output.mail);
                     }
                 }
                 ProcessInput::WakeUp | ProcessInput::Unreachable(_) => {}
             }
-            self.carry_out(&mut given, now_ns, out);
+            self.execute(&mut output, now_ns, out);
         }
         self.end_step(disk, now_ns, out);
     }
 
     fn applied_by_group(&self) -> Vec<(GroupId, Applied)> {
         let of_one = |(group, replica): (&GroupId, &Replica)| {
-            let (index, table, store) = replica.kept();
+            let Checkpoint { applied: index, table, store } = replica.kept();
             let mut digest = TraceHash::default();
-            table.iter().for_each(|byte| digest.add(u64::from(*byte)));
+            for byte in &table {
+                digest.add(u64::from(*byte));
+            }
             store.hash(&mut digest);
             (*group, Applied { index, digest: digest.value() })
         };

@@ -10,6 +10,7 @@ use keypact_coordination::two_phase_commit::{
 use keypact_protocol::{GroupId, NodeId, RequestId, Wire};
 use keypact_simulator::{MILLISECOND_NS, Random};
 
+use super::ledger::PUSH_MAX;
 use super::mail::{Body, Mail};
 use super::store::ListStore;
 
@@ -99,7 +100,7 @@ impl<R> Outlet<R> for Gathered<R> {
 
 /// What a step of a replica gave rise to.
 #[derive(Debug, Default)]
-pub(crate) struct Given {
+pub(crate) struct Output {
     /// To logs, by their machine.
     pub(crate) mail: Vec<(NodeId, Mail)>,
     /// To other groups.
@@ -110,8 +111,14 @@ pub(crate) struct Given {
     pub(crate) applied: Vec<(GroupId, u64, AnyRecord)>,
 }
 
-/// A checkpoint: applied index, table, data.
-pub(crate) type Kept = (u64, Bytes, ListStore);
+/// The state that a prefix of the log has produced.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Checkpoint {
+    /// The length of the prefix.
+    pub(crate) applied: u64,
+    pub(crate) table: Bytes,
+    pub(crate) store: ListStore,
+}
 
 /// One replica.
 #[derive(Debug)]
@@ -141,12 +148,12 @@ impl Replica {
     /// The checkpoint can't be read.
     pub(crate) fn new(
         config: ReplicaConfig,
-        kept: Option<Kept>,
+        kept: Option<Checkpoint>,
         seed: u64,
         now_ns: u64,
     ) -> Result<Replica, String> {
         let mut random = Random::new(seed);
-        let (applied, table, store) = kept.unwrap_or_default();
+        let Checkpoint { applied, table, store } = kept.unwrap_or_default();
         let known = applied > 0;
         let wrong = |error: keypact_protocol::DecodeError| error.to_string();
         let machine = match &config.role {
@@ -199,24 +206,24 @@ impl Replica {
     }
 
     /// A client asks.
-    pub(crate) fn begin(&mut self, request: RequestId, parts: Vec<Part>, now_ns: u64, given: &mut Given) {
+    pub(crate) fn begin(&mut self, request: RequestId, parts: Vec<Part>, now_ns: u64, output: &mut Output) {
         let mut gathered = Gathered::default();
         match &mut self.machine {
             Machine::Coordinator(coordinator) => coordinator.begin(request, parts, now_ns, &mut gathered),
             Machine::Participant(..) => unreachable!("clients send transactions only to coordinators"),
         }
-        self.give(gathered, now_ns, given, CoordinatorRecord::encode);
+        self.emit(gathered, now_ns, output, CoordinatorRecord::encode);
     }
 
     /// Another group says something.
-    pub(crate) fn message(&mut self, from: GroupId, message: Message, now_ns: u64, given: &mut Given) {
+    pub(crate) fn message(&mut self, from: GroupId, message: Message, now_ns: u64, output: &mut Output) {
         match &mut self.machine {
-            Machine::Coordinator(_) => self.coordinate(Input::Message { from, message }, now_ns, given),
-            Machine::Participant(..) => self.take_part(Input::Message { from, message }, now_ns, given),
+            Machine::Coordinator(_) => self.coordinate(Input::Message { from, message }, now_ns, output),
+            Machine::Participant(..) => self.take_part(Input::Message { from, message }, now_ns, output),
         }
     }
 
-    fn coordinate(&mut self, input: Input<CoordinatorRecord>, now_ns: u64, given: &mut Given) {
+    fn coordinate(&mut self, input: Input<CoordinatorRecord>, now_ns: u64, output: &mut Output) {
         let Machine::Coordinator(coordinator) = &mut self.machine else {
             unreachable!("the replica is a coordinator")
         };
@@ -224,10 +231,10 @@ impl Replica {
         let _: keypact_coordination::two_phase_commit::Decision =
             coordinator.handle(input, now_ns, &mut gathered);
         coordinator.assert_invariants();
-        self.give(gathered, now_ns, given, CoordinatorRecord::encode);
+        self.emit(gathered, now_ns, output, CoordinatorRecord::encode);
     }
 
-    fn take_part(&mut self, input: Input<ParticipantRecord>, now_ns: u64, given: &mut Given) {
+    fn take_part(&mut self, input: Input<ParticipantRecord>, now_ns: u64, output: &mut Output) {
         let Machine::Participant(participant, store) = &mut self.machine else {
             unreachable!("the replica is a participant")
         };
@@ -235,38 +242,38 @@ impl Replica {
         let _: keypact_coordination::two_phase_commit::Effect =
             participant.handle(input, now_ns, store, &mut gathered);
         participant.assert_invariants();
-        self.give(gathered, now_ns, given, ParticipantRecord::encode);
+        self.emit(gathered, now_ns, output, ParticipantRecord::encode);
     }
 
     /// The same input to either kind.
-    fn both(
+    fn handle_in_role(
         &mut self,
         coordinator: Input<CoordinatorRecord>,
         participant: Input<ParticipantRecord>,
         now_ns: u64,
-        given: &mut Given,
+        output: &mut Output,
     ) {
         match &self.machine {
-            Machine::Coordinator(_) => self.coordinate(coordinator, now_ns, given),
-            Machine::Participant(..) => self.take_part(participant, now_ns, given),
+            Machine::Coordinator(_) => self.coordinate(coordinator, now_ns, output),
+            Machine::Participant(..) => self.take_part(participant, now_ns, output),
         }
     }
 
-    fn give<R>(
+    fn emit<R>(
         &mut self,
         gathered: Gathered<R>,
         now_ns: u64,
-        given: &mut Given,
+        output: &mut Output,
         encode: impl Fn(&R, &mut Vec<u8>),
     ) {
-        given.messages.extend(gathered.sends);
-        given.answers.extend(gathered.answers);
+        output.messages.extend(gathered.sends);
+        output.answers.extend(gathered.answers);
         let Some(epoch) = self.epoch else {
             // Deposed, and the machine is told; what it still wanted is lost.
             return;
         };
         for (epoch, token) in gathered.proofs {
-            self.say(Body::Prove { epoch, token }, given);
+            self.send_to_log(Body::Prove { epoch, token }, output);
         }
         let first_new = self.outbox.len();
         for record in &gathered.appends {
@@ -277,19 +284,19 @@ impl Replica {
         if self.outbox.len() > first_new {
             self.heartbeat_at_ns = now_ns + HEARTBEAT_NS;
             let records = self.outbox.iter().skip(first_new).take(APPEND_MAX).cloned().collect();
-            self.say(Body::Append { epoch, first: self.base + first_new as u64, records }, given);
+            self.send_to_log(Body::Append { epoch, first: self.base + first_new as u64, records }, output);
         }
     }
 
-    fn say(&self, body: Body, given: &mut Given) {
-        given.mail.push((self.config.home, Mail { group: self.config.group, body }));
+    fn send_to_log(&self, body: Body, output: &mut Output) {
+        output.mail.push((self.config.home, Mail { group: self.config.group, body }));
     }
 
     /// The group's log says something.
     ///
     /// # Errors
     /// A record that can't be read.
-    pub(crate) fn hear(&mut self, body: Body, now_ns: u64, given: &mut Given) -> Result<(), String> {
+    pub(crate) fn receive(&mut self, body: Body, now_ns: u64, output: &mut Output) -> Result<(), String> {
         match body {
             Body::Elected { epoch, life } if life == self.life && epoch > self.last_elected => {
                 self.last_elected = epoch;
@@ -297,12 +304,12 @@ impl Replica {
                 self.outbox.clear();
                 self.base = 0;
                 self.heartbeat_at_ns = now_ns;
-                self.both(Input::Lead { epoch }, Input::Lead { epoch }, now_ns, given);
+                self.handle_in_role(Input::Lead { epoch }, Input::Lead { epoch }, now_ns, output);
             }
             Body::Deposed { epoch } if self.epoch.is_some_and(|own| own < epoch) => {
                 self.epoch = None;
                 self.outbox.clear();
-                self.both(Input::Follow, Input::Follow, now_ns, given);
+                self.handle_in_role(Input::Follow, Input::Follow, now_ns, output);
             }
             Body::Wanted { epoch, next } if self.epoch == Some(epoch) => {
                 while self.base < next && !self.outbox.is_empty() {
@@ -312,7 +319,12 @@ impl Replica {
             }
             // Also of an epoch that is over: the machine has to know its own.
             Body::Proven { epoch, token } => {
-                self.both(Input::Proven { epoch, token }, Input::Proven { epoch, token }, now_ns, given);
+                self.handle_in_role(
+                    Input::Proven { epoch, token },
+                    Input::Proven { epoch, token },
+                    now_ns,
+                    output,
+                );
             }
             Body::Entries { first, records } => {
                 let known = self.applied.saturating_sub(first) as usize;
@@ -320,9 +332,9 @@ impl Replica {
                     self.fetch_at_ns = now_ns;
                     return Ok(());
                 }
-                let full = records.len() == 64;
+                let full = records.len() == PUSH_MAX;
                 for record in records.into_iter().skip(known) {
-                    self.apply(record, now_ns, given)?;
+                    self.apply(record, now_ns, output)?;
                 }
                 if full {
                     self.fetch_at_ns = now_ns;
@@ -333,45 +345,45 @@ impl Replica {
         Ok(())
     }
 
-    fn apply(&mut self, record: Bytes, now_ns: u64, given: &mut Given) -> Result<(), String> {
+    fn apply(&mut self, record: Bytes, now_ns: u64, output: &mut Output) -> Result<(), String> {
         let index = self.applied;
         self.applied += 1;
         let any = match &self.machine {
             Machine::Coordinator(_) => {
                 let record = CoordinatorRecord::decode(record).map_err(|error| error.to_string())?;
-                self.coordinate(Input::Applied(record.clone()), now_ns, given);
+                self.coordinate(Input::Applied(record.clone()), now_ns, output);
                 AnyRecord::Coordinator(record)
             }
             Machine::Participant(..) => {
                 let record = ParticipantRecord::decode(record).map_err(|error| error.to_string())?;
-                self.take_part(Input::Applied(record.clone()), now_ns, given);
+                self.take_part(Input::Applied(record.clone()), now_ns, output);
                 AnyRecord::Participant(record)
             }
         };
-        given.applied.push((self.config.group, index, any));
+        output.applied.push((self.config.group, index, any));
         Ok(())
     }
 
     /// Due timers.
-    pub(crate) fn tick(&mut self, now_ns: u64, given: &mut Given) {
+    pub(crate) fn tick(&mut self, now_ns: u64, output: &mut Output) {
         if self.machine_tick_ns().is_some_and(|at_ns| at_ns <= now_ns) {
-            self.both(Input::Tick, Input::Tick, now_ns, given);
+            self.handle_in_role(Input::Tick, Input::Tick, now_ns, output);
         }
         if self.fetch_at_ns <= now_ns {
             self.fetch_at_ns = now_ns + FETCH_NS;
-            self.say(Body::Fetch { next: self.applied }, given);
+            self.send_to_log(Body::Fetch { next: self.applied }, output);
         }
         if let Some(epoch) = self.epoch {
             if self.heartbeat_at_ns <= now_ns {
                 self.heartbeat_at_ns = now_ns + HEARTBEAT_NS;
                 let records = self.outbox.iter().take(APPEND_MAX).cloned().collect();
-                self.say(Body::Append { epoch, first: self.base, records }, given);
+                self.send_to_log(Body::Append { epoch, first: self.base, records }, output);
             }
         } else if self.campaign_at_ns <= now_ns {
             self.campaign_at_ns =
                 now_ns + self.config.campaign_ns / 2 + self.random.below(self.config.campaign_ns);
             let forced = self.random.chance(self.config.forced_ppm);
-            self.say(Body::Campaign { forced, life: self.life }, given);
+            self.send_to_log(Body::Campaign { forced, life: self.life }, output);
         }
     }
 
@@ -390,7 +402,7 @@ impl Replica {
     }
 
     /// A checkpoint, if one is due.
-    pub(crate) fn checkpoint(&mut self) -> Option<Kept> {
+    pub(crate) fn checkpoint(&mut self) -> Option<Checkpoint> {
         if self.applied < self.checkpointed + self.config.checkpoint_every {
             return None;
         }
@@ -400,7 +412,7 @@ impl Replica {
 
     /// All that its log's records have led to.
     #[must_use]
-    pub(crate) fn kept(&self) -> Kept {
+    pub(crate) fn kept(&self) -> Checkpoint {
         let mut table = Vec::new();
         let store = match &self.machine {
             Machine::Coordinator(coordinator) => {
@@ -412,6 +424,6 @@ impl Replica {
                 store.clone()
             }
         };
-        (self.applied, Bytes::from(table), store)
+        Checkpoint { applied: self.applied, table: Bytes::from(table), store }
     }
 }

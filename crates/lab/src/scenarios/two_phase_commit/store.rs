@@ -89,11 +89,13 @@ impl ListStore {
         for (key, list) in &self.lists {
             digest.add(u64::from(*key));
             digest.add(list.len() as u64);
-            list.iter().for_each(|element| digest.add(*element));
+            for element in list {
+                digest.add(*element);
+            }
         }
     }
 
-    fn tell(&self, key: u32, answer: &mut Vec<u8>) {
+    fn encode_list(&self, key: u32, answer: &mut Vec<u8>) {
         let list = self.lists.get(&key).map_or(&[][..], Vec::as_slice);
         answer.extend_from_slice(&(list.len() as u32).to_le_bytes());
         for element in list {
@@ -115,7 +117,7 @@ impl Store for ListStore {
     fn read(&self, operations: &[u8]) -> Bytes {
         let mut answer = Vec::new();
         for operation in decode(operations) {
-            self.tell(operation.key(), &mut answer);
+            self.encode_list(operation.key(), &mut answer);
         }
         Bytes::from(answer)
     }
@@ -124,7 +126,7 @@ impl Store for ListStore {
         let mut answer = Vec::new();
         for operation in decode(operations) {
             match operation {
-                ListOperation::Read { key } => self.tell(key, &mut answer),
+                ListOperation::Read { key } => self.encode_list(key, &mut answer),
                 ListOperation::Append { key, element, .. } => {
                     self.lists.entry(key).or_default().push(element);
                 }

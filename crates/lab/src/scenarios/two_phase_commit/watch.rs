@@ -32,7 +32,7 @@ impl Store for NoStore {
 }
 
 #[derive(Debug)]
-enum Copy {
+enum TableCopy {
     Coordinator(CoordinatorTable),
     Participant(Box<ParticipantTable>),
 }
@@ -41,7 +41,7 @@ enum Copy {
 #[derive(Debug)]
 pub(crate) struct TwoPhaseWatch {
     invariants: TwoPhaseCommitInvariants,
-    copies: BTreeMap<GroupId, (u64, Copy)>,
+    copies: BTreeMap<GroupId, (u64, TableCopy)>,
     void: u64,
     led: u64,
     refused: u64,
@@ -51,10 +51,11 @@ impl TwoPhaseWatch {
     /// With participants that remember so much.
     #[must_use]
     pub(crate) fn new(coordinators: &[GroupId], participants: &[(GroupId, TableLimits)]) -> TwoPhaseWatch {
-        let coordinators =
-            coordinators.iter().map(|group| (*group, (0, Copy::Coordinator(CoordinatorTable::default()))));
+        let coordinators = coordinators
+            .iter()
+            .map(|group| (*group, (0, TableCopy::Coordinator(CoordinatorTable::default()))));
         let participants = participants.iter().map(|(group, limits)| {
-            (*group, (0, Copy::Participant(Box::new(ParticipantTable::new(*limits)))))
+            (*group, (0, TableCopy::Participant(Box::new(ParticipantTable::new(*limits)))))
         });
         TwoPhaseWatch {
             invariants: TwoPhaseCommitInvariants::default(),
@@ -66,7 +67,7 @@ impl TwoPhaseWatch {
     }
 }
 
-fn told(violation: invariants::Violation) -> Violation {
+fn to_violation(violation: invariants::Violation) -> Violation {
     Violation { property: violation.property, detail: violation.detail }
 }
 
@@ -86,18 +87,18 @@ impl Observer<MachineProcess> for TwoPhaseWatch {
             assert!(*index == *next, "records are applied without gaps");
             *next += 1;
             match (copy, record.clone()) {
-                (Copy::Coordinator(table), AnyRecord::Coordinator(record)) => {
+                (TableCopy::Coordinator(table), AnyRecord::Coordinator(record)) => {
                     let decision = table.apply(record);
                     self.void += u64::from(decision == Decision::Void);
                     self.led += u64::from(matches!(decision, Decision::Led { .. }));
-                    self.invariants.decided(*group, &decision, table).map_err(told)?;
+                    self.invariants.decided(*group, &decision, table).map_err(to_violation)?;
                 }
-                (Copy::Participant(table), AnyRecord::Participant(record)) => {
+                (TableCopy::Participant(table), AnyRecord::Participant(record)) => {
                     let effect = table.apply(record, &mut NoStore);
                     self.void += u64::from(effect == Effect::Void);
                     self.led += u64::from(matches!(effect, Effect::Led { .. }));
                     self.refused += u64::from(matches!(effect, Effect::Refused { .. }));
-                    self.invariants.applied(*group, &effect, table).map_err(told)?;
+                    self.invariants.applied(*group, &effect, table).map_err(to_violation)?;
                 }
                 _ => unreachable!("a group's records are all of one kind"),
             }
