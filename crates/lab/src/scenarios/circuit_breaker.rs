@@ -16,12 +16,11 @@ use keypact_simulator::{
 };
 
 use super::failing_service::{
-    Ask, EffectWatch, Kind, Mood, Reached, RecordLog, Reply, Service, ServiceConfig, Told,
+    Ask, EffectWatch, Kind, Mood, Reached, Reply, Service, ServiceConfig, TIMEOUT, Told, draw_swarm,
+    slowest_healthy_ns, wake_clients,
 };
-use super::idempotency::draw_swarm;
+use super::setup::empty_disks;
 use referee::{Referee, Seen};
-
-const TIMEOUT: u64 = 1 << 62;
 
 /// Breakers, alone.
 #[derive(Clone, Copy, Debug)]
@@ -75,9 +74,8 @@ impl Scenario for CircuitBreakerScenario {
             // All probes at once are no overload; else a breaker that wants many could never close.
             config.queue_max = config.queue_max.max(16);
         }
-        let healthy = configs.iter().map(|config| config.healthy_ns(&swarm, 12)).max();
-        let healthy_ns = healthy.expect("the scenario has at least one service");
-        let disks = (0..swarm.nodes).map(|_| RecordLog::default()).collect();
+        let healthy_ns = slowest_healthy_ns(&configs, &swarm);
+        let disks = empty_disks(swarm.nodes);
         let reached = Reached::default();
         let clients = BreakerClients::draw(swarm.nodes, healthy_ns, reached.clone(), random);
         Setup { swarm, configs, disks, clients, observer: (EffectWatch::default(), reached) }
@@ -130,7 +128,7 @@ pub struct BreakerClients {
     clients: Vec<Client>,
     nodes: Vec<NodeId>,
     next_number: u64,
-    finishing: bool,
+    is_liveness_phase: bool,
     /// Since faults were over: calls that each service has answered.
     served: Vec<u32>,
     reached: Reached,
@@ -154,7 +152,7 @@ impl BreakerClients {
             clients: (0..clients).map(|_| Client::default()).collect(),
             nodes: Vec::new(),
             next_number: 0,
-            finishing: false,
+            is_liveness_phase: false,
             served: vec![0; nodes],
             reached,
             tally: Tally::default(),
@@ -165,14 +163,14 @@ impl BreakerClients {
         self.breakers.breaker(&node).map_or(State::Closed, |breaker| breaker.state())
     }
 
-    fn well(&self, node: usize) -> bool {
+    fn has_recovered(&self, node: usize) -> bool {
         self.served[node] > 0 && self.state(node) == State::Closed
     }
 
     fn begin(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
         let client = &self.clients[id.0 as usize];
-        let wants = self.finishing || client.begun < self.operations;
-        if !wants || client.call.is_some() || (self.finishing && self.satisfied()) {
+        let wants = self.is_liveness_phase || client.begun < self.operations;
+        if !wants || client.call.is_some() || (self.is_liveness_phase && self.satisfied()) {
             return;
         }
         let node = random.index(self.nodes.len());
@@ -189,7 +187,7 @@ impl BreakerClients {
             }
             Ok(permit) => {
                 let seen = self.referees[node].admitted(now_ns, before, after);
-                let invalid = !self.finishing && random.chance(self.invalid_ppm);
+                let invalid = !self.is_liveness_phase && random.chance(self.invalid_ppm);
                 let ask = Ask {
                     operation: self.next_number,
                     attempt: 0,
@@ -197,7 +195,7 @@ impl BreakerClients {
                     ticket: None,
                     acknowledged: 0,
                     open: false,
-                    calm: self.finishing,
+                    calm: self.is_liveness_phase,
                 };
                 self.next_number += 1;
                 out.request(id, self.nodes[node], ask);
@@ -212,15 +210,20 @@ impl BreakerClients {
     fn end(&mut self, now_ns: u64, id: ClientId, outcome: Outcome, random: &mut Random, out: &mut Out) {
         let call = self.clients[id.0 as usize].call.take().expect("the client has a call in flight");
         // Its caller has lost interest: that says nothing about the service.
-        let outcome =
-            if !self.finishing && random.chance(self.cancel_ppm) { Outcome::Ignored } else { outcome };
+        let outcome = if !self.is_liveness_phase && random.chance(self.cancel_ppm) {
+            Outcome::Ignored
+        } else {
+            outcome
+        };
         let before = self.state(call.node);
         self.breakers.record(call.permit, outcome, now_ns);
         let after = self.state(call.node);
         self.referees[call.node].recorded(now_ns, call.seen, outcome, before, after);
         if outcome == Outcome::Success {
             self.tally.ok += 1;
-            self.served[call.node] += u32::from(self.finishing);
+            if self.is_liveness_phase {
+                self.served[call.node] += 1;
+            }
         } else {
             self.tally.unknown += 1;
         }
@@ -231,10 +234,6 @@ impl BreakerClients {
         self.clients[id.0 as usize].steps += 1;
         out.wake_at(now_ns + random.below(self.think_max_ns + 1), id, 0);
     }
-
-    fn satisfied(&self) -> bool {
-        (0..self.served.len()).all(|node| self.well(node))
-    }
 }
 
 impl Clients<Service> for BreakerClients {
@@ -244,9 +243,7 @@ impl Clients<Service> for BreakerClients {
 
     fn start(&mut self, nodes: &[NodeId], random: &mut Random, out: &mut Out) {
         self.nodes = nodes.to_vec();
-        for id in 0..self.clients.len() as u32 {
-            out.wake_at(random.below(20 * MILLISECOND_NS), ClientId(id), 0);
-        }
+        wake_clients(self.clients.len() as u32, 0, 20 * MILLISECOND_NS, random, out);
     }
 
     fn wake(&mut self, now_ns: u64, id: ClientId, token: u64, random: &mut Random, out: &mut Out) {
@@ -293,18 +290,16 @@ impl Clients<Service> for BreakerClients {
     }
 
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
-        self.finishing = true;
-        for id in 0..self.clients.len() as u32 {
-            out.wake_at(now_ns + random.below(MILLISECOND_NS), ClientId(id), 0);
-        }
+        self.is_liveness_phase = true;
+        wake_clients(self.clients.len() as u32, now_ns, MILLISECOND_NS, random, out);
     }
 
     fn satisfied(&self) -> bool {
-        BreakerClients::satisfied(self)
+        (0..self.served.len()).all(|node| self.has_recovered(node))
     }
 
     fn waiting_for(&self) -> String {
-        let waiting = (0..self.served.len()).filter(|node| !self.well(*node));
+        let waiting = (0..self.served.len()).filter(|node| !self.has_recovered(*node));
         waiting
             .map(|node| format!("the service on n{} (breaker {})", node + 1, self.state(node)))
             .collect::<Vec<_>>()

@@ -9,51 +9,22 @@ use std::collections::BTreeMap;
 use keypact_protocol::NodeId;
 use keypact_recovery::idempotency::{Answer, Config, Refused, Ticket, Token};
 use keypact_simulator::{
-    ClientEffects, ClientId, Clients, FaultKind, FaultSet, Limits, MILLISECOND_NS, Random, SECOND_NS,
-    Scenario, Setup, Swarm, Tally, Violation,
+    ClientEffects, ClientId, Clients, MILLISECOND_NS, Random, Scenario, Setup, Tally, Violation,
 };
 
-use super::failing_service::{Ask, EffectWatch, Kind, Mood, RecordLog, Reply, Service, ServiceConfig, Told};
+use super::failing_service::{
+    Ask, EffectWatch, Kind, Mood, Reply, Service, ServiceConfig, TIMEOUT, Told, draw_swarm, wake_clients,
+    wall_ms,
+};
+use super::judge::FirstViolation;
+use super::setup::empty_disks;
 
-/// Unix milliseconds at true time 0, as the simulator has it.
-const WALL_START_MS: u64 = 1_704_067_200_000;
 /// A client whose operation was refused so often, or not answered, gives it up.
 const ATTEMPTS_MAX: u32 = 12;
-const TIMEOUT: u64 = 1 << 62;
 
 /// Tokens and sessions, alone.
 #[derive(Clone, Copy, Debug)]
 pub struct IdempotencyScenario;
-
-/// One seed's faults: those of one process and its disk, and lost answers.
-pub(super) fn draw_swarm(random: &mut Random) -> Swarm {
-    let faults = FaultSet::of(&[
-        FaultKind::ClientLoss,
-        FaultKind::Crash,
-        FaultKind::CrashAll,
-        FaultKind::Pause,
-        FaultKind::Suspend,
-        FaultKind::Slow,
-        FaultKind::UnsyncedLost,
-        FaultKind::Torn,
-        FaultKind::SlowDisk,
-        FaultKind::HungDisk,
-        FaultKind::FailedSync,
-        FaultKind::Skew,
-        FaultKind::Drift,
-    ]);
-    let limits = Limits {
-        nodes: vec![1, 1, 2, 3],
-        faults,
-        safety_ns: (2 * SECOND_NS, 8 * SECOND_NS),
-        ..Limits::default()
-    };
-    let mut swarm = Swarm::draw(&limits, random);
-    if swarm.faults.has(FaultKind::ClientLoss) {
-        swarm.client_loss_ppm = random.pick(&[1_000, 20_000, 100_000, 300_000]);
-    }
-    swarm
-}
 
 impl Scenario for IdempotencyScenario {
     type Process = Service;
@@ -78,7 +49,7 @@ impl Scenario for IdempotencyScenario {
         };
         let moods = [Mood::Failing(300_000), Mood::Silent(500_000), Mood::Silent(1_000_000), Mood::Slow(20)];
         let configs = (0..swarm.nodes).map(|_| ServiceConfig::draw(ledger, &moods, random)).collect();
-        let disks = (0..swarm.nodes).map(|_| RecordLog::default()).collect();
+        let disks = empty_disks(swarm.nodes);
         let clients = TokenClients::draw(random);
         Setup { swarm, configs, disks, clients, observer: EffectWatch::default() }
     }
@@ -146,8 +117,8 @@ pub struct TokenClients {
     nodes: Vec<NodeId>,
     /// By number, from 0.
     asked: Vec<Operation>,
-    finishing: bool,
-    violation: Option<Violation>,
+    is_liveness_phase: bool,
+    violation: FirstViolation,
     tally: Tally,
 }
 
@@ -168,22 +139,22 @@ impl TokenClients {
             clients: (0..count).map(|_| Client::default()).collect(),
             nodes: Vec::new(),
             asked: Vec::new(),
-            finishing: false,
-            violation: None,
+            is_liveness_phase: false,
+            violation: FirstViolation::default(),
             tally: Tally::default(),
         }
     }
 
     fn begin(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
         let client = &self.clients[id.0 as usize];
-        let wants = if self.finishing { !client.served } else { client.begun < self.operations };
+        let wants = if self.is_liveness_phase { !client.served } else { client.begun < self.operations };
         if !wants || client.current.is_some() {
             return;
         }
         self.clients[id.0 as usize].begun += 1;
         self.clients[id.0 as usize].opens = false;
-        let old = !self.finishing && !self.asked.is_empty() && random.chance(self.again_ppm);
-        let number = if old {
+        let repeats = !self.is_liveness_phase && !self.asked.is_empty() && random.chance(self.again_ppm);
+        let number = if repeats {
             // Mostly a late one, sometimes one that is still in flight.
             let number = random.index(self.asked.len());
             self.asked[number].attempts = 0;
@@ -198,11 +169,10 @@ impl TokenClients {
     fn next_operation(&mut self, now_ns: u64, id: ClientId, random: &mut Random) -> u64 {
         let kind = random.pick(&[Kind::Nil, Kind::Empty, Kind::Zero, Kind::Number, Kind::Number]);
         let mut node = random.index(self.nodes.len());
-        let mut ticket =
-            Ticket::Free(Token::new(WALL_START_MS + now_ns / MILLISECOND_NS, random_bits(random)));
+        let mut ticket = Ticket::Free(Token::new(wall_ms(now_ns), random_bits(random)));
         let mut acknowledged = 0;
         let client = &mut self.clients[id.0 as usize];
-        if !self.finishing && random.chance(self.reuse_ppm) && !self.asked.is_empty() {
+        if !self.is_liveness_phase && random.chance(self.reuse_ppm) && !self.asked.is_empty() {
             // Someone's mistake: a ticket of another operation.
             let other = &self.asked[random.index(self.asked.len())];
             node = other.node;
@@ -216,7 +186,7 @@ impl TokenClients {
                     acknowledged = session.answered;
                 }
                 // Each try opens one, and with fewer places than clients they put each other's out: nobody is promised one.
-                None => client.opens = !self.finishing,
+                None => client.opens = !self.is_liveness_phase,
             }
         }
         let ticket = Some(ticket);
@@ -235,7 +205,7 @@ impl TokenClients {
             ticket: operation.ticket,
             acknowledged: operation.acknowledged,
             open: client.opens,
-            calm: self.finishing,
+            calm: self.is_liveness_phase,
         };
         operation.attempts += 1;
         client.tries += 1;
@@ -254,10 +224,10 @@ impl TokenClients {
         out.wake_at(now_ns + random.below(self.think_max_ns + 1), id, 0);
     }
 
-    fn again(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
+    fn resend_or_give_up(&mut self, now_ns: u64, id: ClientId, random: &mut Random, out: &mut Out) {
         let client = &self.clients[id.0 as usize];
         let number = client.current.expect("the client has an operation in flight");
-        if self.asked[number as usize].attempts >= ATTEMPTS_MAX && !self.finishing {
+        if self.asked[number as usize].attempts >= ATTEMPTS_MAX && !self.is_liveness_phase {
             self.tally.unknown += 1;
             self.lose_session(id, number);
             return self.end(now_ns, id, random, out);
@@ -271,7 +241,7 @@ impl TokenClients {
         self.clients[id.0 as usize].sessions.remove(&node);
     }
 
-    fn done(&mut self, number: u64, answer: Answer) {
+    fn check_answer(&mut self, number: u64, answer: Answer) {
         let operation = &mut self.asked[number as usize];
         match &operation.answer {
             None => operation.answer = Some(answer),
@@ -279,7 +249,7 @@ impl TokenClients {
             Some(first) => {
                 let detail =
                     format!("operation {number} returned {first:?}, but a repeat returned {answer:?}");
-                self.violation.get_or_insert(Violation::new("same-answer", detail));
+                self.violation.record("same-answer", detail);
             }
         }
     }
@@ -296,9 +266,7 @@ impl Clients<Service> for TokenClients {
 
     fn start(&mut self, nodes: &[NodeId], random: &mut Random, out: &mut Out) {
         self.nodes = nodes.to_vec();
-        for id in 0..self.count {
-            out.wake_at(random.below(20 * MILLISECOND_NS), ClientId(id), 0);
-        }
+        wake_clients(self.count, 0, 20 * MILLISECOND_NS, random, out);
     }
 
     fn wake(&mut self, now_ns: u64, id: ClientId, token: u64, random: &mut Random, out: &mut Out) {
@@ -307,7 +275,7 @@ impl Clients<Service> for TokenClients {
         } else if self.clients[id.0 as usize].tries | TIMEOUT == token
             && self.clients[id.0 as usize].current.is_some()
         {
-            self.again(now_ns, id, random, out);
+            self.resend_or_give_up(now_ns, id, random, out);
         }
     }
 
@@ -322,7 +290,7 @@ impl Clients<Service> for TokenClients {
     ) {
         // What comes late is judged too.
         if let Told::Done(answer) = &reply.told {
-            self.done(reply.operation, answer.clone());
+            self.check_answer(reply.operation, answer.clone());
         }
         if self.clients[id.0 as usize].current != Some(reply.operation) {
             return;
@@ -331,7 +299,7 @@ impl Clients<Service> for TokenClients {
             Told::Done(_) => {
                 self.tally.ok += 1;
                 let client = &mut self.clients[id.0 as usize];
-                client.served |= self.finishing;
+                client.served |= self.is_liveness_phase;
                 let operation = &self.asked[reply.operation as usize];
                 if let Some(Ticket::Sequenced { session, sequence }) = operation.ticket
                     && let Some(known) = client.sessions.get_mut(&operation.node)
@@ -367,13 +335,12 @@ impl Clients<Service> for TokenClients {
     }
 
     fn liveness_begins(&mut self, now_ns: u64, random: &mut Random, out: &mut Out) {
-        self.finishing = true;
-        for id in 0..self.count {
-            let client = &mut self.clients[id as usize];
+        self.is_liveness_phase = true;
+        for client in &mut self.clients {
             client.current = None;
             client.tries += 1;
-            out.wake_at(now_ns + random.below(MILLISECOND_NS), ClientId(id), 0);
         }
+        wake_clients(self.count, now_ns, MILLISECOND_NS, random, out);
     }
 
     fn satisfied(&self) -> bool {
@@ -393,9 +360,7 @@ impl Clients<Service> for TokenClients {
     }
 
     fn judge(&self, processes: &[&Service]) -> Result<(), Violation> {
-        if let Some(violation) = &self.violation {
-            return Err(violation.clone());
-        }
+        self.violation.verdict()?;
         for (number, operation) in self.asked.iter().enumerate() {
             let Some(answer) = &operation.answer else { continue };
             let node = self.nodes[operation.node];

@@ -7,10 +7,9 @@ use keypact_crdt::Lattice;
 use keypact_protocol::NodeId;
 use keypact_simulator::{ClientEffects, ClientId, Clients, Counters, Observer, Random, Tally, Violation};
 
-use super::board::{Action, Kind};
+use super::board::{Action, KINDS, draw_map_action};
 use super::ledger::Ledger;
 use super::replica::{ActionReply, ActionRequest, Replica, ReplicaDisk};
-use super::{ITEMS, KEYS};
 
 /// How clients behave in one seed.
 #[derive(Clone, Debug)]
@@ -45,15 +44,11 @@ pub struct BoardClients {
     clients: Vec<Client>,
     tokens: u64,
     tally: Tally,
-    last_phase: bool,
+    is_liveness_phase: bool,
     ledger: Rc<RefCell<Ledger>>,
 }
 
 type Out = ClientEffects<Replica>;
-
-/// What is under a key, every kind as often.
-const KINDS: [Kind; 7] =
-    [Kind::Tally, Kind::Latest, Kind::Values, Kind::Enable, Kind::Disable, Kind::Set, Kind::Inner];
 
 impl BoardClients {
     /// Clients whose actions are judged by this ledger.
@@ -66,7 +61,7 @@ impl BoardClients {
             clients,
             tokens: 0,
             tally: Tally::default(),
-            last_phase: false,
+            is_liveness_phase: false,
             ledger,
         }
     }
@@ -79,13 +74,7 @@ impl BoardClients {
                 _ => Action::Write,
             };
         }
-        let key = random.below(KEYS);
-        let item = random.below(ITEMS);
-        let kind = random.pick(&KINDS);
-        if !random.chance(self.work.takes_ppm) {
-            return Action::Put { key, kind, item, by: random.between(1, 9) as i64 - 3 };
-        }
-        if random.chance(250_000) { Action::Remove { key } } else { Action::Take { key, kind, item } }
+        draw_map_action(&KINDS, self.work.takes_ppm, 250_000, random)
     }
 
     fn act(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
@@ -99,11 +88,12 @@ impl BoardClients {
     }
 
     /// Goes on after an outcome, unless the client has done enough.
-    fn go_on(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
+    fn finish_action(&mut self, now_ns: u64, client: ClientId, random: &mut Random, out: &mut Out) {
         let state = &mut self.clients[client.0 as usize];
         state.waiting = 0;
         state.left = state.left.saturating_sub(1);
-        if (self.last_phase && state.served) || (!self.last_phase && state.left == 0) {
+        let is_finished = if self.is_liveness_phase { state.served } else { state.left == 0 };
+        if is_finished {
             return;
         }
         out.wake_at(now_ns + random.below(self.work.think_max_ns + 1), client, 0);
@@ -128,7 +118,7 @@ impl Clients<Replica> for BoardClients {
             self.act(now_ns, client, random, out);
         } else if token > 0 && token == waiting {
             self.tally.unknown += 1;
-            self.go_on(now_ns, client, random, out);
+            self.finish_action(now_ns, client, random, out);
         }
     }
 
@@ -147,11 +137,11 @@ impl Clients<Replica> for BoardClients {
         }
         if reply.done {
             self.tally.ok += 1;
-            state.served |= self.last_phase;
+            state.served |= self.is_liveness_phase;
         } else {
             self.tally.failed += 1;
         }
-        self.go_on(now_ns, client, random, out);
+        self.finish_action(now_ns, client, random, out);
     }
 
     fn refused(
@@ -165,12 +155,12 @@ impl Clients<Replica> for BoardClients {
     ) {
         if request.token == self.clients[client.0 as usize].waiting {
             self.tally.failed += 1;
-            self.go_on(now_ns, client, random, out);
+            self.finish_action(now_ns, client, random, out);
         }
     }
 
     fn liveness_begins(&mut self, now_ns: u64, _random: &mut Random, out: &mut Out) {
-        self.last_phase = true;
+        self.is_liveness_phase = true;
         for client in 0..self.work.clients {
             self.clients[client as usize].waiting = 0;
             out.wake_at(now_ns, ClientId(client), 0);
@@ -267,10 +257,6 @@ impl Observer<Replica> for BoardWatch {
     }
 
     fn count(&self, counters: &mut Counters) {
-        let reached = &self.ledger.borrow().reached;
-        counters.add("add-won", reached.add_won);
-        counters.add("values-side-by-side", reached.siblings);
-        counters.add("states-evaluated", reached.evaluated);
-        counters.add("forgotten-unheard", reached.forgotten);
+        self.ledger.borrow().reached.add_to(counters);
     }
 }
