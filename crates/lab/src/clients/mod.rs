@@ -96,6 +96,11 @@ pub(crate) fn unexpected(reply: &Value) -> Violation {
     Violation::new("expected-reply", format!("unexpected reply {reply:?}"))
 }
 
+/// Whether a reply is an error with this code.
+pub(crate) fn has_error_code(reply: &Value, code: &str) -> bool {
+    matches!(reply, Value::Error(error) if error.code == code)
+}
+
 /// Whether a planned stop has given up on the command. The model of the front end asserts that the node is stopping.
 pub(crate) fn is_cut_short(reply: &Value) -> bool {
     matches!(reply, Value::Error(error) if error.message.starts_with("the node stopped before"))

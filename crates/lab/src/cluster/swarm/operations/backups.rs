@@ -64,6 +64,7 @@ impl Workload for Backups {
         let mut backup = self.current.take().expect("a backup is running");
         match answer.last() {
             Value::Error(_) => client.disconnect(),
+            // This is the reply to `BACKUP BEGIN`.
             _ if backup.period_ns.is_empty() => {
                 backup.period_ns = answer.sent_ns..answer.now_ns;
                 backup.sites.retain(|site| stage.is_intact(*site));
@@ -79,7 +80,9 @@ impl Workload for Backups {
                 self.current = Some(backup);
             }
         }
-        stage.running_operations -= u32::from(self.current.is_none());
+        if self.current.is_none() {
+            stage.running_operations -= 1;
+        }
         Ok(())
     }
 

@@ -28,29 +28,37 @@ pub(in crate::cluster::swarm) struct Changes {
 
 /// Gives a keyspace's keys to `default`, or takes them back.
 fn draw_adoption(stage: &mut Stage, random: &mut Random) -> Option<String> {
-    let adoptable = stage.pick(|keyspace| keyspace.is_in_default, random).filter(|_| random.chance(800_000));
+    let adopted = match stage.pick(|keyspace| keyspace.is_in_default, random) {
+        Some(at) if random.chance(800_000) => Some(at),
+        _ => None,
+    };
     // A `KEEP` that overtook a `DROP` or a restore would save the keys.
     let may_keep = |keyspace: &Keyspace| {
         keyspace.owns_prefix() && keyspace.open_resets.iter().all(|reset| *reset == Feature::Flush)
     };
-    stage.focus = adoptable.or_else(|| stage.pick(may_keep, random))?;
+    stage.focus = adopted.or_else(|| stage.pick(may_keep, random))?;
     stage.may_restart_feeds = true;
     let keyspace = &mut stage.keyspaces[stage.focus];
-    if adoptable.is_none() {
+    if adopted.is_none() {
         keyspace.leave();
         return Some(format!("DROP {} KEEP", keyspace.name));
     }
     keyspace.is_in_default = false;
     let name = keyspace.name.clone();
-    Some(format!("CREATE {name} ADOPT {}", stage.draw_policy(stage.focus, random)))
+    let policy = stage.draw_policy(stage.focus, random);
+    Some(format!("CREATE {name} ADOPT {policy}"))
 }
 
 /// Clients use the new prefix at once, so their first keys race with the creation.
 fn draw_creation(stage: &mut Stage, random: &mut Random) -> Option<String> {
-    let at = Some(stage.keyspaces.len()).filter(|at| *at < KEYSPACES_MAX)?;
+    let at = stage.keyspaces.len();
+    if at >= KEYSPACES_MAX {
+        return None;
+    }
     stage.add_keyspace(&format!("n{at}"));
     stage.focus = at;
-    Some(format!("CREATE n{at} {}", stage.draw_policy(at, random)))
+    let policy = stage.draw_policy(at, random);
+    Some(format!("CREATE n{at} {policy}"))
 }
 
 /// A drain may leave two replicas, of which one lost disk is no minority.
@@ -65,12 +73,14 @@ fn draw(feature: Feature, stage: &mut Stage, random: &mut Random) -> Option<(Req
     let fits = |keyspace: &Keyspace| !keyspace.is_in_default && (keyspace.is_ranged || !needs_ranges);
     // Only one keyspace can change into gossip and out of it.
     let convergent = stage.pick(|keyspace| fits(keyspace) && keyspace.class == Class::Convergent, random);
-    let at = convergent
-        .filter(|_| feature == Feature::Alter && random.chance(400_000))
-        .or_else(|| stage.pick(fits, random))?;
+    let at = match convergent {
+        Some(at) if feature == Feature::Alter && random.chance(400_000) => at,
+        _ => stage.pick(fits, random)?,
+    };
     let name = stage.keyspaces[at].name.clone();
     let prefix = &stage.keyspaces[at].prefix;
-    let [from, to] = [(); 2].map(|()| random.between(1, stage.nodes));
+    let from = random.between(1, stage.nodes);
+    let to = random.between(1, stage.nodes);
     stage.focus = at;
     Some(match feature {
         Feature::Create => (Request::Create, draw_creation(stage, random)?),
@@ -112,11 +122,11 @@ impl Workload for Changes {
 
     fn act(&mut self, client: &mut Client<'_>) {
         let stage = &mut *self.stage.borrow_mut();
-        let feature =
-            stage.pick_feature(Changes::FEATURES, client.random).filter(|_| !stage.have_faults_ended);
-        let Some((request, words)) = feature.and_then(|feature| draw(feature, stage, client.random)) else {
+        let Some(feature) = stage.pick_feature(Changes::FEATURES, client.random) else { return };
+        if stage.have_faults_ended {
             return;
-        };
+        }
+        let Some((request, words)) = draw(feature, stage, client.random) else { return };
         stage.running_operations += 1;
         client.connect_anywhere(300_000);
         stage.call(client, 0, request, &[format!("KEYSPACE {words}")], 0);

@@ -15,7 +15,28 @@ struct Round {
     keyspace: String,
     leader: NodeId,
     stand_in: NodeId,
-    failovers: u32,
+    next: Failover,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Failover {
+    ToLeader,
+    ToStandIn,
+    Back,
+}
+
+impl Round {
+    /// Holds the frames to the leader from all nodes but its stand-in, and sometimes those from the leader too.
+    fn stall_links(&self, nodes: u64, client: &mut Client<'_>) {
+        let until_ns = client.now_ns + client.random.between(800, 1_800) * MILLISECOND_NS;
+        let is_mutual = client.random.chance(200_000);
+        for node in (1..=nodes).map(NodeId).filter(|node| ![self.leader, self.stand_in].contains(node)) {
+            client.controls.stall_link(node, self.leader, until_ns);
+            if is_mutual {
+                client.controls.stall_link(self.leader, node, until_ns);
+            }
+        }
+    }
 }
 
 pub(in crate::cluster::swarm) struct DelayedFrames {
@@ -46,9 +67,9 @@ impl Workload for DelayedFrames {
             client.random.shuffle(&mut nodes);
             stage.focus = stage.pick_site(&[Class::Linearizable], client.random).at;
             let keyspace = stage.keyspaces[stage.focus].name.clone();
-            Round { keyspace, leader: nodes[0], stand_in: nodes[1], failovers: 0 }
+            Round { keyspace, leader: nodes[0], stand_in: nodes[1], next: Failover::ToLeader }
         });
-        let target = if round.failovers == 1 { round.stand_in } else { round.leader };
+        let target = if round.next == Failover::ToStandIn { round.stand_in } else { round.leader };
         // The links of the stand-in work.
         if client.node() != Some(round.stand_in) {
             client.connect(round.stand_in);
@@ -58,21 +79,19 @@ impl Workload for DelayedFrames {
 
     fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
-        let Some(mut round) = self.round.take().filter(|_| answer.error().is_none()) else { return Ok(()) };
-        round.failovers += 1;
-        if round.failovers == 1 {
-            let until_ns = client.now_ns + client.random.between(800, 1_800) * MILLISECOND_NS;
-            let others = (1..=stage.nodes).map(NodeId);
-            let is_mutual = client.random.chance(200_000);
-            for node in others.filter(|node| ![round.leader, round.stand_in].contains(node)) {
-                client.controls.stall_link(node, round.leader, until_ns);
-                if is_mutual {
-                    client.controls.stall_link(round.leader, node, until_ns);
-                }
-            }
+        let round = self.round.take().expect("each call belongs to a round");
+        if answer.error().is_some() {
+            return Ok(());
         }
-        stage.counters.add("frames-delayed-across-elections", u64::from(round.failovers == 3));
-        self.round = (round.failovers < 3).then_some(round);
+        stage.counters.add("frames-delayed-across-elections", u64::from(round.next == Failover::Back));
+        self.round = match round.next {
+            Failover::ToLeader => {
+                round.stall_links(stage.nodes, client);
+                Some(Round { next: Failover::ToStandIn, ..round })
+            }
+            Failover::ToStandIn => Some(Round { next: Failover::Back, ..round }),
+            Failover::Back => None,
+        };
         Ok(())
     }
 
@@ -80,7 +99,9 @@ impl Workload for DelayedFrames {
         match &self.round {
             _ if client.is_healed() => None,
             // A client needs this long to give up a forwarded write and send the next.
-            Some(Round { failovers: 2, .. }) => Some(client.random.between(300, 600) * MILLISECOND_NS),
+            Some(Round { next: Failover::Back, .. }) => {
+                Some(client.random.between(300, 600) * MILLISECOND_NS)
+            }
             Some(_) => think_ns(client, 250),
             None => think_ns(client, 600),
         }

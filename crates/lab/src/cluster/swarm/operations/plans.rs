@@ -34,8 +34,10 @@ pub(super) struct Plan {
     pub(super) keyspaces: Vec<usize>,
     /// In reverse order.
     pub(super) preparations: Vec<Preparation>,
-    /// The command and its database. A restore has several commands instead.
-    pub(super) request: (u8, String),
+    /// The database to which the request is sent.
+    pub(super) database: u8,
+    /// The command. A restore has several commands instead.
+    pub(super) request: String,
     /// Whether the command is sent in a transaction, where a flush keeps the indexes.
     pub(super) is_queued: bool,
     /// In reverse order.
@@ -47,16 +49,15 @@ pub(super) struct Plan {
 impl Plan {
     /// Adds the other keyspaces that it may affect. Call it just before the request, since one may have been created meanwhile.
     pub(super) fn widen(&mut self, stage: &Stage) {
-        let (database, command) = &self.request;
         let own = self.keyspaces[0];
         // After a swap that is still open, the request may reach the other database.
         let may_swap =
             stage.keyspaces[own].open_resets.contains(&Feature::Swap) && self.feature != Feature::Swap;
         let is_covered = |at: &usize| {
             let other = &stage.keyspaces[*at];
-            command == "FLUSHALL"
-                || command == "FLUSHDB" && other.database == *database
-                || may_swap && other.is_swapped()
+            self.request == "FLUSHALL"
+                || (self.request == "FLUSHDB" && other.database == self.database)
+                || (may_swap && other.is_swapped())
         };
         self.keyspaces.extend((0..stage.keyspaces.len()).filter(is_covered).filter(|at| *at != own));
     }
@@ -68,7 +69,7 @@ impl Plan {
             stage.keyspaces.iter().any(|each| matches!(each.class, Class::Convergent | Class::Cache));
         self.is_queued = random.chance(if has_weaker { 200_000 } else { 700_000 });
         if self.is_queued && !stage.has(Feature::Upgrade) {
-            let database = self.request.0;
+            let database = self.database;
             let query = format!("FT.SEARCH {key} *");
             let commands = [
                 format!("HSET {key}-hash n 1"),
@@ -82,19 +83,17 @@ impl Plan {
 
     /// `number` makes the witness keys unique. Returns `None` if no keyspace fits.
     pub(super) fn draw(feature: Feature, stage: &Stage, number: u32, random: &mut Random) -> Option<Plan> {
-        let at = match feature {
-            Feature::Drop => stage.pick(|each| each.owns_prefix() && !each.is_in_default, random),
-            Feature::Restore => stage.pick(
-                |each| {
-                    each.name != "default"
-                        && !each.is_in_default
-                        && matches!(each.class, Class::Linearizable | Class::Convergent)
-                },
-                random,
-            ),
-            Feature::Swap => stage.pick(Keyspace::is_swapped, random),
-            _ => stage.pick(|each| each.class == Class::Linearizable, random),
-        }?;
+        let fits = |keyspace: &Keyspace| match feature {
+            Feature::Drop => keyspace.owns_prefix() && !keyspace.is_in_default,
+            Feature::Restore => {
+                keyspace.name != "default"
+                    && !keyspace.is_in_default
+                    && matches!(keyspace.class, Class::Linearizable | Class::Convergent)
+            }
+            Feature::Swap => keyspace.is_swapped(),
+            _ => keyspace.class == Class::Linearizable,
+        };
+        let at = stage.pick(fits, random)?;
         let Keyspace { name, prefix, database, .. } = &stage.keyspaces[at];
         let database = *database;
         let key = format!("{prefix}:k1-witness-{number}");
@@ -104,32 +103,33 @@ impl Plan {
             feature,
             keyspaces: vec![at],
             preparations: vec![Preparation::Write(database, format!("SET {key} x EX {WITNESS_SECONDS}"))],
-            request: (database, String::new()),
+            database,
+            request: String::new(),
             is_queued: false,
             checks: vec![check(database, format!("STRLEN {key}"), 0, 1)],
             counter: "",
         };
         match feature {
             Feature::Drop => {
-                (plan.request.1, plan.counter) = (format!("KEYSPACE DROP {name}"), "keyspace-dropped")
+                plan.request = format!("KEYSPACE DROP {name}");
+                plan.counter = "keyspace-dropped";
             }
             Feature::Flush => {
-                plan.request.1 = random.pick(&["FLUSHDB", "FLUSHDB", "FLUSHALL"]).to_owned();
+                plan.request = random.pick(&["FLUSHDB", "FLUSHDB", "FLUSHALL"]).to_owned();
                 plan.counter = "database-flushed";
                 plan.draw_transaction(&key, stage, random);
             }
             Feature::Swap => {
-                plan.request.1 = "SWAPDB 1 2".to_owned();
+                plan.request = "SWAPDB 1 2".to_owned();
                 plan.counter = "databases-swapped";
-                plan.keyspaces.extend(
-                    (0..stage.keyspaces.len())
-                        .filter(|other| *other != at && stage.keyspaces[*other].is_swapped()),
-                );
+                let swapped = (0..stage.keyspaces.len()).filter(|other| stage.keyspaces[*other].is_swapped());
+                plan.keyspaces.extend(swapped.filter(|other| *other != at));
+                let other_database = if database == 1 { 2 } else { 1 };
                 // This check comes second, because a node that is cut off would hold it until the node has returned.
-                plan.checks.insert(0, check(3 - database, format!("STRLEN {key}"), 1, 0));
-                plan.preparations.extend(
-                    (stage.nodes >= 5 && random.chance(700_000)).then_some(Preparation::LoseFollower),
-                );
+                plan.checks.insert(0, check(other_database, format!("STRLEN {key}"), 1, 0));
+                if stage.nodes >= 5 && random.chance(700_000) {
+                    plan.preparations.push(Preparation::LoseFollower);
+                }
             }
             _ => {
                 plan.counter = "keyspace-restored";

@@ -11,11 +11,10 @@
 use std::collections::VecDeque;
 
 use keypact_protocol::NodeId;
-use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, SECOND_NS, Violation};
 
 use super::standing_faults::StandingFault;
-use crate::clients::{self, Answer, Workload, is_unavailable, parse_command, require};
+use crate::clients::{self, Answer, Workload, has_error_code, is_unavailable, parse_command, require};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::layouts::{self, Layout};
 use crate::cluster::swarm::stage::{Shared, think_ns};
@@ -51,15 +50,19 @@ impl Probe {
         // These names fall on both sides of a split, and into all hash partitions.
         let suffix = format!("k{}-probe-{}", client.random.below(4), client.index);
         let value = client.now_ns.to_string();
-        let (verb, value) = match (&self.keyspaces[..], self.writes_next) {
+        let (verb, value) = match &self.keyspaces[..] {
+            [_] if !self.writes_next => ("GET", ""),
             // A full cache may refuse a new key.
-            ([only], true) if only.has_memory_limit => ("DEL", ""),
-            ([_], true) => ("SET", &*value),
-            ([_], false) => ("GET", ""),
-            (_, true) => ("MSET", &*value),
-            (_, false) => ("MGET", ""),
+            [only] if only.has_memory_limit => ("DEL", ""),
+            [_] => ("SET", &*value),
+            _ if self.writes_next => ("MSET", &*value),
+            _ => ("MGET", ""),
         };
-        self.keyspaces.iter().fold(verb.to_owned(), |text, it| format!("{text} {}:{suffix} {value}", it.name))
+        let mut command = verb.to_owned();
+        for keyspace in &self.keyspaces {
+            command += &format!(" {}:{suffix} {value}", keyspace.name);
+        }
+        command
     }
 }
 
@@ -82,8 +85,10 @@ impl Trial {
         });
         let commands = vec![parse_command(&probe.command(client))];
         let may_be_resent = matches!(self.fault, StandingFault::Links) && client.now_ns < deadline_ns;
-        let timeout_ns =
-            deadline_ns.saturating_sub(client.now_ns) + if may_be_resent { RESEND_NS } else { 0 };
+        let mut timeout_ns = deadline_ns.saturating_sub(client.now_ns);
+        if may_be_resent {
+            timeout_ns += RESEND_NS;
+        }
         client.call_in(probe.keyspaces[0].database, (), commands, timeout_ns);
     }
 
@@ -91,8 +96,8 @@ impl Trial {
         let Trial { fault, began_ns, spared, probes } = self;
         let probe = &mut probes[index];
         if let Some(error) = answer.error() {
-            // A plain write queues for memory, but a transaction needs room in all its partitions at once.
-            let is_refused = matches!(error, Value::Error(error) if error.code == "TRYAGAIN");
+            // A plain write queues for memory, but a transaction needs capacity in all its partitions at once.
+            let is_refused = has_error_code(error, "TRYAGAIN");
             if Exemption::Overloaded.applies(is_overloaded && is_refused && probe.keyspaces.len() > 1) {
                 probe.is_done = true;
                 return Ok(());
@@ -104,12 +109,14 @@ impl Trial {
                 format!("{fault:?} began at {began_ms} ms and spared {spared:?}, but {probe:?} got {error:?}")
             });
         }
+        // Only the time for a resend lets a reply come after the deadline. This counts such replies.
         Exemption::InFlightOnFailedLink.applies(probe.deadline_ns < Some(answer.now_ns));
         probe.deadline_ns = None;
         probe.writes_next = !probe.writes_next;
         probe.successes += 1;
-        probe.is_done =
-            probe.successes >= 2 && answer.sent_ns >= *began_ns + SHORTEST_FAULT_NS + 4 * fault.sync_ns();
+        let has_read_and_written = probe.successes >= 2;
+        let noticed_ns = *began_ns + SHORTEST_FAULT_NS + 4 * fault.sync_ns();
+        probe.is_done = has_read_and_written && answer.sent_ns >= noticed_ns;
         Ok(())
     }
 }
@@ -124,10 +131,11 @@ pub(in crate::cluster::swarm) struct Probes {
 
 impl Probes {
     pub(in crate::cluster::swarm) fn new(stage: Shared, faults: Vec<StandingFault>) -> Option<Probes> {
-        (!faults.is_empty()).then(|| {
-            stage.borrow_mut().running_operations += 1;
-            Probes { stage, faults: faults.into(), trial: None, recovering_since_ns: None }
-        })
+        if faults.is_empty() {
+            return None;
+        }
+        stage.borrow_mut().running_operations += 1;
+        Some(Probes { stage, faults: faults.into(), trial: None, recovering_since_ns: None })
     }
 
     fn operate(&mut self, client: &mut Client<'_>) {
@@ -145,10 +153,14 @@ impl Probes {
             if trial.fault.sync_ns() == 0 {
                 client.hold_others();
             }
-        } else if stage.have_faults_ended && stage.running_operations == 1 && client.end_calm() {
-            client.hold_others();
-            client.connect_anywhere(1_000_000);
-            stage.call(client, 0, (), &layouts::questions(stage), 0);
+        } else if stage.have_faults_ended && stage.running_operations == 1 {
+            // The probes themselves are the one operation that is still running.
+            let may_begin = client.end_calm();
+            if may_begin {
+                client.hold_others();
+                client.connect_anywhere(1_000_000);
+                stage.call(client, 0, (), &layouts::questions(stage), 0);
+            }
         }
     }
 
@@ -163,10 +175,15 @@ impl Probes {
         // A script waits for every transaction in its partition, and writes wait for the script. On slow disks, that exceeds their timeout.
         let has_scripts = SCRIPTED.iter().any(|feature| stage.has(*feature));
         let has_transaction = participants.len() > 1 && !(has_scripts && fault.sync_ns() > 0);
+        let mut targets = Vec::new();
+        if has_transaction {
+            targets.push(participants);
+        }
+        // The other probes take the keyspaces in turn.
         let singles = layouts.into_iter().map(|layout| vec![layout]).cycle();
-        let targets = has_transaction.then_some(participants).into_iter().chain(singles);
+        targets.extend(singles.take(PROBES - targets.len()));
         let mut probes = Vec::new();
-        for (index, keyspaces) in targets.take(PROBES).enumerate() {
+        for (index, keyspaces) in targets.into_iter().enumerate() {
             let writes_next = client.random.chance(600_000);
             probes.push(Probe { keyspaces, writes_next, deadline_ns: None, successes: 0, is_done: false });
             client.wake(index, client.now_ns);
@@ -196,7 +213,8 @@ impl Workload for Probes {
         if let Some(trial) = &mut self.trial {
             return trial.answered(client.index, &answer, self.stage.borrow().is_overloaded);
         }
-        let deadline_ns = *self.recovering_since_ns.get_or_insert(answer.sent_ns) + RECOVERY_NS;
+        let since_ns = *self.recovering_since_ns.get_or_insert(answer.sent_ns);
+        let deadline_ns = since_ns + RECOVERY_NS;
         match layouts::read_redundant(&answer.replies) {
             Ok(layouts) => self.begin_trial(client, layouts),
             Err(reply) => {

@@ -4,12 +4,15 @@
 //! |---|---|
 //! | `reset-is-complete` | after `OK`, linearizable reads and queries at any node show the reset; after a refusal, they show the old keys |
 
+use std::slice;
+
 use keypact_data::Command;
 use keypact_node::backup::FORMAT;
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, Outage, Random, Violation};
 
+use super::Backup;
 use super::plans::{Check, Plan, Preparation};
 use crate::clients::{self, Answer, Workload, parse_command, require};
 use crate::cluster::feeds::change::{each, parse};
@@ -22,6 +25,10 @@ use crate::exemptions::Exemption;
 type Client<'a> = clients::Client<'a, ()>;
 
 const RESTORE_ATTEMPTS: u32 = 3;
+/// `BACKUP RESTORE`, `BACKUP LOAD` and `BACKUP FINISH`.
+const RESTORE_COMMANDS: usize = 3;
+/// How much longer than usual the client waits for a reply.
+const BLOCK_MS: u64 = 1_000;
 /// A node counts as dead after four election timeouts.
 const ABSENCE_NS: u64 = 1_500 * MILLISECOND_NS;
 /// How long the leader of the second database stalls, which prolongs the end of a swap.
@@ -42,8 +49,9 @@ enum ResetPhase {
     /// The commands of a restore that are yet to be sent, in reverse order.
     Restoring(Vec<Command>),
     Requested,
-    /// With whether the reset was applied.
-    Checking(bool),
+    Checking {
+        is_applied: bool,
+    },
     /// A restore has failed, and must not keep its keyspace closed.
     Aborting,
 }
@@ -75,30 +83,31 @@ fn first_partition(info: &Value) -> Option<(NodeId, Vec<NodeId>)> {
 
 impl Reset {
     fn new(plan: Plan, stage: &Stage) -> Reset {
-        let is_checked = stage.keyspaces[plan.keyspaces[0]].class == Class::Linearizable
-            && !Exemption::Uncertain
-                .applies(plan.keyspaces.iter().any(|at| !stage.keyspaces[*at].open_resets.is_empty()));
-        let (prepared_ns, records, absence, attempts, is_in_doubt) = Default::default();
+        let is_linearizable = stage.keyspaces[plan.keyspaces[0]].class == Class::Linearizable;
+        let has_open_reset = plan.keyspaces.iter().any(|at| !stage.keyspaces[*at].open_resets.is_empty());
+        let is_checked = is_linearizable && !Exemption::Uncertain.applies(has_open_reset);
         Reset {
             plan,
             state: ResetPhase::Preparing,
             sent_ns: 0,
-            prepared_ns,
-            records,
-            absence,
-            attempts,
+            prepared_ns: 0,
+            records: Vec::new(),
+            absence: None,
+            attempts: 0,
             is_checked,
-            is_in_doubt,
+            is_in_doubt: false,
         }
     }
 
-    fn restore_commands(&mut self, stage: &Stage) -> ResetPhase {
+    /// Counts a further attempt of the restore, and returns the phase in which it begins.
+    fn attempt_restore(&mut self, stage: &Stage) -> ResetPhase {
         self.attempts += 1;
         let name = &stage.keyspaces[self.plan.keyspaces[0]].name;
         let load =
             Command::from_parts(&[b"BACKUP", b"LOAD", &self.records]).expect("the command has its argument");
         let begin = parse_command(&format!("BACKUP RESTORE {FORMAT} KEYSPACE {name} REPLACE"));
-        ResetPhase::Restoring(vec![parse_command("BACKUP FINISH"), load, begin])
+        let commands: [Command; RESTORE_COMMANDS] = [parse_command("BACKUP FINISH"), load, begin];
+        ResetPhase::Restoring(commands.into())
     }
 
     fn begin(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
@@ -112,7 +121,7 @@ impl Reset {
         stage.may_restart_feeds |= matches!(self.plan.feature, Feature::Drop | Feature::Restore);
         client.connect_anywhere(1_000_000);
         self.state = if self.plan.feature == Feature::Restore {
-            self.restore_commands(stage)
+            self.attempt_restore(stage)
         } else {
             ResetPhase::Requested
         };
@@ -134,71 +143,71 @@ impl Reset {
 
     /// Makes the next call, unless it has to wait.
     fn act(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
-        let (database, commands) = match (&mut self.state, self.plan.preparations.last()) {
-            (ResetPhase::Preparing, Some(Preparation::Write(database, command))) => {
-                (*database, vec![command.clone()])
+        match &mut self.state {
+            ResetPhase::Preparing => self.prepare(client, stage),
+            ResetPhase::Restoring(commands) => {
+                let command = commands.pop().expect("a finished restore is being checked");
+                client.connect_anywhere(0);
+                client.call_in(0, (), vec![command], 2 * stage.timeout_ns());
             }
-            (ResetPhase::Preparing, Some(Preparation::LoseFollower)) => (
-                0,
-                self.plan
-                    .keyspaces
-                    .iter()
-                    .map(|at| format!("KEYSPACE INFO {}", stage.keyspaces[*at].name))
-                    .collect(),
-            ),
-            (ResetPhase::Preparing, Some(Preparation::AwaitBackup)) => {
-                let Some(backup) =
-                    stage.backups.last().filter(|last| last.period_ns.start > self.prepared_ns)
-                else {
-                    return;
-                };
+            ResetPhase::Requested => {
+                let request = vec![self.plan.request.clone()];
+                let commands = if self.plan.is_queued { multi(request) } else { request };
+                stage.call(client, self.plan.database, (), &commands, BLOCK_MS);
+            }
+            ResetPhase::Aborting => stage.call(client, 0, (), &["BACKUP ABORT".to_owned()], BLOCK_MS),
+            ResetPhase::Checking { .. } => {
+                if let Some(absence) = self.absence {
+                    client.connect(absence.follower);
+                } else {
+                    client.connect_anywhere(1_000_000);
+                }
+                let Check { database, command, .. } =
+                    self.plan.checks.last().expect("a checked reset has ended");
+                stage.call(client, *database, (), slice::from_ref(command), BLOCK_MS);
+            }
+        }
+    }
+
+    /// Takes the next step of the preparation, or begins the reset after the last one.
+    fn prepare(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
+        match self.plan.preparations.last() {
+            Some(Preparation::Write(database, command)) => {
+                stage.call(client, *database, (), slice::from_ref(command), BLOCK_MS);
+            }
+            Some(Preparation::LoseFollower) => {
+                let info = |at: &usize| format!("KEYSPACE INFO {}", stage.keyspaces[*at].name);
+                let commands: Vec<String> = self.plan.keyspaces.iter().map(info).collect();
+                stage.call(client, 0, (), &commands, BLOCK_MS);
+            }
+            Some(Preparation::AwaitBackup) => {
+                let is_recent = |backup: &&Backup| backup.period_ns.start > self.prepared_ns;
+                let Some(backup) = stage.backups.last().filter(is_recent) else { return };
                 let keyspace = &stage.keyspaces[self.plan.keyspaces[0]];
                 let prefix =
                     if keyspace.database == 0 { format!("{}:", keyspace.prefix) } else { String::new() };
                 self.records = backup.snapshot.records(keyspace.database, &prefix);
                 self.plan.preparations.pop();
-                return;
             }
-            (ResetPhase::Preparing, None)
-                if self.absence.is_some_and(|absence| client.now_ns < absence.end_ns) =>
-            {
-                return;
-            }
-            (ResetPhase::Preparing, None) => {
+            // The follower does not count as dead yet.
+            None if self.absence.is_some_and(|absence| client.now_ns < absence.end_ns) => {}
+            None => {
                 self.begin(client, stage);
-                return self.act(client, stage);
+                self.act(client, stage);
             }
-            (ResetPhase::Restoring(commands), _) => {
-                let command = commands.pop().expect("a finished restore is being checked");
-                client.connect_anywhere(0);
-                return client.call_in(0, (), vec![command], 2 * stage.timeout_ns());
-            }
-            (ResetPhase::Requested, _) if self.plan.is_queued => {
-                (self.plan.request.0, multi([self.plan.request.1.clone()]))
-            }
-            (ResetPhase::Requested, _) => (self.plan.request.0, vec![self.plan.request.1.clone()]),
-            (ResetPhase::Aborting, _) => (0, vec!["BACKUP ABORT".to_owned()]),
-            (ResetPhase::Checking(_), _) => {
-                match self.absence {
-                    Some(Absence { follower, .. }) => client.connect(follower),
-                    None => _ = client.connect_anywhere(1_000_000),
-                }
-                let Check { database, command, .. } =
-                    self.plan.checks.last().expect("a checked reset has ended");
-                (*database, vec![command.clone()])
-            }
-        };
-        stage.call(client, database, (), &commands, 1_000);
+        }
     }
 
-    fn lose_follower(&mut self, client: &mut Client<'_>, infos: &[Value]) -> Option<()> {
-        let (leader, followers) = first_partition(&infos[0])?;
-        let (other_leader, _) = first_partition(&infos[1])?;
-        let follower =
-            followers.into_iter().find(|node| *node != other_leader).filter(|_| leader != other_leader)?;
+    /// Cuts off a follower of the first keyspace, if the two keyspaces have different leaders and a follower is neither of them.
+    fn lose_follower(&mut self, client: &mut Client<'_>, infos: &[Value]) {
+        let Some((leader, followers)) = first_partition(&infos[0]) else { return };
+        let Some((other_leader, _)) = first_partition(&infos[1]) else { return };
+        if leader == other_leader {
+            return;
+        }
+        let Some(follower) = followers.into_iter().find(|node| *node != other_leader) else { return };
         client.controls.outage_at(client.now_ns, Outage::CutOff, vec![follower], ABSENCE_NS + STALL_NS);
         self.absence = Some(Absence { follower, leader, other_leader, end_ns: client.now_ns + ABSENCE_NS });
-        Some(())
     }
 
     /// Takes the outcome of the reset. Returns whether there is something to check.
@@ -212,9 +221,11 @@ impl Reset {
         self.is_in_doubt |= Exemption::OldSwap.applies(is_swapped && stage.was_below(4, self.sent_ns));
         if !self.is_in_doubt {
             // A keyspace that was added meanwhile has taken over an open flush, and keeps it.
-            self.plan.keyspaces.iter().for_each(|at| _ = stage.keyspaces[*at].open_resets.pop());
+            for &at in &self.plan.keyspaces {
+                stage.keyspaces[at].open_resets.pop();
+            }
         }
-        self.state = ResetPhase::Checking(is_applied);
+        self.state = ResetPhase::Checking { is_applied };
         self.is_checked && !self.is_in_doubt
     }
 
@@ -230,7 +241,8 @@ impl Reset {
         Ok(match &self.state {
             ResetPhase::Preparing => {
                 self.prepared_ns = answer.now_ns;
-                if let Some(Preparation::LoseFollower) = self.plan.preparations.pop() {
+                let finished = self.plan.preparations.pop();
+                if matches!(finished, Some(Preparation::LoseFollower)) {
                     self.lose_follower(client, &answer.replies);
                 }
                 !is_error
@@ -239,13 +251,15 @@ impl Reset {
                 self.is_in_doubt |= is_uncertain(reply);
                 self.end(!is_error, stage)
             }
-            ResetPhase::Restoring(commands) if !is_error => !commands.is_empty() || self.end(true, stage),
+            ResetPhase::Restoring(commands) if !is_error && commands.is_empty() => self.end(true, stage),
+            ResetPhase::Restoring(_) if !is_error => true,
             ResetPhase::Restoring(commands) => {
                 // A later attempt displaces an earlier one, but not a request that has yet to begin one.
-                self.is_in_doubt |= commands.len() == 2 && answer.is_broken;
+                let was_first_command = commands.len() == RESTORE_COMMANDS - 1;
+                self.is_in_doubt |= was_first_command && answer.is_broken;
                 client.disconnect();
                 self.state = if self.attempts < RESTORE_ATTEMPTS {
-                    self.restore_commands(stage)
+                    self.attempt_restore(stage)
                 } else {
                     ResetPhase::Aborting
                 };
@@ -253,14 +267,17 @@ impl Reset {
             }
             ResetPhase::Aborting => false,
             // The follower that was absent is asked until it has returned.
-            ResetPhase::Checking(_) if is_error && self.absence.is_some() && !stage.have_faults_ended => true,
-            ResetPhase::Checking(is_applied) => {
+            ResetPhase::Checking { .. } if is_error && self.absence.is_some() && !stage.have_faults_ended => {
+                true
+            }
+            ResetPhase::Checking { is_applied } => {
                 let check = self.plan.checks.pop().expect("the call was a check");
                 let expected = Value::Integer(if *is_applied { check.if_applied } else { check.if_refused });
                 let matches = field(reply, "total_results");
                 stage.counters.add("query-after-flush-checked", u64::from(*is_applied && matches.is_some()));
                 require(is_error || *matches.unwrap_or(reply) == expected, "reset-is-complete", || {
-                    format!("{:?} was applied: {is_applied}, but {check:?} gave {reply:?}", self.plan.request)
+                    let request = (self.plan.database, &self.plan.request);
+                    format!("{request:?} was applied: {is_applied}, but {check:?} gave {reply:?}")
                 })?;
                 stage.counters.add("reset-checked", u64::from(!is_error));
                 !self.plan.checks.is_empty()
@@ -285,8 +302,12 @@ impl Resets {
 
     fn draw(&mut self, stage: &Stage, random: &mut Random) -> Option<Reset> {
         self.plans += 1;
-        let feature = stage.pick_feature(Resets::FEATURES, random).filter(|_| !stage.have_faults_ended)?;
-        Some(Reset::new(Plan::draw(feature, stage, self.plans, random)?, stage))
+        let feature = stage.pick_feature(Resets::FEATURES, random)?;
+        if stage.have_faults_ended {
+            return None;
+        }
+        let plan = Plan::draw(feature, stage, self.plans, random)?;
+        Some(Reset::new(plan, stage))
     }
 }
 
@@ -302,29 +323,34 @@ impl Workload for Resets {
         let stage = &mut *shared.borrow_mut();
         if self.current.is_none() {
             self.current = self.draw(stage, client.random);
-            stage.running_operations += u32::from(self.current.is_some());
+            if self.current.is_some() {
+                stage.running_operations += 1;
+            }
         }
-        if self
-            .current
-            .take_if(|reset| stage.have_faults_ended && matches!(reset.state, ResetPhase::Preparing))
-            .is_some()
-        {
+        let Some(reset) = &mut self.current else { return };
+        // No reset is requested once the faults have ended.
+        if stage.have_faults_ended && matches!(reset.state, ResetPhase::Preparing) {
+            self.current = None;
             stage.running_operations -= 1;
+        } else {
+            reset.act(client, stage);
         }
-        self.current.iter_mut().for_each(|reset| reset.act(client, stage));
     }
 
     fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
-        if !self.current.as_mut().expect("a reset is running").answered(client, &answer, stage)? {
+        let reset = self.current.as_mut().expect("a reset is running");
+        let goes_on = reset.answered(client, &answer, stage)?;
+        if !goes_on {
             self.current = None;
-            stage.running_operations = stage.running_operations - 1;
+            stage.running_operations -= 1;
         }
         Ok(())
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        think_ns(client, if self.current.is_some() { 30 } else { 1_000 }).filter(|_| !client.is_healed())
+        let longest_ms = if self.current.is_some() { 30 } else { 1_000 };
+        think_ns(client, longest_ms).filter(|_| !client.is_healed())
     }
 
     fn unfinished(&self) -> Option<String> {

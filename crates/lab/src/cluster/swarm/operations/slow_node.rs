@@ -31,12 +31,20 @@ enum Phase {
 }
 
 impl Phase {
-    /// Returns the node that becomes slow.
-    fn begin_delay(&mut self, nodes: u64, client: &mut Client<'_>) -> NodeId {
+    /// Delays the links of a random node.
+    fn begin_delay(nodes: u64, client: &mut Client<'_>) -> Phase {
         let node = NodeId(1 + client.random.below(nodes));
         let until_ns = client.now_ns + client.random.between(4_000, 6_000) * MILLISECOND_NS;
-        *self = Phase::Slow { node, until_ns };
-        node
+        set_delay(node, nodes, DELAY_NS, client);
+        Phase::Slow { node, until_ns }
+    }
+}
+
+/// Sets the delay of the links between `node` and all others.
+fn set_delay(node: NodeId, nodes: u64, delay_ns: (u64, u64), client: &mut Client<'_>) {
+    for other in (1..=nodes).map(NodeId).filter(|other| *other != node) {
+        client.controls.set_link_delay(node, other, delay_ns);
+        client.controls.set_link_delay(other, node, delay_ns);
     }
 }
 
@@ -60,31 +68,24 @@ impl Workload for SlowNode {
 
     fn act(&mut self, client: &mut Client<'_>) {
         let stage = &mut *self.stage.borrow_mut();
-        let (node, delay_ns) = match self.phase {
+        self.phase = match self.phase {
             Phase::Waiting if !stage.have_faults_ended => {
                 stage.running_operations += 1;
                 if stage.has(Feature::Upgrade) && client.random.chance(AFTER_UPGRADE_PPM) {
-                    self.phase = Phase::AwaitingUpgrade;
-                    return;
+                    Phase::AwaitingUpgrade
+                } else {
+                    Phase::begin_delay(stage.nodes, client)
                 }
-                (self.phase.begin_delay(stage.nodes, client), DELAY_NS)
             }
-            Phase::AwaitingUpgrade if stage.old_nodes.is_empty() => {
-                self.phase = Phase::Settling;
-                return;
-            }
-            Phase::Settling => (self.phase.begin_delay(stage.nodes, client), DELAY_NS),
+            Phase::AwaitingUpgrade if stage.old_nodes.is_empty() => Phase::Settling,
+            Phase::Settling => Phase::begin_delay(stage.nodes, client),
             Phase::Slow { node, until_ns } if client.now_ns >= until_ns => {
-                self.phase = Phase::Ended;
+                set_delay(node, stage.nodes, (0, 0), client);
                 stage.running_operations -= 1;
-                (node, (0, 0))
+                Phase::Ended
             }
-            _ => return,
+            unchanged => unchanged,
         };
-        for other in (1..=stage.nodes).map(NodeId).filter(|other| *other != node) {
-            client.controls.set_link_delay(node, other, delay_ns);
-            client.controls.set_link_delay(other, node, delay_ns);
-        }
     }
 
     fn answered(&mut self, _: &mut Client<'_>, (): (), _: Answer) -> Result<(), Violation> {

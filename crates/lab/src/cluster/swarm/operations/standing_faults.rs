@@ -45,12 +45,8 @@ impl StandingFault {
         if stage.nodes <= RELAYED_NODES_MAX && random.chance(300_000) {
             return StandingFault::Links;
         }
-        StandingFault::Minority(random.pick(&[
-            Outage::Down,
-            Outage::Paused,
-            Outage::CutOff,
-            Outage::HungDisk,
-        ]))
+        let outage = random.pick(&[Outage::Down, Outage::Paused, Outage::CutOff, Outage::HungDisk]);
+        StandingFault::Minority(outage)
     }
 
     /// The faults of a seed without a theme.
@@ -60,7 +56,7 @@ impl StandingFault {
             let sync_ns = random.between(SLOW_SYNC_MS.0, SLOW_SYNC_MS.1) * MILLISECOND_NS;
             return vec![StandingFault::SlowDisks { sync_ns }, StandingFault::CrashOnSlowDisks { sync_ns }];
         }
-        stage.variations.ends_with_probes.then(|| StandingFault::draw(stage, random)).into_iter().collect()
+        if stage.variations.ends_with_probes { vec![StandingFault::draw(stage, random)] } else { Vec::new() }
     }
 
     /// Whether a mixed seed soon has all its redundancy again, and no fault of its own that may outlast the simulator's.
@@ -87,7 +83,9 @@ impl StandingFault {
                 setup.configs.iter().any(|(options, _)| options.memory_budget_bytes.is_some());
             setup.clients.director().stage().borrow_mut().is_overloaded = has_tiny_budget;
             // In parts of 16 bytes, a short script would need as many syncs as one that writes many megabytes.
-            setup.disks.iter_mut().for_each(|disk| disk.workers = disk.workers.with_whole_entries());
+            for disk in &mut setup.disks {
+                disk.workers = disk.workers.with_whole_entries();
+            }
             for (options, _) in &mut setup.configs {
                 options.config.disk_hang_ms = SLOW_DISK_HANG_MS;
                 // A write behind scripts waits for several commits in turn.
@@ -104,7 +102,9 @@ impl StandingFault {
         controls: &mut dyn Controls,
     ) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = (1..=stage.nodes).map(NodeId).collect();
-        nodes.iter().for_each(|node| controls.set_sync_delay(*node, self.sync_ns()));
+        for node in &nodes {
+            controls.set_sync_delay(*node, self.sync_ns());
+        }
         let outage = match self {
             StandingFault::Minority(outage) => outage,
             StandingFault::CrashOnSlowDisks { .. } => Outage::Down,
@@ -117,9 +117,10 @@ impl StandingFault {
             }
         };
         // Two disks that hang together are taken for slow ones.
-        let takes_two = stage.nodes >= 5 && !stage.has(Feature::Drain) && outage != Outage::HungDisk;
+        let may_take_two = stage.nodes >= 5 && !stage.has(Feature::Drain) && outage != Outage::HungDisk;
         random.shuffle(&mut nodes);
-        nodes.truncate(1 + usize::from(takes_two && random.chance(500_000)));
+        let count = if may_take_two && random.chance(500_000) { 2 } else { 1 };
+        nodes.truncate(count);
         controls.outage_at(0, outage, nodes.clone(), Outage::ENDLESS_NS);
         nodes
     }
@@ -129,7 +130,9 @@ impl StandingFault {
         match self {
             StandingFault::Links => controls.set_cut_links(Vec::new()),
             StandingFault::CrashOnSlowDisks { .. } => {
-                (1..=stage.nodes).for_each(|node| controls.set_sync_delay(NodeId(node), 0));
+                for node in 1..=stage.nodes {
+                    controls.set_sync_delay(NodeId(node), 0);
+                }
             }
             StandingFault::Minority(_) | StandingFault::SlowDisks { .. } => {}
         }
@@ -157,10 +160,12 @@ impl StandingFault {
             },
             StandingFault::Minority(_) | StandingFault::Links => RESUME_NS,
             StandingFault::SlowDisks { .. } => {
-                COMMAND_TIMEOUT_MS * MILLISECOND_NS * if is_transaction { 3 } else { 1 } + SECOND_NS
+                let timeouts = if is_transaction { 3 } else { 1 };
+                timeouts * COMMAND_TIMEOUT_MS * MILLISECOND_NS + SECOND_NS
             }
             StandingFault::CrashOnSlowDisks { sync_ns } => {
-                RESUME_NS + (FAILOVER_SYNCS + if is_transaction { TRANSACTION_SYNCS } else { 0 }) * sync_ns
+                let syncs = if is_transaction { FAILOVER_SYNCS + TRANSACTION_SYNCS } else { FAILOVER_SYNCS };
+                RESUME_NS + syncs * sync_ns
             }
         }
     }

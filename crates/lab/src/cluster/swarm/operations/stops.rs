@@ -16,8 +16,10 @@ pub(in crate::cluster::swarm) struct Stops {
 impl Stops {
     pub(in crate::cluster::swarm) fn new(shared: Shared, random: &mut Random) -> Stops {
         let mut stage = shared.borrow_mut();
-        let mut old_nodes: Vec<NodeId> =
-            (1..=stage.nodes).map(NodeId).filter(|_| stage.has(Feature::Upgrade)).collect();
+        let mut old_nodes = Vec::new();
+        if stage.has(Feature::Upgrade) {
+            old_nodes.extend((1..=stage.nodes).map(NodeId));
+        }
         random.shuffle(&mut old_nodes);
         stage.running_operations += old_nodes.len() as u32;
         stage.old_nodes = old_nodes;
@@ -38,7 +40,7 @@ impl Workload for Stops {
         match stage.old_nodes.last() {
             Some(node) => client.connect(*node),
             None if stage.has(Feature::PlannedStop) && !stage.have_faults_ended => {
-                _ = client.connect_anywhere(1_000_000)
+                client.connect_anywhere(1_000_000);
             }
             None => return,
         }
@@ -48,15 +50,16 @@ impl Workload for Stops {
     /// `SHUTDOWN` has no reply. It counts as refused if the node closes the connection in order to stop, or is down already.
     fn answered(&mut self, _: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
-        if !is_uncertain(answer.last()) && stage.old_nodes.pop().is_some() {
+        if !is_uncertain(answer.last()) && !stage.old_nodes.is_empty() {
+            stage.old_nodes.pop();
             stage.running_operations -= 1;
         }
         Ok(())
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        think_ns(client, if self.stage.borrow().old_nodes.is_empty() { 3_000 } else { 1_500 })
-            .filter(|_| !client.is_healed())
+        let longest_ms = if self.stage.borrow().old_nodes.is_empty() { 3_000 } else { 1_500 };
+        think_ns(client, longest_ms).filter(|_| !client.is_healed())
     }
 
     fn unfinished(&self) -> Option<String> {

@@ -39,6 +39,44 @@ enum Meaning {
     HasAnnounced(usize),
 }
 
+/// How an item is added to its set.
+#[derive(Clone, Copy)]
+enum Addition {
+    Plain,
+    InScript,
+    /// In a transaction that also adds it to a second set.
+    WithCopy,
+}
+
+impl Addition {
+    fn draw(random: &mut Random) -> Addition {
+        random.pick(&[Addition::Plain, Addition::InScript, Addition::WithCopy])
+    }
+}
+
+/// How the message about an item is published.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Announcement {
+    Omitted,
+    /// In one transaction with the addition.
+    InTransaction,
+    InScript,
+    Plain,
+}
+
+impl Announcement {
+    fn draw(announces_ppm: u32, random: &mut Random) -> Announcement {
+        if !random.chance(announces_ppm) {
+            return Announcement::Omitted;
+        }
+        match random.below(6) {
+            0 | 1 => Announcement::InTransaction,
+            2 => Announcement::InScript,
+            _ => Announcement::Plain,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(in crate::cluster::swarm) struct Call {
     sites: Vec<Site>,
@@ -52,6 +90,11 @@ impl Call {
         self.commands.extend(commands);
         self.meanings.resize(self.commands.len() - 1, Meaning::Nothing);
         self.meanings.push(meaning);
+    }
+
+    fn send(self, client: &mut Client<'_>, stage: &Stage) {
+        let commands = self.commands.clone();
+        stage.call(client, 0, self, &commands, 0);
     }
 }
 
@@ -94,33 +137,38 @@ impl Announcements {
         let other = draw_site(stage, client.random);
         let set = set_of(stage, site);
         let copy = stage.stem(other, 3, "announced-copy");
-        let in_script = |command: &str| format!("EVAL {SCRIPT} 1 {set} {command}");
+        let in_script = |key: &str, command: &str| format!("EVAL {SCRIPT} 1 {key} {command}");
         let mut call = Call { sites: vec![site, other], ..Call::default() };
         // Only commands of one kind share a batch or a transaction, so most pipelines keep to one.
-        let usual = client.random.below(3);
+        let usual = Addition::draw(client.random);
         let announces_ppm = client.random.pick(&[0, 500_000, 900_000]);
         for _ in 0..client.random.between(2, 6) {
             let item = self.items.len();
             let add = format!("SADD {set} {item}");
             let publish = format!("PUBLISH {CHANNEL} {item}");
-            let mut writes = match if client.random.chance(800_000) { usual } else { client.random.below(3) }
-            {
-                0 => vec![add],
-                1 => vec![in_script(&add)],
-                _ => vec![add, format!("SADD {copy} {item}")],
+            let addition = if client.random.chance(800_000) { usual } else { Addition::draw(client.random) };
+            let announcement = Announcement::draw(announces_ppm, client.random);
+            let mut writes = match addition {
+                Addition::Plain => vec![add],
+                Addition::InScript => vec![in_script(&set, &add)],
+                Addition::WithCopy => vec![add, format!("SADD {copy} {item}")],
             };
-            let place = client.random.chance(announces_ppm).then(|| client.random.below(6));
-            writes.extend(matches!(place, Some(0 | 1)).then(|| publish.clone()));
-            call.push(if writes.len() > 1 { multi(writes) } else { writes }, Meaning::Added(item));
-            match place {
-                Some(2) => {
+            if announcement == Announcement::InTransaction {
+                writes.push(publish.clone());
+            }
+            if writes.len() > 1 {
+                writes = multi(writes);
+            }
+            call.push(writes, Meaning::Added(item));
+            match announcement {
+                Announcement::InScript => {
                     // A script in another partition must not overtake the addition or earlier messages.
                     let is_elsewhere = !stage.has(Feature::Upgrade) && client.random.chance(500_000);
                     let key = if is_elsewhere { &copy } else { &set };
-                    call.push([format!("EVAL {SCRIPT} 1 {key} {publish}")], Meaning::Nothing);
+                    call.push([in_script(key, &publish)], Meaning::Nothing);
                 }
-                Some(3..) => call.push([publish], Meaning::Nothing),
-                _ => {}
+                Announcement::Plain => call.push([publish], Meaning::Nothing),
+                Announcement::Omitted | Announcement::InTransaction => {}
             }
             if client.random.chance(500_000) {
                 call.push([format!("SISMEMBER {set} {item}")], Meaning::HasEarlier(item));
@@ -131,7 +179,7 @@ impl Announcements {
                 node: client.node(),
                 connection: client.connection(),
                 sent_ns: client.now_ns,
-                is_from_script: place == Some(2),
+                is_from_script: announcement == Announcement::InScript,
                 is_acknowledged: false,
                 was_missed: false,
             });
@@ -140,9 +188,11 @@ impl Announcements {
     }
 
     fn take_reply(&mut self, meaning: Meaning, reply: &Value) -> Result<(), Violation> {
+        if matches!(reply, Value::Error(_)) {
+            return Ok(());
+        }
         let is_missing = *reply == Value::Integer(0);
         let at = match meaning {
-            _ if matches!(reply, Value::Error(_)) => return Ok(()),
             Meaning::Nothing => return Ok(()),
             Meaning::HasLater(at) => {
                 return require(is_missing, "pipeline-order", || format!("a read found the later item {at}"));
@@ -163,6 +213,7 @@ impl Announcements {
                 at
             }
         };
+        // The publisher's reply and the subscriber's may come in either order, so the check follows both.
         let item = &self.items[at];
         require(!(item.is_acknowledged && item.was_missed), "message-follows-write", || {
             format!("item {at} was announced before it was added: {item:?}")
@@ -181,21 +232,24 @@ impl Workload for Announcements {
     fn act(&mut self, client: &mut Client<'_>) {
         let shared = Shared::clone(&self.stage);
         let stage = &*shared.borrow();
-        let mut call = Call::default();
+        // An item records the connection that adds it, so the client must connect first.
         client.connect_anywhere(150_000);
-        match client.index {
-            PUBLISHER => call = self.draw_pipeline(client, stage),
-            _ => call.push([format!("SUBSCRIBE {CHANNEL}")], Meaning::Nothing),
+        if client.index == PUBLISHER {
+            self.draw_pipeline(client, stage).send(client, stage);
+        } else {
+            let mut call = Call::default();
+            call.push([format!("SUBSCRIBE {CHANNEL}")], Meaning::Nothing);
+            call.send(client, stage);
         }
-        let commands = call.commands.clone();
-        stage.call(client, 0, call, &commands, 0);
     }
 
     fn answered(&mut self, client: &mut Client<'_>, call: Call, mut answer: Answer) -> Result<(), Violation> {
         let has_succeeded = self.stage.borrow().screen(&call.sites, &mut answer)?;
         self.is_finished |= client.index == PUBLISHER && client.is_healed() && has_succeeded;
-        let mut replies = call.meanings.into_iter().zip(&answer.replies);
-        replies.try_for_each(|(meaning, reply)| self.take_reply(meaning, reply))
+        for (meaning, reply) in call.meanings.into_iter().zip(&answer.replies) {
+            self.take_reply(meaning, reply)?;
+        }
+        Ok(())
     }
 
     fn pushed(&mut self, client: &mut Client<'_>, push: Value) -> Result<(), Violation> {
@@ -209,22 +263,19 @@ impl Workload for Announcements {
             && self.stage.borrow().was_below(5, sent_ns);
         // Between nodes, the order of plain messages is that of TCP, which only some seeds simulate.
         let is_ordered = node == client.node() || self.stage.borrow().are_links_ordered;
-        require(
-            *latest <= at || !is_ordered || Exemption::OldMessageOrder.applies(has_other_path),
-            "message-order",
-            || format!("item {at} was announced after item {latest}"),
-        )?;
+        let is_allowed = *latest <= at || !is_ordered || Exemption::OldMessageOrder.applies(has_other_path);
+        require(is_allowed, "message-order", || format!("item {at} was announced after item {latest}"))?;
         *latest = at.max(*latest);
         let stage = &*self.stage.borrow();
         let mut call = Call { sites: vec![site], ..Call::default() };
         call.push([format!("SISMEMBER {} {at}", set_of(stage, site))], Meaning::HasAnnounced(at));
-        let commands = call.commands.clone();
-        stage.call(client, 0, call, &commands, 0);
+        call.send(client, stage);
         Ok(())
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        think_ns(client, if client.index == PUBLISHER { 150 } else { 400 }).filter(|_| !self.is_finished)
+        let longest_ms = if client.index == PUBLISHER { 150 } else { 400 };
+        think_ns(client, longest_ms).filter(|_| !self.is_finished)
     }
 
     fn unfinished(&self) -> Option<String> {

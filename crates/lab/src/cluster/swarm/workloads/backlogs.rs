@@ -13,7 +13,7 @@ use std::ops::Range;
 use keypact_resp::Value;
 use keypact_simulator::{Random, Violation};
 
-use crate::clients::{self, Answer, Workload, require};
+use crate::clients::{self, Answer, Workload, has_error_code, require};
 use crate::cluster::history::items;
 use crate::cluster::swarm::stage::{Class, Shared, Site, think_ns};
 use crate::cluster::transactions::workload::multi;
@@ -33,6 +33,8 @@ enum Kind {
     Stream,
     SortedSet,
 }
+
+const KINDS: [Kind; 3] = [Kind::List, Kind::Stream, Kind::SortedSet];
 
 #[derive(Clone, Debug)]
 struct Backlog {
@@ -85,17 +87,19 @@ impl Backlog {
         }
     }
 
-    /// A command that removes the oldest elements, and whether it returns them.
-    fn remove(&self, count: u64, random: &mut Random) -> (String, bool) {
+    /// A command that removes the oldest elements, and the numbers of those that it returns.
+    fn remove(&self, count: u64, random: &mut Random) -> (String, Range<u64>) {
         let key = &self.key;
         let first_kept = self.numbers.start + count;
-        match (self.kind, random.chance(500_000)) {
-            (Kind::List, true) => (format!("LPOP {key} {count}"), true),
-            (Kind::List, false) => (format!("LTRIM {key} {count} -1"), false),
-            (Kind::SortedSet, true) => (format!("ZPOPMIN {key} {count}"), true),
-            (Kind::SortedSet, false) => (format!("ZREMRANGEBYSCORE {key} -inf ({first_kept}"), false),
-            (Kind::Stream, true) => (format!("XTRIM {key} MINID {first_kept}"), false),
-            (Kind::Stream, false) => (format!("XTRIM {key} MAXLEN {}", self.numbers.end - first_kept), false),
+        let removed = self.numbers.start..first_kept;
+        let uses_first_form = random.chance(500_000);
+        match self.kind {
+            Kind::List if uses_first_form => (format!("LPOP {key} {count}"), removed),
+            Kind::List => (format!("LTRIM {key} {count} -1"), 0..0),
+            Kind::SortedSet if uses_first_form => (format!("ZPOPMIN {key} {count}"), removed),
+            Kind::SortedSet => (format!("ZREMRANGEBYSCORE {key} -inf ({first_kept}"), 0..0),
+            Kind::Stream if uses_first_form => (format!("XTRIM {key} MINID {first_kept}"), 0..0),
+            Kind::Stream => (format!("XTRIM {key} MAXLEN {}", self.numbers.end - first_kept), 0..0),
         }
     }
 
@@ -119,8 +123,7 @@ impl Backlog {
             return (Step { at, returned: 0..0, left: Some(start..added.end) }, self.add(added));
         }
         if random.chance(400_000) {
-            let (command, returns) = self.remove(count, random);
-            let returned = if returns { start..start + count } else { 0..0 };
+            let (command, returned) = self.remove(count, random);
             return (Step { at, returned, left: Some(start + count..end) }, vec![command]);
         }
         let first = random.between(start, end - count);
@@ -159,14 +162,17 @@ impl Workload for Backlogs {
         self.backlogs.retain(|backlog| stage.is_intact(backlog.site));
         if self.backlogs.len() < IN_USE && self.begun < BEGUN_MAX && !client.is_healed() {
             let site = stage.pick_site(&[Class::Linearizable], client.random);
-            let kind = [Kind::List, Kind::Stream, Kind::SortedSet][self.begun as usize % 3];
+            let kind = KINDS[self.begun as usize % KINDS.len()];
             let key = stage.stem(site, client.random.below(4), &format!("backlog{}", self.begun));
             self.backlogs.push(Backlog { site, kind, key, numbers: 1..1, is_audited: false });
             self.begun += 1;
         }
-        let at = match client.is_healed() {
-            true => self.backlogs.iter().position(|backlog| !backlog.is_audited),
-            false => (!self.backlogs.is_empty()).then(|| client.random.index(self.backlogs.len())),
+        let at = if client.is_healed() {
+            self.backlogs.iter().position(|backlog| !backlog.is_audited)
+        } else if self.backlogs.is_empty() {
+            None
+        } else {
+            Some(client.random.index(self.backlogs.len()))
         };
         self.is_finished = at.is_none() && client.is_healed();
         let Some(at) = at else { return };
@@ -180,8 +186,9 @@ impl Workload for Backlogs {
     fn answered(&mut self, client: &mut Client<'_>, step: Step, mut answer: Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
         let backlog = &mut self.backlogs[step.at];
-        if !stage.screen(&[backlog.site], &mut answer)? || !stage.is_intact(backlog.site) {
-            let is_refused = matches!(answer.last(), Value::Error(error) if error.code == "TRYAGAIN");
+        let has_succeeded = stage.screen(&[backlog.site], &mut answer)?;
+        if !has_succeeded || !stage.is_intact(backlog.site) {
+            let is_refused = has_error_code(answer.last(), "TRYAGAIN");
             if step.left.is_some() && !is_refused {
                 self.backlogs.remove(step.at);
             }
@@ -194,7 +201,9 @@ impl Workload for Backlogs {
         require(elements_in(answer.last()) == expected, "backlog-is-exact", describe)?;
         stage.counters.add("backlog-checked", (!expected.is_empty()).into());
         backlog.is_audited = client.is_healed() && step.left.is_none() && step.returned == backlog.numbers;
-        backlog.numbers = step.left.unwrap_or_else(|| backlog.numbers.clone());
+        if let Some(left) = step.left {
+            backlog.numbers = left;
+        }
         Ok(())
     }
 

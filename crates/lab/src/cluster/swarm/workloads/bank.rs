@@ -22,7 +22,14 @@ struct Progress {
     /// What the last reply calls for.
     next: Option<(Sites, Order)>,
     /// The final jobs that it has begun, and those that have succeeded.
-    final_jobs: [u32; 2],
+    begun: u32,
+    succeeded: u32,
+}
+
+impl Progress {
+    fn is_finished(&self) -> bool {
+        self.succeeded >= FINAL_JOBS
+    }
 }
 
 pub(in crate::cluster::swarm) struct Bank {
@@ -60,9 +67,9 @@ impl Workload for Bank {
             let sites = [0, 1, 2].map(|at| stage.site(at));
             let places = places(&stage, sites);
             let history = self.histories.entry(sites).or_default();
-            let [begun, succeeded] = &mut progress.final_jobs;
-            *begun = *succeeded + u32::from(client.is_healed());
-            let order = match *begun {
+            // A final job that has failed is begun again.
+            progress.begun = if client.is_healed() { progress.succeeded + 1 } else { progress.succeeded };
+            let order = match progress.begun {
                 0 => history.draw(&places, client.random),
                 1 => history.touch_all(&places),
                 _ => total(&places),
@@ -86,9 +93,10 @@ impl Workload for Bank {
             .screen_expecting(&sites, &mut answer, |error| error.message == "no such key")?;
         let progress = &mut self.clients[client.index];
         let history = self.histories.get_mut(&sites).expect("the order came from this history");
-        progress.next = history.answered(order, &answer, client.random)?.map(|order| (sites, order));
+        let next_order = history.answered(order, &answer, client.random)?;
+        progress.next = next_order.map(|order| (sites, order));
         if has_succeeded {
-            progress.final_jobs[1] = progress.final_jobs[0];
+            progress.succeeded = progress.begun;
         }
         if matches!(answer.last(), Value::Error(_)) {
             // A new connection also ends a watch that no `EXEC` follows.
@@ -98,12 +106,12 @@ impl Workload for Bank {
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        think_ns(client, 200).filter(|_| self.clients[client.index].final_jobs[1] < FINAL_JOBS)
+        think_ns(client, 200).filter(|_| !self.clients[client.index].is_finished())
     }
 
     fn unfinished(&self) -> Option<String> {
-        let is_busy = |client: &Progress| client.final_jobs[1] < FINAL_JOBS;
-        self.clients.iter().any(is_busy).then(|| "a transaction over all partitions".to_owned())
+        let is_finished = self.clients.iter().all(Progress::is_finished);
+        (!is_finished).then(|| "a transaction over all partitions".to_owned())
     }
 
     fn judge(&self, _: &[&Node]) -> Result<(), Violation> {
@@ -112,9 +120,12 @@ impl Workload for Bank {
         for (sites, history) in &self.histories {
             history.judge()?;
             let (_, commands) = total(&places(stage, *sites));
-            for backup in stage.backups.iter().filter(|backup| sites.iter().all(|site| backup.covers(*site)))
-            {
-                let reads = &commands[1..commands.len() - 1];
+            // A snapshot answers the reads without their `MULTI` and `EXEC`.
+            let reads = &commands[1..commands.len() - 1];
+            for backup in &stage.backups {
+                if !sites.iter().all(|site| backup.covers(*site)) {
+                    continue;
+                }
                 let total: i64 = reads.iter().map(|command| sum(&backup.snapshot.read(0, command))).sum();
                 require(total == 0, "constant-total", || {
                     format!("the backup of {:?} sums to {total}", backup.period_ns)
@@ -127,6 +138,8 @@ impl Workload for Bank {
     }
 
     fn count(&self, counters: &mut Counters) {
-        self.histories.values().for_each(|history| counters.merge(&history.counters));
+        for history in self.histories.values() {
+            counters.merge(&history.counters);
+        }
     }
 }

@@ -21,6 +21,9 @@ type Client<'a> = clients::Client<'a, Step>;
 
 const CLIENTS: usize = 3;
 const DOCUMENTS: u64 = 8;
+/// Deletions leave a batch at least this many documents.
+const DOCUMENTS_MIN: usize = 5;
+/// A cursor may expire once it has not been read for this long.
 const IDLE_NS: u64 = 300 * SECOND_NS;
 
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +73,9 @@ impl Batch {
             format!("FT.CREATE {} PREFIX 1 {prefix}: SCHEMA batch TAG rank NUMERIC", self.index(stage));
         let write =
             |rank: &u64| format!("HSET {} batch b{} rank {rank}", self.key(stage, *rank), self.number);
-        [create].into_iter().chain(self.ranks.iter().map(write)).collect()
+        let mut commands = vec![create];
+        commands.extend(self.ranks.iter().map(write));
+        commands
     }
 
     fn open(&mut self, stage: &Stage, connection: u64, random: &mut Random) -> String {
@@ -93,10 +98,13 @@ impl Export {
             return Err(Violation::new("cursor-is-complete", format!("the reply is {:?}", answer.last())));
         };
         let found: Vec<u64> = result_strings(page).iter().filter_map(|text| text.parse().ok()).collect();
-        let wanted: Vec<u64> = self.expected.drain(..self.count.min(self.expected.len())).collect();
+        let rows = self.count.min(self.expected.len());
+        let wanted: Vec<u64> = self.expected.drain(..rows).collect();
         self.id = *id;
         self.last_read_ns = answer.sent_ns;
-        require(found == wanted && (*id == 0) == (wanted.len() < self.count), "cursor-is-complete", || {
+        let has_ended = *id == 0;
+        let must_end = wanted.len() < self.count;
+        require(found == wanted && has_ended == must_end, "cursor-is-complete", || {
             format!(
                 "a page of {} rows has {found:?} and the cursor {id}, but should have {wanted:?}",
                 self.count
@@ -126,13 +134,16 @@ impl Workload for Cursors {
             let site = stage.pick_site(&[Class::Linearizable], client.random);
             Batch { site, number: self.last_number, ranks: (0..DOCUMENTS).collect(), export: None }
         });
+        // The cursor has ended, or was never opened.
         batch.export.take_if(|export| export.id == 0);
-        client.connect_anywhere(if batch.export.is_some() { 0 } else { 500_000 });
+        let move_ppm = if batch.export.is_some() { 0 } else { 500_000 };
+        client.connect_anywhere(move_ppm);
+        // A connection that has failed was replaced just now, and its cursor is given up.
         batch.export.take_if(|export| export.connection != client.connection());
         let (step, commands) = match &batch.export {
             _ if is_new => (Step::Fill, batch.fill(&stage)),
             None => (Step::Read, vec![batch.open(&stage, client.connection(), client.random)]),
-            Some(_) if batch.ranks.len() > 5 && client.random.chance(100_000) => {
+            Some(_) if batch.ranks.len() > DOCUMENTS_MIN && client.random.chance(100_000) => {
                 let rank = client.random.pick(&batch.ranks);
                 (Step::Delete(rank), vec![format!("DEL {}", batch.key(&stage, rank))])
             }
@@ -145,11 +156,13 @@ impl Workload for Cursors {
 
     fn answered(&mut self, client: &mut Client<'_>, step: Step, mut answer: Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
+        // An early return gives the batch up, and the client's next call begins a new one.
         let mut batch = self.batches[client.index].take().expect("each call has a batch");
         let may_have_expired =
             batch.export.as_ref().is_some_and(|it| it.last_read_ns + IDLE_NS <= answer.now_ns);
         if let Value::Error(error) = &answer.replies[0] {
             match (&*error.code, step) {
+                // An earlier batch has created the index.
                 ("Index", Step::Fill) => answer.replies[0] = Value::ok(),
                 // A reset has dropped the index.
                 ("Unknown", Step::Read) => return Ok(()),
@@ -158,12 +171,16 @@ impl Workload for Cursors {
             }
         }
         let has_succeeded = stage.screen(&[batch.site], &mut answer)?;
+        if !stage.is_intact(batch.site) {
+            return Ok(());
+        }
         match (step, &mut batch.export) {
-            _ if !stage.is_intact(batch.site) => return Ok(()),
             (Step::Fill | Step::Delete(_), _) if !has_succeeded => return Ok(()),
             (Step::Delete(rank), Some(export)) => {
                 batch.ranks.retain(|other| *other != rank);
-                export.expected.retain(|other| export.is_grouped || *other != rank);
+                if !export.is_grouped {
+                    export.expected.retain(|other| *other != rank);
+                }
             }
             (Step::Read, Some(export)) if has_succeeded => {
                 export.check_page(&answer)?;

@@ -30,6 +30,19 @@ const FIRST_RETURN_NS: u64 = 1_500 * MILLISECOND_NS;
 const LONG_MS: u64 = 90 * 60_000;
 /// Clocks that do not jump are off by up to a second each way, and a leader's stamps by half a second more.
 const SKEW_MS: u64 = 3_000;
+/// What `PTTL` and `HPTTL` reply in place of a time.
+const NO_DEADLINE: i64 = -1;
+const GONE: i64 = -2;
+
+/// Which nodes the outage lets run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Nodes {
+    AllDown,
+    /// Only the node with the wrong clock has returned.
+    OneUp,
+    /// A majority has returned, or there has been no outage.
+    MajorityUp,
+}
 
 #[derive(Debug)]
 struct Entry {
@@ -46,6 +59,13 @@ struct Entry {
     is_guessed: bool,
     /// Whether a read after the faults has shown what must hold in the end.
     is_final: bool,
+}
+
+impl Entry {
+    fn read_command(&self) -> String {
+        let key = &self.key;
+        if self.is_field { format!("HPTTL {key} FIELDS 1 f") } else { format!("PTTL {key}") }
+    }
 }
 
 /// One client, so that each read follows the replies to all earlier ones.
@@ -84,22 +104,32 @@ impl Deadlines {
         }
     }
 
+    fn nodes_at(&self, now_ns: u64) -> Nodes {
+        match self.outage_ns {
+            Some(began_ns) if now_ns < began_ns + FIRST_RETURN_NS => Nodes::AllDown,
+            Some(began_ns) if now_ns < began_ns + 2 * FIRST_RETURN_NS => Nodes::OneUp,
+            _ => Nodes::MajorityUp,
+        }
+    }
+
+    /// Adds an entry, and returns the command that sets it.
     fn add(&mut self, client: &mut Client<'_>, needs_gossip: bool) -> String {
         let stage = self.stage.borrow();
         let is_field = !needs_gossip
             && stage.pick_feature(Deadlines::FEATURES, client.random) == Some(Feature::FieldDeadlines);
         // Gossip has no deadlines of fields.
         let convergent = stage.pick(|keyspace| keyspace.class == Class::Convergent, client.random);
-        let site = match convergent.filter(|_| needs_gossip || !is_field && client.random.chance(500_000)) {
-            Some(at) => stage.site(at),
-            None => stage.pick_site(&[Class::Linearizable], client.random),
+        let site = match convergent {
+            Some(at) if needs_gossip || (!is_field && client.random.chance(500_000)) => stage.site(at),
+            _ => stage.pick_site(&[Class::Linearizable], client.random),
         };
         let key = stage.stem(site, client.random.below(4), &format!("d{}", self.entries.len()));
         let lifetime_ms =
             if client.random.chance(600_000) { LONG_MS } else { client.random.between(1, 1_200) };
-        let command = match is_field {
-            true => format!("HSETEX {key} PX {lifetime_ms} FIELDS 1 f v"),
-            false => format!("SET {key} v PX {lifetime_ms}"),
+        let command = if is_field {
+            format!("HSETEX {key} PX {lifetime_ms} FIELDS 1 f v")
+        } else {
+            format!("SET {key} v PX {lifetime_ms}")
         };
         self.entries.push(Entry {
             site,
@@ -133,26 +163,27 @@ impl Workload for Deadlines {
 
     fn act(&mut self, client: &mut Client<'_>) {
         self.begin_outage_if_due(client);
-        let phase = self.outage_ns.map(|began_ns| (client.now_ns - began_ns) / FIRST_RETURN_NS);
-        if phase == Some(0) {
+        let nodes = self.nodes_at(client.now_ns);
+        if nodes == Nodes::AllDown {
             return;
         }
         // A node that is alone serves only gossip.
-        let is_alone = phase == Some(1);
+        let is_alone = nodes == Nodes::OneUp;
         let mut open = self.open();
-        open.retain(|at| {
-            !is_alone || self.stage.borrow().keyspace(self.entries[*at].site).class == Class::Convergent
-        });
-        let (at, command) =
-            if !client.is_healed() && self.entries.len() < ENTRIES_MAX && client.random.chance(400_000) {
-                (self.entries.len(), self.add(client, is_alone))
-            } else if open.is_empty() {
-                return;
-            } else {
-                let at = client.random.pick(&open);
-                let Entry { key, is_field, .. } = &self.entries[at];
-                (at, if *is_field { format!("HPTTL {key} FIELDS 1 f") } else { format!("PTTL {key}") })
-            };
+        if is_alone {
+            let stage = self.stage.borrow();
+            open.retain(|at| stage.keyspace(self.entries[*at].site).class == Class::Convergent);
+        }
+        let may_add = !client.is_healed() && self.entries.len() < ENTRIES_MAX;
+        let (at, command) = if may_add && client.random.chance(400_000) {
+            let command = self.add(client, is_alone);
+            (self.entries.len() - 1, command)
+        } else if open.is_empty() {
+            return;
+        } else {
+            let at = client.random.pick(&open);
+            (at, self.entries[at].read_command())
+        };
         let stage = self.stage.borrow();
         client.connect_anywhere(300_000);
         let mut commands = vec![command];
@@ -167,17 +198,21 @@ impl Workload for Deadlines {
         let stage = &mut *self.stage.borrow_mut();
         let entry = &mut self.entries[at];
         stage.screen(&[entry.site], &mut answer)?;
-        let is_read = std::mem::replace(&mut entry.is_answered, true);
         let is_gossip = stage.keyspace(entry.site).class == Class::Convergent;
         let is_guessing = stage.last_guess_ns >= Some(answer.sent_ns);
-        entry.is_guessed |= !is_read && is_guessing;
-        if !is_read || answer.error().is_some() {
-            entry.is_set |= answer.error().is_none();
+        // An entry's first call is its write, and all later ones are reads.
+        if !entry.is_answered {
+            entry.is_answered = true;
+            entry.is_guessed = is_guessing;
+            entry.is_set = answer.error().is_none();
+            return Ok(());
+        }
+        if answer.error().is_some() {
             return Ok(());
         }
         let reply = items(answer.last()).and_then(<[Value]>::first).unwrap_or(answer.last());
         let &Value::Integer(left_ms) = reply else { return Err(unexpected(reply)) };
-        let is_gone = left_ms == -2;
+        let is_gone = left_ms == GONE;
         let is_long = entry.lifetime_ms == LONG_MS;
         let describe = || format!("the time to live of {entry:?} is {left_ms}");
         let error_ms = if is_gossip && entry.is_guessed { stage.clock_error_ms } else { 0 };
@@ -190,7 +225,7 @@ impl Workload for Deadlines {
                 .applies(is_gossip && stage.last_unconfirmed_ns >= Some(answer.sent_ns))
             || Exemption::OldClock.applies(excess_ms <= SKEW_MS.cast_signed() + error_ms)
             || are_clocks_wrong();
-        require(left_ms != -1 && is_bounded, "deadline-is-kept", describe)?;
+        require(left_ms != NO_DEADLINE && is_bounded, "deadline-is-kept", describe)?;
         let lived_ms = (answer.now_ns - entry.sent_ns) / MILLISECOND_NS + left_ms.max(0).unsigned_abs();
         // Both times are rounded down.
         let has_lasted = lived_ms + 1 >= entry.lifetime_ms
@@ -209,12 +244,13 @@ impl Workload for Deadlines {
         let counter = if entry.is_field { "field-seen-expired" } else { "key-seen-expired" };
         stage.counters.add(counter, u64::from(is_gone && !is_long));
         entry.is_gone = is_gone;
-        entry.is_final = client.is_healed()
-            && if is_long {
-                !is_gone || Exemption::OldClock.applies(error_ms < 0)
-            } else {
-                is_gone || may_stay()
-            };
+        entry.is_final = if !client.is_healed() {
+            false
+        } else if is_long {
+            !is_gone || Exemption::OldClock.applies(error_ms < 0)
+        } else {
+            is_gone || may_stay()
+        };
         Ok(())
     }
 
@@ -223,7 +259,9 @@ impl Workload for Deadlines {
     }
 
     fn unfinished(&self) -> Option<String> {
-        let entry = &self.entries[*self.open().first()?];
-        Some(format!("the {} of {entry:?}", if entry.lifetime_ms == LONG_MS { "survival" } else { "expiry" }))
+        let at = *self.open().first()?;
+        let entry = &self.entries[at];
+        let outcome = if entry.lifetime_ms == LONG_MS { "survival" } else { "expiry" };
+        Some(format!("the {outcome} of {entry:?}"))
     }
 }

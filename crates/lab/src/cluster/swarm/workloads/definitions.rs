@@ -109,7 +109,8 @@ impl Round {
             let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
             Command::from_parts(&words).expect("the workload's commands are valid")
         };
-        client.call_in(0, (self, step), self.text(step).split(';').map(parse).collect(), TIMEOUT_NS);
+        let commands = self.text(step).split(';').map(parse).collect();
+        client.call_in(0, (self, step), commands, TIMEOUT_NS);
     }
 }
 
@@ -128,27 +129,31 @@ pub(in crate::cluster::swarm) struct Definitions {
 
 impl Definitions {
     pub(in crate::cluster::swarm) fn new(stage: Shared) -> Definitions {
-        let nodes = stage.borrow().nodes + u64::from(stage.borrow().has(Feature::Gateways));
+        let mut nodes = stage.borrow().nodes;
+        if stage.borrow().has(Feature::Gateways) {
+            nodes += 1;
+        }
         Definitions { stage, nodes, rounds: 0, defined: None, changed: None, change_sent_ns: BTreeMap::new() }
     }
 
     fn check(&self, node: NodeId, round: Round, answer: &Answer) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
         let is_edge = stage.geography.as_ref().is_some_and(|geography| geography.location(node).is_edge());
-        // The node's own word is not enough. The simulator must have kept it from a peer.
+        // The node's own report is not enough. The simulator must have kept it from a peer.
         let since_ns = self.change_sent_ns[&round.number].saturating_sub(RECOVERY_NS);
         let was_cut_off = stage.without_catalog_until_ns.get(&node) >= Some(&answer.sent_ns)
             && stage.conditions.cut_off_ns.get(&node) >= Some(&since_ns);
         stage.counters.add("definition-checked", u64::from(!is_edge && !was_cut_off));
         let mark = round.mark().to_string();
-        answer.replies.iter().filter(|reply| !matches!(reply, Value::Error(_))).try_for_each(|reply| {
+        for reply in answer.replies.iter().filter(|reply| !matches!(reply, Value::Error(_))) {
             let is_allowed = !format!("{reply:?}").contains(&mark)
                 || Exemption::LaggingEdge.applies(is_edge)
                 || Exemption::WithoutCatalog.applies(was_cut_off);
             require(is_allowed, "definition-is-current", || {
                 format!("after {:?} was acknowledged, {node} replied {reply:?}", round.text(Step::Change))
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 }
 
@@ -175,7 +180,8 @@ impl Workload for Definitions {
         } else {
             self.rounds += 1;
             client.connect_anywhere(500_000);
-            Round { kind: client.random.pick(&KINDS), number: self.rounds }.send(client, Step::Define);
+            let round = Round { kind: client.random.pick(&KINDS), number: self.rounds };
+            round.send(client, Step::Define);
         }
     }
 
@@ -192,7 +198,9 @@ impl Workload for Definitions {
             Step::Change => {
                 self.changed = Some(round);
                 self.change_sent_ns.insert(round.number, answer.sent_ns);
-                (1..self.clients()).for_each(|index| client.wake(index, client.now_ns));
+                for index in 1..self.clients() {
+                    client.wake(index, client.now_ns);
+                }
             }
         }
         Ok(())

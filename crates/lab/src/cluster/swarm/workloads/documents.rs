@@ -18,7 +18,7 @@ use keypact_data::containment::injected::WORD;
 use keypact_resp::Value;
 use keypact_simulator::{Random, Violation};
 
-use crate::clients::{self, Answer, Workload, require};
+use crate::clients::{self, Answer, Workload, has_error_code, require};
 use crate::cluster::history::{field, items};
 use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, think_ns};
 use crate::cluster::transactions::workload::multi;
@@ -37,6 +37,40 @@ pub(in crate::cluster::swarm) enum Step {
     Query(Query),
     /// It panics in the parser or at the partitions.
     PoisonedQuery,
+}
+
+/// A write to one document.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Edit {
+    Set,
+    Delete,
+    Expire,
+    Increment,
+    /// Only a hash can have this edit.
+    ExpireTags,
+    /// Only JSON can have this and the following edits.
+    Merge,
+    InsertTags,
+    TrimTags,
+    DeleteTags,
+}
+
+impl Edit {
+    /// An edit of a document that exists.
+    fn draw(is_json: bool, random: &mut Random) -> Edit {
+        match random.below(9) {
+            0 => Edit::Set,
+            1 => Edit::Delete,
+            2 => Edit::Expire,
+            3 if is_json => Edit::Merge,
+            3 => Edit::ExpireTags,
+            4 => Edit::Increment,
+            _ if !is_json => Edit::Set,
+            5 => Edit::InsertTags,
+            6 => Edit::TrimTags,
+            _ => Edit::DeleteTags,
+        }
+    }
 }
 
 /// Looks for the documents with this tag, and at least this number.
@@ -96,15 +130,14 @@ fn matching(scanned: &Value, tag: &str, least: u64) -> Option<u64> {
 
 impl Documents {
     pub(in crate::cluster::swarm) fn new(stage: Shared, random: &mut Random) -> Documents {
-        let (keys, last_number, changed, unindexed, is_finished) = Default::default();
         Documents {
             stage,
             is_json: random.chance(600_000),
-            keys,
-            last_number,
-            changed,
-            unindexed,
-            is_finished,
+            keys: BTreeMap::new(),
+            last_number: 0,
+            changed: None,
+            unindexed: None,
+            is_finished: false,
         }
     }
 
@@ -132,23 +165,24 @@ impl Documents {
     fn draw_write(&self, name: &str, key: &mut Key, epoch: u32, random: &mut Random) -> String {
         let number = random.below(100);
         let tags = [(); 3].map(|()| random.pick(&TAGS));
-        let choice = if key.exists_in == Some(epoch) && !key.may_expire { random.below(9) } else { 0 };
-        key.exists_in = (choice != 1).then_some(epoch);
-        key.may_expire |= choice == 2 || (choice == 3 && !self.is_json);
-        match (choice, self.is_json) {
-            (0, true) => {
+        let is_known_to_exist = key.exists_in == Some(epoch) && !key.may_expire;
+        let edit = if is_known_to_exist { Edit::draw(self.is_json, random) } else { Edit::Set };
+        key.exists_in = (edit != Edit::Delete).then_some(epoch);
+        key.may_expire |= matches!(edit, Edit::Expire | Edit::ExpireTags);
+        match edit {
+            Edit::Set if self.is_json => {
                 format!(r#"JSON.SET {name} $ {{"a":{number},"b":["{}","other"]}}"#, tags.join(r#"",""#))
             }
-            (1, _) => format!("DEL {name}"),
-            (2, _) => format!("PEXPIRE {name} {}", number + 1),
-            (3, false) => format!("HPEXPIRE {name} {} FIELDS 1 e1", number + 1),
-            (4, false) => format!("HINCRBY {name} e0 1"),
-            (_, false) => format!("HSET {name} e0 {number} e1 {}", tags.join(",")),
-            (3, true) => format!(r#"JSON.MERGE {name} $ {{"a":{number},"c":null}}"#),
-            (4, true) => format!("JSON.NUMINCRBY {name} $.a 1"),
-            (5, true) => format!(r#"JSON.ARRINSERT {name} $.b 0 "{}" "{}""#, tags[0], tags[1]),
-            (6, true) => format!("JSON.ARRTRIM {name} $.b 1 -1"),
-            (_, true) => format!("JSON.DEL {name} $.b[0:2]"),
+            Edit::Set => format!("HSET {name} e0 {number} e1 {}", tags.join(",")),
+            Edit::Delete => format!("DEL {name}"),
+            Edit::Expire => format!("PEXPIRE {name} {}", number + 1),
+            Edit::Increment if self.is_json => format!("JSON.NUMINCRBY {name} $.a 1"),
+            Edit::Increment => format!("HINCRBY {name} e0 1"),
+            Edit::ExpireTags => format!("HPEXPIRE {name} {} FIELDS 1 e1", number + 1),
+            Edit::Merge => format!(r#"JSON.MERGE {name} $ {{"a":{number},"c":null}}"#),
+            Edit::InsertTags => format!(r#"JSON.ARRINSERT {name} $.b 0 "{}" "{}""#, tags[0], tags[1]),
+            Edit::TrimTags => format!("JSON.ARRTRIM {name} $.b 1 -1"),
+            Edit::DeleteTags => format!("JSON.DEL {name} $.b[0:2]"),
         }
     }
 
@@ -159,12 +193,16 @@ impl Documents {
         for _ in 0..random.pick(&[1, 2, 4]) {
             self.last_number += 1;
             let keys = self.keys.entry(site.at).or_default();
-            let known = keys.keys().nth(random.below((KEYS - written.len()) as u64) as usize).cloned();
-            let name = known.unwrap_or_else(|| {
-                stage.stem(site, random.below(4), &format!("document{}", self.last_number))
-            });
+            // An index beyond the known keys makes a new one.
+            let index = random.index(KEYS - written.len());
+            let name = match keys.keys().nth(index) {
+                Some(name) => name.clone(),
+                None => stage.stem(site, random.below(4), &format!("document{}", self.last_number)),
+            };
+            // The key is known again once its write has succeeded.
             let mut key = keys.remove(&name).unwrap_or_default();
-            commands.push(self.draw_write(&name, &mut key, site.epoch, random));
+            let command = self.draw_write(&name, &mut key, site.epoch, random);
+            commands.push(command);
             written.push((name, key));
         }
         (Step::Write(written), if commands.len() > 1 { multi(commands) } else { commands })
@@ -178,18 +216,22 @@ impl Documents {
         }
         let name = stage.stem(site, random.below(4), "poisoned");
         let number = self.last_number;
-        let command = match self.is_json {
-            true => {
-                format!(r#"JSON.SET {name} $ {{"a":{number},"{}":"{WORD}"}}"#, random.pick(&["b", "c", "c"]))
-            }
-            false => format!("HSET {name} e0 {number} {} {WORD}", random.pick(&["e1", "e2", "e2"])),
+        let command = if self.is_json {
+            let field = random.pick(&["b", "c", "c"]);
+            format!(r#"JSON.SET {name} $ {{"a":{number},"{field}":"{WORD}"}}"#)
+        } else {
+            let field = random.pick(&["e1", "e2", "e2"]);
+            format!("HSET {name} e0 {number} {field} {WORD}")
         };
         (Step::Write(Vec::new()), vec![command])
     }
 
     /// The path deletes the tags. It is charged for the size of its regular expression, although that fails at the first character.
     fn exceed(&mut self, site: Site) -> Option<(Step, Vec<String>)> {
-        let keys = self.keys.get_mut(&site.at).filter(|_| self.is_json)?;
+        if !self.is_json {
+            return None;
+        }
+        let keys = self.keys.get_mut(&site.at)?;
         let (name, key) = keys.extract_if(.., |_, key| key.exists_in == Some(site.epoch)).next()?;
         let path = format!(r#"$[{}][?(!("{}"=~"^b{{1100}}"))]"#, [r#""b""#; 8].join(","), "a".repeat(1000));
         let command = format!("JSON.DEL {name} {path}");
@@ -217,18 +259,19 @@ impl Documents {
         let read = |(name, _): (&String, &Key)| {
             if self.is_json { format!("JSON.GET {name}") } else { format!("HMGET {name} e0 e1") }
         };
-        let before = keys.iter().filter(|(_, key)| key.may_expire).map(read);
-        (
-            Step::Query(Query { tag, least, skips_first, has_timeout }),
-            before.chain([query]).chain(keys.iter().map(read)).collect(),
-        )
+        let mut commands: Vec<String> = keys.iter().filter(|(_, key)| key.may_expire).map(read).collect();
+        commands.push(query);
+        commands.extend(keys.iter().map(read));
+        (Step::Query(Query { tag, least, skips_first, has_timeout }), commands)
     }
 
     /// Returns the number of keys that were rightly found.
     fn check(&self, site: Site, replies: &[Value], query: Query) -> Result<u64, Violation> {
-        let Query { tag, least, mut skips_first, .. } = query;
+        let Query { tag, least, .. } = query;
+        let mut may_skip = query.skips_first;
         let keys = &self.keys[&site.at];
         let mut count = 0;
+        // The replies are taken from the end: the reads of all keys, the query, and the reads of the keys that may expire.
         let (earlier, after) = replies.split_at(replies.len() - keys.len());
         let mut earlier = earlier.iter().rev();
         let result = result_strings(earlier.next().expect("the call has a query"));
@@ -236,12 +279,16 @@ impl Documents {
         for ((name, key), after) in keys.iter().zip(after).rev() {
             let found: Vec<Option<u64>> =
                 result.windows(3).filter(|row| row[0] == *name).map(|row| row[2].parse().ok()).collect();
-            let readings = [key.may_expire.then(|| earlier.next()).flatten().unwrap_or(after), after];
+            let before = if key.may_expire { earlier.next() } else { None };
+            let readings = [before.unwrap_or(after), after];
             let agrees = readings
                 .iter()
                 .any(|reading| found == Vec::from_iter(matching(reading, tag, least).map(Some)));
             let is_lowest = matching(after, tag, least).is_some_and(|number| number <= first_number);
-            let is_skipped = !agrees && found.is_empty() && is_lowest && core::mem::take(&mut skips_first);
+            let is_skipped = !agrees && found.is_empty() && is_lowest && may_skip;
+            if is_skipped {
+                may_skip = false;
+            }
             require(agrees || is_skipped, "query-equals-scan", || {
                 format!(
                     "{name} was read as {readings:?}, but a query for {tag} from {least} on gave {result:?}"
@@ -265,23 +312,21 @@ impl Workload for Documents {
         let unindexed = self.unindexed.take();
         let changed = self.changed.take();
         let stage = shared.borrow();
-        let site =
-            unindexed.or(changed).unwrap_or_else(|| stage.pick_site(&[Class::Linearizable], client.random));
-        let site = stage.site(site.at);
+        let site = match unindexed.or(changed) {
+            // A reset may have begun a new epoch meanwhile.
+            Some(site) => stage.site(site.at),
+            None => stage.pick_site(&[Class::Linearizable], client.random),
+        };
+        let strains_search = stage.variations.strains_search;
         let (step, commands) = match client.random.below(12) {
             _ if unindexed.is_some() => (Step::Define, vec![self.create(&stage, site)]),
             choice if choice > 8 || changed.is_some() || client.is_healed() => {
                 self.query(&stage, site, client.random)
             }
-            1 if stage.variations.strains_search => (Step::Define, vec![self.alter(&stage, site)]),
+            1 if strains_search => (Step::Define, vec![self.alter(&stage, site)]),
             0 | 1 => (Step::Define, vec![format!("FT.DROPINDEX {}", stage.keyspace(site).prefix)]),
-            2 | 3 if stage.variations.strains_search => self.poison(&stage, site, client.random),
-            4 | 5
-                if stage.variations.strains_search
-                    && let Some(call) = self.exceed(site) =>
-            {
-                call
-            }
+            2 | 3 if strains_search => self.poison(&stage, site, client.random),
+            4 | 5 if strains_search && let Some(call) = self.exceed(site) => call,
             _ => self.write(&stage, site, client.random),
         };
         client.connect_anywhere(400_000);
@@ -295,14 +340,15 @@ impl Workload for Documents {
         mut answer: Answer,
     ) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
-        let has_error = |code: &str| {
-            answer.replies.iter().any(|reply| matches!(reply, Value::Error(error) if error.code == code))
-        };
+        let has_error = |code: &str| answer.replies.iter().any(|reply| has_error_code(reply, code));
         if stage.awaits_version(4, &answer) {
             self.is_finished = client.is_healed();
             return Ok(());
         }
-        if let (Step::Exceed(name, key), true) = (&step, has_error("ERR")) {
+        if let Step::Exceed(name, key) = &step
+            && has_error("ERR")
+        {
+            // The refusal has left the key as it was.
             self.keys.entry(site.at).or_default().insert(name.clone(), *key);
             self.changed = Some(site);
             return Ok(());
@@ -318,21 +364,23 @@ impl Workload for Documents {
         if has_error("Timeout") && matches!(step, Step::Query(Query { has_timeout: true, .. })) {
             stage.counters.add("query-timed-out", 1);
             return Ok(());
-        } else if matches!(step, Step::PoisonedQuery) && answer.replies.contains(&Panic::REPLY.into()) {
+        }
+        if matches!(step, Step::PoisonedQuery) && answer.replies.contains(&Panic::REPLY.into()) {
             stage.counters.add("poisoned-query-answered", 1);
             return Ok(());
         }
         let has_succeeded = stage.screen(&[site], &mut answer)?;
-        self.is_finished = client.is_healed() && has_succeeded && matches!(step, Step::Query(..));
-        self.changed = (has_succeeded && !matches!(step, Step::Query(..))).then_some(site);
+        let is_query = matches!(step, Step::Query(..));
+        self.is_finished = client.is_healed() && has_succeeded && is_query;
+        self.changed = (has_succeeded && !is_query).then_some(site);
+        if !has_succeeded || !stage.is_intact(site) {
+            return Ok(());
+        }
         match step {
-            _ if !has_succeeded || !stage.is_intact(site) => {}
             Step::Define | Step::Exceed(..) => {}
             Step::Write(keys) => {
-                let has_failed = items(answer.last())
-                    .unwrap_or_default()
-                    .iter()
-                    .any(|reply| matches!(reply, Value::Error(_)));
+                let results = items(answer.last()).unwrap_or_default();
+                let has_failed = results.iter().any(|reply| matches!(reply, Value::Error(_)));
                 require(!has_failed, "query-equals-scan", || {
                     format!("an edit of {keys:?} gave {:?}", answer.last())
                 })?;
@@ -343,17 +391,19 @@ impl Workload for Documents {
             }
             Step::Query(query) => {
                 let is_older = |key: &Key| key.exists_in.is_some_and(|epoch| epoch < site.epoch);
-                stage
-                    .counters
-                    .add("query-after-reset-checked", self.keys[&site.at].values().any(is_older).into());
-                stage.counters.add("document-found", self.check(site, &answer.replies, query)?);
+                let follows_reset = self.keys[&site.at].values().any(is_older);
+                stage.counters.add("query-after-reset-checked", follows_reset.into());
+                let found = self.check(site, &answer.replies, query)?;
+                stage.counters.add("document-found", found);
             }
         }
         Ok(())
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        self.changed.map_or_else(|| think_ns(client, 60), |_| Some(1)).filter(|_| !self.is_finished)
+        // A query follows a change at once.
+        let pause_ns = if self.changed.is_some() { Some(1) } else { think_ns(client, 60) };
+        pause_ns.filter(|_| !self.is_finished)
     }
 
     fn unfinished(&self) -> Option<String> {

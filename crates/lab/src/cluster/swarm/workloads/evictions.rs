@@ -14,10 +14,18 @@ use crate::cluster::history::items;
 use crate::cluster::swarm::stage::{CACHE_BYTES, Class, Shared, Site};
 use crate::exemptions::Exemption;
 
-/// A call's purpose is its site, and the number of the key that it reads. The final call lists the keys instead.
-type Client<'a> = clients::Client<'a, (Site, Option<u64>)>;
+type Client<'a> = clients::Client<'a, (Site, Read)>;
 
 const VALUE_BYTES: usize = 400;
+
+/// What follows the write of a call.
+#[derive(Clone, Copy)]
+pub(in crate::cluster::swarm) enum Read {
+    /// Reads the key with this number.
+    Key(u64),
+    /// Lists all keys, once the faults have ended.
+    Listing,
+}
 
 pub(in crate::cluster::swarm) struct Evictions {
     stage: Shared,
@@ -37,7 +45,7 @@ impl Evictions {
 }
 
 impl Workload for Evictions {
-    type Purpose = (Site, Option<u64>);
+    type Purpose = (Site, Read);
 
     fn clients(&self) -> usize {
         1
@@ -50,33 +58,35 @@ impl Workload for Evictions {
         let prefix = &stage.keyspace(site).prefix;
         let key = |number| format!("{prefix}:k{}-filler-{number}", number % 4);
         self.keys += 1;
-        let read = (!client.is_healed()).then(|| self.keys.saturating_sub(client.random.below(12)));
-        let second =
-            read.map_or_else(|| format!("KEYS {prefix}:*-filler-*"), |number| format!("GET {}", key(number)));
+        let read = if client.is_healed() {
+            Read::Listing
+        } else {
+            let age = client.random.below(12);
+            Read::Key(self.keys.saturating_sub(age))
+        };
+        let write_command = format!("SET {} {}", key(self.keys), value(self.keys));
+        let read_command = match read {
+            Read::Key(number) => format!("GET {}", key(number)),
+            Read::Listing => format!("KEYS {prefix}:*-filler-*"),
+        };
         client.connect_anywhere(100_000);
-        stage.call(
-            client,
-            0,
-            (site, read),
-            &[format!("SET {} {}", key(self.keys), value(self.keys)), second],
-            0,
-        );
+        stage.call(client, 0, (site, read), &[write_command, read_command], 0);
     }
 
     fn answered(
         &mut self,
         _: &mut Client<'_>,
-        (site, read): (Site, Option<u64>),
+        (site, read): (Site, Read),
         mut answer: Answer,
     ) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
-        // These checks also hold during a reset.
+        // These checks also hold during a reset, so they take the reply before `screen` can hide it.
         let reply = received(answer.last());
         let has_succeeded = stage.screen(&[site], &mut answer)?;
         match (read, &reply) {
             (_, Value::Error(_) | Value::Null) => {}
-            (Some(number), _) if reply.as_bytes() == Some(value(number).as_bytes()) => {}
-            (None, _) if let Some(keys) = items(&reply) => {
+            (Read::Key(number), _) if reply.as_bytes() == Some(value(number).as_bytes()) => {}
+            (Read::Listing, _) if let Some(keys) = items(&reply) => {
                 // `default` has no limit.
                 let is_limited = !stage.keyspace(site).may_have_left;
                 let bytes = keys.len() * VALUE_BYTES;
@@ -92,7 +102,8 @@ impl Workload for Evictions {
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        self.excess.and(Some(client.random.between(1, 150 * MILLISECOND_NS)))
+        let pause_ns = client.random.between(1, 150 * MILLISECOND_NS);
+        self.excess.is_some().then_some(pause_ns)
     }
 
     fn unfinished(&self) -> Option<String> {

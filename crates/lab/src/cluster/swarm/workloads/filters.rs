@@ -54,7 +54,8 @@ impl Workload for Filters {
         let key = stage.stem(site, 0, "filter");
         let added = self.added.entry(site).or_default();
         let test = |key: &str| {
-            added.iter().fold(format!("BF.MEXISTS {key}"), |text, item| format!("{text} i{item}"))
+            let items: Vec<String> = added.iter().map(|item| format!("i{item}")).collect();
+            format!("BF.MEXISTS {key} {}", items.join(" "))
         };
         let (step, commands) = match client.random.below(6) {
             choice if added.is_empty() || (choice < 4 && !client.is_healed()) => {
@@ -86,12 +87,13 @@ impl Workload for Filters {
             return Ok(());
         }
         let has_succeeded = stage.screen(&[site], &mut answer)?;
-        self.is_finished =
-            client.is_healed() && has_succeeded && !matches!(step, Step::Add(_) if stage.is_intact(site));
+        let needs_check = matches!(step, Step::Add(_)) && stage.is_intact(site);
+        self.is_finished = client.is_healed() && has_succeeded && !needs_check;
         match (step, items(answer.last())) {
             (_, None) => {}
             (Step::Add(item), Some(_)) => self.added.entry(site).or_default().push(item),
             (Step::Check(count), Some(replies)) => {
+                // The results for a copy are the last reply of its transaction.
                 let found = replies.last().and_then(items).unwrap_or(replies);
                 let is_one = |reply: &Value| matches!(reply, Value::Integer(1) | Value::Boolean(true));
                 let describe =

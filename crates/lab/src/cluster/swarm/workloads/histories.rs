@@ -20,11 +20,18 @@ use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, is_uncertain, thi
 use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, Call>;
-/// The indices of a key and of an operation on it.
-type Slot = (usize, usize);
 
 /// The most times that a command is sent under one token.
 const TRIES_MAX: u32 = 4;
+/// This client makes the last read of each key.
+const AUDITOR: usize = 0;
+
+/// The indices of a key's history and of an operation in it.
+#[derive(Clone, Copy, Debug)]
+struct Slot {
+    history: usize,
+    operation: usize,
+}
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::cluster::swarm) struct Call {
@@ -74,8 +81,9 @@ impl Histories {
         &[Feature::Pipelines, Feature::Scripts, Feature::Once];
 
     pub(in crate::cluster::swarm) fn new(stage: Shared) -> Histories {
-        let styles = [Feature::Pipelines; 3].into_iter().chain([Feature::Scripts, Feature::Once].repeat(2));
-        let applications = styles
+        use Feature::{Once, Pipelines, Scripts};
+        let applications = [Pipelines, Pipelines, Pipelines, Scripts, Once, Scripts, Once]
+            .into_iter()
             .filter(|style| stage.borrow().has(*style))
             .map(|style| Application { style, key: None, repeat: None, is_served: false })
             .collect();
@@ -84,19 +92,25 @@ impl Histories {
 
     /// The index of one of a site's keys. The first key has an order, if the site allows that.
     fn pick_key(&mut self, stage: &Stage, site: Site, random: &mut Random) -> usize {
-        let first = *self.sites.entry(site).or_insert(self.histories.len());
-        if first == self.histories.len() {
-            let kinds: [&[Kind]; 2] = match stage.keyspace(site).class {
-                Class::Linearizable => [&[Kind::List, Kind::Text], &Kind::ALL],
-                _ => [&Kind::CONVERGENT; 2],
-            };
-            for (position, kinds) in [0, 3].into_iter().zip(kinds) {
-                let name = stage.stem(site, position, &format!("h{position}"));
-                let key = Key { name, kind: random.pick(kinds), operations: Vec::new() };
-                self.histories.push(History { site, key, is_final: false });
-            }
+        if !self.sites.contains_key(&site) {
+            self.add_keys(stage, site, random);
         }
-        first + usize::from(random.chance(300_000))
+        let first = self.sites[&site];
+        if random.chance(300_000) { first + 1 } else { first }
+    }
+
+    /// Adds a key on each side of a split.
+    fn add_keys(&mut self, stage: &Stage, site: Site, random: &mut Random) {
+        self.sites.insert(site, self.histories.len());
+        let kinds: [&[Kind]; 2] = match stage.keyspace(site).class {
+            Class::Linearizable => [&[Kind::List, Kind::Text], &Kind::ALL],
+            _ => [&Kind::CONVERGENT; 2],
+        };
+        for (position, kinds) in [0, 3].into_iter().zip(kinds) {
+            let name = stage.stem(site, position, &format!("h{position}"));
+            let key = Key { name, kind: random.pick(kinds), operations: Vec::new() };
+            self.histories.push(History { site, key, is_final: false });
+        }
     }
 
     /// Records an operation, and returns its command.
@@ -105,8 +119,11 @@ impl Histories {
         let key = &mut self.histories[at].key;
         let element = is_write.then_some(self.elements);
         key.operations.push(Operation::begin(client, element));
-        let command = element.map_or_else(|| key.read_command(), |element| key.write_command(element));
-        (command, (at, key.operations.len() - 1))
+        let command = match element {
+            Some(element) => key.write_command(element),
+            None => key.read_command(),
+        };
+        (command, Slot { history: at, operation: key.operations.len() - 1 })
     }
 
     fn in_script(&self, at: usize, command: &str) -> String {
@@ -148,7 +165,7 @@ impl Histories {
             command = self.in_script(at, &command);
         }
         // A repeat may come on any connection, so the operation has one of its own.
-        self.histories[at].key.operations[slot.1].connection = u64::MAX - self.elements;
+        self.histories[at].key.operations[slot.operation].connection = u64::MAX - self.elements;
         let mut call = Call::default();
         call.push(format!("ONCE h{} {command}", self.elements), &[slot]);
         call
@@ -156,13 +173,18 @@ impl Histories {
 
     fn draw(&mut self, client: &mut Client<'_>, stage: &Stage) -> Call {
         let Application { style, key, .. } = self.applications[client.index];
-        let is_current = |at: &usize| stage.site(self.histories[*at].site.at) == self.histories[*at].site;
-        let at = key.filter(is_current).filter(|_| client.random.chance(750_000)).unwrap_or_else(|| {
-            let classes = [Class::Linearizable, Class::Convergent];
-            let site =
-                stage.pick_site(&classes[..if style == Feature::Pipelines { 2 } else { 1 }], client.random);
-            self.pick_key(stage, site, client.random)
-        });
+        let is_current = |site: Site| stage.site(site.at) == site;
+        let at = match key {
+            Some(at) if is_current(self.histories[at].site) && client.random.chance(750_000) => at,
+            _ => {
+                let classes: &[Class] = match style {
+                    Feature::Pipelines => &[Class::Linearizable, Class::Convergent],
+                    _ => &[Class::Linearizable],
+                };
+                let site = stage.pick_site(classes, client.random);
+                self.pick_key(stage, site, client.random)
+            }
+        };
         self.applications[client.index].key = Some(at);
         if style == Feature::Once {
             self.draw_once(client, stage, at)
@@ -181,10 +203,12 @@ impl Histories {
     }
 
     fn take_reply(&mut self, slots: &[Slot], reply: &Value, returned_ns: u64) -> Result<(), Violation> {
-        for (position, &(at, index)) in slots.iter().enumerate() {
-            let own =
-                items(reply).filter(|_| slots.len() > 1).and_then(|all| all.get(position)).unwrap_or(reply);
-            self.histories[at].key.finish(index, own, returned_ns).ok_or_else(|| unexpected(reply))?;
+        // The reply of a transaction with several operations has a part for each.
+        let parts = if slots.len() > 1 { items(reply).unwrap_or_default() } else { &[] };
+        for (position, slot) in slots.iter().enumerate() {
+            let own = parts.get(position).unwrap_or(reply);
+            let key = &mut self.histories[slot.history].key;
+            key.finish(slot.operation, own, returned_ns).ok_or_else(|| unexpected(reply))?;
         }
         Ok(())
     }
@@ -198,7 +222,7 @@ impl Histories {
     ) -> Result<Option<Call>, Violation> {
         let reply = answer.last();
         let is_error = answer.error().is_some();
-        if let Some(first) = call.first_reply.as_ref().filter(|_| !is_error) {
+        if !is_error && let Some(first) = &call.first_reply {
             require(first == reply, "same-reply", || {
                 format!("{:?} got {first:?}, then {reply:?}", call.commands)
             })?;
@@ -209,10 +233,13 @@ impl Histories {
         if !is_error || call.repeats == 0 {
             self.take_reply(&call.slots[0], reply, answer.now_ns)?;
         }
-        let repeats = if is_error { call.repeats > 0 || is_uncertain(reply) } else { random.chance(400_000) };
-        call.first_reply = call.first_reply.or((!is_error).then(|| reply.clone()));
+        let is_repeated =
+            if is_error { call.repeats > 0 || is_uncertain(reply) } else { random.chance(400_000) };
+        if !is_error {
+            call.first_reply = Some(reply.clone());
+        }
         call.repeats += 1;
-        Ok((repeats && call.repeats < TRIES_MAX).then_some(call))
+        Ok((is_repeated && call.repeats < TRIES_MAX).then_some(call))
     }
 
     /// A key's history, with a read for each backup that holds it.
@@ -247,40 +274,39 @@ impl Workload for Histories {
         let shared = Shared::clone(&self.stage);
         let stage = &*shared.borrow();
         let application = &mut self.applications[client.index];
-        client.connect_anywhere(if application.repeat.is_some() { 500_000 } else { 50_000 });
+        let move_ppm = if application.repeat.is_some() { 500_000 } else { 50_000 };
+        client.connect_anywhere(move_ppm);
         let call = match application.repeat.take() {
             Some(call) => call,
             None if !application.is_served => self.draw(client, stage),
             None => {
-                let Some(at) = self.unread(stage).filter(|_| client.index == 0 && self.are_all_served())
-                else {
+                // A read is the last only if no client will write again.
+                if client.index != AUDITOR || !self.are_all_served() {
                     return;
-                };
+                }
+                let Some(at) = self.unread(stage) else { return };
                 let (command, slot) = self.begin(client, at, false);
                 Call { commands: vec![command], slots: vec![vec![slot]], ..Call::default() }
             }
         };
-        let (at, _) = call.slots.concat()[0];
-        let database = stage.keyspace(self.histories[at].site).database;
+        // All keys of a call are in one database.
+        let first = call.slots.concat()[0];
+        let database = stage.keyspace(self.histories[first.history].site).database;
         let commands = call.commands.clone();
         stage.call(client, database, call, &commands, 0);
     }
 
     fn answered(&mut self, client: &mut Client<'_>, call: Call, mut answer: Answer) -> Result<(), Violation> {
         let slots = call.slots.concat();
-        let Application { style, is_served, .. } = &self.applications[client.index];
-        let style = *style;
-        let was_served = *is_served;
-        let sites: Vec<Site> = slots.iter().map(|(at, _)| self.histories[*at].site).collect();
+        let Application { style, is_served: was_served, .. } = self.applications[client.index];
+        let sites: Vec<Site> = slots.iter().map(|slot| self.histories[slot.history].site).collect();
         let has_succeeded = self.stage.borrow().screen(&sites, &mut answer)?;
         if call.commands[0].starts_with("ONCE") {
             let repeat = self.take_once(call, &answer, client.random)?;
             self.applications[client.index].repeat = repeat.filter(|_| !client.is_healed());
         } else {
-            for ((slots, reply), returned_ns) in
-                call.slots.iter().zip(&answer.replies).zip(&answer.returned_ns)
-            {
-                self.take_reply(slots, reply, *returned_ns)?;
+            for (at, slots) in call.slots.iter().enumerate() {
+                self.take_reply(slots, &answer.replies[at], answer.returned_ns[at])?;
             }
             let counter =
                 if style == Feature::Scripts { "script-acknowledged" } else { "pipeline-acknowledged" };
@@ -289,9 +315,9 @@ impl Workload for Histories {
         self.applications[client.index].is_served |= has_succeeded && client.is_healed();
         if was_served {
             // A gossip replica may need more time.
-            let History { site, key, is_final } = &mut self.histories[slots[0].0];
+            let History { site, key, is_final } = &mut self.histories[slots[0].history];
             let is_linearizable = self.stage.borrow().keyspace(*site).class == Class::Linearizable;
-            let is_read = matches!(key.operations[slots[0].1].outcome, Outcome::Read(..));
+            let is_read = matches!(key.operations[slots[0].operation].outcome, Outcome::Read(..));
             *is_final = is_read && (is_linearizable || key.missing().is_empty());
         }
         Ok(())
@@ -305,7 +331,8 @@ impl Workload for Histories {
         if !self.are_all_served() {
             return Some("a write of each client with a history".to_owned());
         }
-        let key = &self.histories[self.unread(&self.stage.borrow())?].key;
+        let at = self.unread(&self.stage.borrow())?;
+        let key = &self.histories[at].key;
         Some(format!("a read of {} that has the elements {:?}", key.name, key.missing()))
     }
 
@@ -315,16 +342,16 @@ impl Workload for Histories {
             let mut key = Histories::with_backups(stage, history)?;
             check_integrity(&key)?;
             stage.counters.add(clients::HISTORY_CHECKED, u64::from(!history.key.operations.is_empty()));
-            if stage.keyspace(history.site).class == Class::Linearizable {
-                check_linearizable(&key)?;
-                stage
-                    .counters
-                    .add("backup-read-checked", (key.operations.len() - history.key.operations.len()) as u64);
-                if Exemption::OldWriteOrder.applies(check_write_order(&key).is_err()) {
-                    key.operations
-                        .retain(|each| each.element.is_none() || !stage.was_below(4, each.invoked_ns));
-                    check_write_order(&key)?;
-                }
+            if stage.keyspace(history.site).class != Class::Linearizable {
+                continue;
+            }
+            check_linearizable(&key)?;
+            let backup_reads = key.operations.len() - history.key.operations.len();
+            stage.counters.add("backup-read-checked", backup_reads as u64);
+            if Exemption::OldWriteOrder.applies(check_write_order(&key).is_err()) {
+                // The order must still hold without the writes from before cluster version 4.
+                key.operations.retain(|each| each.element.is_none() || !stage.was_below(4, each.invoked_ns));
+                check_write_order(&key)?;
             }
         }
         Ok(())

@@ -23,7 +23,12 @@ use crate::exemptions::Exemption;
 
 type Client<'a> = clients::Client<'a, ()>;
 
+/// The readers follow this client.
+const WRITER: usize = 0;
+const FIRST_READER: usize = 1;
 const READERS: usize = 2;
+/// The node at which watchers meet.
+const WATCHED_NODE: NodeId = NodeId(1);
 /// A scan hides an expired key before the feed has its removal, so the two may differ for this long without a change.
 const SETTLE_NS: u64 = 8 * SECOND_NS;
 /// The size of the values that make a small feed overflow.
@@ -39,6 +44,10 @@ struct Scan {
 }
 
 impl Scan {
+    fn is_at_start(&self) -> bool {
+        self.cursor == "0"
+    }
+
     /// Whether a node or a replica may have failed, a replica moved or the lease ended since it began.
     fn may_be_interrupted(&self, stage: &Stage, now_ns: u64) -> bool {
         stage.conditions.changed_ns.max(stage.last_unreachable_ns) >= self.began_ns
@@ -69,37 +78,40 @@ struct Reader {
 }
 
 fn apply(mirror: &mut Mirror, changes: &[Change]) -> Result<(), Violation> {
-    changes.iter().try_for_each(|change| {
+    for change in changes {
         let result = mirror.apply(&change.keyspace, change.key.as_deref(), &change.operation, &change.values);
-        result.map_err(|error| {
-            Violation::new("mirror-accepts", format!("{change:?} is refused, because {error}"))
-        })
-    })
+        if let Err(error) = result {
+            return Err(Violation::new("mirror-accepts", format!("{change:?} is refused, because {error}")));
+        }
+    }
+    Ok(())
 }
 
 impl Reader {
     fn start(stage: &Stage, index: usize, is_watcher: bool, random: &mut Random) -> Reader {
         let all = (0..stage.keyspaces.len()).map(|at| stage.site(at));
-        let mut keyspaces: Vec<Site> =
+        let mut sites: Vec<Site> =
             all.filter(|site| stage.keyspace(*site).class != Class::Convergent).collect();
-        if is_watcher {
+        let count = if is_watcher {
             // Watchers often have the same keyspaces, and of those only `default` is sure to exist.
-            keyspaces.truncate(random.pick(&[1, 3, 3]));
+            random.pick(&[1, 3, 3])
         } else {
-            random.shuffle(&mut keyspaces);
-            keyspaces.truncate(random.pick(&[1, 2, 3, 8]));
-        }
+            random.shuffle(&mut sites);
+            random.pick(&[1, 2, 3, 8])
+        };
+        sites.truncate(count);
+        let names: Vec<&str> = sites.iter().map(|site| &*stage.keyspace(*site).name).collect();
+        let is_slow = stage.has_small_feeds && !is_watcher;
+        let is_named = random.chance(150_000);
+        let is_paused = is_slow && random.chance(600_000);
+        let filter = if is_watcher { format!("MATCH {}", random.pick(&PATTERNS)) } else { String::new() };
         let mut reader = Reader {
-            keyspaces: keyspaces
-                .iter()
-                .map(|site| &*stage.keyspace(*site).name)
-                .collect::<Vec<_>>()
-                .join(","),
-            sites: keyspaces,
-            is_named: random.chance(150_000),
-            slow_name: (stage.has_small_feeds && !is_watcher).then(|| format!("slow{index}")),
-            is_paused: stage.has_small_feeds && !is_watcher && random.chance(600_000),
-            filter: if is_watcher { format!("MATCH {}", random.pick(&PATTERNS)) } else { String::new() },
+            keyspaces: names.join(","),
+            sites,
+            is_named,
+            slow_name: is_slow.then(|| format!("slow{index}")),
+            is_paused,
+            filter,
             ..Reader::default()
         };
         reader.begin_scan();
@@ -112,34 +124,49 @@ impl Reader {
 
     /// Only the reply to the last command counts.
     fn commands(&self, random: &mut Random) -> Vec<String> {
-        let Reader { keyspaces, filter, .. } = self;
         match (&self.scan, &self.copy) {
-            (Some(Scan { cursor, .. }), None)
-                if let Some(name) = self.slow_name.as_ref().filter(|_| cursor == "0") =>
-            {
-                vec![format!("FEED SAVE {keyspaces} {name} $"), format!("FEED SCAN {keyspaces} 0 COUNT 20")]
-            }
-            (None, Some((cursor, _))) if let Some(name) = &self.slow_name => {
-                let count = random.pick(&[3, 20, 1_000]);
-                vec![
-                    format!("FEED SAVE {keyspaces} {name} {cursor}"),
-                    format!("FEED READ {keyspaces} {cursor} COUNT {count}"),
-                ]
-            }
-            (Some(Scan { cursor, .. }), _) => {
-                vec![format!("FEED SCAN {keyspaces} {cursor} {filter} COUNT {}", random.pick(&[20, 1_000]))]
-            }
-            (_, Some((cursor, _))) => {
-                let saves = self.is_named && random.chance(300_000);
-                let save = saves.then(|| format!("FEED SAVE {keyspaces} mirror {cursor}"));
-                let block_ms =
-                    if filter.is_empty() { random.chance(500_000).then_some(100) } else { Some(BLOCK_MS) };
-                let block = block_ms.map(|block_ms| format!("BLOCK {block_ms}")).unwrap_or_default();
-                let read = format!("FEED READ {keyspaces} {cursor} {filter} {block}");
-                save.into_iter().chain([read]).collect()
-            }
+            (Some(scan), _) => self.scan_commands(scan, random),
+            (None, Some((cursor, _))) => self.read_commands(cursor, random),
             (None, None) => unreachable!("a reader begins with a scan"),
         }
+    }
+
+    fn scan_commands(&self, scan: &Scan, random: &mut Random) -> Vec<String> {
+        let Reader { keyspaces, filter, .. } = self;
+        let is_first_call = self.copy.is_none() && scan.is_at_start();
+        if is_first_call && let Some(name) = &self.slow_name {
+            return vec![
+                format!("FEED SAVE {keyspaces} {name} $"),
+                format!("FEED SCAN {keyspaces} 0 COUNT 20"),
+            ];
+        }
+        let count = random.pick(&[20, 1_000]);
+        vec![format!("FEED SCAN {keyspaces} {} {filter} COUNT {count}", scan.cursor)]
+    }
+
+    fn read_commands(&self, cursor: &str, random: &mut Random) -> Vec<String> {
+        let Reader { keyspaces, filter, .. } = self;
+        if let Some(name) = &self.slow_name {
+            let count = random.pick(&[3, 20, 1_000]);
+            return vec![
+                format!("FEED SAVE {keyspaces} {name} {cursor}"),
+                format!("FEED READ {keyspaces} {cursor} COUNT {count}"),
+            ];
+        }
+        let mut commands = Vec::new();
+        if self.is_named && random.chance(300_000) {
+            commands.push(format!("FEED SAVE {keyspaces} mirror {cursor}"));
+        }
+        let is_watcher = !filter.is_empty();
+        let block = if is_watcher {
+            format!("BLOCK {BLOCK_MS}")
+        } else if random.chance(500_000) {
+            "BLOCK 100".to_owned()
+        } else {
+            String::new()
+        };
+        commands.push(format!("FEED READ {keyspaces} {cursor} {filter} {block}"));
+        commands
     }
 
     fn failed(
@@ -151,9 +178,12 @@ impl Reader {
     ) -> Result<(), Violation> {
         let any = |fits: fn(&Keyspace) -> bool| self.sites.iter().any(|site| fits(stage.keyspace(*site)));
         // The reader keeps its names through a swap.
-        let swapped = (0..stage.keyspaces.len())
-            .filter(|at| stage.keyspaces[*at].is_swapped() && any(Keyspace::is_swapped));
-        let sites: Vec<Site> = swapped.map(|at| stage.site(at)).chain(self.sites.iter().copied()).collect();
+        let mut sites = Vec::new();
+        if any(Keyspace::is_swapped) {
+            let swapped = (0..stage.keyspaces.len()).filter(|at| stage.keyspaces[*at].is_swapped());
+            sites.extend(swapped.map(|at| stage.site(at)));
+        }
+        sites.extend(&self.sites);
         if stage.explains(error, &sites, sent_ns) {
             return Ok(());
         }
@@ -185,9 +215,11 @@ impl Reader {
         let Some([cursor, changes, feed_cursor]) = items(reply) else { return Err(unexpected(reply)) };
         let changes: Vec<Change> = each(changes, Change::decode).ok_or_else(|| unexpected(reply))?;
         apply(&mut scan.mirror, &changes)?;
+        // Only the last page has a cursor of the feed.
         match parse(feed_cursor) {
             None => {
-                self.scan = Some(Scan { cursor: parse(cursor).ok_or_else(|| unexpected(reply))?, ..scan })
+                scan.cursor = parse(cursor).ok_or_else(|| unexpected(reply))?;
+                self.scan = Some(scan);
             }
             Some(_) if self.copy.is_some() => self.audit = Some(scan.mirror),
             Some(cursor) => self.copy = Some((cursor, scan.mirror)),
@@ -200,17 +232,21 @@ impl Reader {
         let Some([next, transactions]) = items(reply) else { return Err(unexpected(reply)) };
         let transactions: Option<Vec<Vec<Change>>> =
             each(transactions, |changes| each(changes, Change::decode));
-        let (next, transactions) = parse(next).zip(transactions).ok_or_else(|| unexpected(reply))?;
-        *cursor = next;
-        transactions.iter().try_for_each(|changes| apply(mirror, changes))?;
+        let transactions = transactions.ok_or_else(|| unexpected(reply))?;
+        *cursor = parse(next).ok_or_else(|| unexpected(reply))?;
+        for changes in &transactions {
+            apply(mirror, changes)?;
+        }
         stage.counters.add("change-mirrored", transactions.len() as u64);
+        // A change outdates the audit, so it is taken in any case.
         let audit = self.audit.take();
         if !transactions.is_empty() || !client.is_healed() {
             self.differs_since_ns = None;
             return Ok(());
         }
         if let Some(audit) = audit {
-            let is_early = client.now_ns < *self.differs_since_ns.get_or_insert(client.now_ns) + SETTLE_NS;
+            let since_ns = *self.differs_since_ns.get_or_insert(client.now_ns);
+            let is_early = client.now_ns < since_ns + SETTLE_NS;
             let mut difference = mirror.difference(&audit);
             if Exemption::OldFeedTimes.applies(difference.is_some() && stage.has_unrecorded_rebase) {
                 difference = mirror.without_times().difference(&audit.without_times());
@@ -218,11 +254,8 @@ impl Reader {
             self.is_finished = difference.is_none();
             stage.counters.add(clients::HISTORY_CHECKED, self.is_finished.into());
             stage.counters.add("mirror-compared", self.is_finished.into());
-            require(
-                self.is_finished || Exemption::ExpiryNotInFeed.applies(is_early),
-                "mirror-equals-store",
-                || difference.unwrap_or_default(),
-            )?;
+            let is_allowed = self.is_finished || Exemption::ExpiryNotInFeed.applies(is_early);
+            require(is_allowed, "mirror-equals-store", || difference.unwrap_or_default())?;
         }
         self.begin_scan();
         Ok(())
@@ -247,33 +280,36 @@ impl Workload for Mirrors {
     type Purpose = ();
 
     fn clients(&self) -> usize {
-        1 + READERS
+        FIRST_READER + READERS
     }
 
     fn act(&mut self, client: &mut Client<'_>) {
         let stage = self.stage.borrow();
-        let commands = match client.index.checked_sub(1).map(|at| &mut self.readers[at]) {
-            None if stage.has_small_feeds && client.random.chance(600_000) => {
-                let keyspace = client.random.pick(&["default", "s1", "s2"]);
-                let number = client.random.below(40);
-                vec![format!("SET {keyspace}:filler{number} {:0FILLER_BYTES$}", client.now_ns)]
+        let commands = if client.index != WRITER {
+            let reader = &mut self.readers[client.index - FIRST_READER];
+            if reader.is_paused && reader.scan.is_none() && !client.is_healed() {
+                return;
             }
-            None => self.generation.draw(client.random),
-            Some(Reader { is_paused: true, scan: None, .. }) if !client.is_healed() => return,
-            Some(reader) => {
-                if reader.keyspaces.is_empty() {
-                    *reader = Reader::start(&stage, client.index, self.has_watchers, client.random);
-                }
-                if let Some(scan) = reader.scan.as_mut().filter(|scan| scan.cursor == "0") {
-                    scan.began_ns = client.now_ns;
-                }
-                reader.commands(client.random)
+            if reader.keyspaces.is_empty() {
+                *reader = Reader::start(&stage, client.index, self.has_watchers, client.random);
             }
+            if let Some(scan) = &mut reader.scan
+                && scan.is_at_start()
+            {
+                scan.began_ns = client.now_ns;
+            }
+            reader.commands(client.random)
+        } else if stage.has_small_feeds && client.random.chance(600_000) {
+            let keyspace = client.random.pick(&["default", "s1", "s2"]);
+            let number = client.random.below(40);
+            vec![format!("SET {keyspace}:filler{number} {:0FILLER_BYTES$}", client.now_ns)]
+        } else {
+            self.generation.draw(client.random)
         };
         // The first node may be down for good, so a watcher also tries the others.
-        if self.has_watchers && client.index > 0 && client.random.chance(500_000) {
-            if client.node() != Some(NodeId(1)) {
-                client.connect(NodeId(1));
+        if self.has_watchers && client.index != WRITER && client.random.chance(500_000) {
+            if client.node() != Some(WATCHED_NODE) {
+                client.connect(WATCHED_NODE);
             }
         } else {
             client.connect_anywhere(200_000);
@@ -282,7 +318,10 @@ impl Workload for Mirrors {
     }
 
     fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
-        let Some(reader) = client.index.checked_sub(1).map(|at| &mut self.readers[at]) else { return Ok(()) };
+        if client.index == WRITER {
+            return Ok(());
+        }
+        let reader = &mut self.readers[client.index - FIRST_READER];
         let stage = &mut *self.stage.borrow_mut();
         let reply = received(answer.last());
         if let Value::Error(error) = &reply {
@@ -295,16 +334,21 @@ impl Workload for Mirrors {
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        match client.index.checked_sub(1).map(|at| &self.readers[at]) {
-            None => think_ns(client, if self.stage.borrow().has_small_feeds { 20 } else { 100 })
-                .filter(|_| !client.is_healed()),
-            Some(reader) if reader.is_finished => None,
-            Some(reader) if reader.scan.is_some() && reader.differs_since_ns.is_none() => {
-                think_ns(client, 30)
-            }
-            Some(Reader { slow_name: Some(_), .. }) if !client.is_healed() => think_ns(client, 1_500),
-            Some(_) if self.has_watchers && !client.is_healed() => think_ns(client, 30),
-            Some(_) => Some(client.random.between(1, SECOND_NS / 3)),
+        if client.index == WRITER {
+            let longest_ms = if self.stage.borrow().has_small_feeds { 20 } else { 100 };
+            return think_ns(client, longest_ms).filter(|_| !client.is_healed());
+        }
+        let reader = &self.readers[client.index - FIRST_READER];
+        if reader.is_finished {
+            None
+        } else if reader.scan.is_some() && reader.differs_since_ns.is_none() {
+            think_ns(client, 30)
+        } else if reader.slow_name.is_some() && !client.is_healed() {
+            think_ns(client, 1_500)
+        } else if self.has_watchers && !client.is_healed() {
+            think_ns(client, 30)
+        } else {
+            Some(client.random.between(1, SECOND_NS / 3))
         }
     }
 

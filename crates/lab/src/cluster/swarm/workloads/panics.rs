@@ -46,6 +46,19 @@ pub(in crate::cluster::swarm) enum Purpose {
     Refusal,
 }
 
+/// What a call does to a set.
+#[derive(Clone, Copy)]
+enum Action {
+    Check,
+    FailingRead,
+    FailingScript,
+    /// A write that panics at every attempt, and so stops its partition.
+    FailingWrite,
+    /// A script whose second key has this suffix, which says where the store panics.
+    InterruptedScript(&'static str),
+    RetriedWrite,
+}
+
 pub(in crate::cluster::swarm) struct Panics {
     stage: Shared,
     last_member: u64,
@@ -59,29 +72,41 @@ pub(in crate::cluster::swarm) struct Panics {
 impl Panics {
     /// The generator is left as it is.
     pub(in crate::cluster::swarm) fn new(stage: Shared, random: &Random) -> Panics {
+        let seed = random.clone().bits() ^ SALT;
+        let interrupts_edits = Random::new(seed).chance(INTERRUPTING_PPM);
         Panics {
             stage,
             last_member: 0,
             lasting_panics: 0,
-            interrupts_edits: Random::new(random.clone().bits() ^ SALT).chance(INTERRUPTING_PPM),
+            interrupts_edits,
             acknowledged: BTreeMap::new(),
             unchecked: BTreeSet::new(),
+        }
+    }
+
+    fn draw_action(&self, random: &mut Random) -> Action {
+        match random.below(8) {
+            0 => Action::Check,
+            1 | 4 if self.interrupts_edits => Action::InterruptedScript(injected::IN_EDIT),
+            2 if self.interrupts_edits => Action::InterruptedScript(injected::IN_UNDO),
+            1 => Action::FailingRead,
+            2 => Action::FailingScript,
+            3 if self.lasting_panics < LASTING_PANICS_MAX => Action::FailingWrite,
+            _ => Action::RetriedWrite,
         }
     }
 
     fn refuse(&self, client: &mut Client<'_>) {
         let stage = self.stage.borrow();
         let stops: Vec<&String> = stage.stops.values().flatten().collect();
-        if !stops.is_empty() {
-            // The bug is the same at every replica, so it is safe not to wait for all of them.
-            let command = format!(
-                "KEYSPACE REFUSE {} {}",
-                client.random.pick(&stops),
-                client.random.pick(&["", "FORCE"])
-            );
-            client.connect_anywhere(500_000);
-            stage.call(client, 0, Purpose::Refusal, &[command], 0);
+        if stops.is_empty() {
+            return;
         }
+        let entry = client.random.pick(&stops);
+        // The bug is the same at every replica, so it is safe not to wait for all of them.
+        let option = client.random.pick(&["", "FORCE"]);
+        client.connect_anywhere(500_000);
+        stage.call(client, 0, Purpose::Refusal, &[format!("KEYSPACE REFUSE {entry} {option}")], 0);
     }
 
     fn check(&self, site: Site, reply: &Value) -> Result<(), Violation> {
@@ -107,29 +132,31 @@ impl Workload for Panics {
             return self.refuse(client);
         }
         let stage = self.stage.borrow();
-        let site = match self.unchecked.first() {
-            _ if !client.is_healed() => stage.pick_site(&[Class::Linearizable], client.random),
-            Some(site) => *site,
-            None => return,
+        let site = if client.is_healed() {
+            let Some(site) = self.unchecked.first() else { return };
+            *site
+        } else {
+            stage.pick_site(&[Class::Linearizable], client.random)
         };
         let key = stage.stem(site, 1, "panics");
         self.unchecked.insert(site);
-        let (purpose, commands) = match client.random.below(8) {
-            // Panics are faults. Each one restarts a copy of its partition, so no change of that keyspace could end while they continue.
-            choice if choice == 0 || stage.have_faults_ended || client.is_healed() => {
-                (Purpose::Check(site), vec![format!("SMEMBERS {key}")])
-            }
-            choice @ (1 | 2 | 4) if self.interrupts_edits => {
-                let suffix = if choice == 2 { injected::IN_UNDO } else { injected::IN_EDIT };
+        let mut action = self.draw_action(client.random);
+        // Panics are faults. Each one restarts a copy of its partition, so no change of that keyspace could end while they continue.
+        if stage.have_faults_ended || client.is_healed() {
+            action = Action::Check;
+        }
+        let (purpose, commands) = match action {
+            Action::Check => (Purpose::Check(site), vec![format!("SMEMBERS {key}")]),
+            Action::InterruptedScript(suffix) => {
                 (Purpose::Interrupted(site), vec![format!("EVAL {INTERRUPTED_SCRIPT} 2 {key} {key}{suffix}")])
             }
-            1 => (Purpose::Failing(site), vec![format!("PANIC.READ {key}")]),
-            2 => (Purpose::Failing(site), vec![format!("EVAL {SCRIPT} 1 {key}")]),
-            3 if self.lasting_panics < LASTING_PANICS_MAX => {
+            Action::FailingRead => (Purpose::Failing(site), vec![format!("PANIC.READ {key}")]),
+            Action::FailingScript => (Purpose::Failing(site), vec![format!("EVAL {SCRIPT} 1 {key}")]),
+            Action::FailingWrite => {
                 self.lasting_panics += 1;
                 (Purpose::Failing(site), vec![format!("PANIC.WRITE {key} failed")])
             }
-            _ => {
+            Action::RetriedWrite => {
                 self.last_member += 2;
                 let members = [self.last_member - 1, self.last_member];
                 let commands =
@@ -166,7 +193,8 @@ impl Workload for Panics {
                 stage.counters.add("edit-interrupted", 1)
             }
             Purpose::Failing(site) | Purpose::Interrupted(site) => {
-                if stage.screen(&[site], &mut answer)? {
+                let has_succeeded = stage.screen(&[site], &mut answer)?;
+                if has_succeeded {
                     return Err(unexpected(answer.last()));
                 }
             }
@@ -174,7 +202,9 @@ impl Workload for Panics {
                 stage.screen(&[site], &mut answer)?;
                 for (member, reply) in members.into_iter().zip(&answer.replies) {
                     match reply {
-                        Value::Integer(1) => _ = self.acknowledged.entry(site).or_default().insert(member),
+                        Value::Integer(1) => {
+                            self.acknowledged.entry(site).or_default().insert(member);
+                        }
                         Value::Error(_) => {}
                         _ => return Err(unexpected(reply)),
                     }
@@ -182,7 +212,8 @@ impl Workload for Panics {
                 stage.counters.add("entry-retried", answer.error().is_none().into());
             }
             Purpose::Check(site) => {
-                if stage.screen(&[site], &mut answer)? || !stage.is_intact(site) {
+                let has_succeeded = stage.screen(&[site], &mut answer)?;
+                if has_succeeded || !stage.is_intact(site) {
                     self.unchecked.remove(&site);
                 }
                 self.check(site, answer.last())?;
@@ -217,15 +248,17 @@ impl Observer<ClusterProcess> for StopWatch {
         disk: &NodeDisk,
     ) -> Result<(), Violation> {
         let stage = &mut *self.0.borrow_mut();
-        let names = stopped_entries(process.node()).into_iter().filter_map(|entry| {
-            let replica = process.data_replicas().find(|replica| replica.group == entry.group)?;
-            stage.last_stop_ns.insert(replica.keyspace.clone(), now_ns);
-            Some(format!("{} {}", replica.keyspace, entry.name()))
-        });
-        stage.stops.insert(id, names.collect());
-        if disk.is_damaged() {
-            stage.stopped_on_damaged_disk = (!stage.stops[&id].is_empty()).then_some(id);
+        let mut names = Vec::new();
+        for entry in stopped_entries(process.node()) {
+            if let Some(replica) = process.data_replicas().find(|replica| replica.group == entry.group) {
+                stage.last_stop_ns.insert(replica.keyspace.clone(), now_ns);
+                names.push(format!("{} {}", replica.keyspace, entry.name()));
+            }
         }
+        if disk.is_damaged() {
+            stage.stopped_on_damaged_disk = (!names.is_empty()).then_some(id);
+        }
+        stage.stops.insert(id, names);
         Ok(())
     }
 

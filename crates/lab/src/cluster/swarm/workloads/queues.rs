@@ -28,8 +28,10 @@ const BLOCK_MS: u64 = 400;
 #[derive(Debug)]
 pub(in crate::cluster::swarm) enum Step {
     Push(Range<u64>),
-    /// With whether a job would be lost with the reply.
-    Pop(bool),
+    /// A `BLPOP`, whose job is lost if its reply is.
+    Pop,
+    /// A blocking read that keeps its jobs as pending.
+    Reserve,
     /// A pop without waiting, and a read of the jobs that were handed out but not finished.
     Drain,
 }
@@ -57,13 +59,48 @@ impl Queue {
     fn open_calls(&mut self, step: &Step) -> Option<&mut usize> {
         match step {
             Step::Push(_) => None,
-            Step::Pop(true) => Some(&mut self.open_pops),
-            Step::Pop(false) | Step::Drain => self.open_moves.as_mut(),
+            Step::Pop => Some(&mut self.open_pops),
+            Step::Reserve | Step::Drain => self.open_moves.as_mut(),
         }
     }
 
+    fn list_commands(&self, step: &Step) -> Vec<String> {
+        let key = &self.key;
+        let seconds = BLOCK_MS as f64 / 1_000.0;
+        match step {
+            Step::Push(jobs) => {
+                let elements: Vec<String> = jobs.clone().map(|job| format!("e{job}")).collect();
+                vec![format!("RPUSH {key} {}", elements.join(" "))]
+            }
+            Step::Pop => vec![format!("BLPOP {key} {seconds}")],
+            Step::Reserve => vec![format!("BLMOVE {key} {key}pending LEFT RIGHT {seconds}")],
+            Step::Drain => {
+                vec![format!("LMOVE {key} {key}pending LEFT RIGHT"), format!("LRANGE {key}pending 0 -1")]
+            }
+        }
+    }
+
+    /// The commands first create the group, and acknowledge the finished entries.
+    fn stream_commands(&mut self, step: &Step) -> Vec<String> {
+        let key = &self.key;
+        let mut commands = vec![format!("XGROUP CREATE {key} g 0 MKSTREAM")];
+        if !self.finished_ids.is_empty() {
+            commands.push(format!("XACK {key} g {}", self.finished_ids.join(" ")));
+            self.finished_ids.clear();
+        }
+        let read = |options: &str, id| format!("XREADGROUP GROUP g c {options} STREAMS {key} {id}");
+        match step {
+            Step::Push(jobs) => commands.push(format!("XADD {key} * f e{}", jobs.start)),
+            Step::Pop | Step::Reserve => commands.push(read(&format!("COUNT 2 BLOCK {BLOCK_MS}"), ">")),
+            Step::Drain => commands.extend([read("", ">"), read("", "0")]),
+        }
+        commands
+    }
+
+    /// Records the jobs that a reply hands out, and returns their number.
     fn take_jobs(&mut self, reply: &Value, sent_ns: u64) -> Result<usize, Violation> {
         let words = strings(reply);
+        // The id of a stream entry begins with a digit, unlike keys, fields and jobs.
         let ids = words.iter().filter(|word| word.first().is_some_and(u8::is_ascii_digit));
         self.finished_ids.extend(ids.map(|id| String::from_utf8_lossy(id).into_owned()));
         let jobs: Vec<u64> = words.into_iter().filter_map(parse_element).collect();
@@ -87,7 +124,7 @@ impl Queue {
                 format!("job {job} was in {} during {missed:?}", self.key)
             })?;
         }
-        let acknowledged = self.pushed.iter().filter_map(|(job, at_ns)| at_ns.and(Some(job)));
+        let acknowledged = self.pushed.iter().filter(|(_, at_ns)| at_ns.is_some()).map(|(job, _)| job);
         let (pending, lost): (Vec<&u64>, Vec<&u64>) = acknowledged
             .filter(|job| !self.popped.contains_key(job))
             .partition(|job| self.pending.contains(job));
@@ -154,11 +191,10 @@ impl Queues {
             return self.undrained().filter(|_| client.index == PRODUCER);
         }
         let stage = self.stage.borrow();
-        let stays = |site: &Site| stage.site(site.at) == *site && client.random.chance(930_000);
-        let site = self
-            .current
-            .filter(stays)
-            .unwrap_or_else(|| stage.pick_site(&[Class::Linearizable], client.random));
+        let site = match self.current {
+            Some(site) if stage.site(site.at) == site && client.random.chance(930_000) => site,
+            _ => stage.pick_site(&[Class::Linearizable], client.random),
+        };
         let tag = if self.uses_streams { "stream" } else { "list" };
         let key = stage.stem(site, client.random.below(4), tag);
         self.queues.entry(site).or_insert(Queue {
@@ -166,35 +202,8 @@ impl Queues {
             open_moves: (!self.uses_streams).then_some(0),
             ..Queue::default()
         });
-        Some(*self.current.insert(site))
-    }
-
-    fn commands(&mut self, site: Site, step: &Step) -> Vec<String> {
-        let Queue { key, finished_ids, .. } = self.queues.get_mut(&site).expect("the site has a queue");
-        let seconds = BLOCK_MS as f64 / 1_000.0;
-        if !self.uses_streams {
-            return match step {
-                Step::Push(jobs) => {
-                    vec![jobs.clone().fold(format!("RPUSH {key}"), |text, job| format!("{text} e{job}"))]
-                }
-                Step::Pop(true) => vec![format!("BLPOP {key} {seconds}")],
-                Step::Pop(false) => vec![format!("BLMOVE {key} {key}pending LEFT RIGHT {seconds}")],
-                Step::Drain => {
-                    vec![format!("LMOVE {key} {key}pending LEFT RIGHT"), format!("LRANGE {key}pending 0 -1")]
-                }
-            };
-        }
-        let mut commands = vec![format!("XGROUP CREATE {key} g 0 MKSTREAM")];
-        if !finished_ids.is_empty() {
-            commands.push(format!("XACK {key} g {}", std::mem::take(finished_ids).join(" ")));
-        }
-        let read = |options: &str, id| format!("XREADGROUP GROUP g c {options} STREAMS {key} {id}");
-        match step {
-            Step::Push(jobs) => commands.push(format!("XADD {key} * f e{}", jobs.start)),
-            Step::Pop(_) => commands.push(read(&format!("COUNT 2 BLOCK {BLOCK_MS}"), ">")),
-            Step::Drain => commands.extend([read("", ">"), read("", "0")]),
-        }
-        commands
+        self.current = Some(site);
+        Some(site)
     }
 }
 
@@ -215,12 +224,16 @@ impl Workload for Queues {
             self.jobs += if self.uses_streams { 1 } else { client.random.between(1, 2) };
             queue.pushed.extend((first..self.jobs).map(|job| (job, None)));
             Step::Push(first..self.jobs)
+        } else if !self.uses_streams && client.random.chance(400_000) {
+            Step::Pop
         } else {
-            let may_lose = !self.uses_streams && client.random.chance(400_000);
-            Step::Pop(may_lose)
+            Step::Reserve
         };
-        queue.open_calls(&step).into_iter().for_each(|open| *open += 1);
-        let commands = self.commands(site, &step);
+        if let Some(open_calls) = queue.open_calls(&step) {
+            *open_calls += 1;
+        }
+        let commands =
+            if self.uses_streams { queue.stream_commands(&step) } else { queue.list_commands(&step) };
         let stage = self.stage.borrow();
         client.connect_anywhere(100_000);
         stage.call(client, stage.keyspace(site).database, (site, step), &commands, BLOCK_MS);
@@ -233,6 +246,7 @@ impl Workload for Queues {
         mut answer: Answer,
     ) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
+        // `screen` hides the results of a site that is not intact, so this must come before it.
         let has_succeeded = !matches!(answer.last(), Value::Error(_));
         // Each call to a stream begins by creating the group.
         let may_lack_group = !stage.is_intact(site)
@@ -243,8 +257,9 @@ impl Workload for Queues {
         let queue = self.queues.get_mut(&site).expect("the site has a queue");
         let reply = answer.last();
         let is_error = matches!(answer.last(), Value::Error(_));
-        if !answer.replies.iter().any(is_uncertain) {
-            queue.open_calls(&step).into_iter().for_each(|open| *open -= 1);
+        let is_definite = !answer.replies.iter().any(is_uncertain);
+        if is_definite && let Some(open_calls) = queue.open_calls(&step) {
+            *open_calls -= 1;
         }
         match step {
             Step::Push(jobs) => {
@@ -255,9 +270,10 @@ impl Workload for Queues {
                     queue.pushed.retain(|job, _| !jobs.contains(job));
                 }
             }
-            Step::Pop(_) => {
+            Step::Pop | Step::Reserve => {
+                let jobs = queue.take_jobs(reply, answer.sent_ns)?;
                 let counter = if self.uses_streams { "entry-consumed" } else { "blocked-client-served" };
-                stage.counters.add(counter, queue.take_jobs(reply, answer.sent_ns)? as u64);
+                stage.counters.add(counter, jobs as u64);
                 let is_late = answer.now_ns >= answer.sent_ns + (BLOCK_MS + 100) * MILLISECOND_NS;
                 // A stopped partition refuses the last attempt at once, so that timeout is punctual.
                 let is_stopped = stage.was_stopped(site, answer.sent_ns + BLOCK_MS * MILLISECOND_NS);
@@ -284,7 +300,8 @@ impl Workload for Queues {
         if !self.is_served {
             return Some("a push to a queue".to_owned());
         }
-        Some(format!("the end of the queue {}", self.queues[&self.undrained()?].key))
+        let site = self.undrained()?;
+        Some(format!("the end of the queue {}", self.queues[&site].key))
     }
 
     fn judge(&self, _: &[&Node]) -> Result<(), Violation> {

@@ -46,7 +46,8 @@ impl Workload for Quotas {
     }
 
     fn act(&mut self, client: &mut Client<'_>) {
-        if client.connect_anywhere(100_000) && self.next == Step::Pipeline {
+        let is_new_connection = client.connect_anywhere(100_000);
+        if is_new_connection && self.next == Step::Pipeline {
             self.next = Step::LogIn;
         }
         let commands = match self.next {

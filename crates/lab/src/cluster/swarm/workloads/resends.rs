@@ -41,11 +41,13 @@ impl Resends {
         let stage = self.stage.borrow();
         let may_relocate = stage.conditions.relocating_ns >= Some(answer.sent_ns);
         let is_explained = |reply: &Value| {
-            let says = |text: &str| matches!(reply, Value::Error(error) if error.message.contains(text));
-            answer.is_broken && says(NO_REPLY)
+            let mentions = |text: &str| matches!(reply, Value::Error(error) if error.message.contains(text));
+            (answer.is_broken && mentions(NO_REPLY))
                 || Exemption::StoppedNode.applies(is_cut_short(reply))
-                || Exemption::ReplacedPartition.applies(may_relocate && says("the partition was replaced"))
-                || Exemption::MovedTransaction.applies(may_relocate && says("the commit was not confirmed"))
+                || Exemption::ReplacedPartition
+                    .applies(may_relocate && mentions("the partition was replaced"))
+                || Exemption::MovedTransaction
+                    .applies(may_relocate && mentions("the commit was not confirmed"))
                 || Exemption::OldResends.applies(stage.was_below(4, answer.sent_ns))
         };
         let early = answer.replies.iter().zip(&answer.returned_ns).find(|(reply, at_ns)| {
@@ -73,21 +75,22 @@ impl Workload for Resends {
     fn act(&mut self, client: &mut Client<'_>) {
         let stage = self.stage.borrow();
         let site = stage.pick_site(&[Class::Linearizable], client.random);
+        let key = format!("{}{}", stage.stem(site, 0, "count"), self.key_number);
         // The second key is on the other side of a split, or mostly in another hash partition.
-        let [key, other] = [(0, "count"), (3, "other-count")]
-            .map(|(position, tag)| format!("{}{}", stage.stem(site, position, tag), self.key_number));
+        let other = format!("{}{}", stage.stem(site, 3, "other-count"), self.key_number);
         let mut commands = vec![format!("SET {key} 0")];
         let mut counts = vec![None];
         let mut count = 0;
         for _ in 0..client.random.between(2, 8) {
-            let choice = client.random.below(10);
-            count += i64::from(choice >= 3);
-            commands.extend(match choice {
-                0..3 => vec![format!("GET {key}")],
-                3..8 => vec![format!("INCR {key}")],
-                8 => vec![format!("EVAL return(redis.call('incr',KEYS[1])) 1 {key}")],
-                _ => multi([format!("INCR {key}"), format!("SET {other} 1")]),
-            });
+            let (step, increment) = match client.random.below(10) {
+                0..3 => (vec![format!("GET {key}")], 0),
+                3..8 => (vec![format!("INCR {key}")], 1),
+                8 => (vec![format!("EVAL return(redis.call('incr',KEYS[1])) 1 {key}")], 1),
+                _ => (multi([format!("INCR {key}"), format!("SET {other} 1")]), 1),
+            };
+            commands.extend(step);
+            count += increment;
+            // Of a transaction, only the reply to `EXEC` has a count.
             counts.resize(commands.len() - 1, None);
             counts.push(Some(count));
         }
@@ -101,12 +104,15 @@ impl Workload for Resends {
         (site, counts): Purpose,
         mut answer: Answer,
     ) -> Result<(), Violation> {
+        // `screen` makes up errors of its own, so this must come before it.
         if self.stage.borrow().is_intact(site) {
             self.check_errors(&answer)?;
         }
         let stage = &mut *self.stage.borrow_mut();
         let has_succeeded = stage.screen(&[site], &mut answer)?;
-        self.key_number += u64::from(!has_succeeded);
+        if !has_succeeded {
+            self.key_number += 1;
+        }
         self.is_finished = client.is_healed() && has_succeeded;
         let mut checked =
             answer.replies.iter().zip(&counts).take_while(|(it, _)| !matches!(it, Value::Error(_)));

@@ -8,7 +8,7 @@ use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, Violation};
 
 use super::documents::{result_strings, strings};
-use crate::clients::{self, Answer, Workload, require};
+use crate::clients::{self, Answer, Workload, has_error_code, require};
 use crate::cluster::swarm::stage::{Class, Shared, Site, Stage, think_ns};
 use crate::cluster::transactions::workload::multi;
 
@@ -41,12 +41,16 @@ fn key(stage: &Stage, site: Site, position: u64) -> String {
 
 fn check(stage: &Stage, site: Site, read: u64, reply: &Value) -> Result<(), Violation> {
     let result = result_strings(reply);
-    (0..KEYS).map(|position| key(stage, site, position)).try_for_each(|key| {
-        let found = result.windows(3).find(|row| row[0] == key).and_then(|row| row[2].parse().ok());
+    for position in 0..KEYS {
+        let key = key(stage, site, position);
+        // A row has the key, the name of the field and its value.
+        let row = result.windows(3).find(|row| row[0] == key);
+        let found = row.and_then(|row| row[2].parse().ok());
         require(found >= Some(read), "query-follows-read", || {
             format!("revision {read} was read, but a later query has {found:?} for {key}")
-        })
-    })
+        })?;
+    }
+    Ok(())
 }
 
 impl Revisions {
@@ -70,21 +74,24 @@ impl Workload for Revisions {
                 let delay_ns = client.random.below(longest_ms * MILLISECOND_NS);
                 client.wake(READER, client.now_ns + delay_ns);
             }
-            (*self.raised.insert(stage.pick_site(&[Class::Linearizable], client.random)), Step::Raise)
+            let site = stage.pick_site(&[Class::Linearizable], client.random);
+            self.raised = Some(site);
+            (site, Step::Raise)
+        } else if let Some(next) = self.next.take() {
+            next
         } else {
-            self.next.take().unwrap_or((self.raised.expect("the writer wakes the reader"), Step::Read))
+            (self.raised.expect("the writer wakes the reader"), Step::Read)
         };
         let prefix = &stage.keyspace(site).prefix;
         let commands = match step {
             Step::Define => {
                 vec![format!("FT.CREATE {prefix}-revisions PREFIX 1 {prefix}: SCHEMA revision NUMERIC")]
             }
-            Step::Raise => multi(
-                (0..KEYS)
-                    .map(|at| format!("HINCRBY {} revision 1", key(&stage, site, at)))
-                    .collect::<Vec<_>>(),
-            ),
-            Step::Read => vec![format!("HGET {} revision", key(&stage, site, client.random.below(KEYS)))],
+            Step::Raise => multi((0..KEYS).map(|at| format!("HINCRBY {} revision 1", key(&stage, site, at)))),
+            Step::Read => {
+                let position = client.random.below(KEYS);
+                vec![format!("HGET {} revision", key(&stage, site, position))]
+            }
             Step::Query(_) => vec![format!("FT.SEARCH {prefix}-revisions @revision>=1 LIMIT 0 10000")],
         };
         client.connect_anywhere(100_000);
@@ -98,16 +105,16 @@ impl Workload for Revisions {
         mut answer: Answer,
     ) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
-        let has_error = |code: &str| matches!(answer.last(), Value::Error(error) if error.code == code);
-        if has_error("Unknown") {
+        if has_error_code(answer.last(), "Unknown") {
             self.next = Some((site, Step::Define));
             return Ok(());
         }
         // An earlier definition with an uncertain outcome may have created the index.
-        if (has_error("Index") && matches!(step, Step::Define))
-            || !stage.screen(&[site], &mut answer)?
-            || !stage.is_intact(site)
-        {
+        if matches!(step, Step::Define) && has_error_code(answer.last(), "Index") {
+            return Ok(());
+        }
+        let has_succeeded = stage.screen(&[site], &mut answer)?;
+        if !has_succeeded || !stage.is_intact(site) {
             return Ok(());
         }
         match step {
@@ -125,10 +132,13 @@ impl Workload for Revisions {
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        match client.index {
-            _ if client.is_healed() => None,
-            WRITER => think_ns(client, 300),
-            _ => self.next.map(|_| 1),
+        if client.is_healed() {
+            None
+        } else if client.index == WRITER {
+            think_ns(client, 300)
+        } else {
+            // Without a next call, the reader waits until the writer wakes it.
+            self.next.is_some().then_some(1)
         }
     }
 

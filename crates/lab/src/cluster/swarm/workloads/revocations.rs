@@ -5,10 +5,9 @@
 //! | `acl-is-enforced` | that `EXEC` fails |
 
 use keypact_protocol::NodeId;
-use keypact_resp::Value;
 use keypact_simulator::Violation;
 
-use crate::clients::{self, Answer, Workload, require};
+use crate::clients::{self, Answer, Workload, has_error_code, require};
 use crate::cluster::swarm::stage::{Shared, think_ns};
 
 type Client<'a> = clients::Client<'a, ()>;
@@ -57,7 +56,8 @@ impl Workload for Revocations {
             }
             (Step::Revoke(node), ADMIN) => {
                 client.connect(node);
-                vec![format!("ACL SETUSER {user} {}", client.random.pick(&["-set", "resetkeys"]))]
+                let rule = client.random.pick(&["-set", "resetkeys"]);
+                vec![format!("ACL SETUSER {user} {rule}")]
             }
             (Step::Execute, USER) => vec!["EXEC".to_owned()],
             _ => return,
@@ -71,7 +71,7 @@ impl Workload for Revocations {
             require(answer.error().is_some(), "acl-is-enforced", || {
                 format!("a revoked write got {reply:?}")
             })?;
-            let is_denied = matches!(reply, Value::Error(error) if error.code == "NOPERM");
+            let is_denied = has_error_code(reply, "NOPERM");
             self.stage.borrow_mut().counters.add("transaction-denied", is_denied.into());
         }
         self.next = match (self.next, answer.error(), client.node()) {

@@ -11,7 +11,7 @@ use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, SECOND_NS, Violation};
 
 use super::documents::result_strings;
-use crate::clients::{self, Answer, Workload, require};
+use crate::clients::{self, Answer, Workload, has_error_code, require};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::{Class, Shared, Site, Stage};
 
@@ -19,6 +19,8 @@ type Client<'a> = clients::Client<'a, Index>;
 
 /// No index expires while a node is down, so the workload goes on for these calls after the faults.
 const FINAL_CALLS: u32 = 8;
+/// With this many of them left, the client always pauses until about the expiry.
+const CALLS_AFTER_LONG_PAUSE: u32 = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::cluster::swarm) struct Index {
@@ -32,6 +34,31 @@ impl Index {
     /// Two documents, and a key that fails the filter.
     fn keys(self, stage: &Stage) -> [String; 3] {
         [0, 3, 1].map(|at| stage.stem(self.site, at, &format!("temporary{}-{at}", self.number)))
+    }
+
+    /// Writes the keys, and creates the index.
+    fn create(self, stage: &Stage) -> Vec<String> {
+        let keys = self.keys(stage);
+        let prefixes = keys.join(" ");
+        let mut commands = Vec::new();
+        for (at, key) in keys.iter().enumerate() {
+            commands.push(format!("HSET {key} t {at}"));
+        }
+        let name = self.name();
+        commands
+            .push(format!("FT.CREATE {name} PREFIX 3 {prefixes} TEMPORARY 1 FILTER @t<2 SCHEMA t NUMERIC"));
+        commands
+    }
+
+    /// Queries the index, and then asks for each key whether it exists.
+    fn query(self, stage: &Stage) -> Vec<String> {
+        let mut commands = vec![format!("FT.SEARCH {} * NOCONTENT", self.name())];
+        commands.extend(self.keys(stage).map(|key| format!("EXISTS {key}")));
+        commands
+    }
+
+    fn name(self) -> String {
+        format!("temporary{}", self.number)
     }
 }
 
@@ -54,11 +81,11 @@ fn check_expiry(stage: &mut Stage, index: Index, answer: &Answer) -> Result<(), 
     require(idle_ns >= SECOND_NS, "used-index-stays", || format!("{index:?} is unknown after {idle_ns} ns"))?;
     // A restore or a swap of any keyspace ends the deletion.
     let may_remain = stage.has(Feature::Restore) || stage.has(Feature::Swap);
-    require(
-        existing == [false, false, true] || (may_remain && existing[2]),
-        "expiry-deletes-documents",
-        || format!("after the expiry of {index:?}, its keys exist as {existing:?}"),
-    )?;
+    let are_documents_gone = existing == [false, false, true];
+    let is_filtered_key_kept = existing[2];
+    require(are_documents_gone || (may_remain && is_filtered_key_kept), "expiry-deletes-documents", || {
+        format!("after the expiry of {index:?}, its keys exist as {existing:?}")
+    })?;
     stage.counters.add("temporary-index-expired", 1);
     Ok(())
 }
@@ -77,17 +104,7 @@ impl Workload for Temporaries {
             let site = stage.pick_site(&[Class::Linearizable], client.random);
             Index { site, number: self.last_number, used_ns: None }
         });
-        let name = format!("temporary{}", index.number);
-        let keys = index.keys(&stage);
-        let commands: Vec<String> = if index.used_ns.is_some() {
-            let reads = keys.map(|key| format!("EXISTS {key}"));
-            [format!("FT.SEARCH {name} * NOCONTENT")].into_iter().chain(reads).collect()
-        } else {
-            let prefixes = keys.join(" ");
-            let create =
-                format!("FT.CREATE {name} PREFIX 3 {prefixes} TEMPORARY 1 FILTER @t<2 SCHEMA t NUMERIC");
-            keys.iter().enumerate().map(|(at, key)| format!("HSET {key} t {at}")).chain([create]).collect()
-        };
+        let commands = if index.used_ns.is_some() { index.query(&stage) } else { index.create(&stage) };
         client.connect_anywhere(100_000);
         stage.call(client, stage.keyspace(index.site).database, index, &commands, 0);
     }
@@ -99,19 +116,30 @@ impl Workload for Temporaries {
         mut answer: Answer,
     ) -> Result<(), Violation> {
         let stage = &mut *self.stage.borrow_mut();
-        self.calls_left = self.calls_left.saturating_sub(client.is_healed().into());
+        if client.is_healed() {
+            self.calls_left = self.calls_left.saturating_sub(1);
+        }
         // A creation that its node has sent twice meets its own index.
-        if matches!(answer.last(), Value::Error(error) if error.code == "Index") {
+        if has_error_code(answer.last(), "Index") {
             return Ok(());
         }
-        let is_unknown = matches!(&answer.replies[0], Value::Error(error) if error.code == "Unknown");
+        let is_unknown = has_error_code(&answer.replies[0], "Unknown");
         if is_unknown {
+            // This error is a result, which `screen` would take for unexplained.
             answer.replies[0] = Value::Null;
         }
-        if !stage.screen(&[index.site], &mut answer)? || !stage.is_intact(index.site) {
-            self.current = Some(index).filter(|_| index.used_ns.is_some() && stage.is_intact(index.site));
+        let has_succeeded = stage.screen(&[index.site], &mut answer)?;
+        if !stage.is_intact(index.site) {
             return Ok(());
-        } else if is_unknown {
+        }
+        if !has_succeeded {
+            // A failed query is repeated, but a failed creation is given up.
+            if index.used_ns.is_some() {
+                self.current = Some(index);
+            }
+            return Ok(());
+        }
+        if is_unknown {
             return check_expiry(stage, index, &answer);
         }
         let found = result_strings(&answer.replies[0]);
@@ -123,7 +151,8 @@ impl Workload for Temporaries {
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        let awaits_expiry = self.current.is_some() && (self.calls_left == 2 || client.random.chance(100_000));
+        let awaits_expiry = self.current.is_some()
+            && (self.calls_left == CALLS_AFTER_LONG_PAUSE || client.random.chance(100_000));
         let pause_ms =
             if awaits_expiry { client.random.between(1_000, 1_500) } else { client.random.between(200, 400) };
         (self.calls_left > 0).then_some(pause_ms * MILLISECOND_NS)

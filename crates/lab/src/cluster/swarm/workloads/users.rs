@@ -55,7 +55,8 @@ impl Users {
     fn draw(&mut self, client: &mut Client<'_>) -> (Step, u8, Vec<String>) {
         let stage = self.stage.borrow();
         let site = stage.pick_site(&[Class::Linearizable], client.random);
-        let stem = stage.stem(site, client.random.below(4), "user");
+        let position = client.random.below(4);
+        let stem = stage.stem(site, position, "user");
         let keyspace = stage.keyspace(site);
         let script = |suffix| format!("EVAL {SCRIPT} 1 {stem}ok INCR {stem}{suffix}");
         self.tokens += 1;
@@ -80,14 +81,14 @@ impl Workload for Users {
     }
 
     fn act(&mut self, client: &mut Client<'_>) {
-        let is_new = client.connect_anywhere(100_000);
+        let is_new_connection = client.connect_anywhere(100_000);
         let (step, database, commands) = match client.index {
             ADMIN if !self.is_created => {
                 (Step::Create, 0, vec!["ACL SETUSER app on nopass ~*ok +@all".to_owned()])
             }
             ADMIN if self.is_served => (Step::Audit, 0, vec!["KEYS *secret".to_owned()]),
             ADMIN => return,
-            _ if is_new => (Step::LogIn, 0, vec!["AUTH app any".to_owned()]),
+            _ if is_new_connection => (Step::LogIn, 0, vec!["AUTH app any".to_owned()]),
             _ => self.draw(client),
         };
         self.stage.borrow().call(client, database, step, &commands, 0);
@@ -108,10 +109,8 @@ impl Workload for Users {
         match (step, error) {
             (Step::Forbidden, error) => {
                 require(error.is_some(), "acl-is-enforced", describe)?;
-                counters.add(
-                    "script-denied",
-                    error.is_some_and(|error| error.contains("access at least one")).into(),
-                );
+                let is_denied = error.is_some_and(|error| error.contains("access at least one"));
+                counters.add("script-denied", is_denied.into());
             }
             // The node may not know the user yet.
             (Step::LogIn, Some(_)) => client.disconnect(),
@@ -122,11 +121,8 @@ impl Workload for Users {
                 let changes: Option<Vec<Change>> =
                     items(&reply).and_then(|parts| each(parts.get(1)?, Change::decode));
                 let is_allowed = |change: &Change| change.key.as_ref().is_none_or(|key| key.ends_with("ok"));
-                require(
-                    changes.is_some_and(|changes| changes.iter().all(is_allowed)),
-                    "acl-is-enforced",
-                    describe,
-                )?;
+                let is_filtered = changes.is_some_and(|changes| changes.iter().all(is_allowed));
+                require(is_filtered, "acl-is-enforced", describe)?;
                 counters.add("feed-filtered", 1);
             }
             (Step::Audit, None) => {
