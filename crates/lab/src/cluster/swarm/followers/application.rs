@@ -184,6 +184,7 @@ impl Application {
         let mut commands = Vec::new();
         for step in 0..8 {
             let templates = match random.below(200) {
+                // The first pipeline of each type creates a key.
                 _ if step < 2 => &writes[..1],
                 0 | 1 => large,
                 2..10 => WHOLE_DATABASES,
@@ -194,7 +195,8 @@ impl Application {
                 _ => writes,
             };
             random.shuffle(&mut keys);
-            let template = format!("SELECT {database}; {}", random.pick(templates));
+            let pipeline = random.pick(templates);
+            let template = format!("SELECT {database}; {pipeline}");
             commands.extend(self.expand(&template, &keys, now_ns, random));
         }
         commands

@@ -11,7 +11,7 @@ use keypact_migrate::server::Server;
 use keypact_node::backup::{FORMAT, Salvaged};
 use keypact_simulator::Violation;
 
-use super::contents::Contents;
+use super::contents::{Contents, require_no_difference};
 use super::process::run_silently;
 use crate::cluster::swarm::snapshot::Snapshot;
 
@@ -61,7 +61,8 @@ impl Archive {
     pub(in crate::cluster::swarm) fn snapshot(&self) -> Result<Snapshot, Violation> {
         let mut snapshot = Snapshot::default();
         for file in self.reader().files() {
-            snapshot.add(&file.map_err(|error| Violation::new("backup-is-valid", error.to_string()))?)?;
+            let bytes = file.map_err(|error| Violation::new("backup-is-valid", error.to_string()))?;
+            snapshot.add(&bytes)?;
         }
         snapshot.finish()?;
         Ok(snapshot)
@@ -71,7 +72,6 @@ impl Archive {
     pub(in crate::cluster::swarm) fn compare(&self, source: &Archive) -> Result<(), Violation> {
         let copy = Contents::of(self.snapshot()?.databases());
         let source = Contents::of(source.snapshot()?.databases());
-        let difference = copy.difference(&source, || false, |_, _| false);
-        difference.map_or(Ok(()), |detail| Err(Violation::new("restore-is-exact", detail)))
+        require_no_difference(copy.exact_difference(&source), "restore-is-exact")
     }
 }

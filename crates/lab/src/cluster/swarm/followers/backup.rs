@@ -21,7 +21,7 @@ use super::process::{Program, run_silently};
 use super::redis::Redis;
 use super::rehearsal;
 use super::witnesses::{Claim, Witnesses};
-use crate::clients::Answer;
+use crate::clients::{Answer, require};
 use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::snapshot::Snapshot;
 use crate::cluster::swarm::stage::{IMPORTED_DATABASE, Stage};
@@ -30,9 +30,10 @@ use crate::node::disk::WALL_START_MS;
 
 /// The flags `--enable-feed` and `--copy-every`. A small feed makes the follower miss changes.
 pub(super) fn draw_offer(stage: &Stage, random: &mut Random) -> FeedOffer {
-    let sizes: &[_] = match stage.has(Feature::Feeds) {
-        true => &[None, Some("8mb")],
-        false => &[Some("8mb"), Some("8mb"), Some("4kb")],
+    let sizes: &[_] = if stage.has(Feature::Feeds) {
+        &[None, Some("8mb")]
+    } else {
+        &[Some("8mb"), Some("8mb"), Some("4kb")]
     };
     let copy_every = Duration::from_millis(random.pick(&[0, 300, 10_000]));
     FeedOffer { size: random.pick(sizes).map(str::to_owned), copy_every }
@@ -75,7 +76,8 @@ impl FollowedBackup {
 
     /// The stream that a restore of this moment would load, and its warnings.
     fn read(&self, at_ms: Option<u64>) -> Result<(Vec<u8>, Vec<String>), Failure> {
-        let candidate = ranges::choose(ranges::open(self.files.location(0, false)?)?, at_ms)?;
+        let location = self.files.location(0, false)?;
+        let candidate = ranges::choose(ranges::open(location)?, at_ms)?;
         let survey = Survey::plan(&candidate, at_ms, None, self.allows_stale, &Keys::default())?;
         let restore = Restore { backup: &candidate.backup, survey: survey.as_ref(), memory_bytes: u64::MAX };
         let mut stream = Vec::new();
@@ -109,14 +111,13 @@ impl FollowedBackup {
 
     /// Restores the last moment that was called complete, and two earlier ones. Only those may lie between two full backups.
     fn check_moments(&self, last_ms: u64, stage: &mut Stage, random: &mut Random) -> Result<(), Violation> {
-        for at_ms in [last_ms, last_ms - random.below(2_000), last_ms - random.below(4_000)] {
+        let recent_ms = last_ms - random.below(2_000);
+        let older_ms = last_ms - random.below(4_000);
+        for at_ms in [last_ms, recent_ms, older_ms] {
             let Some((restored, warnings)) = self.restore_with_warnings(Some(at_ms))? else {
-                if !Exemption::MomentInGap.applies(at_ms < last_ms) {
-                    return Err(Violation::new(
-                        "moment-is-exact",
-                        format!("{at_ms} is complete, but not restorable"),
-                    ));
-                }
+                require(Exemption::MomentInGap.applies(at_ms < last_ms), "moment-is-exact", || {
+                    format!("{at_ms} is complete, but not restorable")
+                })?;
                 continue;
             };
             let at_ns = at_ms.saturating_sub(WALL_START_MS) * MILLISECOND_NS;
@@ -184,16 +185,14 @@ impl Follower for FollowedBackup {
         random: &mut Random,
     ) -> Result<(), Violation> {
         self.restored = self.restore(None)?.expect("only a moment can be out of range");
-        let checked = self.witnesses.check(
-            &self.restored,
-            Claim::at_least("success-is-complete", requested_ns),
-            stage,
-        )?;
+        let claim = Claim::at_least("success-is-complete", requested_ns);
+        let checked = self.witnesses.check(&self.restored, claim, stage)?;
         stage.counters.add("witness-checked", checked);
-        match self.complete_ms.filter(|_| !Exemption::MostClocksWrong.applies(stage.were_most_clocks_wrong)) {
-            Some(complete_ms) => self.check_moments(complete_ms - 1, stage, random),
-            None => Ok(()),
+        let Some(complete_ms) = self.complete_ms else { return Ok(()) };
+        if Exemption::MostClocksWrong.applies(stage.were_most_clocks_wrong) {
+            return Ok(());
         }
+        self.check_moments(complete_ms - 1, stage, random)
     }
 
     fn audit(&mut self, cluster: &Snapshot, now_ns: u64, stage: &mut Stage) -> Result<bool, Violation> {

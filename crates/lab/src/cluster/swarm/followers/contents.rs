@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use keypact_data::{Command, Partition};
 use keypact_migrate::import::original_deadline;
 use keypact_resp::Value;
+use keypact_simulator::Violation;
 
 use crate::cluster::feeds::change::{each, parse, received, text};
 use crate::cluster::history::{field, items};
@@ -22,6 +23,10 @@ impl Entry {
     /// Whether Redis needs a module for it.
     pub(super) fn needs_module(&self) -> bool {
         matches!(&*self.value[0], "ReJSON-RL" | "MBbloom--" | "trietype0")
+    }
+
+    fn equals_but_for_times(&self, other: &Entry) -> bool {
+        self.value == other.value && self.deadlines_ms.keys().eq(other.deadlines_ms.keys())
     }
 
     pub(super) fn earliest_deadline_ms(&self) -> Option<i64> {
@@ -58,9 +63,13 @@ fn describe_groups(partition: &Partition, key: &[u8]) -> Vec<String> {
         lines.extend(elements(group));
         let name = field(group, "name").and_then(Value::as_bytes).unwrap_or_default();
         let pending = read(partition, &[b"XPENDING", key, name, b"-", b"+", b"1000000"]);
-        let describe =
-            |entry: &Value| Some([0, 1, 3].map(|at| show(&items(entry).unwrap_or_default()[at])).join(" "));
-        lines.extend(each::<_, Vec<_>>(&pending, describe).unwrap_or_default());
+        // An entry has its id, its consumer, its idle time and its number of deliveries.
+        let describe = |entry: &Value| {
+            let parts = items(entry).unwrap_or_default();
+            Some(format!("{} {} {}", show(&parts[0]), show(&parts[1]), show(&parts[3])))
+        };
+        let entries: Vec<String> = each(&pending, describe).unwrap_or_default();
+        lines.extend(entries);
     }
     lines
 }
@@ -68,7 +77,8 @@ fn describe_groups(partition: &Partition, key: &[u8]) -> Vec<String> {
 fn describe(partition: &Partition, key: &[u8]) -> Entry {
     let ask = |name: &str, rest: &[&[u8]]| read(partition, &[&[name.as_bytes(), key], rest].concat());
     let kind = ask("TYPE", &[]).as_status().map(<[u8]>::to_vec).unwrap_or_default();
-    let mut deadlines_ms = BTreeMap::from([(String::new(), parse(&ask("PEXPIRETIME", &[])).unwrap_or(-1))]);
+    let own_deadline_ms = parse(&ask("PEXPIRETIME", &[])).unwrap_or(-1);
+    let mut deadlines_ms = BTreeMap::from([(String::new(), own_deadline_ms)]);
     let mut value = match &kind[..] {
         b"string" => elements(&ask("GET", &[])),
         b"list" => elements(&ask("LRANGE", &[b"0", b"-1"])),
@@ -100,18 +110,30 @@ pub(super) fn keys(partition: &Partition) -> Vec<Vec<u8>> {
     keys
 }
 
+/// Turns the result of a comparison into that of a check.
+pub(super) fn require_no_difference(
+    difference: Option<String>,
+    property: &'static str,
+) -> Result<(), Violation> {
+    match difference {
+        Some(detail) => Err(Violation::new(property, detail)),
+        None => Ok(()),
+    }
+}
+
 /// By database and key.
 #[derive(Default)]
 pub(super) struct Contents(BTreeMap<(u8, String), Entry>);
 
 impl Contents {
     pub(super) fn of<'a>(databases: impl IntoIterator<Item = (u8, &'a Partition)>) -> Contents {
-        let entries = databases.into_iter().flat_map(|(database, partition)| {
-            keys(partition)
-                .into_iter()
-                .map(move |key| ((database, key.escape_ascii().to_string()), describe(partition, &key)))
-        });
-        Contents(entries.collect())
+        let mut entries = BTreeMap::new();
+        for (database, partition) in databases {
+            for key in keys(partition) {
+                entries.insert((database, key.escape_ascii().to_string()), describe(partition, &key));
+            }
+        }
+        Contents(entries)
     }
 
     pub(super) fn has(&self, database: u8, key: &str) -> bool {
@@ -150,7 +172,23 @@ impl Contents {
     }
 
     pub(super) fn restore_deadlines(&mut self) {
-        self.deadlines_ms().for_each(|at_ms| *at_ms = original_deadline(*at_ms).unwrap_or(*at_ms));
+        for at_ms in self.deadlines_ms() {
+            *at_ms = original_deadline(*at_ms).unwrap_or(*at_ms);
+        }
+    }
+
+    /// Describes the first key in which this copy differs from its source in any way.
+    pub(super) fn exact_difference(&self, source: &Contents) -> Option<String> {
+        self.difference_without(source, |_| false)
+    }
+
+    /// The same, but it skips the keys with these names.
+    pub(super) fn difference_without(
+        &self,
+        source: &Contents,
+        is_skipped: fn(&str) -> bool,
+    ) -> Option<String> {
+        self.difference(source, || false, |key, _| is_skipped(key))
     }
 
     /// Describes the first key in which this copy differs from its source. A key is skipped if `is_exempt` holds on each side that has it.
@@ -161,16 +199,20 @@ impl Contents {
         may_shift: impl Fn() -> bool,
         is_exempt: impl Fn(&str, &Entry) -> bool,
     ) -> Option<String> {
-        self.0.keys().chain(source.0.keys()).find_map(|name| {
+        for name in self.0.keys().chain(source.0.keys()) {
             let copied = self.0.get(name);
             let original = source.0.get(name);
-            let is_equal = copied.zip(original).is_some_and(|(a, b)| {
-                a == b
-                    || (a.value == b.value && a.deadlines_ms.keys().eq(b.deadlines_ms.keys()) && may_shift())
-            });
-            let is_skipped = || copied.into_iter().chain(original).all(|entry| is_exempt(&name.1, entry));
-            (!is_equal && !is_skipped())
-                .then(|| format!("{name:?} is {copied:?} in the copy, but {original:?} at the source"))
-        })
+            // Both callbacks count their uses, so they are asked only about a real difference.
+            if let (Some(copied), Some(original)) = (copied, original)
+                && (copied == original || (copied.equals_but_for_times(original) && may_shift()))
+            {
+                continue;
+            }
+            let is_skipped = copied.into_iter().chain(original).all(|entry| is_exempt(&name.1, entry));
+            if !is_skipped {
+                return Some(format!("{name:?} is {copied:?} in the copy, but {original:?} at the source"));
+            }
+        }
+        None
     }
 }

@@ -43,13 +43,11 @@ impl Gateway {
         let member = members(nodes as usize).into_iter().find(|member| member.resp == pipe.address);
         let node = member.expect("a follower connects only to the addresses that it was given").node_id();
         let Some(slot) = self.0.iter_mut().find(|slot| slot.is_none()) else { return pipe.reset() };
-        let input = BytesMut::new();
-        let parser = CommandParser::new(Limits::default());
         *slot = Some(Connection {
             pipe,
             node,
-            input,
-            parser,
+            input: BytesMut::new(),
+            parser: CommandParser::new(Limits::default()),
             is_open: false,
             is_attached: false,
             is_busy: false,
@@ -57,12 +55,18 @@ impl Gateway {
     }
 
     /// The connections whose clients must now [`act`](Gateway::act).
-    pub(super) fn take_ready(&mut self) -> impl Iterator<Item = usize> {
-        self.0.iter_mut().enumerate().filter_map(|(slot, connection)| {
-            let connection = connection.as_mut().filter(|connection| !connection.is_busy)?;
-            connection.is_busy = connection.pipe.has_requests() || connection.pipe.is_closed();
-            connection.is_busy.then_some(slot)
-        })
+    pub(super) fn take_ready(&mut self) -> Vec<usize> {
+        let mut ready = Vec::new();
+        for (slot, connection) in self.0.iter_mut().enumerate() {
+            if let Some(connection) = connection
+                && !connection.is_busy
+                && (connection.pipe.has_requests() || connection.pipe.is_closed())
+            {
+                connection.is_busy = true;
+                ready.push(slot);
+            }
+        }
+        ready
     }
 
     /// Whether the connection is about to replace or delete keys outside a transaction.
@@ -77,7 +81,9 @@ impl Gateway {
 
     /// Breaks the connection for the follower only. The node still gets what was sent.
     pub(super) fn reset(&self, slot: usize) {
-        self.0[slot].iter().for_each(|connection| connection.pipe.reset());
+        if let Some(connection) = &self.0[slot] {
+            connection.pipe.reset();
+        }
     }
 
     /// Sends what the follower has written, or closes the connection.
@@ -99,7 +105,8 @@ impl Gateway {
         }
         connection.is_busy = !commands.is_empty();
         if connection.is_busy {
-            if !std::mem::replace(&mut connection.is_open, true) {
+            if !connection.is_open {
+                connection.is_open = true;
                 client.connect(connection.node);
             }
             client.call_in(0, (), commands, timeout_ns);
@@ -109,21 +116,18 @@ impl Gateway {
         }
     }
 
-    /// With `is_lost`, the connection breaks before the replies arrive.
-    pub(super) fn answered(
-        &mut self,
-        slot: usize,
-        client: &mut Client<'_, ()>,
-        answer: Answer,
-        is_lost: bool,
-    ) {
-        let connection = self.0[slot].as_mut().expect("a connection outlasts its call");
-        if answer.is_broken || is_lost {
-            client.disconnect();
-            connection.pipe.reset();
-            self.0[slot] = None;
-            return;
+    /// Breaks the connection after its call, so that the follower gets none of the replies.
+    pub(super) fn lose_replies(&mut self, slot: usize, client: &mut Client<'_, ()>) {
+        let connection = self.0[slot].take().expect("a connection outlasts its call");
+        client.disconnect();
+        connection.pipe.reset();
+    }
+
+    pub(super) fn answered(&mut self, slot: usize, client: &mut Client<'_, ()>, answer: Answer) {
+        if answer.is_broken {
+            return self.lose_replies(slot, client);
         }
+        let connection = self.0[slot].as_mut().expect("a connection outlasts its call");
         let mut bytes = BytesMut::new();
         for reply in answer.replies {
             reply.encode(Version::Resp2, &mut bytes);

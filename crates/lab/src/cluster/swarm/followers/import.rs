@@ -7,7 +7,7 @@ use keypact_migrate::import;
 use keypact_simulator::{Random, Violation};
 
 use super::application::{ANY_TYPE, Application, LATER_MS, WRITES};
-use super::contents::{Contents, Entry};
+use super::contents::{Contents, Entry, require_no_difference};
 use super::gateway;
 use super::operator::{Client, Follower};
 use super::process::Program;
@@ -66,7 +66,10 @@ impl Follower for Import {
 
     fn program(&mut self, _: bool, stage: &mut Stage, random: &mut Random) -> Program {
         let at = stage.keyspaces.iter().position(|keyspace| keyspace.class == Class::Imported);
-        self.site.get_or_insert(stage.site(at.expect("an import has its keyspace")));
+        let at = at.expect("an import has its keyspace");
+        if self.site.is_none() {
+            self.site = Some(stage.site(at));
+        }
         let database = Some(IMPORTED_DATABASE.into());
         let source = Redis::server(database);
         let target = gateway::cluster(stage.nodes, random);
@@ -122,6 +125,7 @@ impl Follower for Import {
         let difference =
             copy.difference(&source, || Exemption::ClocksSetBack.applies(stage.has_rebased), expires_soon);
         stage.counters.add("import-compared", 1);
-        difference.map_or(Ok(true), |difference| Err(Violation::new("success-is-complete", difference)))
+        require_no_difference(difference, "success-is-complete")?;
+        Ok(true)
     }
 }

@@ -18,17 +18,21 @@ pub(super) struct LatestReads {
 
 impl LatestReads {
     pub(super) fn call(&mut self, client: &mut Client<'_, ()>, stage: &Stage) {
-        let commands: &[&str] = match self.has_keyspace {
-            true => &["SESSION SET LATEST", "INCR lagging:count", "GET lagging:count"],
-            false => &[CREATE],
+        let commands = if self.has_keyspace {
+            ["SESSION SET LATEST", "INCR lagging:count", "GET lagging:count"].map(str::to_owned).to_vec()
+        } else {
+            vec![CREATE.to_owned()]
         };
         self.site = Some(stage.site(0));
         client.connect_anywhere(500_000);
-        stage.call(client, 0, (), &commands.iter().map(ToString::to_string).collect::<Vec<_>>(), 0);
+        stage.call(client, 0, (), &commands, 0);
     }
 
     pub(super) fn answered(&mut self, answer: &Answer, stage: &Stage) -> Result<(), Violation> {
-        let Some(site) = self.site.take().filter(|_| answer.error().is_none()) else { return Ok(()) };
+        let Some(site) = self.site.take() else { return Ok(()) };
+        if answer.error().is_some() {
+            return Ok(());
+        }
         self.has_keyspace = true;
         let [_, Value::Integer(written), read] = &answer.replies[..] else { return Ok(()) };
         require(!stage.is_intact(site) || parse::<i64>(read) >= Some(*written), "tool-reads-latest", || {

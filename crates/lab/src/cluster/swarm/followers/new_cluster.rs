@@ -28,11 +28,18 @@ const LIMIT_NS: u64 = 200 * SECOND_NS;
 /// The elections and failovers after a node's start end within this time.
 const SETTLING_NS: u64 = 5 * SECOND_NS;
 
+/// A pipeline that the operator's own client is about to send.
+struct Pipeline {
+    node: NodeId,
+    database: u8,
+    commands: Vec<Command>,
+}
+
 /// The connections of the operator's machine.
 #[derive(Default)]
 struct Terminal {
     gateway: Gateway,
-    request: Option<(NodeId, u8, Vec<Command>)>,
+    request: Option<Pipeline>,
     reply: Option<Value>,
 }
 
@@ -46,7 +53,7 @@ impl Workload for Terminal {
     fn act(&mut self, client: &mut Client<'_>) {
         if client.index < OWN_CLIENT {
             self.gateway.act(client.index, client, LIMIT_NS);
-        } else if let Some((node, database, commands)) = self.request.take() {
+        } else if let Some(Pipeline { node, database, commands }) = self.request.take() {
             client.connect(node);
             client.call_in(database, (), commands, LIMIT_NS);
         }
@@ -54,7 +61,7 @@ impl Workload for Terminal {
 
     fn answered(&mut self, client: &mut Client<'_>, (): (), mut answer: Answer) -> Result<(), Violation> {
         if client.index < OWN_CLIENT {
-            self.gateway.answered(client.index, client, answer, false);
+            self.gateway.answered(client.index, client, answer);
         } else {
             self.reply = answer.replies.pop();
         }
@@ -85,7 +92,9 @@ impl<T> Tool<T> {
 
     /// Kills it before its next request has left.
     pub(in crate::cluster::swarm) fn kill(self) {
-        self.pipes.iter().for_each(|pipe| drop(pipe.take_requests()));
+        for pipe in &self.pipes {
+            drop(pipe.take_requests());
+        }
     }
 }
 
@@ -102,7 +111,7 @@ pub(in crate::cluster::swarm) struct NewCluster {
 }
 
 impl NewCluster {
-    /// Founds a cluster an hour after the seed's own, and runs `script` with it. A violation gets the cluster's journal.
+    /// Bootstraps a cluster an hour after the seed's own, and runs `script` with it. A violation gets the cluster's journal.
     pub(in crate::cluster::swarm) fn with<T>(
         nodes: usize,
         default_policy: Option<&Policy>,
@@ -159,7 +168,7 @@ impl NewCluster {
     }
 
     pub(in crate::cluster::swarm) fn wait(&mut self, time_ms: u64) -> Result<(), Violation> {
-        for slot in self.terminal().gateway.take_ready().collect::<Vec<_>>() {
+        for slot in self.terminal().gateway.take_ready() {
             self.world.wake_client(0, ClientId(slot as u32), ACT);
         }
         let end_ns = self.world.now_ns() + time_ms * MILLISECOND_NS;
@@ -190,7 +199,7 @@ impl NewCluster {
         database: u8,
         commands: Vec<Command>,
     ) -> Result<Value, Violation> {
-        self.terminal().request = Some((node, database, commands));
+        self.terminal().request = Some(Pipeline { node, database, commands });
         self.world.wake_client(0, ClientId(OWN_CLIENT as u32), ACT);
         loop {
             self.wait(1)?;
@@ -212,7 +221,7 @@ impl NewCluster {
         self.world.revive(node)
     }
 
-    /// Whether the founding or a restart may still leave a partition without a leader.
+    /// Whether the bootstrap or a restart may still leave a partition without a leader.
     pub(in crate::cluster::swarm) fn is_settling(&self) -> bool {
         self.world.now_ns() < self.started_ns + SETTLING_NS
     }
@@ -242,7 +251,9 @@ impl NewCluster {
         let nodes = self.nodes;
         self.wait(1)?;
         let activity = tool.process.run(self.world.now_ns())?;
-        activity.lines.iter().for_each(|(_, line)| self.log(line));
+        for (_, line) in &activity.lines {
+            self.log(line);
+        }
         for pipe in activity.opened {
             tool.pipes.push(Arc::clone(&pipe));
             if pipe.address == redis::ADDRESS {
@@ -252,7 +263,10 @@ impl NewCluster {
             }
         }
         let Ok(result) = tool.result.try_recv() else { return Ok(None) };
-        self.log(result.as_ref().err().map_or("(exit code 0)", |failure| &failure.text));
+        match &result {
+            Ok(_) => self.log("(exit code 0)"),
+            Err(failure) => self.log(&failure.text),
+        }
         Ok(Some(result))
     }
 

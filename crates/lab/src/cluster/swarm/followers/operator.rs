@@ -74,12 +74,20 @@ pub(in crate::cluster::swarm) trait Follower {
     fn audit(&mut self, cluster: &Snapshot, now_ns: u64, stage: &mut Stage) -> Result<bool, Violation>;
 }
 
-struct Run {
+/// The running process of the command, and the signals that are planned for it.
+struct RunningTool {
     process: Process,
     interrupt_at_ns: Option<u64>,
     kill_at_ns: Option<u64>,
-    /// When it was interrupted, and whether the faults and operations had ended by then.
-    request: Option<(u64, bool)>,
+    interruption: Option<Interruption>,
+}
+
+/// The Ctrl-C that has asked a process to finish.
+#[derive(Clone, Copy)]
+struct Interruption {
+    at_ns: u64,
+    /// Whether the faults and operations had ended by then.
+    is_last: bool,
 }
 
 /// A copy of keys that reaches its node at the worst time: after a run has succeeded, and before the audit.
@@ -94,7 +102,7 @@ enum ToolPhase {
     Stopped {
         until_ns: u64,
     },
-    Running(Run),
+    Running(RunningTool),
     /// A [`Stall`] has ended, and gets the time to do harm.
     Releasing {
         process: Option<Process>,
@@ -147,7 +155,9 @@ impl<F: Follower> Operator<F> {
 
     fn log(&mut self, now_ns: u64, line: &str) {
         self.log.push_back(format!("\n    {} ms: {line}", now_ns / MILLISECOND_NS));
-        self.log.drain(..self.log.len().saturating_sub(LOG_LINES));
+        if self.log.len() > LOG_LINES {
+            self.log.pop_front();
+        }
     }
 
     fn with_log(&self, text: &str) -> String {
@@ -155,7 +165,8 @@ impl<F: Follower> Operator<F> {
     }
 
     fn stop(&mut self, client: &mut Client<'_>) {
-        self.state = ToolPhase::Stopped { until_ns: client.now_ns + client.random.between(1, SECOND_NS / 3) };
+        let pause_ns = client.random.between(1, SECOND_NS / 3);
+        self.state = ToolPhase::Stopped { until_ns: client.now_ns + pause_ns };
     }
 
     fn start(&mut self, client: &mut Client<'_>, stage: &mut Stage) {
@@ -171,7 +182,8 @@ impl<F: Follower> Operator<F> {
             _ => (Some(end_ns), None),
         };
         let process = Process::start(program, now_ns, self.wall_start_ms, random.fork());
-        self.state = ToolPhase::Running(Run { process, interrupt_at_ns, kill_at_ns, request: None });
+        self.state =
+            ToolPhase::Running(RunningTool { process, interrupt_at_ns, kill_at_ns, interruption: None });
         self.follower.started(now_ns);
         self.log(now_ns, "(started)");
     }
@@ -187,18 +199,20 @@ impl<F: Follower> Operator<F> {
                 self.state = ToolPhase::Auditing { is_last: *is_last };
                 client.wake(AUDITOR, now_ns);
             }
-            ToolPhase::Running(run) if is_due(run.kill_at_ns) && !is_healed => {
+            ToolPhase::Running(tool) if is_due(tool.kill_at_ns) && !is_healed => {
                 stage.counters.add("follower-killed", 1);
                 self.log(now_ns, "(killed)");
                 self.stop(client);
             }
-            ToolPhase::Running(run)
-                if run.request.is_none()
-                    && (is_healed || is_due(run.interrupt_at_ns))
-                    && run.process.interrupt() =>
+            ToolPhase::Running(tool)
+                if tool.interruption.is_none() && (is_healed || is_due(tool.interrupt_at_ns)) =>
             {
-                run.request = Some((now_ns, is_healed));
-                self.log(now_ns, "(interrupted)");
+                // A process that does not handle the signal yet is tried again at the next call.
+                let is_handled = tool.process.interrupt();
+                if is_handled {
+                    tool.interruption = Some(Interruption { at_ns: now_ns, is_last: is_healed });
+                    self.log(now_ns, "(interrupted)");
+                }
             }
             _ => {}
         }
@@ -216,12 +230,14 @@ impl<F: Follower> Operator<F> {
             return false;
         }
         if self.gateway.is_attached(slot) {
-            self.stall = Some(Stall { client: client.index, frozen: self.abandon_copy(slot, client, stage) });
+            let frozen = self.abandon_copy(slot, client, stage);
+            self.stall = Some(Stall { client: client.index, frozen });
             return true;
         }
-        if std::mem::replace(&mut self.has_killed_copy, true) {
+        if self.has_killed_copy {
             return false;
         }
+        self.has_killed_copy = true;
         // Below cluster version 5, the next run waits only for the command timeout.
         self.kill_during_copy(client, stage);
         let delay_ns = client.random.below(SECOND_NS);
@@ -241,8 +257,8 @@ impl<F: Follower> Operator<F> {
                 self.log(client.now_ns, "(frozen during a copy)");
                 let state = std::mem::replace(&mut self.state, ToolPhase::Done);
                 self.stop(client);
-                if let ToolPhase::Running(run) = state {
-                    return Some(run.process);
+                if let ToolPhase::Running(tool) = state {
+                    return Some(tool.process);
                 }
             }
         }
@@ -258,7 +274,7 @@ impl<F: Follower> Operator<F> {
     fn exited(
         &mut self,
         exit: Result<(), Failure>,
-        request: Option<(u64, bool)>,
+        interruption: Option<Interruption>,
         client: &mut Client<'_>,
         stage: &mut Stage,
     ) -> Result<(), Violation> {
@@ -271,7 +287,7 @@ impl<F: Follower> Operator<F> {
         }
         self.log(client.now_ns, "(exit code 0)");
         let unasked = || Violation::new("success-is-complete", "the follower has ended without a request");
-        let (requested_ns, is_last) = request.ok_or_else(unasked)?;
+        let Interruption { at_ns: requested_ns, is_last } = interruption.ok_or_else(unasked)?;
         stage.counters.add(F::COMPLETED, 1);
         if let Some(stall) = self.stall.take() {
             stage.counters.add("follower-stall-released", 1);
@@ -286,16 +302,16 @@ impl<F: Follower> Operator<F> {
     }
 
     fn run_process(&mut self, client: &mut Client<'_>, stage: &mut Stage) -> Result<(), Violation> {
-        let (ToolPhase::Running(Run { process, .. }) | ToolPhase::Releasing { process: Some(process), .. }) =
-            &self.state
-        else {
-            return Ok(());
+        let process = match &self.state {
+            ToolPhase::Running(tool) => &tool.process,
+            ToolPhase::Releasing { process: Some(process), .. } => process,
+            _ => return Ok(()),
         };
         let activity = process.run(client.now_ns)?;
         for pipe in activity.opened {
-            match self.follower.redis().filter(|_| pipe.address == redis::ADDRESS) {
-                Some(redis) => redis.accept(pipe),
-                None => self.gateway.accept(pipe, stage.nodes),
+            match self.follower.redis() {
+                Some(redis) if pipe.address == redis::ADDRESS => redis.accept(pipe),
+                _ => self.gateway.accept(pipe, stage.nodes),
             }
         }
         for (stream, line) in activity.lines {
@@ -305,11 +321,13 @@ impl<F: Follower> Operator<F> {
                 self.follower.reported(&status, client.now_ns, stage)?;
             }
         }
-        match (activity.exit, &mut self.state) {
-            (Some(exit), &mut ToolPhase::Running(Run { request, .. })) => {
-                self.exited(exit, request, client, stage)
+        let Some(exit) = activity.exit else { return Ok(()) };
+        match &mut self.state {
+            ToolPhase::Running(tool) => {
+                let interruption = tool.interruption;
+                self.exited(exit, interruption, client, stage)
             }
-            (Some(exit), ToolPhase::Releasing { process, .. }) => {
+            ToolPhase::Releasing { process, .. } => {
                 *process = None;
                 clients::require(exit.is_err(), "success-is-complete", || {
                     "a superseded run has succeeded".to_owned()
@@ -323,13 +341,24 @@ impl<F: Follower> Operator<F> {
     fn advance(&mut self, client: &mut Client<'_>, stage: &mut Stage) -> Result<(), Violation> {
         let now_ns = client.now_ns;
         self.signal(client, stage);
-        self.follower.redis().into_iter().for_each(|redis| redis.advance(now_ns, !stage.have_faults_ended));
+        if let Some(redis) = self.follower.redis() {
+            redis.advance(now_ns, !stage.have_faults_ended);
+        }
         self.run_process(client, stage)?;
         let redis_ns = self.follower.redis().and_then(|redis| redis.receive(now_ns));
-        self.gateway.take_ready().for_each(|slot| client.wake(FIRST_CONNECTION + slot, now_ns));
+        for slot in self.gateway.take_ready() {
+            client.wake(FIRST_CONNECTION + slot, now_ns);
+        }
+        self.set_timer(client, redis_ns);
+        Ok(())
+    }
+
+    /// Has the timer act at the next deadline, unless it will act earlier. `redis_ns` is when something next arrives at or from Redis.
+    fn set_timer(&mut self, client: &mut Client<'_>, redis_ns: Option<u64>) {
+        let now_ns = client.now_ns;
         let own_ns = match &self.state {
             ToolPhase::Stopped { until_ns } => [Some(*until_ns), None, None],
-            ToolPhase::Running(run) => [run.process.deadline_ns(), run.interrupt_at_ns, run.kill_at_ns],
+            ToolPhase::Running(tool) => [tool.process.deadline_ns(), tool.interrupt_at_ns, tool.kill_at_ns],
             ToolPhase::Releasing { process, until_ns, .. } => {
                 [process.as_ref().and_then(Process::deadline_ns), Some(*until_ns), None]
             }
@@ -337,18 +366,18 @@ impl<F: Follower> Operator<F> {
         };
         let next_ns = own_ns.into_iter().chain([redis_ns]).flatten().filter(|at_ns| *at_ns > now_ns).min();
         self.wake_ns.take_if(|wake_ns| *wake_ns <= now_ns);
-        if let Some(next_ns) = next_ns.filter(|next_ns| self.wake_ns.is_none_or(|wake_ns| *next_ns < wake_ns))
+        if let Some(next_ns) = next_ns
+            && self.wake_ns.is_none_or(|wake_ns| next_ns < wake_ns)
         {
             self.wake_ns = Some(next_ns);
             client.wake(TIMER, next_ns);
         }
-        Ok(())
     }
 
     fn is_writing(&self) -> bool {
         let is_checking = matches!(
             self.state,
-            ToolPhase::Running(Run { request: Some(_), .. })
+            ToolPhase::Running(RunningTool { interruption: Some(_), .. })
                 | ToolPhase::Releasing { .. }
                 | ToolPhase::Auditing { .. }
         );
@@ -356,14 +385,14 @@ impl<F: Follower> Operator<F> {
     }
 
     fn read_snapshot(&mut self, client: &mut Client<'_>, stage: &Stage) {
-        if matches!(self.state, ToolPhase::Auditing { .. }) {
-            let command = if self.snapshot.is_some() {
-                "BACKUP READ".to_owned()
-            } else {
-                format!("BACKUP BEGIN {FORMAT}")
-            };
-            client.connect_anywhere(if self.snapshot.is_some() { 0 } else { 1_000_000 });
-            stage.call(client, 0, (), &[command], 0);
+        if !matches!(self.state, ToolPhase::Auditing { .. }) {
+            return;
+        }
+        if self.snapshot.is_some() {
+            stage.call(client, 0, (), &["BACKUP READ".to_owned()], 0);
+        } else {
+            client.connect_anywhere(1_000_000);
+            stage.call(client, 0, (), &[format!("BACKUP BEGIN {FORMAT}")], 0);
         }
     }
 
@@ -380,13 +409,17 @@ impl<F: Follower> Operator<F> {
                 snapshot.finish()?;
                 let is_last = matches!(self.state, ToolPhase::Auditing { is_last: true });
                 self.stop(client);
-                if self.follower.audit(&snapshot, client.now_ns, stage)? && is_last {
+                let is_conclusive = self.follower.audit(&snapshot, client.now_ns, stage)?;
+                if is_conclusive && is_last {
                     self.state = ToolPhase::Done;
                     rehearsal::run(F::REHEARSAL, client.random.clone().fork())?;
                     stage.counters.add("follower-rehearsed", 1);
                 }
             }
-            (page, Some(snapshot)) => self.snapshot.insert(snapshot).add_page(page)?,
+            (page, Some(snapshot)) => {
+                let snapshot = self.snapshot.insert(snapshot);
+                snapshot.add_page(page)?;
+            }
         }
         Ok(())
     }
@@ -402,17 +435,18 @@ impl<F: Follower> Workload for Operator<F> {
     fn act(&mut self, client: &mut Client<'_>) {
         let shared = Shared::clone(&self.stage);
         let stage = &mut *shared.borrow_mut();
-        let is_delayed = client.index >= FIRST_CONNECTION && self.disturb_copy(client, stage);
         match client.index {
             TIMER => {}
             APPLICATION if self.is_writing() && !client.is_healed() => self.follower.write(client, stage),
             APPLICATION => {}
             AUDITOR => self.read_snapshot(client, stage),
-            _ if is_delayed => {}
             index => {
-                // A follower's own timeouts would outlast the faults, so its connection is reset sooner.
-                let timeout_ns = stage.timeout_ns() * client.random.pick(&[1, 1, 1, 4]) + SECOND_NS / 4;
-                self.gateway.act(index - FIRST_CONNECTION, client, timeout_ns);
+                let is_delayed = self.disturb_copy(client, stage);
+                if !is_delayed {
+                    // A follower's own timeouts would outlast the faults, so its connection is reset sooner.
+                    let timeout_ns = stage.timeout_ns() * client.random.pick(&[1, 1, 1, 4]) + SECOND_NS / 4;
+                    self.gateway.act(index - FIRST_CONNECTION, client, timeout_ns);
+                }
             }
         }
         if let Err(violation) = self.advance(client, stage) {
@@ -423,15 +457,19 @@ impl<F: Follower> Workload for Operator<F> {
     fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
         let shared = Shared::clone(&self.stage);
         let stage = &mut *shared.borrow_mut();
-        let mut result = Ok(());
-        match client.index {
-            APPLICATION => result = self.follower.written(&answer, stage),
-            AUDITOR => result = self.take_page(client, answer.last(), stage),
+        let result = match client.index {
+            APPLICATION => self.follower.written(&answer, stage),
+            AUDITOR => self.take_page(client, answer.last(), stage),
             index => {
-                let is_lost = !stage.have_faults_ended && client.random.chance(self.loss_ppm);
-                self.gateway.answered(index - FIRST_CONNECTION, client, answer, is_lost);
+                let slot = index - FIRST_CONNECTION;
+                if !stage.have_faults_ended && client.random.chance(self.loss_ppm) {
+                    self.gateway.lose_replies(slot, client);
+                } else {
+                    self.gateway.answered(slot, client, answer);
+                }
+                Ok(())
             }
-        }
+        };
         let result = result.and_then(|()| self.advance(client, stage));
         result.map_err(|violation| Violation::new(violation.property, self.with_log(&violation.detail)))
     }
@@ -442,7 +480,9 @@ impl<F: Follower> Workload for Operator<F> {
             APPLICATION if client.is_healed() => self.log.is_empty().then_some(0),
             APPLICATION => think_ns(client, 60),
             AUDITOR if matches!(self.state, ToolPhase::Auditing { .. }) => {
-                think_ns(client, 100).filter(|_| self.snapshot.is_none()).or(Some(0))
+                let pause_ns = think_ns(client, 100);
+                // The pages of a snapshot follow each other at once.
+                if self.snapshot.is_some() { Some(0) } else { pause_ns }
             }
             _ => None,
         }

@@ -63,18 +63,17 @@ struct Scheduler {
 
 impl Scheduler {
     fn new(now_ns: u64, wall_start_ms: u64, random: Random) -> Arc<Scheduler> {
-        let (threads, last_thread, running, turns, is_killed, defect, lines, opened) = Default::default();
         let state = ProcessState {
             now_ns,
             random,
-            threads,
-            last_thread,
-            running,
-            turns,
-            is_killed,
-            defect,
-            lines,
-            opened,
+            threads: BTreeMap::new(),
+            last_thread: 0,
+            running: None,
+            turns: 0,
+            is_killed: false,
+            defect: None,
+            lines: Vec::new(),
+            opened: Vec::new(),
         };
         Arc::new(Scheduler { state: Mutex::new(state), idle: Condvar::new(), wall_start_ms })
     }
@@ -87,21 +86,31 @@ impl Scheduler {
     fn dispatch(&self, state: &mut ProcessState) {
         state.turns += 1;
         if state.turns > TURNS_MAX {
-            return self
-                .kill(state, Some(Violation::new("follower-waits", "a thread spins without waiting")));
+            let defect = Violation::new("follower-waits", "a thread spins without waiting");
+            return self.kill(state, Some(defect));
         }
         let ready = state.threads.iter().filter(|(_, thread)| thread.is_ready(state.now_ns));
         let ready: Vec<u64> = ready.map(|(number, _)| *number).collect();
-        state.running = (!ready.is_empty()).then(|| state.random.pick(&ready));
-        state.running.map_or(&self.idle, |number| &state.threads[&number].turn).notify_one();
+        if ready.is_empty() {
+            state.running = None;
+            self.idle.notify_one();
+        } else {
+            let number = state.random.pick(&ready);
+            state.running = Some(number);
+            state.threads[&number].turn.notify_one();
+        }
     }
 
     /// All threads then unwind at once. Their order does not matter, since unwinding only closes sockets.
     fn kill(&self, state: &mut ProcessState, defect: Option<Violation>) {
-        if !std::mem::replace(&mut state.is_killed, true) {
+        // The first defect is the cause, and later ones may follow from the unwinding.
+        if !state.is_killed {
+            state.is_killed = true;
             state.defect = defect;
         }
-        state.threads.values().for_each(|thread| thread.turn.notify_one());
+        for thread in state.threads.values() {
+            thread.turn.notify_one();
+        }
         self.idle.notify_one();
     }
 
@@ -116,9 +125,10 @@ impl Scheduler {
 
 /// Ends a killed thread. One that is unwinding already can only be waiting for another to end.
 fn unwind() {
-    match std::thread::panicking() {
-        true => std::thread::yield_now(),
-        false => resume_unwind(Box::new(())),
+    if std::thread::panicking() {
+        std::thread::yield_now();
+    } else {
+        resume_unwind(Box::new(()));
     }
 }
 
@@ -220,7 +230,11 @@ impl Process {
 
     /// Sends Ctrl-C, which takes effect at the next run. Returns `false`, and does nothing, if the program does not handle that yet.
     pub(super) fn interrupt(&self) -> bool {
-        self.request.get().cloned().map(|request| self.spawn(move || _ = request.make())).is_some()
+        let Some(request) = self.request.get().cloned() else { return false };
+        self.spawn(move || {
+            let _ = request.make();
+        });
+        true
     }
 
     /// Runs the threads until all of them wait.
@@ -232,7 +246,9 @@ impl Process {
         let state =
             self.scheduler.idle.wait_while(state, |state| state.running.is_some() && !state.is_killed);
         let mut state = state.unwrap_or_else(PoisonError::into_inner);
-        state.defect.clone().map_or(Ok(()), Err)?;
+        if let Some(defect) = &state.defect {
+            return Err(defect.clone());
+        }
         let exit = self.exit.lock().unwrap_or_else(PoisonError::into_inner).take();
         Ok(Activity {
             lines: std::mem::take(&mut state.lines),

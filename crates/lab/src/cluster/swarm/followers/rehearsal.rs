@@ -22,8 +22,9 @@ use keypact_migrate::{export, import};
 use keypact_resp::{Value, encode_command};
 use keypact_simulator::{MILLISECOND_NS, Random, Violation};
 
+use self::indexes::Aliases;
 use super::application::{Application, DATABASES, SOON_MS, arguments};
-use super::contents::Contents;
+use super::contents::{Contents, require_no_difference};
 use super::new_cluster::Tool;
 use super::redis::Redis;
 use super::{Archive, FollowedBackup, NewCluster};
@@ -67,8 +68,13 @@ pub(super) fn run(script: Script, random: Random) -> Result<(), Violation> {
 
 fn require_equal(copy: &Contents, source: &Contents) -> Result<(), Violation> {
     // An export leaves this key, so that it can resume.
-    let difference = copy.difference(source, || false, |key, _| key == "keypact-export-follow");
-    difference.map_or(Ok(()), |text| Err(Violation::new(PROPERTY, text)))
+    let difference = copy.difference_without(source, |key| key == "keypact-export-follow");
+    require_no_difference(difference, PROPERTY)
+}
+
+/// Whether a follower keeps its position in this key.
+fn is_state_key(key: &str) -> bool {
+    key.starts_with("keypact-")
 }
 
 fn offer() -> FeedOffer {
@@ -86,12 +92,23 @@ impl Rehearsal<'_> {
         self.cluster.pipeline(node, 0, commands.collect())
     }
 
+    /// Runs commands on one side, whatever their replies are.
+    fn execute(&mut self, side: Side, commands: &[String]) -> Result<(), Violation> {
+        match side {
+            Side::Redis => self.cluster.redis.run(commands, self.cluster.now_ns()),
+            Side::Cluster => {
+                self.call(commands)?;
+            }
+        }
+        Ok(())
+    }
+
     fn create_keyspace(&mut self, definition: &str) -> Result<(), Violation> {
         let reply = self.call(&[format!("KEYSPACE CREATE {definition}")])?;
         require(!matches!(reply, Value::Error(_)), "tool-succeeds", || format!("{reply:?}"))
     }
 
-    fn await_founding(&mut self) -> Result<(), Violation> {
+    fn await_bootstrap(&mut self) -> Result<(), Violation> {
         while matches!(self.call(&["DBSIZE"])?, Value::Error(_)) {
             self.cluster.wait(100)?;
         }
@@ -100,9 +117,11 @@ impl Rehearsal<'_> {
 
     /// Creates the keyspaces, and fills them with `keypact import`.
     fn prepare(&mut self) -> Result<(), Violation> {
-        self.await_founding()?;
+        self.await_bootstrap()?;
         self.create_keyspace("s7 PARTITIONS 2")?;
-        (0..BURSTS_PER_ROUND).try_for_each(|_| self.write(Side::Redis))?;
+        for _ in 0..BURSTS_PER_ROUND {
+            self.write(Side::Redis)?;
+        }
         for database in 0..DATABASES {
             let commands = [format!("SELECT {database}"), "INCR count".to_owned()];
             self.cluster.redis.run(&commands, self.cluster.now_ns());
@@ -111,7 +130,9 @@ impl Rehearsal<'_> {
         let source = Source::Server(Redis::server(None));
         let report = self.cluster.run(move |target| copy(&source, target.clone(), false, &[]))?;
         require(report.complete, PROPERTY, || "the first copy is incomplete".to_owned())?;
-        require_equal(&self.contents(Side::Cluster)?, &self.contents(Side::Redis)?)?;
+        let copied = self.contents(Side::Cluster)?;
+        let original = self.contents(Side::Redis)?;
+        require_equal(&copied, &original)?;
         self.compare_libraries()
     }
 
@@ -120,18 +141,17 @@ impl Rehearsal<'_> {
         let commands = self.application.draw_burst(now_ns, &mut self.cluster.random);
         let shown: Vec<String> = commands.iter().map(|command| format!("{command:.60}")).collect();
         self.cluster.log(&shown.join("; "));
-        match side {
-            Side::Redis => self.cluster.redis.run(&commands, now_ns),
-            Side::Cluster => _ = self.call(&commands)?,
-        }
-        Ok(())
+        self.execute(side, &commands)
     }
 
     fn contents(&mut self, side: Side) -> Result<Contents, Violation> {
-        Ok(match side {
-            Side::Redis => Contents::of(self.cluster.redis.databases()),
-            Side::Cluster => Contents::of(self.cluster.run(Archive::of_cluster)?.snapshot()?.databases()),
-        })
+        match side {
+            Side::Redis => Ok(Contents::of(self.cluster.redis.databases())),
+            Side::Cluster => {
+                let archive = self.cluster.run(Archive::of_cluster)?;
+                Ok(Contents::of(archive.snapshot()?.databases()))
+            }
+        }
     }
 
     fn compare_libraries(&mut self) -> Result<(), Violation> {
@@ -144,9 +164,19 @@ impl Rehearsal<'_> {
     }
 
     fn keep_running(&mut self, tool: &mut Tool<()>, time_ms: u64) -> Result<(), Violation> {
-        (0..time_ms).try_for_each(|_| {
-            require(self.cluster.step(tool)?.is_none(), "tool-succeeds", || "it has ended unasked".to_owned())
-        })
+        for _ in 0..time_ms {
+            let exit = self.cluster.step(tool)?;
+            require(exit.is_none(), "tool-succeeds", || "it has ended unasked".to_owned())?;
+        }
+        Ok(())
+    }
+
+    /// Starts a new process of the follower, and kills the old one.
+    fn replace_process(&mut self, tool: &mut Tool<()>, start: impl Fn(&mut NewCluster) -> Tool<()>) {
+        self.cluster.log("(killed)");
+        let new = start(self.cluster);
+        let old = std::mem::replace(tool, new);
+        old.kill();
     }
 
     /// Writes while the follower runs, and sometimes replaces its process.
@@ -161,8 +191,7 @@ impl Rehearsal<'_> {
             let pause_ms = self.cluster.random.below(40);
             self.keep_running(tool, pause_ms)?;
             if self.cluster.random.chance(50_000) {
-                self.cluster.log("(killed)");
-                std::mem::replace(tool, start(self.cluster)).kill();
+                self.replace_process(tool, start);
             }
         }
         Ok(())
@@ -202,18 +231,19 @@ impl Rehearsal<'_> {
                 let expected = self.contents(source)?.within(self.only, &before);
                 let mut copy = self.contents(target)?;
                 copy.restore_deadlines();
-                // The follower keeps its position in such a key.
-                difference = copy.difference(&expected, || false, |key, _| key.starts_with("keypact-"));
+                difference = copy.difference_without(&expected, is_state_key);
                 if difference.is_none() {
                     break;
                 }
             }
-            difference.map_or(Ok(()), |text| Err(Violation::new(PROPERTY, text)))?;
+            require_no_difference(difference, PROPERTY)?;
         }
         // The two sides' clocks differ, so the near deadlines must pass first.
         self.cluster.wait(SOON_MS + 1)?;
         self.finish(tool)?;
-        require_equal(&self.contents(target)?, &self.contents(source)?.within(self.only, &before))?;
+        let copy = self.contents(target)?;
+        let expected = self.contents(source)?.within(self.only, &before);
+        require_equal(&copy, &expected)?;
         self.compare_libraries()
     }
 
@@ -225,11 +255,12 @@ impl Rehearsal<'_> {
             self.write(Side::Cluster)?;
         }
         let target = self.contents(Side::Cluster)?;
-        let expected = self.contents(Side::Redis)?.within(only, &target).count_differences(&target) as u64;
-        let found = self
+        let source = self.contents(Side::Redis)?.within(only, &target);
+        let expected = source.count_differences(&target) as u64;
+        let report = self
             .cluster
-            .run(move |target| compare(&Redis::server(None), target, only).map_err(Failure::cannot))?
-            .different;
+            .run(move |target| compare(&Redis::server(None), target, only).map_err(Failure::cannot))?;
+        let found = report.different;
         require(found == expected || (is_changed && found > expected), PROPERTY, || {
             format!("{expected} keys differ, but the comparison reports {found}")
         })
@@ -259,7 +290,8 @@ pub(super) fn import(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
     let start = |cluster: &mut NewCluster| start_import(cluster, database, scan);
     rehearsal.mirror(Side::Redis, Side::Cluster, start)?;
     rehearsal.check_comparison()?;
-    indexes::rehearse(rehearsal, Side::Redis, !scan, start)?;
+    let aliases = if scan { Aliases::Unlisted } else { Aliases::Visible };
+    indexes::rehearse(rehearsal, Side::Redis, aliases, start)?;
     refusals::rehearse(scan, rehearsal.cluster.random.fork())
 }
 
@@ -279,7 +311,7 @@ pub(super) fn export(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
         })
     };
     rehearsal.mirror(Side::Cluster, Side::Redis, start)?;
-    indexes::rehearse(rehearsal, Side::Cluster, true, start)
+    indexes::rehearse(rehearsal, Side::Cluster, Aliases::Visible, start)
 }
 
 /// The moment after each round must be restored exactly.

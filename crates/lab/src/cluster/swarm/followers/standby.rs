@@ -92,15 +92,21 @@ impl Follower for Standby {
     }
 
     fn write(&mut self, client: &mut Client<'_>, stage: &Stage) {
-        match self.latest.as_mut().filter(|_| client.random.chance(200_000)) {
-            Some(latest) => latest.call(client, stage),
-            None => self.witnesses.write("standby", client, stage),
+        if let Some(latest) = &mut self.latest
+            && client.random.chance(200_000)
+        {
+            latest.call(client, stage);
+        } else {
+            self.witnesses.write("standby", client, stage);
         }
     }
 
     fn written(&mut self, answer: &Answer, stage: &Stage) -> Result<(), Violation> {
         self.witnesses.answered(answer);
-        self.latest.as_mut().map_or(Ok(()), |latest| latest.answered(answer, stage))
+        match &mut self.latest {
+            Some(latest) => latest.answered(answer, stage),
+            None => Ok(()),
+        }
     }
 
     fn reported(
@@ -109,24 +115,25 @@ impl Follower for Standby {
         now_ns: u64,
         stage: &mut Stage,
     ) -> Result<(), Violation> {
+        let Some(lag_ms) = status["lag_ms"].as_u64() else { return Ok(()) };
         // Only a lag of 0 does not depend on the nodes' clocks.
-        let is_distorted = || {
-            Exemption::MostClocksWrong.applies(stage.were_most_clocks_wrong)
-                || Exemption::OldClock.applies(!stage.are_clocks_right && stage.was_below(5, 0))
-        };
-        let lag_ms = status["lag_ms"].as_u64().filter(|_| status["feed_lag_ms"] == 0 || !is_distorted());
+        let has_feed_lag = status["feed_lag_ms"] != 0;
+        let is_distorted = has_feed_lag
+            && (Exemption::MostClocksWrong.applies(stage.were_most_clocks_wrong)
+                || Exemption::OldClock.applies(!stage.are_clocks_right && stage.was_below(5, 0)));
         let is_incomplete = self.lacks_modules && !self.witnesses.excuses_modules;
-        if let Some(lag_ms) = lag_ms.filter(|_| !Exemption::MissingModule.applies(is_incomplete)) {
-            let measured_ns = now_ns.saturating_sub(LAG_LIFETIME_NS).max(self.started_ns);
-            // A lag is the difference between the times of two nodes.
-            let error_ms = if status["feed_lag_ms"] == 0 { SKEW_BOUND_MS } else { stage.time_error_ms };
-            let behind_ns = if lag_ms == 0 { 0 } else { (lag_ms + error_ms) * MILLISECOND_NS };
-            let claim = Claim::at_least("lag-is-true", measured_ns.saturating_sub(behind_ns));
-            // A periodic copy reads only one gossip replica.
-            let claim = Claim { covers_gossip: lag_ms == 0, ..claim };
-            let checked = self.witnesses.check(&self.contents(), claim, stage)?;
-            stage.counters.add("lag-checked", checked);
+        if is_distorted || Exemption::MissingModule.applies(is_incomplete) {
+            return Ok(());
         }
+        let measured_ns = now_ns.saturating_sub(LAG_LIFETIME_NS).max(self.started_ns);
+        // A lag is the difference between the times of two nodes.
+        let error_ms = if has_feed_lag { stage.time_error_ms } else { SKEW_BOUND_MS };
+        let behind_ns = if lag_ms == 0 { 0 } else { (lag_ms + error_ms) * MILLISECOND_NS };
+        let claim = Claim::at_least("lag-is-true", measured_ns.saturating_sub(behind_ns));
+        // A periodic copy reads only one gossip replica.
+        let claim = Claim { covers_gossip: lag_ms == 0, ..claim };
+        let checked = self.witnesses.check(&self.contents(), claim, stage)?;
+        stage.counters.add("lag-checked", checked);
         Ok(())
     }
 
@@ -135,7 +142,7 @@ impl Follower for Standby {
         let checked =
             self.witnesses.check(&contents, Claim::at_least("success-is-complete", requested_ns), stage)?;
         stage.counters.add("witness-checked", checked);
-        let postponed = contents.postponed_key().filter(|_| !self.is_service);
+        let postponed = if self.is_service { None } else { contents.postponed_key() };
         require(postponed.is_none(), "copy-is-usable", || format!("{postponed:?} will not expire"))
     }
 

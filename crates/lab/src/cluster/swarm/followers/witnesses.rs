@@ -2,7 +2,7 @@
 //!
 //! While other clients write, only *witnesses* can be checked: keys that are written once, and perhaps deleted once. At the end, all keys can.
 
-use keypact_simulator::{MILLISECOND_NS, SECOND_NS, Violation};
+use keypact_simulator::{MILLISECOND_NS, Random, SECOND_NS, Violation};
 
 use super::contents::{Contents, Entry};
 use crate::clients::{Answer, Client, require};
@@ -39,7 +39,15 @@ struct Witness {
     deletion: Option<Write>,
 }
 
-/// What a follower has said of its copy.
+impl Witness {
+    /// A gossip replica may not have received the key yet, and would delete nothing.
+    fn is_deletable(&self, stage: &Stage) -> bool {
+        let is_linearizable = stage.keyspace(self.site).class == Class::Linearizable;
+        is_linearizable && self.creation.acknowledged_ns.is_some() && self.deletion.is_none()
+    }
+}
+
+/// What a follower has reported about its copy.
 #[derive(Clone, Copy)]
 pub(super) struct Claim<'a> {
     pub(super) property: &'static str,
@@ -65,6 +73,13 @@ impl Claim<'_> {
     }
 }
 
+/// A difference between the copy and the cluster that consecutive comparisons have found.
+struct Difference {
+    text: String,
+    since_ns: u64,
+    rounds: u32,
+}
+
 #[derive(Default)]
 pub(super) struct Witnesses {
     /// Whether the copy may lack JSON documents and Bloom filters.
@@ -73,14 +88,16 @@ pub(super) struct Witnesses {
     /// The index of the witness whose call is in flight.
     current: Option<usize>,
     connections: u64,
-    /// The last difference between the copy and the cluster, since when it was seen, and how often.
-    difference: Option<(String, u64, u32)>,
+    difference: Option<Difference>,
 }
 
 impl Witnesses {
     /// Creates or deletes a witness, or rarely creates a keyspace. `tag` tells the followers' writes apart.
     pub(super) fn write(&mut self, tag: &str, client: &mut Client<'_, ()>, stage: &Stage) {
-        self.connections += u64::from(client.connect_anywhere(100_000));
+        let is_new_connection = client.connect_anywhere(100_000);
+        if is_new_connection {
+            self.connections += 1;
+        }
         if client.random.chance(CREATION_PPM) {
             // It can have no feed, and only the final comparison knows of it.
             let commands =
@@ -88,36 +105,45 @@ impl Witnesses {
             return stage.call(client, 0, (), &commands, 0);
         }
         let write = Write { connection: self.connections, sent_ns: client.now_ns, acknowledged_ns: None };
-        let index = self.current.insert(client.random.index(3 * self.all.len() + 1));
-        // A gossip replica may not have received the key yet, and would delete nothing.
-        let is_deletable = |witness: &&mut Witness| {
-            let is_linearizable = stage.keyspace(witness.site).class == Class::Linearizable;
-            is_linearizable && witness.creation.acknowledged_ns.is_some() && witness.deletion.is_none()
-        };
-        let (site, command) = if let Some(witness) = self.all.get_mut(*index).filter(is_deletable) {
-            witness.deletion = Some(write);
-            (witness.site, format!("DEL {}", witness.key))
-        } else {
-            let site = stage.pick_site(&[Class::Linearizable, Class::Convergent], client.random);
-            *index = self.all.len();
-            let key = format!("{}{index}", stage.stem(site, client.random.below(4), tag));
-            let needs_module =
-                stage.keyspace(site).class == Class::Linearizable && client.random.chance(100_000);
-            let (plain, others) = CREATIONS.split_at(PLAIN_CREATIONS);
-            let mut command =
-                client.random.pick(if needs_module { others } else { plain }).replace('%', &key);
-            if !needs_module && stage.keyspace(site).class == Class::Linearizable && index.is_multiple_of(4) {
-                let partner = stage.stem(site, *index as u64 / 4 % 4, &format!("{tag}-partner"));
-                command = format!("MSET {key} x {partner} x");
+        // An index beyond the witnesses creates one, so at most a third of the writes are deletions.
+        let mut index = client.random.index(3 * self.all.len() + 1);
+        let command = match self.all.get_mut(index) {
+            Some(witness) if witness.is_deletable(stage) => {
+                witness.deletion = Some(write);
+                format!("DEL {}", witness.key)
             }
-            self.all.push(Witness { site, key, needs_module, creation: write, deletion: None });
-            (site, command)
+            _ => {
+                index = self.all.len();
+                self.add(tag, write, stage, client.random)
+            }
         };
-        stage.call(client, stage.keyspace(site).database, (), &[command], 0);
+        self.current = Some(index);
+        stage.call(client, stage.keyspace(self.all[index].site).database, (), &[command], 0);
+    }
+
+    /// Adds a witness, and returns the command that creates it.
+    fn add(&mut self, tag: &str, creation: Write, stage: &Stage, random: &mut Random) -> String {
+        let index = self.all.len();
+        let site = stage.pick_site(&[Class::Linearizable, Class::Convergent], random);
+        let position = random.below(4);
+        let key = format!("{}{index}", stage.stem(site, position, tag));
+        let is_linearizable = stage.keyspace(site).class == Class::Linearizable;
+        let needs_module = is_linearizable && random.chance(100_000);
+        let (plain, others) = CREATIONS.split_at(PLAIN_CREATIONS);
+        let template = random.pick(if needs_module { others } else { plain });
+        let command = if is_linearizable && !needs_module && index.is_multiple_of(4) {
+            let partner = stage.stem(site, index as u64 / 4 % 4, &format!("{tag}-partner"));
+            format!("MSET {key} x {partner} x")
+        } else {
+            template.replace('%', &key)
+        };
+        self.all.push(Witness { site, key, needs_module, creation, deletion: None });
+        command
     }
 
     pub(super) fn answered(&mut self, answer: &Answer) {
-        let Some(witness) = self.current.take().map(|index| &mut self.all[index]) else { return };
+        let Some(index) = self.current.take() else { return };
+        let witness = &mut self.all[index];
         let write = witness.deletion.as_mut().unwrap_or(&mut witness.creation);
         write.acknowledged_ns = answer.error().is_none().then_some(answer.now_ns);
     }
@@ -142,7 +168,7 @@ impl Witnesses {
             let is_right = copy.has(keyspace.database, &witness.key) == must_exist
                 || Exemption::MissingModule
                     .applies(must_exist && witness.needs_module && self.excuses_modules)
-                || Exemption::PeriodicCopy.applies(!(has_feed() || covers_gossip && must_exist))
+                || Exemption::PeriodicCopy.applies(!(has_feed() || (covers_gossip && must_exist)))
                 || Exemption::UnreachableGossip.applies(!is_linearizable && may_miss_replica);
             require(is_right, property, || {
                 let verb = if must_exist { "lacks" } else { "has" };
@@ -167,6 +193,7 @@ impl Witnesses {
             .iter()
             .filter(is_checked)
             .partition(|it| copy.has(stage.keyspace(it.site).database, &it.key));
+        // These are the writes that the copy lacks.
         let creations = absent.iter().filter(|it| it.deletion.is_none()).map(|it| (it.creation, it));
         let deletions = present.iter().filter_map(|it| Some((it.deletion?, it)));
         for (missing, witness) in creations.chain(deletions) {
@@ -219,11 +246,13 @@ impl Witnesses {
             stage.counters.add("copy-compared", 1);
             return Ok(true);
         };
-        self.difference.take_if(|(earlier, ..)| *earlier != difference);
-        let (difference, since_ns, rounds) = self.difference.get_or_insert((difference, now_ns, 0));
-        *rounds += 1;
-        let is_early = now_ns < *since_ns + SETTLE_NS || *rounds < SETTLE_ROUNDS;
-        require(is_early, "copy-equals-store", || difference.clone()).map(|()| false)
+        self.difference.take_if(|earlier| earlier.text != difference);
+        let seen =
+            self.difference.get_or_insert(Difference { text: difference, since_ns: now_ns, rounds: 0 });
+        seen.rounds += 1;
+        let is_early = now_ns < seen.since_ns + SETTLE_NS || seen.rounds < SETTLE_ROUNDS;
+        require(is_early, "copy-equals-store", || seen.text.clone())?;
+        Ok(false)
     }
 }
 

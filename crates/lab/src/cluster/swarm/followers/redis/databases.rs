@@ -53,36 +53,54 @@ impl Databases {
             return (database.partition.read(FROZEN_MS, &command), Vec::new());
         }
         let before: BTreeMap<&[u8], _> = command.keys().map(|key| (key, database.state(key))).collect();
-        let reply = database.partition.apply(database.partition.applied_index() + 1, FROZEN_MS, 0, &command);
+        let index = database.partition.applied_index() + 1;
+        let reply = database.partition.apply(index, FROZEN_MS, 0, &command);
         let mut changed = Vec::new();
         for (key, before) in before {
             let after = database.state(key);
-            database.deadlines_ms.remove(key);
-            database.deadlines_ms.extend(after.1.map(|at_ms| (key.to_vec(), at_ms)));
-            changed.extend((after != before).then(|| key.to_vec()));
+            if let (_, Some(at_ms)) = after {
+                database.deadlines_ms.insert(key.to_vec(), at_ms);
+            } else {
+                database.deadlines_ms.remove(key);
+            }
+            if after != before {
+                changed.push(key.to_vec());
+            }
         }
         (reply, changed)
     }
 
     /// Empties one database, or all.
     pub(super) fn flush(&mut self, only: Option<u8>) {
-        self.0.retain(|number, _| only.is_some_and(|only| only != *number));
+        if let Some(number) = only {
+            self.0.remove(&number);
+        } else {
+            self.0.clear();
+        }
     }
 
     pub(super) fn swap(&mut self, first: u8, second: u8) {
-        let moved = [(second, self.0.remove(&first)), (first, self.0.remove(&second))];
-        self.0.extend(moved.into_iter().filter_map(|(number, database)| Some((number, database?))));
+        let from_first = self.0.remove(&first);
+        let from_second = self.0.remove(&second);
+        if let Some(database) = from_first {
+            self.0.insert(second, database);
+        }
+        if let Some(database) = from_second {
+            self.0.insert(first, database);
+        }
     }
 
     /// The keys whose deadlines have passed, with their databases.
     pub(super) fn expired(&self, wall_ms: u64) -> Vec<(u8, Vec<u8>)> {
-        let all = self
-            .0
-            .iter()
-            .flat_map(|(number, database)| database.deadlines_ms.iter().map(|each| (*number, each)));
-        all.filter(|(_, (_, at_ms))| **at_ms < wall_ms)
-            .map(|(number, (key, _))| (number, key.clone()))
-            .collect()
+        let mut expired = Vec::new();
+        for (number, database) in &self.0 {
+            for (key, at_ms) in &database.deadlines_ms {
+                if *at_ms < wall_ms {
+                    expired.push((*number, key.clone()));
+                }
+            }
+        }
+        expired
     }
 
     /// All keys, these function libraries and the records of modules as an RDB file.
@@ -118,7 +136,8 @@ impl Databases {
             }
         }
         file.push(END);
-        file.extend(crc64_update(0, &file).to_le_bytes());
+        let checksum = crc64_update(0, &file);
+        file.extend(checksum.to_le_bytes());
         file
     }
 }

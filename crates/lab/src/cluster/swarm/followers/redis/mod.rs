@@ -16,6 +16,7 @@ use keypact_migrate::server::{Credentials, Server as Address};
 use keypact_resp::{CommandParser, Limits};
 use keypact_simulator::{MILLISECOND_NS, Random, SECOND_NS};
 
+use self::replication::Takeover;
 use self::server::Server;
 use super::application::arguments;
 use super::socket::Pipe;
@@ -117,10 +118,15 @@ impl Redis {
     }
 
     pub(super) fn accept(&mut self, pipe: Arc<Pipe>) {
-        let (requests, replies, input) = Default::default();
+        let connection = Connection {
+            pipe,
+            requests: Flight::default(),
+            replies: Flight::default(),
+            input: BytesMut::new(),
+            parser: CommandParser::new(Limits::default()),
+        };
         self.last_id += 1;
-        let parser = CommandParser::new(Limits::default());
-        self.connections.insert(self.last_id, Connection { pipe, requests, replies, input, parser });
+        self.connections.insert(self.last_id, connection);
     }
 
     /// Runs the application's commands at once.
@@ -132,19 +138,32 @@ impl Redis {
     }
 
     fn reset(&mut self, id: u64) {
-        self.connections.remove(&id).inspect(|connection| connection.pipe.reset());
+        if let Some(connection) = self.connections.remove(&id) {
+            connection.pipe.reset();
+        }
         self.server.close(id);
     }
 
     fn inject_fault(&mut self, now_ns: u64) {
         self.next_fault_ns = now_ns + self.random.below(5 * SECOND_NS);
         match self.random.below(4) {
-            0 => return self.stalled_until_ns = now_ns + self.random.below(2 * SECOND_NS),
-            1 => self.server.restart(true),
-            2 => self.server.restart(false),
-            _ => {}
+            0 => self.stalled_until_ns = now_ns + self.random.below(2 * SECOND_NS),
+            1 => self.restart(Takeover::Failover),
+            2 => self.restart(Takeover::Restart),
+            _ => self.reset_all(),
         }
-        self.connections.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.reset(id));
+    }
+
+    fn restart(&mut self, takeover: Takeover) {
+        self.server.restart(takeover);
+        self.reset_all();
+    }
+
+    fn reset_all(&mut self) {
+        let ids: Vec<u64> = self.connections.keys().copied().collect();
+        for id in ids {
+            self.reset(id);
+        }
     }
 
     /// Executes the commands that have arrived, and delivers the replies that have.
@@ -153,8 +172,11 @@ impl Redis {
             self.inject_fault(now_ns);
         }
         self.server.expire(wall_ms(now_ns));
+        if now_ns < self.stalled_until_ns {
+            return;
+        }
         let mut broken = Vec::new();
-        for (id, connection) in self.connections.iter_mut().filter(|_| now_ns >= self.stalled_until_ns) {
+        for (id, connection) in &mut self.connections {
             while let Some(bytes) = connection.requests.pop(now_ns) {
                 connection.input.unsplit(bytes);
                 while let Some(command) =
@@ -162,13 +184,17 @@ impl Redis {
                 {
                     self.server.execute(*id, command);
                 }
-                broken.extend((has_faults && self.random.chance(self.reset_ppm)).then_some(*id));
+                if has_faults && self.random.chance(self.reset_ppm) {
+                    broken.push(*id);
+                }
             }
             while let Some(bytes) = connection.replies.pop(now_ns) {
                 connection.pipe.reply(&bytes);
             }
         }
-        broken.into_iter().for_each(|id| self.reset(id));
+        for id in broken {
+            self.reset(id);
+        }
     }
 
     /// Sends off what either side has written. Returns when something next arrives.
@@ -179,13 +205,16 @@ impl Redis {
                 (&mut connection.replies, self.server.take_output(*id)),
             ];
             for (flight, bytes) in flights.into_iter().filter(|(_, bytes)| !bytes.is_empty()) {
-                flight.push(bytes, now_ns + self.random.between(1, self.delay_max_ns));
+                let delay_ns = self.random.between(1, self.delay_max_ns);
+                flight.push(bytes, now_ns + delay_ns);
             }
         }
         let is_over = |_: &u64, connection: &mut Connection| {
             connection.pipe.is_closed() && connection.requests.0.is_empty()
         };
-        self.connections.extract_if(.., is_over).for_each(|(id, _)| self.server.close(id));
+        for (id, _) in self.connections.extract_if(.., is_over) {
+            self.server.close(id);
+        }
         let arrivals =
             self.connections.values().flat_map(|each| [each.requests.next_ns(), each.replies.next_ns()]);
         arrivals.flatten().min().map(|at_ns| at_ns.max(self.stalled_until_ns))

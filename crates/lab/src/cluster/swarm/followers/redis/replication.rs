@@ -3,6 +3,15 @@
 use bytes::BytesMut;
 use keypact_resp::{Arguments, encode_command};
 
+/// How a new process takes over from the server.
+#[derive(Clone, Copy)]
+pub(super) enum Takeover {
+    /// Replicas can continue their streams.
+    Failover,
+    /// Replicas need a full copy.
+    Restart,
+}
+
 pub(super) struct Replication {
     /// Counts the histories, and names the current one.
     id: u64,
@@ -32,10 +41,12 @@ impl Replication {
         self.stream.len()
     }
 
-    /// After a failover, replicas can continue. After a restart, they cannot.
-    pub(super) fn begin_history(&mut self, is_failover: bool) {
-        self.previous = is_failover.then_some((self.id, self.offset()));
-        self.id = self.id + 1;
+    pub(super) fn begin_history(&mut self, takeover: Takeover) {
+        self.previous = match takeover {
+            Takeover::Failover => Some((self.id, self.offset())),
+            Takeover::Restart => None,
+        };
+        self.id += 1;
         self.database = None;
     }
 
@@ -43,7 +54,8 @@ impl Replication {
     pub(super) fn append(&mut self, writes: &[(u8, Arguments)]) -> &[u8] {
         let start = self.offset();
         for (index, (database, command)) in writes.iter().enumerate() {
-            if self.database.replace(*database) != Some(*database) {
+            if self.database != Some(*database) {
+                self.database = Some(*database);
                 encode_command(&[b"SELECT", database.to_string().as_bytes()], &mut self.stream);
             }
             if index == 0 && writes.len() > 1 {
@@ -67,7 +79,7 @@ impl Replication {
         }
         self.database = None;
         let file = save();
-        [format!("+FULLRESYNC {} {}\r\n${}\r\n", self.id(), self.offset(), file.len()).into_bytes(), file]
-            .concat()
+        let header = format!("+FULLRESYNC {} {}\r\n${}\r\n", self.id(), self.offset(), file.len());
+        [header.into_bytes(), file].concat()
     }
 }

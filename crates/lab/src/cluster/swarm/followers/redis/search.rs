@@ -32,15 +32,21 @@ impl Search {
         match (&*words[0], self.indexes.get_mut(&index)) {
             ("FT._LIST", _) => return Value::Array(strings(self.indexes.keys().map(String::as_str))),
             ("FT.INFO", Some(own)) => return describe(&index, own),
-            ("FT.CREATE", None) if database == 0 => _ = self.indexes.insert(name, fields),
+            ("FT.CREATE", None) if database == 0 => {
+                self.indexes.insert(name, fields);
+            }
             ("FT.ALTER", Some(own)) if !fields.iter().any(|field| own.contains(field)) => own.extend(fields),
             ("FT.ALTER", Some(_)) => return Value::error("ERR", "Duplicate field in schema"),
             ("FT.DROPINDEX", Some(_)) => {
                 self.indexes.remove(&index);
                 self.aliases.retain(|_, target| *target != index);
             }
-            ("FT.ALIASUPDATE", _) if is_target_known => _ = self.aliases.insert(name, words[2].clone()),
-            ("FT.ALIASDEL", _) if name != index => _ = self.aliases.remove(&name),
+            ("FT.ALIASUPDATE", _) if is_target_known => {
+                self.aliases.insert(name, words[2].clone());
+            }
+            ("FT.ALIASDEL", _) if name != index => {
+                self.aliases.remove(&name);
+            }
             _ => return Value::error("ERR", "the name is unknown or taken"),
         }
         Value::ok()

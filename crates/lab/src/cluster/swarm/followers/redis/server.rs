@@ -8,7 +8,7 @@ use keypact_resp::{Arguments, Value, Version};
 use keypact_simulator::Random;
 
 use super::databases::Databases;
-use super::replication::Replication;
+use super::replication::{Replication, Takeover};
 use super::search::Search;
 use crate::cluster::feeds::change::parse;
 
@@ -45,6 +45,15 @@ pub(super) struct Server {
     pub(super) lacks_keyspaces: bool,
     /// The Unix time.
     now_ms: u64,
+}
+
+/// A command that takes a key to another database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Transfer {
+    /// `MOVE key database`.
+    Move,
+    /// `COPY key other DB database REPLACE`.
+    Copy,
 }
 
 fn strings(words: &[&[u8]]) -> Value {
@@ -90,9 +99,9 @@ impl Server {
     }
 
     /// A new process takes over the keys. The caller closes the connections.
-    pub(super) fn restart(&mut self, is_failover: bool) {
-        self.replication.begin_history(is_failover);
-        self.run_id = self.run_id + 1;
+    pub(super) fn restart(&mut self, takeover: Takeover) {
+        self.replication.begin_history(takeover);
+        self.run_id += 1;
         self.event_flags = String::new();
         self.calls = BTreeMap::new();
     }
@@ -139,27 +148,29 @@ impl Server {
         let history = arguments.get(1).unwrap_or_default();
         let next = number(arguments, 2).unwrap_or(-1);
         let module_data = self.search.as_ref().map(Search::save).unwrap_or_default();
-        let bytes = self
-            .replication
-            .synchronize(history, next, || self.databases.save(self.libraries.values(), &module_data));
+        let save = || self.databases.save(self.libraries.values(), &module_data);
+        let bytes = self.replication.synchronize(history, next, save);
         self.session(id).is_replica = true;
         self.session(id).output.extend_from_slice(&bytes);
     }
 
     fn replicate(&mut self) {
-        let bytes = self.replication.append(&std::mem::take(&mut self.writes));
-        let replicas = self.sessions.values_mut().filter(|session| session.is_replica);
-        replicas.for_each(|session| session.output.extend_from_slice(bytes));
+        let bytes = self.replication.append(&self.writes);
+        self.writes.clear();
+        for session in self.sessions.values_mut().filter(|session| session.is_replica) {
+            session.output.extend_from_slice(bytes);
+        }
     }
 
     fn commit(&mut self, id: u64) -> Value {
         let session = self.session(id);
         let queued = session.queued.take().unwrap_or_default();
         session.watched.clear();
-        match std::mem::take(&mut session.is_watch_broken) {
-            true => Value::NullArray,
-            false => Value::Array(queued.into_iter().map(|arguments| self.answer(id, arguments)).collect()),
+        if session.is_watch_broken {
+            session.is_watch_broken = false;
+            return Value::NullArray;
         }
+        Value::Array(queued.into_iter().map(|arguments| self.answer(id, arguments)).collect())
     }
 
     fn answer(&mut self, id: u64, arguments: Arguments) -> Value {
@@ -183,8 +194,8 @@ impl Server {
             "function|list" | "function|load" | "function|delete" => {
                 return self.function(&name, database, arguments);
             }
-            "move" => return self.transfer(database, arguments, true),
-            "copy" if argument(3) == b"DB" => return self.transfer(database, arguments, false),
+            "move" => return self.transfer(database, arguments, Transfer::Move),
+            "copy" if argument(3) == b"DB" => return self.transfer(database, arguments, Transfer::Copy),
             "pubsub|numsub" => {
                 return Value::Array(vec![Value::bulk(argument(2).to_vec()), Value::Integer(0)]);
             }
@@ -192,12 +203,7 @@ impl Server {
                 return strings(&[argument(2), self.event_flags.as_bytes()]);
             }
             "config|get" => return strings(&[]),
-            "memory|usage" => {
-                let payload = self.access(database, Arguments::from_parts(&[b"DUMP", argument(2)]));
-                return payload
-                    .as_bytes()
-                    .map_or(Value::Null, |bytes| Value::Integer((bytes.len() * self.size_factor) as i64));
-            }
+            "memory|usage" => return self.memory_usage(database, argument(2)),
             // Short pages let writes fall between them.
             "scan" => {
                 let words: Vec<&[u8]> = arguments.iter().chain([&b"COUNT"[..], b"20"]).collect();
@@ -222,6 +228,14 @@ impl Server {
         Value::ok()
     }
 
+    fn memory_usage(&mut self, database: u8, key: &[u8]) -> Value {
+        let payload = self.access(database, Arguments::from_parts(&[b"DUMP", key]));
+        match payload.as_bytes() {
+            Some(bytes) => Value::Integer((bytes.len() * self.size_factor) as i64),
+            None => Value::Null,
+        }
+    }
+
     fn function(&mut self, name: &str, database: u8, arguments: Arguments) -> Value {
         let last = arguments.iter().next_back().unwrap_or_default();
         match name {
@@ -230,29 +244,37 @@ impl Server {
                     last.split(u8::is_ascii_whitespace).find_map(|word| word.strip_prefix(b"name="));
                 self.libraries.insert(library.unwrap_or_default().to_vec(), last.to_vec());
             }
-            "function|delete" => _ = self.libraries.remove(last),
+            "function|delete" => {
+                self.libraries.remove(last);
+            }
             _ => {
                 let all = self.libraries.iter();
-                return Value::Array(
-                    all.map(|(name, code)| strings(&[b"library_name", name, b"library_code", code]))
-                        .collect(),
-                );
+                let listed = all.map(|(name, code)| strings(&[b"library_name", name, b"library_code", code]));
+                return Value::Array(listed.collect());
             }
         }
         self.writes.push((database, arguments));
         Value::ok()
     }
 
-    /// Runs `MOVE key database` or `COPY key other DB database REPLACE`.
-    fn transfer(&mut self, database: u8, arguments: Arguments, is_move: bool) -> Value {
+    fn transfer(&mut self, database: u8, arguments: Arguments, transfer: Transfer) -> Value {
         let key = arguments.get(1).unwrap_or_default();
-        let other = if is_move { key } else { arguments.get(2).unwrap_or_default() };
-        let destination = number(&arguments, if is_move { 2 } else { 4 }).unwrap_or(database);
+        let (other, destination) = match transfer {
+            Transfer::Move => (key, number(&arguments, 2)),
+            Transfer::Copy => (arguments.get(2).unwrap_or_default(), number(&arguments, 4)),
+        };
+        let destination = destination.unwrap_or(database);
+        let is_move = transfer == Transfer::Move;
         let earlier_writes = self.writes.len();
         let mut call = |database, words: &[&[u8]]| self.access(database, Arguments::from_parts(words));
         let payload = call(database, &[b"DUMP", key]);
-        let is_taken = is_move && call(destination, &[b"EXISTS", key]) == Value::Integer(1);
-        let Some(payload) = payload.as_bytes().filter(|_| !is_taken) else { return Value::Integer(0) };
+        if is_move {
+            let exists = call(destination, &[b"EXISTS", key]);
+            if exists == Value::Integer(1) {
+                return Value::Integer(0);
+            }
+        }
+        let Some(payload) = payload.as_bytes() else { return Value::Integer(0) };
         let deadline_ms: u64 = parse(&call(database, &[b"PEXPIRETIME", key])).unwrap_or(0);
         call(
             destination,
@@ -261,6 +283,7 @@ impl Server {
         if is_move {
             call(database, &[b"DEL", key]);
         }
+        // Replicas get the command itself, and not the steps that model it.
         self.writes.truncate(earlier_writes);
         self.writes.push((database, arguments));
         Value::Integer(1)
@@ -275,9 +298,13 @@ impl Server {
     /// Runs a command on keys or indexes.
     fn access(&mut self, database: u8, arguments: Arguments) -> Value {
         let is_on_index = |name: &str| name.starts_with("ft.") && !name.starts_with("ft.sug");
-        if let Some(search) = self.search.as_mut().filter(|_| is_on_index(&name_of(&arguments))) {
+        if let Some(search) = &mut self.search
+            && is_on_index(&name_of(&arguments))
+        {
             let reply = search.execute(database, &arguments);
-            self.writes.extend((reply == Value::ok()).then_some((database, arguments)));
+            if reply == Value::ok() {
+                self.writes.push((database, arguments));
+            }
             return reply;
         }
         let command = match Command::parse(arguments.clone()) {
@@ -287,7 +314,9 @@ impl Server {
         };
         let channel = format!("__keyevent@{database}__:{}", command.spec().name);
         let (reply, changed) = self.databases.execute(database, command);
-        self.writes.extend((!changed.is_empty()).then_some((database, arguments)));
+        if !changed.is_empty() {
+            self.writes.push((database, arguments));
+        }
         let publishes = self.event_flags.contains('E') && self.event_flags.contains('A');
         for session in self.sessions.values_mut() {
             for key in &changed {
@@ -307,13 +336,14 @@ impl Server {
             Some((first, second)) => self.databases.swap(first, second),
             None => self.databases.flush((name == "flushdb").then_some(database)),
         }
-        if let Some(search) = self.search.as_mut().filter(|_| name != "swapdb") {
+        let is_flush = name != "swapdb";
+        if is_flush && let Some(search) = &mut self.search {
             *search = Search::default();
         }
         for session in self.sessions.values_mut() {
             let is_replaced = |(watched, _): &(u8, _)| name != "flushdb" || *watched == database;
             session.is_watch_broken |= session.watched.iter().any(is_replaced);
-            if name != "swapdb" && session.is_tracking && session.is_subscribed {
+            if is_flush && session.is_tracking && session.is_subscribed {
                 let message = vec![Value::bulk("message"), Value::bulk("__redis__:invalidate"), Value::Null];
                 Value::Array(message).encode(Version::Resp2, &mut session.output);
             }

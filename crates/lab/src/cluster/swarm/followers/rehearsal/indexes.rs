@@ -11,10 +11,18 @@ use crate::exemptions::Exemption;
 const ROUNDS: usize = 3;
 const CHANGES_PER_ROUND: usize = 5;
 
+/// Whether the follower can learn the source's aliases.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Aliases {
+    Visible,
+    /// An import that scans has no command that lists them.
+    Unlisted,
+}
+
 pub(super) fn rehearse(
     rehearsal: &mut Rehearsal<'_>,
     source: Side,
-    sees_aliases: bool,
+    aliases: Aliases,
     start: impl Fn(&mut NewCluster) -> Tool<()>,
 ) -> Result<(), Violation> {
     // Redis has indexes only in database 0.
@@ -28,7 +36,7 @@ pub(super) fn rehearse(
         let mut outcome = Ok(());
         for pause_ms in PAUSES_MS {
             rehearsal.keep_running(&mut tool, pause_ms)?;
-            outcome = compare(rehearsal, sees_aliases);
+            outcome = compare(rehearsal, aliases);
             if outcome.is_ok() {
                 break;
             }
@@ -39,18 +47,19 @@ pub(super) fn rehearse(
             let pause_ms = rehearsal.cluster.random.below(100);
             rehearsal.keep_running(&mut tool, pause_ms)?;
             if rehearsal.cluster.random.chance(100_000) {
-                rehearsal.cluster.log("(killed)");
-                std::mem::replace(&mut tool, start(rehearsal.cluster)).kill();
+                rehearsal.replace_process(&mut tool, &start);
             }
         }
     }
     rehearsal.finish(tool)?;
-    compare(rehearsal, sees_aliases)
+    compare(rehearsal, aliases)
 }
 
 fn change(rehearsal: &mut Rehearsal<'_>, side: Side) -> Result<(), Violation> {
     let random = &mut rehearsal.cluster.random;
-    let [index, alias, field] = [2, 2, 100].map(|count| random.below(count));
+    let index = random.below(2);
+    let alias = random.below(2);
+    let field = random.below(100);
     let commands = match random.below(12) {
         0..3 => format!("FT.DROPINDEX i{index}; FT.CREATE i{index} PREFIX 1 item: SCHEMA f{field} TAG"),
         3..6 => format!("FT.ALTER i{index} SCHEMA ADD f{field} TAG"),
@@ -66,11 +75,7 @@ fn change(rehearsal: &mut Rehearsal<'_>, side: Side) -> Result<(), Violation> {
 fn run(rehearsal: &mut Rehearsal<'_>, side: Side, line: &str) -> Result<(), Violation> {
     rehearsal.cluster.log(line);
     let commands: Vec<String> = ["SELECT 0"].into_iter().chain(line.split("; ")).map(str::to_owned).collect();
-    match side {
-        Side::Redis => rehearsal.cluster.redis.run(&commands, rehearsal.cluster.now_ns()),
-        Side::Cluster => _ = rehearsal.call(&commands)?,
-    }
-    Ok(())
+    rehearsal.execute(side, &commands)
 }
 
 /// The name that a command defines, and the names of its fields or its index.
@@ -84,10 +89,11 @@ fn summarize(command: &Value) -> Vec<String> {
     [&words[1]].into_iter().chain(fields).cloned().collect()
 }
 
-fn compare(rehearsal: &mut Rehearsal<'_>, sees_aliases: bool) -> Result<(), Violation> {
+fn compare(rehearsal: &mut Rehearsal<'_>, aliases: Aliases) -> Result<(), Violation> {
     let reply = rehearsal.call(&["FT._DEFINITIONS"])?;
     let ours: Vec<_> = items(&reply).unwrap_or_default().iter().map(summarize).collect();
     let mut theirs = rehearsal.cluster.redis.definitions();
-    theirs.retain(|names| !Exemption::UnlistedAlias.applies(!sees_aliases && names[0].starts_with('a')));
+    let is_unlisted = |name: &str| aliases == Aliases::Unlisted && name.starts_with('a');
+    theirs.retain(|names| !Exemption::UnlistedAlias.applies(is_unlisted(&names[0])));
     require(ours == theirs, PROPERTY, || format!("Redis defines {theirs:?}, but the cluster {ours:?}"))
 }

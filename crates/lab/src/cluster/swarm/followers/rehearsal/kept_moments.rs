@@ -23,7 +23,9 @@ use crate::cluster::swarm::followers::process::run_silently;
 use crate::cluster::swarm::followers::{FollowedBackup, NewCluster};
 use crate::node::disk::WALL_START_MS;
 
-pub(in crate::cluster::swarm) const COUNTERS: [&str; 2] = ["kept-moment-checked", "missed-moment-refused"];
+const KEPT_MOMENT_CHECKED: &str = "kept-moment-checked";
+const MISSED_MOMENT_REFUSED: &str = "missed-moment-refused";
+pub(in crate::cluster::swarm) const COUNTERS: [&str; 2] = [KEPT_MOMENT_CHECKED, MISSED_MOMENT_REFUSED];
 
 const PROPERTY: &str = "kept-moment-stays";
 const ROUNDS: u64 = 10;
@@ -31,6 +33,7 @@ const POLL_MS: u64 = 200;
 const POLLS_MAX: usize = 100;
 /// Far longer than any copy of this cluster serves.
 const OUTAGE_MS: u64 = 8_000;
+/// `%` stands for the number of a key, `#` for the round, and `@` for a deadline.
 const WRITES: [&str; 8] = [
     "SET cart:string% #",
     "SET cart:string% # PXAT @",
@@ -62,7 +65,7 @@ pub(in crate::cluster::swarm) fn run(random: Random, counters: &mut Counters) ->
 
 impl Script<'_> {
     fn play(mut self, counters: &mut Counters) -> Result<(), Violation> {
-        self.rehearsal.await_founding()?;
+        self.rehearsal.await_bootstrap()?;
         self.rehearsal.create_keyspace("cart REPLICATION gossip ACKS 0 PARTITIONS 2")?;
         self.write(0)?;
         let mut tool = self.start();
@@ -86,16 +89,19 @@ impl Script<'_> {
             let restored = self.backup.restore(Some(*at_ms));
             let restored = restored.map_err(|violation| Violation::new(PROPERTY, violation.detail))?;
             let difference = match restored {
-                Some(restored) => restored.difference(expected, || false, |_, _| false),
+                Some(restored) => restored.exact_difference(expected),
                 None => Some("it is refused".to_owned()),
             };
-            difference.map_or(Ok(()), |text| Err(Violation::new(PROPERTY, format!("at {at_ms}: {text}"))))?;
-            counters.add(COUNTERS[0], 1);
+            if let Some(text) = difference {
+                return Err(Violation::new(PROPERTY, format!("at {at_ms}: {text}")));
+            }
+            counters.add(KEPT_MOMENT_CHECKED, 1);
         }
-        require(self.backup.restore(Some(missed_ms))?.is_none(), "missed-moment-is-refused", || {
+        let missed = self.backup.restore(Some(missed_ms))?;
+        require(missed.is_none(), "missed-moment-is-refused", || {
             format!("{missed_ms} is restored from an older copy")
         })?;
-        counters.add(COUNTERS[1], 1);
+        counters.add(MISSED_MOMENT_REFUSED, 1);
         Ok(())
     }
 
@@ -128,15 +134,19 @@ impl Script<'_> {
         let deadline_ms = self.now_ms() + LATER_MS;
         let random = &mut self.rehearsal.cluster.random;
         let mut commands = Vec::new();
-        commands.extend(random.chance(150_000).then(|| "FLUSHALL".to_owned()));
+        if random.chance(150_000) {
+            commands.push("FLUSHALL".to_owned());
+        }
         for _ in 0..4 {
-            let command = random.pick(&WRITES).replace('%', &random.below(2).to_string());
+            let template = random.pick(&WRITES);
+            let key_number = random.below(2);
+            let command = template.replace('%', &key_number.to_string());
             commands.push(command.replace('#', &round.to_string()).replace('@', &deadline_ms.to_string()));
         }
         commands.push(format!("SET cart:round {round}"));
         commands.push(format!("SET followed {round}"));
         self.rehearsal.cluster.log(&commands.join("; "));
-        self.rehearsal.call(&commands).map(drop)
+        self.rehearsal.execute(Side::Cluster, &commands)
     }
 
     /// Runs the command until it can restore a moment after the last write.

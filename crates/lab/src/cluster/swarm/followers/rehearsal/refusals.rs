@@ -5,8 +5,11 @@
 use keypact_node::NodeOptions;
 use keypact_simulator::{Random, Violation};
 
-use super::{Application, Contents, NewCluster, PAUSES_MS, Rehearsal, Side, Tool, start_import};
+use super::{
+    Application, Contents, NewCluster, PAUSES_MS, Rehearsal, Side, Tool, is_state_key, start_import,
+};
 use crate::clients::require;
+use crate::cluster::swarm::followers::contents::require_no_difference;
 
 const PROPERTY: &str = "incomplete-is-reported";
 const VALUE_LIMIT_BYTES: usize = 20_000;
@@ -40,11 +43,18 @@ const OTHER: &[&str] = &[
 /// Each leaves no key that the target refuses.
 const REMEDIES: &[&str] = &["DEL a b c s8:a", "MSET a new b new c new s8:a new", "FLUSHDB"];
 
+/// What the exit code of an import must say of its copy.
+#[derive(Clone, Copy)]
+enum Outcome {
+    Complete,
+    Incomplete,
+}
+
 pub(super) fn rehearse(scan: bool, random: Random) -> Result<(), Violation> {
     let configure = |options: &mut NodeOptions| options.config.value_limit_bytes = VALUE_LIMIT_BYTES;
     NewCluster::with_options(1, configure, random, |cluster| {
         let mut rehearsal = Rehearsal { cluster, application: Application::default(), only: None };
-        rehearsal.await_founding()?;
+        rehearsal.await_bootstrap()?;
         rehearsal.create_keyspace("s8 REPLICATION gossip ACKS 0 PARTITIONS 1")?;
         play(&mut rehearsal, scan)
     })
@@ -69,25 +79,29 @@ fn play(rehearsal: &mut Rehearsal<'_>, scan: bool) -> Result<(), Violation> {
     await_equal(rehearsal, &mut tool)?;
     // The import stores its state once it is idle.
     rehearsal.keep_running(&mut tool, PAUSES_MS[0])?;
-    rehearsal.cluster.log("(killed)");
-    std::mem::replace(&mut tool, start_import(rehearsal.cluster, None, scan)).kill();
-    finish(rehearsal, tool, false)?;
+    rehearsal.replace_process(&mut tool, |cluster| start_import(cluster, None, scan));
+    finish(rehearsal, tool, Outcome::Incomplete)?;
 
     let mut tool = start_import(rehearsal.cluster, None, scan);
     rehearsal.keep_running(&mut tool, PAUSES_MS[1])?;
     write(rehearsal, REMEDIES);
-    finish(rehearsal, tool, true)
+    finish(rehearsal, tool, Outcome::Complete)
 }
 
-fn finish(rehearsal: &mut Rehearsal<'_>, tool: Tool<()>, is_complete: bool) -> Result<(), Violation> {
-    let code = rehearsal.interrupt(tool)?.err().map_or(0, |failure| failure.code);
-    require(code == u8::from(!is_complete), PROPERTY, || {
-        format!(
-            "the exit code is {code}, although the copy is {}complete",
-            if is_complete { "" } else { "in" }
-        )
+fn finish(rehearsal: &mut Rehearsal<'_>, tool: Tool<()>, outcome: Outcome) -> Result<(), Violation> {
+    let (expected_code, description) = match outcome {
+        Outcome::Complete => (0, "complete"),
+        Outcome::Incomplete => (1, "incomplete"),
+    };
+    let code = match rehearsal.interrupt(tool)? {
+        Ok(()) => 0,
+        Err(failure) => failure.code,
+    };
+    require(code == expected_code, PROPERTY, || {
+        format!("the exit code is {code}, although the copy is {description}")
     })?;
-    difference(rehearsal)?.map_or(Ok(()), |text| Err(Violation::new(PROPERTY, text)))
+    let found = difference(rehearsal)?;
+    require_no_difference(found, PROPERTY)
 }
 
 fn write(rehearsal: &mut Rehearsal<'_>, templates: &[&str]) {
@@ -95,7 +109,8 @@ fn write(rehearsal: &mut Rehearsal<'_>, templates: &[&str]) {
     let random = &mut rehearsal.cluster.random;
     let mut keys = ["a", "b", "c"].map(str::to_owned);
     random.shuffle(&mut keys);
-    let mut commands = rehearsal.application.expand(random.pick(templates), &keys, now_ns, random);
+    let template = random.pick(templates);
+    let mut commands = rehearsal.application.expand(template, &keys, now_ns, random);
     rehearsal.cluster.log(&commands.join("; "));
     for command in &mut commands {
         *command = command.replace("%large", &"x".repeat(VALUE_LIMIT_BYTES + 1));
@@ -110,7 +125,7 @@ fn is_refused(key: &str, value: &[String]) -> bool {
 fn difference(rehearsal: &mut Rehearsal<'_>) -> Result<Option<String>, Violation> {
     let expected: Contents = rehearsal.contents(Side::Redis)?.without(is_refused);
     let copy = rehearsal.contents(Side::Cluster)?;
-    Ok(copy.difference(&expected, || false, |key, _| key.starts_with("keypact-")))
+    Ok(copy.difference_without(&expected, is_state_key))
 }
 
 fn await_equal(rehearsal: &mut Rehearsal<'_>, tool: &mut Tool<()>) -> Result<(), Violation> {
@@ -122,5 +137,5 @@ fn await_equal(rehearsal: &mut Rehearsal<'_>, tool: &mut Tool<()>) -> Result<(),
             break;
         }
     }
-    found.map_or(Ok(()), |text| Err(Violation::new(PROPERTY, text)))
+    require_no_difference(found, PROPERTY)
 }
