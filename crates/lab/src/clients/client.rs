@@ -161,24 +161,30 @@ impl<T> Client<'_, T> {
 
     /// Sends a pipeline of commands in the form of [`parse_command`], to database 0.
     pub(crate) fn call(&mut self, purpose: T, commands: &[impl AsRef<str>], timeout_ns: u64) {
-        self.call_in(
-            0,
-            purpose,
-            commands.iter().map(|text| parse_command(text.as_ref())).collect(),
-            timeout_ns,
-        );
+        let commands = commands.iter().map(|text| parse_command(text.as_ref())).collect();
+        self.call_in(0, purpose, commands, timeout_ns);
     }
 
     /// Sends a pipeline, after a `SELECT` if the connection uses another database.
-    pub(crate) fn call_in(&mut self, database: u8, purpose: T, mut commands: Vec<Command>, timeout_ns: u64) {
+    pub(crate) fn call_in(
+        &mut self,
+        database: u8,
+        purpose: T,
+        mut commands: Vec<Command>,
+        mut timeout_ns: u64,
+    ) {
         assert!(!commands.is_empty(), "a call has a command");
-        let is_calm = self.common.conditions().is_calm;
-        self.common.conditions().calm_calls_in_flight += u64::from(is_calm);
-        let calm_names = is_calm.then(|| commands.iter().map(|command| command.spec().name).collect());
-        let timeout_ns = timeout_ns + if is_calm { CALM_PATIENCE_NS } else { 0 };
-        let selects = std::mem::replace(&mut self.connection.database, database) != database;
-        if selects {
+        let mut calm_names = None;
+        if self.common.conditions().is_calm {
+            self.common.conditions().calm_calls_in_flight += 1;
+            calm_names = Some(commands.iter().map(|command| command.spec().name).collect());
+            timeout_ns += CALM_PATIENCE_NS;
+        }
+        let mut prelude = 0;
+        if self.connection.database != database {
+            self.connection.database = database;
             commands.insert(0, parse_command(&format!("SELECT {database}")));
+            prelude += 1;
         }
         self.common.last_token += 1;
         self.connection.calls.push_back(Call {
@@ -187,10 +193,12 @@ impl<T> Client<'_, T> {
             sent_ns: self.now_ns,
             first_place: self.connection.next_place,
             calm_names,
-            prelude: selects.into(),
+            prelude,
             replies: vec![None; commands.len()],
         });
-        commands.into_iter().for_each(|command| self.send(command));
+        for command in commands {
+            self.send(command);
+        }
         let id = self.id();
         self.controls.wake_at(self.now_ns + timeout_ns, id, self.common.last_token);
     }
@@ -215,7 +223,9 @@ impl<T> Client<'_, T> {
     pub(crate) fn release_others(&mut self) {
         let mut conditions = self.common.conditions();
         conditions.holder = None;
-        conditions.held.drain(..).for_each(|(id, token)| self.controls.wake_at(self.now_ns, id, token));
+        for (id, token) in conditions.held.drain(..) {
+            self.controls.wake_at(self.now_ns, id, token);
+        }
     }
 
     /// Ends the run with a violation.

@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
+use keypact_simulator::Violation;
+
+use super::unexpected;
 
 /// The message of the `UNCERTAIN` that stands for a missing reply.
 pub(crate) const NO_REPLY: &str = "no reply";
@@ -51,6 +54,16 @@ pub(super) struct Call<T> {
 }
 
 impl<T> Call<T> {
+    /// The commands that the driver added must not fail.
+    pub(super) fn check_prelude(&self) -> Result<(), Violation> {
+        for (reply, _) in self.replies[..self.prelude].iter().flatten() {
+            if !reply.is_ok() {
+                return Err(unexpected(reply));
+            }
+        }
+        Ok(())
+    }
+
     /// The commands from `refused_place` on never reached a node.
     pub(super) fn into_answer(self, refused_place: u64, now_ns: u64) -> (T, Answer) {
         let is_broken = self.replies.iter().any(Option::is_none);
@@ -101,7 +114,8 @@ impl<T> Connection<T> {
     /// Stores a reply, or returns it if no command awaits it.
     pub(super) fn store_reply(&mut self, place: u64, reply: Value, now_ns: u64) -> Result<(), Value> {
         let slot = self.calls.iter_mut().find_map(|call| {
-            call.replies.get_mut(usize::try_from(place.checked_sub(call.first_place)?).ok()?)
+            let offset = place.checked_sub(call.first_place)?;
+            call.replies.get_mut(usize::try_from(offset).ok()?)
         });
         let Some(slot @ None) = slot else { return Err(reply) };
         *slot = Some((reply, now_ns));
@@ -120,7 +134,8 @@ impl<T> Connection<T> {
 
     /// Removes the next push, if it has arrived and the client is still connected.
     pub(super) fn pop_push(&mut self) -> Option<Value> {
-        let push = self.node.and_then(|_| self.early_pushes.remove(&self.next_push))?;
+        self.node?;
+        let push = self.early_pushes.remove(&self.next_push)?;
         self.next_push += 1;
         Some(push)
     }

@@ -8,7 +8,7 @@ use keypact_simulator::{
 
 use super::client::{Client, Common, Controls};
 use super::connection::{Call, Connection};
-use super::{WholeNode, Workload};
+use super::{WholeNode, Workload, has_error_code};
 use crate::node::driver::{PUSH, RESET};
 use crate::node::process::{NodeReply, NodeRequest};
 
@@ -16,6 +16,8 @@ use crate::node::process::{NodeReply, NodeRequest};
 pub(crate) const ACT: u64 = 0;
 /// The shortest pause after a failed connection. A stopped node refuses at once, so a shorter one would be a busy loop.
 const RECONNECT_NS: u64 = 10 * MILLISECOND_NS;
+/// The first refused place of a connection on which no refusal is known, so that any of its commands may have run.
+const NONE_REFUSED: u64 = u64::MAX;
 
 #[derive(Debug)]
 struct Slot<T> {
@@ -104,24 +106,27 @@ impl<W: Workload> Driver<W> {
     }
 
     fn finish(&mut self, event: &mut Event<'_>, mut call: Call<W::Purpose>, refused_place: u64) {
-        let failed_prelude = call.replies[..call.prelude].iter().flatten().find(|(reply, _)| !reply.is_ok());
-        let prelude = failed_prelude.map_or(Ok(()), |(reply, _)| Err(super::unexpected(reply)));
+        let prelude_check = call.check_prelude();
         let calm_names = call.calm_names.take();
         let (purpose, answer) = call.into_answer(refused_place, event.now_ns);
-        let calm =
-            calm_names.map_or(Ok(()), |names| self.common.conditions().check_calm_call(&names, &answer));
-        *match answer.error() {
-            None => &mut self.tally.ok,
-            Some(Value::Error(error)) if error.code != "UNCERTAIN" => &mut self.tally.failed,
-            Some(_) => &mut self.tally.unknown,
-        } += 1;
+        let calm_check = match calm_names {
+            Some(names) => self.common.conditions().check_calm_call(&names, &answer),
+            None => Ok(()),
+        };
+        match answer.error() {
+            None => self.tally.ok += 1,
+            Some(error) if has_error_code(error, "UNCERTAIN") => self.tally.unknown += 1,
+            Some(_) => self.tally.failed += 1,
+        }
         if let Some(error) = answer.error() {
             self.slots[event.index].last_error = Some(error.clone());
         }
         self.with_client(event, |workload, client| {
-            if let Err(violation) =
-                prelude.and(calm).and_then(|()| workload.answered(client, purpose, answer))
-            {
+            let result = match prelude_check.and(calm_check) {
+                Ok(()) => workload.answered(client, purpose, answer),
+                Err(violation) => Err(violation),
+            };
+            if let Err(violation) = result {
                 client.report(violation);
             }
         });
@@ -131,7 +136,9 @@ impl<W: Workload> Driver<W> {
     fn fail(&mut self, event: &mut Event<'_>, refused_place: u64) {
         let calls = std::mem::take(&mut self.slots[event.index].connection.calls);
         self.with_client(event, |_, client| client.disconnect());
-        calls.into_iter().for_each(|call| self.finish(event, call, refused_place));
+        for call in calls {
+            self.finish(event, call, refused_place);
+        }
         self.pause(event, RECONNECT_NS);
     }
 
@@ -141,10 +148,12 @@ impl<W: Workload> Driver<W> {
             // A pushed error stands for the node closing the connection.
             let is_last = matches!(push, Value::Error(_));
             self.with_client(event, |workload, client| {
-                workload.pushed(client, push).unwrap_or_else(|violation| client.report(violation));
+                if let Err(violation) = workload.pushed(client, push) {
+                    client.report(violation);
+                }
             });
             if is_last {
-                self.fail(event, u64::MAX);
+                self.fail(event, NONE_REFUSED);
             }
         }
     }
@@ -171,11 +180,16 @@ impl<W: Workload, P: WholeNode> Clients<P> for Driver<W> {
     ) {
         let event = &mut Event { index: self.index(id), now_ns, random, controls: out };
         let Slot { connection, pause_token, .. } = &self.slots[event.index];
-        if connection.calls.iter().any(|call| call.token == token) {
-            self.fail(event, u64::MAX);
-        } else if (token == ACT || token == *pause_token) && connection.calls.len() < self.workload.window() {
-            if self.common.conditions().holder.is_some_and(|holder| holder != self.common.first_id) {
-                return self.common.conditions().held.push((id, token));
+        let is_timeout = connection.calls.iter().any(|call| call.token == token);
+        let is_current = token == ACT || token == *pause_token;
+        if is_timeout {
+            self.fail(event, NONE_REFUSED);
+        } else if is_current && connection.calls.len() < self.workload.window() {
+            let is_held =
+                self.common.conditions().holder.is_some_and(|holder| holder != self.common.first_id);
+            if is_held {
+                self.common.conditions().held.push((id, token));
+                return;
             }
             self.with_client(event, |workload, client| workload.act(client));
             self.pause(event, 0);
@@ -197,8 +211,10 @@ impl<W: Workload, P: WholeNode> Clients<P> for Driver<W> {
             return;
         }
         if reply.place == RESET {
-            let refused_place =
-                if let Value::Integer(place) = reply.value { place.cast_unsigned() } else { u64::MAX };
+            let refused_place = match reply.value {
+                Value::Integer(place) => place.cast_unsigned(),
+                _ => NONE_REFUSED,
+            };
             self.fail(event, refused_place);
         } else if let Some(number) = reply.place.checked_sub(PUSH) {
             self.take_push(event, number, reply.value);
@@ -206,7 +222,7 @@ impl<W: Workload, P: WholeNode> Clients<P> for Driver<W> {
             let detail = format!("no command awaits the reply {value:?} at place {}", reply.place);
             self.with_client(event, |_, client| client.report(Violation::new("answered-once", detail)));
         } else if let Some(call) = connection.pop_complete() {
-            self.finish(event, call, u64::MAX);
+            self.finish(event, call, NONE_REFUSED);
             self.pause(event, 0);
         }
     }
@@ -237,10 +253,13 @@ impl<W: Workload, P: WholeNode> Clients<P> for Driver<W> {
     }
 
     fn waiting_for(&self) -> String {
-        let errors = self.slots.iter().zip(self.common.first_id..).filter_map(|(slot, id)| {
-            Some(format!("; the last error of {} was {:?}", ClientId(id), slot.last_error.as_ref()?))
-        });
-        self.workload.unfinished().into_iter().chain(errors).collect()
+        let mut text = self.workload.unfinished().unwrap_or_default();
+        for (slot, id) in self.slots.iter().zip(self.common.first_id..) {
+            if let Some(error) = &slot.last_error {
+                text += &format!("; the last error of {} was {error:?}", ClientId(id));
+            }
+        }
+        text
     }
 
     fn tally(&self) -> Tally {

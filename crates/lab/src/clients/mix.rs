@@ -44,7 +44,8 @@ impl<D: Director, P: WholeNode> Mix<D, P> {
 
     pub(crate) fn add<W: Workload + 'static>(&mut self, mut driver: Driver<W>) {
         driver.common.conditions = Arc::clone(&self.director.common.conditions);
-        self.others.push(Box::new(driver.numbered_from(self.len())));
+        let first_id = self.len();
+        self.others.push(Box::new(driver.numbered_from(first_id)));
     }
 
     /// Declares that the run has no fault until [`super::Client::end_calm`], so that every call must be served.
@@ -62,18 +63,23 @@ impl<D: Director, P: WholeNode> Mix<D, P> {
         if id.0 < end {
             return &mut self.director;
         }
-        let owner = self.others.iter_mut().find(|other| {
+        for other in &mut self.others {
             end += other.len();
-            id.0 < end
-        });
-        &mut **owner.expect("every client belongs to a workload")
+            if id.0 < end {
+                return &mut **other;
+            }
+        }
+        unreachable!("every client belongs to a workload")
     }
 
     /// Tells the others what the director has decided.
     fn follow(&mut self, now_ns: u64, random: &mut Random, out: &mut ClientEffects<P>) {
         let phase = self.director.workload.phase();
         let before = std::mem::replace(&mut self.phase, phase);
-        for other in self.others.iter_mut().filter(|_| before < phase) {
+        if phase <= before {
+            return;
+        }
+        for other in &mut self.others {
             if before == Phase::Waiting {
                 other.start(&self.nodes, random, out);
             }
@@ -162,7 +168,9 @@ impl<D: Director, P: WholeNode> Clients<P> for Mix<D, P> {
     }
 
     fn count_reached(&self, counters: &mut Counters) {
-        self.parts().for_each(|part| part.count_reached(counters));
+        for part in self.parts() {
+            part.count_reached(counters);
+        }
         counters.add("calm-call-checked", self.director.common.conditions().calm_calls_checked);
     }
 }

@@ -25,7 +25,7 @@ pub struct NodeWorkload {
     pub clients: u32,
     /// Operations that each begins in the safety phase, at most.
     pub operations: u32,
-    /// Operations of one connection under way at once, at most.
+    /// Operations of one connection in flight at once, at most.
     pub pipeline: usize,
     /// Between the end of an operation and the next, at most.
     pub think_max_ns: u64,
@@ -122,7 +122,7 @@ struct Operations {
 }
 
 /// A pipelining client sends its next command within this time, whether or not the last was answered.
-const OWED_MAX_NS: u64 = 600 * MILLISECOND_NS;
+const NEXT_COMMAND_MAX_NS: u64 = 600 * MILLISECOND_NS;
 /// How the names of lists begin.
 const LIST: &str = "list";
 
@@ -196,7 +196,9 @@ impl Operations {
                 0 => Work::ReadPassing,
                 _ => {
                     let longest_ms = random.pick(&[40, 2_000]);
-                    Work::SetPassing(random.pick(&[10, 700, 3_000]), random.between(1, longest_ms))
+                    let bytes = random.pick(&[10, 700, 3_000]);
+                    let lifetime_ms = random.between(1, longest_ms);
+                    Work::SetPassing(bytes, lifetime_ms)
                 }
             };
             return (key, work);
@@ -230,8 +232,10 @@ impl Operations {
     fn next_work(&mut self, index: usize, random: &mut Random) -> Option<(Arc<str>, Work)> {
         let client = &mut self.clients[index];
         if !self.finishing {
-            let more = client.begun < self.workload.operations;
-            return more.then(|| self.draw(random));
+            if client.begun >= self.workload.operations {
+                return None;
+            }
+            return Some(self.draw(random));
         }
         if client.in_flight > 0 {
             return None;
@@ -246,7 +250,8 @@ impl Operations {
         client.connect_anywhere(0);
         client.call_in(0, self.asked.len(), vec![self.command(&key, &work)], self.workload.timeout_ns);
         let progress = &mut self.clients[client.index];
-        (progress.begun, progress.in_flight) = (progress.begun + 1, progress.in_flight + 1);
+        progress.begun += 1;
+        progress.in_flight += 1;
         self.asked.push(Asked {
             client: client.index as u32,
             connection: client.connection(),
@@ -320,7 +325,7 @@ impl Workload for Operations {
             self.send(client, key, work);
             if self.workload.pipeline > 1 && !self.finishing {
                 // The next command need not wait for the reply, so it may arrive when another node leads.
-                let next_ns = client.now_ns + client.random.below(OWED_MAX_NS);
+                let next_ns = client.now_ns + client.random.below(NEXT_COMMAND_MAX_NS);
                 client.wake(client.index, next_ns);
             }
             // Otherwise the next follows at once, on the same connection.
@@ -362,14 +367,21 @@ impl Workload for Operations {
 
     /// Each answer schedules the next operation, so a client needs a pause only at the start of each phase.
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        let was_scheduled = std::mem::replace(&mut self.clients[client.index].is_scheduled, true);
-        (!was_scheduled).then(|| client.random.between(1, 50 * MILLISECOND_NS))
+        let progress = &mut self.clients[client.index];
+        if progress.is_scheduled {
+            return None;
+        }
+        progress.is_scheduled = true;
+        Some(client.random.between(1, 50 * MILLISECOND_NS))
     }
 
     fn heal(&mut self, _: u64) {
-        (self.finishing, self.asked_before) = (true, self.asked.len());
+        self.finishing = true;
+        self.asked_before = self.asked.len();
         self.clients[0].reads_left = self.all_keys();
-        self.clients.iter_mut().for_each(|client| client.is_scheduled = false);
+        for client in &mut self.clients {
+            client.is_scheduled = false;
+        }
     }
 
     fn unfinished(&self) -> Option<String> {
@@ -381,13 +393,14 @@ impl Workload for Operations {
 
     /// Judges the lists by their final state at the first node. Without a node, it judges them by what was read.
     fn judge(&self, nodes: &[&Node]) -> Result<(), Violation> {
-        self.all_keys().iter().filter(|key| key.starts_with(LIST)).try_for_each(|key| {
+        for key in self.all_keys().iter().filter(|key| key.starts_with(LIST)) {
             let state = nodes.first().map(|node| {
                 let partition = node.partition();
                 let value = partition.read(partition.applied_stamp_ms(), &self.command(key, &Work::Read));
                 String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
             });
-            self.judge_list(key, state.as_deref())
-        })
+            self.judge_list(key, state.as_deref())?;
+        }
+        Ok(())
     }
 }

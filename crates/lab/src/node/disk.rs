@@ -12,16 +12,16 @@ use crate::node::workers::WorkerModel;
 /// The wall time at which every run begins.
 pub(crate) const WALL_START_MS: u64 = 1_704_067_200_000;
 
-/// The node's folder: what survives.
+/// A node's data directory, which survives its crashes.
 #[derive(Clone, Debug)]
 pub struct NodeDisk {
     disk: MemoryDisk,
-    /// What the log last said to be durable.
+    /// The last record that the log has reported as durable.
     durable: Lsn,
-    /// A segment, and up to where damage in it is told from a torn tail for certain; in segments before it, everywhere.
+    /// A segment, and the offset up to which damage in it certainly differs from a torn tail. In earlier segments, all damage does.
     provable_end: (String, u64),
     damaged: bool,
-    /// How often the folder was lost. Whoever makes a new one knows that, and gives it a later life.
+    /// How often the directory was lost. The operator who makes a new one knows that, and gives it a later incarnation.
     losses: u64,
     /// The directory's version.
     format: u32,
@@ -86,7 +86,7 @@ impl NodeDisk {
 
     /// An empty directory of version `format`. Until its first restart, the node may run a release that ends at `old_version`.
     pub(crate) fn released(format: u32, old_version: Option<u32>) -> NodeDisk {
-        let starts_before_upgrade = old_version.is_some().into();
+        let starts_before_upgrade = if old_version.is_some() { 1 } else { 0 };
         NodeDisk {
             format,
             starts_before_upgrade,
@@ -106,8 +106,9 @@ impl NodeDisk {
         let node = &mut options.config;
         node.founder &= self.losses == 0;
         node.incarnation.0 += self.losses;
-        let own = node.members.iter_mut().filter(|member| member.id == node.id.0);
-        own.for_each(|member| member.incarnation += self.losses);
+        for member in node.members.iter_mut().filter(|member| member.id == node.id.0) {
+            member.incarnation += self.losses;
+        }
     }
 
     /// The clocks as this machine shows them.
@@ -128,12 +129,12 @@ impl NodeDisk {
         }
     }
 
-    /// The folder itself.
+    /// The directory's files.
     pub fn memory(&mut self) -> &mut MemoryDisk {
         &mut self.disk
     }
 
-    /// The last record that the log has said to be durable, in any life.
+    /// The last record that the log has reported as durable, in any process of the node.
     #[must_use]
     pub fn durable(&self) -> Lsn {
         self.durable
@@ -183,7 +184,10 @@ pub(crate) fn rot_log(
     // Most of the log is padding, so prefer a byte that is not zero.
     let offsets = [(); 32].map(|()| random.below(end));
     let in_use = offsets.iter().find(|at| content.get(**at as usize).is_some_and(|byte| *byte != 0));
-    files.rot(name, *in_use.unwrap_or(&offsets[0]), 1 << random.below(8)).then(|| name.clone())
+    let offset = *in_use.unwrap_or(&offsets[0]);
+    let bit = 1 << random.below(8);
+    let is_flipped = files.rot(name, offset, bit);
+    is_flipped.then(|| name.clone())
 }
 
 impl Default for NodeDisk {
@@ -194,7 +198,9 @@ impl Default for NodeDisk {
 
 impl Disk for NodeDisk {
     fn crash(&mut self, loss: Loss, random: &mut Random) {
-        self.guards.iter().for_each(Guards::crashed);
+        if let Some(guards) = &self.guards {
+            guards.crashed();
+        }
         match loss {
             Loss::Nothing => self.disk.kill(),
             Loss::Unsynced => self.disk.lose_unsynced(),

@@ -50,6 +50,9 @@ pub(crate) const READER_SNAPSHOT: &str = "reader-snapshot";
 /// The kind under which rebases of a partition's clock are also counted.
 pub(crate) const CLOCK_REBASED: &str = "clock-rebased";
 
+/// The size of a disk job that writes only metadata.
+const METADATA_BYTES: u64 = 4_096;
+
 /// The way in which inputs reach a node: [directly](Direct), or through its [front end](super::front).
 pub(crate) trait Engine {
     fn parts(&self) -> (&Node, &World);
@@ -109,13 +112,23 @@ pub(crate) struct World {
     failed: bool,
     logged: BTreeMap<&'static str, u64>,
     log_lines: Vec<String>,
-    needs: Lsn,
+    /// The node needs no record of the log before this one.
+    oldest_needed: Lsn,
 }
 
 /// Clients' connections are numbered by client and by the client's own count.
 pub(super) fn session_of(client: ClientId, connection: u64) -> SessionId {
     assert!(connection < 1 << 32, "a client's connection number fits in 32 bits");
     SessionId((u64::from(client.0) << 32) | connection)
+}
+
+/// The inverse of [`session_of`].
+fn client_and_connection(session: SessionId) -> (ClientId, u64) {
+    (ClientId((session.0 >> 32) as u32), session.0 & u64::from(u32::MAX))
+}
+
+fn to_text(error: impl std::fmt::Display) -> String {
+    error.to_string()
 }
 
 /// Gives `recovery` all checkpoints and records.
@@ -125,28 +138,28 @@ fn read_files(
     wal: WalOptions,
     disk: &mut NodeDisk,
 ) -> Result<keypact_storage::Recovered<MemoryDisk>, String> {
-    let said = |error: &dyn std::fmt::Display| error.to_string();
     let groups: Vec<GroupId> = checkpoints.groups().collect();
     let mut loads = Vec::new();
     for group in groups {
         let reader = checkpoints.newest(group).expect("the group has a checkpoint");
-        recovery.checkpoint(group, reader.meta()).map_err(|e| said(&e))?;
+        recovery.checkpoint(group, reader.meta()).map_err(to_text)?;
         if let Some(load) = recovery.detach_checkpoint(group) {
             loads.push((load, reader));
             continue;
         }
         for chunk in reader.chunks() {
-            let chunk = chunk.map_err(|e| said(&e))?;
-            recovery.checkpoint_chunk(group, chunk).map_err(|e| said(&e))?;
+            let chunk = chunk.map_err(to_text)?;
+            recovery.checkpoint_chunk(group, chunk).map_err(to_text)?;
         }
-        recovery.checkpoint_end(group).map_err(|e| said(&e))?;
+        recovery.checkpoint_end(group).map_err(to_text)?;
     }
     // A server loads these on several threads.
     for (mut load, reader) in loads {
         for chunk in reader.chunks() {
-            load.chunk(chunk.map_err(|e| said(&e))?).map_err(|e| said(&e))?;
+            let chunk = chunk.map_err(to_text)?;
+            load.chunk(chunk).map_err(to_text)?;
         }
-        recovery.end_detached_checkpoint(load).map_err(|e| said(&e))?;
+        recovery.end_detached_checkpoint(load).map_err(to_text)?;
     }
     let mut refused = None;
     let recovered = Wal::recover(disk.memory().clone(), wal, |record| {
@@ -154,7 +167,7 @@ fn read_files(
             refused = recovery.replay(record.lsn, record.group, record.body.clone()).err();
         }
     })
-    .map_err(|e| said(&e))?;
+    .map_err(to_text)?;
     if let Some(error) = refused {
         return Err(error.to_string());
     }
@@ -188,9 +201,8 @@ fn recover(
     if !disk.keeps_log {
         options.log_segment_bytes = wal.segment_bytes;
     }
-    let said = |error: &dyn std::fmt::Display| error.to_string();
-    let mut recovery = NodeRecovery::begin_with(options, seed).map_err(|e| said(&e))?;
-    let checkpoints = Checkpoints::open(disk.memory().clone()).map_err(|e| said(&e))?;
+    let mut recovery = NodeRecovery::begin_with(options, seed).map_err(to_text)?;
+    let checkpoints = Checkpoints::open(disk.memory().clone()).map_err(to_text)?;
     recovery.allow_hints();
     let recovered = loop {
         let recovered = read_files(&mut recovery, &checkpoints, wal, disk)?;
@@ -199,7 +211,7 @@ fn recover(
         }
     };
     let durable = recovered.report.last;
-    let node = recovery.finish(durable).map_err(|e| said(&e))?;
+    let node = recovery.finish(durable).map_err(to_text)?;
     let world = World {
         appender: recovered.appender,
         wal: recovered.wal,
@@ -221,7 +233,7 @@ fn recover(
         failed: false,
         logged: BTreeMap::new(),
         log_lines: Vec::new(),
-        needs: Lsn::ZERO,
+        oldest_needed: Lsn::ZERO,
     };
     Ok((node, world))
 }
@@ -305,13 +317,15 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
         }
         let (node, world) = self.engine.parts_mut();
         world.keep_links(node);
-        world.log_lines.drain(..).for_each(|line| out.log(line));
+        for line in world.log_lines.drain(..) {
+            out.log(line);
+        }
         for (to, traffic, message) in world.sends.drain(..) {
             out.send(to, traffic, wrap(message));
         }
         for (session, place, value) in world.replies.drain(..) {
-            let connection = session.0 & u64::from(u32::MAX);
-            out.reply(ClientId((session.0 >> 32) as u32), NodeReply { connection, place, value });
+            let (client, connection) = client_and_connection(session);
+            out.reply(client, NodeReply { connection, place, value });
         }
         for (token, work) in world.disk_jobs.drain(..) {
             out.disk(token, work);
@@ -344,12 +358,18 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
                 disk.raise_format(version);
                 Some(Event::FormatRaised(version))
             }
-            Some(Job::BeginPurge) => Some(Event::PurgeBegun(self.world_mut().wal.begin_purge().ok()?)),
+            Some(Job::BeginPurge) => {
+                let begun = self.world_mut().wal.begin_purge().ok()?;
+                Some(Event::PurgeBegun(begun))
+            }
             Some(Job::FinishPurge) => {
                 self.world_mut().wal.finish_purge().ok()?;
                 Some(Event::PurgeFinished)
             }
-            Some(Job::FeedFiles) => Some(Event::FeedFiles(self.world_mut().feed_files.finish_one())),
+            Some(Job::FeedFiles) => {
+                let event = self.world_mut().feed_files.finish_one();
+                Some(Event::FeedFiles(event))
+            }
             // Its group was deleted.
             None => None,
         };
@@ -362,17 +382,19 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
 }
 
 impl World {
-    /// Forgets where removed nodes are, unless a group needs them to let them go. Those connect to who never heard where they are.
+    /// Forgets the addresses of removed nodes, unless a group still needs them in order to remove them. Such a node itself connects to
+    /// the peers that never learned its address.
     fn keep_links(&mut self, node: &Node) {
         self.links.retain(|id| node.roster().node(*id).is_some());
         self.links.extend(node.needed().into_iter().map(|(id, _)| id));
     }
 
     fn job(&mut self, job: Job, work: DiskWork) {
-        self.disk_jobs.push((self.jobs.push(job), work));
+        let token = self.jobs.push(job);
+        self.disk_jobs.push((token, work));
     }
 
-    /// Writes the next frame of the log if none is under way.
+    /// Writes the next frame of the log if none is in flight.
     pub(super) fn start_write(&mut self) {
         if self.failed || self.jobs.is_writing_log() {
             return;
@@ -382,7 +404,9 @@ impl World {
         }
         let mut batch = self.writing.take().unwrap_or_else(|| self.appender.take());
         let bytes = batch.len_bytes() as u64;
-        self.failed |= self.wal.write(&mut batch).is_err();
+        if self.wal.write(&mut batch).is_err() {
+            self.failed = true;
+        }
         self.writing = Some(batch);
         self.job(Job::Log, DiskWork::LogSync { bytes });
     }
@@ -393,21 +417,25 @@ impl World {
             self.appender.recycle(batch);
         }
         self.wal.prepare_while_busy(256 * 1024).ok()?;
-        self.tend_log();
+        if self.maintain_log().is_none() {
+            self.failed = true;
+        }
         Some(durable)
     }
 
-    /// What the log's thread does between writes.
-    fn tend_log(&mut self) {
-        if self.needs > Lsn::ZERO {
-            self.wal.drop_before(self.needs);
+    /// What the log's thread does between writes. `None` if the disk failed.
+    fn maintain_log(&mut self) -> Option<()> {
+        if self.oldest_needed > Lsn::ZERO {
+            self.wal.drop_before(self.oldest_needed);
         }
         if self.writing.is_none() && self.appender.is_empty() {
-            self.failed |= self.wal.note_durable().is_err() || self.wal.prepare_ahead(256 * 1024).is_err();
+            self.wal.note_durable().ok()?;
+            self.wal.prepare_ahead(256 * 1024).ok()?;
         }
+        Some(())
     }
 
-    /// Carries out what a checkpoint job was for. `None` if the disk failed; otherwise what to tell the node, if anything.
+    /// Executes a checkpoint job. `None` if the disk failed; otherwise what to tell the node, if anything.
     fn checkpoint_done(&mut self, job: CheckpointJob) -> Option<Option<Event>> {
         Some(match job {
             CheckpointJob::ChunkWanted(group) => Some(Event::CheckpointChunkWanted(group)),
@@ -456,7 +484,10 @@ impl NodeIo for World {
     }
 
     fn checkpoint_delete(&mut self, group: GroupId) {
-        self.job(Job::Checkpoint(CheckpointJob::Delete(group)), DiskWork::Checkpoint { bytes: 4_096 });
+        self.job(
+            Job::Checkpoint(CheckpointJob::Delete(group)),
+            DiskWork::Checkpoint { bytes: METADATA_BYTES },
+        );
     }
 
     fn feed_files(&mut self, request: FeedFileRequest) {
@@ -465,7 +496,7 @@ impl NodeIo for World {
     }
 
     fn raise_format(&mut self, version: u32) {
-        self.job(Job::RaiseFormat(version), DiskWork::Checkpoint { bytes: 4_096 });
+        self.job(Job::RaiseFormat(version), DiskWork::Checkpoint { bytes: METADATA_BYTES });
     }
 
     fn spawn(&mut self, job: keypact_node::internal::Job) -> Option<keypact_node::internal::Job> {
@@ -478,7 +509,9 @@ impl NodeIo for World {
     }
 
     fn log(&mut self, event: LogEvent) {
-        self.elections.extend(event.group.filter(|_| event.kind == "election"));
+        if event.kind == "election" {
+            self.elections.extend(event.group);
+        }
         *self.logged.entry(event.kind).or_default() += 1;
         if event.kind == "snapshot" && event.message.contains("to the reader") {
             *self.logged.entry(READER_SNAPSHOT).or_default() += 1;
@@ -531,13 +564,18 @@ impl NodeIo for World {
     }
 
     fn checkpoint_chunk(&mut self, group: GroupId, chunk: Bytes) {
-        self.failed |= self.checkpoints.write(group, &chunk).is_err();
+        if self.checkpoints.write(group, &chunk).is_err() {
+            self.failed = true;
+        }
         let bytes = chunk.len() as u64;
         self.job(Job::Checkpoint(CheckpointJob::ChunkWanted(group)), DiskWork::Checkpoint { bytes });
     }
 
     fn checkpoint_finish(&mut self, group: GroupId) {
-        self.job(Job::Checkpoint(CheckpointJob::Finish(group)), DiskWork::Checkpoint { bytes: 4_096 });
+        self.job(
+            Job::Checkpoint(CheckpointJob::Finish(group)),
+            DiskWork::Checkpoint { bytes: METADATA_BYTES },
+        );
     }
 
     fn checkpoint_read(&mut self, group: GroupId, to: NodeId, chunk: u32) {
@@ -552,7 +590,7 @@ impl NodeIo for World {
     }
 
     fn drop_log_before(&mut self, lsn: Lsn) {
-        self.needs = lsn;
+        self.oldest_needed = lsn;
     }
 
     fn begin_purge(&mut self) {

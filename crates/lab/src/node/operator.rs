@@ -1,5 +1,5 @@
-//! An operator beside each simulated node, who acts where that node leads: lets nodes in whose folders were made, removes some, hands leadership over, and
-//! ends the node's life as `SIGTERM` does.
+//! An operator beside each simulated node, who acts where that node leads. It admits new nodes, removes some, transfers leadership,
+//! and stops the node as `SIGTERM` does.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,9 @@ use keypact_simulator::{Counters, MILLISECOND_NS, Random};
 
 use crate::node::process::NodeSetup;
 
-/// Fewer voters than this nobody leaves behind.
+/// No removal leaves fewer voters than this.
 const VOTERS_MIN: usize = 3;
-/// A node that is asked to stop hands over for so long at most.
+/// A node that is asked to stop tries for at most this long to transfer its leadership.
 const LEAVE_MAX_NS: u64 = 3_000 * MILLISECOND_NS;
 
 /// One node's operator.
@@ -28,8 +28,8 @@ pub(crate) struct Operator {
     /// Since when the node is asked to stop.
     leaves_since_ns: Option<u64>,
     handed_over: u64,
-    /// Whom somebody has made a folder for, and asks to let in.
-    guests: BTreeMap<u64, Member>,
+    /// The nodes that have a data directory and ask to join.
+    applicants: BTreeMap<u64, Member>,
 }
 
 impl Operator {
@@ -45,23 +45,28 @@ impl Operator {
             removed: 0,
             leaves_since_ns: None,
             handed_over: 0,
-            guests: BTreeMap::new(),
+            applicants: BTreeMap::new(),
         }
     }
 
-    /// A node that is not let in said something here. The operator hears of it if it asks to belong.
-    pub(crate) fn hear(&mut self, message: PeerMessage) {
+    /// Takes a message from a node that is not a member, and notes whether it asks to join.
+    pub(crate) fn receive_from_stranger(&mut self, message: PeerMessage) {
         if let PeerMessage::Members { joins: Some(member), .. } = message {
-            self.guests.insert(member.id, member);
+            self.applicants.insert(member.id, member);
         }
     }
 
-    /// Acts if it is time. Returns whether the node's life ends now.
+    /// Acts if it is time. Returns whether the node must stop now.
     pub(crate) fn act(&mut self, node: &mut Node, context: Context, out: &mut dyn NodeIo) -> bool {
         if let Some(since_ns) = self.leaves_since_ns {
-            let goes_on = node.transfer_leadership(context, out) && context.now_ns < since_ns + LEAVE_MAX_NS;
-            self.handed_over += u64::from(!goes_on && !GROUPS.iter().any(|group| leads(node, *group)));
-            return !goes_on;
+            let is_transferring = node.transfer_leadership(context, out);
+            if is_transferring && context.now_ns < since_ns + LEAVE_MAX_NS {
+                return false;
+            }
+            if !GROUPS.iter().any(|group| leads(node, *group)) {
+                self.handed_over += 1;
+            }
+            return true;
         }
         if self.gap_ns == 0 || context.now_ns < self.next_ns {
             return false;
@@ -71,19 +76,22 @@ impl Operator {
             self.leaves_since_ns = Some(context.now_ns);
             return false;
         }
-        let Some(order) = self.wish(node) else { return false };
+        let Some(order) = self.draw_order(node) else { return false };
         match node.execute_order(&order, context, out) {
             Ok(()) => {
                 self.begun += 1;
-                self.added += u64::from(matches!(order, Order::Add(_)));
-                self.removed += u64::from(matches!(order, Order::Remove(_)));
+                match order {
+                    Order::Add(_) => self.added += 1,
+                    Order::Remove(_) => self.removed += 1,
+                    _ => {}
+                }
             }
             Err(_) => self.refused += 1,
         }
         false
     }
 
-    fn wish(&mut self, node: &Node) -> Option<Order> {
+    fn draw_order(&mut self, node: &Node) -> Option<Order> {
         let group = self.random.pick(&GROUPS);
         if leads(node, group) && self.random.chance(150_000) {
             let to = NodeId(self.random.between(1, 5));
@@ -92,23 +100,24 @@ impl Operator {
         if !leads(node, CATALOG) {
             return None;
         }
-        self.guests.retain(|_, guest| node.roster().node(guest.node_id()).is_none());
-        if !self.guests.is_empty() && self.random.chance(500_000) {
-            let at = self.random.index(self.guests.len());
-            return self.guests.values().nth(at).cloned().map(Order::Add);
+        self.applicants.retain(|_, applicant| node.roster().node(applicant.node_id()).is_none());
+        if !self.applicants.is_empty() && self.random.chance(500_000) {
+            let at = self.random.index(self.applicants.len());
+            return self.applicants.values().nth(at).cloned().map(Order::Add);
         }
         let nodes = node.catalog().nodes();
         if nodes.is_empty() {
             return None;
         }
-        // Who was let in may not vote yet. If another went now, one lost folder could end the group.
+        // A new member may not vote yet. If another were removed now, one lost directory could end the group.
         let voters =
             GROUPS.iter().filter_map(|group| node.raft(*group)).map(|raft| raft.membership().voters());
         let fewest = voters.min().unwrap_or_default().min(nodes.len());
         if fewest > VOTERS_MIN && self.random.chance(200_000) {
-            return Some(Order::Remove(nodes[self.random.index(nodes.len())].node_id()));
+            let at = self.random.index(nodes.len());
+            return Some(Order::Remove(nodes[at].node_id()));
         }
-        // Refused, whoever asks.
+        // This order must be refused, because the node is a member already.
         self.random.chance(20_000).then(|| Order::Add(nodes[0].clone()))
     }
 

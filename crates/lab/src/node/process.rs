@@ -219,10 +219,9 @@ impl Process for NodeProcess {
                 ProcessInput::Peer { from, message } => {
                     // A stranger asks the operator to let it in.
                     let refused = self.driver.receive(from, unwrap_frame(message), context);
-                    refused
-                        .and_then(PeerFrame::into_message)
-                        .into_iter()
-                        .for_each(|message| self.operator.hear(message));
+                    if let Some(message) = refused.and_then(PeerFrame::into_message) {
+                        self.operator.receive_from_stranger(message);
+                    }
                 }
                 ProcessInput::Client { client, request } => self.client(client, request, context),
                 ProcessInput::WakeUp => self.driver.wake(disk, context, |node| self.seen.update(node)),
@@ -256,7 +255,7 @@ impl Process for NodeProcess {
             && self.node().raft(DEFAULT).is_none_or(|raft| raft.last().index <= self.seen.applied_index)
     }
 
-    /// Bits that have turned stay so. A folder that was lost counts as there again when the node votes under its new life.
+    /// A flipped bit stays flipped. A lost directory counts as replaced once the node votes under its new incarnation.
     fn caught_up(&self) -> bool {
         !self.damaged && self.node().is_settled()
     }
@@ -293,8 +292,8 @@ impl Process for NodeProcess {
         counters.add("asked-to-join", node.asked_to_join);
         counters.add("lost-folder-readmitted", node.readmitted);
         counters.add("removed-and-knows", u64::from(self.node().is_gone()));
-        let later = self.node().config().incarnation.0 > 1;
-        counters.add("votes-in-a-later-life", u64::from(later && self.node().is_settled()));
+        let is_later_incarnation = self.node().config().incarnation.0 > 1;
+        counters.add("votes-in-a-later-life", u64::from(is_later_incarnation && self.node().is_settled()));
         let node = self.node();
         counters.add("upgraded", u64::from(node.options().format == 1 && self.driver.logged("version") > 1));
         counters.add("upgraded-to-newest", self.driver.has_upgraded_to_newest().into());
@@ -318,9 +317,11 @@ impl NodeProcess {
         self.expired_read.as_deref()
     }
 
+    /// Executes a request, and notes a `GET` that is answered at once with an expired value.
     fn client(&mut self, client: ClientId, request: NodeRequest, context: Context) {
         let command = request.command.clone();
-        let has_value = matches!(self.driver.engine.execute(client, request, context), Some(Value::Bulk(_)));
+        let reply = self.driver.engine.execute(client, request, context);
+        let has_value = matches!(reply, Some(Value::Bulk(_)));
         let node = self.node();
         let time_ms = node.members().time(context).as_millis() as u64;
         let is_provisional =
@@ -345,14 +346,15 @@ impl NodeProcess {
         self.wall_ms = context.wall_ms;
         // Ending the batch may lend the partition.
         self.seen.update(self.driver.node());
-        let ends = self.operator.act(&mut self.driver.engine.node, context, &mut self.driver.engine.world);
+        let must_stop =
+            self.operator.act(&mut self.driver.engine.node, context, &mut self.driver.engine.world);
         let is_version_1 = self.node().options().highest_version < 2;
         let plain =
             |frame: PeerFrame| frame.into_message().expect("a version 1 node sends only plain messages");
         self.driver.end_batch(context, if is_version_1 { plain } else { wrap }, out);
         self.seen.update(self.driver.node());
         self.seen.samples.end_batch(self.driver.node());
-        if ends {
+        if must_stop {
             out.stop("the operator requested a shutdown");
         }
     }

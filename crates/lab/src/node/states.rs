@@ -23,13 +23,21 @@ pub(crate) fn catalog_hash(node: &Node) -> u64 {
     hash.value()
 }
 
+/// The hash of a group's state at an applied index.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    group: GroupId,
+    index: u64,
+    state: u64,
+}
+
 /// The state hashes of one process.
 #[derive(Debug, Default)]
 pub(crate) struct Samples {
     /// The index of each group's last sample.
     sampled: BTreeMap<GroupId, u64>,
-    /// The group, index and hash of the current batch's samples.
-    fresh: Vec<(GroupId, u64, u64)>,
+    /// The samples of the current batch.
+    fresh: Vec<Sample>,
     batches: u64,
     /// Covers every state that was sampled or audited so far.
     digest: TraceHash,
@@ -42,18 +50,27 @@ impl Samples {
 
     pub(crate) fn take(&mut self, node: &Node) {
         let index = node.catalog().applied_index();
-        if index > 0 && self.sampled.insert(CATALOG, index) != Some(index) {
-            self.fresh.push((CATALOG, index, catalog_hash(node)));
+        if index > 0 && !self.is_sampled(CATALOG, index) {
+            self.add(Sample { group: CATALOG, index, state: catalog_hash(node) });
         }
         for (group, partition) in node.partitions() {
             let index = partition.applied_index();
             let is_due = index > 0 && index.is_multiple_of(COMPARED_EVERY) && node.raft(group).is_some();
-            if is_due && self.sampled.insert(group, index) != Some(index) {
+            if is_due && !self.is_sampled(group, index) {
                 let state = partition.state_hash();
-                self.fresh.push((group, index, state));
+                self.add(Sample { group, index, state });
                 self.digest.add(state);
             }
         }
+    }
+
+    fn is_sampled(&self, group: GroupId, index: u64) -> bool {
+        self.sampled.get(&group) == Some(&index)
+    }
+
+    fn add(&mut self, sample: Sample) {
+        self.sampled.insert(sample.group, sample.index);
+        self.fresh.push(sample);
     }
 
     /// Audits the node, if that is due. A broken invariant panics.
@@ -92,11 +109,17 @@ impl StateWatch {
         samples: &Samples,
         has_jobs: bool,
     ) -> Result<(), Violation> {
-        _ = if has_jobs { self.busy.insert(node) } else { self.busy.remove(&node) };
-        for &(group, index, state) in &samples.fresh {
+        if has_jobs {
+            self.busy.insert(node);
+        } else {
+            self.busy.remove(&node);
+        }
+        for &Sample { group, index, state } in &samples.fresh {
             let Some(earlier) = self.states.insert((group, index), state) else { continue };
             self.comparisons += 1;
-            self.catalog_comparisons += u64::from(group == CATALOG);
+            if group == CATALOG {
+                self.catalog_comparisons += 1;
+            }
             if earlier != state {
                 let detail =
                     format!("{node}'s state of {group} differs from another replica's at index {index}");
@@ -107,7 +130,10 @@ impl StateWatch {
     }
 
     pub(crate) fn crashed(&mut self, node: NodeId) {
-        self.crashes_during_jobs += u64::from(self.busy.remove(&node));
+        let was_busy = self.busy.remove(&node);
+        if was_busy {
+            self.crashes_during_jobs += 1;
+        }
     }
 
     pub(crate) fn count(&self, counters: &mut Counters) {

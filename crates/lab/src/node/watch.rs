@@ -1,4 +1,4 @@
-//! Invariants of whole nodes: Raft's of both groups, equal states, and what the log has confirmed is there after every start.
+//! Invariants of whole nodes: Raft's invariants in both groups, equal states, and that each start recovers all that was durable.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,11 @@ use crate::node::states::StateWatch;
 use crate::stamps::StampWatch;
 use crate::watch::RaftWatch;
 
-/// Who was removed may have answered clients by what the others do not yet know to be committed: it is compared with them until they have had
-/// the time to find it out.
+/// A removed node may have answered clients from entries that the others do not yet know to be committed. So it is compared with them
+/// for this long, until they have found that out.
 const GONE_AFTER_NS: u64 = 5_000_000_000;
 
-/// Whole nodes, watched.
+/// Checks the invariants of whole nodes.
 #[derive(Debug)]
 pub struct NodeWatch {
     groups: [RaftWatch; GROUPS.len()],
@@ -24,12 +24,12 @@ pub struct NodeWatch {
     states: StateWatch,
     starts: u64,
     recovered: u64,
-    /// Lives that are over by somebody's wish, and since when a node knows it.
+    /// By node and incarnation, when the first node learned of its removal.
     gone: BTreeMap<(u64, u64), u64>,
 }
 
 impl NodeWatch {
-    /// Nodes `1..=nodes`, none of which has lived yet, whose clocks may be off by `drift_max_ppm` at most. The first `founders` form the
+    /// Nodes `1..=nodes`, none of which has started yet, whose clocks may be off by `drift_max_ppm` at most. The first `founders` form the
     /// cluster, others may join.
     #[must_use]
     pub fn new(nodes: usize, founders: usize, drift_max_ppm: u32) -> NodeWatch {
@@ -42,7 +42,7 @@ impl NodeWatch {
         let founding = Membership::founding(&founding);
         NodeWatch {
             groups: GROUPS.map(|_| RaftWatch::of(&members, &founding)),
-            // Two clocks part by twice what one is off.
+            // Two clocks can drift apart at twice the rate of one.
             stamps: StampWatch::new(nodes, u64::from(drift_max_ppm) * 2 + 100),
             states: StateWatch::default(),
             starts: 0,
@@ -61,7 +61,9 @@ impl Observer<NodeProcess> for NodeWatch {
         disk: &NodeDisk,
     ) -> Result<(), Violation> {
         self.starts += 1;
-        self.recovered += u64::from(disk.durable().0 > 0);
+        if disk.durable().0 > 0 {
+            self.recovered += 1;
+        }
         if process.durable() < disk.durable() {
             let has = process.durable();
             let had = disk.durable();
@@ -69,7 +71,9 @@ impl Observer<NodeProcess> for NodeWatch {
             return Err(Violation::new("acknowledged-is-durable", detail));
         }
         for (watch, group) in self.groups.iter_mut().zip(GROUPS) {
-            process.node().raft(group).map_or(Ok(()), |raft| watch.started(node, raft))?;
+            if let Some(raft) = process.node().raft(group) {
+                watch.started(node, raft)?;
+            }
         }
         self.stamps.stepped(now_ns, node, process)
     }
@@ -82,13 +86,15 @@ impl Observer<NodeProcess> for NodeWatch {
         _disk: &NodeDisk,
     ) -> Result<(), Violation> {
         for (watch, group) in self.groups.iter_mut().zip(GROUPS) {
-            process.node().raft(group).map_or(Ok(()), |raft| watch.stepped(node, raft))?;
+            if let Some(raft) = process.node().raft(group) {
+                watch.stepped(node, raft)?;
+            }
         }
         if let Some(detail) = process.expired_read() {
             return Err(Violation::new("expired-is-gone", detail));
         }
-        for life in process.node().roster().gone() {
-            self.gone.entry(*life).or_insert(now_ns);
+        for removed in process.node().roster().gone() {
+            self.gone.entry(*removed).or_insert(now_ns);
         }
         self.stamps.stepped(now_ns, node, process)?;
         self.states.stepped(node, &process.seen().samples, process.has_jobs())
@@ -101,14 +107,16 @@ impl Observer<NodeProcess> for NodeWatch {
 
     fn ended(&mut self, _node: NodeId, process: &NodeProcess) {
         for (watch, group) in self.groups.iter_mut().zip(GROUPS) {
-            process.node().raft(group).into_iter().for_each(|raft| watch.ended(raft));
+            if let Some(raft) = process.node().raft(group) {
+                watch.ended(raft);
+            }
         }
     }
 
     fn is_dismissed(&self, now_ns: u64, node: NodeId, process: &NodeProcess) -> bool {
         let own = process.node().config().incarnation.0;
-        let lives = self.gone.range((node.0, own)..=(node.0, u64::MAX));
-        lives.into_iter().any(|(_, since_ns)| now_ns >= since_ns + GONE_AFTER_NS)
+        let mut removals = self.gone.range((node.0, own)..=(node.0, u64::MAX));
+        removals.any(|(_, since_ns)| now_ns >= since_ns + GONE_AFTER_NS)
     }
 
     fn count(&self, counters: &mut Counters) {

@@ -113,7 +113,9 @@ impl WorkerModel {
     }
 
     pub(crate) fn install(self, disks: &mut [NodeDisk]) {
-        disks.iter_mut().for_each(|disk| disk.workers = self);
+        for disk in disks {
+            disk.workers = self;
+        }
     }
 
     pub(crate) fn configure(&self, options: &mut NodeOptions) {
@@ -162,7 +164,8 @@ impl Workers {
 
     pub(super) fn start(&mut self, job: Job, now_ns: u64) {
         let long_delay_ns = if job.cost_ns() >= LONG_NS { self.model.long_delay_ns } else { 0 };
-        let done_ns = now_ns + job.cost_ns() + long_delay_ns + self.draw_delay_ns(now_ns);
+        let delay_ns = self.draw_delay_ns(now_ns);
+        let done_ns = now_ns + job.cost_ns() + long_delay_ns + delay_ns;
         self.started += 1;
         self.running.insert((done_ns, self.started), job);
     }
@@ -187,8 +190,10 @@ impl Workers {
     }
 
     pub(super) fn pop_done(&mut self, now_ns: u64) -> Option<Job> {
-        let ((_, serial), job) =
-            self.running.first_entry().filter(|first| first.key().0 <= now_ns)?.remove_entry();
+        if self.next_done_ns() > now_ns {
+            return None;
+        }
+        let ((_, serial), job) = self.running.pop_first()?;
         self.coverage.add("job-completed", 1);
         if self.running.keys().any(|(_, other)| *other < serial) {
             self.coverage.add("job-out-of-order", 1);

@@ -85,7 +85,8 @@ pub(crate) struct Partition {
 
 impl Partition {
     pub(crate) fn role_of(&self, node: u64) -> Option<&str> {
-        self.replicas.iter().find(|replica| replica.0 == node).map(|replica| replica.1.as_str())
+        let (_, role) = self.replicas.iter().find(|(host, _)| *host == node)?;
+        Some(role)
     }
 
     pub(crate) fn takes_writes_at(&self, node: u64) -> bool {
@@ -136,7 +137,8 @@ pub(crate) fn create(cluster: &mut dyn Cluster, options: &str) -> Result<Vec<Par
     if let Value::Error(error) = cluster.call(1, &format!("KEYSPACE CREATE lab {options}"))? {
         ensure(error.code == "UNCERTAIN", &format!("the keyspace is created, but got {error}"))?;
         wait_until(cluster, "the keyspace is active", &mut |cluster| {
-            Ok(text(field(&cluster.call(1, "KEYSPACE INFO lab")?, "state")) == "active")
+            let info = cluster.call(1, "KEYSPACE INFO lab")?;
+            Ok(text(field(&info, "state")) == "active")
         })?;
     }
     settle(cluster)

@@ -74,12 +74,13 @@ impl Client {
         if self.sent == self.limit {
             return None;
         }
+        let request = (self.script)(self.sent);
         self.sent += 1;
         Some(Sample {
             label: self.label,
             node: self.node,
             prelude: (self.read_only && is_new_connection).then_some("READONLY"),
-            request: (self.script)(self.sent - 1),
+            request,
             began_ns: now_ns,
             ended_ns: now_ns,
             outcome: Outcome::Unknown,
@@ -122,12 +123,11 @@ impl Sample {
     pub fn finish(&mut self, now_ns: u64, replies: Option<Vec<Value>>) {
         self.ended_ns = now_ns;
         let Some(mut replies) = replies else { return };
-        if !replies.iter().any(|reply| matches!(reply, Value::Error(_))) {
+        let is_error = |reply: &Value| matches!(reply, Value::Error(_));
+        let is_refusal = |reply: &Value| matches!(reply, Value::Error(error) if error.code != "UNCERTAIN");
+        if !replies.iter().any(is_error) {
             self.outcome = Outcome::Ok;
-        } else if replies
-            .iter()
-            .all(|reply| matches!(reply, Value::Error(error) if error.code != "UNCERTAIN"))
-        {
+        } else if replies.iter().all(is_refusal) {
             self.outcome = Outcome::Refused;
         }
         self.reply = replies.pop().unwrap_or(Value::Null);

@@ -25,12 +25,18 @@ impl Connection {
     }
 }
 
+/// What a subscriber has received.
+pub(super) struct Push {
+    pub(super) node: u64,
+    pub(super) at_ns: u64,
+    pub(super) value: Value,
+}
+
 /// All connections, indexed by the clients' ids.
 #[derive(Default)]
 pub(super) struct Connections {
     pub(super) all: Vec<Connection>,
-    /// What subscribers received: from which node, and when.
-    pub(super) pushes: Vec<(u64, u64, Value)>,
+    pub(super) pushes: Vec<Push>,
 }
 
 impl Workload for Connections {
@@ -73,7 +79,8 @@ impl Workload for Connections {
     }
 
     fn pushed(&mut self, client: &mut clients::Client<'_, Sample>, push: Value) -> Result<(), Violation> {
-        self.pushes.push((self.all[client.index].client.node, client.now_ns, push));
+        let node = self.all[client.index].client.node;
+        self.pushes.push(Push { node, at_ns: client.now_ns, value: push });
         Ok(())
     }
 

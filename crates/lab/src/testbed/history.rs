@@ -56,7 +56,8 @@ impl<'a> History<'a> {
 
     /// A percentile of the latency of successful requests.
     pub(crate) fn latency_ms(&self, share: f64) -> f64 {
-        percentile(&self.ok().0.iter().map(|sample| sample.latency_ms()).collect::<Vec<_>>(), share)
+        let latencies_ms: Vec<f64> = self.ok().0.iter().map(|sample| sample.latency_ms()).collect();
+        percentile(&latencies_ms, share)
     }
 
     /// When requests succeeded, in ascending order.
@@ -83,9 +84,12 @@ impl<'a> History<'a> {
     pub(crate) fn read_ages_ms(&self) -> Vec<f64> {
         let writes = self.labelled("write").ok().0;
         let age = |read: &&Sample| {
-            let missed =
-                writes.get(writes.partition_point(|write| number(&write.reply) <= number(&read.reply)));
-            missed.map_or(0, |write| read.began_ns.saturating_sub(write.ended_ns)) as f64 / MS as f64
+            let seen = writes.partition_point(|write| number(&write.reply) <= number(&read.reply));
+            let age_ns = match writes.get(seen) {
+                Some(missed) => read.began_ns.saturating_sub(missed.ended_ns),
+                None => 0,
+            };
+            age_ns as f64 / MS as f64
         };
         self.labelled("read").ok().0.iter().map(age).collect()
     }

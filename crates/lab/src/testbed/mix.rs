@@ -4,9 +4,8 @@
 
 use keypact_simulator::Random;
 
-use super::history::History;
-use super::workload::{KEYS, key};
-use super::{Client, Cluster, Result, ensure};
+use super::workload::{KEYS, fill_with, key};
+use super::{Client, Cluster, Result};
 use crate::report::rounded;
 
 /// The shares are of all requests, from 0 to 1.
@@ -47,9 +46,7 @@ impl Mix {
     pub(crate) fn fill(&self, cluster: &mut dyn Cluster) -> Result<()> {
         let value = "x".repeat(self.value_bytes);
         let writes: Vec<String> = (0..KEYS).map(|index| format!("SET {} {value}", key(index))).collect();
-        cluster.start_clients(vec![Client::repeating("fill", 1, &writes.join(";")).times(1)]);
-        cluster.run_for(1)?;
-        ensure(History::of(&cluster.stop_clients()?).ok().count() == 1.0, "all keys are written")
+        fill_with(cluster, &writes.join(";"))
     }
 
     /// `count` clients. The node that gets the first weight is `nodes[rotation]`.
@@ -60,23 +57,32 @@ impl Mix {
         count: usize,
         read_share: f64,
     ) -> Vec<Client> {
-        let total: u64 = self.clients.iter().sum();
         let client = |index: usize| {
-            let position = total * (2 * index as u64 + 1) / (2 * count as u64);
-            let mut below = 0;
-            let place = self.clients.iter().position(|weight| {
-                below += weight;
-                position < below
-            });
+            let rank = self.rank_of_node(index, count);
             let mut random = Random::new((rotation * count + index) as u64);
             // Steps of the golden ratio give nearly the exact shares even in a short run.
             let mut draw = index as f64 / count as f64;
-            Client::new("mixed", nodes[(place.unwrap_or(index) + rotation) % nodes.len()], move |_| {
+            Client::new("mixed", nodes[(rank + rotation) % nodes.len()], move |_| {
                 draw = (draw + 0.618_033_988_749_895).fract();
                 self.request(draw, read_share, &mut random)
             })
         };
         (0..count).map(client).collect()
+    }
+
+    /// The position among the weights of the node that client `index` of `count` uses. Without weights, clients take the nodes in turn.
+    fn rank_of_node(&self, index: usize, count: usize) -> usize {
+        let total: u64 = self.clients.iter().sum();
+        // Each client stands at the middle of its equal part of the total weight.
+        let position = total * (2 * index as u64 + 1) / (2 * count as u64);
+        let mut end = 0;
+        for (rank, weight) in self.clients.iter().enumerate() {
+            end += weight;
+            if position < end {
+                return rank;
+            }
+        }
+        index
     }
 
     /// Reads take the draws below `read_share`. Each kind of request has its own part of the reads or of the writes.

@@ -106,13 +106,21 @@ pub(crate) fn in_parallel<T: Send>(count: usize, run: &(dyn Fn(usize) -> T + Syn
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(8);
     let next = AtomicUsize::new(0);
     let work = || {
-        let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        indexes.take_while(|index| *index < count).map(|index| (index, run(index))).collect::<Vec<_>>()
+        let mut results = Vec::new();
+        loop {
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            if index >= count {
+                return results;
+            }
+            results.push((index, run(index)));
+        }
     };
     let mut results: Vec<Option<T>> = (0..count).map(|_| None).collect();
     std::thread::scope(|scope| {
-        for worker in (0..threads).map(|_| scope.spawn(work)).collect::<Vec<_>>() {
-            for (index, result) in worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+        for worker in workers {
+            let finished = worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            for (index, result) in finished {
                 results[index] = Some(result);
             }
         }

@@ -60,6 +60,7 @@ impl Process for TimedNode {
         out: &mut Effects<Self>,
     ) {
         self.context = context;
+        // It has a bit for each peer that has sent a message.
         let mut peers = 0_u128;
         for input in batch.drain(..) {
             match input {

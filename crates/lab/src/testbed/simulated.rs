@@ -26,13 +26,15 @@ impl Testbed {
     /// A cluster that serves keyspace `lab` with these options.
     pub(crate) fn with_keyspace(nodes: u64, options: &str, seed: u64) -> Result<Testbed> {
         let mut bed = Testbed::new(nodes, seed)?;
-        admin::create(&mut bed, options).map(|_| bed)
+        admin::create(&mut bed, options)?;
+        Ok(bed)
     }
 
     /// The same with 2 ms round trips between nodes, as between zones.
     pub(crate) fn distant(nodes: u64, options: &str, seed: u64) -> Result<Testbed> {
         let mut bed = Testbed::with_model(nodes, Model { peer_rtt_ns: 2 * MS, ..Model::default() }, seed)?;
-        admin::create(&mut bed, options).map(|_| bed)
+        admin::create(&mut bed, options)?;
+        Ok(bed)
     }
 
     pub(crate) fn with_model(nodes: u64, model: Model, seed: u64) -> Result<Testbed> {
@@ -68,9 +70,9 @@ impl Testbed {
 
     /// What a node reports about its replicas of a keyspace; nothing if it is down.
     pub(crate) fn replicas_of(&self, keyspace: &str, node: u64) -> Vec<ReplicaReport> {
-        let reports =
-            self.world.process(NodeId(node)).map(|process| process.node().replica_reports(process.context));
-        reports.into_iter().flatten().filter(|report| report.keyspace == keyspace).collect()
+        let Some(process) = self.world.process(NodeId(node)) else { return Vec::new() };
+        let reports = process.node().replica_reports(process.context);
+        reports.into_iter().filter(|report| report.keyspace == keyspace).collect()
     }
 
     pub(crate) fn replicas(&self, node: u64) -> Vec<ReplicaReport> {
@@ -94,10 +96,14 @@ impl Testbed {
 
     /// Bytes and messages sent between nodes so far.
     pub(crate) fn traffic(&self) -> [f64; 2] {
-        let all = self.nodes().into_iter().map(|node| self.work(node));
-        all.fold([0.0; 2], |[bytes, messages], work| {
-            [bytes + work.bytes as f64, messages + work.messages as f64]
-        })
+        let mut bytes = 0.0;
+        let mut messages = 0.0;
+        for node in self.nodes() {
+            let work = self.work(node);
+            bytes += work.bytes as f64;
+            messages += work.messages as f64;
+        }
+        [bytes, messages]
     }
 
     pub(crate) fn received_bytes(&self, node: u64) -> u64 {
@@ -106,12 +112,9 @@ impl Testbed {
 
     /// The time and payload of each message delivered to this node's subscribers.
     pub(crate) fn messages(&self, node: u64) -> impl Iterator<Item = (u64, &str)> {
-        self.world.clients().workload.pushes.iter().filter_map(move |(from, at_ns, push)| match admin::items(
-            push,
-        ) {
-            [kind, _, payload] if *from == node && admin::text(kind) == "message" => {
-                Some((*at_ns, admin::text(payload)))
-            }
+        let pushes = self.world.clients().workload.pushes.iter().filter(move |push| push.node == node);
+        pushes.filter_map(|push| match admin::items(&push.value) {
+            [kind, _, payload] if admin::text(kind) == "message" => Some((push.at_ns, admin::text(payload))),
             _ => None,
         })
     }
@@ -189,7 +192,8 @@ impl Cluster for Testbed {
     }
 
     fn call(&mut self, node: u64, command: &str) -> Result<Value> {
-        let sample = self.complete(vec![Client::repeating("call", node, command).times(1)])?.remove(0);
+        let client = Client::repeating("call", node, command).times(1);
+        let sample = self.complete(vec![client])?.remove(0);
         if !sample.is_ok() && sample.reply.is_null() {
             return Err(Error::new(format!("node {node} did not answer {command}")));
         }
@@ -226,7 +230,9 @@ impl Cluster for Testbed {
     }
 
     fn isolate(&mut self, node: u64) {
-        self.nodes().into_iter().filter(|other| *other != node).for_each(|other| self.cut(node, other));
+        for other in workload::without(&self.nodes(), node) {
+            self.cut(node, other);
+        }
     }
 
     fn heal(&mut self) {

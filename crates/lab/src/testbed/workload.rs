@@ -32,9 +32,15 @@ pub(crate) fn partitioned(partitioning: &str, partitions: u64) -> String {
 /// Writes every key once.
 pub(crate) fn fill(cluster: &mut dyn Cluster) -> Result<()> {
     let pipeline = (0..KEYS).map(set).collect::<Vec<_>>().join(";");
-    cluster.start_clients(vec![Client::repeating("fill", 1, &pipeline).times(1)]);
+    fill_with(cluster, &pipeline)
+}
+
+/// Sends a pipeline of writes to node 1, and waits until all have succeeded.
+pub(super) fn fill_with(cluster: &mut dyn Cluster, pipeline: &str) -> Result<()> {
+    cluster.start_clients(vec![Client::repeating("fill", 1, pipeline).times(1)]);
     cluster.run_for(1)?;
-    ensure(History::of(&cluster.stop_clients()?).ok().count() == 1.0, "all keys are written")
+    let samples = cluster.stop_clients()?;
+    ensure(History::of(&samples).ok().count() == 1.0, "all keys are written")
 }
 
 /// Clients, spread over `nodes`, that `GET` and `SET` random keys.
@@ -53,12 +59,12 @@ pub(crate) fn mixed(nodes: &[u64], clients: usize, read_share: f64) -> Vec<Clien
 }
 
 /// Samples, and the time span that counts.
-pub(crate) struct Run {
+pub(crate) struct Recording {
     pub(crate) samples: Vec<Sample>,
     pub(crate) window: Range<u64>,
 }
 
-impl Run {
+impl Recording {
     pub(crate) fn all(&self) -> History<'_> {
         History::of(&self.samples)
     }
@@ -73,10 +79,10 @@ impl Run {
 }
 
 /// Runs clients for `duration_ns`, after a quarter of that to warm up.
-pub(crate) fn run(cluster: &mut dyn Cluster, clients: Vec<Client>, duration_ns: u64) -> Result<Run> {
-    let run = run_with(cluster, clients, duration_ns / 4, &mut |cluster| cluster.run_for(duration_ns))?;
-    ensure(run.all().ok().count() > 0.0, "requests succeed without faults")?;
-    Ok(run)
+pub(crate) fn run(cluster: &mut dyn Cluster, clients: Vec<Client>, duration_ns: u64) -> Result<Recording> {
+    let recording = run_with(cluster, clients, duration_ns / 4, &mut |cluster| cluster.run_for(duration_ns))?;
+    ensure(recording.all().ok().count() > 0.0, "requests succeed without faults")?;
+    Ok(recording)
 }
 
 /// Runs clients for `warm_ns`, and then for as long as `action` takes.
@@ -85,13 +91,14 @@ pub(crate) fn run_with(
     clients: Vec<Client>,
     warm_ns: u64,
     action: &mut dyn FnMut(&mut dyn Cluster) -> Result<()>,
-) -> Result<Run> {
+) -> Result<Recording> {
     cluster.start_clients(clients);
     cluster.run_for(warm_ns)?;
     let began_ns = cluster.now_ns();
     action(cluster)?;
     let window = began_ns..cluster.now_ns();
-    Ok(Run { samples: cluster.stop_clients()?, window })
+    let samples = cluster.stop_clients()?;
+    Ok(Recording { samples, window })
 }
 
 /// One client at `writer` increments a counter every `period_ns`, and one at each of `readers` reads it.
@@ -100,11 +107,9 @@ pub(crate) fn counter_clients(writer: u64, readers: &[u64], period_ns: u64) -> V
     let reader = |node: &u64| {
         Client::repeating("read", *node, "GET lab:counter").every(period_ns * 382 / 1_000 + node)
     };
-    readers
-        .iter()
-        .map(reader)
-        .chain([Client::repeating("write", writer, "INCR lab:counter").every(period_ns)])
-        .collect()
+    let mut clients: Vec<Client> = readers.iter().map(reader).collect();
+    clients.push(Client::repeating("write", writer, "INCR lab:counter").every(period_ns));
+    clients
 }
 
 /// Clients that add unique members to sets in all partitions. Each begins one write per `deadline_ns` whatever became of the last, so
@@ -129,19 +134,25 @@ pub(crate) fn lost_writes(cluster: &mut dyn Cluster, nodes: &[u64], history: &Hi
     let mut views: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     admin::wait_until(cluster, "the replicas converge", &mut |cluster| {
         for request in sets.iter().map(|set| format!("SMEMBERS {set}")) {
-            cluster.start_clients(
-                nodes.iter().map(|node| Client::repeating("read", *node, &request).times(1)).collect(),
-            );
+            let reader = |node: &u64| Client::repeating("read", *node, &request).times(1);
+            cluster.start_clients(nodes.iter().map(reader).collect());
         }
         cluster.run_for(1)?;
         views.clear();
-        Ok(cluster.stop_clients()?.iter().all(|read| {
+        for read in cluster.stop_clients()? {
+            if !read.is_ok() {
+                return Ok(false);
+            }
             let members: BTreeSet<String> = strings(&read.reply).into_iter().collect();
-            read.is_ok()
-                && *views.entry(read.word(1).to_owned()).or_insert_with(|| members.clone()) == members
-        }))
+            let first_view = views.entry(read.word(1).to_owned()).or_insert_with(|| members.clone());
+            if *first_view != members {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     })?;
-    Ok(writes.filter(&|write| !views[write.word(1)].contains(write.word(2))).0.len() as u64)
+    let lost = writes.filter(&|write| !views[write.word(1)].contains(write.word(2)));
+    Ok(lost.0.len() as u64)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -158,7 +169,7 @@ impl Fault {
         victim: u64,
         clients: Vec<Client>,
         duration_ns: u64,
-    ) -> Result<Run> {
+    ) -> Result<Recording> {
         run_with(cluster, clients, duration_ns / 10, &mut |cluster| {
             match self {
                 Fault::Crash => cluster.kill(victim)?,

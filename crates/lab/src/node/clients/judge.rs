@@ -17,6 +17,13 @@ struct List<'a> {
     is_final: bool,
 }
 
+/// The highest places in a list that one connection's operations have had so far.
+#[derive(Default)]
+struct LastPlaces {
+    of_all: u64,
+    of_answered: u64,
+}
+
 impl Operations {
     /// Judges a list by its state in the end, or, if nobody serves it any more, by the most that was read of it.
     pub(super) fn judge_list(&self, key: &str, state: Option<&str>) -> Result<(), Violation> {
@@ -26,7 +33,8 @@ impl Operations {
         for element in content.split_inclusive(',') {
             end += element.len() as u64;
             let number: u64 = element.trim_end_matches(['x', ',']).parse().unwrap_or(0);
-            if ends.insert(number, end).is_some() {
+            let earlier = ends.insert(number, end);
+            if earlier.is_some() {
                 return Err(Violation::new(
                     "applied-once",
                     format!("list {key} contains element {number} twice"),
@@ -35,16 +43,15 @@ impl Operations {
         }
         let list = List { content, ends, is_final: state.is_some() };
         let mut placed = Vec::new();
-        // The last place on each connection, of all, and of what was answered.
-        let mut last: BTreeMap<(u32, u64), [u64; 2]> = BTreeMap::new();
+        let mut connections: BTreeMap<(u32, u64), LastPlaces> = BTreeMap::new();
         for asked in self.asked.iter().filter(|asked| &*asked.key == key) {
             let Some(position) = list.place(asked)? else { continue };
-            let [of_all, of_answered] = last.entry((asked.client, asked.connection)).or_default();
-            // A write that is said to be uncertain may take effect after the reads behind it, but not after a write.
-            let before = if asked.work == Work::Read { *of_answered } else { *of_all };
-            *of_all = position.max(*of_all);
+            let last = connections.entry((asked.client, asked.connection)).or_default();
+            // An uncertain write may take effect after the reads behind it, but not after a write.
+            let before = if asked.work == Work::Read { last.of_answered } else { last.of_all };
+            last.of_all = position.max(last.of_all);
             if matches!(asked.outcome, Outcome::Ok(_)) {
-                *of_answered = position.max(*of_answered);
+                last.of_answered = position.max(last.of_answered);
             }
             if before > position {
                 let detail =
@@ -93,7 +100,12 @@ impl List<'_> {
                 (Outcome::Failed, Some(_)) => wrong("refused-is-not-applied", "was refused but took effect"),
                 (Outcome::Ok(Answer::Integer(length)), found) => {
                     let length = u64::try_from(*length).unwrap_or_default();
-                    if found.map_or(length <= self.content.len() as u64, |end| *end != length) {
+                    let is_possible = match found {
+                        Some(end) => *end == length,
+                        // The element can only follow all that was read.
+                        None => length > self.content.len() as u64,
+                    };
+                    if !is_possible {
                         return wrong("linearizable", "returned a length that contradicts the list");
                     }
                     Ok(Some(length))

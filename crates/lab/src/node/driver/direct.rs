@@ -37,8 +37,11 @@ impl Direct {
         let session = session_of(client, connection);
         let next = self.connections.entry(session).or_insert(Some(0));
         if *next != Some(place) {
-            next.take()?;
-            Thread::Main.run(|| self.step(Event::SessionClosed(session), context));
+            // A gap breaks the connection, and the node learns of that once.
+            if next.is_some() {
+                *next = None;
+                Thread::Main.run(|| self.step(Event::SessionClosed(session), context));
+            }
             return None;
         }
         *next = Some(place + 1);
@@ -51,7 +54,9 @@ impl Direct {
                 return None;
             }
         }
-        self.world.tracked.entry(session).and_modify(|count| *count = place + 1);
+        if let Some(count) = self.world.tracked.get_mut(&session) {
+            *count = place + 1;
+        }
         // The front end, too, offers a command to the short path first.
         Thread::Main.run(|| match self.node.read_now(session, &mut command, context) {
             Some(reply) => self.world.reply(session, place, reply.into_value()),

@@ -69,6 +69,7 @@ impl DiskQueue {
             Some(group) => self.jobs.iter().position(|(_, job)| job.receiver() == Some(group))?,
             None => at,
         };
+        // The oldest job ends in place of this one, which then waits for the oldest one's completion.
         self.jobs[at].0 = self.jobs[oldest].0;
         self.jobs.remove(oldest).map(|(_, job)| job)
     }

@@ -67,9 +67,13 @@ impl Machine {
         self.connections.remove(&peer);
         self.rejected.remove(&peer);
         match self.witness.admit(peer, greeting) {
-            Ok(position) => _ = self.connections.insert(peer, position),
+            Ok(position) => {
+                self.connections.insert(peer, position);
+            }
             Err(Fence::Own(_)) => self.is_fenced = true,
-            Err(_) => _ = self.rejected.insert(peer),
+            Err(_) => {
+                self.rejected.insert(peer);
+            }
         }
     }
 
@@ -84,8 +88,11 @@ impl Machine {
         for file in self.suspects.drain(..) {
             self.scrub.confirm(file, &mut |_| true);
         }
-        self.scrub
-            .pass(|file| self.suspects.extend(self.scrub.suspects(file, &mut |_| true).then_some(file)));
+        self.scrub.pass(|file| {
+            if self.scrub.suspects(file, &mut |_| true) {
+                self.suspects.push(file);
+            }
+        });
         let damaged = self.scrub.findings().damaged.clone();
         let is_clean = self.suspects.is_empty() && damaged.is_empty();
         self.passes_due = if is_clean { self.passes_due - 1 } else { CLEAN_PASSES };
@@ -145,7 +152,8 @@ impl Guards {
         start: impl FnOnce(WalOptions, &mut NodeDisk) -> Result<NodeDriver<dyn Engine>, String>,
     ) -> Result<NodeDriver<dyn Engine>, Box<dyn std::error::Error>> {
         let mut machines = self.machines.lock();
-        match machines.remove(&self.id).and_then(|machine| machine.substitute) {
+        let previous = machines.remove(&self.id);
+        match previous.and_then(|machine| machine.substitute) {
             Some(Substitute::Copy(files)) => disk.replace_files(files),
             Some(Substitute::Empty) => disk.lose(),
             None => {}
@@ -157,10 +165,8 @@ impl Guards {
             directory.raise_version(DIRECTORY_VERSION)?;
         }
         let witness = Witness::open(files.clone())?;
-        let driver = start(
-            WalOptions { had_log: directory.expect_log()?, durable_at_least: witness.synced(), ..wal },
-            disk,
-        )?;
+        let had_log = directory.expect_log()?;
+        let driver = start(WalOptions { had_log, durable_at_least: witness.synced(), ..wal }, disk)?;
         directory.log_was_made()?;
         witness.begin_boot(driver.node().config().incarnation, boot_id, driver.wal().durable())?;
         let log = Arc::default();
@@ -218,7 +224,9 @@ impl Guards {
             for file in own.run_scrub(driver.world()) {
                 if let NeededFile::Small(file) = file {
                     let world = driver.world_mut();
-                    world.failed |= own.rewrite(file, world).is_err();
+                    if own.rewrite(file, world).is_err() {
+                        world.failed = true;
+                    }
                 } else {
                     driver.step(repair_event(file), context);
                 }

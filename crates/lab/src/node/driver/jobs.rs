@@ -1,6 +1,6 @@
 //! Completes a node's jobs. They share the process's single wake-up with the node's timers, so a paused process completes none.
 
-use keypact_node::internal::DefragmentationPass;
+use keypact_node::internal::{DefragmentationPass, Job};
 use keypact_node::{Event, Node};
 use keypact_protocol::{Context, GroupId};
 use keypact_simulator::Counters;
@@ -8,6 +8,9 @@ use keypact_simulator::Counters;
 use super::spill::Thread;
 use super::{Engine, NodeDriver};
 use crate::node::disk::NodeDisk;
+
+const JOBS_PER_DEFRAGMENTATION: u64 = 64;
+const DEFRAGMENTATION_STEPS: u32 = 16;
 
 /// Times on the node's monotonic clock, or `u64::MAX`.
 pub(super) struct Alarm {
@@ -43,21 +46,35 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
             self.report_damage(&disk.memory().clone(), context);
         }
         while let Some(job) = self.world_mut().workers.pop_done(now_ns) {
-            let lent = lent_groups(self.node()).count();
-            let reads = self.node().counters().reads_answered;
-            self.step(Event::JobDone(Thread::Worker.run(|| job.run())), context);
-            if self.node().counters().reads_answered > reads && lent_groups(self.node()).count() == lent {
-                self.world_mut().workers.coverage.add("read-on-clones", 1);
-            }
+            self.complete_job(job, context);
             // It changes no state, so any moment will do. This one often lies between the plan of a spill and its end.
             if self.node().options().spill_area.is_some()
-                && self.node().figures().jobs.started.is_multiple_of(64)
+                && self.node().figures().jobs.started.is_multiple_of(JOBS_PER_DEFRAGMENTATION)
             {
-                let (node, _) = self.engine.parts_mut();
-                let mut pass = DefragmentationPass::begin(node);
-                (0..16).for_each(|_| _ = pass.step(node, 4_096));
+                self.defragment();
             }
             inspect(self.node());
+        }
+    }
+
+    /// Runs a job, and gives its result to the node.
+    fn complete_job(&mut self, job: Job, context: Context) {
+        let lent = lent_groups(self.node()).count();
+        let reads = self.node().counters().reads_answered;
+        let result = Thread::Worker.run(|| job.run());
+        self.step(Event::JobDone(result), context);
+        // A job that answers reads but returns no partition has worked on clones.
+        if self.node().counters().reads_answered > reads && lent_groups(self.node()).count() == lent {
+            self.world_mut().workers.coverage.add("read-on-clones", 1);
+        }
+    }
+
+    /// Runs the first steps of a pass.
+    fn defragment(&mut self) {
+        let (node, _) = self.engine.parts_mut();
+        let mut pass = DefragmentationPass::begin(node);
+        for _ in 0..DEFRAGMENTATION_STEPS {
+            let _ = pass.step(node, 4_096);
         }
     }
 
@@ -70,9 +87,15 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
         for _ in world.elections.drain(..).filter(|group| lent.contains(group)) {
             world.workers.coverage.add("leader-change-during-job", 1);
         }
-        world.spawned.drain(..).for_each(|job| world.workers.start(job, context.now_ns));
+        for job in world.spawned.drain(..) {
+            world.workers.start(job, context.now_ns);
+        }
         let next_ns = world.alarm.node_ns.min(world.workers.next_done_ns()).min(engine_ns);
-        (core::mem::replace(&mut world.alarm.set_ns, next_ns) != next_ns).then_some(next_ns)
+        if world.alarm.set_ns == next_ns {
+            return None;
+        }
+        world.alarm.set_ns = next_ns;
+        Some(next_ns)
     }
 
     /// Counts the disk's answers that find their partition lent.

@@ -31,18 +31,23 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
         if context.now_ns < repairs.next_ns || repairs.reminders == REMINDERS_MAX {
             return;
         }
-        (repairs.next_ns, repairs.reminders) = (context.now_ns + REMINDER_NS, repairs.reminders + 1);
+        repairs.next_ns = context.now_ns + REMINDER_NS;
+        repairs.reminders += 1;
         let (_, world) = self.engine.parts();
         let mut extents = Extents { feeds: world.feed_files.extents(), ..Extents::default() };
         extents.log.update(&world.wal);
         let Some(needed) = needed_files(disk, &extents) else { return };
-        match repairs.file.take_if(|file| !needed.contains(file)) {
+        // A file that the node no longer needs has been replaced.
+        let replaced = repairs.file.take_if(|file| !needed.contains(file));
+        match replaced {
             Some(NeededFile::Checkpoint(..)) => repairs.checkpoints += 1,
             Some(NeededFile::Segment(_)) => repairs.segments += 1,
             Some(NeededFile::Feed(_)) => repairs.feed_files += 1,
             Some(NeededFile::Small(_)) | None => {}
         }
-        let file = *repairs.file.get_or_insert(needed[world.wal.durable().0 as usize % needed.len()]);
+        // The log's position stands in for a random number.
+        let candidate = needed[world.wal.durable().0 as usize % needed.len()];
+        let file = *repairs.file.get_or_insert(candidate);
         self.step(repair_event(file), context);
     }
 }

@@ -48,18 +48,27 @@ pub(super) fn area(seed: u64) -> SpillArea {
     SpillArea::new(Box::new(Files { files, writes: AtomicU64::new(seed % WRITES_PER_FAILURE) }), true)
 }
 
+impl Files {
+    /// Counts a worker's write, and returns whether it must fail.
+    fn is_failure_due(&self) -> bool {
+        if CURRENT.get() != Thread::Worker {
+            return false;
+        }
+        let earlier_writes = self.writes.fetch_add(1, Relaxed);
+        // A long job fails only near its start. Otherwise no attempt to reload a large replica could succeed.
+        earlier_writes.is_multiple_of(WRITES_PER_FAILURE) && JOB_WRITES.get() < WRITES_PER_FAILURE
+    }
+}
+
 impl SpillDisk for Files {
     fn write(&self, file: u32, offset: u64, bytes: &[u8]) -> Result<(), String> {
         assert!(CURRENT.get() != Thread::Main, "the main thread never writes a spill file");
         JOB_WRITES.set(JOB_WRITES.get() + 1);
-        // A long job fails only near its start. Otherwise no attempt to reload a large replica could succeed.
-        let fails = CURRENT.get() == Thread::Worker
-            && self.writes.fetch_add(1, Relaxed).is_multiple_of(WRITES_PER_FAILURE)
-            && JOB_WRITES.get() < WRITES_PER_FAILURE;
-        self.files
-            .write(file, offset, if fails { &bytes[..bytes.len() / 2] } else { bytes })
-            .map_err(|error| error.to_string())?;
-        if fails { Err("no space is left".to_owned()) } else { Ok(()) }
+        if self.is_failure_due() {
+            self.files.write(file, offset, &bytes[..bytes.len() / 2]).map_err(|error| error.to_string())?;
+            return Err("no space is left".to_owned());
+        }
+        self.files.write(file, offset, bytes).map_err(|error| error.to_string())
     }
 
     fn read(&self, file: u32, offset: u64, into: &mut [u8]) -> Result<(), String> {

@@ -83,7 +83,8 @@ impl Connections {
         let mut stream = Stream::new(self.random.fork());
         let mut library = Library::new(self.model.expects_full_disk);
         if !is_verbatim(first) {
-            library.greet(self.random.chance(HANDOVER_PPM), &mut stream.requests);
+            let wants_handover = self.random.chance(HANDOVER_PPM);
+            library.greet(wants_handover, &mut stream.requests);
         }
         let stream = Rc::new(RefCell::new(stream));
         let client = SocketAddr::from(([192, 0, 2, 2], 50_000));
@@ -152,7 +153,8 @@ impl Connections {
                 let reset = if is_drained { first_unanswered() } else { Value::Null };
                 self.coverage.add("connection-drained", is_drained.into());
                 if library.mode == Mode::Terminal {
-                    out.reply(*name, library.next_push(), Value::Null);
+                    let place = library.next_push();
+                    out.reply(*name, place, Value::Null);
                 } else if !is_idle {
                     // An idle client notices the end only with its next request.
                     out.reply(*name, RESET, reset.clone());

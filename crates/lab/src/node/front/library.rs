@@ -166,8 +166,9 @@ impl Library {
 
     /// Takes the place of the next push.
     pub(super) fn next_push(&mut self) -> u64 {
+        let place = PUSH + self.pushes;
         self.pushes += 1;
-        PUSH + self.pushes - 1
+        place
     }
 
     /// The next reply or push for the workload, with its place.
@@ -213,8 +214,9 @@ impl Library {
                         self.transaction = self.transaction.after(name, &value);
                         self.explain(name, &mut value);
                     }
+                    let place = self.answered;
                     self.answered += 1;
-                    return Some((self.answered - 1, value));
+                    return Some((place, value));
                 }
                 _ => panic!("no command awaits the reply {value:?}"),
             }

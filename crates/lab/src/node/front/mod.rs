@@ -107,10 +107,13 @@ impl FrontEngine {
 
     /// Returns whether work is left.
     fn run_batch(&mut self) -> bool {
-        if let Err(reason) = self.front.run_batch(self.durable.take()) {
+        let durable = self.durable.take();
+        if let Err(reason) = self.front.run_batch(durable) {
             panic!("the node stopped with a fatal error that no simulated fault explains: {reason}");
         }
-        for work in std::mem::take(&mut self.parts_mut().1.front_work) {
+        let (_, world) = self.parts_mut();
+        let front_work = std::mem::take(&mut world.front_work);
+        for work in front_work {
             self.front.finish_work(work());
         }
         self.front.host.world.clients.has_work() || !self.front.host.inbox.is_empty()
@@ -161,13 +164,18 @@ impl Engine for FrontEngine {
         let mut has_work = false;
         if !self.has_stopped() {
             self.connections.advance(&mut self.front);
-            has_work = (0..BATCHES_PER_STEP).all(|_| self.run_batch());
+            for _ in 0..BATCHES_PER_STEP {
+                has_work = self.run_batch();
+                if !has_work {
+                    break;
+                }
+            }
             // This covers the connections of earlier steps, of whose end the node has learned by now.
             self.connections.check_memory(&self.front);
         }
-        has_work |= self.connections.receive(&mut self.front);
+        let has_transfers = self.connections.receive(&mut self.front);
         let own_ns = match self.phase {
-            _ if has_work => now_ns,
+            _ if has_work || has_transfers => now_ns,
             Phase::Stopping { poll_at_ns, .. } => poll_at_ns,
             _ if self.front.stopping.is_requested => now_ns,
             _ => self.tick_at_ns,

@@ -118,12 +118,15 @@ impl Transport for Socket {
     fn send(&mut self, output: &mut Output) -> Sent {
         let stream = &mut *self.0.borrow_mut();
         let unsent = output.front();
-        match stream.state {
-            _ if unsent.is_empty() => return Sent::Nothing,
-            // The first writes to a client that has left may still succeed.
-            _ if stream.has_end_arrived && stream.random.chance(500_000) => return Sent::Broken,
-            SocketState::Full => return Sent::Full,
-            _ => {}
+        if unsent.is_empty() {
+            return Sent::Nothing;
+        }
+        // The first writes to a client that has left may still succeed.
+        if stream.has_end_arrived && stream.random.chance(500_000) {
+            return Sent::Broken;
+        }
+        if stream.state == SocketState::Full {
+            return Sent::Full;
         }
         let bytes = stream.draw_part(unsent.len());
         if bytes < unsent.len() {
