@@ -37,7 +37,9 @@ impl Theme for Availability {
         let workloads = [Feature::WORKLOADS, Feature::LATER_WORKLOADS].concat();
         let mut features = [Changes::FEATURES, &[Feature::Flush, Feature::Swap, Feature::Backup]].concat();
         features.retain(|_| random.chance(350_000));
-        features.extend([(); 4].map(|()| random.pick(&workloads)));
+        for _ in 0..4 {
+            features.push(random.pick(&workloads));
+        }
         features.extend([Feature::Pipelines, Feature::Alter]);
         features
     }
@@ -57,8 +59,9 @@ impl Theme for Availability {
 
     fn add_clients(&self, clients: &mut SwarmClients, stage: &Shared, random: &mut Random) {
         clients.begin_calm();
-        let faults = [(); 2].map(|()| StandingFault::draw(&stage.borrow(), random));
-        add(clients, Probes::new(Shared::clone(stage), faults.into()));
+        let first = StandingFault::draw(&stage.borrow(), random);
+        let second = StandingFault::draw(&stage.borrow(), random);
+        add(clients, Probes::new(Shared::clone(stage), [first, second].into()));
     }
 
     fn configure(&self, setup: &mut SwarmSetup, _: &mut Random) {

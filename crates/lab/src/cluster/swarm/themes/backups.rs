@@ -17,7 +17,8 @@ impl Theme for KeptMoments {
     }
 
     fn add_clients(&self, clients: &mut SwarmClients, stage: &Shared, random: &mut Random) {
-        add(clients, Some(Rehearser { stage: Shared::clone(stage), random: random.fork() }));
+        let rehearser = Rehearser { stage: Shared::clone(stage), random: random.fork() };
+        add(clients, Some(rehearser));
     }
 
     fn counters(&self) -> Vec<&'static str> {

@@ -71,8 +71,10 @@ impl Theme for Cores {
             Step::AwaitLanes(first, lane),
             Step::Call(Role::Operator, first, ledger::writes()),
         ];
-        steps.extend(drain_and_take_back(NodeId(nodes - random.below(LANE_NODES))));
-        steps.extend(lose(&SERVICES[..nodes as usize], random.pick(b"abc"), random));
+        let drained = NodeId(nodes - random.below(LANE_NODES));
+        steps.extend(drain_and_take_back(drained));
+        let service = random.pick(b"abc");
+        steps.extend(lose(&SERVICES[..nodes as usize], service, random));
         steps.push(Step::AwaitLanes(first, lane));
         steps.extend(lose_two_cores());
         add(clients, Some(Script::new(Shared::clone(stage), steps)));

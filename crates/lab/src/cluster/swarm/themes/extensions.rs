@@ -96,18 +96,10 @@ fn fill<'a>(templates: impl Iterator<Item = &'a str>, fault: Fault) -> Vec<Strin
 }
 
 impl Extender {
-    fn set_fault(&self, client: &mut Client<'_>, fault: Fault, is_on: bool) {
-        let delay_ns = if is_on { LATENESS_NS } else { 0 };
-        match fault {
-            Fault::Late => {
-                for to in NODES.into_iter().filter(|to| *to != self.node) {
-                    client.controls.set_link_delay(self.node, to, (delay_ns, delay_ns));
-                }
-            }
-            _ if is_on => {
-                client.controls.outage_at(client.now_ns, Outage::CutOff, vec![self.node], Outage::ENDLESS_NS)
-            }
-            _ => client.controls.end_outages(),
+    /// Delays all that the extending node sends. A delay of 0 ends that.
+    fn delay_messages(&self, client: &mut Client<'_>, delay_ns: u64) {
+        for to in NODES.into_iter().filter(|to| *to != self.node) {
+            client.controls.set_link_delay(self.node, to, (delay_ns, delay_ns));
         }
     }
 
@@ -150,9 +142,9 @@ impl Workload for Extender {
     fn act(&mut self, client: &mut Client<'_>) {
         let Some(&(fault, step, after_ms)) = self.steps.front() else { return };
         // The end of the simulator's faults would end the outages too.
-        if !self.stage.borrow().have_faults_ended
-            || client.now_ns < self.written_ns + after_ms * MILLISECOND_NS
-        {
+        let have_faults_ended = self.stage.borrow().have_faults_ended;
+        let is_due = client.now_ns >= self.written_ns + after_ms * MILLISECOND_NS;
+        if !have_faults_ended || !is_due {
             return;
         }
         self.step_began_ns.get_or_insert(client.now_ns);
@@ -161,7 +153,12 @@ impl Workload for Extender {
             return client.call((), &commands, TIMEOUT_NS);
         }
         match step {
-            Step::BeginFault | Step::EndFault => self.set_fault(client, fault, step == Step::BeginFault),
+            Step::BeginFault if fault == Fault::Late => self.delay_messages(client, LATENESS_NS),
+            Step::EndFault if fault == Fault::Late => self.delay_messages(client, 0),
+            Step::BeginFault => {
+                client.controls.outage_at(client.now_ns, Outage::CutOff, vec![self.node], Outage::ENDLESS_NS);
+            }
+            Step::EndFault => client.controls.end_outages(),
             Step::Restart if fault == Fault::CutOffAndRestarted => {
                 client.controls.outage_at(client.now_ns, Outage::Down, vec![self.node], SECOND_NS / 2);
             }
@@ -201,7 +198,8 @@ impl Workload for Extender {
                 self.extended = acknowledged.map(|(key, _)| key).collect();
             }
             Step::Miss => {
-                self.stage.borrow_mut().counters.add(MISSED, u64::from(answer.replies[0].is_null()))
+                let has_missed = answer.replies[0].is_null();
+                self.stage.borrow_mut().counters.add(MISSED, has_missed.into());
             }
             Step::Read(_) => self.stage.borrow_mut().counters.add(KEPT, self.extended.len() as u64),
             _ => {}

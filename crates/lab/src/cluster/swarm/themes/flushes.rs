@@ -122,7 +122,9 @@ impl Workload for Races {
     }
 
     fn answered(&mut self, client: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
-        answer.error().map_or(Ok(()), |error| Err(unexpected(error)))?;
+        if let Some(error) = answer.error() {
+            return Err(unexpected(error));
+        }
         let next_ns = client.now_ns + MILLISECOND_NS;
         match self.phase {
             Phase::Preparing => {

@@ -89,8 +89,10 @@ impl Theme for SharedHosts {
             Step::AwaitRedundancy(first),
             Step::Call(Role::Operator, first, ledger::writes()),
         ];
-        steps.extend(drain_and_take_back(cluster, random.pick(b"bc")));
-        for host in [b'a', random.pick(b"bc")] {
+        let drained = random.pick(b"bc");
+        steps.extend(drain_and_take_back(cluster, drained));
+        let lost_second = random.pick(b"bc");
+        for host in [b'a', lost_second] {
             steps.extend(lose(cluster, host, random));
         }
         add(clients, Some(Script::new(Shared::clone(stage), steps)));

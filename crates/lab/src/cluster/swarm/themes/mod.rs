@@ -74,17 +74,20 @@ const LATER_THEMES: [(&dyn Theme, u32, u64); 8] = [
 
 /// Draws the seed's theme, if it has one. The generator is left as it is.
 pub(super) fn draw(random: &Random) -> Option<&'static dyn Theme> {
-    let mut point = Random::new(random.clone().bits() ^ SALT).below(100);
+    let bits = random.clone().bits();
+    let mut point = Random::new(bits ^ SALT).below(100);
     for (theme, percentage) in THEMES {
         if point < percentage {
             return Some(theme);
         }
         point -= percentage;
     }
-    let mut later = LATER_THEMES.into_iter();
-    later
-        .find(|(_, ppm, salt)| Random::new(random.clone().bits() ^ salt).chance(*ppm))
-        .map(|(theme, ..)| theme)
+    for (theme, ppm, salt) in LATER_THEMES {
+        if Random::new(bits ^ salt).chance(ppm) {
+            return Some(theme);
+        }
+    }
+    None
 }
 
 pub(super) fn counter_names() -> impl Iterator<Item = &'static str> {

@@ -70,7 +70,8 @@ impl Observer<ClusterProcess> for CueWatch {
             let Some(keyspace) = stage.keyspaces.iter().position(|each| each.name == report.keyspace) else {
                 continue;
             };
-            if seen.roles.insert(report.group, report.role) != Some(report.role) {
+            let previous_role = seen.roles.insert(report.group, report.role);
+            if previous_role != Some(report.role) {
                 let event = match report.role {
                     "leader" | "head" => Event::Leads,
                     "tail" | "syncing" => Event::EndsChain,
@@ -81,7 +82,8 @@ impl Observer<ClusterProcess> for CueWatch {
             if let Some((_, partition)) = partitions.iter().find(|(group, _)| *group == GroupId(report.group))
             {
                 let count = partition.prepared_count();
-                if seen.prepared_counts.insert(report.group, count).unwrap_or(0) < count {
+                let previous_count = seen.prepared_counts.insert(report.group, count).unwrap_or(0);
+                if count > previous_count {
                     cues.push(Cue { event: Event::Prepared, node, keyspace });
                 }
             }

@@ -72,7 +72,8 @@ impl Ledger {
     ) -> Result<(), Violation> {
         self.writes[id].acknowledged_ns.get_or_insert(now_ns);
         let position = length.parse().ok().and_then(|bytes: usize| (bytes / ID_BYTES).checked_sub(1));
-        self.place(id, key, position.ok_or_else(|| Violation::new("expected-reply", "a length is expected"))?)
+        let position = position.ok_or_else(|| Violation::new("expected-reply", "a length is expected"))?;
+        self.place(id, key, position)
     }
 
     /// Notes that every later linearizable read must show this write. Returns its keys if that is new.
@@ -85,9 +86,11 @@ impl Ledger {
         write.positions.keys().copied().collect()
     }
 
+    /// Records a write's position in a key. The first reply that shows it fixes it, and all later ones must agree.
     fn place(&mut self, id: usize, key: usize, position: usize) -> Result<(), Violation> {
-        let known = self.writes.get_mut(id).and_then(|write| write.positions.get_mut(&key));
-        let known = known.map(|known| *known.get_or_insert(position));
+        // A wrong reply can name a write that was never sent, or one to another key.
+        let slot = self.writes.get_mut(id).and_then(|write| write.positions.get_mut(&key));
+        let known = slot.map(|slot| *slot.get_or_insert(position));
         let holder = *self.order.entry((key, position)).or_insert(id);
         require(known == Some(position) && holder == id, "one-order", || {
             format!(

@@ -40,8 +40,11 @@ impl Theme for Aimed {
             &[Feature::Alter, Feature::Split, Feature::Merge, Feature::Move],
         ];
         let mut features = random.pick(&changes).to_vec();
-        features.extend(random.chance(150_000).then_some(Feature::Storage));
-        features.extend(random.chance(150_000).then_some(Feature::PlannedStop));
+        for feature in [Feature::Storage, Feature::PlannedStop] {
+            if random.chance(150_000) {
+                features.push(feature);
+            }
+        }
         features
     }
 
@@ -73,12 +76,22 @@ impl Theme for Aimed {
             options.config.heartbeat_ms = 100;
             options.memory_budget_bytes = None;
         }
-        setup.disks.iter_mut().for_each(|disk| disk.full_during_ns = 0..0);
+        for disk in &mut setup.disks {
+            disk.full_during_ns = 0..0;
+        }
     }
 
     fn counters(&self) -> Vec<&'static str> {
         [&probes::COUNTERS[..], &races::COUNTERS, &strikes::COUNTERS].concat()
     }
+}
+
+/// Returns the cues from the index `next_cue` on, and moves that index past them.
+fn take_new_cues(stage: &Stage, next_cue: &mut usize) -> Vec<Cue> {
+    let Some(cues) = &stage.cues else { return Vec::new() };
+    let new = cues[*next_cue..].to_vec();
+    *next_cue = cues.len();
+    new
 }
 
 /// Fills in the variables of a pipeline whose commands are separated by semicolons.

@@ -12,7 +12,7 @@ use keypact_simulator::{MILLISECOND_NS, Random, Violation};
 use super::cues::{Cue, Event};
 use super::forms::{self, Form, Word};
 use super::ledger::{ID_BYTES, Ledger, Promise};
-use super::{KEYSPACES, POLL_NS, expand, words};
+use super::{KEYSPACES, POLL_NS, expand, take_new_cues, words};
 use crate::clients::{self, Answer, Workload, require};
 use crate::cluster::swarm::stage::{Shared, is_uncertain};
 use crate::cluster::swarm::workloads::COMMAND_TIMEOUT_MS;
@@ -131,14 +131,12 @@ impl Probes {
             let key = 2 * keyspace + client.random.index(2);
             self.read(client, node, key, *within_ms);
         }
+        let is_local = matches!(event, Event::Leads | Event::Relocates);
         for within_ms in writes_within_ms {
-            let is_local = matches!(event, Event::Leads | Event::Relocates);
             let node = if is_local { node } else { self.any_node(client.random) };
             self.write(client, node, key, *within_ms);
         }
-        if matches!(event, Event::Leads | Event::Relocates)
-            && let Some(repeat) = self.repeatable.iter().rfind(|probe| probe.keys[0] == key)
-        {
+        if is_local && let Some(repeat) = self.repeatable.iter().rfind(|probe| probe.keys[0] == key) {
             self.schedule(client, node, repeat.clone(), 5);
         }
     }
@@ -153,15 +151,15 @@ impl Probes {
             }
             return;
         }
-        if let Some(keyspace) = self.bounded_keyspace.filter(|_| self.bounded_since_ns.is_none()) {
+        if let Some(keyspace) = self.bounded_keyspace
+            && self.bounded_since_ns.is_none()
+        {
             let stage = self.stage.borrow();
             let request =
                 format!("KEYSPACE ALTER {} MAXSTALENESS {MAX_STALENESS_MS}", stage.keyspaces[keyspace].name);
             return stage.call(client, 0, (), &[request], 0);
         }
-        let cues: Vec<Cue> =
-            self.stage.borrow().cues.iter().flat_map(|cues| &cues[self.next_cue..]).copied().collect();
-        self.next_cue += cues.len();
+        let cues = take_new_cues(&self.stage.borrow(), &mut self.next_cue);
         for cue in cues {
             self.follow(client, cue);
         }
@@ -180,16 +178,22 @@ impl Probes {
         if probe.form.has("$id") && !probe.is_repeat {
             let written = (0..2).filter(|at| probe.form.words.contains(&Word::Length(*at)));
             probe.id = Some(self.ledger.begin(written.map(|at| probe.keys[at]), client.now_ns));
-            self.repeatable
-                .extend(probe.form.has("ONCE").then(|| Probe { is_repeat: true, ..probe.clone() }));
+            if probe.form.has("ONCE") {
+                self.repeatable.push(Probe { is_repeat: true, ..probe.clone() });
+            }
             // This read may reveal the write while some replicas or partitions still lack it.
             let node = self.any_node(client.random);
-            self.read(client, node, probe.keys[0], if probe.form.has("$b") { 12 } else { 4 });
+            let within_ms = if probe.form.has("$b") { 12 } else { 4 };
+            self.read(client, node, probe.keys[0], within_ms);
         }
         let stage = self.stage.borrow();
-        let [a, b] = probe
-            .keys
-            .map(|key| stage.stem(stage.site(key / 2), 3 * (key as u64 % 2), &format!("aimed{key}")));
+        let name_of = |key: usize| {
+            let site = stage.site(key / 2);
+            // The keys of a keyspace take the first and the last position, so any split separates them.
+            let position = 3 * (key as u64 % 2);
+            stage.stem(site, position, &format!("aimed{key}"))
+        };
+        let [a, b] = probe.keys.map(name_of);
         let id = format!("{:0ID_BYTES$}", probe.id.unwrap_or(0));
         let commands =
             expand(probe.form.template, &[("$a", &a), ("$b", &b), ("$id", &id), ("$word", &probe.word)]);
@@ -202,7 +206,9 @@ impl Probes {
         let nodes = self.stage.borrow().nodes;
         for key in self.ledger.make_known(id, client.now_ns) {
             self.unread.insert(key);
-            (1..=nodes).for_each(|node| self.read(client, NodeId(node), key, 0));
+            for node in (1..=nodes).map(NodeId) {
+                self.read(client, node, key, 0);
+            }
         }
     }
 
@@ -227,13 +233,16 @@ impl Probes {
             own: &self.connections[client.index].acknowledged,
         };
         let ids = self.ledger.read(key, value, &promise)?;
-        self.stage
-            .borrow_mut()
-            .counters
-            .add(if is_linearizable { READ_CHECKED } else { FOLLOWER_READ_CHECKED }, 1);
+        let counter = if is_linearizable { READ_CHECKED } else { FOLLOWER_READ_CHECKED };
+        self.stage.borrow_mut().counters.add(counter, 1);
         if is_linearizable {
-            self.unread.retain(|unread| !client.is_healed() || *unread != key);
-            ids.iter().for_each(|id| self.spread(client, *id));
+            // This comes first, because a write that the read reveals makes its keys unread again.
+            if client.is_healed() {
+                self.unread.remove(&key);
+            }
+            for id in &ids {
+                self.spread(client, *id);
+            }
         }
         Ok(ids)
     }
@@ -245,7 +254,12 @@ impl Probes {
         require(words.len() == form.words.len(), "expected-reply", || {
             "the number of values is wrong".to_owned()
         })?;
-        self.connections[client.index].acknowledged.extend(id.filter(|_| form.has("SESSION SET")));
+        if let Some(id) = id
+            && form.has("SESSION SET")
+        {
+            // The token obliges this connection to show the write, as if it had made it.
+            self.connections[client.index].acknowledged.push(id);
+        }
         let mut contents = [None, None];
         for (meaning, word) in form.words.iter().zip(words) {
             match *meaning {
@@ -263,7 +277,9 @@ impl Probes {
                 Word::Token => {
                     let nodes = self.stage.borrow().nodes;
                     let read = Probe { form: forms::SESSION_READ, word, ..probe.clone() };
-                    (1..=nodes).for_each(|node| self.schedule(client, NodeId(node), read.clone(), 0));
+                    for node in (1..=nodes).map(NodeId) {
+                        self.schedule(client, node, read.clone(), 0);
+                    }
                 }
                 Word::Popped if word != "nil" => {
                     let node = self.any_node(client.random);
@@ -280,6 +296,17 @@ impl Probes {
             [Some(a), Some(b)] => self.ledger.check_snapshot(keys, [a, b]),
             _ => Ok(()),
         }
+    }
+
+    /// Takes the answer to the request for a `MAXSTALENESS`.
+    fn take_staleness_answer(&mut self, answer: &Answer, now_ns: u64) {
+        let is_accepted = answer.last().is_ok();
+        if !is_accepted {
+            // Another change of the keyspace may have been in the way.
+            self.bounded_keyspace = None;
+        }
+        self.bounded_since_ns = Some(now_ns);
+        self.stage.borrow_mut().counters.add(STALENESS_BOUNDED, is_accepted.into());
     }
 
     fn take_failure(&mut self, client: &mut Client<'_>, probe: &Probe, answer: &Answer) {
@@ -305,7 +332,8 @@ impl Workload for Probes {
     fn act(&mut self, client: &mut Client<'_>) {
         match self.connections.get(client.index) {
             Some(connection) => {
-                self.send(client, connection.probe.clone().expect("only a probe wakes a connection"))
+                let probe = connection.probe.clone().expect("only a probe wakes a connection");
+                self.send(client, probe);
             }
             None => self.poll(client),
         }
@@ -314,10 +342,7 @@ impl Workload for Probes {
     fn answered(&mut self, client: &mut Client<'_>, (): (), mut answer: Answer) -> Result<(), Violation> {
         let Some(probe) = self.connections.get(client.index).and_then(|connection| connection.probe.clone())
         else {
-            // Another change of the keyspace may have been in the way.
-            self.bounded_keyspace.take_if(|_| !answer.last().is_ok());
-            self.bounded_since_ns = Some(client.now_ns);
-            self.stage.borrow_mut().counters.add(STALENESS_BOUNDED, answer.last().is_ok().into());
+            self.take_staleness_answer(&answer, client.now_ns);
             return Ok(());
         };
         let has_succeeded = self.stage.borrow().screen(&[], &mut answer)?;

@@ -13,7 +13,9 @@ use crate::exemptions::Exemption;
 type Client<'a> = clients::Client<'a, Step>;
 
 /// The transaction came first, or its rival did.
-pub(super) const COUNTERS: [&str; 2] = ["race-won", "race-lost"];
+pub(super) const COUNTERS: [&str; 2] = [WON, LOST];
+const WON: &str = "race-won";
+const LOST: &str = "race-lost";
 
 /// The pairs of clients. One pair goes on while a fault holds up the other.
 const PAIRS: usize = 2;
@@ -151,8 +153,9 @@ pub(super) enum Step {
     After,
 }
 
+/// A race that a pair of clients has begun.
 #[derive(Debug)]
-struct Run {
+struct ActiveRace {
     race: &'static Race,
     keys: [String; 2],
     outcome: [String; 3],
@@ -164,15 +167,32 @@ struct Run {
 /// The even client of each pair sends the transaction, and the odd one the rival.
 pub(super) struct Races {
     stage: Shared,
-    runs: [Option<Run>; PAIRS],
+    active: [Option<ActiveRace>; PAIRS],
     started: u64,
     has_tight_keyspace: bool,
     is_finished: bool,
 }
 
+/// The index of the client's pair.
+fn pair_of(client: &Client<'_>) -> usize {
+    client.index / 2
+}
+
+fn is_rival(client: &Client<'_>) -> bool {
+    client.index % 2 == 1
+}
+
+/// Wakes the rival of this client, which is about to send its transaction.
+fn schedule_rival(client: &mut Client<'_>) {
+    // The locks are taken early in the commit, so short delays matter most.
+    let longest_ns = client.random.pick(&[1, COMMIT_MS / 2, COMMIT_MS]) * MILLISECOND_NS;
+    let delay_ns = if client.is_healed() { 0 } else { client.random.below(longest_ns) };
+    client.wake(client.index + 1, client.now_ns + delay_ns);
+}
+
 impl Races {
     pub(super) fn new(stage: Shared) -> Races {
-        Races { stage, runs: Default::default(), started: 0, has_tight_keyspace: false, is_finished: false }
+        Races { stage, active: Default::default(), started: 0, has_tight_keyspace: false, is_finished: false }
     }
 
     fn begin(&mut self, client: &mut Client<'_>) {
@@ -180,17 +200,19 @@ impl Races {
         let stage = self.stage.borrow();
         let first = client.random.index(KEYSPACES);
         let keys = [first, (first + 1) % KEYSPACES].map(|at| {
-            stage.stem(stage.site(at), client.random.pick(&[0, 3]), &format!("race{}", self.started))
+            let position = client.random.pick(&[0, 3]);
+            stage.stem(stage.site(at), position, &format!("race{}", self.started))
         });
         let race = if client.is_healed() { &WAKE_UP } else { &RACES[client.random.index(RACES.len())] };
-        self.runs[client.index / 2] =
-            Some(Run { race, keys, outcome: Default::default(), awaited: 2, has_failed: false });
-        self.send(client, if self.has_tight_keyspace { Step::Before } else { Step::Create });
+        self.active[pair_of(client)] =
+            Some(ActiveRace { race, keys, outcome: Default::default(), awaited: 2, has_failed: false });
+        let step = if self.has_tight_keyspace { Step::Before } else { Step::Create };
+        self.send(client, step);
     }
 
     fn send(&self, client: &mut Client<'_>, step: Step) {
-        let Run { race, keys: [a, b], .. } =
-            self.runs[client.index / 2].as_ref().expect("the race has begun");
+        let ActiveRace { race, keys: [a, b], .. } =
+            self.active[pair_of(client)].as_ref().expect("the race has begun");
         let template = match step {
             Step::Create => &format!("KEYSPACE CREATE tight MAXMEMORY {TIGHT_BYTES} EVICTION volatile-ttl"),
             Step::Before => race.before,
@@ -199,13 +221,22 @@ impl Races {
             Step::After => race.after,
         };
         // A transaction needs the connection that has its watch.
-        client.connect_anywhere(if matches!(step, Step::Transaction) { 0 } else { 1_000_000 });
+        let move_ppm = if matches!(step, Step::Transaction) { 0 } else { 1_000_000 };
+        client.connect_anywhere(move_ppm);
         let ttl_ms = client.random.between(3, COMMIT_MS).to_string();
         let commands = expand(
             template,
             &[("$ballast", &"x".repeat(TIGHT_BYTES)), ("$a", a), ("$b", b), ("$ms", &ttl_ms)],
         );
         self.stage.borrow().call(client, 0, step, &commands, 0);
+    }
+
+    /// Checks that the outcome of a race without a failure is one of those that it lists.
+    fn judge_outcome(&self, active: &ActiveRace) -> Result<(), Violation> {
+        let found = active.race.outcomes.iter().position(|outcome| active.outcome == *outcome);
+        let counter = if found == Some(0) { WON } else { LOST };
+        self.stage.borrow_mut().counters.add(counter, 1);
+        require(found.is_some(), "serial-outcome", || format!("{active:?}"))
     }
 }
 
@@ -217,49 +248,51 @@ impl Workload for Races {
     }
 
     fn act(&mut self, client: &mut Client<'_>) {
-        if client.index % 2 == 1 {
+        if is_rival(client) {
             self.send(client, Step::Rival);
-        } else if self.runs[client.index / 2].is_none() && !self.is_finished {
+        } else if self.active[pair_of(client)].is_none() && !self.is_finished {
             self.begin(client);
         }
     }
 
     fn answered(&mut self, client: &mut Client<'_>, step: Step, mut answer: Answer) -> Result<(), Violation> {
-        let mut run = self.runs[client.index / 2].take().expect("the race has begun");
+        // Each early return ends the race, since only the end of this function puts it back.
+        let mut active = self.active[pair_of(client)].take().expect("the race has begun");
         if matches!(step, Step::Create) {
-            self.has_tight_keyspace |= answer.last().is_ok()
-                || matches!(answer.last(), Value::Error(error) if error.message.contains("already exists"));
+            let exists =
+                matches!(answer.last(), Value::Error(error) if error.message.contains("already exists"));
+            self.has_tight_keyspace |= answer.last().is_ok() || exists;
             return Ok(());
         }
-        let is_full = run.race.rival == EVICTION.rival
+        let is_full = active.race.rival == EVICTION.rival
             && matches!(answer.last(), Value::Error(error) if error.code == "OOM");
-        run.has_failed |=
-            Exemption::FullCache.applies(is_full) || !self.stage.borrow().screen(&[], &mut answer)?;
+        if Exemption::FullCache.applies(is_full) {
+            active.has_failed = true;
+        } else {
+            let has_succeeded = self.stage.borrow().screen(&[], &mut answer)?;
+            active.has_failed |= !has_succeeded;
+        }
         let result = words(&answer.replies).join(" ");
+        let [of_transaction, of_rival, of_after] = &mut active.outcome;
         let next = match step {
             Step::Transaction | Step::Rival => {
-                run.outcome[client.index % 2] = result;
-                run.awaited -= 1;
-                (run.awaited == 0).then_some(Step::After)
+                let own = if is_rival(client) { of_rival } else { of_transaction };
+                *own = result;
+                active.awaited -= 1;
+                (active.awaited == 0).then_some(Step::After)
             }
-            _ if run.has_failed => return Ok(()),
+            _ if active.has_failed => return Ok(()),
             Step::After => {
-                run.outcome[2] = result;
-                self.is_finished |= client.is_healed() && run.race.transaction == WAKE_UP.transaction;
-                let found = run.race.outcomes.iter().position(|outcome| run.outcome == *outcome);
-                self.stage.borrow_mut().counters.add(COUNTERS[usize::from(found != Some(0))], 1);
-                return require(found.is_some(), "serial-outcome", || format!("{run:?}"));
+                *of_after = result;
+                self.is_finished |= client.is_healed() && active.race.transaction == WAKE_UP.transaction;
+                return self.judge_outcome(&active);
             }
             Step::Create | Step::Before => {
-                // The locks are taken early in the commit, so short delays matter most.
-                let longest_ns = client.random.pick(&[1, COMMIT_MS / 2, COMMIT_MS]) * MILLISECOND_NS;
-                let at_ns =
-                    client.now_ns + if client.is_healed() { 0 } else { client.random.below(longest_ns) };
-                client.wake(client.index + 1, at_ns);
+                schedule_rival(client);
                 Some(Step::Transaction)
             }
         };
-        self.runs[client.index / 2] = Some(run);
+        self.active[pair_of(client)] = Some(active);
         if let Some(step) = next {
             self.send(client, step);
         }
@@ -267,11 +300,12 @@ impl Workload for Races {
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        think_ns(client, 120).filter(|_| client.index.is_multiple_of(2) && !self.is_finished)
+        let pause_ns = think_ns(client, 120);
+        if is_rival(client) || self.is_finished { None } else { pause_ns }
     }
 
     fn unfinished(&self) -> Option<String> {
-        (!self.is_finished || self.runs.iter().any(Option::is_some))
-            .then(|| format!("the races {:?}", self.runs))
+        let is_unfinished = !self.is_finished || self.active.iter().any(Option::is_some);
+        is_unfinished.then(|| format!("the races {:?}", self.active))
     }
 }

@@ -6,7 +6,7 @@ use keypact_protocol::NodeId;
 use keypact_simulator::{MILLISECOND_NS, Outage, Violation};
 
 use super::cues::{Cue, Event};
-use super::{KEYSPACES, POLL_NS};
+use super::{KEYSPACES, POLL_NS, take_new_cues};
 use crate::clients::{self, Answer, Workload};
 use crate::cluster::swarm::stage::Shared;
 
@@ -16,6 +16,10 @@ pub(super) const COUNTERS: [&str; 3] = [FAILOVER, STRUCK, STRUCK_PREPARED];
 const FAILOVER: &str = "aimed-failover";
 const STRUCK: &str = "aimed-strike";
 const STRUCK_PREPARED: &str = "aimed-strike-at-prepare";
+
+/// The client that controls the faults, and the one that asks for the failovers.
+const STRIKER: usize = 0;
+const OPERATOR: usize = 1;
 
 const ROUND_NS: u64 = 250 * MILLISECOND_NS;
 /// Little happens during an outage, so none begins before this time. After it, this share of the rounds waits for a cue.
@@ -53,7 +57,6 @@ struct Round {
     end_ns: u64,
 }
 
-/// Client 0 controls the faults, and client 1 asks for the failovers.
 pub(super) struct Strikes {
     stage: Shared,
     nodes: Vec<NodeId>,
@@ -90,13 +93,14 @@ impl Strikes {
                 }
             }
             Hindrance::LateLink => {
-                client.controls.set_link_delay(node, client.random.pick(&peers), (delay_ns, delay_ns))
+                let peer = client.random.pick(&peers);
+                client.controls.set_link_delay(node, peer, (delay_ns, delay_ns));
             }
             Hindrance::LateEntries => {}
             Hindrance::SlowSyncs => client.controls.set_sync_delay(node, delay_ns),
         }
         if client.random.chance(800_000) {
-            client.wake(1, client.now_ns);
+            client.wake(OPERATOR, client.now_ns);
         }
         let events = [
             Event::Leads,
@@ -109,11 +113,8 @@ impl Strikes {
         let is_ambush = client.now_ns > FIRST_AMBUSH_NS && client.random.chance(AMBUSH_PPM);
         let awaited = is_ambush.then(|| client.random.pick(&events));
         // Writes are then in flight as the round begins.
-        self.stage.borrow_mut().cues.get_or_insert_default().push(Cue {
-            event: Event::Struck,
-            node,
-            keyspace,
-        });
+        let cue = Cue { event: Event::Struck, node, keyspace };
+        self.stage.borrow_mut().cues.get_or_insert_default().push(cue);
         Round {
             keyspace,
             node,
@@ -147,24 +148,21 @@ impl Strikes {
         };
         let at_ns = client.now_ns + random.below(4 * MILLISECOND_NS);
         client.controls.outage_at(at_ns, outage, nodes, length_ms * MILLISECOND_NS);
-        self.stage
-            .borrow_mut()
-            .counters
-            .add(if cue.event == Event::Prepared { STRUCK_PREPARED } else { STRUCK }, 1);
+        let counter = if cue.event == Event::Prepared { STRUCK_PREPARED } else { STRUCK };
+        self.stage.borrow_mut().counters.add(counter, 1);
         at_ns + length_ms * MILLISECOND_NS
     }
 
     fn poll(&mut self, client: &mut Client<'_>) {
         let have_faults_ended = self.stage.borrow().have_faults_ended;
-        if let Some(round) = self.round.take_if(|round| have_faults_ended || client.now_ns >= round.end_ns) {
+        let ended = self.round.take_if(|round| have_faults_ended || client.now_ns >= round.end_ns);
+        if let Some(round) = ended {
             self.end_round(client, round.node);
         }
         if have_faults_ended {
             return;
         }
-        let cues: Vec<Cue> =
-            self.stage.borrow().cues.iter().flat_map(|cues| &cues[self.next_cue..]).copied().collect();
-        self.next_cue += cues.len();
+        let cues = take_new_cues(&self.stage.borrow(), &mut self.next_cue);
         for cue in cues.iter().filter(|cue| cue.event == Event::Leads) {
             self.leaders[cue.keyspace] = cue.node;
         }
@@ -174,7 +172,8 @@ impl Strikes {
         };
         if let Some(cue) = cues.iter().find(|cue| Some(cue.event) == round.awaited) {
             round.awaited = None;
-            round.end_ns = self.strike(client, *cue) + ROUND_NS;
+            let outage_end_ns = self.strike(client, *cue);
+            round.end_ns = outage_end_ns + ROUND_NS;
         }
         if matches!(round.hindrance, Hindrance::LateEntries) && client.now_ns >= round.next_burst_ns {
             round.next_burst_ns = client.now_ns + round.delay_ns;
@@ -194,29 +193,26 @@ impl Workload for Strikes {
     }
 
     fn act(&mut self, client: &mut Client<'_>) {
-        if client.index == 0 {
+        if client.index == STRIKER {
             self.poll(client);
         } else if let Some(round) = &self.round {
             let stage = self.stage.borrow();
             client.connect_anywhere(1_000_000);
-            stage.call(
-                client,
-                0,
-                (),
-                &[format!("KEYSPACE FAILOVER {}", stage.keyspaces[round.keyspace].name)],
-                0,
-            );
+            let request = format!("KEYSPACE FAILOVER {}", stage.keyspaces[round.keyspace].name);
+            stage.call(client, 0, (), &[request], 0);
         }
     }
 
     /// A failover is refused, for example, while no other replica has caught up.
     fn answered(&mut self, _: &mut Client<'_>, (): (), answer: Answer) -> Result<(), Violation> {
-        self.stage.borrow_mut().counters.add(FAILOVER, answer.error().is_none().into());
+        let is_accepted = answer.error().is_none();
+        self.stage.borrow_mut().counters.add(FAILOVER, is_accepted.into());
         Ok(())
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
-        (client.index == 0 && (self.round.is_some() || !client.is_healed())).then_some(POLL_NS)
+        let has_work = self.round.is_some() || !client.is_healed();
+        (client.index == STRIKER && has_work).then_some(POLL_NS)
     }
 
     fn unfinished(&self) -> Option<String> {

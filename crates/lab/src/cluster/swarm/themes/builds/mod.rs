@@ -151,7 +151,9 @@ impl Rollout {
 
     fn end_step(&mut self) {
         self.steps.pop_front();
-        self.stage.borrow_mut().running_operations -= u32::from(self.steps.is_empty());
+        if self.steps.is_empty() {
+            self.stage.borrow_mut().running_operations -= 1;
+        }
     }
 
     /// Returns whether the step has ended. Otherwise it is repeated.
@@ -159,21 +161,23 @@ impl Rollout {
         let reply = answer.last();
         let is_built = has_line(reply, "search_indexes_building:0");
         match &self.steps[0] {
-            Step::Run(_) => answer
-                .replies
-                .iter()
-                .find(|reply| matches!(reply, Value::Error(_)))
-                .map_or(Ok(true), |error| Err(unexpected(error))),
+            Step::Run(_) => match answer.replies.iter().find(|reply| matches!(reply, Value::Error(_))) {
+                Some(error) => Err(unexpected(error)),
+                None => Ok(true),
+            },
             Step::AwaitReady(_) if !has_line(reply, "ready:1") => Ok(false),
             step @ (Step::AwaitReady(_) | Step::ExpectIndex(_)) => {
                 self.stopped = None;
-                require(is_built, "built-before-use", || format!("a build is running after {step:?}"))
-                    .map(|()| true)
+                require(is_built, "built-before-use", || format!("a build is running after {step:?}"))?;
+                Ok(true)
             }
             Step::AwaitIndex(_) => Ok(is_built),
             Step::AwaitStart(_) => Ok(answer.error().is_none()),
             Step::AwaitMoves => Ok(items(reply).is_some_and(<[Value]>::is_empty)),
-            Step::Query(_) => check_total(reply).map(|()| true),
+            Step::Query(_) => {
+                check_total(reply)?;
+                Ok(true)
+            }
             Step::Try(_) | Step::Stop(_) | Step::BeginProbes | Step::Transact => Ok(true),
         }
     }
@@ -215,7 +219,12 @@ impl Workload for Rollout {
 
     fn answered(&mut self, client: &mut Client<'_>, node: u64, answer: Answer) -> Result<(), Violation> {
         match client.index {
-            OPERATOR if self.judge_step(&answer)? => self.end_step(),
+            OPERATOR => {
+                let has_ended = self.judge_step(&answer)?;
+                if has_ended {
+                    self.end_step();
+                }
+            }
             PROBE if self.stopped != Some(node) => self.judge_probe(&answer)?,
             _ => {}
         }
@@ -224,9 +233,8 @@ impl Workload for Rollout {
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
         match client.index {
-            OPERATOR | PROBE => {
-                (!self.steps.is_empty()).then(|| client.random.between(POLL_NS / 2, 2 * POLL_NS))
-            }
+            OPERATOR | PROBE if self.steps.is_empty() => None,
+            OPERATOR | PROBE => Some(client.random.between(POLL_NS / 2, 2 * POLL_NS)),
             _ => (client.now_ns < self.transacts_until_ns).then_some(1),
         }
     }

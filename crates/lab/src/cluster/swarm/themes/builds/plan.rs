@@ -35,9 +35,10 @@ fn draw_replication(random: &mut Random) -> String {
 }
 
 pub(super) fn draw(random: &mut Random) -> VecDeque<Step> {
+    let replication = draw_replication(random);
     let mut steps = VecDeque::from([
         Step::AwaitMoves,
-        run(&format!("KEYSPACE CREATE built PARTITIONING range REPLICATION {}", draw_replication(random))),
+        run(&format!("KEYSPACE CREATE built PARTITIONING range REPLICATION {replication}")),
         run("FT.CREATE documents PREFIX 1 built:d SCHEMA a TAG"),
         Step::Run((0..DOCUMENTS).map(|number| format!("HSET built:d{number} a v b v c v")).collect()),
         run("MSET built:t 1 t 1"),
@@ -46,9 +47,11 @@ pub(super) fn draw(random: &mut Random) -> VecDeque<Step> {
     let mut episodes = [restart_nodes(random), move_replica(), add_fields()];
     random.shuffle(&mut episodes);
     steps.extend(episodes.into_iter().flatten());
-    let change = match random.chance(500_000) {
-        true => "KEYSPACE SPLIT built built:d5".to_owned(),
-        false => format!("KEYSPACE ALTER built REPLICATION {}", draw_replication(random)),
+    let change = if random.chance(500_000) {
+        "KEYSPACE SPLIT built built:d5".to_owned()
+    } else {
+        let replication = draw_replication(random);
+        format!("KEYSPACE ALTER built REPLICATION {replication}")
     };
     steps.extend([run(&change), Step::AwaitMoves, Step::Transact, Step::Query("c")]);
     steps
@@ -69,13 +72,15 @@ fn restart_nodes(random: &mut Random) -> Vec<Step> {
 /// One of the requests names the free node.
 fn move_replica() -> Vec<Step> {
     let requests = (1..=NODES).map(|from| format!("KEYSPACE MOVE built 0 {from} {}", from % NODES + 1));
-    [Step::Try(requests.collect()), Step::AwaitMoves]
-        .into_iter()
-        .chain((1..=NODES).map(Step::ExpectIndex))
-        .collect()
+    let mut steps = vec![Step::Try(requests.collect()), Step::AwaitMoves];
+    steps.extend((1..=NODES).map(Step::ExpectIndex));
+    steps
 }
 
 fn add_fields() -> Vec<Step> {
     let alterations = ["b", "c"].map(|field| run(&format!("FT.ALTER documents SCHEMA ADD {field} TAG")));
-    alterations.into_iter().chain([Step::Query("b")]).chain((1..=NODES).map(Step::AwaitIndex)).collect()
+    let mut steps = Vec::from(alterations);
+    steps.push(Step::Query("b"));
+    steps.extend((1..=NODES).map(Step::AwaitIndex));
+    steps
 }

@@ -124,9 +124,8 @@ fn is_read_only(forms: &[Form]) -> bool {
 impl Forms {
     fn parse(text: &'static str) -> Forms {
         let mut forms = Forms::default();
-        for (head, rest) in
-            text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(first_word)
-        {
+        let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        for (head, rest) in lines.map(first_word) {
             if head.starts_with('%') {
                 forms.placeholders.entry(head).or_default().extend(rest.split(' '));
             } else if let Some(kind) = head.strip_prefix('=') {
@@ -134,15 +133,14 @@ impl Forms {
             } else {
                 let (arguments, notes) = rest.split_once(" ; ").unwrap_or((rest, ""));
                 for command in head.split('|') {
-                    let name = match CONTAINERS.contains(&command) {
-                        true => format!("{command}|{}", first_word(arguments).0),
-                        false => command.to_owned(),
+                    let name = if CONTAINERS.contains(&command) {
+                        let (subcommand, _) = first_word(arguments);
+                        format!("{command}|{subcommand}")
+                    } else {
+                        command.to_owned()
                     };
-                    forms.by_name.entry(name.to_lowercase()).or_default().push(Form {
-                        command,
-                        arguments,
-                        notes,
-                    });
+                    let form = Form { command, arguments, notes };
+                    forms.by_name.entry(name.to_lowercase()).or_default().push(form);
                 }
             }
         }
@@ -159,11 +157,13 @@ impl Forms {
             return;
         }
         let alternatives: Vec<&str> = word.trim_start_matches('?').split('|').collect();
-        for part in random.pick(&alternatives).split('_') {
+        let chosen = random.pick(&alternatives);
+        for part in chosen.split('_') {
             match part {
                 "@long" => words.push("x".repeat(LONG_BYTES)),
                 _ if part.starts_with('%') => {
-                    self.expand(random.pick(&self.placeholders[part]), random, words)
+                    let replacement = random.pick(&self.placeholders[part]);
+                    self.expand(replacement, random, words);
                 }
                 _ => words.push(part.to_owned()),
             }
@@ -172,14 +172,18 @@ impl Forms {
 
     fn draw_words(&self, text: &'static str, random: &mut Random) -> Vec<String> {
         let mut words = Vec::new();
-        text.split(' ').for_each(|word| self.expand(word, random, &mut words));
+        for word in text.split(' ') {
+            self.expand(word, random, &mut words);
+        }
         words
     }
 
     /// The types `any` and `new` stand for all.
     pub(super) fn draw_fixture(&self, kind: &str, random: &mut Random) -> Fixture {
-        let fitting = self.fixtures.iter().filter(|(own, _)| [*own, "any", "new"].contains(&kind));
-        let (last_event, commands) = first_word(random.pick(&fitting.collect::<Vec<_>>()).1);
+        let fitting: Vec<_> =
+            self.fixtures.iter().filter(|(own, _)| [*own, "any", "new"].contains(&kind)).collect();
+        let (_, line) = random.pick(&fitting);
+        let (last_event, commands) = first_word(line);
         let commands = commands.split(" ; ").map(|text| self.draw_words(text, random).join(" ")).collect();
         Fixture { commands, last_event }
     }
@@ -193,7 +197,8 @@ impl Forms {
         let kind = if !must_fit && random.chance(80_000) { "any" } else { kind };
         let mut fixture = self.draw_fixture(kind, random);
         if random.chance(400_000) {
-            fixture = fixture.expiring(&format!("PEXPIREAT @ {}", 1_850_000_000_000 + random.below(10_000)));
+            let deadline_ms = 1_850_000_000_000 + random.below(10_000);
+            fixture = fixture.expiring(&format!("PEXPIREAT @ {deadline_ms}"));
         }
         Operand { role, fixture: (!is_missing).then_some(fixture) }
     }

@@ -1,4 +1,4 @@
-//! The keys of one run of a command, and how their contents are read.
+//! The keys of one execution of a command, and how their contents are read.
 
 use keypact_checker::internal::Content;
 use keypact_resp::Value;
@@ -53,13 +53,18 @@ impl Key {
                 stem = stage.stem(stage.site(at), random.below(4), &format!("{tag}-{position}"));
             }
             let has_expired = operand.fixture.is_none() && random.chance(300_000);
-            let expired = has_expired.then(|| FORMS.draw_fixture("any", random).expiring("PEXPIRE @ 1"));
+            let fixture = if has_expired {
+                Some(FORMS.draw_fixture("any", random).expiring("PEXPIRE @ 1"))
+            } else {
+                operand.fixture.clone()
+            };
+            let is_in_other_database = index > 0 && case.spans_databases();
             keys.push(Key {
                 name: format!("{stem}{}{position}", operand.role.letter()),
-                database: if index > 0 && case.spans_databases() { 1 - database } else { database },
+                database: if is_in_other_database { 1 - database } else { database },
                 role: operand.role,
                 position,
-                fixture: expired.or_else(|| operand.fixture.clone()),
+                fixture,
                 has_expired,
             });
         }
@@ -100,11 +105,16 @@ fn is_empty_collection(content: &Content) -> bool {
 }
 
 pub(super) async fn read_states(link: &Link, keys: &[Key]) -> Result<Vec<KeyState>, Stop> {
-    let types = link.run(keys.iter().flat_map(|key| key.commands(&["TYPE @"])).collect()).await?;
+    let type_requests = keys.iter().flat_map(|key| key.commands(&["TYPE @"])).collect();
+    let types = link.run(type_requests).await?;
     let types: Vec<String> = types.iter().map(|reply| parse(reply).unwrap_or_default()).collect();
-    let reads =
-        keys.iter().zip(&types).filter_map(|(key, kind)| Some(key.commands(&audit::reads("@", kind)?)));
-    let replies = link.run(reads.flatten().collect()).await?;
+    let mut reads = Vec::new();
+    for (key, kind) in keys.iter().zip(&types) {
+        if let Some(texts) = audit::reads("@", kind) {
+            reads.extend(key.commands(&texts));
+        }
+    }
+    let replies = link.run(reads).await?;
     let mut unread = replies.iter().cloned();
     let mut states = Vec::new();
     for (key, kind) in keys.iter().zip(&types) {

@@ -138,11 +138,15 @@ impl Conversation {
     /// Lets the task run until it waits, and wakes the clients for which it has requests.
     fn advance(&mut self, client: &mut Client<'_, ()>) {
         self.has_started = true;
-        if let Some(task) = &mut self.task
-            && let Poll::Ready(result) = task.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-        {
-            self.task = None;
-            result.unwrap_or_else(|violation| client.report(violation));
+        if let Some(task) = &mut self.task {
+            // No waker is needed, because every result is followed by a call of this function.
+            let progress = task.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+            if let Poll::Ready(result) = progress {
+                self.task = None;
+                if let Err(violation) = result {
+                    client.report(violation);
+                }
+            }
         }
         for (index, link) in self.links.iter().enumerate() {
             if link.0.borrow().request.is_some() {
@@ -178,11 +182,13 @@ impl Workload for Conversation {
                 return client.call_in(0, (), commands, self.stage.borrow().timeout_ns());
             }
             None => {
-                if mailbox.sleeps_until_ns.take_if(|until_ns| *until_ns <= client.now_ns).is_some() {
+                if mailbox.sleeps_until_ns.is_some_and(|until_ns| until_ns <= client.now_ns) {
+                    mailbox.sleeps_until_ns = None;
                     mailbox.result = Some(Ok(Vec::new()));
                 }
             }
         }
+        // The task borrows the mailbox too.
         drop(mailbox);
         self.advance(client);
     }

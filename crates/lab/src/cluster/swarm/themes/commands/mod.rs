@@ -116,14 +116,19 @@ impl Theme for EveryCommand {
         }
         let others =
             [(Feature::Storage, 400_000), (Feature::Standby, 120_000), (Feature::FollowedBackup, 120_000)];
-        features
-            .extend(others.into_iter().filter(|(_, ppm)| random.chance(*ppm)).map(|(feature, _)| feature));
+        for (feature, ppm) in others {
+            if random.chance(ppm) {
+                features.push(feature);
+            }
+        }
         features
     }
 
     fn prepare(&self, swarm: &mut Swarm, stage: &mut Stage, random: &mut Random) {
         // Feeds are added only now, so that they are never small.
-        stage.features.extend(random.chance(750_000).then_some(Feature::Feeds));
+        if random.chance(750_000) {
+            stage.features.push(Feature::Feeds);
+        }
         stage.replications = Replication::LINEARIZABLE.to_vec();
         stage.keyspaces.truncate(3);
         stage.keyspaces.push(Keyspace::new("s5", 1, Class::Linearizable));
@@ -133,9 +138,9 @@ impl Theme for EveryCommand {
         // Busy nodes take many commands in a batch. That makes a seed cheaper, and lets the commands last as long as the faults.
         swarm.step_ns = if is_calm { MILLISECOND_NS } else { 2 * MILLISECOND_NS };
         if stage.has(Feature::Crashes) {
-            swarm.faults = FaultSet::of(
-                &swarm.faults.iter().chain([FaultKind::Crash, FaultKind::CrashAll]).collect::<Vec<_>>(),
-            );
+            let mut faults: Vec<_> = swarm.faults.iter().collect();
+            faults.extend([FaultKind::Crash, FaultKind::CrashAll]);
+            swarm.faults = FaultSet::of(&faults);
         }
     }
 
@@ -147,7 +152,9 @@ impl Theme for EveryCommand {
         names.extend(COMMON);
         let agenda = Rc::new(RefCell::new(Agenda { names, ..Agenda::default() }));
         for index in 0..TESTERS {
-            add(clients, Some(Tester::start(stage, plan, Rc::clone(&agenda), index == 0, random.fork())));
+            let sets_up = index == 0;
+            let tester = Tester::start(stage, plan, Rc::clone(&agenda), sets_up, random.fork());
+            add(clients, Some(tester));
         }
     }
 

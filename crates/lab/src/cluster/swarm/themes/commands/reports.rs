@@ -25,9 +25,13 @@ pub(super) struct Pushes {
 
 impl Pushes {
     pub(super) fn receive(&mut self, link: &Link) -> Result<(), Violation> {
-        link.take_pushes().iter().try_for_each(|push| self.take(push).ok_or_else(|| unexpected(push)))
+        for push in link.take_pushes() {
+            self.take(&push).ok_or_else(|| unexpected(&push))?;
+        }
+        Ok(())
     }
 
+    /// Records an invalidation of all keys or of some, or an event. Returns `None` if the push is neither.
     fn take(&mut self, push: &Value) -> Option<()> {
         let Value::Push(parts) = push else { return None };
         match &parts[..] {
@@ -56,31 +60,42 @@ impl Pushes {
     fn events(&self, key: &Key) -> Option<&[String]> {
         let all = self.events.get(&(key.database, key.name.clone())).map_or(&[][..], Vec::as_slice);
         let Some(fixture) = &key.fixture else { return Some(all) };
-        Some(&all[all.iter().position(|event| event == fixture.last_event)? + 1..])
+        let last_of_fixture = all.iter().position(|event| event == fixture.last_event)?;
+        Some(&all[last_of_fixture + 1..])
     }
 
     pub(super) fn check_invalidations(&self, run: &Run) -> Result<(), Violation> {
-        run.keys.iter().enumerate().try_for_each(|(index, key)| {
+        for (index, key) in run.keys.iter().enumerate() {
             let is_stale = run.has_changed(index) && self.cached.contains(&key.name);
-            require(!is_stale, "change-invalidates", || format!("key {index} stays cached: {run}"))
-        })
+            require(!is_stale, "change-invalidates", || format!("key {index} stays cached: {run}"))?;
+        }
+        Ok(())
     }
 
     pub(super) fn check_events(&self, run: &Run) -> Result<(), Violation> {
-        run.keys.iter().enumerate().try_for_each(|(index, key)| {
+        for (index, key) in run.keys.iter().enumerate() {
             let events = self.events(key);
-            let holds = events.is_some_and(|events| {
-                let has = |names: &str| names.split('|').any(|name| events.iter().any(|event| event == name));
-                match (&run.before[index], &run.after[index]) {
-                    _ if run.is_untouched(index) => events.is_empty(),
-                    _ if !run.has_changed(index) || run.case.has_trait("silent") => true,
-                    (_, None) => has("del|json.del|rename_from|move_from"),
-                    (before, Some(_)) => has(run.case.events(index)) && (before.is_some() || has("new")),
-                }
-            });
-            require(holds, "change-is-notified", || format!("key {index} has the events {events:?}: {run}"))
-        })
+            let holds = events.is_some_and(|events| are_events_right(run, index, events));
+            require(holds, "change-is-notified", || format!("key {index} has the events {events:?}: {run}"))?;
+        }
+        Ok(())
     }
+}
+
+/// Whether these events tell what the command has done to its key with this index.
+fn are_events_right(run: &Run, index: usize, events: &[String]) -> bool {
+    if run.is_untouched(index) {
+        return events.is_empty();
+    }
+    if !run.has_changed(index) || run.case.has_trait("silent") {
+        return true;
+    }
+    let has = |names: &str| names.split('|').any(|name| events.iter().any(|event| event == name));
+    if run.after[index].is_none() {
+        return has("del|json.del|rename_from|move_from");
+    }
+    let is_new = run.before[index].is_none();
+    has(run.case.events(index)) && (!is_new || has("new"))
 }
 
 /// A copy of some keys, built from the feeds. It has the numbers of databases in place of keyspaces.
@@ -111,7 +126,9 @@ impl Feed {
     pub(super) async fn catch_up(&mut self, link: &Link) -> Result<(), Stop> {
         loop {
             let Feed { keyspaces, pattern, cursor, .. } = self;
-            let reply = &link.run(vec![format!("FEED READ {keyspaces} {cursor} MATCH {pattern}")]).await?[0];
+            let request = format!("FEED READ {keyspaces} {cursor} MATCH {pattern}");
+            let replies = link.run(vec![request]).await?;
+            let reply = &replies[0];
             let Some([next, transactions]) = items(reply) else { return Err(unexpected(reply).into()) };
             let transactions: Vec<Vec<Change>> = each(transactions, |changes| each(changes, Change::decode))
                 .ok_or_else(|| unexpected(reply))?;
@@ -119,7 +136,9 @@ impl Feed {
             if transactions.is_empty() {
                 return Ok(());
             }
-            transactions.iter().try_for_each(|changes| self.apply(changes))?;
+            for changes in &transactions {
+                self.apply(changes)?;
+            }
         }
     }
 
@@ -147,7 +166,11 @@ impl Feed {
             let holds =
                 copy == run.after[index].as_ref() || Exemption::ExpiryNotInFeed.applies(awaits_removal);
             run.require(holds, "change-is-in-feed", || format!("the feed makes key {index} {copy:?}"))?;
-            transactions.extend(self.written_by.get(&name).filter(|_| run.has_changed(index)).copied());
+            if let Some(transaction) = self.written_by.get(&name)
+                && run.has_changed(index)
+            {
+                transactions.insert(*transaction);
+            }
         }
         run.require(transactions.len() <= 1, "feed-whole", || "it is several transactions".to_owned())
     }

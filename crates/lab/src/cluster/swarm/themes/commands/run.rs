@@ -86,10 +86,11 @@ impl Run {
     }
 
     pub(super) fn check_sources(&self) -> Result<(), Violation> {
-        (0..self.keys.len()).try_for_each(|index| {
+        for index in 0..self.keys.len() {
             let holds = self.may_write(index) || !self.has_changed(index);
-            self.require(holds, "only-writes-change", || format!("key {index} has changed"))
-        })
+            self.require(holds, "only-writes-change", || format!("key {index} has changed"))?;
+        }
+        Ok(())
     }
 
     /// A reply without the names of the keys, and without what the form leaves open.
@@ -121,8 +122,9 @@ impl Run {
 
     /// Compares it with the plain run of the same case.
     pub(super) fn check_twin(&self, twin: &Run) -> Result<(), Violation> {
-        let [own, other] =
-            [self, twin].map(|run| run.describe(run.way.reply(&run.replies), self.way.call.is_some()));
+        // Both replies are cut as a script would cut them, although only this one may come from a script.
+        let is_from_script = self.way.call.is_some();
+        let [own, other] = [self, twin].map(|run| run.describe(run.way.reply(&run.replies), is_from_script));
         self.require(own == other, "same-in-every-way", || format!("{twin}, but the reply differs here"))?;
         let [own, other] = [self, twin].map(|run| run.after.iter().cloned().map(timeless));
         let holds = self.case.has_trait("random") || own.eq(other);

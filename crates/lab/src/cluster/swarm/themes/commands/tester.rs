@@ -96,7 +96,10 @@ impl Tester {
             match step(self).await {
                 Ok(()) => return Ok(()),
                 Err(Stop::Violated(violation)) => return Err(violation),
-                Err(Stop::Interrupted) => _ = self.actor.sleep(30).await,
+                Err(Stop::Interrupted) => {
+                    // A sleep cannot fail.
+                    let _ = self.actor.sleep(30).await;
+                }
             }
         }
     }
@@ -107,7 +110,9 @@ impl Tester {
 
     async fn set_up(&mut self) -> Result<(), Stop> {
         let mut commands = ways::definitions();
-        commands.extend(self.plan.has_events.then(|| "CONFIG SET notify-keyspace-events KEAn".to_owned()));
+        if self.plan.has_events {
+            commands.push("CONFIG SET notify-keyspace-events KEAn".to_owned());
+        }
         self.actor.reconnect().await?;
         // Only `OBJECT FREQ` needs this, so it may be refused because another change is running.
         self.actor.call(vec!["KEYSPACE ALTER s5 EVICTION allkeys-lfu".to_owned()]).await?;
@@ -175,9 +180,11 @@ impl Tester {
         for (way, tries_refusals) in [(Way::default(), false), (way, !case.is_spoiled)] {
             let mut run = self.create_keys(Rc::clone(&case), way).await?;
             self.observe(&mut run, tries_refusals).await?;
-            for name in run.way.call.into_iter().chain([name]) {
-                self.count(COUNTER_OF[name], !run.has_failed());
+            let has_succeeded = !run.has_failed();
+            if let Some(call) = run.way.call {
+                self.count(COUNTER_OF[call], has_succeeded);
             }
+            self.count(COUNTER_OF[name], has_succeeded);
             self.round.runs.push(run);
         }
         let [plain, other] = self.round.runs.last_chunk().expect("both have run");
@@ -189,8 +196,13 @@ impl Tester {
     async fn create_keys(&mut self, case: Rc<Case>, way: Way) -> Result<Run, Stop> {
         let tag = format!("{}{}", self.round.tag, self.round.runs.len());
         let keys = Key::draw_all(&case, way.is_spread, &tag, &self.stage.borrow(), &mut self.random);
-        let creations = keys.iter().filter_map(|key| Some(key.commands(&key.fixture.as_ref()?.commands)));
-        self.actor.run(creations.flatten().collect()).await?;
+        let mut creations = Vec::new();
+        for key in &keys {
+            if let Some(fixture) = &key.fixture {
+                creations.extend(key.commands(&fixture.commands));
+            }
+        }
+        self.actor.run(creations).await?;
         for key in keys.iter().filter(|key| key.has_expired) {
             while self.observer.run(key.commands(&["EXISTS @"])).await? != [Value::Integer(0)] {
                 self.observer.sleep(2).await?;
@@ -209,6 +221,7 @@ impl Tester {
             self.observer.run(run.keys[index].commands(&["WATCH @"])).await?;
             self.count(COUNTER_OF["watch"], true);
         }
+        // Earlier invalidations are taken first, so that they cannot remove the keys that are read now.
         self.round.observed.receive(&self.observer)?;
         self.round.observed.cached.extend(run.keys.iter().map(|key| key.name.clone()));
         run.before = read_states(&self.observer, &run.keys).await?;
@@ -218,18 +231,18 @@ impl Tester {
         self.send(run).await?;
         let mut has_aborted = false;
         if is_watched {
-            has_aborted = self.observer.run(multi([])).await?[1].is_null();
+            let replies = self.observer.run(multi([])).await?;
+            has_aborted = replies[1].is_null();
         }
         run.after = read_states(&self.observer, &run.keys).await?;
         run.check_sources()?;
         if let Some(index) = watched {
             let overlaps_change = self.stage.borrow().conditions.relocating_ns > relocating_ns;
-            let holds = match has_aborted {
-                true => {
-                    !run.is_untouched(index)
-                        || Exemption::WatchedKeyMoved.applies(self.plan.has_changes && overlaps_change)
-                }
-                false => !run.has_changed(index),
+            let holds = if has_aborted {
+                !run.is_untouched(index)
+                    || Exemption::WatchedKeyMoved.applies(self.plan.has_changes && overlaps_change)
+            } else {
+                !run.has_changed(index)
             };
             let verb = if has_aborted { "aborted" } else { "committed" };
             run.require(holds, "change-breaks-watch", || format!("EXEC {verb} with a watch on key {index}"))?;
@@ -245,7 +258,10 @@ impl Tester {
         for (way, reasons) in run.way.refusals(&run.case, &run.keys, &mut self.random) {
             let commands = way.commands(&run.case, &run.keys);
             let replies = self.actor.call(commands.clone()).await?;
-            let is_refused = matches!(way.reply(&replies), Value::Error(error) if reasons.iter().any(|reason| error.to_string().contains(reason)));
+            let is_refused = match way.reply(&replies) {
+                Value::Error(error) => reasons.iter().any(|reason| error.to_string().contains(reason)),
+                _ => false,
+            };
             run.require(is_refused, "command-is-refused", || format!("{commands:?} got {replies:?}"))?;
             self.count("refusal-checked", true);
         }
@@ -266,12 +282,15 @@ impl Tester {
             let call = self.actor.call(commands);
             self.observer.sleep(15).await?;
             let renamed = self.observer.run(run.keys[0].commands(&["RENAME @-hidden @"])).await;
-            renamed.and(call.await)?
+            // The call is awaited even if the renaming has failed, since a link has one request at a time.
+            let replies = call.await;
+            renamed?;
+            replies?
         } else {
             self.actor.call(commands).await?
         };
         let is_cached = run.case.is_read_only && !run.has_failed();
-        if let Some(pushes) = self.round.acted.as_mut().filter(|_| is_cached) {
+        if is_cached && let Some(pushes) = &mut self.round.acted {
             let named = run.keys.iter().filter(|key| key.role != Role::Pattern);
             pushes.cached.extend(named.map(|key| key.name.clone()));
         }
@@ -298,11 +317,14 @@ impl Tester {
         loop {
             let round = &mut self.round;
             round.observed.receive(&self.observer)?;
-            round.acted.iter_mut().try_for_each(|pushes| pushes.receive(&self.actor))?;
+            if let Some(pushes) = &mut round.acted {
+                pushes.receive(&self.actor)?;
+            }
             let Err(violation) = round.runs.iter().try_for_each(|run| check(round, run)) else {
                 return Ok(());
             };
-            self.observer.sleep(pauses_ms.next().ok_or(violation)?).await?;
+            let Some(pause_ms) = pauses_ms.next() else { return Err(violation.into()) };
+            self.observer.sleep(pause_ms).await?;
             // Only a call shows that a connection has broken.
             for link in [&self.actor, &self.observer] {
                 link.run(vec!["PING".to_owned()]).await?;
@@ -313,7 +335,9 @@ impl Tester {
     async fn check_reports(&mut self, feed: Option<Feed>) -> Result<(), Stop> {
         if let Some(mut feed) = feed {
             feed.catch_up(&self.observer).await?;
-            self.round.runs.iter().try_for_each(|run| feed.check(run))?;
+            for run in &self.round.runs {
+                feed.check(run)?;
+            }
             self.count("round-found-in-feed", true);
         }
         if self.plan.has_tracking {

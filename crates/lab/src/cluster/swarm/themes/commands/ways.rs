@@ -9,8 +9,9 @@ use super::link::hex;
 use crate::cluster::history::items;
 use crate::cluster::transactions::workload::multi;
 
-/// The commands that call a script. The last three allow it only to read.
+/// The commands that call a script. Those from [`FIRST_READ_ONLY_CALL`] on allow it only to read.
 pub(super) const CALLS: [&str; 6] = ["eval", "evalsha", "fcall", "eval_ro", "evalsha_ro", "fcall_ro"];
+const FIRST_READ_ONLY_CALL: usize = 3;
 const SCRIPT: &str = "redis.setresp(3);return(redis.pcall(unpack(ARGV)))";
 const SCRIPT_SHA1: &str = "14d69c98ea370dd4d7854c760f7d283548512775";
 const LIBRARY: &str = "#!lua name=commands
@@ -35,11 +36,8 @@ pub(super) fn definitions() -> Vec<String> {
     users.extend((0..2).map(|database| format!("no-database-{database} +@all ~* db={}", 1 - database)));
     let code =
         [format!("SCRIPT LOAD {SCRIPT}"), format!("FUNCTION LOAD REPLACE {}", hex(LIBRARY.as_bytes()))];
-    users
-        .iter()
-        .map(|rules| format!("ACL SETUSER {} on nopass", rules.replacen(' ', " reset ", 1)))
-        .chain(code)
-        .collect()
+    let definition = |rules: &String| format!("ACL SETUSER {} on nopass", rules.replacen(' ', " reset ", 1));
+    users.iter().map(definition).chain(code).collect()
 }
 
 /// The default sends the command as it is.
@@ -73,15 +71,17 @@ impl Way {
         way.is_spread = case.operands.len() > 1 && !blocks && !case.has_pattern() && random.chance(650_000);
         if !way.is_spread && !case.spans_databases() && random.chance(500_000) {
             // Redis may store the result of `PFCOUNT`, so read-only scripts cannot call it.
-            way.call = Some(random.pick(if case.is_read_only && case.name != "pfcount" {
-                &CALLS
-            } else {
-                &CALLS[..3]
-            }));
+            let suits_read_only_script = case.is_read_only && case.name != "pfcount";
+            let calls = if suits_read_only_script { &CALLS } else { &CALLS[..FIRST_READ_ONLY_CALL] };
+            way.call = Some(random.pick(calls));
             way.hides_keys = is_restricted || random.chance(300_000);
         }
-        way.token = (!blocks && random.chance(350_000)).then(|| random.bits());
-        way.companion = (way.is_transaction && random.chance(600_000)).then(|| random.pick(&["s1", "s2"]));
+        if !blocks && random.chance(350_000) {
+            way.token = Some(random.bits());
+        }
+        if way.is_transaction && random.chance(600_000) {
+            way.companion = Some(random.pick(&["s1", "s2"]));
+        }
         way
     }
 
@@ -92,8 +92,9 @@ impl Way {
         keys: &[Key],
         random: &mut Random,
     ) -> Vec<(Way, &'static [&'static str])> {
-        let mut users = vec![if case.is_read_only { "no-reads" } else { "no-writes" }.to_owned()];
-        users.push(format!("no-database-{}", keys[keys.len() - 1].database));
+        let without_category = if case.is_read_only { "no-reads" } else { "no-writes" };
+        let without_database = format!("no-database-{}", keys[keys.len() - 1].database);
+        let mut users = vec![without_category.to_owned(), without_database];
         users.retain(|_| random.chance(300_000));
         for key in keys {
             let lacks: &[&str] = match key.role {
@@ -102,7 +103,8 @@ impl Way {
                 Role::Updated => &["read", "write"],
                 Role::Metadata => &["access"],
             };
-            users.push(format!("no-{}-{}", random.pick(lacks), key.position));
+            let permission = random.pick(lacks);
+            users.push(format!("no-{permission}-{}", key.position));
         }
         let mut refusals: Vec<(Way, &[&str])> = Vec::new();
         for user in users {
@@ -116,12 +118,12 @@ impl Way {
             refusals.push((way, &["NOPERM", "ACL", "The user executing the script"]));
         }
         if !case.is_read_only && !self.is_spread && !case.spans_databases() {
-            refusals.push(match random.chance(300_000) {
-                true => {
-                    (Way { call: Some(random.pick(&CALLS[3..])), ..Way::default() }, &["read-only scripts"])
-                }
-                false => (Way { call: Some("eval"), strays: true, ..Way::default() }, &["CROSSSLOT"]),
-            });
+            if random.chance(300_000) {
+                let call = random.pick(&CALLS[FIRST_READ_ONLY_CALL..]);
+                refusals.push((Way { call: Some(call), ..Way::default() }, &["read-only scripts"]));
+            } else {
+                refusals.push((Way { call: Some("eval"), strays: true, ..Way::default() }, &["CROSSSLOT"]));
+            }
         }
         refusals
     }
@@ -134,9 +136,10 @@ impl Way {
             _ => call,
         };
         let names: Vec<&str> = keys.iter().map(|key| &*key.name).collect();
-        match self.hides_keys {
-            true => format!("{call} {code} 1 {}u9", names[0]),
-            false => format!("{call} {code} {} {}", names.len(), names.join(" ")),
+        if self.hides_keys {
+            format!("{call} {code} 1 {}u9", names[0])
+        } else {
+            format!("{call} {code} {} {}", names.len(), names.join(" "))
         }
     }
 
@@ -162,6 +165,9 @@ impl Way {
     /// The command's own reply, among those to [`Way::commands`].
     pub(super) fn reply<'a>(&self, replies: &'a [Value]) -> &'a Value {
         let last = replies.last().expect("a call has a command");
-        items(last).filter(|_| self.is_transaction).and_then(<[Value]>::last).unwrap_or(last)
+        match items(last) {
+            Some([.., own]) if self.is_transaction => own,
+            _ => last,
+        }
     }
 }

@@ -62,11 +62,15 @@ pub(super) struct Damage {
 fn flip_bits(machine: &mut Machine, random: &mut Random) -> Vec<String> {
     let files = &mut machine.files;
     let mut names = files.list().expect("the node is running");
-    names.retain(|name| name.starts_with("checkpoint-") && !name.contains(".tmp") && random.chance(500_000));
-    names.push(NeededFile::Small(random.pick(&SmallFile::ALL)).name());
+    names.retain(|name| name.starts_with("checkpoint-") && !name.contains(".tmp"));
+    names.retain(|_| random.chance(500_000));
+    let small_file = random.pick(&SmallFile::ALL);
+    names.push(NeededFile::Small(small_file).name());
     for name in &names {
         let bytes = files.content(name).expect("the file exists").len();
-        files.rot(name, random.below(bytes as u64), 1 << random.below(8));
+        let offset = random.below(bytes as u64);
+        let mask = 1 << random.below(8);
+        files.rot(name, offset, mask);
     }
     // The repair of the log also replaces the checkpoints, which would hide a failure to repair those.
     if random.chance(500_000) {
@@ -87,9 +91,9 @@ impl Damage {
         // The first repairs leave more checkpoints for the second damage.
         let mut steps = vec![Pause, FlipBits, AwaitRepairs, FlipBits, AwaitRepairs];
         // The copy stems from the victim's latest start, or from an earlier one.
-        steps.extend(
-            random.pick(&[[CrashAll, Pause, CrashOne, TakeCopy], [TakeCopy, CrashOne, CrashAll, CrashOne]]),
-        );
+        let crashes =
+            random.pick(&[[CrashAll, Pause, CrashOne, TakeCopy], [TakeCopy, CrashOne, CrashAll, CrashOne]]);
+        steps.extend(crashes);
         steps.extend([RollBack, Replace, Pause]);
         steps.reverse();
         stage.borrow_mut().running_operations += 1;
@@ -113,8 +117,10 @@ impl Damage {
                     format!("{id} reports the intact file {}", file.name())
                 })?;
             }
-            let accused: Vec<NodeId> =
-                machine.rejected.iter().copied().chain(machine.is_fenced.then_some(*id)).collect();
+            let mut accused: Vec<NodeId> = machine.rejected.iter().copied().collect();
+            if machine.is_fenced {
+                accused.push(*id);
+            }
             let describe = || format!("{id} takes the directories of {accused:?} for outdated");
             if is_rolled_back {
                 require(accused == [self.victim], "rollback-is-fenced", describe)?;
@@ -143,11 +149,8 @@ impl Damage {
         let victim = self.victim;
         let peers: Vec<NodeId> = self.machines.lock().keys().copied().filter(|id| *id != victim).collect();
         let saved = |peer: &NodeId| self.machines.with(*peer, |machine| machine.saved.get(&victim).copied());
-        let Some((files, _)) =
-            self.copy.take_if(|(_, last)| peers.iter().all(|peer| saved(peer) > Some(*last)))
-        else {
-            return false;
-        };
+        let witnessed = self.copy.take_if(|(_, last)| peers.iter().all(|peer| saved(peer) > Some(*last)));
+        let Some((files, _)) = witnessed else { return false };
         self.machines.with(victim, |machine| machine.substitute = Some(Substitute::Copy(files)));
         crash(client, vec![victim], 20);
         // The copy then runs alone for a while, and its witnesses have only their files to go by.
@@ -159,13 +162,16 @@ impl Damage {
 
     /// Returns whether the step is done.
     fn take(&mut self, step: Step, client: &mut Client<'_>) -> Result<bool, Violation> {
-        self.check_guards(matches!(step, Step::Replace))?;
+        // The replacement follows the rollback directly, and undoes it.
+        let is_rolled_back = matches!(step, Step::Replace);
+        self.check_guards(is_rolled_back)?;
         match step {
             Step::Pause => self.resume_ns = client.now_ns + client.random.between(300, 800) * MILLISECOND_NS,
             Step::FlipBits => {
                 for (id, machine) in &mut *self.machines.lock() {
-                    self.damaged
-                        .extend(flip_bits(machine, client.random).into_iter().map(|name| (*id, name)));
+                    for name in flip_bits(machine, client.random) {
+                        self.damaged.insert((*id, name));
+                    }
                 }
             }
             Step::AwaitRepairs => return Ok(self.are_repairs_done()),
@@ -203,9 +209,13 @@ impl Workload for Damage {
     fn act(&mut self, client: &mut Client<'_>) {
         let is_ready = self.resume_ns <= client.now_ns
             && self.machines.lock().values().all(|machine| machine.is_running);
-        let Some(step) = self.steps.pop_if(|_| is_ready) else { return };
+        if !is_ready {
+            return;
+        }
+        let Some(step) = self.steps.pop() else { return };
         match self.take(step, client) {
-            Ok(true) => self.stage.borrow_mut().running_operations -= u32::from(self.steps.is_empty()),
+            Ok(true) if self.steps.is_empty() => self.stage.borrow_mut().running_operations -= 1,
+            Ok(true) => {}
             Ok(false) => self.steps.push(step),
             Err(violation) => client.report(violation),
         }

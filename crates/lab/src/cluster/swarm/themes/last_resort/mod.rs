@@ -28,9 +28,8 @@ fn prepare_common(swarm: &mut Swarm, stage: &mut Stage, random: &mut Random) {
     swarm.sync_ns = random.pick(&[200, 1_000, 3_000]) * MICROSECOND_NS;
     stage.replications.push(Replication::Synchronous);
     stage.keyspaces.truncate(3);
-    stage
-        .keyspaces
-        .extend([Keyspace::new("s4", 0, Class::Convergent), Keyspace::new("s5", 1, Class::Linearizable)]);
+    stage.keyspaces.push(Keyspace::new("s4", 0, Class::Convergent));
+    stage.keyspaces.push(Keyspace::new("s5", 1, Class::Linearizable));
 }
 
 /// Gives the nodes their guards, and leaves the theme's own faults as the only reason for a replica to lag.
@@ -104,7 +103,8 @@ impl Theme for DamagedFiles {
         if random.chance(800_000) {
             keep_logs(setup);
         }
-        add(&mut setup.clients, Some(Damage::new(stage, machines, random)));
+        let damage = Damage::new(stage, machines, random);
+        add(&mut setup.clients, Some(damage));
     }
 
     fn counters(&self) -> Vec<&'static str> {

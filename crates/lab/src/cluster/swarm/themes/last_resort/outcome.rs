@@ -66,7 +66,10 @@ impl<'a> Outcome<'a> {
     }
 
     pub(super) fn check(mut self, recovered: &Snapshot) -> Result<(), Violation> {
-        self.writes.iter().try_for_each(|write| self.check_write(write, recovered))
+        for write in self.writes {
+            self.check_write(write, recovered)?;
+        }
+        Ok(())
     }
 
     fn is_in_keyspace(&self, (site, _): &Key, report: &PartitionReport) -> bool {
@@ -108,11 +111,11 @@ impl<'a> Outcome<'a> {
     /// Uses up a `partial` transaction that lacks its share in this partition. Returns whether there was one.
     fn take_partial(&mut self, report: &PartitionReport) -> bool {
         let name = format!("partition {} of keyspace '{}'", report.partition, report.keyspace);
-        let found = self
-            .transactions
-            .iter()
-            .position(|each| each.outcome == "partial" && each.missing.contains(&name));
-        found.map(|at| self.transactions.swap_remove(at)).is_some()
+        let lacks_share =
+            |each: &TransactionReport| each.outcome == "partial" && each.missing.contains(&name);
+        let Some(at) = self.transactions.iter().position(lacks_share) else { return false };
+        self.transactions.swap_remove(at);
+        true
     }
 
     fn check_write(&mut self, write: &Write, recovered: &Snapshot) -> Result<(), Violation> {
@@ -131,10 +134,12 @@ impl<'a> Outcome<'a> {
         let reports: Vec<_> = self.partitions.iter().filter(is_concerned).cloned().collect();
         let describe = || format!("{kept:?} is left of {write:?}, and the report is {reports:?}");
         require(kept.is_empty() || !write.is_refused, "recovery-is-atomic", describe)?;
-        if lost.is_empty()
-            || (kept.is_empty() && write.acknowledged_ns.is_none())
-            || Exemption::NoSurvivingCopy.applies(reports.iter().any(|report| report.survivors.is_empty()))
-        {
+        let needs_no_explanation = lost.is_empty() || (kept.is_empty() && write.acknowledged_ns.is_none());
+        if needs_no_explanation {
+            return Ok(());
+        }
+        let lacks_survivor = reports.iter().any(|report| report.survivors.is_empty());
+        if Exemption::NoSurvivingCopy.applies(lacks_survivor) {
             return Ok(());
         }
         let is_truncated = |report: &PartitionReport| {
@@ -146,6 +151,7 @@ impl<'a> Outcome<'a> {
         require(may_be_lost, "recovery-keeps-writes", describe)?;
         let Some((_, key)) = kept.first() else { return Ok(()) };
         let may_have_left_log = may_have_moved || self.checkpointed.contains(key);
+        // A report is used up only if nothing else explains the torn write.
         let may_be_partial = may_have_left_log || reports.iter().any(|report| self.take_partial(report));
         require(Exemption::PartialTransaction.applies(may_be_partial), "recovery-is-atomic", describe)
     }

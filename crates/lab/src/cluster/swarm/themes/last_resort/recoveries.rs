@@ -40,7 +40,7 @@ const CLIENTS: usize = 4;
 const RECOVERIES: u32 = 10;
 /// A node is cut off after this many of them.
 const CALM_RECOVERIES: u32 = 4;
-const CUT_NS: u64 = 1_500 * MILLISECOND_NS;
+const ISOLATION_NS: u64 = 1_500 * MILLISECOND_NS;
 
 pub(super) struct Recoveries {
     stage: Shared,
@@ -50,7 +50,7 @@ pub(super) struct Recoveries {
     definitions: Vec<Value>,
     writes: Vec<Write>,
     /// The node that was cut off, and when.
-    cut: Option<(NodeId, u64)>,
+    isolated: Option<(NodeId, u64)>,
     done: u32,
     last: Option<Recovered>,
 }
@@ -72,7 +72,7 @@ impl Recoveries {
             configs,
             definitions: Vec::new(),
             writes: Vec::new(),
-            cut: None,
+            isolated: None,
             done: 0,
             last: None,
         }
@@ -87,10 +87,11 @@ impl Recoveries {
         if keyspace.class == Class::Linearizable && keyspace.database == 0 && client.random.chance(700_000) {
             sites.push(stage.site(client.random.index(3)));
         }
-        let name = |(share, site)| {
-            (site, stage.stem(site, client.random.below(4), &format!("kept{number}-{share}")))
-        };
-        let keys: Vec<_> = sites.into_iter().enumerate().map(name).collect();
+        let mut keys = Vec::new();
+        for (share, site) in sites.into_iter().enumerate() {
+            let position = client.random.below(4);
+            keys.push((site, stage.stem(site, position, &format!("kept{number}-{share}"))));
+        }
         let mut commands: Vec<_> =
             keys.iter().map(|(_, key)| format!("SET {key} x PXAT {DEADLINE_MS}")).collect();
         if keys.len() > 1 {
@@ -98,7 +99,7 @@ impl Recoveries {
             commands.push("EXEC".to_owned());
         }
         self.writes.push(Write { keys, sent_ns: client.now_ns, acknowledged_ns: None, is_refused: false });
-        // Each side of the cut keeps a writer.
+        // Each side of the network partition keeps a writer.
         if client.node().is_none() {
             client.connect(NodeId(client.index as u64));
         }
@@ -108,7 +109,10 @@ impl Recoveries {
     fn draw_survivors(&self, random: &mut Random) -> Vec<NodeId> {
         let mut survivors: Vec<NodeId> = self.machines.lock().keys().copied().collect();
         random.shuffle(&mut survivors);
-        if let Some((behind, _)) = self.cut.filter(|_| random.chance(500_000)) {
+        if let Some((behind, _)) = self.isolated
+            && random.chance(500_000)
+        {
+            // The node that is behind comes first, and so survives.
             survivors.sort_by_key(|id| *id != behind);
         }
         survivors.truncate(random.pick(&[1, 2, 2]));
@@ -137,7 +141,8 @@ impl Recoveries {
             }
             salvage.add(node);
         }
-        Ok((salvage.finish(WALL_START_MS + client.now_ns / MILLISECOND_NS)?, checkpointed))
+        let salvaged = salvage.finish(WALL_START_MS + client.now_ns / MILLISECOND_NS)?;
+        Ok((salvaged, checkpointed))
     }
 
     fn recover(&mut self, survivors: &[NodeId], client: &mut Client<'_>) -> Result<(), Violation> {
@@ -145,13 +150,13 @@ impl Recoveries {
         let (salvaged, checkpointed) = self.salvage(survivors, client).map_err(failed)?;
         match (check_is_advisable(&salvaged, false), survivors.len(), stage.nodes) {
             (Err(refusal), 1, _) => return Err(failed(refusal.text)),
-            (Ok(()), 2, 3) if self.cut.is_none() && !stage.has(Feature::Alter) => {
+            (Ok(()), 2, 3) if self.isolated.is_none() && !stage.has(Feature::Alter) => {
                 return Err(failed("a majority needs no --force".to_owned()));
             }
             _ => {}
         }
         stage.counters.add("recovered-transaction-in-doubt", salvaged.transactions.len() as u64);
-        let calm_until_ns = self.cut.map_or(client.now_ns, |(_, since_ns)| since_ns);
+        let calm_until_ns = self.isolated.map_or(client.now_ns, |(_, since_ns)| since_ns);
         let outcome = Outcome::new(&salvaged, checkpointed, calm_until_ns, &self.writes, stage);
         let archive = Archive::of_survivors(salvaged).map_err(|failure| failed(failure.text))?;
         outcome.check(&archive.snapshot()?)?;
@@ -169,17 +174,17 @@ impl Recoveries {
         }
         let survivors = self.draw_survivors(client.random);
         if let Err(Violation { property, detail }) = self.recover(&survivors, client) {
-            client.report(Violation::new(
-                property,
-                format!("a recovery from {survivors:?}, with the cut {:?}: {detail}", self.cut),
-            ));
+            let detail = format!("a recovery from {survivors:?}, with the cut {:?}: {detail}", self.isolated);
+            client.report(Violation::new(property, detail));
         }
         self.done += 1;
         if self.done == CALM_RECOVERIES {
-            client.controls.outage_at(client.now_ns, Outage::CutOff, vec![survivors[0]], CUT_NS);
-            self.cut = Some((survivors[0], client.now_ns));
+            client.controls.outage_at(client.now_ns, Outage::CutOff, vec![survivors[0]], ISOLATION_NS);
+            self.isolated = Some((survivors[0], client.now_ns));
         }
-        self.stage.borrow_mut().running_operations -= u32::from(self.done == RECOVERIES);
+        if self.done == RECOVERIES {
+            self.stage.borrow_mut().running_operations -= 1;
+        }
     }
 }
 
@@ -202,11 +207,15 @@ impl Workload for Recoveries {
     ) -> Result<(), Violation> {
         let Some(number) = number else {
             self.definitions.push(answer.last().clone());
-            return answer.error().map_or(Ok(()), |error| Err(clients::unexpected(error)));
+            return match answer.error() {
+                Some(error) => Err(clients::unexpected(error)),
+                None => Ok(()),
+            };
         };
         let write = &mut self.writes[number];
         let sites: Vec<Site> = write.keys.iter().map(|(site, _)| *site).collect();
-        if self.stage.borrow().screen(&sites, &mut answer)? {
+        let has_succeeded = self.stage.borrow().screen(&sites, &mut answer)?;
+        if has_succeeded {
             write.acknowledged_ns = Some(answer.now_ns);
         } else {
             write.is_refused = !answer.replies.iter().any(is_uncertain);
@@ -228,7 +237,7 @@ impl Workload for Recoveries {
     }
 
     fn judge(&self, _: &[&Node]) -> Result<(), Violation> {
-        let counters = &mut self.stage.borrow_mut().counters;
-        self.last.iter().try_for_each(|last| restores::run(last, &self.definitions, counters))
+        let Some(last) = &self.last else { return Ok(()) };
+        restores::run(last, &self.definitions, &mut self.stage.borrow_mut().counters)
     }
 }

@@ -6,7 +6,7 @@
 //! | `restore-spares-keys` | without `--replace`, it refuses a target that holds a key; other keyspaces keep their keys and serve |
 //! | `restore-hides-keys` | after an interruption, all nodes answer `LOADING`, also after a restart; an abort leaves no key |
 //! | `tool-succeeds` | a run that nothing disturbs succeeds, whatever an earlier one has left |
-//! | `no-error-without-fault` | a command is refused only shortly after the founding or a restart |
+//! | `no-error-without-fault` | a command is refused only shortly after the bootstrap or a restart |
 
 use keypact_backup::Keyspace;
 use keypact_backup::internal::Keys;
@@ -119,7 +119,10 @@ pub(super) fn run(
         let mut faults = [Fault::Kill, Fault::KillAndAbort, Fault::Crash];
         drill.cluster.random.shuffle(&mut faults);
         drill.restore_cluster(faults[0])?;
-        faults[1..].iter().try_for_each(|fault| drill.restore_keyspace(*fault))
+        for fault in &faults[1..] {
+            drill.restore_keyspace(*fault)?;
+        }
+        Ok(())
     })
 }
 
@@ -167,9 +170,10 @@ impl Drill<'_> {
 
     /// The database and name of a key that the restore covers, and that the backup lacks.
     fn stray_key(&self) -> (u8, String) {
-        self.only
-            .as_ref()
-            .map_or((0, "stray".to_owned()), |only| (only.database, format!("{}:stray", only.name)))
+        match &self.only {
+            Some(only) => (only.database, format!("{}:stray", only.name)),
+            None => (0, "stray".to_owned()),
+        }
     }
 
     fn restore_cluster(&mut self, fault: Fault) -> Result<(), Violation> {
@@ -181,8 +185,10 @@ impl Drill<'_> {
 
     fn restore_keyspace(&mut self, fault: Fault) -> Result<(), Violation> {
         let mut keyspaces = self.archive.keyspaces();
-        let only = keyspaces.swap_remove(self.cluster.random.index(keyspaces.len()));
-        let name = self.only.insert(only).name.clone();
+        let at = self.cluster.random.index(keyspaces.len());
+        let only = keyspaces.swap_remove(at);
+        let name = only.name.clone();
+        self.only = Some(only);
         self.cluster.log(&format!("(from now on with --keyspace {name})"));
         let bystander = if name == DEFAULT { "s1:bystander" } else { "bystander" };
         execute(self.cluster, 0, &format!("SET {bystander} x"))?;
@@ -201,7 +207,8 @@ impl Drill<'_> {
         let (database, key) = self.stray_key();
         execute(self.cluster, database, &format!("SET {key} x"))?;
         let tool = self.cluster.start(self.program(false));
-        let is_refused = self.cluster.finish(tool)?.is_err_and(|failure| failure.text.contains("holds keys"));
+        let exit = self.cluster.finish(tool)?;
+        let is_refused = exit.is_err_and(|failure| failure.text.contains("holds keys"));
         require(is_refused, "restore-spares-keys", || format!("{key} does not prevent the restore"))
     }
 
@@ -213,12 +220,9 @@ impl Drill<'_> {
     /// Kills the command or crashes a node, before or after the keys are loaded. It then repeats the command if that is needed.
     fn restore_with_fault(&mut self, fault: Fault, bystander: Option<&str>) -> Result<(), Violation> {
         let replaces = self.only.is_some();
-        let word = self.cluster.random.pick(&[
-            "LOAD",
-            "FINISH",
-            "FINISH",
-            if replaces { "LOAD" } else { "DATABASE" },
-        ]);
+        // The fault comes before the first request that has this word.
+        let early_word = if replaces { "LOAD" } else { "DATABASE" };
+        let word = self.cluster.random.pick(&["LOAD", "FINISH", "FINISH", early_word]);
         // An empty keyspace that exists needs no `LOAD`.
         let loads_nothing = !self.is_dropped && self.only.as_ref().is_some_and(|only| only.keys == 0);
         let word = if loads_nothing { "FINISH" } else { word };
@@ -271,7 +275,10 @@ impl Drill<'_> {
                 })?;
             }
         }
-        bystander.iter().try_for_each(|key| execute(self.cluster, 0, &format!("SET {key} y XX")).map(drop))
+        if let Some(key) = bystander {
+            execute(self.cluster, 0, &format!("SET {key} y XX"))?;
+        }
+        Ok(())
     }
 
     fn abort(&mut self) -> Result<(), Violation> {

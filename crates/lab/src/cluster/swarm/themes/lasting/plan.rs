@@ -78,7 +78,8 @@ impl Plan<'_> {
     }
 
     fn call(&mut self, checks: Vec<Check>) {
-        self.steps.push(Step::Call(Role::Operator, self.random.pick(&self.present), checks));
+        let node = self.random.pick(&self.present);
+        self.steps.push(Step::Call(Role::Operator, node, checks));
     }
 
     fn order(&mut self, command: String) {
@@ -107,11 +108,13 @@ impl Plan<'_> {
     /// The nodes vanish in the middle of a transaction, and before the replies to their writes.
     fn leave(&mut self) {
         let outage = self.random.pick(&[Outage::Down, Outage::Paused, Outage::Suspended, Outage::CutOff]);
+        let writes_after_ns = self.random.below(1_200) * MICROSECOND_NS;
+        let outage_after_ns = self.random.between(150, 400) * MICROSECOND_NS;
         self.steps.extend([
             Step::Send(Role::Transaction, self.absent[0], ledger::transaction_in_flight()),
-            Step::Wait(self.random.below(1_200) * MICROSECOND_NS),
+            Step::Wait(writes_after_ns),
             Step::Send(Role::Writer, self.absent[0], ledger::writes_in_flight()),
-            Step::Wait(self.random.between(150, 400) * MICROSECOND_NS),
+            Step::Wait(outage_after_ns),
             Step::Begin(outage, self.absent.clone(), Outage::ENDLESS_NS),
         ]);
         self.call(ledger::changes());
@@ -181,19 +184,21 @@ impl Plan<'_> {
         }
         // The other workloads stay held, because the gossip writes of a removed node are discarded.
         let reads = ledger::linearizable_reads().into_iter().map(Check::optional).collect();
+        let return_after_ns = self.random.between(SECOND_NS / 20, SECOND_NS);
         self.steps.extend([
-            Step::Wait(self.random.between(SECOND_NS / 20, SECOND_NS)),
+            Step::Wait(return_after_ns),
             Step::EndOutages,
             Step::Call(Role::Operator, self.absent[0], reads),
             Step::Count("removed-node-returned"),
         ]);
         if self.present.len() >= 3 {
             let lost = std::mem::take(&mut self.absent);
-            return self.steps.extend([
+            self.steps.extend([
                 Step::Begin(Outage::Lost, lost, 0),
                 Step::ReleaseOthers,
                 Step::Count("host-lost"),
             ]);
+            return;
         }
         self.steps.push(Step::Begin(Outage::Down, self.absent.clone(), Outage::ENDLESS_NS));
         let Member { id, resp, peer, http, .. } =

@@ -6,7 +6,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_simulator::{MILLISECOND_NS, Outage, SECOND_NS, Violation};
 
-use crate::clients::{self, Answer, Workload, is_unavailable, require};
+use crate::clients::{self, Answer, Workload, is_unavailable};
 use crate::cluster::history::items;
 use crate::cluster::swarm::layouts;
 use crate::cluster::swarm::stage::Shared;
@@ -118,10 +118,15 @@ impl Script {
         let role = match self.steps.front() {
             Some(Step::Call(role, ..) | Step::Send(role, ..)) => *role,
             Some(_) => Role::Operator,
-            None => return self.stage.borrow_mut().running_operations -= 1,
+            None => {
+                self.stage.borrow_mut().running_operations -= 1;
+                return;
+            }
         };
         // An outage begins only after this callback, so the next step must come later.
-        client.wake(role as usize, *self.began_ns.insert(client.now_ns + pause_ns.max(1)));
+        let began_ns = client.now_ns + pause_ns.max(1);
+        self.began_ns = Some(began_ns);
+        client.wake(role as usize, began_ns);
     }
 
     /// Returns why the current step must be repeated, if it must.
@@ -129,15 +134,20 @@ impl Script {
         let mut obstacle = None;
         match &mut self.steps[0] {
             Step::Call(_, _, checks) => {
-                for (check, reply) in std::mem::take(checks).into_iter().zip(replies) {
-                    if !check.accepts(reply) {
-                        let detail = format!("{} got {reply:?}; allowed: {:?}", check.command, check.allowed);
-                        require(check.is_eventual || is_unavailable(reply), check.property, || {
-                            detail.clone()
-                        })?;
-                        obstacle = Some(Violation::new(check.property, detail));
-                        checks.push(check);
+                // Only the commands that must be repeated are put back.
+                let sent = std::mem::take(checks);
+                for (check, reply) in sent.into_iter().zip(replies) {
+                    if check.accepts(reply) {
+                        continue;
                     }
+                    let detail = format!("{} got {reply:?}; allowed: {:?}", check.command, check.allowed);
+                    let violation = Violation::new(check.property, detail);
+                    let may_repeat = check.is_eventual || is_unavailable(reply);
+                    if !may_repeat {
+                        return Err(violation);
+                    }
+                    obstacle = Some(violation);
+                    checks.push(check);
                 }
             }
             Step::Order(_, command) if !replies[0].is_ok() => {

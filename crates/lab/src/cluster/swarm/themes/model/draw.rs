@@ -58,6 +58,22 @@ pub(super) enum Mode {
     Script,
 }
 
+/// The unit of a time in a command.
+#[derive(Clone, Copy)]
+pub(super) enum Unit {
+    Seconds,
+    Milliseconds,
+}
+
+impl Unit {
+    fn ms(self) -> i64 {
+        match self {
+            Unit::Seconds => 1_000,
+            Unit::Milliseconds => 1,
+        }
+    }
+}
+
 /// A command and the reply that it must get.
 pub(super) struct Step {
     pub(super) words: Vec<Bytes>,
@@ -126,7 +142,8 @@ impl Model {
 
     /// Ends a command. A rule calls this only if it has several.
     pub(super) fn expect(&mut self, expected: Reply) {
-        self.steps.push(Step { words: std::mem::take(&mut self.words), expected });
+        let words = std::mem::take(&mut self.words);
+        self.steps.push(Step { words, expected });
     }
 
     pub(super) fn then(&mut self, sequel: impl FnOnce(&mut Model, &Reply) -> Outcome + 'static) {
@@ -152,7 +169,9 @@ impl Model {
 
     /// Appends words that are separated by spaces.
     pub(super) fn phrase(&mut self, phrase: &str) {
-        phrase.split_whitespace().for_each(|word| self.bytes(word.as_bytes()));
+        for word in phrase.split_whitespace() {
+            self.bytes(word.as_bytes());
+        }
     }
 
     /// Appends a command's name and a given key.
@@ -169,7 +188,9 @@ impl Model {
 
     /// One of several commands, and its first key.
     pub(super) fn command(&mut self, names: &[&'static str]) -> (&'static str, Key) {
-        (self.keyword(names), self.key())
+        let name = self.keyword(names);
+        let key = self.key();
+        (name, key)
     }
 
     pub(super) fn one_of<T: Display + Copy>(&mut self, choices: &[T]) -> T {
@@ -177,26 +198,31 @@ impl Model {
         self.word(choice)
     }
 
+    /// Appends the name two times out of five, and returns whether it did.
     pub(super) fn flag(&mut self, name: &'static str) -> bool {
-        !self.keyword(&[name, name, "", "", ""]).is_empty()
+        let choice = self.keyword(&[name, name, "", "", ""]);
+        !choice.is_empty()
     }
 
     /// Sometimes appends a name, which may be empty, and a value.
     pub(super) fn option<T: Display + Copy>(&mut self, name: &str, choices: &[T]) -> Option<T> {
-        self.chance(50).then(|| {
-            self.phrase(name);
-            self.one_of(choices)
-        })
+        if !self.chance(50) {
+            return None;
+        }
+        self.phrase(name);
+        Some(self.one_of(choices))
     }
 
     /// Draws one to three times.
     pub(super) fn several<T>(&mut self, mut draw: impl FnMut(&mut Model) -> T) -> Vec<T> {
-        (0..self.random.between(1, 3)).map(|_| draw(self)).collect()
+        let count = self.random.between(1, 3);
+        (0..count).map(|_| draw(self)).collect()
     }
 
     /// The same, after the number of times.
     pub(super) fn counted<T>(&mut self, mut draw: impl FnMut(&mut Model) -> T) -> Vec<T> {
-        (0..self.one_of(&[1, 2, 2, 3])).map(|_| draw(self)).collect()
+        let count = self.one_of(&[1, 2, 2, 3]);
+        (0..count).map(|_| draw(self)).collect()
     }
 
     /// Mostly a key of the current family, and sometimes one that has another type.
@@ -220,12 +246,10 @@ impl Model {
 
     /// An offset in a value of this size, often near one of its ends.
     pub(super) fn offset(&mut self, size: usize) -> usize {
-        let choices = [
-            self.random.index(2),
-            (size + self.random.index(3)).saturating_sub(1),
-            self.random.index(size + 1),
-        ];
-        self.random.pick(&choices)
+        let near_start = self.random.index(2);
+        let near_end = (size + self.random.index(3)).saturating_sub(1);
+        let anywhere = self.random.index(size + 1);
+        self.random.pick(&[near_start, near_end, anywhere])
     }
 
     /// An index that counts from either end.
@@ -259,9 +283,11 @@ impl Model {
         let size = self.random.between(1, 8);
         match self.random.below(16) {
             0 => {
-                let fillers = FIRST_FILLER..FIRST_FILLER + self.random.pick(&[30, 70, 140, 511, 530]);
+                let count = self.random.pick(&[30, 70, 140, 511, 530]);
                 let mut batch: Vec<String> =
-                    fillers.chain([FIRST_FILLER]).map(|filler| filler.to_string()).collect();
+                    (FIRST_FILLER..FIRST_FILLER + count).map(|filler| filler.to_string()).collect();
+                // One element occurs twice.
+                batch.push(FIRST_FILLER.to_string());
                 self.random.shuffle(&mut batch);
                 batch
             }
@@ -274,21 +300,30 @@ impl Model {
         self.pick_batch().into_iter().map(|element| self.word(element)).collect()
     }
 
-    /// A deadline that has passed, or is far beyond the end of the run. Unix times often tie, and relative ones never.
-    pub(super) fn deadline(&mut self, is_in_ms: bool, is_unix: bool) -> Deadline {
-        let unit_ms = if is_in_ms { 1 } else { 1_000 };
-        if is_unix {
-            let future_ms = WALL_START_MS.cast_signed()
-                + self.random.pick(&[3_000, 6_000]) * HOUR_MS
-                + self.random.pick(&[0, 0, 0, 1, 499, 500]);
-            let unix_ms = if self.chance(12) { Deadline::PAST.unix_ms } else { future_ms };
-            return Deadline { unix_ms: self.word(unix_ms / unit_ms) * unit_ms, error_ms: 0 };
-        }
+    /// A Unix time that has passed, or is far beyond the end of the run. Such times often tie.
+    pub(super) fn unix_deadline(&mut self, unit: Unit) -> Deadline {
+        let hours = self.random.pick(&[3_000, 6_000]);
+        let odd_ms = self.random.pick(&[0, 0, 0, 1, 499, 500]);
+        let future_ms = WALL_START_MS.cast_signed() + hours * HOUR_MS + odd_ms;
+        let unix_ms = if self.chance(12) { Deadline::PAST.unix_ms } else { future_ms };
+        let units = self.word(unix_ms / unit.ms());
+        Deadline { unix_ms: units * unit.ms(), error_ms: 0 }
+    }
+
+    /// A lifetime that ends far beyond the end of the run. Such deadlines never tie.
+    pub(super) fn relative_deadline(&mut self, unit: Unit) -> Deadline {
         // The modulus is prime, so the hours do not repeat within a run.
         self.lifetime_hours = (self.lifetime_hours + 3_821) % 10_007;
         let lifetime_ms = self.lifetime_hours * HOUR_MS + HOUR_MS / 2;
-        self.word(lifetime_ms / unit_ms);
+        self.word(lifetime_ms / unit.ms());
         Deadline { unix_ms: self.now_ms + lifetime_ms, error_ms: TIME_ERROR_MS }
+    }
+
+    /// The time that follows a command or an option such as `PEXPIRE` or `EXAT`, whose name tells its unit and its origin.
+    fn deadline_after(&mut self, name: &str) -> Deadline {
+        let is_in_ms = name.starts_with('P') || name.starts_with("HP");
+        let unit = if is_in_ms { Unit::Milliseconds } else { Unit::Seconds };
+        if name.ends_with("AT") { self.unix_deadline(unit) } else { self.relative_deadline(unit) }
     }
 
     /// The time of a command such as `PEXPIREAT`, for which a lifetime of zero is valid.
@@ -297,7 +332,7 @@ impl Model {
             self.word(0);
             return Deadline::PAST;
         }
-        self.deadline(command.contains("PEX"), command.ends_with("AT"))
+        self.deadline_after(command)
     }
 
     /// The expiry option of a command that does `default` without one.
@@ -307,7 +342,7 @@ impl Model {
             "" => default,
             "PERSIST" => Expiry::Clear,
             "KEEPTTL" => Expiry::Keep,
-            unit => Expiry::At(self.deadline(unit.starts_with('P'), unit.ends_with("AT"))),
+            option => Expiry::At(self.deadline_after(option)),
         }
     }
 

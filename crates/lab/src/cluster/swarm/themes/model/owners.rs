@@ -91,11 +91,11 @@ impl Owners {
     pub(super) fn new(shared: Shared, phase: Rc<Cell<Phase>>) -> Owners {
         let stage = shared.borrow();
         let convergent = stage.keyspaces.iter().position(|keyspace| keyspace.class == Class::Convergent);
+        // An alteration may give `default` more partitions.
+        let in_default =
+            if stage.has(Feature::Alter) { Placement::Together } else { Placement::Unpartitioned };
         let mut clients = vec![
-            Owner::new(
-                0,
-                if stage.has(Feature::Alter) { Placement::Together } else { Placement::Unpartitioned },
-            ),
+            Owner::new(0, in_default),
             Owner::new(1, Placement::Together),
             Owner::new(2, Placement::Together),
             Owner::new(0, Placement::Spread),
@@ -133,13 +133,16 @@ impl Workload for Owners {
         } else if client.node().is_none() {
             client.connect(NodeId(2));
         }
-        let mut model =
-            owner.model.take().unwrap_or_else(|| owner.fresh_model(&stage, client.index, client.random));
+        let mut model = match owner.model.take() {
+            Some(model) => model,
+            None => owner.fresh_model(&stage, client.index, client.random),
+        };
         model.now_ms = (WALL_START_MS + client.now_ns / MILLISECOND_NS).cast_signed();
         let blocks = if owner.is_audit_due {
             pipeline::audit(&mut model)
         } else {
-            pipeline::draw(&mut model, &owner.last_reply, owner.compared >= GOALS[owner.audits])
+            let has_reached_goal = owner.compared >= GOALS[owner.audits];
+            pipeline::draw(&mut model, &owner.last_reply, has_reached_goal)
         };
         if let Some(mismatch) = model.mismatch.take() {
             client.report(Violation::new("reply-equals-model", mismatch));
@@ -182,9 +185,11 @@ impl Workload for Owners {
             };
             stage.counters.add(counter, block.steps.len() as u64);
         }
-        if std::mem::take(&mut owner.is_audit_due) {
+        if owner.is_audit_due {
+            owner.is_audit_due = false;
             owner.audits += 1;
-            stage.counters.add(if owner.audits == 1 { "model-keys-reloaded" } else { "history-checked" }, 1);
+            let counter = if owner.audits == 1 { "model-keys-reloaded" } else { "history-checked" };
+            stage.counters.add(counter, 1);
             stage.counters.add("model-keys-spread", (owner.placement == Placement::Spread).into());
             stage.counters.add("model-keys-convergent", (owner.placement == Placement::Convergent).into());
         } else {

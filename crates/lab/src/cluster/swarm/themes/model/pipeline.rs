@@ -43,20 +43,24 @@ impl Block {
     fn draw(model: &mut Model, mode: Mode, is_resp3: bool, add_steps: impl FnOnce(&mut Model)) -> Block {
         let is_lua = mode == Mode::Script;
         model.mode = mode;
-        model.dialect = Dialect { is_resp3: is_resp3 && (!is_lua || model.chance(50)), is_lua };
+        // A script chooses its own version, which is drawn only for a RESP3 connection.
+        let is_resp3 = is_resp3 && (!is_lua || model.chance(50));
+        model.dialect = Dialect { is_resp3, is_lua };
         add_steps(model);
-        Block { mode, dialect: model.dialect, steps: std::mem::take(&mut model.steps) }
+        let steps = std::mem::take(&mut model.steps);
+        Block { mode, dialect: model.dialect, steps }
     }
 
     pub(super) fn commands(&self, keys: &[String]) -> Vec<Command> {
         let plain = self.steps.iter().map(|step| command(&step.words));
         match self.mode {
             Mode::Plain => plain.collect(),
-            Mode::Transaction => [command(&["MULTI".into()])]
-                .into_iter()
-                .chain(plain)
-                .chain([command(&["EXEC".into()])])
-                .collect(),
+            Mode::Transaction => {
+                let mut commands = vec![command(&["MULTI".into()])];
+                commands.extend(plain);
+                commands.push(command(&["EXEC".into()]));
+                commands
+            }
             Mode::Script => {
                 let mut words: Vec<Bytes> = vec!["EVAL".into(), SCRIPT.into(), keys.len().to_string().into()];
                 words.extend(keys.iter().cloned().map(Bytes::from));
@@ -88,11 +92,10 @@ impl Block {
             {
                 last.items().to_vec()
             }
-            (Mode::Script, [tables]) => tables
-                .items()
-                .iter()
-                .map(|table| table.items().first().cloned().unwrap_or(Reply::Null))
-                .collect(),
+            (Mode::Script, [tables]) => {
+                let content = |table: &Reply| table.items().first().cloned().unwrap_or(Reply::Null);
+                tables.items().iter().map(content).collect()
+            }
             _ => Vec::new(),
         };
         let commands = |count| self.steps.iter().take(count).map(|step| &step.words).collect::<Vec<_>>();
@@ -122,7 +125,9 @@ fn greet(model: &mut Model, is_resp3: bool) {
 pub(super) fn audit(model: &mut Model) -> Vec<Block> {
     vec![Block::draw(model, Mode::Plain, true, |model| {
         greet(model, true);
-        (0..KEYS).for_each(|key| model.run(|model| rules::inspect(model, key)));
+        for key in 0..KEYS {
+            model.run(|model| rules::inspect(model, key));
+        }
     })]
 }
 
@@ -150,10 +155,16 @@ pub(super) fn draw(model: &mut Model, last_reply: &Reply, is_ending: bool) -> Ve
 /// Adds some commands of one family.
 fn add_steps(model: &mut Model) {
     if model.next_key.is_none() {
-        let served = (0..FAMILIES.len()).filter(|at| FAMILIES[*at].is_in_gossip || !model.may_use_gossip());
-        let weighted: Vec<usize> = served.flat_map(|at| FAMILIES[at].rules.iter().map(move |_| at)).collect();
+        // A family is drawn in proportion to the number of its rules.
+        let mut weighted = Vec::new();
+        for (at, family) in FAMILIES.iter().enumerate() {
+            if family.is_in_gossip || !model.may_use_gossip() {
+                weighted.extend(std::iter::repeat_n(at, family.rules.len()));
+            }
+        }
         model.family = model.random.pick(&weighted);
-        for key in (model.family * KEYS_PER_FAMILY..).take(KEYS_PER_FAMILY) {
+        let first_key = model.family * KEYS_PER_FAMILY;
+        for key in first_key..first_key + KEYS_PER_FAMILY {
             if model.store.type_name(key) != FAMILIES[model.family].type_name && model.chance(60) {
                 rules::refill(model, key);
             }
@@ -167,8 +178,10 @@ fn add_steps(model: &mut Model) {
             return;
         }
         // A later write could hide a wrong effect.
-        for key in std::mem::take(&mut model.used_keys) {
-            if model.chance(if model.store.size(key) > 100 { 5 } else { 15 }) {
+        let used_keys = std::mem::take(&mut model.used_keys);
+        for key in used_keys {
+            let percent = if model.store.size(key) > 100 { 5 } else { 15 };
+            if model.chance(percent) {
                 model.run(|model| rules::inspect(model, key));
             }
         }

@@ -156,9 +156,10 @@ impl Reply {
             (Reply::Sample(items, count), Reply::Array(found) | Reply::Set(found)) => {
                 let may_repeat = *count < 0 && !items.is_empty();
                 let available = if may_repeat { usize::MAX } else { items.len() };
-                found.len() == available.min(count.unsigned_abs() as usize)
-                    && found.iter().all(|found| items.iter().any(|item| item.accepts(found, dialect)))
-                    && (may_repeat || sorted(found).windows(2).all(|pair| pair[0] != pair[1]))
+                let has_right_count = found.len() == available.min(count.unsigned_abs() as usize);
+                let is_known = |found: &Reply| items.iter().any(|item| item.accepts(found, dialect));
+                let are_distinct = || sorted(found).windows(2).all(|pair| pair[0] != pair[1]);
+                has_right_count && found.iter().all(is_known) && (may_repeat || are_distinct())
             }
             _ => self == actual,
         }

@@ -55,7 +55,8 @@ impl Workload for Restart {
         match self.phase.get() {
             Phase::Saving if self.is_move_due && !stage.have_faults_ended => {
                 self.is_move_due = false;
-                let name = &stage.keyspaces[client.random.between(1, 2) as usize].name;
+                let at = client.random.between(1, 2) as usize;
+                let name = &stage.keyspaces[at].name;
                 // One of these names the free node, and the others are refused.
                 let request = |to: u64| format!("KEYSPACE MOVE {name} 0 {} {to}", to % stage.nodes + 1);
                 let requests: Vec<String> = (1..=stage.nodes).map(request).collect();
@@ -69,13 +70,13 @@ impl Workload for Restart {
                     client.call("model-keys-saved", &["SAVE"], stage.timeout_ns());
                 }
             }
-            Phase::Idle if client.end_calm() => {
-                client.controls.outage_at(
-                    client.now_ns,
-                    Outage::Down,
-                    (1..=stage.nodes).map(NodeId).collect(),
-                    OUTAGE_NS,
-                );
+            Phase::Idle => {
+                let has_calm_ended = client.end_calm();
+                if !has_calm_ended {
+                    return;
+                }
+                let nodes = (1..=stage.nodes).map(NodeId).collect();
+                client.controls.outage_at(client.now_ns, Outage::Down, nodes, OUTAGE_NS);
                 self.phase.set(Phase::Restarted(client.now_ns + 2 * OUTAGE_NS));
             }
             _ => {}

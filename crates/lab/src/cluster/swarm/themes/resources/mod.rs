@@ -28,7 +28,7 @@ pub(super) struct ScarceResources;
 
 impl Theme for ScarceResources {
     fn draw_features(&self, random: &mut Random) -> Vec<Feature> {
-        random.chance(500_000).then_some(Feature::Storage).into_iter().collect()
+        if random.chance(500_000) { vec![Feature::Storage] } else { Vec::new() }
     }
 
     fn prepare(&self, swarm: &mut Swarm, stage: &mut Stage, random: &mut Random) {
@@ -56,13 +56,15 @@ impl Theme for ScarceResources {
         }
         let fills_disks = setup.clients.director().stage().borrow().fills_disks;
         let start_ns = random.between(1_500, 2_500) * MILLISECOND_NS;
+        // In half of the seeds, this is the index of no disk.
         let spared = random.index(2 * setup.disks.len());
         for (index, disk) in setup.disks.iter_mut().enumerate() {
             disk.workers = disk.workers.with_parts_of_at_least(16 << 10).with_slow_jobs();
             // The clients see `DISKFULL` as it is.
             disk.front = Some(FrontModel { expects_full_disk: false });
             if fills_disks && index != spared {
-                disk.full_during_ns = start_ns..start_ns + random.between(800, 1_500) * MILLISECOND_NS;
+                let length_ns = random.between(800, 1_500) * MILLISECOND_NS;
+                disk.full_during_ns = start_ns..start_ns + length_ns;
             }
         }
     }

@@ -161,7 +161,9 @@ impl Request {
             Form::Transaction => [self.queued_work(keys), vec![command(&["INCR", counter])]].concat(),
         };
         let mut commands = vec![command(&["MULTI"])];
-        commands.extend((!prefix.is_empty()).then(|| command(&prefix)));
+        if !prefix.is_empty() {
+            commands.push(command(&prefix));
+        }
         commands.push(command(&["DEL", ticket]));
         commands.extend(middle);
         commands.push(command(&["EXEC"]));

@@ -133,7 +133,9 @@ impl Owner {
             Phase::Preparing => {
                 let filler = format!("{blob}-filler");
                 let mut commands = vec![command(&["DEL", scratch, &filler])];
-                commands.extend((!self.has_ticket).then(|| command(&["SET", ticket, "1"])));
+                if !self.has_ticket {
+                    commands.push(command(&["SET", ticket, "1"]));
+                }
                 if self.is_limited && random.chance(500_000) {
                     commands.push(command(&["SETRANGE", &filler, &LIMIT_BYTES.to_string(), "f"]));
                 }
@@ -193,8 +195,7 @@ impl Owner {
             Outcome::Refused(error) if has_cause(error, "OOM") => "transfer-refused-by-account",
             Outcome::Refused(_) | Outcome::Uncertain => return Vec::new(),
         };
-        let across = (!self.keys.is_local).then_some("transfer-refused-across-partitions");
-        [cause].into_iter().chain(across).collect()
+        if self.keys.is_local { vec![cause] } else { vec![cause, "transfer-refused-across-partitions"] }
     }
 
     fn end_round(&mut self) -> Phase {
@@ -228,11 +229,9 @@ impl Transfers {
                 || (owner.is_limited && error.code == "OOM")
                 || matches!(phase, Phase::Creating | Phase::SettingUp);
             require(is_explained, "request-is-answered", || format!("{phase:?} got {error:?}"))?;
-            return Ok(if is_uncertain(&reply) && matches!(phase, Phase::Preparing) {
-                Phase::Finished
-            } else {
-                phase
-            });
+            // An uncertain write may still take effect, so these keys can no longer be judged.
+            let may_change_later = is_uncertain(&reply) && matches!(phase, Phase::Preparing);
+            return Ok(if may_change_later { Phase::Finished } else { phase });
         }
         Ok(match phase {
             Phase::Creating => Phase::SettingUp,
@@ -242,8 +241,10 @@ impl Transfers {
             }
             Phase::Auditing(request, outcome) => {
                 owner.audit(&request, &outcome, &answer.replies)?;
-                for counter in owner.counters(&outcome).into_iter().filter(|_| request.is_transfer()) {
-                    stage.counters.add(counter, 1);
+                if request.is_transfer() {
+                    for counter in owner.counters(&outcome) {
+                        stage.counters.add(counter, 1);
+                    }
                 }
                 owner.end_round()
             }
@@ -267,7 +268,8 @@ impl Workload for Transfers {
         let owner = &self.owners[client.index];
         if !matches!(owner.phase, Phase::Finished) {
             let commands = owner.commands(self.stage.borrow().fills_disks, client.random);
-            client.connect_anywhere(if owner.keys.is_gossip { 0 } else { 200_000 });
+            let move_ppm = if owner.keys.is_gossip { 0 } else { 200_000 };
+            client.connect_anywhere(move_ppm);
             client.call_in(0, (), commands, TIMEOUT_NS);
         }
     }
@@ -284,7 +286,8 @@ impl Workload for Transfers {
         match self.owners[client.index].phase {
             Phase::Finished => None,
             Phase::Requesting(_) => {
-                Some(ROUND_NS - client.now_ns % ROUND_NS + client.random.below(MILLISECOND_NS))
+                let until_round_ns = ROUND_NS - client.now_ns % ROUND_NS;
+                Some(until_round_ns + client.random.below(MILLISECOND_NS))
             }
             _ => Some(20 * MILLISECOND_NS),
         }

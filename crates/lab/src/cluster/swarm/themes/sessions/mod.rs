@@ -85,7 +85,8 @@ fn draw_lines(random: &mut Random) -> Vec<Line> {
     let mut ordinary = ORDINARY.to_vec();
     random.shuffle(&mut ordinary);
     ordinary.truncate(ORDINARY_PER_SEED);
-    let dialogues = [FIRST, &ordinary, &[("random rules", &rules), random.pick(LAST)]].concat();
+    let last = random.pick(LAST);
+    let dialogues = [FIRST, &ordinary, &[("random rules", &rules), last]].concat();
     dialogues.into_iter().flat_map(|dialogue| script::expand(dialogue, random)).collect()
 }
 
@@ -100,7 +101,8 @@ impl Theme for Sessions {
     }
 
     fn add_clients(&self, clients: &mut SwarmClients, stage: &Shared, random: &mut Random) {
-        add(clients, Some(Player::new(Shared::clone(stage), draw_lines(random))));
+        let lines = draw_lines(random);
+        add(clients, Some(Player::new(Shared::clone(stage), lines)));
     }
 
     /// Removes the causes of refusals and delays, because a dialogue accepts neither.

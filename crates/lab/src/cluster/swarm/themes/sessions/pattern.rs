@@ -70,7 +70,11 @@ fn matches_word(word: &str, value: &Value, variables: &mut Variables) -> bool {
         (Value::Error(error), ..) => {
             word.strip_prefix('-').is_some_and(|code| code == error.code || fits_glob())
         }
-        (_, Some(name), _) => quote(value).map(|text| variables.insert(name.to_owned(), text)).is_some(),
+        (_, Some(name), _) => {
+            let Some(text) = quote(value) else { return false };
+            variables.insert(name.to_owned(), text);
+            true
+        }
         (Value::Integer(number), _, Some(bounds)) => bounds.contains(number),
         _ => word == "*" || fits_glob(),
     }
@@ -126,11 +130,12 @@ impl Pattern {
                 if *is_ordered {
                     return matches_in_order(items, &values, variables);
                 }
-                let has_all = items.iter().all(|item| {
+                for item in items {
                     let found = values.iter().position(|value| item.matches(value, variables));
-                    found.map(|at| values.remove(at)).is_some()
-                });
-                has_all && values.is_empty()
+                    let Some(at) = found else { return false };
+                    values.remove(at);
+                }
+                values.is_empty()
             }
         }
     }

@@ -47,8 +47,8 @@ impl Selector {
     fn change(&mut self, random: &mut Random) -> String {
         match random.below(16) {
             0..=5 => {
-                let names: Vec<_> =
-                    PROBES[random.index(PROBES.len())].names.split(' ').chain(["@all"]).collect();
+                let probe = &PROBES[random.index(PROBES.len())];
+                let names: Vec<_> = probe.names.split(' ').chain(["@all"]).collect();
                 let name = random.pick(&names);
                 let is_allowed = random.chance(600_000);
                 self.commands.push((is_allowed, name));
@@ -62,7 +62,8 @@ impl Selector {
             }
             13 | 14 => {
                 let rule = random.pick(&["resetkeys", "resetchannels"]);
-                self.grants.retain(|(access, _)| (*access == "&") == (rule == "resetkeys"));
+                let keeps_channels = rule == "resetkeys";
+                self.grants.retain(|(access, _)| (*access == "&") == keeps_channels);
                 rule.to_owned()
             }
             _ => {
@@ -84,27 +85,32 @@ impl Selector {
     /// One pattern must give the whole access, though several rules may have named that pattern.
     fn grants(&self, needed: &str, name: &str) -> bool {
         let is_channel = needed == "&";
+        if !is_channel && self.lacks_database {
+            return false;
+        }
+        let gives = |pattern: &str, letter: char| {
+            self.grants.iter().any(|(access, other)| *other == pattern && access.contains(letter))
+        };
         let mut candidates = self.grants.iter().filter(|(access, _)| (*access == "&") == is_channel);
-        (is_channel || !self.lacks_database)
-            && candidates.any(|(_, pattern)| {
-                let has = |letter| {
-                    self.grants.iter().any(|(access, other)| other == pattern && access.contains(letter))
-                };
-                name.contains(pattern.trim_matches('*')) && needed.chars().all(has)
-            })
+        candidates.any(|(_, pattern)| {
+            name.contains(pattern.trim_matches('*')) && needed.chars().all(|letter| gives(pattern, letter))
+        })
     }
 
     fn allows(&self, probe: &Probe) -> bool {
         let means_it = |name: &str| name == "@all" || probe.names.split(' ').any(|own| own == name);
-        matches!(self.commands.iter().rfind(|(_, name)| means_it(name)), Some((true, _)))
-            && probe.needs.iter().all(|(access, name)| self.grants(access, name))
+        let last_rule = self.commands.iter().rfind(|(_, name)| means_it(name));
+        let allows_command = last_rule.is_some_and(|(is_allowed, _)| *is_allowed);
+        allows_command && probe.needs.iter().all(|(access, name)| self.grants(access, name))
     }
 }
 
 /// Changes a user, whose root selector comes first. Returns the rules.
 fn change_user(selectors: &mut Vec<Selector>, random: &mut Random) -> String {
     let (selector, rules) = Selector::draw(random);
-    match if selectors.is_empty() { 0 } else { random.below(6) } {
+    // The first change must be a reset, which creates the root selector.
+    let choice = if selectors.is_empty() { 0 } else { random.below(6) };
+    match choice {
         0 => {
             *selectors = vec![selector];
             format!("reset on nopass {rules}")
@@ -127,7 +133,8 @@ pub(super) fn draw_dialogue(random: &mut Random) -> String {
     );
     let mut selectors = Vec::new();
     for _ in 0..ROUNDS {
-        lines.push(format!("admin: ACL SETUSER drawn {} -> OK", change_user(&mut selectors, random)));
+        let rules = change_user(&mut selectors, random);
+        lines.push(format!("admin: ACL SETUSER drawn {rules} -> OK"));
         for _ in 0..PROBES_PER_ROUND {
             let probe = &PROBES[random.index(PROBES.len())];
             let is_allowed = selectors.iter().any(|selector| selector.allows(probe));

@@ -34,7 +34,11 @@ struct Terminal {
 impl Terminal {
     fn next_value(&mut self) -> Result<Option<Value>, String> {
         let value = self.parser.next(&mut self.unread).map_err(|error| format!("invalid RESP: {error}"))?;
-        Ok(value.or_else(|| std::mem::take(&mut self.has_unread_end).then(|| Value::error("CLOSED", ""))))
+        if value.is_none() && self.has_unread_end {
+            self.has_unread_end = false;
+            return Ok(Some(Value::error("CLOSED", "")));
+        }
+        Ok(value)
     }
 }
 
@@ -121,14 +125,16 @@ impl Player {
                 Some(exchange) => self.exchange(client, &exchange),
                 None => self.direct(client, &text),
             };
-            if !outcome
-                .map_err(|why| Violation::new("dialogue", format!("{dialogue}:{number}: `{text}`: {why}")))?
-            {
+            let has_ended = outcome
+                .map_err(|why| Violation::new("dialogue", format!("{dialogue}:{number}: `{text}`: {why}")))?;
+            if !has_ended {
                 break;
             }
             self.lines.pop();
             self.attempt = Attempt { began_ns: client.now_ns, ..Attempt::default() };
-            self.stage.borrow_mut().running_operations -= u32::from(self.lines.is_empty());
+            if self.lines.is_empty() {
+                self.stage.borrow_mut().running_operations -= 1;
+            }
         }
         Ok(())
     }
@@ -145,10 +151,8 @@ impl Player {
                 if !has_reached(client, self.attempt.began_ns + number(ms) * MILLISECOND_NS) {
                     return Ok(false);
                 }
-                for terminal in self.terminals.iter_mut().flatten().filter(|_| verb == "quiet") {
-                    if let Some(value) = terminal.next_value()? {
-                        return Err(format!("{} received {}", terminal.name, show(&value)));
-                    }
+                if verb == "quiet" {
+                    self.check_quiet()?;
                 }
             }
             ["close", ref names @ ..] => {
@@ -170,12 +174,25 @@ impl Player {
         Ok(true)
     }
 
-    fn connect(&mut self, client: &mut Client<'_>, name: &str) {
-        match self.variables.get(&format!("node{}", name.trim_start_matches(char::is_alphabetic))) {
-            Some(node) => client.connect(NodeId(number(node))),
-            None => _ = client.connect_anywhere(0),
+    /// Fails if a connection has received something that no line has expected.
+    fn check_quiet(&mut self) -> Result<(), String> {
+        for terminal in self.terminals.iter_mut().flatten() {
+            if let Some(value) = terminal.next_value()? {
+                return Err(format!("{} received {}", terminal.name, show(&value)));
+            }
         }
-        client.send(open_terminal(if name.starts_with("sentinel") { Port::Sentinel } else { Port::Client }));
+        Ok(())
+    }
+
+    fn connect(&mut self, client: &mut Client<'_>, name: &str) {
+        let digit = name.trim_start_matches(char::is_alphabetic);
+        if let Some(node) = self.variables.get(&format!("node{digit}")) {
+            client.connect(NodeId(number(node)));
+        } else {
+            client.connect_anywhere(0);
+        }
+        let port = if name.starts_with("sentinel") { Port::Sentinel } else { Port::Client };
+        client.send(open_terminal(port));
         self.terminals[client.index] = Some(Terminal {
             name: name.to_owned(),
             unread: BytesMut::new(),
@@ -199,7 +216,9 @@ impl Player {
             client.node().ok_or("the connection was reset")?;
             let (bytes, counters) = exchange.encode();
             client.send(verbatim(&bytes));
-            counters.into_iter().for_each(|counter| self.stage.borrow_mut().counters.add(counter, 1));
+            for counter in counters {
+                self.stage.borrow_mut().counters.add(counter, 1);
+            }
             self.attempt.is_sent = true;
             self.attempt.received.clear();
         }
@@ -257,7 +276,8 @@ impl Attempt {
                 self.repeat_after(client, 0);
                 return Ok(false);
             }
-            self.received = vec![Value::Array(std::mem::take(&mut self.scanned))];
+            let all_items = std::mem::take(&mut self.scanned);
+            self.received = vec![Value::Array(all_items)];
         }
         if matches_in_order(&patterns, &self.received.iter().collect::<Vec<_>>(), variables) {
             Ok(true)
@@ -278,7 +298,9 @@ impl Workload for Player {
     }
 
     fn act(&mut self, client: &mut Client<'_>) {
-        self.advance(client).unwrap_or_else(|violation| client.report(violation));
+        if let Err(violation) = self.advance(client) {
+            client.report(violation);
+        }
     }
 
     fn answered(&mut self, _: &mut Client<'_>, (): (), _: Answer) -> Result<(), Violation> {

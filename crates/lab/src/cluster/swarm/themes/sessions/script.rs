@@ -62,7 +62,9 @@ pub(super) fn expand((dialogue, text): Dialogue<'_>, random: &mut Random) -> Vec
     while let Some(text) = lines.get(at).map(|line| line.text.clone()) {
         if let Some((names, rows)) = text.strip_prefix("let ").and_then(|rest| rest.split_once(" = ")) {
             lines.remove(at);
-            assign(&mut lines[at..], names, random.pick(&rows.split(" | ").collect::<Vec<_>>()));
+            let rows: Vec<&str> = rows.split(" | ").collect();
+            let row = random.pick(&rows);
+            assign(&mut lines[at..], names, row);
         } else if let Some((names, rows)) = text.strip_prefix("for ").and_then(|rest| rest.split_once(" in "))
         {
             let end = at + lines[at..].iter().position(|line| line.text == "end").expect("a loop has an end");

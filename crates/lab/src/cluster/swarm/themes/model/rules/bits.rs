@@ -18,8 +18,9 @@ fn set_bit(bytes: &mut Text, offset: usize, is_set: bool) {
 
 fn fill(model: &mut Model) -> Outcome {
     let (_, key) = model.command(&["SET"]);
-    let mut bytes =
-        vec![model.random.pick(&[0, 0xff, 0x5a]); model.random.pick(&[1, 2, 3, 3, 9, 17, 70, 1_100])];
+    let filler = model.random.pick(&[0, 0xff, 0x5a]);
+    let length = model.random.pick(&[1, 2, 3, 3, 9, 17, 70, 1_100]);
+    let mut bytes = vec![filler; length];
     for _ in 0..model.random.below(3) {
         let at = model.random.index(bytes.len());
         bytes[at] = model.random.bits() as u8;
@@ -62,11 +63,10 @@ fn count(model: &mut Model) -> Outcome {
     let given = model.random.pick(&[0, 2, 2, 2]);
     let ([start, stop], offsets) = range(model, key, given);
     let bytes: Text = model.store.read(key)?;
-    Ok(number(if stop < start && start < 0 {
-        0
-    } else {
-        offsets.filter(|offset| bit(&bytes, *offset)).count()
-    }))
+    if stop < start && start < 0 {
+        return Ok(Reply::Integer(0));
+    }
+    Ok(number(offsets.filter(|offset| bit(&bytes, *offset)).count()))
 }
 
 fn position(model: &mut Model) -> Outcome {
@@ -76,19 +76,23 @@ fn position(model: &mut Model) -> Outcome {
     let (_, mut offsets) = range(model, key, given);
     let Some(bytes) = model.store.find::<Text>(key)? else { return Ok(Reply::Integer(-wanted)) };
     // Without an end, the search includes the clear bit behind the string.
-    offsets.end += usize::from(given < 2 && !offsets.is_empty());
-    Ok(offsets.find(|offset| bit(&bytes, *offset) == (wanted == 1)).map_or(Reply::Integer(-1), number))
+    if given < 2 && !offsets.is_empty() {
+        offsets.end += 1;
+    }
+    let found = offsets.find(|offset| bit(&bytes, *offset) == (wanted == 1));
+    Ok(found.map_or(Reply::Integer(-1), number))
 }
 
 fn combine(model: &mut Model) -> Outcome {
     model.word("BITOP");
     let (operation, target) = model.command(&["AND", "OR", "XOR", "NOT", "DIFF", "DIFF1", "ANDOR", "ONE"]);
     let keys = model.several(Model::key);
-    ensure(if keys.len() == 1 {
-        !matches!(operation, "DIFF" | "DIFF1" | "ANDOR")
-    } else {
-        operation != "NOT"
-    })?;
+    let takes_so_many = match operation {
+        "NOT" => keys.len() == 1,
+        "DIFF" | "DIFF1" | "ANDOR" => keys.len() > 1,
+        _ => true,
+    };
+    ensure(takes_so_many)?;
     let sources = model.store.read_all::<Text>(&keys)?;
     let mut result = Text::new();
     for offset in 0..8 * sources.iter().map(Vec::len).max().unwrap_or(0) {
@@ -150,8 +154,8 @@ fn field(model: &mut Model, bytes: &mut Text, operations: &[&'static str], overf
     let modulus = 1_i128 << width;
     let low = if sign == 'i' { -modulus / 2 } else { 0 };
     let wrap = |value: i128| (value - low).rem_euclid(modulus) + low;
-    let old =
-        wrap((start..start + width).fold(0, |value, offset| 2 * value + i128::from(bit(bytes, offset))));
+    let unsigned = (start..start + width).fold(0, |value, offset| 2 * value + i128::from(bit(bytes, offset)));
+    let old = wrap(unsigned);
     let wanted = match operation {
         "GET" => return Reply::Integer(old as i64),
         "SET" => model.one_of(&[low, 1, 3, 4, 255, 256, 5_000]),
@@ -166,5 +170,9 @@ fn field(model: &mut Model, bytes: &mut Text, operations: &[&'static str], overf
     for (shift, offset) in (start..start + width).rev().enumerate() {
         set_bit(bytes, offset, (new.unwrap_or(old) >> shift) & 1 == 1);
     }
-    new.map_or(Reply::Null, |new| Reply::Integer(if operation == "SET" { old } else { new } as i64))
+    match new {
+        None => Reply::Null,
+        Some(_) if operation == "SET" => Reply::Integer(old as i64),
+        Some(new) => Reply::Integer(new as i64),
+    }
 }

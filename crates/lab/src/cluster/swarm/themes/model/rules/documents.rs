@@ -51,8 +51,12 @@ fn children(node: &Document, step: &str) -> Vec<String> {
 }
 
 fn passes(node: &Document, step: &str) -> bool {
-    node.as_i64()
-        .is_some_and(|value| (step == "[?(@>1)]" && value > 1) || (step == "[?(@<=2)]" && value <= 2))
+    let Some(value) = node.as_i64() else { return false };
+    match step {
+        "[?(@>1)]" => value > 1,
+        "[?(@<=2)]" => value <= 2,
+        _ => false,
+    }
 }
 
 /// The JSON pointers of a path's matches.
@@ -91,11 +95,12 @@ fn for_each(
 ) -> Outcome {
     ensure(model.store.has(key))?;
     model.store.edit(key, |document: &mut Document| {
-        select(document, steps)
-            .iter()
-            .map(|pointer| change(node_mut(document, pointer)))
-            .collect::<Result<_, _>>()
-            .map(Reply::Array)
+        let mut replies = Vec::new();
+        for pointer in select(document, steps) {
+            let reply = change(node_mut(document, &pointer))?;
+            replies.push(reply);
+        }
+        Ok(Reply::Array(replies))
     })
 }
 
@@ -104,6 +109,7 @@ fn fill(model: &mut Model) -> Outcome {
     model.word("$");
     let new =
         model.word(json!({"n": 3, "a": [1, 2, "x", 2], "b": {"a": [3], "n": false}, "s": "y", "t": true}));
+    // The command fails on a key of another type.
     model.store.find::<Document>(key)?;
     model.store.write(key, new, Expiry::Keep);
     Ok(OK)
@@ -129,13 +135,15 @@ fn set(model: &mut Model) -> Outcome {
     let new = value(model);
     let condition = if command == "JSON.SET" { model.keyword(&["", "NX", "XX"]) } else { "" };
     let Some(mut document) = model.store.find::<Document>(key)? else {
-        return ensure(condition == "XX").map(|()| Reply::Null);
+        ensure(condition == "XX")?;
+        return Ok(Reply::Null);
     };
     let matches = select(&document, &steps);
     let is_top_member = steps.len() == 1 && steps[0].starts_with('.');
     only_if(command == "JSON.SET" || !(matches.is_empty() || new.is_null()))?;
     only_if(is_top_member || !(matches.is_empty() || condition == "NX"))?;
-    if condition == if matches.is_empty() { "XX" } else { "NX" } {
+    let unmet_condition = if matches.is_empty() { "XX" } else { "NX" };
+    if condition == unmet_condition {
         return Ok(Reply::Null);
     }
     for pointer in &matches {
@@ -156,11 +164,9 @@ fn get(model: &mut Model) -> Outcome {
     let keys = if is_single { vec![model.key()] } else { model.several(Model::key) };
     let steps = path(model);
     let print = |document: Document| {
-        select(&document, &steps)
-            .iter()
-            .map(|pointer| node(&document, pointer).clone())
-            .collect::<Document>()
-            .to_string()
+        let pointers = select(&document, &steps);
+        let matches: Document = pointers.iter().map(|pointer| node(&document, pointer).clone()).collect();
+        matches.to_string()
     };
     let read = |key| model.store.find(key).map(|document| text_or_null(document.map(print)));
     if is_single {
@@ -193,8 +199,13 @@ fn delete(model: &mut Model) -> Outcome {
     places.sort_by_key(|(_, child)| child.parse::<usize>().is_err().then_some(*child));
     for (parent, child) in places {
         match node_mut(&mut document, parent) {
-            Document::Object(members) => drop(members.swap_remove(child)),
-            Document::Array(items) => drop(items.remove(child.parse().expect("it is an index"))),
+            Document::Object(members) => {
+                members.swap_remove(child);
+            }
+            Document::Array(items) => {
+                let at = child.parse().expect("it is an index");
+                items.remove(at);
+            }
             _ => unreachable!("only containers have children"),
         }
     }
@@ -271,7 +282,10 @@ fn edit_array(model: &mut Model) -> Outcome {
             }
             "JSON.ARRTRIM" => *items = items[string_span([index, stop], items.len())].to_vec(),
             _ if items.is_empty() => return Ok(Reply::Null),
-            _ => return Ok(text(items.remove(at.unwrap_or(0).min(items.len() - 1)).to_string())),
+            _ => {
+                let popped = items.remove(at.unwrap_or(0).min(items.len() - 1));
+                return Ok(text(popped.to_string()));
+            }
         }
         Ok(number(items.len()))
     })

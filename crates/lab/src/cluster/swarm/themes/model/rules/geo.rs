@@ -41,11 +41,15 @@ fn add(model: &mut Model) -> Outcome {
     let counts_changes = model.flag("CH");
     let members = model.several(|model| (score(place(model)), model.one_of(MEMBERS)));
     model.store.edit(key, |set: &mut SortedSet| {
-        let mut count = 0;
+        let mut count = 0_usize;
         for (score, member) in members {
-            if condition != if set.contains_key(member) { "NX" } else { "XX" } {
-                let old = set.insert(member.to_owned(), score);
-                count += usize::from(old.is_none() || (counts_changes && old != Some(score)));
+            let unmet_condition = if set.contains_key(member) { "NX" } else { "XX" };
+            if condition == unmet_condition {
+                continue;
+            }
+            let old = set.insert(member.to_owned(), score);
+            if old.is_none() || (counts_changes && old != Some(score)) {
+                count += 1;
             }
         }
         Ok(number(count))
@@ -66,30 +70,47 @@ fn locate(model: &mut Model) -> Outcome {
     Ok(Reply::Near(distance_m(from, to) / metres, 1.0 / metres))
 }
 
+/// The area of a search, around its centre.
+#[derive(Clone, Copy)]
+enum Shape {
+    Circle { radius_m: f64 },
+    Box { width_m: f64, height_m: f64 },
+}
+
+impl Shape {
+    /// Its lengths are appended in kilometres.
+    fn draw(model: &mut Model) -> Shape {
+        let length_m = |model: &mut Model| 1_000.0 * model.one_of(&[50.0, 100.0, 230.0, 500.0, 7_000.0]);
+        match model.keyword(&["BYRADIUS", "BYBOX"]) {
+            "BYBOX" => Shape::Box { width_m: length_m(model), height_m: length_m(model) },
+            _ => Shape::Circle { radius_m: length_m(model) },
+        }
+    }
+
+    fn contains(self, centre: Place, place: Place) -> bool {
+        match self {
+            Shape::Circle { radius_m } => distance_m(centre, place) <= radius_m,
+            Shape::Box { width_m, height_m } => {
+                let corner = [centre[0], place[1]];
+                distance_m(place, corner) <= width_m / 2.0 && distance_m(centre, corner) <= height_m / 2.0
+            }
+        }
+    }
+}
+
 fn search(model: &mut Model) -> Outcome {
-    let target =
-        (model.keyword(&["GEOSEARCH", "GEOSEARCH", "GEOSEARCHSTORE"]) != "GEOSEARCH").then(|| model.key());
+    let command = model.keyword(&["GEOSEARCH", "GEOSEARCH", "GEOSEARCHSTORE"]);
+    let target = (command == "GEOSEARCHSTORE").then(|| model.key());
     let key = model.key();
     model.word("FROMLONLAT");
     let centre = place(model);
-    let is_box = model.keyword(&["BYRADIUS", "BYBOX"]) == "BYBOX";
-    let lengths_m: Vec<f64> = (0..=usize::from(is_box))
-        .map(|_| 1_000.0 * model.one_of(&[50.0, 100.0, 230.0, 500.0, 7_000.0]))
-        .collect();
+    let shape = Shape::draw(model);
     let sign = if model.keyword(&["KM ASC", "KM DESC"]) == "KM ASC" { 1.0 } else { -1.0 };
     let count = at_most(model.option("COUNT", &[1, 2]));
     let mut set: SortedSet = model.store.read(key)?;
-    let is_inside = |place: &Place| {
-        let corner = [centre[0], place[1]];
-        match lengths_m[..] {
-            [width, height] => {
-                distance_m(*place, corner) <= width / 2.0 && distance_m(centre, corner) <= height / 2.0
-            }
-            _ => distance_m(centre, *place) <= lengths_m[0],
-        }
-    };
     let rank = |member: &String| {
-        Some((member.clone(), sign * distance_m(centre, place_of(&set, member).filter(is_inside)?)))
+        let place = place_of(&set, member).filter(|place| shape.contains(centre, *place))?;
+        Some((member.clone(), sign * distance_m(centre, place)))
     };
     let found = sorted_sets::ranked(set.keys().filter_map(rank).collect());
     // Members at the same place have no order.

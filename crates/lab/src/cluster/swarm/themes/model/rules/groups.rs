@@ -78,7 +78,10 @@ impl Group {
 
     fn advance(&mut self, stream: &Stream, id: Id) {
         let is_contiguous = self.last >= stream.first() && !has_tombstone(stream, self.last);
-        self.read = self.read.filter(|_| is_contiguous).map(|read| read + 1).or(ordinal(stream, id));
+        self.read = match self.read {
+            Some(read) if is_contiguous => Some(read + 1),
+            _ => ordinal(stream, id),
+        };
         self.last = id;
     }
 
@@ -138,13 +141,17 @@ pub(super) fn position(model: &mut Model) -> Outcome {
     let (command, key) = model.command(&["XGROUP CREATE", "XGROUP CREATE", "XGROUP SETID"]);
     let creates = command == "XGROUP CREATE";
     let name = model.one_of(&["g", "h"]);
-    let last = (!model.flag("$")).then(|| id(model, key));
+    let last = if model.flag("$") { None } else { Some(id(model, key)) };
     let makes_stream = creates && model.flag("MKSTREAM");
     let read = model.option("ENTRIESREAD", &[0, 1, 3]);
     ensure(makes_stream || model.store.has(key))?;
     model.store.edit(key, |stream: &mut Stream| {
-        if stream.groups.contains_key(name) == creates {
-            return Err(if creates { Failure::Error("BUSYGROUP") } else { NO_GROUP });
+        let exists = stream.groups.contains_key(name);
+        if creates && exists {
+            return Err(Failure::Error("BUSYGROUP"));
+        }
+        if !creates && !exists {
+            return Err(NO_GROUP);
         }
         let group = stream.groups.entry(name).or_default();
         group.last = last.unwrap_or(stream.last);
@@ -160,7 +167,10 @@ pub(super) fn manage(model: &mut Model) -> Outcome {
     let consumer = (command != "DESTROY").then(|| model.one_of(CONSUMERS));
     ensure(model.store.has(key))?;
     let Some(consumer) = consumer else {
-        return model.store.edit(key, |stream: &mut Stream| Ok(number(stream.groups.remove(name).is_some())));
+        return model.store.edit(key, |stream: &mut Stream| {
+            let destroyed = stream.groups.remove(name);
+            Ok(number(destroyed.is_some()))
+        });
     };
     edit(model, key, name, |_, group| {
         let old = group.consumers.remove(consumer);
@@ -168,7 +178,11 @@ pub(super) fn manage(model: &mut Model) -> Outcome {
             group.consumers.insert(consumer, old.unwrap_or_default());
             return number(old.is_none());
         }
-        number(group.pending_for(consumer).iter().filter_map(|id| group.pending.remove(id)).count())
+        let ids = group.pending_for(consumer);
+        for id in &ids {
+            group.pending.remove(id);
+        }
+        number(ids.len())
     })
 }
 
@@ -179,7 +193,8 @@ pub(super) fn deliver(model: &mut Model) -> Outcome {
     let count = at_most(model.option("COUNT", &[1, 2]));
     let is_tracked = model.keyword(&["", "", "", "NOACK"]).is_empty();
     let (_, key) = model.command(&["STREAMS"]);
-    let history = model.keyword(&[">", ">", ""]).is_empty().then(|| id(model, key));
+    let reads_history = model.keyword(&[">", ">", ""]).is_empty();
+    let history = reads_history.then(|| id(model, key));
     let first = Delivery { consumer, unix_ms: model.now_ms, count: 1 };
     let entries = edit(model, key, name, |stream, group| {
         group.consumers.entry(consumer).or_default();
@@ -212,7 +227,8 @@ pub(super) fn acknowledge(model: &mut Model) -> Outcome {
     let name = model.one_of(GROUPS);
     let deletes = command == "XACKDEL";
     for_each_id(model, key, deletes, |stream, id, policy| {
-        match stream.groups.get_mut(name).and_then(|group| group.pending.remove(&id)) {
+        let acknowledged = stream.groups.get_mut(name).and_then(|group| group.pending.remove(&id));
+        match acknowledged {
             None => -1,
             Some(_) if deletes => stream.delete(id, policy).max(1),
             Some(_) => 1,
@@ -232,7 +248,8 @@ pub(super) fn release(model: &mut Model) -> Outcome {
         let applies = group.pending.contains_key(&id) || (is_forced && stream.entries.contains_key(&id));
         if applies {
             let delivery = group.pending.entry(id).or_default();
-            let count = count.unwrap_or(delivery.count.saturating_sub(is_silent.into()));
+            let kept_count = if is_silent { delivery.count.saturating_sub(1) } else { delivery.count };
+            let count = count.unwrap_or(kept_count);
             *delivery = Delivery { count, ..Delivery::default() };
         }
         number(applies)
@@ -307,10 +324,13 @@ impl Claim {
             return None;
         }
         let before = match group.pending.get(&id) {
-            Some(old) => (old.unix_ms <= self.until_ms).then_some(old.count)?,
-            None => self.is_forced.then_some(1)?,
+            Some(old) if old.unix_ms <= self.until_ms => old.count,
+            None if self.is_forced => 1,
+            _ => return None,
         };
-        let count = self.count.unwrap_or(before + usize::from(!self.is_id_only));
+        // `JUSTID` does not count as a delivery.
+        let default_count = if self.is_id_only { before } else { before + 1 };
+        let count = self.count.unwrap_or(default_count);
         group.assign(id, Delivery { consumer: self.consumer, unix_ms: self.unix_ms, count });
         Some(if self.is_id_only { id.reply() } else { stream.entry(id) })
     }
@@ -352,12 +372,15 @@ pub(super) fn claim_next(model: &mut Model) -> Outcome {
         let mut deleted = Vec::new();
         for id in ids.by_ref().take(10 * count) {
             claimed.extend(claim.apply(stream, group, id));
-            deleted.extend((!stream.entries.contains_key(&id)).then(|| id.reply()));
+            if !stream.entries.contains_key(&id) {
+                deleted.push(id.reply());
+            }
             if claimed.len() + deleted.len() == count {
                 break;
             }
         }
-        array([ids.next().unwrap_or_default().reply(), array(claimed), array(deleted)])
+        let cursor = ids.next().unwrap_or_default();
+        array([cursor.reply(), array(claimed), array(deleted)])
     })
 }
 
@@ -374,8 +397,8 @@ pub(super) fn summarize(model: &mut Model) -> Outcome {
     }
     Ok(array(stream.groups.iter().map(|(name, group)| {
         let mut fields = group.progress(name, &stream);
-        fields
-            .extend([("consumers", number(group.consumers.len())), ("pending", number(group.pending.len()))]);
+        fields.push(("consumers", number(group.consumers.len())));
+        fields.push(("pending", number(group.pending.len())));
         Reply::Fields(fields)
     })))
 }

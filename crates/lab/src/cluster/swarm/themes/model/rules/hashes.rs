@@ -58,10 +58,12 @@ pub(super) fn inspect(model: &mut Model, key: Key, hash: &Hash) -> Reply {
     if !model.may_use_gossip() {
         model.begin("HPEXPIRETIME", key);
         model.phrase(&format!("FIELDS {}", hash.len()));
-        let deadlines = array(
-            hash.keys().map(|field| deadline_reply(hash, model.word(field).as_str(), "HPEXPIRETIME", 0)),
-        );
-        model.expect(deadlines);
+        let mut deadlines = Vec::new();
+        for field in hash.keys() {
+            model.word(field);
+            deadlines.push(deadline_reply(hash, field, "HPEXPIRETIME", 0));
+        }
+        model.expect(Reply::Array(deadlines));
     }
     model.begin("HGETALL", key);
     Reply::Map(entries(hash))
@@ -69,8 +71,12 @@ pub(super) fn inspect(model: &mut Model, key: Key, hash: &Hash) -> Reply {
 
 fn set(model: &mut Model) -> Outcome {
     let (command, key) = model.command(&["HSET", "HSET", "HMSET"]);
-    let added: Hash =
-        model.pick_batch().into_iter().map(|field| (model.word(field), (model.element(), None))).collect();
+    let mut added = Hash::new();
+    for field in model.pick_batch() {
+        model.word(&field);
+        let value = model.element();
+        added.insert(field, (value, None));
+    }
     model.store.edit(key, |hash: &mut Hash| {
         let before = hash.len();
         hash.extend(added);
@@ -103,11 +109,14 @@ fn set_expiring(model: &mut Model) -> Outcome {
             "NX" | "XX" => hash.is_empty() == (condition == "NX"),
             _ => pairs.iter().all(|(field, _)| hash.contains_key(field) == (condition == "FXX")),
         };
-        for (field, value) in pairs.into_iter().filter(|_| applies) {
+        if !applies {
+            return Ok(number(false));
+        }
+        for (field, value) in pairs {
             hash.entry(field.clone()).or_default().0 = value;
             expire_field(hash, &field, expiry);
         }
-        Ok(number(applies))
+        Ok(number(true))
     })
 }
 
@@ -131,11 +140,12 @@ fn get_many(model: &mut Model) -> Outcome {
         _ => (Expiry::At(Deadline::PAST), fields(model)?),
     };
     model.store.edit(key, |hash: &mut Hash| {
-        Ok(array(fields.iter().map(|field| {
-            let reply = text_or_null(value(hash, field));
+        let mut replies = Vec::new();
+        for field in &fields {
+            replies.push(text_or_null(value(hash, field)));
             expire_field(hash, field, expiry);
-            reply
-        })))
+        }
+        Ok(Reply::Array(replies))
     })
 }
 
@@ -153,9 +163,13 @@ fn get_all(model: &mut Model) -> Outcome {
 fn delete(model: &mut Model) -> Outcome {
     let (_, key) = model.command(&["HDEL"]);
     let fields = model.batch();
-    model
-        .store
-        .edit(key, |hash: &mut Hash| Ok(number(fields.iter().filter_map(|field| hash.remove(field)).count())))
+    model.store.edit(key, |hash: &mut Hash| {
+        let before = hash.len();
+        for field in &fields {
+            hash.remove(field);
+        }
+        Ok(number(before - hash.len()))
+    })
 }
 
 fn increment(model: &mut Model) -> Outcome {
@@ -188,15 +202,19 @@ fn expire(model: &mut Model) -> Outcome {
     let condition = model.keyword(&["", "", "NX", "XX", "GT", "LT"]);
     let fields = fields(model)?;
     model.store.edit(key, |hash: &mut Hash| {
-        let codes = fields.iter().map(|field| match hash.get(field) {
-            None => -2,
-            Some((_, old)) if !deadline.may_replace(*old, condition) => 0,
-            Some(_) => {
-                expire_field(hash, field, Expiry::At(deadline));
-                if deadline.is_past() { 2 } else { 1 }
-            }
-        });
-        Ok(array(codes.map(Reply::Integer)))
+        let mut codes = Vec::new();
+        for field in &fields {
+            let code = match hash.get(field) {
+                None => -2,
+                Some((_, old)) if !deadline.may_replace(*old, condition) => 0,
+                Some(_) => {
+                    expire_field(hash, field, Expiry::At(deadline));
+                    if deadline.is_past() { 2 } else { 1 }
+                }
+            };
+            codes.push(Reply::Integer(code));
+        }
+        Ok(Reply::Array(codes))
     })
 }
 
@@ -204,13 +222,14 @@ fn deadlines(model: &mut Model) -> Outcome {
     let (command, key) = model.command(&["HTTL", "HPTTL", "HEXPIRETIME", "HPERSIST", "HPERSIST"]);
     let fields = fields(model)?;
     model.store.edit(key, |hash: &mut Hash| {
-        Ok(array(fields.iter().map(|field| {
-            let reply = deadline_reply(hash, field, command, model.now_ms);
+        let mut replies = Vec::new();
+        for field in &fields {
+            replies.push(deadline_reply(hash, field, command, model.now_ms));
             if command == "HPERSIST" {
                 expire_field(hash, field, Expiry::Clear);
             }
-            reply
-        })))
+        }
+        Ok(Reply::Array(replies))
     })
 }
 
@@ -224,6 +243,8 @@ fn let_expire(model: &mut Model) -> Outcome {
     let mut fields: Vec<String> = expiring.into_keys().map(|field| model.word(field)).collect();
     let reply = array(vec![number(true); fields.len()]);
     model.store.write(key, kept, Expiry::Keep);
-    model.then(move |model, _| keys::await_expiry(model, key, fields.pop()));
+    // All of them have the same deadline, so one tells when it has passed.
+    let awaited = fields.pop();
+    model.then(move |model, _| keys::await_expiry(model, key, awaited));
     Ok(reply)
 }

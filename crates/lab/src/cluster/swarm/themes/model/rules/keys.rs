@@ -22,10 +22,16 @@ pub(in super::super) const GENERIC: &[Rule] = &[
 
 fn count(model: &mut Model) -> Outcome {
     let deletes = matches!(model.keyword(&["DEL", "UNLINK", "EXISTS", "TOUCH"]), "DEL" | "UNLINK");
-    let keys = model.several(Model::key).into_iter();
-    Ok(number(
-        keys.filter(|key| if deletes { model.store.remove(*key) } else { model.store.has(*key) }).count(),
-    ))
+    let mut found = 0_usize;
+    for key in model.several(Model::key) {
+        if model.store.has(key) {
+            found += 1;
+        }
+        if deletes {
+            model.store.remove(key);
+        }
+    }
+    Ok(number(found))
 }
 
 pub(super) fn deadline_reply(model: &Model, command: &str, key: Key) -> Reply {
@@ -67,7 +73,8 @@ fn persist(model: &mut Model) -> Outcome {
 fn let_expire(model: &mut Model) -> Outcome {
     let (_, key) = model.command(&["PEXPIRE"]);
     model.word(2);
-    only_if(model.store.remove(key))?;
+    only_if(model.store.has(key))?;
+    model.store.remove(key);
     model.then(move |model, _| await_expiry(model, key, None));
     Ok(number(true))
 }
@@ -108,7 +115,10 @@ fn copy(model: &mut Model) -> Outcome {
     let target = model.key();
     let may_write = model.flag("REPLACE") || !model.store.has(target);
     ensure(source != target)?;
-    let Some(content) = model.store.content(source).filter(|_| may_write) else { return Ok(number(false)) };
+    let Some(content) = model.store.content(source) else { return Ok(number(false)) };
+    if !may_write {
+        return Ok(number(false));
+    }
     model.store.insert(target, content.clone(), model.store.deadline(source));
     Ok(number(true))
 }
@@ -144,10 +154,17 @@ fn dump(model: &mut Model) -> Outcome {
 fn restore(model: &mut Model, payload: &Reply, mut content: Content) -> Outcome {
     let (_, key) = model.command(&["RESTORE"]);
     let is_unix = model.chance(50);
-    let deadline = (!model.flag("0")).then(|| model.deadline(true, is_unix));
+    let deadline = if model.flag("0") {
+        None
+    } else if is_unix {
+        Some(model.unix_deadline(Unit::Milliseconds))
+    } else {
+        Some(model.relative_deadline(Unit::Milliseconds))
+    };
     model.bytes(payload.bytes());
     model.phrase(if is_unix { "ABSTTL" } else { "" });
-    if model.keyword(&["REPLACE", "REPLACE", "REPLACE", ""]).is_empty() && model.store.has(key) {
+    let replaces = model.keyword(&["REPLACE", "REPLACE", "REPLACE", ""]) == "REPLACE";
+    if !replaces && model.store.has(key) {
         return Err(Failure::Error("BUSYKEY"));
     }
     if let Content::Stream(stream) = &mut content {

@@ -24,12 +24,14 @@ fn is_left(model: &mut Model) -> bool {
 
 fn give(list: &mut List, is_left: bool, elements: &[String]) {
     for element in elements {
-        list.insert(if is_left { 0 } else { list.len() }, element.clone());
+        let at = if is_left { 0 } else { list.len() };
+        list.insert(at, element.clone());
     }
 }
 
 fn take(list: &mut List, is_left: bool, count: usize) -> List {
-    (0..count.min(list.len())).map(|_| list.remove(if is_left { 0 } else { list.len() - 1 })).collect()
+    let count = count.min(list.len());
+    if is_left { list.drain(..count).collect() } else { list.drain(list.len() - count..).rev().collect() }
 }
 
 /// The positions of an element among the first or last `searched` ones, in the order of the search.
@@ -42,8 +44,10 @@ fn push(model: &mut Model) -> Outcome {
     let (command, key) = model.command(&["LPUSH", "RPUSH", "LPUSH", "RPUSH", "LPUSHX", "RPUSHX"]);
     let elements = model.batch();
     model.store.edit(key, |list: &mut List| {
-        if !(command.ends_with('X') && list.is_empty()) {
-            give(list, command.starts_with('L'), &elements);
+        let needs_list = command.ends_with('X');
+        let is_left = command.starts_with('L');
+        if !needs_list || !list.is_empty() {
+            give(list, is_left, &elements);
         }
         Ok(number(list.len()))
     })
@@ -53,10 +57,10 @@ fn pop(model: &mut Model) -> Outcome {
     let (command, key) = model.command(&["LPOP", "RPOP"]);
     let count = model.option("", &[-1, 0, 1, 2, 3, 70]).map(non_negative).transpose()?;
     model.store.edit(key, |list: &mut List| {
-        Ok(match count {
-            Some(count) if !list.is_empty() => array(take(list, command == "LPOP", count).iter().map(text)),
-            _ => text_or_null(take(list, command == "LPOP", 1).first()),
-        })
+        let is_left = command == "LPOP";
+        let returns_array = count.is_some() && !list.is_empty();
+        let taken = take(list, is_left, count.unwrap_or(1));
+        Ok(if returns_array { array(taken.iter().map(text)) } else { text_or_null(taken.first()) })
     })
 }
 
@@ -65,10 +69,8 @@ fn pop_first(model: &mut Model) -> Outcome {
     let Pop { keys, is_from_start, count } = Pop::draw(model, command, ["LEFT", "RIGHT"])?;
     let Some(key) = keys.into_iter().find(|key| model.store.has(*key)) else { return Ok(Reply::Null) };
     let taken = model.store.edit(key, |list| Ok(take(list, is_from_start, count.unwrap_or(1))))?;
-    Ok(array([
-        text(&model.names[key]),
-        if count.is_some() { array(taken.iter().map(text)) } else { text(&taken[0]) },
-    ]))
+    let elements = if count.is_some() { array(taken.iter().map(text)) } else { text(&taken[0]) };
+    Ok(array([text(&model.names[key]), elements]))
 }
 
 /// The arguments of a pop from the first of several lists or sorted sets.
@@ -102,7 +104,8 @@ fn at_index(model: &mut Model) -> Outcome {
     model.store.edit(key, |list: &mut List| {
         let element = usize::try_from(from_start(index, list.len())).ok().and_then(|at| list.get_mut(at));
         let Some(new) = new else { return Ok(text_or_null(element)) };
-        *element.ok_or(ERR)? = new;
+        let element = element.ok_or(ERR)?;
+        *element = new;
         Ok(OK)
     })
 }
@@ -129,7 +132,8 @@ fn insert(model: &mut Model) -> Outcome {
     let element = model.element();
     model.store.edit(key, |list: &mut List| {
         match list.iter().position(|each| *each == pivot) {
-            Some(at) => list.insert(at + usize::from(is_after), element),
+            Some(at) if is_after => list.insert(at + 1, element),
+            Some(at) => list.insert(at, element),
             None if list.is_empty() => {}
             None => return Ok(Reply::Integer(-1)),
         }
@@ -180,6 +184,7 @@ fn transfer(model: &mut Model) -> Outcome {
     if bound == "EXACTLY" && list.len() < count {
         return Ok(Reply::Null);
     }
+    // A target of another type fails the command before anything is taken.
     model.store.read::<List>(target)?;
     let mut moved = take(&mut list, from_left, count);
     if order == "BULK" && from_left == to_left {

@@ -22,7 +22,7 @@ use std::ops::Range;
 pub(super) use self::keys::GENERIC;
 pub(super) use self::probabilistic::{Filter, Sketch};
 pub(super) use self::streams::Stream;
-use super::draw::{HOUR_MS, KEYS, Mode, Model, Outcome, Placement};
+use super::draw::{HOUR_MS, KEYS, Mode, Model, Outcome, Placement, Unit};
 use super::reply::{Dialect, OK, Reply, array, number, status, text, text_or_null};
 use super::store::{
     Content, Deadline, Document, ERR, Expiry, Failure, Hash, Key, List, Set, SortedSet, TIME_ERROR_MS, Text,
@@ -57,7 +57,8 @@ pub(super) const MIXED_FAMILIES: usize = 8;
 
 /// Gives a key a new value of the current family, and often a deadline.
 pub(super) fn refill(model: &mut Model, key: Key) {
-    if model.store.remove(key) {
+    if model.store.has(key) {
+        model.store.remove(key);
         model.begin("DEL", key);
         model.expect(number(true));
     }
@@ -123,10 +124,9 @@ fn string_span([start, stop]: [i64; 2], size: usize) -> Range<usize> {
 
 /// Draws `LIMIT offset count`, or nothing.
 fn limit(model: &mut Model) -> (usize, usize) {
-    match model.option("LIMIT", &[0, 0, 1, 2, 50]) {
-        Some(offset) => (offset, non_negative(model.one_of(&[-1, 0, 1, 2, 3])).unwrap_or(usize::MAX)),
-        None => (0, usize::MAX),
-    }
+    let Some(offset) = model.option("LIMIT", &[0, 0, 1, 2, 50]) else { return (0, usize::MAX) };
+    let count = model.one_of(&[-1, 0, 1, 2, 3]);
+    (offset, non_negative(count).unwrap_or(usize::MAX))
 }
 
 /// The value of an option for which zero means no limit.

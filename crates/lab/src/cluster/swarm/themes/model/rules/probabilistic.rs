@@ -33,7 +33,8 @@ impl Filter {
     /// Draws a capacity and the options that follow it.
     fn draw(model: &mut Model) -> Filter {
         let layers = vec![model.one_of(&[1, 2, 4])];
-        let expansion = (!model.flag("NONSCALING")).then(|| model.option("EXPANSION", &[1, 3]).unwrap_or(2));
+        let expansion =
+            if model.flag("NONSCALING") { None } else { model.option("EXPANSION", &[1, 3]).or(Some(2)) };
         Filter { items: BTreeSet::new(), layers, expansion }
     }
 
@@ -43,9 +44,12 @@ impl Filter {
 
     fn add(&mut self, item: usize) -> Outcome {
         if !self.items.contains(&item) && self.items.len() == self.capacity() {
-            self.layers.push(self.layers[self.layers.len() - 1] * self.expansion.ok_or(ERR)?);
+            let expansion = self.expansion.ok_or(ERR)?;
+            let last_capacity = self.layers[self.layers.len() - 1];
+            self.layers.push(last_capacity * expansion);
         }
-        Ok(Reply::Boolean(self.items.insert(item)))
+        let is_new = self.items.insert(item);
+        Ok(Reply::Boolean(is_new))
     }
 
     pub(super) fn describe(&self) -> Reply {
@@ -75,15 +79,20 @@ fn insert(model: &mut Model) -> Outcome {
     }
     let mut fresh = Some(Filter::default());
     if command == "BF.INSERT" {
-        fresh =
-            (model.keyword(&["NOCREATE", "ERROR 1e-9 CAPACITY"]) != "NOCREATE").then(|| Filter::draw(model));
+        let may_create = model.keyword(&["NOCREATE", "ERROR 1e-9 CAPACITY"]) != "NOCREATE";
+        fresh = may_create.then(|| Filter::draw(model));
         model.word("ITEMS");
     }
     let items = items(model);
     let mut filter = model.store.find(key)?.or(fresh).ok_or(ERR)?;
-    let mut replies: Vec<Reply> = items.iter().map_while(|item| filter.add(*item).ok()).collect();
-    if replies.len() < items.len() {
-        replies.push(Reply::Error("ERR".to_owned()));
+    let mut replies = Vec::new();
+    for item in items {
+        let Ok(reply) = filter.add(item) else {
+            // A full filter ends the command, and keeps the earlier items.
+            replies.push(Reply::Error("ERR".to_owned()));
+            break;
+        };
+        replies.push(reply);
     }
     model.store.write(key, filter, Expiry::Keep);
     Ok(array(replies))
@@ -129,8 +138,8 @@ fn observe(model: &mut Model) -> Outcome {
 fn unite(model: &mut Model) -> Outcome {
     let command = model.keyword(&["PFCOUNT", "PFMERGE"]);
     let keys = model.several(Model::key);
-    let union =
-        Sketch(model.store.read_all::<Sketch>(&keys)?.into_iter().flat_map(|sketch| sketch.0).collect());
+    let sketches = model.store.read_all::<Sketch>(&keys)?;
+    let union = Sketch(sketches.into_iter().flat_map(|sketch| sketch.0).collect());
     if command == "PFCOUNT" {
         return Ok(union.estimate());
     }

@@ -66,15 +66,16 @@ pub(super) fn keys(model: &mut Model) -> Outcome {
         model.word(stem + pattern);
         return Ok(Reply::Unordered(keys.iter().map(|key| text(&model.names[*key])).collect()));
     }
-    let mut options = format!("MATCH {stem}{pattern} COUNT {}", model.random.pick(&[12, 40, 1_000]));
+    let count = model.random.pick(&[12, 40, 1_000]);
+    let mut options = format!("MATCH {stem}{pattern} COUNT {count}");
     if model.chance(30) {
         let type_name = FAMILIES[model.family].type_name;
         options = format!("{options} TYPE {type_name}");
         keys.retain(|key| model.store.type_name(*key) == type_name);
     }
     let expected = keys.iter().map(|key| text(&model.names[*key])).collect();
-    Ok(Scan { command: "SCAN".to_owned(), options, has_pairs: false, expected, found: Vec::new() }
-        .ask(model, "0"))
+    let scan = Scan { command: "SCAN".to_owned(), options, has_pairs: false, expected, found: Vec::new() };
+    Ok(scan.ask(model, "0"))
 }
 
 pub(super) fn elements(model: &mut Model) -> Outcome {

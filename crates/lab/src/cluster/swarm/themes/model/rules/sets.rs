@@ -9,7 +9,9 @@ fn add(model: &mut Model) -> Outcome {
     let (_, key) = model.command(&["SADD"]);
     let members = model.batch();
     model.store.edit(key, |set: &mut Set| {
-        Ok(number(members.into_iter().filter(|member| set.insert(member.clone())).count()))
+        let before = set.len();
+        set.extend(members);
+        Ok(number(set.len() - before))
     })
 }
 
@@ -17,7 +19,11 @@ fn remove(model: &mut Model) -> Outcome {
     let (_, key) = model.command(&["SREM"]);
     let members = model.batch();
     model.store.edit(key, |set: &mut Set| {
-        Ok(number(members.into_iter().filter(|member| set.remove(member)).count()))
+        let before = set.len();
+        for member in &members {
+            set.remove(member);
+        }
+        Ok(number(before - set.len()))
     })
 }
 
@@ -54,7 +60,8 @@ fn random(model: &mut Model) -> Outcome {
     let expected = sample(set.iter().map(text).collect(), count);
     if command == "SPOP" {
         model.then(move |model, reply| {
-            for member in if count.is_some() { reply.items() } else { std::slice::from_ref(reply) } {
+            let popped = if count.is_some() { reply.items() } else { std::slice::from_ref(reply) };
+            for member in popped {
                 set.remove(&member.string());
             }
             model.store.write(key, set, Expiry::Keep);

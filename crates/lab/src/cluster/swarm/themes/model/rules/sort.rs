@@ -4,11 +4,16 @@ use super::*;
 
 /// Sometimes draws `BY` or `GET` with a pattern, and returns the part from its `*` on.
 fn pattern(model: &mut Model, option: &'static str) -> Option<&'static str> {
-    (model.placement == Placement::Unpartitioned && model.flag(option)).then(|| {
-        let pattern = model.random.pick(&["*", "*->1"]);
-        model.word(format!("{}{pattern}", model.names[0].trim_end_matches('0')));
-        pattern
-    })
+    if model.placement != Placement::Unpartitioned {
+        return None;
+    }
+    if !model.flag(option) {
+        return None;
+    }
+    let pattern = model.random.pick(&["*", "*->1"]);
+    let stem = model.names[0].trim_end_matches('0');
+    model.word(format!("{stem}{pattern}"));
+    Some(pattern)
 }
 
 fn look_up(model: &Model, pattern: Option<&str>, element: &str) -> Option<Text> {
@@ -29,7 +34,8 @@ pub(super) fn sort(model: &mut Model) -> Outcome {
     let (offset, count) = limit(model);
     let get = pattern(model, "GET");
     let is_descending = model.keyword(&["", "ASC", "DESC", "DESC"]) == "DESC";
-    let target = (command == "SORT" && get.is_none() && model.flag("STORE")).then(|| model.key());
+    let stores = command == "SORT" && get.is_none() && model.flag("STORE");
+    let target = stores.then(|| model.key());
     let mut elements: List = match model.store.content(key).cloned() {
         Some(Content::Set(_)) if order == "BY nosort" => return Err(Failure::Unsuitable),
         Some(Content::Set(set)) => set.into_iter().collect(),
@@ -44,10 +50,12 @@ pub(super) fn sort(model: &mut Model) -> Outcome {
     if order.is_empty() {
         let mut weighted = Vec::new();
         for element in elements {
-            weighted.push((
-                look_up(model, by, &element).map_or(Ok(0.0), |weight| strings::float(&weight))? + 0.0,
-                element,
-            ));
+            let weight = match look_up(model, by, &element) {
+                Some(stored) => strings::float(&stored)?,
+                None => 0.0,
+            };
+            // The addition turns -0 into 0, which `total_cmp` would tell apart.
+            weighted.push((weight + 0.0, element));
         }
         weighted.sort_by(|left, right| left.0.total_cmp(&right.0));
         elements = weighted.into_iter().map(|(_, element)| element).collect();

@@ -42,14 +42,10 @@ pub(super) fn ranked(set: SortedSet) -> Vec<Scored> {
 }
 
 fn items(members: &[Scored], has_scores: bool) -> Vec<Reply> {
-    members
-        .iter()
-        .map(
-            |(member, score)| {
-                if has_scores { array([text(member), Reply::Double(*score)]) } else { text(member) }
-            },
-        )
-        .collect()
+    let item = |(member, score): &Scored| {
+        if has_scores { array([text(member), Reply::Double(*score)]) } else { text(member) }
+    };
+    members.iter().map(item).collect()
 }
 
 fn listing(members: &[Scored], has_scores: bool) -> Reply {
@@ -62,7 +58,11 @@ pub(super) fn whole(set: SortedSet) -> Reply {
 
 fn remove_all(model: &mut Model, key: Key, members: &[Scored]) -> Outcome {
     model.store.edit(key, |set: &mut SortedSet| {
-        Ok(number(members.iter().filter_map(|(member, _)| set.remove(member)).count()))
+        let before = set.len();
+        for (member, _) in members {
+            set.remove(member);
+        }
+        Ok(number(before - set.len()))
     })
 }
 
@@ -136,7 +136,8 @@ fn fill(model: &mut Model) -> Outcome {
     let mut added = SortedSet::new();
     for member in model.pick_batch() {
         let score = model.one_of(scores);
-        added.insert(model.word(member), score);
+        model.word(&member);
+        added.insert(member, score);
     }
     model.store.edit(key, |set: &mut SortedSet| {
         let before = set.len();
@@ -158,21 +159,25 @@ fn add(model: &mut Model) -> Outcome {
     let pairs = if increments { vec![pair(model)] } else { model.several(pair) };
     ensure(conditions != "NX GT")?;
     model.store.edit(key, |set: &mut SortedSet| {
-        let mut count = 0;
+        let mut count = 0_usize;
         let mut last_score = Reply::Null;
         for (given, member) in pairs {
             let old = set.get(&member).copied();
-            if conditions.contains(if old.is_some() { "NX" } else { "XX" }) {
+            let unmet_condition = if old.is_some() { "NX" } else { "XX" };
+            if conditions.contains(unmet_condition) {
                 continue;
             }
             let new = if increments { old.unwrap_or(0.0) + given } else { given };
             ensure(!new.is_nan())?;
-            if old.is_some_and(|old| {
+            let fails_comparison = |old: f64| {
                 (conditions.contains("GT") && new <= old) || (conditions.contains("LT") && new >= old)
-            }) {
+            };
+            if old.is_some_and(fails_comparison) {
                 continue;
             }
-            count += usize::from(old.is_none() || (counts_changes && old != Some(new)));
+            if old.is_none() || (counts_changes && old != Some(new)) {
+                count += 1;
+            }
             last_score = Reply::Double(new);
             set.insert(member, new);
         }
@@ -210,7 +215,8 @@ fn rank(model: &mut Model) -> Outcome {
 }
 
 fn range(model: &mut Model) -> Outcome {
-    let target = (model.keyword(&["ZRANGE", "ZRANGE", "ZRANGESTORE"]) == "ZRANGESTORE").then(|| model.key());
+    let command = model.keyword(&["ZRANGE", "ZRANGE", "ZRANGESTORE"]);
+    let target = (command == "ZRANGESTORE").then(|| model.key());
     let key = model.key();
     let by = model.random.pick(&["", "BYSCORE", "BYLEX"]);
     let bounds = Bounds::draw(model, by);
@@ -235,7 +241,8 @@ fn finish_range(
 ) -> Outcome {
     let (offset, count) = if matches!(bounds, Bounds::Ranks(_)) { (0, usize::MAX) } else { limit(model) };
     let has_scores = target.is_none() && !matches!(bounds, Bounds::Names(_)) && model.flag("WITHSCORES");
-    let members = bounds.select(model.store.read(key)?, is_reversed)?.into_iter().skip(offset).take(count);
+    let selected = bounds.select(model.store.read(key)?, is_reversed)?;
+    let members = selected.into_iter().skip(offset).take(count);
     Ok(match target {
         Some(target) => model.store.write_result(target, members.collect::<SortedSet>()),
         None => listing(&members.collect::<Vec<_>>(), has_scores),
@@ -245,7 +252,8 @@ fn finish_range(
 fn count_or_remove(model: &mut Model) -> Outcome {
     let (command, key) =
         model.command(&["ZCOUNT", "ZLEXCOUNT", "ZREMRANGEBYRANK", "ZREMRANGEBYSCORE", "ZREMRANGEBYLEX"]);
-    let members = Bounds::draw(model, command).select(model.store.read(key)?, false)?;
+    let bounds = Bounds::draw(model, command);
+    let members = bounds.select(model.store.read(key)?, false)?;
     if command.ends_with("COUNT") { Ok(number(members.len())) } else { remove_all(model, key, &members) }
 }
 
@@ -303,7 +311,9 @@ fn random(model: &mut Model) -> Outcome {
     let (_, key) = model.command(&["ZRANDMEMBER"]);
     let count = model.option("", SAMPLE_COUNTS);
     let has_scores = count.is_some() && model.flag("WITHSCORES");
-    Ok(pairs_if(has_scores, sample(items(&ranked(model.store.read(key)?), has_scores), count)))
+    let members = ranked(model.store.read(key)?);
+    let expected = sample(items(&members, has_scores), count);
+    Ok(pairs_if(has_scores, expected))
 }
 
 /// Combines a member's scores, each of which has its weight.

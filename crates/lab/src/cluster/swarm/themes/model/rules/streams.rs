@@ -92,11 +92,16 @@ impl Stream {
 
     /// Applies one of the [`POLICIES`] to the groups, and returns whether the entry may be removed.
     fn unlink(&mut self, id: Id, policy: &str) -> bool {
-        for group in self.groups.values_mut().filter(|_| policy == "DELREF") {
-            group.pending.remove(&id);
+        match policy {
+            "DELREF" => {
+                for group in self.groups.values_mut() {
+                    group.pending.remove(&id);
+                }
+                true
+            }
+            "ACKED" => self.groups.values().all(|group| group.last >= id && !group.pending.contains_key(&id)),
+            _ => true,
         }
-        policy != "ACKED"
-            || self.groups.values().all(|group| group.last >= id && !group.pending.contains_key(&id))
     }
 
     /// Returns the code of `XDELEX`.
@@ -154,7 +159,12 @@ pub(super) fn bound(model: &mut Model, key: Key, extreme: &'static str) -> Bound
     let id = pick_id(model, key);
     match model.random.below(3) {
         0 => Bound::Included(model.word(id)),
-        1 => Bound::Included(Id(model.word(id.0), if extreme == "-" { 0 } else { u64::MAX })),
+        1 => {
+            // Without a sequence number, the bound includes the whole millisecond.
+            let ms = model.word(id.0);
+            let sequence = if extreme == "-" { 0 } else { u64::MAX };
+            Bound::Included(Id(ms, sequence))
+        }
         _ => {
             model.word(format!("({id}"));
             Bound::Excluded(id)
@@ -188,8 +198,12 @@ impl Trim {
 
     fn apply(&self, stream: &mut Stream) {
         for id in stream.after(Id::ZERO).collect::<Vec<_>>() {
-            if (stream.entries.len() > self.max_length || id < self.min_id) && stream.unlink(id, self.policy)
-            {
+            let is_due = stream.entries.len() > self.max_length || id < self.min_id;
+            if !is_due {
+                continue;
+            }
+            let may_remove = stream.unlink(id, self.policy);
+            if may_remove {
                 stream.entries.remove(&id);
             }
         }
@@ -207,7 +221,9 @@ fn fill(model: &mut Model) -> Outcome {
     let count = if model.mode == Mode::Script && model.chance(10) { 110 } else { 3 };
     for left in (0..count).rev() {
         let id = stream.last.next_in(stream.last.0 + model.random.below(2));
-        stream.append(model.word(id), fields(model));
+        model.word(id);
+        let fields = fields(model);
+        stream.append(id, fields);
         model.expect(id.reply());
         if left > 0 {
             model.begin("XADD", key);
@@ -321,8 +337,8 @@ fn delete(model: &mut Model) -> Outcome {
 fn range(model: &mut Model) -> Outcome {
     let (command, key) = model.command(&["XRANGE", "XREVRANGE"]);
     let is_reversed = command == "XREVRANGE";
-    let [from, to] =
-        if is_reversed { ["+", "-"] } else { ["-", "+"] }.map(|extreme| bound(model, key, extreme));
+    let extremes = if is_reversed { ["+", "-"] } else { ["-", "+"] };
+    let [from, to] = extremes.map(|extreme| bound(model, key, extreme));
     let bounds = if is_reversed { (to, from) } else { (from, to) };
     let count = at_most(model.option("COUNT", &[1, 2, 3]));
     let stream: Stream = model.store.read(key)?;
@@ -338,7 +354,8 @@ fn read_after(model: &mut Model) -> Outcome {
     let count = at_most(model.option("COUNT", &[0, 1, 2]));
     model.word("STREAMS");
     let keys = model.several(Model::key);
-    only_if((1..keys.len()).all(|at| !keys[..at].contains(&keys[at])))?;
+    let are_distinct = (1..keys.len()).all(|at| !keys[..at].contains(&keys[at]));
+    only_if(are_distinct)?;
     let mut found = Vec::new();
     for &key in &keys {
         let stream: Stream = model.store.read(key).unwrap_or_default();
@@ -351,6 +368,7 @@ fn read_after(model: &mut Model) -> Outcome {
             found.push(array([text(&model.names[key]), array(ids.into_iter().map(|id| stream.entry(id)))]));
         }
     }
+    // A key of another type fails the command, but only after all its ids are drawn.
     model.store.read_all::<Stream>(&keys)?;
     Ok(by_stream(model, found))
 }

@@ -52,8 +52,8 @@ fn value(model: &mut Model) -> Text {
     if model.chance(92) {
         return model.element().into_bytes();
     }
-    let letters: Text =
-        (b'a'..=b'w').cycle().take(model.random.pick(&[20, 20, 255, 511, 1_023, 16_383])).collect();
+    let length = model.random.pick(&[20, 20, 255, 511, 1_023, 16_383]);
+    let letters: Text = (b'a'..=b'w').cycle().take(length).collect();
     model.bytes(&letters);
     letters
 }
@@ -72,10 +72,10 @@ fn compare(model: &mut Model, key: Key) -> bool {
 
 fn set_plain(model: &mut Model) -> Outcome {
     let (command, key) = model.command(&["SET", "SET", "SETEX", "PSETEX", "GETSET", "SETNX"]);
-    let expiry = if command.ends_with("EX") {
-        Expiry::At(model.deadline(command == "PSETEX", false))
-    } else {
-        Expiry::Clear
+    let expiry = match command {
+        "SETEX" => Expiry::At(model.relative_deadline(Unit::Seconds)),
+        "PSETEX" => Expiry::At(model.relative_deadline(Unit::Milliseconds)),
+        _ => Expiry::Clear,
     };
     let value = value(model);
     let reply = match command {
@@ -109,7 +109,13 @@ fn set(model: &mut Model) -> Outcome {
     if applies {
         model.store.write(key, value, expiry);
     }
-    Ok(if applies && !returns_old { OK } else { text_or_null(old.filter(|_| returns_old)) })
+    Ok(if returns_old {
+        text_or_null(old)
+    } else if applies {
+        OK
+    } else {
+        Reply::Null
+    })
 }
 
 fn set_many(model: &mut Model) -> Outcome {
@@ -218,7 +224,8 @@ fn delete_if(model: &mut Model) -> Outcome {
     let wants_equal = command == "DELIFEQ" || model.keyword(&["IFEQ", "IFNE"]) == "IFEQ";
     let applies = compare(model, key) == wants_equal;
     model.store.find::<Text>(key).map_err(|error| if command == "DELEX" { ERR } else { error })?;
-    Ok(number(applies && model.store.remove(key)))
+    let is_deleted = applies && model.store.remove(key);
+    Ok(number(is_deleted))
 }
 
 fn common_length(model: &mut Model) -> Outcome {
