@@ -45,11 +45,12 @@ fn fit(launcher: &dyn Launcher) -> Result<Model> {
     let mut run = |clients, read_share| {
         workload::run(&mut *cluster, workload::mixed(&[1], clients, read_share), 2 * SECOND)
     };
-    let mut model =
-        Model { request_ns: (SECOND as f64 / run(32, 1.0)?.per_second()) as u64, ..Model::default() };
+    let reads_per_s = run(32, 1.0)?.per_second();
+    let mut model = Model { request_ns: (SECOND as f64 / reads_per_s) as u64, ..Model::default() };
     let light = run(1, 0.5)?;
     let [read_ns, write_ns] = ["GET", "SET"].map(|name| {
-        (light.all().filter(&|sample| sample.word(0) == name).latency_ms(0.5) * MS as f64) as u64
+        let median_ms = light.all().filter(&|sample| sample.word(0) == name).latency_ms(0.5);
+        (median_ms * MS as f64) as u64
     });
     model.sync_ns = write_ns.saturating_sub(read_ns).max(1_000);
     model.client_rtt_ns = read_ns.saturating_sub(model.request_ns + model.step_ns()).max(1_000);
@@ -72,7 +73,8 @@ impl Calibration {
             let run = |launcher: &dyn Launcher, source| {
                 let trial = Trial::standard(source);
                 let options = format!("REPLICATION {replication} {rest} PARTITIONS 12");
-                trial.without_faults(&mut *launcher.launch(trial.nodes, false)?, &options)
+                let mut cluster = launcher.launch(trial.nodes, false)?;
+                trial.without_faults(&mut *cluster, &options)
             };
             let real = (0..ROUNDS).map(|_| run(launcher, Source::Measured)).collect::<Result<Vec<_>>>()?;
             let simulate = |model| run(&Simulator { model, seed: 1 }, Source::Simulated);

@@ -141,7 +141,8 @@ impl Trial {
     }
 
     pub(crate) fn run(&self, launcher: &dyn Launcher, options: &str) -> Result<Figures> {
-        let mut cluster = launcher.launch(self.nodes + u64::from(self.joins), false)?;
+        let launched = if self.joins { self.nodes + 1 } else { self.nodes };
+        let mut cluster = launcher.launch(launched, false)?;
         if self.joins {
             admin::reserve(&mut *cluster, self.nodes + 1)?;
         }
@@ -180,8 +181,10 @@ impl Trial {
         let mut ages = Vec::new();
         for writer in &nodes {
             let counter = workload::counter_clients(*writer, &nodes, 2 * MS + self.rtt_ns);
-            ages.extend(run(counter, long_ns.max(100 * MS) / self.nodes)?.all().read_ages_ms());
+            let counted = run(counter, long_ns.max(100 * MS) / self.nodes)?;
+            ages.extend(counted.all().read_ages_ms());
         }
+        let throughput_per_s = self.throughput(cluster, &nodes)?;
         Ok(Figures {
             read_p50_ms: reads.latency_ms(0.5),
             read_p99_ms: reads.latency_ms(0.99),
@@ -189,7 +192,7 @@ impl Trial {
             write_p99_ms: writes.latency_ms(0.99),
             stale_reads_percent: stale_percent(&ages),
             staleness_max_ms: percentile(&ages, 1.0),
-            throughput_per_s: self.throughput(cluster, &nodes)?,
+            throughput_per_s,
             ..Figures::default()
         })
     }
@@ -228,9 +231,9 @@ impl Trial {
         let witness = others.first().copied().unwrap_or(victim);
         let mut clients = workload::probes(&nodes, self.deadline_ns());
         if fault == Fault::Isolation {
-            let counter = workload::counter_clients(witness, &[victim], self.deadline_ns() / 2).into_iter();
-            clients
-                .extend(counter.map(|client| client.timeout(self.deadline_ns()).read_only(self.read_only)));
+            for client in workload::counter_clients(witness, &[victim], self.deadline_ns() / 2) {
+                clients.push(client.timeout(self.deadline_ns()).read_only(self.read_only));
+            }
         }
         let mut run = fault.run(cluster, victim, clients, self.fault_ns())?;
         figures.staleness_max_ms =
@@ -321,10 +324,10 @@ impl Selection {
                     "REPLICATION {replication} {rest} {}",
                     workload::partitioned(partitioning, PARTITIONS)
                 );
-                if self.replication.is_none_or(|only| only.name() == replication)
-                    && self.partitioning.is_none_or(|only| only.name() == partitioning)
-                    && (replication, partitioning) != ("gossip", "range")
-                {
+                let is_selected = self.replication.is_none_or(|only| only.name() == replication)
+                    && self.partitioning.is_none_or(|only| only.name() == partitioning);
+                let is_possible = (replication, partitioning) != ("gossip", "range");
+                if is_selected && is_possible {
                     rows.push(Row {
                         name,
                         replication,
@@ -348,7 +351,8 @@ fn run_row(rows: &[Row], index: usize, launcher: &dyn Launcher, progress: &dyn F
     let name = format!("{}, {}", row.name, row.partitioning);
     progress(&format!("[{}/{}] {name}", index + 1, rows.len()));
     let figures = Trial::standard(row.source).run(launcher, &row.options);
-    Ok(Row { figures: figures.map_err(|error| Error::new(format!("{name}: {error}")))?, ..row.clone() })
+    let figures = figures.map_err(|error| Error::new(format!("{name}: {error}")))?;
+    Ok(Row { figures, ..row.clone() })
 }
 
 impl Comparison {

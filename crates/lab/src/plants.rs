@@ -48,15 +48,16 @@ pub fn plants() -> impl Iterator<Item = PlantInfo> {
         scenario: bug.scenario(),
         plant: Which::Node(bug),
     });
-    protocol.chain(bugs).chain(node).chain(recovery::Plant::ALL.iter().map(|&plant| PlantInfo {
+    let recovery = recovery::Plant::ALL.iter().map(|&plant| PlantInfo {
         name: plant.name(),
         about: plant.about(),
         scenario: plant.scenario(),
         plant: Which::Recovery(plant),
-    }))
+    });
+    protocol.chain(bugs).chain(node).chain(recovery)
 }
 
-/// Switches a bug on until it is dropped. One at a time in a process: whoever runs several, runs them one after the other.
+/// Switches a bug on until it is dropped. The switches belong to the process, so only one may exist at a time.
 #[derive(Debug)]
 pub(crate) struct Switched;
 
@@ -69,6 +70,7 @@ impl Switched {
             Which::Node(bug) => NodeBug::switch_on(Some(bug)),
             Which::Recovery(plant) => recovery::switch_on(Some(plant)),
         }
+        // Without the feature, nothing else reads the field.
         let _ = plant.plant;
         Switched
     }

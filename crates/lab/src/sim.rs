@@ -152,14 +152,7 @@ impl std::error::Error for SimError {}
 /// # Errors
 /// [`SimError`] if it can't be run. Violations are no error; they are in the report.
 pub fn run(scenario: Option<&str>, seeds: Range<u64>, options: Options<'_>) -> Result<SimReport, SimError> {
-    let plant = match options.plant {
-        None => None,
-        Some(name) => match plants().find(|info| info.name == name) {
-            None => return Err(SimError::UnknownPlant(name.into())),
-            Some(_) if !PLANTS_BUILT_IN => return Err(SimError::PlantsNotBuiltIn),
-            found => found,
-        },
-    };
+    let plant = options.plant.map(find_plant).transpose()?;
     if seeds.is_empty() {
         return Err(SimError::NoSeeds);
     }
@@ -170,15 +163,26 @@ pub fn run(scenario: Option<&str>, seeds: Range<u64>, options: Options<'_>) -> R
     let Some(entry) = ENTRIES.iter().find(|entry| entry.info.name == name) else {
         return Err(SimError::UnknownScenario(name.into()));
     };
-    // Until the run is over.
+    // The bug stays switched on until this is dropped.
     let _switched = plant.as_ref().map(Switched::on);
     Ok((entry.run)(seeds, options))
+}
+
+/// The injected bug with this name, if this build can run it.
+fn find_plant(name: &str) -> Result<PlantInfo, SimError> {
+    let Some(plant) = plants().find(|info| info.name == name) else {
+        return Err(SimError::UnknownPlant(name.into()));
+    };
+    if !PLANTS_BUILT_IN {
+        return Err(SimError::PlantsNotBuiltIn);
+    }
+    Ok(plant)
 }
 
 /// Runs `work` with a bug injected into the whole process. `None` if this build has no injected bugs.
 pub fn with_plant<T>(plant: &PlantInfo, work: impl FnOnce() -> T) -> Option<T> {
     let _switched = Switched::on(plant);
-    PLANTS_BUILT_IN.then(work)
+    if PLANTS_BUILT_IN { Some(work()) } else { None }
 }
 
 pub(crate) fn run_scenario<S: Scenario>(scenario: &S, seeds: Range<u64>, options: Options<'_>) -> SimReport {
@@ -205,9 +209,9 @@ pub(crate) fn run_scenario<S: Scenario>(scenario: &S, seeds: Range<u64>, options
         done += 1;
         simulated_ns += report.simulated_ns;
         let violations = violations(report);
-        let told = progress(Progress { done, seeds: count, simulated_ns, violations: &violations });
-        let stop = stop_at_violation && !violations.is_empty();
-        if stop { ControlFlow::Break(()) } else { told }
+        let decision = progress(Progress { done, seeds: count, simulated_ns, violations: &violations });
+        let must_stop = stop_at_violation && !violations.is_empty();
+        if must_stop { ControlFlow::Break(()) } else { decision }
     };
     let mut report = match trace {
         Some(printer) => {
@@ -236,6 +240,7 @@ fn summary<S: Scenario>(
     let simulated_seconds = report.simulated_ns as f64 / 1e9;
     let wanted = scenario.sometimes();
     let (sometimes, counters) = report.sometimes.iter().partition(|(name, _)| wanted.contains(name));
+    let faults = report.faults.iter().filter(|(_, count)| *count > 0);
     SimReport {
         scenario: scenario.name(),
         seeds: report.seeds,
@@ -248,12 +253,7 @@ fn summary<S: Scenario>(
         outcomes: Operations { ok, failed, unknown },
         sometimes,
         counters,
-        faults: report
-            .faults
-            .iter()
-            .filter(|(_, count)| *count > 0)
-            .map(|(kind, count)| (kind.name(), count))
-            .collect(),
+        faults: faults.map(|(kind, count)| (kind.name(), count)).collect(),
         trace_hash: format!("{:016x}", report.trace_hash),
         histories_checked: report.histories.right,
         histories_undecided: report.histories.undecided,

@@ -15,20 +15,20 @@ const MS_NS: u64 = 1_000_000;
 /// The clocks of a cluster's nodes, as they were seen.
 #[derive(Debug)]
 pub(crate) struct StampWatch {
-    /// The greatest error that each node's wall clock has shown, milliseconds; of clocks that start right at any time.
+    /// The greatest error that each node's wall clock has shown, or `None` before its first step.
     errors_ms: Vec<Option<i64>>,
     /// All sets of voters by which a node has led, and all rosters.
     voters: Vec<Vec<NodeId>>,
-    /// How much faster one clock may run than another in this world, parts per million.
+    /// How much faster one clock may run than another in this simulation, in parts per million.
     drift_ppm: u64,
     /// Steps of a leader whose clock was beyond the bound.
-    beyond: u64,
+    steps_beyond_bound: u64,
 }
 
 impl StampWatch {
     pub(crate) fn new(nodes: usize, drift_ppm: u64) -> StampWatch {
         assert!(nodes > 0, "a cluster has at least one node");
-        StampWatch { errors_ms: vec![None; nodes], voters: Vec::new(), drift_ppm, beyond: 0 }
+        StampWatch { errors_ms: vec![None; nodes], voters: Vec::new(), drift_ppm, steps_beyond_bound: 0 }
     }
 
     /// A node has stepped, at true time `now_ns`. O(nodes).
@@ -38,7 +38,8 @@ impl StampWatch {
         node: NodeId,
         process: &NodeProcess,
     ) -> Result<(), Violation> {
-        let error_ms = signed(process.wall_ms()) - signed(now_ns / MS_NS);
+        let now_ms = now_ns / MS_NS;
+        let error_ms = signed(process.wall_ms()) - signed(now_ms);
         let seen = &mut self.errors_ms[node.0 as usize - 1];
         *seen = Some(seen.map_or(error_ms, |before| before.max(error_ms)));
         let Some(raft) = process.node().raft(DEFAULT) else { return Ok(()) };
@@ -49,12 +50,13 @@ impl StampWatch {
         }
         self.note_voters(process.node().roster().nodes().iter().map(Member::node_id));
         let Some(majority_ms) = self.majority_ms() else { return Ok(()) };
-        let config = process.node().config();
-        self.beyond += u64::from(leads && error_ms > majority_ms + signed(config.clock_skew_bound_ms));
-        // Between messages a peer's clock is reckoned by the node's own monotonic clock, which may be off by this.
-        let drift_ms = now_ns / MS_NS * self.drift_ppm / 1_000_000 + 1;
-        let latest_ms =
-            signed(now_ns / MS_NS) + majority_ms + signed(config.clock_skew_bound_ms) + signed(drift_ms);
+        let allowed_error_ms = majority_ms + signed(process.node().config().clock_skew_bound_ms);
+        if leads && error_ms > allowed_error_ms {
+            self.steps_beyond_bound += 1;
+        }
+        // Between messages, a node estimates a peer's clock by its own monotonic clock, which may be off by this much.
+        let drift_ms = now_ms * self.drift_ppm / 1_000_000 + 1;
+        let latest_ms = signed(now_ms) + allowed_error_ms + signed(drift_ms);
         let stamp_ms = process.seen().stamp_ms;
         if stamp_ms > latest_ms {
             let detail = format!(
@@ -67,7 +69,8 @@ impl StampWatch {
     }
 
     fn note_voters(&mut self, voters: impl Iterator<Item = NodeId> + Clone) {
-        if !self.voters.iter().rev().any(|known| voters.clone().eq(known.iter().copied())) {
+        let is_known = self.voters.iter().rev().any(|known| voters.clone().eq(known.iter().copied()));
+        if !is_known {
             self.voters.push(voters.collect());
         }
     }
@@ -84,7 +87,7 @@ impl StampWatch {
     }
 
     pub(crate) fn count(&self, counters: &mut Counters) {
-        counters.add("leader-clock-too-far-ahead", self.beyond);
+        counters.add("leader-clock-too-far-ahead", self.steps_beyond_bound);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Raft's cluster-wide checks, called where the simulator calls, and what they have seen.
+//! Runs Raft's cluster-wide checks for the simulator, and adds up the members' counters.
 
 use keypact_coordination::raft::invariants::{self, RaftInvariants};
 use keypact_coordination::raft::{Counters as RaftCounters, Membership, Raft};
@@ -13,19 +13,19 @@ pub struct RaftWatch {
 }
 
 impl RaftWatch {
-    /// A group of these members, none of which has lived yet.
+    /// A group of these members, none of which has started yet.
     #[must_use]
     pub fn new(members: &[NodeId]) -> RaftWatch {
         RaftWatch { invariants: RaftInvariants::new(members), sum: RaftCounters::default() }
     }
 
-    /// A group whose members may change: these nodes, of which the founding members are some.
+    /// A group whose members may change. `nodes` are all that can become members, and `founding` is the initial membership.
     #[must_use]
     pub fn of(nodes: &[NodeId], founding: &Membership) -> RaftWatch {
         RaftWatch { invariants: RaftInvariants::of(nodes, founding), sum: RaftCounters::default() }
     }
 
-    /// A member begins a new life.
+    /// A member's process has started or restarted.
     ///
     /// # Errors
     /// The first property that does not hold.
@@ -45,38 +45,39 @@ impl RaftWatch {
             .map_err(|invariants::Violation { property, detail }| Violation { property, detail })
     }
 
-    /// A life is over: what it reached is added up.
+    /// A member's process has ended. Adds its counters to the sums.
     pub fn ended(&mut self, raft: &Raft) {
         let sum = &mut self.sum;
-        let life = raft.counters();
-        for (sum, life) in [
-            (&mut sum.leaderships, life.leaderships),
-            (&mut sum.leader_changes, life.leader_changes),
-            (&mut sum.campaigns_held_back, life.campaigns_held_back),
-            (&mut sum.votes_withheld, life.votes_withheld),
-            (&mut sum.stepped_down_newer_term, life.stepped_down_newer_term),
-            (&mut sum.stepped_down_no_quorum, life.stepped_down_no_quorum),
-            (&mut sum.stepped_down_disk_hangs, life.stepped_down_disk_hangs),
-            (&mut sum.refused_stale, life.refused_stale),
-            (&mut sum.appends_gathered, life.appends_gathered),
-            (&mut sum.conflicts_reported, life.conflicts_reported),
-            (&mut sum.truncations, life.truncations),
-            (&mut sum.checkpoints, life.checkpoints),
-            (&mut sum.forgotten_needed, life.forgotten_needed),
-            (&mut sum.snapshots_begun, life.snapshots_begun),
-            (&mut sum.snapshots_sent, life.snapshots_sent),
-            (&mut sum.snapshots_installed, life.snapshots_installed),
-            (&mut sum.lease_reads, life.lease_reads),
-            (&mut sum.lease_fallbacks, life.lease_fallbacks),
-            (&mut sum.index_reads, life.index_reads),
+        let reached = raft.counters();
+        for (sum, count) in [
+            (&mut sum.leaderships, reached.leaderships),
+            (&mut sum.leader_changes, reached.leader_changes),
+            (&mut sum.campaigns_held_back, reached.campaigns_held_back),
+            (&mut sum.votes_withheld, reached.votes_withheld),
+            (&mut sum.stepped_down_newer_term, reached.stepped_down_newer_term),
+            (&mut sum.stepped_down_no_quorum, reached.stepped_down_no_quorum),
+            (&mut sum.stepped_down_disk_hangs, reached.stepped_down_disk_hangs),
+            (&mut sum.refused_stale, reached.refused_stale),
+            (&mut sum.appends_gathered, reached.appends_gathered),
+            (&mut sum.conflicts_reported, reached.conflicts_reported),
+            (&mut sum.truncations, reached.truncations),
+            (&mut sum.checkpoints, reached.checkpoints),
+            (&mut sum.forgotten_needed, reached.forgotten_needed),
+            (&mut sum.snapshots_begun, reached.snapshots_begun),
+            (&mut sum.snapshots_sent, reached.snapshots_sent),
+            (&mut sum.snapshots_installed, reached.snapshots_installed),
+            (&mut sum.lease_reads, reached.lease_reads),
+            (&mut sum.lease_fallbacks, reached.lease_fallbacks),
+            (&mut sum.index_reads, reached.index_reads),
         ] {
-            *sum += life;
+            *sum += count;
         }
     }
 
     /// What should be reached over many seeds, under the names of [`RAFT_SOMETIMES`]. Counters of several groups add up.
     pub fn count(&self, counters: &mut Counters) {
         let sum = &self.sum;
+        // They are in the order of their names.
         let counts = [
             sum.leaderships,
             sum.leader_changes,
@@ -127,6 +128,7 @@ pub const RAFT_SOMETIMES: [&str; 19] = [
     "lease-fell-back",
     "read-index",
 ];
+
 impl Observer<ProtocolProcess<Raft, Kv>> for RaftWatch {
     fn started(
         &mut self,

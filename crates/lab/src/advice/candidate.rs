@@ -134,9 +134,12 @@ impl Candidate {
         let base = parse(&options);
         let suffices = |replicas: &u64| survivable(&base, *replicas, wanted.nodes) >= wanted.failures();
         // A node that is cut off can write only to the partitions that it holds.
-        let fewest =
-            (REPLICAS_USUAL..REPLICAS_MAX).find(suffices).filter(|_| !wanted.writable_when_partitioned);
-        let replicas = fewest.unwrap_or(REPLICAS_MAX).min(wanted.nodes);
+        let replicas = if wanted.writable_when_partitioned {
+            REPLICAS_MAX
+        } else {
+            (REPLICAS_USUAL..REPLICAS_MAX).find(suffices).unwrap_or(REPLICAS_MAX)
+        };
+        let replicas = replicas.min(wanted.nodes);
         // `REPLICAS auto` gives gossip a replica in every region.
         let is_explicit =
             !wanted.spans_regions && (replicas > REPLICAS_USUAL || wanted.writable_when_partitioned);
@@ -193,7 +196,8 @@ impl Candidate {
         let mut policy = self.policy.clone();
         let replicas = self.replicas.min(nodes) as u8;
         let partitions = u64::from(policy.partitions).min(2 * nodes);
-        (policy.replicas, policy.acks) = (Some(replicas), policy.acks.min(replicas - 1));
+        policy.replicas = Some(replicas);
+        policy.acks = policy.acks.min(replicas - 1);
         policy.partitions = partitions as u32;
         policy.max_memory = 0;
         if policy.partitioning == Partitioning::Range {
@@ -209,7 +213,8 @@ fn survivable(policy: &Policy, replicas: u64, nodes: u64) -> u64 {
     let acks = u64::from(policy.acks);
     let spare = replicas.saturating_sub(acks + 1);
     // Chain and leader-follower groups need the catalog's leases.
-    let catalog = (if nodes <= REPLICAS_MAX { nodes } else { CATALOG_VOTERS }).saturating_sub(1) / 2;
+    let voters = if nodes <= REPLICAS_MAX { nodes } else { CATALOG_VOTERS };
+    let catalog = voters.saturating_sub(1) / 2;
     match policy.replication {
         Replication::Raft => spare / 2,
         Replication::Gossip => spare,

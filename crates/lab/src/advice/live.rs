@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 
 use super::candidate::{Candidate, Extras, Layout, REPLICAS_MAX, REPLICAS_USUAL, REPLICATIONS};
 use super::notes::notes;
-use super::profile::Profile;
+use super::profile::{Profile, RefusedCommands};
 use super::requirements::{Need, RTT_MS_MAX};
 use super::storage::backlog_note;
 use super::subject::Subject;
@@ -26,8 +26,7 @@ pub(super) struct Case {
     subject: Subject,
     profile: Profile,
     crossings: Vec<Crossing>,
-    /// The commands in use that gossip refuses: those of the application, and those of inspection tools.
-    refused_by_gossip: (Vec<String>, Vec<String>),
+    refused_by_gossip: RefusedCommands,
     present: Candidate,
     pub(super) wanted: Requirements,
 }
@@ -68,13 +67,16 @@ impl Case {
         wanted.name.clone_from(&subject.name);
         wanted.read_share = (profile.reads as f64 / traffic.requests as f64).min(1.0);
         wanted.range_queries |= traffic.uses("keyrange");
-        if let Some(us) = profile.round_trip_us.filter(|_| !keeps_rtt) {
+        if !keeps_rtt && let Some(us) = profile.round_trip_us {
             wanted.rtt_ms = (us as f64 / 1e3).min(RTT_MS_MAX);
         }
         wanted.validate()?;
         let present = subject.home.candidate(wanted.nodes)?;
         // Unless told otherwise, keep the tolerance that the present replicas were chosen for.
-        wanted.survive = wanted.survive.or(Some((present.replicas - 1) / 2).filter(|failures| *failures > 1));
+        let present_failures = (present.replicas - 1) / 2;
+        if wanted.survive.is_none() && present_failures > 1 {
+            wanted.survive = Some(present_failures);
+        }
         let wanted = wanted.with_defaults();
         wanted.check_conflicts()?;
         let crossings = traffic.crossings();
@@ -104,7 +106,7 @@ impl Case {
         let present = &self.present;
         let wanted = &self.wanted;
         let layout = self.layout();
-        let kept = Some(present.policy.eviction).filter(|_| present.evicts() && !wanted.forbids_eviction());
+        let kept = (present.evicts() && !wanted.forbids_eviction()).then_some(present.policy.eviction);
         // A new keyspace would otherwise follow the nodes' `maxmemory_policy`, which the keys may be exempt from today.
         let exempt = self.subject.is_prefix.then_some(Eviction::NoEviction);
         let extras = Extras {
@@ -120,8 +122,9 @@ impl Case {
             });
         }
         // Another eviction policy takes no copy of the keys.
-        if let Some(eviction) =
-            extras.eviction.filter(|it| *it != present.policy.eviction && !self.subject.is_prefix)
+        if let Some(eviction) = extras.eviction
+            && eviction != present.policy.eviction
+            && !self.subject.is_prefix
         {
             let name = format!("{} EVICTION {}", present.name, eviction.name());
             let mut altered = Candidate { name, is_present: false, ..present.clone() };
@@ -139,9 +142,10 @@ impl Case {
             for candidate in new {
                 let changes = self.changes(&candidate);
                 // An adoption with the same policy gives a prefix its own placement.
-                let is_new = match self.subject.is_prefix {
-                    true => wanted.spans_regions || !changes.is_empty(),
-                    false => !changes.is_empty() && seen.insert((candidate.read_only, changes)),
+                let is_new = if self.subject.is_prefix {
+                    wanted.spans_regions || !changes.is_empty()
+                } else {
+                    !changes.is_empty() && seen.insert((candidate.read_only, changes))
                 };
                 if is_new {
                     candidates.push(candidate);
@@ -160,7 +164,7 @@ impl Case {
     /// What the candidate would refuse of the application's traffic.
     fn refusals(&self, candidate: &Candidate) -> Vec<String> {
         let mut refusals = Vec::new();
-        let names = if candidate.is_gossip() { &self.refused_by_gossip.0[..] } else { &[] };
+        let names = if candidate.is_gossip() { &self.refused_by_gossip.of_application[..] } else { &[] };
         if !names.is_empty() {
             let more = names.len().saturating_sub(NAMED_MAX);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
@@ -186,7 +190,9 @@ impl Case {
     fn objections(&self, candidate: &Candidate) -> Vec<String> {
         let mut reasons = self.refusals(candidate);
         let unmet = self.wanted.objections(candidate);
-        reasons.extend((!unmet.is_empty()).then(|| format!("fails {}", unmet.join(", "))));
+        if !unmet.is_empty() {
+            reasons.push(format!("fails {}", unmet.join(", ")));
+        }
         if candidate.is_gossip() && self.subject.home.feed > 0 {
             reasons.push("cannot have the change feed that these keys have now".to_owned());
         }
@@ -233,7 +239,7 @@ impl Case {
             (new.durability != old.durability, format!("DURABILITY {}", new.durability.name())),
             (new.eviction != old.eviction || pins_eviction, format!("EVICTION {}", new.eviction.name())),
         ];
-        changes.into_iter().filter(|change| change.0).map(|change| change.1).collect()
+        changes.into_iter().filter_map(|(is_needed, option)| is_needed.then_some(option)).collect()
     }
 
     /// What a command must add so that the keys keep their regional options. Advice for regions chooses those itself.
@@ -257,8 +263,10 @@ impl Case {
         match (candidate.is_present, self.subject.is_prefix) {
             (true, _) => String::new(),
             (false, true) => {
-                let feed = Some(self.subject.home.feed).filter(|bytes| *bytes > 0);
-                let feed = feed.map(|bytes| format!(" FEED {bytes}")).unwrap_or_default();
+                let feed = match self.subject.home.feed {
+                    0 => String::new(),
+                    bytes => format!(" FEED {bytes}"),
+                };
                 format!("KEYSPACE CREATE {name} ADOPT {}{regional}{feed}", candidate.options)
             }
             (false, false) => {
@@ -280,10 +288,13 @@ impl Case {
             Need::Transactions,
             Need::Survive { failures: present.survives(nodes), nodes },
         ];
-        let kept = needs.into_iter().filter(|need| need.objection(present).is_none());
-        let mut lost: Vec<String> = kept
-            .filter_map(|need| Some(format!("{} ({})", need.flag(), need.objection(candidate)?)))
-            .collect();
+        let mut lost = Vec::new();
+        for need in needs {
+            let is_met_today = need.objection(present).is_none();
+            if is_met_today && let Some(objection) = need.objection(candidate) {
+                lost.push(format!("{} ({objection})", need.flag()));
+            }
+        }
         if present.policy.reads == ReadPolicy::ReadIndex && candidate.policy.reads != ReadPolicy::ReadIndex {
             lost.push("reads that do not rely on clocks (READS read-index)".to_owned());
         }
@@ -296,7 +307,7 @@ impl Case {
         let is_change = !candidate.is_present;
         let losses = self.losses(candidate);
         let limit = present.policy.max_memory;
-        let inspections = &self.refused_by_gossip.1;
+        let inspections = &self.refused_by_gossip.of_tools;
         let hot_share = self.profile.hot_key_share();
         let own = [
             (
@@ -338,7 +349,7 @@ impl Case {
         ];
         let mut candidate = candidate.clone();
         candidate.policy.max_memory = if is_change && self.subject.is_prefix { 0 } else { limit };
-        let own = own.into_iter().filter(|note| note.0).map(|note| note.1);
+        let own = own.into_iter().filter_map(|(applies, note)| applies.then_some(note));
         let is_in_memory = self.subject.home.option("STORAGE") != "disk";
         let backlog = backlog_note(&self.wanted, &candidate).filter(|_| is_in_memory);
         own.chain(notes(&self.wanted, &candidate, hot_share.is_some())).chain(backlog).collect()
@@ -372,10 +383,12 @@ impl Case {
                 self.profile.traffic.missing_ids()
             ));
         }
-        basis.extend(self.profile.traffic.short_observations().map(|(node, ms)| format!(
-            "Warning: the profile of node {node} covers only {} s. The advice may refuse commands that only its clients use.",
-            ms.div_ceil(1_000)
-        )));
+        for (node, ms) in traffic.short_observations() {
+            basis.push(format!(
+"Warning: the profile of node {node} covers only {} s. The advice may refuse commands that only its clients use.",
+ms.div_ceil(1_000)
+));
+        }
         if round_trip_us.is_none() && self.wanted.nodes > 1 && !self.wanted.spans_regions {
             basis.push(format!(
                 "No round trip was measured, so {} ms is used; see --rtt-ms.",
@@ -426,10 +439,11 @@ impl Case {
             (self.losses(candidate).len(), candidate.policy.replication != self.present.policy.replication)
         });
         if self.lack_of_traffic().is_some() && self.fault_of_present().is_none() {
-            excluded.extend(entries.drain(1..).map(|entry| Excluded {
-                policy: entry.candidate.name,
-                reason: "there is too little traffic to show a gain".to_owned(),
-            }));
+            // The present policy is eligible, and the stable sort has left it first.
+            for entry in entries.drain(1..) {
+                let reason = "there is too little traffic to show a gain".to_owned();
+                excluded.push(Excluded { policy: entry.candidate.name, reason });
+            }
         }
         Ok((entries, excluded))
     }
@@ -445,9 +459,12 @@ impl Case {
         } else {
             "ask for fewer guarantees"
         };
-        let assumed = self.wanted.assumed_use.map(|usage| Need::AssumedUse(usage).relaxed());
-        let last = "stop using those commands and run `KEYSPACE RESETPROFILE`".to_owned();
-        [first.to_owned()].into_iter().chain(assumed).chain([last]).collect()
+        let mut remedies = vec![first.to_owned()];
+        if let Some(usage) = self.wanted.assumed_use {
+            remedies.push(Need::AssumedUse(usage).relaxed());
+        }
+        remedies.push("stop using those commands and run `KEYSPACE RESETPROFILE`".to_owned());
+        remedies
     }
 
     /// Why the present policy must change, if it is not eligible.
@@ -493,7 +510,7 @@ impl Proposal {
             "No other policy that meets the requirements gains more than the simulation's error of 40 %."
                 .clone_into(&mut advice.reason);
         }
-        let present = case.candidates().swap_remove(0).name.replace(" (present)", "");
+        let present = case.candidates()[0].name.replace(" (present)", "");
         Ok(Proposal { advice, present })
     }
 
@@ -517,7 +534,7 @@ impl Proposal {
     #[must_use]
     pub fn to_json(&self) -> Json {
         let mut json = json!(self.advice);
-        let command = |text: &str| json!(Some(text).filter(|text| !text.is_empty()));
+        let command = |text: &str| if text.is_empty() { Json::Null } else { json!(text) };
         json["command"] = command(&self.advice.command);
         for (index, entry) in self.advice.ranking.iter().enumerate() {
             json["ranking"][index]["command"] = command(&entry.command);

@@ -200,8 +200,6 @@ fn evaluate(
             relax: vec!["lower --rtt-ms".to_owned()],
         });
     };
-    let source = Source::Simulated;
-    let caveat = RATE_CAVEAT;
     let simulated_nodes = trial(&requirements, mix).nodes;
     let reason = notes::reason(&requirements, ranking.len(), "the best score");
     Ok(Advice {
@@ -209,8 +207,8 @@ fn evaluate(
         reason,
         notes,
         requirements,
-        source,
-        caveat,
+        source: Source::Simulated,
+        caveat: RATE_CAVEAT,
         simulated_nodes,
         ranking,
         excluded,
@@ -238,12 +236,13 @@ fn shortlist(wanted: &Requirements) -> (Vec<Entry>, Vec<Excluded>) {
         }
     }
     let unordered = "fails --range-queries (keys are not stored in order)";
-    let partitionings = match wanted.range_queries {
-        true => [("hash", unordered), ("ring", unordered)],
-        false => [
+    let partitionings = if wanted.range_queries {
+        [("hash", unordered), ("ring", unordered)]
+    } else {
+        [
             ("range", "needed only for --range-queries; sequential keys load one partition"),
             ("ring", "has the same contract as hash, but places replicas without regard to load"),
-        ],
+        ]
     };
     let other = |(name, reason): (&str, &str)| Excluded {
         policy: format!("PARTITIONING {name}"),
@@ -269,7 +268,9 @@ impl Advice {
     pub fn table(&self) -> Table {
         let Requirements { nodes, rtt_ms, loss, .. } = self.requirements;
         let mut flags: Vec<String> = self.requirements.needs().into_iter().map(Need::flag).collect();
-        flags.extend((loss == Some(Loss::Some)).then(|| "--loss some".to_owned()));
+        if loss == Some(Loss::Some) {
+            flags.push("--loss some".to_owned());
+        }
         let cells = |(rank, entry): (u32, &Ranked)| {
             [vec![rank.to_string(), entry.policy.clone(), rounded(entry.score)], entry.figures.cells()]
                 .concat()

@@ -11,8 +11,13 @@ pub(super) fn notes(wanted: &Requirements, candidate: &Candidate, has_hot_key: b
     let fixed =
         [guarantees(candidate), partitions(candidate, has_hot_key), cluster(wanted, candidate)].concat();
     let mut notes = usage(wanted, candidate);
-    notes.extend(fixed.into_iter().filter(|note| note.0).map(|note| note.1.to_owned()));
-    notes.extend([eviction(wanted, candidate), replicas(wanted, candidate)].into_iter().flatten());
+    for (applies, note) in fixed {
+        if applies {
+            notes.push(note.to_owned());
+        }
+    }
+    notes.extend(eviction(wanted, candidate));
+    notes.extend(replicas(wanted, candidate));
     notes
 }
 
@@ -22,7 +27,10 @@ pub(super) fn reason(wanted: &Requirements, eligible: usize, rank: &str) -> Stri
         1 => "is the only policy that meets the requirements".to_owned(),
         _ => format!("has {rank} of the {eligible} policies that meet the requirements"),
     };
-    merit(wanted).map_or_else(|| format!("It {standing}."), |merit| format!("It {merit}, and {standing}."))
+    match merit(wanted) {
+        Some(merit) => format!("It {merit}, and {standing}."),
+        None => format!("It {standing}."),
+    }
 }
 
 /// What matters most about the eligible policies, as a predicate.
@@ -144,16 +152,19 @@ fn eviction(wanted: &Requirements, candidate: &Candidate) -> Option<String> {
     if !candidate.evicts() {
         return None;
     }
-    let limit = (policy.max_memory == 0).then(|| {
-        format!(
-            "Keys are evicted only at the nodes' maxmemory, until you set a limit with `KEYSPACE ALTER {name} MAXMEMORY 1gb`."
-        )
-    });
+    let mut sentences = Vec::new();
+    if policy.max_memory == 0 {
+        sentences.push(format!(
+"Keys are evicted only at the nodes' maxmemory, until you set a limit with `KEYSPACE ALTER {name} MAXMEMORY 1gb`."
+));
+    }
     let ignores_reads =
         matches!(policy.eviction, Eviction::AllKeysRandom | Eviction::VolatileRandom | Eviction::VolatileTtl);
-    let unseen = ((candidate.read_only || policy.reads == ReadPolicy::Stale) && !ignores_reads)
-        .then(|| "Only reads at a partition's leader keep a key from being evicted.".to_owned());
-    [limit, unseen].into_iter().flatten().reduce(|first, second| format!("{first} {second}"))
+    let reads_at_followers = candidate.read_only || policy.reads == ReadPolicy::Stale;
+    if reads_at_followers && !ignores_reads {
+        sentences.push("Only reads at a partition's leader keep a key from being evicted.".to_owned());
+    }
+    (!sentences.is_empty()).then(|| sentences.join(" "))
 }
 
 /// Why there are so many replicas, where the cluster has room for another number.

@@ -30,11 +30,18 @@ pub(super) struct Profile {
     pub(super) traffic: Traffic,
 }
 
+/// The names of commands in use that a policy refuses, the busiest first.
+pub(super) struct RefusedCommands {
+    pub(super) of_application: Vec<String>,
+    /// Those that inspection tools send.
+    pub(super) of_tools: Vec<String>,
+}
+
 impl Profile {
-    /// The commands in use that gossip refuses, the busiest first: those of the application, and those of inspection tools.
-    pub(super) fn refused_by_gossip(&self) -> (Vec<String>, Vec<String>) {
+    pub(super) fn refused_by_gossip(&self) -> RefusedCommands {
         let names = self.traffic.refused_by_gossip().into_iter().map(|(name, _)| name);
-        names.partition(|name| !INSPECTING.contains(&name.as_str()))
+        let (of_tools, of_application) = names.partition(|name| INSPECTING.contains(&name.as_str()));
+        RefusedCommands { of_application, of_tools }
     }
 
     /// Why there may be traffic although no request was counted.

@@ -243,11 +243,12 @@ impl Requirements {
         }
         self.validate()?;
         let wanted = self.with_defaults();
-        wanted.check_conflicts().map(|()| wanted)
+        wanted.check_conflicts()?;
+        Ok(wanted)
     }
 
     pub(super) fn validate(&self) -> Result<(), Refusal> {
-        Err(Refusal::Invalid(if !(1..=CLUSTER_NODES_MAX as u64).contains(&self.nodes) {
+        let problem = if !(1..=CLUSTER_NODES_MAX as u64).contains(&self.nodes) {
             format!("--nodes must be between 1 and {CLUSTER_NODES_MAX}")
         } else if !(0.0..=RTT_MS_MAX).contains(&self.rtt_ms) {
             format!("--rtt-ms must be between 0 and {RTT_MS_MAX}")
@@ -257,7 +258,8 @@ impl Requirements {
             format!("--survive must be less than {REPLICAS_MAX}, the most replicas of a partition")
         } else {
             return Ok(());
-        }))
+        };
+        Err(Refusal::Invalid(problem))
     }
 
     /// A use that is only assumed never weakens the reads or allows a loss of writes.
@@ -265,9 +267,12 @@ impl Requirements {
         let is_weak = self.writable_when_partitioned;
         let is_cache = self.usage == Some(Use::Cache);
         let strongest = if is_cache { Reads::Session } else { Reads::Linearizable };
-        self.reads.get_or_insert(if is_weak { Reads::Eventual } else { strongest });
-        self.loss.get_or_insert(if is_weak || is_cache || self.nodes == 1 { Loss::Some } else { Loss::None });
-        self.survive.get_or_insert(u64::from(self.nodes >= 3));
+        let reads = if is_weak { Reads::Eventual } else { strongest };
+        let loss = if is_weak || is_cache || self.nodes == 1 { Loss::Some } else { Loss::None };
+        let failures = if self.nodes >= 3 { 1 } else { 0 };
+        self.reads.get_or_insert(reads);
+        self.loss.get_or_insert(loss);
+        self.survive.get_or_insert(failures);
         self.assumed_use = Use::suggested_by(&self.name).filter(|_| self.usage.is_none());
         self.evict |= self.enforced_use() == Some(Use::Cache);
         self
@@ -278,10 +283,10 @@ impl Requirements {
     }
 
     pub(super) fn need_of_use(&self) -> Option<Need> {
-        self.usage
-            .filter(|usage| *usage != Use::Other)
-            .map(Need::Use)
-            .or(self.assumed_use.map(Need::AssumedUse))
+        match self.usage {
+            Some(usage) if usage != Use::Other => Some(Need::Use(usage)),
+            _ => self.assumed_use.map(Need::AssumedUse),
+        }
     }
 
     /// Whether the use must be protected from the nodes' eviction policy.
@@ -332,11 +337,16 @@ impl Requirements {
             }
             _ => None,
         };
-        let unmet = self.needs().into_iter().filter_map(|need| {
-            Some(format!("{} ({})", need.origin(), need.objection(candidate).or_else(|| avoidable(need))?))
-        });
-        let too_small = candidate.policy.clone().for_cluster(self.nodes as usize).err();
-        unmet.chain(too_small.map(|error| format!("--nodes {} ({error})", self.nodes))).collect()
+        let mut objections = Vec::new();
+        for need in self.needs() {
+            if let Some(reason) = need.objection(candidate).or_else(|| avoidable(need)) {
+                objections.push(format!("{} ({reason})", need.origin()));
+            }
+        }
+        if let Err(error) = candidate.policy.clone().for_cluster(self.nodes as usize) {
+            objections.push(format!("--nodes {} ({error})", self.nodes));
+        }
+        objections
     }
 
     fn is_met(&self) -> bool {
@@ -351,9 +361,9 @@ impl Requirements {
             let text = "--loss none conflicts with --nodes 1: the only copy is lost with that node's disk.";
             return conflict(text.to_owned(), vec!["use --nodes 3".to_owned(), Need::NoLoss.relaxed()]);
         }
-        if let Some((usage, harm)) =
-            self.need_of_use().zip(self.enforced_use().and_then(Use::harm_of_eviction))
-            && self.evict
+        if self.evict
+            && let Some(usage) = self.need_of_use()
+            && let Some(harm) = self.enforced_use().and_then(Use::harm_of_eviction)
         {
             let text = format!("--evict conflicts with {}: {harm}.", usage.origin());
             return conflict(text, vec![Need::Evict.relaxed(), usage.relaxed()]);
@@ -370,8 +380,12 @@ impl Requirements {
             "--survive {failures} needs {needed} replicas on as many nodes, so that a majority remains; the cluster \
              has {nodes}, and a partition at most {REPLICAS_MAX}."
         );
-        let grow = (needed <= REPLICAS_MAX).then(|| format!("use {needed} nodes"));
-        conflict(text, grow.into_iter().chain([format!("use --survive {most}")]).collect())
+        let mut relax = Vec::new();
+        if needed <= REPLICAS_MAX {
+            relax.push(format!("use {needed} nodes"));
+        }
+        relax.push(format!("use --survive {most}"));
+        conflict(text, relax)
     }
 
     fn conflict_with_gossip(&self) -> Result<(), Refusal> {

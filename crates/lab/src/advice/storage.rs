@@ -60,8 +60,10 @@ fn note(info: &Json, profile: &Json) -> Option<String> {
 impl Proposal {
     /// Adds a note if that pays. The arguments are the replies of `KEYSPACE INFO` and `KEYSPACE PROFILE`.
     pub fn consider_storage(&mut self, info: &Json, profile: &Json) {
-        if !self.advice.command.contains("REPLICATION gossip") {
-            self.advice.notes.splice(..0, note(info, profile));
+        if !self.advice.command.contains("REPLICATION gossip")
+            && let Some(note) = note(info, profile)
+        {
+            self.advice.notes.insert(0, note);
         }
     }
 }

@@ -58,9 +58,11 @@ impl Listed {
         let unknown =
             |error| Refusal::Invalid(format!("keyspace {} has an unknown policy: {error}", self.name));
         let mut policy: Policy = options.parse().map_err(unknown)?;
-        let reads = ReadPolicy::from_name(&self.reads);
-        policy.reads =
-            reads.filter(|reads| policy.replication.read_policies().contains(reads)).unwrap_or(policy.reads);
+        if let Some(reads) = ReadPolicy::from_name(&self.reads)
+            && policy.replication.read_policies().contains(&reads)
+        {
+            policy.reads = reads;
+        }
         policy.partitions = self.partitions.max(1);
         policy.max_memory = self.maxmemory;
         policy.split_bytes = self.splitsize.unwrap_or(policy.split_bytes);
@@ -102,16 +104,14 @@ impl Subject {
                 );
                 return Err(Refusal::Invalid(text));
             }
+            None if is_prefix && let Some(default) = named("default") => (default, true),
             None => {
-                named("default").filter(|_| is_prefix).map(|default| (default, true)).ok_or_else(|| {
-                    let names: Vec<&str> =
-                        list.iter().take(LISTED_MAX).map(|keyspace| &*keyspace.name).collect();
-                    Refusal::Invalid(format!(
-                        "no such keyspace {name:?}; there are {}{}. For keys in default, use --prefix",
-                        names.join(", "),
-                        if list.len() > names.len() { " and more" } else { "" }
-                    ))
-                })?
+                let names: Vec<&str> = list.iter().take(LISTED_MAX).map(|keyspace| &*keyspace.name).collect();
+                return Err(Refusal::Invalid(format!(
+                    "no such keyspace {name:?}; there are {}{}. For keys in default, use --prefix",
+                    names.join(", "),
+                    if list.len() > names.len() { " and more" } else { "" }
+                )));
             }
         };
         if home.state != "active" {

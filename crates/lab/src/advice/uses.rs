@@ -87,9 +87,14 @@ impl Use {
     /// The use that a name suggests. Its last known word decides: `cache-lock` is a lock.
     pub(super) fn suggested_by(name: &str) -> Option<Use> {
         let mut spaced = String::new();
-        for (before, letter) in " ".chars().chain(name.chars()).zip(name.chars()) {
-            spaced.extend((before.is_ascii_lowercase() && letter.is_ascii_uppercase()).then_some(' '));
+        let mut previous = ' ';
+        for letter in name.chars() {
+            let begins_word = previous.is_ascii_lowercase() && letter.is_ascii_uppercase();
+            if begins_word {
+                spaced.push(' ');
+            }
             spaced.push(letter.to_ascii_lowercase());
+            previous = letter;
         }
         spaced.rsplit(|letter: char| !letter.is_ascii_alphabetic()).find_map(|word| {
             let singular = word.strip_suffix('s').unwrap_or(word);

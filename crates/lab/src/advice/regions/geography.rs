@@ -87,8 +87,11 @@ impl Geography {
     pub(super) fn homes(&self) -> Vec<&str> {
         let is_spread = self.survival() == Survive::Region;
         let regions = self.voting().count() as u64;
-        let homes =
-            self.voting().filter(|home| REPLICAS_USUAL <= if is_spread { regions } else { home.voters });
+        let has_enough = |home: &&Region| {
+            let places = if is_spread { regions } else { home.voters };
+            places >= REPLICAS_USUAL
+        };
+        let homes = self.voting().filter(has_enough);
         homes.map(|home| &*home.name).collect()
     }
 

@@ -72,14 +72,15 @@ fn command(entry: &Entry, placement: &Placement<'_>, subject: Option<&Subject>) 
     let written =
         |(name, value): (&str, String)| format!(" {name} {}", if value.is_empty() { "none" } else { &value });
     let options: String = placement.options().into_iter().filter(is_new).map(written).collect();
-    let Some(Subject { name, is_prefix, .. }) = subject.filter(|_| entry.candidate.is_present) else {
+    let Some(subject) = subject.filter(|_| entry.candidate.is_present) else {
         return Some(format!("{}{options}", entry.command));
     };
-    (!options.is_empty()).then(|| match is_prefix {
-        // Only all of `default` can move without a new keyspace, which the other entries are.
-        true => format!("KEYSPACE ALTER default{options}"),
-        false => format!("KEYSPACE ALTER {name}{options}"),
-    })
+    if options.is_empty() {
+        return None;
+    }
+    // Only all of `default` can move without a new keyspace, which the other entries are.
+    let keyspace = if subject.is_prefix { "default" } else { &subject.name };
+    Some(format!("KEYSPACE ALTER {keyspace}{options}"))
 }
 
 /// Orders by score. Of equal ones, one that changes nothing wins, and then the earliest.
@@ -87,7 +88,7 @@ fn by_score(mut ranking: Vec<Placed>) -> Vec<Placed> {
     let keeps_present = ranking.iter().any(|placed| placed.command.is_none());
     for (index, placed) in ranking.iter_mut().enumerate() {
         let is_preferred = if keeps_present { placed.command.is_none() } else { index == 0 };
-        placed.score = placed.mean_ms / if is_preferred { PREFERENCE } else { 1.0 };
+        placed.score = if is_preferred { placed.mean_ms / PREFERENCE } else { placed.mean_ms };
     }
     ranking.sort_by(|a, b| a.score.total_cmp(&b.score).then(a.command.is_some().cmp(&b.command.is_some())));
     ranking
@@ -118,15 +119,14 @@ fn place(
             Latency { region: region.name.clone(), share: region.weight / total, read_ms, write_ms }
         };
         let latencies: Vec<Latency> = geography.clients().map(latency).collect();
+        let weighted_ms =
+            |it: &Latency| it.share * (read_share * it.read_ms + (1.0 - read_share) * it.write_ms);
         Placed {
             policy: candidate.name.clone(),
             home: placement.home().map(str::to_owned),
             command: command(entry, &placement, subject),
             notes: [placement.note()].into_iter().chain(entry.notes.iter().cloned()).collect(),
-            mean_ms: latencies
-                .iter()
-                .map(|it| it.share * (read_share * it.read_ms + (1.0 - read_share) * it.write_ms))
-                .sum(),
+            mean_ms: latencies.iter().map(weighted_ms).sum(),
             score: 0.0,
             latencies,
         }
@@ -146,7 +146,7 @@ fn across_regions(wanted: Requirements, geography: &Geography) -> Result<Require
         });
     }
     let nodes = geography.voting().map(|region| region.voters).sum::<u64>().max(1);
-    let survive = Some(u64::from(nodes >= REPLICAS_USUAL));
+    let survive = Some(if nodes >= REPLICAS_USUAL { 1 } else { 0 });
     Ok(Requirements { nodes, survive, rtt_ms: Requirements::default().rtt_ms, spans_regions: true, ..wanted })
 }
 
@@ -234,6 +234,7 @@ impl RegionalAdvice {
             let [mean, score] = [placed.mean_ms, placed.score].map(|ms| format!("{ms:.0}"));
             let mut first = [rank.to_string(), placed.policy.clone(), home, mean, score];
             for Latency { region, read_ms, write_ms, .. } in &placed.latencies {
+                // Only the first row of a policy has these cells.
                 let [rank, policy, home, mean, score] = std::mem::take(&mut first);
                 rows.push(vec![
                     rank,

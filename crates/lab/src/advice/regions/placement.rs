@@ -35,18 +35,23 @@ fn members<'a>(geography: &'a Geography, candidate: &Candidate, home: &'a str) -
     let needs_one = policy.replication == Replication::Chain
         || (policy.replication == Replication::LeaderFollower && policy.acks == 0);
     let limit = match geography.survival() {
-        Survive::Region => 1 + u64::from(needs_one),
+        Survive::Region if needs_one => 2,
+        Survive::Region => 1,
         _ => REPLICAS_USUAL,
     };
-    let mut members = geography.nearest(home);
+    let mut nearest = geography.nearest(home);
+    // The home stays first, and the regions that have a reader come last.
+    nearest[1..].sort_by_key(|name| geography.readers.iter().any(|reader| reader == name));
+    let mut members = Vec::new();
     let mut unplaced = REPLICAS_USUAL;
-    members[1..].sort_by_key(|name| geography.readers.iter().any(|reader| reader == name));
-    members.retain(|name| {
-        let voters = geography.voting().find(|region| region.name == *name).map_or(0, |region| region.voters);
+    for name in nearest {
+        let voters = geography.voting().find(|region| region.name == name).map_or(0, |region| region.voters);
         let placed = unplaced.min(limit).min(voters);
-        unplaced -= placed;
-        placed > 0
-    });
+        if placed > 0 {
+            members.push(name);
+            unplaced -= placed;
+        }
+    }
     members[1..].sort_by(|a, b| geography.rtt_ms(home, a).total_cmp(&geography.rtt_ms(home, b)));
     members
 }
@@ -58,9 +63,15 @@ impl<'a> Placement<'a> {
             let members: Vec<&str> = geography.voting().map(|region| &*region.name).collect();
             let is_enough =
                 members.len() > 1 + usize::from(candidate.policy.acks) || !geography.homes().is_empty();
-            let readers =
-                geography.readers.iter().filter(|_| candidate.is_present).map(String::as_str).collect();
-            return Vec::from_iter(is_enough.then_some(Placement { geography, candidate, members, readers }));
+            if !is_enough {
+                return Vec::new();
+            }
+            let readers = if candidate.is_present {
+                geography.readers.iter().map(String::as_str).collect()
+            } else {
+                Vec::new()
+            };
+            return vec![Placement { geography, candidate, members, readers }];
         }
         let place = |home| {
             let members = members(geography, candidate, home);
@@ -118,10 +129,8 @@ impl<'a> Placement<'a> {
             let replica = if geography.allows(from) { from } else { self.nearest_member(from) };
             let others = geography.nearest(replica).into_iter().filter(|other| *other != replica);
             let last_ack = others.take(policy.acks.into()).last();
-            return (
-                to(replica),
-                to(replica) + last_ack.map_or(0.0, |other| geography.rtt_ms(replica, other)),
-            );
+            let ack_ms = last_ack.map_or(0.0, |other| geography.rtt_ms(replica, other));
+            return (to(replica), to(replica) + ack_ms);
         };
         let copy = if self.readers.contains(&from) { from } else { self.nearest_member(from) };
         // A replica cannot show that it is fresher than its round trip to the leader, and asks five times within the bound.
