@@ -17,11 +17,11 @@
 //! | `once-is-once` | a repeat under `ONCE` gets the first reply |
 //! | `effect-lasts`, `dump-is-complete` | values and deadlines outlast such a repeat, faults, keyspace changes, and `DUMP` with `RESTORE` |
 
+mod execution;
 mod forms;
 mod keys;
 mod link;
 mod reports;
-mod run;
 mod tester;
 mod ways;
 

@@ -6,9 +6,9 @@ use keypact_checker::internal::Mirror;
 use keypact_resp::Value;
 use keypact_simulator::Violation;
 
+use super::execution::Run;
 use super::keys::Key;
 use super::link::{Link, Stop};
-use super::run::Run;
 use crate::clients::{require, unexpected};
 use crate::cluster::feeds::change::{Change, each, parse};
 use crate::cluster::history::items;

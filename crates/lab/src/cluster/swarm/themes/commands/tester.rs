@@ -8,11 +8,11 @@ use std::rc::Rc;
 use keypact_resp::Value;
 use keypact_simulator::{Random, Violation};
 
+use super::execution::Run;
 use super::forms::{Case, FORMS, Role};
 use super::keys::{Key, read_states};
 use super::link::{Conversation, Link, Stop, hex};
 use super::reports::{Feed, Pushes};
-use super::run::Run;
 use super::ways::{self, Way};
 use super::{COUNTER_OF, Plan};
 use crate::clients::{HISTORY_CHECKED, require};
