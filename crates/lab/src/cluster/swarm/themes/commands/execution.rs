@@ -1,4 +1,4 @@
-//! What was seen of one run of a command, and the checks that need nothing else.
+//! What was seen of one execution of a command, and the checks that need nothing else.
 
 use std::fmt;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ const TIME_UNIT_MS: u64 = 1_000_000;
 /// The times that the forms give as such begin here, after all that they give as durations.
 const ABSOLUTE_FROM_MS: u64 = 1_800_000_000_000;
 
-pub(super) struct Run {
+pub(super) struct Execution {
     pub(super) case: Rc<Case>,
     pub(super) way: Way,
     pub(super) keys: Vec<Key>,
@@ -28,14 +28,14 @@ pub(super) struct Run {
     pub(super) after: Vec<KeyState>,
 }
 
-impl fmt::Display for Run {
+impl fmt::Display for Execution {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Run { case, way, keys, before, replies, after } = self;
+        let Execution { case, way, keys, before, replies, after } = self;
         write!(f, "{:?} got {replies:?}, and turned {before:?} into {after:?}", way.commands(case, keys))
     }
 }
 
-/// Removes the moment of the run from the times that count from it.
+/// Removes the moment of the execution from the times that count from it.
 fn timeless(mut state: KeyState) -> KeyState {
     let round = |time_ms: &mut u64| {
         // A clock that is behind can put a time just before a whole unit, so this rounds to the nearest one.
@@ -57,7 +57,7 @@ fn timeless(mut state: KeyState) -> KeyState {
     state
 }
 
-impl Run {
+impl Execution {
     pub(super) fn require(
         &self,
         holds: bool,
@@ -120,13 +120,14 @@ impl Run {
         if is_array { format!("[{}]", parts.join(", ")) } else { format!("{{{}}}", parts.join(", ")) }
     }
 
-    /// Compares it with the plain run of the same case.
-    pub(super) fn check_twin(&self, twin: &Run) -> Result<(), Violation> {
+    /// Compares it with the plain execution of the same case.
+    pub(super) fn check_twin(&self, twin: &Execution) -> Result<(), Violation> {
         // Both replies are cut as a script would cut them, although only this one may come from a script.
         let is_from_script = self.way.call.is_some();
-        let [own, other] = [self, twin].map(|run| run.describe(run.way.reply(&run.replies), is_from_script));
+        let [own, other] = [self, twin]
+            .map(|execution| execution.describe(execution.way.reply(&execution.replies), is_from_script));
         self.require(own == other, "same-in-every-way", || format!("{twin}, but the reply differs here"))?;
-        let [own, other] = [self, twin].map(|run| run.after.iter().cloned().map(timeless));
+        let [own, other] = [self, twin].map(|execution| execution.after.iter().cloned().map(timeless));
         let holds = self.case.has_trait("random") || own.eq(other);
         self.require(holds, "same-in-every-way", || format!("{twin}, but the effect differs here"))
     }

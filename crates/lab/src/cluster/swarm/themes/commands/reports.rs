@@ -6,7 +6,7 @@ use keypact_checker::internal::Mirror;
 use keypact_resp::Value;
 use keypact_simulator::Violation;
 
-use super::execution::Run;
+use super::execution::Execution;
 use super::keys::Key;
 use super::link::{Link, Stop};
 use crate::clients::{require, unexpected};
@@ -64,38 +64,40 @@ impl Pushes {
         Some(&all[last_of_fixture + 1..])
     }
 
-    pub(super) fn check_invalidations(&self, run: &Run) -> Result<(), Violation> {
-        for (index, key) in run.keys.iter().enumerate() {
-            let is_stale = run.has_changed(index) && self.cached.contains(&key.name);
-            require(!is_stale, "change-invalidates", || format!("key {index} stays cached: {run}"))?;
+    pub(super) fn check_invalidations(&self, execution: &Execution) -> Result<(), Violation> {
+        for (index, key) in execution.keys.iter().enumerate() {
+            let is_stale = execution.has_changed(index) && self.cached.contains(&key.name);
+            require(!is_stale, "change-invalidates", || format!("key {index} stays cached: {execution}"))?;
         }
         Ok(())
     }
 
-    pub(super) fn check_events(&self, run: &Run) -> Result<(), Violation> {
-        for (index, key) in run.keys.iter().enumerate() {
+    pub(super) fn check_events(&self, execution: &Execution) -> Result<(), Violation> {
+        for (index, key) in execution.keys.iter().enumerate() {
             let events = self.events(key);
-            let holds = events.is_some_and(|events| are_events_right(run, index, events));
-            require(holds, "change-is-notified", || format!("key {index} has the events {events:?}: {run}"))?;
+            let holds = events.is_some_and(|events| are_events_right(execution, index, events));
+            require(holds, "change-is-notified", || {
+                format!("key {index} has the events {events:?}: {execution}")
+            })?;
         }
         Ok(())
     }
 }
 
 /// Whether these events tell what the command has done to its key with this index.
-fn are_events_right(run: &Run, index: usize, events: &[String]) -> bool {
-    if run.is_untouched(index) {
+fn are_events_right(execution: &Execution, index: usize, events: &[String]) -> bool {
+    if execution.is_untouched(index) {
         return events.is_empty();
     }
-    if !run.has_changed(index) || run.case.has_trait("silent") {
+    if !execution.has_changed(index) || execution.case.has_trait("silent") {
         return true;
     }
     let has = |names: &str| names.split('|').any(|name| events.iter().any(|event| event == name));
-    if run.after[index].is_none() {
+    if execution.after[index].is_none() {
         return has("del|json.del|rename_from|move_from");
     }
-    let is_new = run.before[index].is_none();
-    has(run.case.events(index)) && (!is_new || has("new"))
+    let is_new = execution.before[index].is_none();
+    has(execution.case.events(index)) && (!is_new || has("new"))
 }
 
 /// A copy of some keys, built from the feeds. It has the numbers of databases in place of keyspaces.
@@ -156,22 +158,23 @@ impl Feed {
         Ok(())
     }
 
-    pub(super) fn check(&self, run: &Run) -> Result<(), Violation> {
+    pub(super) fn check(&self, execution: &Execution) -> Result<(), Violation> {
         let mut transactions = BTreeSet::new();
-        for (index, key) in run.keys.iter().enumerate() {
+        for (index, key) in execution.keys.iter().enumerate() {
             let name = (key.database.to_string(), key.name.clone());
             let copy = self.mirror.keys.get(&name);
             let awaits_removal =
-                key.has_expired && run.after[index].is_none() && matches!(copy, Some((_, Some(_))));
+                key.has_expired && execution.after[index].is_none() && matches!(copy, Some((_, Some(_))));
             let holds =
-                copy == run.after[index].as_ref() || Exemption::ExpiryNotInFeed.applies(awaits_removal);
-            run.require(holds, "change-is-in-feed", || format!("the feed makes key {index} {copy:?}"))?;
+                copy == execution.after[index].as_ref() || Exemption::ExpiryNotInFeed.applies(awaits_removal);
+            execution
+                .require(holds, "change-is-in-feed", || format!("the feed makes key {index} {copy:?}"))?;
             if let Some(transaction) = self.written_by.get(&name)
-                && run.has_changed(index)
+                && execution.has_changed(index)
             {
                 transactions.insert(*transaction);
             }
         }
-        run.require(transactions.len() <= 1, "feed-whole", || "it is several transactions".to_owned())
+        execution.require(transactions.len() <= 1, "feed-whole", || "it is several transactions".to_owned())
     }
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use keypact_resp::Value;
 use keypact_simulator::{Random, Violation};
 
-use super::execution::Run;
+use super::execution::Execution;
 use super::forms::{Case, FORMS, Role};
 use super::keys::{Key, read_states};
 use super::link::{Conversation, Link, Stop, hex};
@@ -37,7 +37,7 @@ pub(super) struct Agenda {
 struct Round {
     /// It is in the names of all its keys.
     tag: String,
-    runs: Vec<Run>,
+    executions: Vec<Execution>,
     observed: Pushes,
     /// The actor's pushes, if it tracks its reads too.
     acted: Option<Pushes>,
@@ -51,8 +51,8 @@ pub(super) struct Tester {
     actor: Link,
     observer: Link,
     round: Round,
-    /// The runs whose keys stay until the end.
-    kept: Vec<Run>,
+    /// The executions whose keys stay until the end.
+    kept: Vec<Execution>,
 }
 
 impl Tester {
@@ -132,9 +132,9 @@ impl Tester {
                 self.run_twins(name).await?;
             }
             self.check_reports(feed).await?;
-            let has_runs = !self.round.runs.is_empty();
+            let has_executions = !self.round.executions.is_empty();
             self.end_round().await?;
-            self.count(HISTORY_CHECKED, has_runs);
+            self.count(HISTORY_CHECKED, has_executions);
         }
         Ok(())
     }
@@ -178,23 +178,23 @@ impl Tester {
         let case = Rc::new(case);
         let way = Way::draw(&case, &mut self.random);
         for (way, tries_refusals) in [(Way::default(), false), (way, !case.is_spoiled)] {
-            let mut run = self.create_keys(Rc::clone(&case), way).await?;
-            self.observe(&mut run, tries_refusals).await?;
-            let has_succeeded = !run.has_failed();
-            if let Some(call) = run.way.call {
+            let mut execution = self.create_keys(Rc::clone(&case), way).await?;
+            self.observe(&mut execution, tries_refusals).await?;
+            let has_succeeded = !execution.has_failed();
+            if let Some(call) = execution.way.call {
                 self.count(COUNTER_OF[call], has_succeeded);
             }
             self.count(COUNTER_OF[name], has_succeeded);
-            self.round.runs.push(run);
+            self.round.executions.push(execution);
         }
-        let [plain, other] = self.round.runs.last_chunk().expect("both have run");
+        let [plain, other] = self.round.executions.last_chunk().expect("both have run");
         other.check_twin(plain)?;
         self.count("twins-compared", true);
         Ok(())
     }
 
-    async fn create_keys(&mut self, case: Rc<Case>, way: Way) -> Result<Run, Stop> {
-        let tag = format!("{}{}", self.round.tag, self.round.runs.len());
+    async fn create_keys(&mut self, case: Rc<Case>, way: Way) -> Result<Execution, Stop> {
+        let tag = format!("{}{}", self.round.tag, self.round.executions.len());
         let keys = Key::draw_all(&case, way.is_spread, &tag, &self.stage.borrow(), &mut self.random);
         let mut creations = Vec::new();
         for key in &keys {
@@ -208,80 +208,85 @@ impl Tester {
                 self.observer.sleep(2).await?;
             }
         }
-        Ok(Run { case, way, keys, before: Vec::new(), replies: Vec::new(), after: Vec::new() })
+        Ok(Execution { case, way, keys, before: Vec::new(), replies: Vec::new(), after: Vec::new() })
     }
 
     /// Runs the command under a watch, and reads its keys before and after.
-    async fn observe(&mut self, run: &mut Run, tries_refusals: bool) -> Result<(), Stop> {
+    async fn observe(&mut self, execution: &mut Execution, tries_refusals: bool) -> Result<(), Stop> {
         // One key at a time, since the change of any key would hide that another was missed.
-        let is_watched = !run.case.is_read_only || self.random.chance(100_000);
-        let watched = is_watched.then(|| self.random.index(run.keys.len()));
+        let is_watched = !execution.case.is_read_only || self.random.chance(100_000);
+        let watched = is_watched.then(|| self.random.index(execution.keys.len()));
         let relocating_ns = self.stage.borrow().conditions.relocating_ns;
         if let Some(index) = watched {
-            self.observer.run(run.keys[index].commands(&["WATCH @"])).await?;
+            self.observer.run(execution.keys[index].commands(&["WATCH @"])).await?;
             self.count(COUNTER_OF["watch"], true);
         }
         // Earlier invalidations are taken first, so that they cannot remove the keys that are read now.
         self.round.observed.receive(&self.observer)?;
-        self.round.observed.cached.extend(run.keys.iter().map(|key| key.name.clone()));
-        run.before = read_states(&self.observer, &run.keys).await?;
+        self.round.observed.cached.extend(execution.keys.iter().map(|key| key.name.clone()));
+        execution.before = read_states(&self.observer, &execution.keys).await?;
         if tries_refusals {
-            self.try_refusals(run).await?;
+            self.try_refusals(execution).await?;
         }
-        self.send(run).await?;
+        self.send(execution).await?;
         let mut has_aborted = false;
         if is_watched {
             let replies = self.observer.run(multi([])).await?;
             has_aborted = replies[1].is_null();
         }
-        run.after = read_states(&self.observer, &run.keys).await?;
-        run.check_sources()?;
+        execution.after = read_states(&self.observer, &execution.keys).await?;
+        execution.check_sources()?;
         if let Some(index) = watched {
             let overlaps_change = self.stage.borrow().conditions.relocating_ns > relocating_ns;
             let holds = if has_aborted {
-                !run.is_untouched(index)
+                !execution.is_untouched(index)
                     || Exemption::WatchedKeyMoved.applies(self.plan.has_changes && overlaps_change)
             } else {
-                !run.has_changed(index)
+                !execution.has_changed(index)
             };
             let verb = if has_aborted { "aborted" } else { "committed" };
-            run.require(holds, "change-breaks-watch", || format!("EXEC {verb} with a watch on key {index}"))?;
+            execution.require(holds, "change-breaks-watch", || {
+                format!("EXEC {verb} with a watch on key {index}")
+            })?;
             self.count("watch-broken-by-command", has_aborted);
         }
-        if run.way.token.is_some() {
-            self.check_again(run).await?;
+        if execution.way.token.is_some() {
+            self.check_again(execution).await?;
         }
         Ok(())
     }
 
-    async fn try_refusals(&mut self, run: &Run) -> Result<(), Stop> {
-        for (way, reasons) in run.way.refusals(&run.case, &run.keys, &mut self.random) {
-            let commands = way.commands(&run.case, &run.keys);
+    async fn try_refusals(&mut self, execution: &Execution) -> Result<(), Stop> {
+        for (way, reasons) in execution.way.refusals(&execution.case, &execution.keys, &mut self.random) {
+            let commands = way.commands(&execution.case, &execution.keys);
             let replies = self.actor.call(commands.clone()).await?;
             let is_refused = match way.reply(&replies) {
                 Value::Error(error) => reasons.iter().any(|reason| error.to_string().contains(reason)),
                 _ => false,
             };
-            run.require(is_refused, "command-is-refused", || format!("{commands:?} got {replies:?}"))?;
+            execution
+                .require(is_refused, "command-is-refused", || format!("{commands:?} got {replies:?}"))?;
             self.count("refusal-checked", true);
         }
-        if !run.case.is_read_only {
-            let states = read_states(&self.observer, &run.keys).await?;
-            run.require(states == run.before, "only-writes-change", || format!("refusals left {states:?}"))?;
+        if !execution.case.is_read_only {
+            let states = read_states(&self.observer, &execution.keys).await?;
+            execution.require(states == execution.before, "only-writes-change", || {
+                format!("refusals left {states:?}")
+            })?;
         }
         Ok(())
     }
 
-    async fn send(&mut self, run: &mut Run) -> Result<(), Stop> {
+    async fn send(&mut self, execution: &mut Execution) -> Result<(), Stop> {
         if let Some(pushes) = &mut self.round.acted {
             pushes.receive(&self.actor)?;
         }
-        let commands = run.way.commands(&run.case, &run.keys);
-        run.replies = if run.way.waits {
-            self.actor.run(run.keys[0].commands(&["RENAME @ @-hidden"])).await?;
+        let commands = execution.way.commands(&execution.case, &execution.keys);
+        execution.replies = if execution.way.waits {
+            self.actor.run(execution.keys[0].commands(&["RENAME @ @-hidden"])).await?;
             let call = self.actor.call(commands);
             self.observer.sleep(15).await?;
-            let renamed = self.observer.run(run.keys[0].commands(&["RENAME @-hidden @"])).await;
+            let renamed = self.observer.run(execution.keys[0].commands(&["RENAME @-hidden @"])).await;
             // The call is awaited even if the renaming has failed, since a link has one request at a time.
             let replies = call.await;
             renamed?;
@@ -289,29 +294,33 @@ impl Tester {
         } else {
             self.actor.call(commands).await?
         };
-        let is_cached = run.case.is_read_only && !run.has_failed();
+        let is_cached = execution.case.is_read_only && !execution.has_failed();
         if is_cached && let Some(pushes) = &mut self.round.acted {
-            let named = run.keys.iter().filter(|key| key.role != Role::Pattern);
+            let named = execution.keys.iter().filter(|key| key.role != Role::Pattern);
             pushes.cached.extend(named.map(|key| key.name.clone()));
         }
         Ok(())
     }
 
     /// Repeats the command if it has a token, and checks that its keys are still as it left them.
-    async fn check_again(&self, run: &Run) -> Result<(), Stop> {
-        if run.way.token.is_some() {
-            let replies = self.actor.call(run.way.commands(&run.case, &run.keys)).await?;
-            run.require(replies == run.replies, "once-is-once", || format!("a repeat got {replies:?}"))?;
+    async fn check_again(&self, execution: &Execution) -> Result<(), Stop> {
+        if execution.way.token.is_some() {
+            let replies = self.actor.call(execution.way.commands(&execution.case, &execution.keys)).await?;
+            execution.require(replies == execution.replies, "once-is-once", || {
+                format!("a repeat got {replies:?}")
+            })?;
             self.count("command-repeated", true);
         }
-        let states = read_states(&self.observer, &run.keys).await?;
-        Ok(run.require(states == run.after, "effect-lasts", || format!("the keys are now {states:?}"))?)
+        let states = read_states(&self.observer, &execution.keys).await?;
+        let has_lasted = states == execution.after;
+        execution.require(has_lasted, "effect-lasts", || format!("the keys are now {states:?}"))?;
+        Ok(())
     }
 
     /// Waits until the pushes satisfy `check`.
     async fn await_pushes(
         &mut self,
-        check: impl Fn(&Round, &Run) -> Result<(), Violation>,
+        check: impl Fn(&Round, &Execution) -> Result<(), Violation>,
     ) -> Result<(), Stop> {
         let mut pauses_ms = PUSH_PAUSES_MS.into_iter();
         loop {
@@ -320,9 +329,8 @@ impl Tester {
             if let Some(pushes) = &mut round.acted {
                 pushes.receive(&self.actor)?;
             }
-            let Err(violation) = round.runs.iter().try_for_each(|run| check(round, run)) else {
-                return Ok(());
-            };
+            let verdict = round.executions.iter().try_for_each(|execution| check(round, execution));
+            let Err(violation) = verdict else { return Ok(()) };
             let Some(pause_ms) = pauses_ms.next() else { return Err(violation.into()) };
             self.observer.sleep(pause_ms).await?;
             // Only a call shows that a connection has broken.
@@ -335,48 +343,53 @@ impl Tester {
     async fn check_reports(&mut self, feed: Option<Feed>) -> Result<(), Stop> {
         if let Some(mut feed) = feed {
             feed.catch_up(&self.observer).await?;
-            for run in &self.round.runs {
-                feed.check(run)?;
+            for execution in &self.round.executions {
+                feed.check(execution)?;
             }
             self.count("round-found-in-feed", true);
         }
         if self.plan.has_tracking {
-            self.await_pushes(|round, run| round.observed.check_invalidations(run)).await?;
+            self.await_pushes(|round, execution| round.observed.check_invalidations(execution)).await?;
             self.count("round-invalidated", true);
         }
         if self.plan.has_events {
-            self.await_pushes(|round, run| round.observed.check_events(run)).await?;
+            self.await_pushes(|round, execution| round.observed.check_events(execution)).await?;
             self.count("round-notified", true);
         }
         Ok(())
     }
 
-    /// Checks that `DUMP` and `RESTORE` make an equal copy of the run's first key.
-    async fn check_dump(&self, run: &Run) -> Result<(), Stop> {
-        let Some((_, deadline_ms)) = &run.after[0] else { return Ok(()) };
-        let payload = self.actor.run(run.keys[0].commands(&["DUMP @"])).await?;
+    /// Checks that `DUMP` and `RESTORE` make an equal copy of the execution's first key.
+    async fn check_dump(&self, execution: &Execution) -> Result<(), Stop> {
+        let Some((_, deadline_ms)) = &execution.after[0] else { return Ok(()) };
+        let payload = self.actor.run(execution.keys[0].commands(&["DUMP @"])).await?;
         let payload = hex(payload[0].as_bytes().unwrap_or_default());
         let restore = format!("RESTORE @ {} {payload} REPLACE ABSTTL", deadline_ms.unwrap_or(0));
-        self.actor.run(run.keys[0].commands(&[restore])).await?;
-        let states = read_states(&self.observer, &run.keys).await?;
-        Ok(run.require(states == run.after, "dump-is-complete", || format!("RESTORE gave {states:?}"))?)
+        self.actor.run(execution.keys[0].commands(&[restore])).await?;
+        let states = read_states(&self.observer, &execution.keys).await?;
+        let is_equal = states == execution.after;
+        execution.require(is_equal, "dump-is-complete", || format!("RESTORE gave {states:?}"))?;
+        Ok(())
     }
 
     /// Keeps some of the keys and deletes the others, which must invalidate those that the actor has read.
     async fn end_round(&mut self) -> Result<(), Stop> {
-        let is_kept = |run: &mut Run| run.before != run.after && self.random.chance(self.plan.kept_ppm);
-        self.kept.extend(self.round.runs.extract_if(.., is_kept));
-        if let Some(run) = self.round.runs.iter().find(|run| !run.case.is_read_only) {
-            self.check_dump(run).await?;
+        let is_kept = |execution: &mut Execution| {
+            execution.before != execution.after && self.random.chance(self.plan.kept_ppm)
+        };
+        let kept = self.round.executions.extract_if(.., is_kept);
+        self.kept.extend(kept);
+        if let Some(execution) = self.round.executions.iter().find(|execution| !execution.case.is_read_only) {
+            self.check_dump(execution).await?;
         }
-        let keys = self.round.runs.iter().flat_map(|run| &run.keys);
+        let keys = self.round.executions.iter().flat_map(|execution| &execution.keys);
         self.observer.run(keys.flat_map(|key| key.commands(&["DEL @"])).collect()).await?;
-        self.await_pushes(|round, run| {
+        self.await_pushes(|round, execution| {
             let is_cached =
                 |key: &Key| round.acted.as_ref().is_some_and(|pushes| pushes.cached.contains(&key.name));
-            let is_stale =
-                run.keys.iter().zip(&run.after).any(|(key, state)| state.is_some() && is_cached(key));
-            require(!is_stale, "read-is-tracked", || format!("a deleted key stays cached: {run}"))
+            let mut states = execution.keys.iter().zip(&execution.after);
+            let is_stale = states.any(|(key, state)| state.is_some() && is_cached(key));
+            require(!is_stale, "read-is-tracked", || format!("a deleted key stays cached: {execution}"))
         })
         .await
     }
@@ -387,8 +400,8 @@ impl Tester {
         }
         self.actor.reconnect().await?;
         self.observer.reconnect().await?;
-        while let Some(run) = self.kept.last() {
-            self.check_again(run).await?;
+        while let Some(execution) = self.kept.last() {
+            self.check_again(execution).await?;
             self.count("effect-audited", true);
             self.kept.pop();
         }
