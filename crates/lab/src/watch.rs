@@ -77,7 +77,7 @@ impl RaftWatch {
     /// What should be reached over many seeds, under the names of [`RAFT_SOMETIMES`]. Counters of several groups add up.
     pub fn count(&self, counters: &mut Counters) {
         let sum = &self.sum;
-        // They are in the order of their names.
+        // The order must be that of `RAFT_SOMETIMES`.
         let counts = [
             sum.leaderships,
             sum.leader_changes,

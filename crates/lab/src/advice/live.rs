@@ -385,9 +385,9 @@ impl Case {
         }
         for (node, ms) in traffic.short_observations() {
             basis.push(format!(
-"Warning: the profile of node {node} covers only {} s. The advice may refuse commands that only its clients use.",
-ms.div_ceil(1_000)
-));
+                "Warning: the profile of node {node} covers only {} s. The advice may refuse commands that only its clients use.",
+                ms.div_ceil(1_000)
+            ));
         }
         if round_trip_us.is_none() && self.wanted.nodes > 1 && !self.wanted.spans_regions {
             basis.push(format!(

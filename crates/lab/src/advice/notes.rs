@@ -155,8 +155,8 @@ fn eviction(wanted: &Requirements, candidate: &Candidate) -> Option<String> {
     let mut sentences = Vec::new();
     if policy.max_memory == 0 {
         sentences.push(format!(
-"Keys are evicted only at the nodes' maxmemory, until you set a limit with `KEYSPACE ALTER {name} MAXMEMORY 1gb`."
-));
+            "Keys are evicted only at the nodes' maxmemory, until you set a limit with `KEYSPACE ALTER {name} MAXMEMORY 1gb`."
+        ));
     }
     let ignores_reads =
         matches!(policy.eviction, Eviction::AllKeysRandom | Eviction::VolatileRandom | Eviction::VolatileTtl);

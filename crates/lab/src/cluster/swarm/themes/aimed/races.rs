@@ -300,6 +300,7 @@ impl Workload for Races {
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {
+        // The pause is drawn even if it is not used, since the recorded seeds depend on that draw.
         let pause_ns = think_ns(client, 120);
         if is_rival(client) || self.is_finished { None } else { pause_ns }
     }
