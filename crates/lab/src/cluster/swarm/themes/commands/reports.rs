@@ -6,9 +6,9 @@ use keypact_checker::internal::Mirror;
 use keypact_resp::Value;
 use keypact_simulator::Violation;
 
+use super::execution::Execution;
 use super::keys::Key;
 use super::link::{Link, Stop};
-use super::run::Run;
 use crate::clients::{require, unexpected};
 use crate::cluster::feeds::change::{Change, each, parse};
 use crate::cluster::history::items;
@@ -25,9 +25,13 @@ pub(super) struct Pushes {
 
 impl Pushes {
     pub(super) fn receive(&mut self, link: &Link) -> Result<(), Violation> {
-        link.take_pushes().iter().try_for_each(|push| self.take(push).ok_or_else(|| unexpected(push)))
+        for push in link.take_pushes() {
+            self.take(&push).ok_or_else(|| unexpected(&push))?;
+        }
+        Ok(())
     }
 
+    /// Records an invalidation of all keys or of some, or an event. Returns `None` if the push is neither.
     fn take(&mut self, push: &Value) -> Option<()> {
         let Value::Push(parts) = push else { return None };
         match &parts[..] {
@@ -56,31 +60,44 @@ impl Pushes {
     fn events(&self, key: &Key) -> Option<&[String]> {
         let all = self.events.get(&(key.database, key.name.clone())).map_or(&[][..], Vec::as_slice);
         let Some(fixture) = &key.fixture else { return Some(all) };
-        Some(&all[all.iter().position(|event| event == fixture.last_event)? + 1..])
+        let last_of_fixture = all.iter().position(|event| event == fixture.last_event)?;
+        Some(&all[last_of_fixture + 1..])
     }
 
-    pub(super) fn check_invalidations(&self, run: &Run) -> Result<(), Violation> {
-        run.keys.iter().enumerate().try_for_each(|(index, key)| {
-            let is_stale = run.has_changed(index) && self.cached.contains(&key.name);
-            require(!is_stale, "change-invalidates", || format!("key {index} stays cached: {run}"))
-        })
+    pub(super) fn check_invalidations(&self, execution: &Execution) -> Result<(), Violation> {
+        for (index, key) in execution.keys.iter().enumerate() {
+            let is_stale = execution.has_changed(index) && self.cached.contains(&key.name);
+            require(!is_stale, "change-invalidates", || format!("key {index} stays cached: {execution}"))?;
+        }
+        Ok(())
     }
 
-    pub(super) fn check_events(&self, run: &Run) -> Result<(), Violation> {
-        run.keys.iter().enumerate().try_for_each(|(index, key)| {
+    pub(super) fn check_events(&self, execution: &Execution) -> Result<(), Violation> {
+        for (index, key) in execution.keys.iter().enumerate() {
             let events = self.events(key);
-            let holds = events.is_some_and(|events| {
-                let has = |names: &str| names.split('|').any(|name| events.iter().any(|event| event == name));
-                match (&run.before[index], &run.after[index]) {
-                    _ if run.is_untouched(index) => events.is_empty(),
-                    _ if !run.has_changed(index) || run.case.has_trait("silent") => true,
-                    (_, None) => has("del|json.del|rename_from|move_from"),
-                    (before, Some(_)) => has(run.case.events(index)) && (before.is_some() || has("new")),
-                }
-            });
-            require(holds, "change-is-notified", || format!("key {index} has the events {events:?}: {run}"))
-        })
+            let holds = events.is_some_and(|events| are_events_right(execution, index, events));
+            require(holds, "change-is-notified", || {
+                format!("key {index} has the events {events:?}: {execution}")
+            })?;
+        }
+        Ok(())
     }
+}
+
+/// Whether these events tell what the command has done to its key with this index.
+fn are_events_right(execution: &Execution, index: usize, events: &[String]) -> bool {
+    if execution.is_untouched(index) {
+        return events.is_empty();
+    }
+    if !execution.has_changed(index) || execution.case.has_trait("silent") {
+        return true;
+    }
+    let has = |names: &str| names.split('|').any(|name| events.iter().any(|event| event == name));
+    if execution.after[index].is_none() {
+        return has("del|json.del|rename_from|move_from");
+    }
+    let is_new = execution.before[index].is_none();
+    has(execution.case.events(index)) && (!is_new || has("new"))
 }
 
 /// A copy of some keys, built from the feeds. It has the numbers of databases in place of keyspaces.
@@ -111,7 +128,9 @@ impl Feed {
     pub(super) async fn catch_up(&mut self, link: &Link) -> Result<(), Stop> {
         loop {
             let Feed { keyspaces, pattern, cursor, .. } = self;
-            let reply = &link.run(vec![format!("FEED READ {keyspaces} {cursor} MATCH {pattern}")]).await?[0];
+            let request = format!("FEED READ {keyspaces} {cursor} MATCH {pattern}");
+            let replies = link.run(vec![request]).await?;
+            let reply = &replies[0];
             let Some([next, transactions]) = items(reply) else { return Err(unexpected(reply).into()) };
             let transactions: Vec<Vec<Change>> = each(transactions, |changes| each(changes, Change::decode))
                 .ok_or_else(|| unexpected(reply))?;
@@ -119,7 +138,9 @@ impl Feed {
             if transactions.is_empty() {
                 return Ok(());
             }
-            transactions.iter().try_for_each(|changes| self.apply(changes))?;
+            for changes in &transactions {
+                self.apply(changes)?;
+            }
         }
     }
 
@@ -137,18 +158,23 @@ impl Feed {
         Ok(())
     }
 
-    pub(super) fn check(&self, run: &Run) -> Result<(), Violation> {
+    pub(super) fn check(&self, execution: &Execution) -> Result<(), Violation> {
         let mut transactions = BTreeSet::new();
-        for (index, key) in run.keys.iter().enumerate() {
+        for (index, key) in execution.keys.iter().enumerate() {
             let name = (key.database.to_string(), key.name.clone());
             let copy = self.mirror.keys.get(&name);
             let awaits_removal =
-                key.has_expired && run.after[index].is_none() && matches!(copy, Some((_, Some(_))));
+                key.has_expired && execution.after[index].is_none() && matches!(copy, Some((_, Some(_))));
             let holds =
-                copy == run.after[index].as_ref() || Exemption::ExpiryNotInFeed.applies(awaits_removal);
-            run.require(holds, "change-is-in-feed", || format!("the feed makes key {index} {copy:?}"))?;
-            transactions.extend(self.written_by.get(&name).filter(|_| run.has_changed(index)).copied());
+                copy == execution.after[index].as_ref() || Exemption::ExpiryNotInFeed.applies(awaits_removal);
+            execution
+                .require(holds, "change-is-in-feed", || format!("the feed makes key {index} {copy:?}"))?;
+            if let Some(transaction) = self.written_by.get(&name)
+                && execution.has_changed(index)
+            {
+                transactions.insert(*transaction);
+            }
         }
-        run.require(transactions.len() <= 1, "feed-whole", || "it is several transactions".to_owned())
+        execution.require(transactions.len() <= 1, "feed-whole", || "it is several transactions".to_owned())
     }
 }
