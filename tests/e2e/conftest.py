@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 from browser import Browser
-from harness import BINARY, Cluster
+from harness import BINARY, Cluster, Up
 from memory_limit import MIB, MemoryLimit, documented_bytes
 from network import Network
+from ports import free_cluster_port
 
 # The developer's current context may be a real cluster. This also covers the fixtures that outlive a test.
 os.environ["KEYPACT_CONTEXTS_FILE"] = os.devnull
@@ -29,7 +30,7 @@ MAP_LOCKED = 0x2000
 SLOWEST_FILES = """
     tutorial unoptimized upgrade account export_follow feeds_mirror containment backlogs faults console cores
     console_pages change_keyspace feeds import_files disk_storage replication self_repair follow_completeness lab
-    regions
+    regions members
 """.split()
 
 
@@ -116,6 +117,27 @@ def shared_cluster(tmp_path_factory):
     """Three serving nodes for all tests of a file that inject no faults."""
     with cluster_factory(tmp_path_factory) as make:
         yield make()
+
+
+@pytest.fixture
+def up_directory(tmp_path):
+    """The directory of the cluster of `start_up`."""
+    return tmp_path / "data"
+
+
+@pytest.fixture
+def start_up(tmp_path, up_directory, monkeypatch):
+    """`start_up(*flags)` returns a serving `Up`. The first call creates the cluster, and later ones restart it."""
+    monkeypatch.setenv("KEYPACT_SEGMENT_BYTES", str(SHORT_TEST_SEGMENT_BYTES))
+    with ExitStack() as cleanup:
+
+        def start(*flags):
+            is_new = not any(up_directory.glob("node-*"))
+            if is_new and "--port" not in flags:
+                flags += ("--port", free_cluster_port())
+            return cleanup.enter_context(Up(tmp_path, "--dir", up_directory, *flags))
+
+        yield start
 
 
 @pytest.fixture

@@ -6,9 +6,10 @@ import re
 import signal
 import socket
 import subprocess
+import tempfile
 import time
 import tomllib
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -41,17 +42,95 @@ def wait_for(condition, what="a condition", timeout=30):
         time.sleep(0.05)
 
 
+class Up:
+    """A context manager around `keypact up ARGS`, with `directory` as its working directory. It serves once entered."""
+
+    def __init__(self, directory, *args, binary=BINARY):
+        self.directory = directory
+        self.command = [binary, "up", "--json", *map(str, args)]
+
+    def __enter__(self):
+        with ExitStack() as cleanup:
+            self.stderr = cleanup.enter_context(tempfile.TemporaryFile())
+            cleanup.callback(lambda: print(f"--- keypact up\n{self.log()[-2500:]}"))
+            streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": self.stderr}
+            self.process = cleanup.enter_context(subprocess.Popen(self.command, cwd=self.directory, **streams))
+            cleanup.callback(self.process.terminate)
+            self.announcement = self.process.stdout.readline()
+            assert self.announcement, f"keypact up exited:\n{self.log()}"
+            self.cleanup = cleanup.pop_all()
+        return self
+
+    def __exit__(self, *_):
+        self.cleanup.close()
+
+    @property
+    def nodes(self):
+        """The nodes as announced at the start, by their ids."""
+        return {node["id"]: node for node in json.loads(self.announcement)["nodes"]}
+
+    def pid(self, node_id):
+        """The node's first process."""
+        return self.nodes[node_id]["pid"]
+
+    def port(self, node_id):
+        """Client ports follow the ids, so this also covers a node that was added with the next id and port."""
+        first = self.nodes[min(self.nodes)]
+        return int(first["resp"].rsplit(":", 1)[1]) + node_id - first["id"]
+
+    def connect(self, node_id):
+        return Connection("127.0.0.1", self.port(node_id))
+
+    def call(self, node_id, *args):
+        """Runs one command on a new connection."""
+        with self.connect(node_id) as connection:
+            return connection(*args)
+
+    def cli(self, node_id, *args, **options):
+        """Runs an administrative command against a node."""
+        return keypact(*args, "--port", self.port(node_id), **options)
+
+    def report(self, node_id, *args):
+        """The JSON of an administrative command. It has no nodes if the command printed nothing."""
+        printed = self.cli(node_id, *args, "--json", check=False).stdout
+        return json.loads(printed) if printed else {"nodes": []}
+
+    def leader(self, asked=1):
+        """The id of the leader of `default`, once the node `asked` reports one."""
+
+        def leaders():
+            return [node["id"] for node in self.report(asked, "status")["nodes"] if node["role"] == "leader"]
+
+        return wait_for(leaders, "a leader", timeout=60)[0]
+
+    def log(self):
+        """Its standard error so far. The process shares the file's position, so reading must not move that."""
+        descriptor = self.stderr.fileno()
+        return os.pread(descriptor, os.fstat(descriptor).st_size, 0).decode(errors="replace")
+
+    def stop(self):
+        """Sends SIGINT as Ctrl-C does, requires a clean exit, and returns the log."""
+        self.process.send_signal(signal.SIGINT)
+        assert self.process.wait(60) == 0, self.log()
+        return self.log()
+
+
 @contextmanager
 def up(directory, *args, binary=BINARY, port=None):
     """Runs `keypact up` with `directory` as its working directory. Yields the first client port once it serves."""
     port = port or free_port(10)
-    command = [binary, "up", "--json", "--port", str(port), *map(str, args)]
-    with subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
-        try:
-            assert process.stdout.readline(), "keypact up exited"
-            yield port
-        finally:
-            process.terminate()
+    with Up(directory, "--port", port, *args, binary=binary):
+        yield port
+
+
+def is_running(pid):
+    """Whether a process exists and is not a zombie."""
+    try:
+        stat = Path(f"/proc/{pid}/stat").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+    state = stat.rpartition(")")[2].split()[0]
+    return state != "Z"
 
 
 def encode(*args):
@@ -266,6 +345,14 @@ class Cluster:
             return node.running and any(g["name"] == group and g["leader"] == node.id for g in node.status()["groups"])
 
         return wait_for(lambda: next(filter(leads, self.nodes), None), f"a leader of {group}")
+
+    def leader_among(self, nodes):
+        """The one of `nodes` that leads `default`. No other node is asked, so those may be paused."""
+
+        def leaders():
+            return [node for node in nodes if node.group()["leader"] == node.id]
+
+        return wait_for(leaders, f"a leader among {nodes}", timeout=60)[0]
 
     def followers(self, group="default"):
         leader = self.leader(group)

@@ -66,3 +66,8 @@ ALLOCATOR = Allocator(Path(tempfile.gettempdir()))
 def free_port(count=1):
     """The first of `count` consecutive client ports that no other test uses, with their peer and HTTP ports."""
     return ALLOCATOR.take(count)
+
+
+def free_cluster_port():
+    """The first client port for up to six nodes. Two more are reserved on each side, where commands seek a neighbour."""
+    return free_port(10) + 2

@@ -1,11 +1,11 @@
-//! The async client's side of `test_rust_client.py`: `client_workload MODE SEED [USER PASSWORD CA]`.
+//! The Rust side of `test_rust_client.py`: `client_workload MODE SEED [USER PASSWORD CA]`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use keypact_client::feed::{Cause, Event, Feed, FeedError, Start};
-use keypact_client::redis::{AsyncTypedCommands, RedisResult, Script, cmd, pipe};
+use keypact_client::redis::{self, AsyncTypedCommands, RedisResult, Script, cmd, pipe};
 use keypact_client::{Client, Options, Outcome};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -14,6 +14,9 @@ static STOP: AtomicBool = AtomicBool::new(false);
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().collect();
+    if arguments[1] == "redis-rs" {
+        return Ok(redis_rs(&arguments[2])?);
+    }
     let mut options = Options::new().timeout(MINUTE).reply_timeout(Duration::from_secs(1));
     if let [user, password, ca] = &arguments[3..] {
         options = options.user(user, password).tls_ca(&std::fs::read(ca)?)?.database(2);
@@ -25,6 +28,25 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         "load" => load(client).await?,
         _ => println!("{}", client.incr("visits", 1).await?),
     }
+    Ok(())
+}
+
+/// Uses redis-rs without Keypact's client, and prints a counter that it has raised by two.
+fn redis_rs(address: &str) -> RedisResult<()> {
+    use redis::Commands;
+
+    let mut connection = redis::Client::open(format!("redis://{address}/"))?.get_connection()?;
+    let key = format!("key-{address}");
+    let () = connection.set(&key, "value")?;
+    let value: String = connection.get(&key)?;
+    assert_eq!(value, "value");
+    let (exists, values): (bool, Vec<Option<String>>) =
+        pipe().cmd("EXISTS").arg(&key).cmd("MGET").arg(&[&key, "absent"]).query(&mut connection)?;
+    assert_eq!((exists, values), (true, vec![Some("value".to_owned()), None]));
+    let error = connection.incr::<_, _, i64>(&key, 1).expect_err("the value is text");
+    assert!(error.to_string().contains("not an integer"), "{error}");
+    let counter: i64 = connection.incr("counter", 2)?;
+    println!("{counter}");
     Ok(())
 }
 

@@ -1,9 +1,19 @@
 """`keypact demo` and `keypact up` with each replication."""
 
 import json
+import os
 
 import pytest
 from harness import Connection, keypact, up
+
+
+def test_the_default_demo_reports_its_figures_and_leaves_nothing_behind(tmp_path):
+    seen = json.loads(keypact("demo", "--json", "--seconds", 3, env=os.environ | {"TMPDIR": str(tmp_path)}).stdout)
+    assert (seen["lost"], seen["verdict"]) == (0, "linearizable")
+    for field in ("operations", "acknowledged", "p50_us", "p99_us"):
+        assert isinstance(seen[field], int) and seen[field] > 0, field
+    assert seen["write_gap_ms"] > 0
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize("replication", ["chain", "leader-follower", "gossip"])

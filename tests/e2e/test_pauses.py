@@ -6,12 +6,13 @@ import select
 import struct
 import subprocess
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 from etcd import Etcd
 from harness import Connection, Error, encode, wait_for
+from loads import checked_load, fill
 
 # After a pause, the peers' retransmissions come this many seconds later than the clients' commands.
 RECONNECTION = 0.3
@@ -93,6 +94,34 @@ def test_a_paused_leader_returns_no_old_value(make_machines, policy):
         reply = client.read()
         assert reply == b"new" or isinstance(reply, Error)
         wait_for(lambda: client("GET", "a:k") == b"new", "the new value")
+
+
+def test_a_paused_leader_answers_no_waiting_read_from_its_expired_lease(cluster):
+    """The clocks run on here, and the pause outlasts the lease and an election."""
+    leader = cluster.leader()
+    others = [node for node in cluster.nodes if node is not leader]
+    with checked_load(cluster) as load, ExitStack() as cleanup:
+        keys = fill(leader, "old", 50, 100)
+        readers = {key: cleanup.enter_context(leader.connect()) for key in keys}
+        load.advance()
+        leader.pause()
+        try:
+            # These reads wait in the leader's sockets until it resumes.
+            for key, reader in readers.items():
+                reader.send("GET", key)
+            successor = cluster.leader_among(others)
+            with successor.connect() as writer:
+                for key in keys:
+                    assert writer("SET", key, "new") == "OK"
+        finally:
+            leader.resume()
+        for key, reader in readers.items():
+            with suppress(ConnectionError):
+                reply = reader.read()
+                assert reply == b"new" or isinstance(reply, Error), key
+        wait_for(lambda: leader.group()["leader"] == successor.id, "the old leader to follow", timeout=60)
+        load.advance()
+    assert [node.stop() for node in cluster.nodes] == [0, 0, 0]
 
 
 @long

@@ -3,6 +3,8 @@
 import re
 
 from harness import wait_for
+from loads import check_values, checked_load, fill
+from test_snapshots import SHORT_LOG, checkpoints
 
 MEMBERS = 20_000
 
@@ -37,6 +39,23 @@ def test_a_large_partition_recovers_from_its_checkpoint_and_marks(make_cluster):
     assert 0 < len(checkpoint_indexes(node)) < 20
     node.kill()
     assert node.start().wait_ready()("MGET", *range(400)) == [b"%08000d" % n for n in range(400, 800)]
+
+
+def test_all_nodes_are_killed_and_recover_from_checkpoint_and_log(make_cluster):
+    cluster = make_cluster(**SHORT_LOG)
+    with checked_load(cluster) as load:
+        early = fill(cluster.nodes[0], "early", 1000, 500)
+        wait_for(lambda: all(map(checkpoints, cluster.nodes)), "a checkpoint at each node", timeout=60)
+        load.advance()
+        for node in cluster.nodes:
+            node.kill()
+        cluster.start()
+        load.advance()
+    for node in cluster.nodes:
+        _, replayed = re.findall(r"recovered node=.*records=(\d+)", node.log())
+        assert int(replayed) > 0, "some writes were only in the log"
+        check_values(node, early)
+    assert [node.stop() for node in cluster.nodes] == [0, 0, 0]
 
 
 def test_a_loaded_script_is_at_every_node(cluster):

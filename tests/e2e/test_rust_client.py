@@ -1,4 +1,4 @@
-"""The async Rust client against real nodes. KEYPACT_EXAMPLES names the directory of Cargo's built examples."""
+"""The async Rust client and redis-rs against real nodes. KEYPACT_EXAMPLES names the directory of Cargo's examples."""
 
 import os
 import re
@@ -17,6 +17,11 @@ def workload(mode, node, *more):
 def test_typed_commands_pipelines_transactions_and_subscriptions(node):
     assert node("KEYSPACE", "CREATE", "gossip", "REPLICATION", "gossip") == "OK"
     subprocess.run(workload("commands", node), check=True, timeout=120)
+
+
+def test_the_blocking_connection_of_redis_rs_works_at_every_node(cluster):
+    for node in cluster.nodes:
+        assert subprocess.check_output(workload("redis-rs", node), text=True, timeout=120) == f"{2 * node.id}\n"
 
 
 def test_a_feed_stream_from_each_kind_of_start(node):
