@@ -1,11 +1,3 @@
-//! Tests of the binary, in one executable so that they are compiled and linked once.
+//! Tests of the workspace's manifests. Those that start the binary are in `tests/e2e`.
 
-mod commands;
 mod edges;
-mod faults;
-#[path = "../../src/load/mod.rs"]
-mod load;
-mod members;
-mod programs;
-mod support;
-mod up;

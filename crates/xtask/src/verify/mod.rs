@@ -205,7 +205,7 @@ const STEPS: &[Step] = &[
     },
     Step {
         name: "programs",
-        about: "tests that need redis, etcd and Python pass",
+        about: "the programs that tests need are installed, and the Rust tests that need Redis or Valkey pass",
         units: One(programs::check),
     },
     Step {

@@ -1,15 +1,16 @@
-//! Tests that need programs of others: they are `#[ignore]`d in `cargo test`, and run here, where an absent program is a failure. `etcd` is asked for
-//! too: no test uses it, but `cargo xtask peers etcd` does, and should not be the first to miss it.
+//! The step `programs`: the other programs that tests need are installed, and the Rust tests that need them pass.
+//!
+//! Those tests are `#[ignore]`d, so that `cargo test` needs no set-up. The clients and `etcd` are for the end-to-end tests.
 
 use std::path::PathBuf;
 
 use super::Context;
 use super::tools::passed_tests;
 use crate::process::{Failure, Task, none_found};
-use crate::repository::Repository;
 
-/// Tells the tests which Python has the `redis` module.
+/// Names the system's Python, whose older redis-py `tests/e2e/test_clients.py` runs. That file has the same default.
 const PYTHON_VARIABLE: &str = "KEYPACT_TEST_PYTHON";
+const DEFAULT_PYTHON: &str = "/usr/bin/python3";
 
 /// Names the `redis-server` of Redis 8.8; the one in the path is 7.0.
 const REDIS_8_VARIABLE: &str = "KEYPACT_REDIS_8";
@@ -51,34 +52,20 @@ pub(super) fn check(context: &Context) -> Result<String, Failure> {
             None => missing.push(format!("{name} is missing: {remedy}; conda-forge has it")),
         }
     }
-    let python = python_with_redis(repository);
-    match &python {
-        Some((path, version)) => println!("  redis-py: {version} in {}", path.display()),
-        None => missing.push(format!(
-            "no Python has the `redis` module: apt-get install python3-redis, or name one in {PYTHON_VARIABLE}"
+    let python = PathBuf::from(std::env::var_os(PYTHON_VARIABLE).unwrap_or_else(|| DEFAULT_PYTHON.into()));
+    match Task::new(repository, &python).arguments(["-c", "import redis; print(redis.__version__)"]).output() {
+        Ok(version) => println!("  redis-py: {} in {}", version.trim(), python.display()),
+        Err(_) => missing.push(format!(
+            "{} has no `redis` module: apt-get install python3-redis, or name another Python in {PYTHON_VARIABLE}",
+            python.display()
         )),
     }
     none_found(missing)?;
-    let (python, _) = python.expect("a missing one was reported");
     // Without naming packages, so that what `cargo test` built is reused. `one_seed` is a debugging aid that checks nothing.
     let tests = Task::cargo(
         repository,
         ["test", "--quiet", "--tests", "--", "--ignored", "--skip", "world::one_seed"],
     );
-    let passed = passed_tests(tests.variable(PYTHON_VARIABLE, &python))?;
+    let passed = passed_tests(tests)?;
     Ok(format!("{passed} tests"))
-}
-
-/// The first of the named one, the system's and the path's that imports the module; with the module's version.
-fn python_with_redis(repository: &Repository) -> Option<(PathBuf, String)> {
-    let named = std::env::var_os(PYTHON_VARIABLE).map(PathBuf::from);
-    let candidates = match named {
-        Some(named) => vec![named],
-        None => vec![PathBuf::from("/usr/bin/python3"), PathBuf::from("python3")],
-    };
-    candidates.into_iter().find_map(|python| {
-        let question = "import sys\ntry:\n    import redis\nexcept ImportError:\n    sys.exit(1)\nprint(redis.__version__)";
-        let version = Task::new(repository, &python).arguments(["-c", question]).output().ok()?;
-        Some((python, version.trim().to_string()))
-    })
 }
