@@ -14,8 +14,8 @@ use keypact_recovery::idempotency::{
     Answer, Begun, Config, Fingerprint, Never, Once, Record, Refused, Replayed, Store, Ticket,
 };
 use keypact_simulator::{
-    ClientId, Counters, Disk, DiskWork, Effects, Loss, MILLISECOND_NS, Observer, Process, ProcessInput,
-    Random, StartRefused, Swarm,
+    ClientId, Counters, Disk, DiskWork, Effects, Loss, MILLISECOND_NS, Process, ProcessInput, Random,
+    StartRefused, Swarm,
 };
 
 use super::disk::surviving_records;
