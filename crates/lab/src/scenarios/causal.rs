@@ -10,14 +10,16 @@ use keypact_ordering::causal::CausalOrder;
 use keypact_ordering::clock::ReplicaId;
 use keypact_protocol::NodeId;
 use keypact_simulator::{
-    Counters, Judged, Observer, ProcessConfig, ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario,
-    Setup, Swarm, Violation, World,
+    Counters, Judged, Observer, ProtocolProcess, Random, RecordDisk, SECOND_NS, Scenario, Setup, Swarm,
+    Violation, World,
 };
 
 use super::broadcast::{
     BroadcastClients, BroadcastWork, Directed, DirectedConfig, Enveloped, Inbox, Recorder, Views,
 };
+use super::coverage::zeroed;
 use super::fifo::{draw_config, limits};
+use super::setup::{empty_disks, node_ids, process_configs};
 
 /// One node.
 type Process = ProtocolProcess<Directed<CausalOrder>, Inbox<Enveloped>>;
@@ -37,7 +39,7 @@ impl Scenario for CausalScenario {
 
     fn setup(&self, random: &mut Random) -> Setup<Process, BroadcastClients, CausalWatch> {
         let swarm = Swarm::draw(&limits(vec![2, 3, 3, 4, 5]), random);
-        let members: Vec<NodeId> = (1..=swarm.nodes as u64).map(NodeId).collect();
+        let members = node_ids(swarm.nodes);
         let drawn = draw_config(&members, random);
         let views = Views {
             members: members.clone(),
@@ -56,11 +58,8 @@ impl Scenario for CausalScenario {
         };
         Setup {
             swarm,
-            configs: members
-                .iter()
-                .map(|id| ProcessConfig { protocol: config(id), pending_limit: 256 })
-                .collect(),
-            disks: members.iter().map(|_| RecordDisk::default()).collect(),
+            configs: process_configs(members.iter().map(config)),
+            disks: empty_disks(members.len()),
             clients: BroadcastClients::new(work),
             observer: CausalWatch::new(&members, views.clone()),
         }
@@ -98,7 +97,7 @@ pub struct CausalWatch {
     newest: u64,
     recorder: Recorder,
     invariants: BroadcastInvariants,
-    reached: [u64; SOMETIMES.len()],
+    reached: Counters,
 }
 
 impl CausalWatch {
@@ -110,11 +109,11 @@ impl CausalWatch {
             newest: 0,
             recorder: Recorder::new(members),
             invariants: BroadcastInvariants::default(),
-            reached: [0; SOMETIMES.len()],
+            reached: zeroed(&SOMETIMES),
         }
     }
 
-    fn look(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
+    fn observe(&mut self, node: NodeId, process: &Process) -> Result<(), Violation> {
         let member = process.protocol().member();
         self.newest = self.newest.max(member.view().number);
         if member.counters().jumps > 0 && !self.views.take_out_any(self.newest) {
@@ -143,7 +142,7 @@ impl Observer<Process> for CausalWatch {
     ) -> Result<(), Violation> {
         let delivered = process.protocol().member().delivered();
         self.recorder.restarted(node, |stream| delivered.get(ReplicaId(stream)));
-        self.look(node, process)
+        self.observe(node, process)
     }
 
     fn stepped(
@@ -153,32 +152,25 @@ impl Observer<Process> for CausalWatch {
         process: &Process,
         _disk: &RecordDisk<Directed<CausalOrder>>,
     ) -> Result<(), Violation> {
-        self.look(node, process)
+        self.observe(node, process)
     }
 
     fn ended(&mut self, _node: NodeId, process: &Process) {
-        let life = process.protocol().member().counters();
-        let life = [
-            life.held_back_for_gap,
-            life.held_back_for_others,
-            life.released,
-            life.dropped_full,
-            life.asked,
-            life.repaired,
-            life.checkpoints,
-            life.views,
-            life.jumps,
-            life.refused_strangers,
-        ];
-        for (sum, life) in self.reached.iter_mut().zip(life) {
-            *sum += life;
-        }
+        let counts = process.protocol().member().counters();
+        self.reached.add("gap-held-back", counts.held_back_for_gap);
+        self.reached.add("held-back-for-causes", counts.held_back_for_others);
+        self.reached.add("released", counts.released);
+        self.reached.add("dropped-full", counts.dropped_full);
+        self.reached.add("asked-for-missing", counts.asked);
+        self.reached.add("repaired", counts.repaired);
+        self.reached.add("checkpoint-asked", counts.checkpoints);
+        self.reached.add("view-changed", counts.views);
+        self.reached.add("begun-anew", counts.jumps);
+        self.reached.add("stranger-refused", counts.refused_strangers);
     }
 
     fn count(&self, counters: &mut Counters) {
-        for (name, count) in SOMETIMES.iter().zip(self.reached) {
-            counters.add(name, count);
-        }
+        counters.merge(&self.reached);
         counters.add("delivered-again", self.recorder.redelivered());
     }
 }

@@ -10,7 +10,9 @@ mod broadcast;
 mod causal;
 mod chain;
 mod circuit_breaker;
+mod coverage;
 mod crdt;
+mod disk;
 mod failing_service;
 mod fifo;
 mod gossip;
@@ -20,6 +22,7 @@ mod judge;
 mod leader_follower;
 mod moves;
 mod node;
+mod outcome;
 mod pace;
 mod partitioning;
 mod raft;
@@ -27,19 +30,14 @@ mod range;
 mod retry;
 mod ring;
 mod seat;
+mod setup;
+mod sink;
 mod total;
 mod two_phase_commit;
 
 use std::ops::Range;
 
-use crate::cluster::ClusterScenario;
-use crate::cluster::caching::CachingScenario;
-use crate::cluster::feeds::FeedsScenario;
-use crate::cluster::partial_partitions::PartialPartitionsScenario;
-use crate::cluster::regions::RegionsScenario;
-use crate::cluster::swarm::SwarmScenario;
-use crate::cluster::topics::TopicsScenario;
-use crate::cluster::transactions::TransactionsScenario;
+use crate::cluster::swarm::{SwarmScenario, presets};
 use crate::sim::{Options, SimReport, run_scenario};
 
 pub use beyond::BeyondScenario;
@@ -108,31 +106,31 @@ pub(crate) static ENTRIES: &[Entry] = &[
     entry(
         "cluster",
         "whole nodes while keyspaces of every replication are created, moved, split and dropped",
-        |seeds, options| run_scenario(&ClusterScenario, seeds, options),
+        |seeds, options| run_scenario(&presets::CLUSTER, seeds, options),
     ),
     entry(
         "transactions",
         "whole nodes with list-append and bank transactions across partitions",
-        |seeds, options| run_scenario(&TransactionsScenario, seeds, options),
+        |seeds, options| run_scenario(&presets::TRANSACTIONS, seeds, options),
     ),
     entry("topics", "whole nodes with publishers and subscribers of each order", |seeds, options| {
-        run_scenario(&TopicsScenario, seeds, options)
+        run_scenario(&presets::TOPICS, seeds, options)
     }),
     entry("caching", "whole nodes with clients whose caches must not stay stale", |seeds, options| {
-        run_scenario(&CachingScenario, seeds, options)
+        run_scenario(&presets::CACHING, seeds, options)
     }),
     entry("feeds", "whole nodes with readers that build mirrors from change feeds", |seeds, options| {
-        run_scenario(&FeedsScenario, seeds, options)
+        run_scenario(&presets::FEEDS, seeds, options)
     }),
     entry(
         "partial-partitions",
         "whole nodes that must keep serving while links stay cut in one or both directions",
-        |seeds, options| run_scenario(&PartialPartitionsScenario, seeds, options),
+        |seeds, options| run_scenario(&presets::PARTIAL_PARTITIONS, seeds, options),
     ),
     entry(
         "regions",
         "whole nodes at long distances, with readers, lost regions and absent edge nodes",
-        |seeds, options| run_scenario(&RegionsScenario, seeds, options),
+        |seeds, options| run_scenario(&presets::REGIONS, seeds, options),
     ),
     entry(
         "swarm",

@@ -11,8 +11,11 @@ use keypact_simulator::{
 
 use super::Out;
 use super::board::{SharedBoard, Token};
+use crate::scenarios::judge::FirstViolation;
 
+/// Marks a wake-up as the timeout of the operation whose token is in the low bits.
 const TIMEOUT: u64 = 1 << 62;
+/// Marks a wake-up as the next attempt of that operation.
 const RETRY: u64 = 1 << 63;
 /// An operation without an answer for so long is given up.
 const TIMEOUT_NS: u64 = 500 * MILLISECOND_NS;
@@ -52,8 +55,8 @@ pub(super) struct Sessions {
     nodes: Vec<NodeId>,
     board: SharedBoard,
     next_element: u64,
-    finishing: bool,
-    broken: Option<Violation>,
+    is_liveness_phase: bool,
+    violation: FirstViolation,
 }
 
 fn encoded(command: &KvCommand) -> Bytes {
@@ -80,8 +83,8 @@ impl Sessions {
             board,
             // Apart from what other clients append.
             next_element: 1 << 40,
-            finishing: false,
-            broken: None,
+            is_liveness_phase: false,
+            violation: FirstViolation::default(),
         }
     }
 
@@ -101,7 +104,7 @@ impl Sessions {
     }
 
     pub(super) fn finish(&mut self) {
-        self.finishing = true;
+        self.is_liveness_phase = true;
     }
 
     pub(super) fn satisfied(&self) -> bool {
@@ -109,7 +112,7 @@ impl Sessions {
     }
 
     pub(super) fn judge(&self) -> Result<(), Violation> {
-        self.broken.clone().map_or(Ok(()), Err)
+        self.violation.verdict()
     }
 
     fn command(&self, at: usize, element: u64) -> KvCommand {
@@ -158,7 +161,7 @@ impl Sessions {
     ) {
         let session = &mut self.sessions[(client.0 - self.first) as usize];
         if token == 0 {
-            if session.doing != Doing::Nothing || session.left == 0 || self.finishing {
+            if session.doing != Doing::Nothing || session.left == 0 || self.is_liveness_phase {
                 return;
             }
             session.left -= 1;
@@ -208,12 +211,12 @@ impl Sessions {
                 self.begin(now_ns, client, Doing::Reading(token, *length), random, out);
             }
             (Doing::Reading(token, wrote), MachineOutcome::Done(KvAnswer::List { length, .. })) => {
-                if *length < wrote && self.broken.is_none() {
+                if *length < wrote {
                     let detail = format!(
                         "client {} read {length} elements with session token {token:?}, but its own write had made the length {wrote}",
                         client.0
                     );
-                    self.broken = Some(Violation::new("own-writes-are-read", detail));
+                    self.violation.record("own-writes-are-read", detail);
                 }
                 self.end(now_ns, client, random, out);
             }

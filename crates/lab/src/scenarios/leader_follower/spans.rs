@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use keypact_checker::{Call, History, ModelKind, Operation, Outcome, Value};
+use keypact_checker::{Call, Operation, Outcome};
 use keypact_protocol::NodeId;
 use keypact_simulator::{Judged, Kv, KvClients, KvCommand, KvWork, StateMachine, Violation};
 
 use super::Process;
-use crate::scenarios::judge::check_history;
-use crate::scenarios::raft::operation;
+use crate::scenarios::judge::{check_register_operations, operation};
 
 /// One leader's time.
 #[derive(Debug)]
@@ -33,8 +32,10 @@ impl Spans {
         let member = process.protocol().member();
         let Some(start) = member.epoch_start() else { return };
         if let Some(span) = self.by_epoch.get_mut(&member.epoch()) {
-            let fresh = process.delivered().iter().filter(|_| span.leader == node);
-            for delivery in fresh {
+            if span.leader != node {
+                return;
+            }
+            for delivery in process.delivered() {
                 if delivery.index == span.applied + 1 && delivery.index <= span.start {
                     span.applied += 1;
                     if !delivery.command.is_empty() {
@@ -68,7 +69,10 @@ impl Spans {
                     (Outcome::Ok(_), Some(_)) | (Outcome::Failed, _) => continue,
                     // Nobody knows whose answer, or there was none: a write may be in any epoch.
                     _ if operation.call == Call::Read => continue,
-                    _ => (operation.outcome, operation.returned) = (Outcome::Unknown, None),
+                    _ => {
+                        operation.outcome = Outcome::Unknown;
+                        operation.returned = None;
+                    }
                 }
                 let (KvWork::Read(key, _)
                 | KvWork::Write(KvCommand::Set { key, .. } | KvCommand::CompareAndSet { key, .. })) = op.work
@@ -79,10 +83,7 @@ impl Spans {
             }
             for (key, operations) in by_key {
                 if operations.iter().any(|operation| operation.returned.is_some()) {
-                    let history = History::merge(operations)
-                        .map_err(|problem| Violation::new("history", problem.to_string()))?;
-                    let initial = Value::Integer(span.machine.number(key));
-                    judged += check_history(&history, &ModelKind::CasRegister, &initial)?;
+                    judged += check_register_operations(operations, span.machine.number(key))?;
                 }
             }
         }
