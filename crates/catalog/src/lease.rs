@@ -6,8 +6,6 @@ use keypact_protocol::NodeId;
 use keypact_support::units::MS;
 
 use crate::catalog::Catalog;
-use crate::keyspaces::descriptor::{DEFAULT_KEYSPACE, KeyspaceDescriptor};
-use crate::policy::ReadPolicy;
 use crate::version::Feature;
 
 /// It outlasts most elections of the catalog's leader.
@@ -16,43 +14,6 @@ const LEASE_NS: u64 = 1_000 * MS;
 const GATEWAY_LEASE_NS: u64 = 500 * MS;
 /// Cluster versions 3 and 4 use this length too, for reads of unused databases.
 const REGIONAL_LEASE_NS: u64 = 2_000 * MS;
-
-impl Catalog {
-    /// This long after a change was committed, every lease includes it. The margin is for drift.
-    #[doc(hidden)]
-    pub const SPREAD_NS_MAX: u64 = REGIONAL_LEASE_NS + REGIONAL_LEASE_NS / 4;
-
-    /// The length of a node's leases, if it takes any. An edge takes none, because changes would have to wait for it.
-    #[doc(hidden)]
-    pub fn lease_ns(&self, node: NodeId) -> Option<u64> {
-        let is_regional = self.has_regional_work();
-        let is_holder =
-            self.supports(Feature::CatalogLeases) || (is_regional && !self.region_of(node).is_empty());
-        if !is_holder || self.is_edge(node) {
-            None
-        } else if is_regional {
-            Some(REGIONAL_LEASE_NS)
-        } else if self.is_gateway(node) {
-            Some(GATEWAY_LEASE_NS)
-        } else {
-            Some(LEASE_NS)
-        }
-    }
-
-    /// Whether the keyspace has `READS read-index`. Until an operator chooses for `default`, it follows each node's setting instead.
-    #[doc(hidden)]
-    pub fn has_read_index(&self, keyspace: &KeyspaceDescriptor) -> bool {
-        let reads =
-            if keyspace.id == DEFAULT_KEYSPACE { self.default_reads() } else { Some(keyspace.policy.reads) };
-        reads == Some(ReadPolicy::ReadIndex)
-    }
-
-    /// All such keyspaces. O(keyspaces).
-    #[doc(hidden)]
-    pub fn read_index_keyspaces(&self) -> impl Iterator<Item = &KeyspaceDescriptor> {
-        self.topology().user_keyspaces().filter(|keyspace| self.has_read_index(keyspace))
-    }
-}
 
 /// This node's lease, and what takes its place while the catalog is out of reach. The controller keeps it up to date.
 #[derive(Debug, Default)]
@@ -76,6 +37,25 @@ pub struct CatalogLease {
 }
 
 impl CatalogLease {
+    /// This long after a change was committed, every lease includes it. The margin is for drift.
+    pub const SPREAD_NS_MAX: u64 = REGIONAL_LEASE_NS + REGIONAL_LEASE_NS / 4;
+
+    /// The length of a node's leases, if it takes any. An edge takes none, because changes would have to wait for it.
+    pub fn length_ns(catalog: &Catalog, node: NodeId) -> Option<u64> {
+        let is_regional = catalog.has_regional_work();
+        let is_holder = catalog.supports(Feature::CatalogLeases)
+            || (is_regional && !catalog.locations().region_of(node).is_empty());
+        if !is_holder || catalog.locations().is_edge(node) {
+            None
+        } else if is_regional {
+            Some(REGIONAL_LEASE_NS)
+        } else if catalog.topology().is_gateway(node) {
+            Some(GATEWAY_LEASE_NS)
+        } else {
+            Some(LEASE_NS)
+        }
+    }
+
     /// Counts time that the monotonic clock has missed.
     pub fn shorten(&mut self, missed_ns: u64) {
         for until_ns in [&mut self.until_ns, &mut self.fallback_until_ns, &mut self.refusing_until_ns] {

@@ -13,7 +13,7 @@
 //! | `catalog`, `log` | the state machine; its entries and snapshots |
 //! | `nodes`, `keyspaces`, `topology` | members and hosts; keyspaces, groups and routes; the changes of their placement |
 //! | `policy` | what a keyspace chooses, and the options that say so |
-//! | `tables`, `indexes` | the small tables of other modules, and the decoded rows of search indexes |
+//! | `tables`, `indexes` | the small tables of other crates, such as followers and distances, and the decoded rows of search indexes |
 //! | `version`, `lease` | the features of each cluster version; how recent a node's copy is |
 //! | `views`, `testing` | summaries for the front end and the simulator; catalogs for tests |
 
@@ -43,6 +43,7 @@ pub use crate::catalog::{
     CLUSTER_VERSION, Catalog, DATABASES, GROUPS_MAX, KEYSPACES_MAX, NAME_BYTES_MAX, founders,
     members_in_entry, voters_wanted,
 };
+pub use crate::indexes::coverage as index_coverage;
 pub use crate::indexes::temporary::{ExpiryMark, IndexUse, LastUses};
 pub use crate::indexes::{Indexes, index_key};
 pub use crate::keyspaces::databases::{Swap, SwapStep};
@@ -55,7 +56,7 @@ pub use crate::keyspaces::relocation::{
     Blueprint, Cancellation, Phase, Purpose, Relocation, RelocationStep, Sender, Transition,
 };
 pub use crate::keyspaces::routes::{Route, Routes};
-pub use crate::keyspaces::system::{RegionalCoordinator, SYSTEM_DATABASE, System};
+pub use crate::keyspaces::system::{RegionalCoordinator, SYSTEM_DATABASE, System, coordinators};
 pub use crate::lease::CatalogLease;
 pub use crate::log::command::{CatalogCommand, Keyspace};
 pub use crate::log::snapshot::{CatalogLoader, CatalogWriter};
@@ -74,7 +75,7 @@ pub use crate::policy::{
     ReadPolicy, Replication, SPLIT_POINT_BYTES_MAX, Storage, Survive,
 };
 pub use crate::tables::fences::Fences;
-pub use crate::tables::followers::{Attachment, Destination, FollowerRun, LateFence, NewEpoch};
+pub use crate::tables::followers::{Attachment, Destination, FollowerRun, Followers, LateFence, NewEpoch};
 pub use crate::tables::refusals::{EntryId, Refusal, Refusals, Remedy};
 pub use crate::tables::restoring::Restoring;
 pub use crate::tables::{RecordChange, Table, topic_of};

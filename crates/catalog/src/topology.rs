@@ -1,6 +1,5 @@
 //! Keyspaces, groups and their placement: the state that cluster version 2 adds to the catalog.
 
-mod cores;
 mod feeds;
 mod invariants;
 mod regions;
@@ -24,11 +23,11 @@ use crate::keyspaces::descriptor::{
     PlacementState, Span, Split,
 };
 use crate::keyspaces::relocation::Relocations;
-use crate::keyspaces::system::SYSTEM_DATABASE;
+use crate::keyspaces::system::{SYSTEM_DATABASE, System};
 use crate::log::update::{Change, ControllerState, Layout};
 use crate::nodes::cores::Core;
 use crate::nodes::hosts::Hosts;
-use crate::nodes::location::Location;
+use crate::nodes::locations::Locations;
 use crate::nodes::roster::{Member, Roster};
 use crate::policy::{PARTITIONS_MAX, Policy, ReadPolicy, Replication};
 use crate::version::{Feature, Version};
@@ -82,7 +81,7 @@ pub struct Topology {
     controllers: SortedMap<GroupId, Bytes>,
     /// The nodes that vote in the catalog's own group.
     voters: SortedSet<u64>,
-    locations: SortedMap<u64, Location>,
+    locations: Locations,
     draining: SortedSet<u64>,
     #[serde(with = "repr")]
     ring: Bytes,
@@ -160,6 +159,19 @@ impl Topology {
         self.keyspaces().find(|keyspace| keyspace.name == name)
     }
 
+    /// The user's keyspace with this name, in any state. O(keyspaces).
+    pub fn user_keyspace(&self, name: &[u8]) -> Option<&KeyspaceDescriptor> {
+        self.user_keyspaces().find(|keyspace| keyspace.name.as_bytes() == name)
+    }
+
+    /// The groups of a system keyspace; none until it is active. O(keyspaces).
+    pub fn system_groups(&self, system: System) -> &[GroupId] {
+        match self.keyspace_named(system.name()) {
+            Some(keyspace) if keyspace.state == KeyspaceState::Active => &keyspace.groups,
+            _ => &[],
+        }
+    }
+
     pub(crate) fn keyspace(&self, id: KeyspaceId) -> Option<&KeyspaceDescriptor> {
         self.keyspaces.get(&id)
     }
@@ -172,7 +184,25 @@ impl Topology {
         self.groups.get(&id.0)
     }
 
-    pub(crate) fn controller_state(&self, group: GroupId) -> Option<&Bytes> {
+    /// The replicas that this incarnation of a node's directory is to host.
+    pub fn placed_on(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> impl Iterator<Item = (&GroupDescriptor, &Placement)> {
+        self.groups().filter_map(move |group| {
+            let placement = group.copies().find(|copy| copy.node == node)?;
+            (placement.incarnation == incarnation).then_some((group, placement))
+        })
+    }
+
+    pub fn spans_keyspaces(&self, groups: &[GroupId]) -> bool {
+        let keyspace = |group: GroupId| self.group(group).map(|group| group.keyspace);
+        groups.windows(2).any(|pair| keyspace(pair[0]) != keyspace(pair[1]))
+    }
+
+    /// What a group's controller last saved.
+    pub fn controller_state(&self, group: GroupId) -> Option<&Bytes> {
         self.controllers.get(&group)
     }
 
@@ -188,8 +218,24 @@ impl Topology {
         self.gateways = gateways;
     }
 
-    pub fn location(&self, node: NodeId) -> Option<&Location> {
-        self.locations.get(&node.0)
+    /// Whether the node is a gateway (`docs/decisions/0094-gateways.md`), or was one when it was removed.
+    pub fn is_gateway(&self, node: NodeId) -> bool {
+        self.gateways.contains(&node.0)
+    }
+
+    /// Whether the node's absence is no fault: it is an edge node or a gateway.
+    pub fn may_be_absent(&self, node: NodeId) -> bool {
+        self.locations.is_edge(node) || self.is_gateway(node)
+    }
+
+    /// Whether a node stands for its service wherever a majority of the cluster is counted. Edge nodes and gateways never do.
+    pub fn counts_for_majority(&self, node: NodeId) -> bool {
+        !self.may_be_absent(node) && self.locations.core_of(node).is_none_or(Core::is_first)
+    }
+
+    #[inline]
+    pub fn locations(&self) -> &Locations {
+        &self.locations
     }
 
     pub fn is_draining(&self, node: NodeId) -> bool {
@@ -208,8 +254,26 @@ impl Topology {
         self.split
     }
 
-    pub(crate) fn default_reads(&self) -> Option<ReadPolicy> {
+    /// The read policy of `default`, once an operator has chosen one. Until then each node follows its own `reads` setting.
+    pub fn default_reads(&self) -> Option<ReadPolicy> {
         self.default_reads
+    }
+
+    /// Whether the keyspace has `READS read-index`. Until an operator chooses for `default`, it follows each node's setting instead.
+    pub fn has_read_index(&self, keyspace: &KeyspaceDescriptor) -> bool {
+        let reads =
+            if keyspace.id == DEFAULT_KEYSPACE { self.default_reads } else { Some(keyspace.policy.reads) };
+        reads == Some(ReadPolicy::ReadIndex)
+    }
+
+    /// All such keyspaces. O(keyspaces).
+    pub fn read_index_keyspaces(&self) -> impl Iterator<Item = &KeyspaceDescriptor> {
+        self.user_keyspaces().filter(|keyspace| self.has_read_index(keyspace))
+    }
+
+    /// Whether any keyspace has a change feed. O(groups), without allocating.
+    pub fn has_feed(&self) -> bool {
+        self.groups().any(|group| group.policy.feed_bytes() > 0 && self.keyspace(group.keyspace).is_some())
     }
 
     /// Whether a later change could be the first to route keys to this group.
@@ -221,7 +285,8 @@ impl Topology {
             || self.relocations.is_filling(group)
     }
 
-    pub(crate) fn is_retired(&self, group: GroupId, node: NodeId, generation: Incarnation) -> bool {
+    /// Whether a replica was removed for good. Once true it stays true, so a stale catalog never condemns a live replica.
+    pub fn is_retired(&self, group: GroupId, node: NodeId, generation: Incarnation) -> bool {
         let Some(descriptor) = self.group(group) else {
             return (DEFAULT.0..self.next_group).contains(&group.0);
         };
@@ -268,7 +333,7 @@ impl Topology {
                 self.draining.insert(node.0);
                 self.plan.retain(|_, nodes| !nodes.contains(&node));
             }
-            Change::Drain(node, false) if self.is_surplus_core(node, roster) => {}
+            Change::Drain(node, false) if self.locations.is_surplus_core(node, roster) => {}
             Change::Drain(node, false) => _ = self.draining.remove(&node.0),
             Change::Voters(nodes) => {
                 let voters = members(&nodes, roster).ok_or("the cluster's members changed")?;
@@ -298,7 +363,9 @@ impl Topology {
             }
         }
         self.prune_displaced();
-        self.revision += u64::from(concerns_replicas);
+        if concerns_replicas {
+            self.revision += 1;
+        }
         self.follow_feed_options();
         Ok(())
     }
@@ -357,10 +424,12 @@ impl Topology {
         }
         let members: Option<Vec<_>> = nodes.iter().map(|nodes| members(nodes, roster)).collect();
         let members = members.ok_or("the cluster's members changed; try again")?;
+        // This is the last step that can fail, so a refused creation has used no id.
         self.next_keyspace = id.0.checked_add(1).ok_or("all keyspace ids are used")?;
         keyspace.policy.split_points.clear();
         for (span, members) in spans.into_iter().zip(members) {
-            keyspace.groups.push(self.add_group(id, span, keyspace.policy.clone(), &members));
+            let group = self.add_group(id, span, keyspace.policy.clone(), &members);
+            keyspace.groups.push(group);
         }
         self.keyspaces.insert(id, keyspace);
         if database == 0 {
@@ -393,7 +462,8 @@ impl Topology {
             is_split_off: false,
             readers: Vec::new(),
         };
-        assert!(self.groups.insert(id.0, group).is_none(), "group ids are never reused");
+        let replaced = self.groups.insert(id.0, group);
+        assert!(replaced.is_none(), "group ids are never reused");
         id
     }
 
@@ -592,11 +662,12 @@ impl Topology {
     /// A node joined, or returned with an empty directory: its replicas are rebuilt under new generations.
     pub(crate) fn admit(&mut self, member: &Member, is_gateway: bool, roster: &Roster, version: Version) {
         let node = member.node_id();
-        match is_gateway {
-            true => self.gateways.insert(node.0),
-            false => self.gateways.remove(&node.0),
-        };
-        self.locate_new_core(member);
+        if is_gateway {
+            self.gateways.insert(node.0);
+        } else {
+            self.gateways.remove(&node.0);
+        }
+        self.locations.locate_new_core(member);
         for group in self.groups.values_mut().filter(|group| group.placement(node).is_some()) {
             group
                 .replicas
@@ -624,7 +695,7 @@ impl Topology {
         }
         self.plan.retain(|_, nodes| !nodes.contains(&node));
         self.prune_handovers();
-        self.locations.remove(&node.0);
+        self.locations.remove(node);
         self.draining.remove(&node.0);
         self.voters.remove(&node.0);
         self.drain_surplus_cores(&[], roster);
@@ -635,19 +706,19 @@ impl Topology {
 
     /// The members that are neither gateways nor edge nodes.
     fn voting_members<'a>(&self, roster: &'a Roster) -> Vec<&'a Member> {
-        let may_vote = |each: &&Member| !self.gateways.contains(&each.id) && !self.is_edge(each.node_id());
+        let may_vote = |each: &&Member| !self.may_be_absent(each.node_id());
         roster.nodes().iter().filter(may_vote).collect()
     }
 
     pub(crate) fn hosts<'a>(&'a self, roster: &'a Roster) -> Hosts<'a> {
         let members = self.voting_members(roster).into_iter();
-        Hosts::new(members.map(|member| (member, self.location(member.node_id()))))
+        Hosts::new(members.map(|member| (member, self.locations.get(member.node_id()))))
     }
 
     /// Gives free votes to the members with the lowest ids, unless the controller has to choose by their hosts.
     fn fill_voters(&mut self, roster: &Roster, version: Version) {
         let mut members = self.voting_members(roster);
-        members.retain(|member| self.core(member.node_id()).is_none_or(Core::is_first));
+        members.retain(|member| self.locations.core_of(member.node_id()).is_none_or(Core::is_first));
         let is_left_to_controller =
             Feature::VotesByHosts.is_in(version.0) && self.hosts(roster).limit_votes();
         let wanted = if is_left_to_controller { 0 } else { voters_wanted(members.len()) };

@@ -1,7 +1,7 @@
 //! The cluster version, and the features that each version enables.
 //!
 //! Nodes of several releases serve together during a rolling upgrade. A log entry, peer message, stored format or change of replicated
-//! behaviour that an earlier release does not know is therefore used only once [`Catalog::supports`] its [`Feature`].
+//! behaviour that an earlier release does not know is therefore used only once the [`Version`] supports its [`Feature`].
 //!
 //! The version never falls, but nodes learn of a rise at different times. A receiver must accept what a feature sends even if its own
 //! catalog is behind, and applying a data entry must never depend on the local catalog's version: the proposer decides, and logs it.
@@ -11,10 +11,13 @@
 use keypact_data::Command;
 use keypact_data::acl::User;
 use keypact_resp::ErrorReply;
+use keypact_search::Definition;
 
-use crate::catalog::{CLUSTER_VERSION, Catalog};
-use crate::nodes::roster::Member;
+use crate::catalog::CLUSTER_VERSION;
+use crate::nodes::roster::{CLUSTER_NODES_MAX, NODES_MAX};
+use crate::policy::options::quoted;
 use crate::policy::options::table::{KeyspaceOption, OPTIONS};
+use crate::policy::{Eviction, Policy, Replication};
 
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident = $version:literal,)*) => {
@@ -231,9 +234,9 @@ impl Feature {
     }
 }
 
-/// A cluster version, from 1 on.
+/// A cluster version, from 1 on. It decides what may be logged and sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Version(pub(crate) u32);
+pub struct Version(pub(crate) u32);
 
 impl Default for Version {
     fn default() -> Version {
@@ -241,7 +244,7 @@ impl Default for Version {
     }
 }
 
-impl crate::policy::Policy {
+impl Policy {
     /// An option in use that a node of this cluster version could not decode. Those of `Regions` are refused together, elsewhere.
     pub fn option_unknown_to(&self, version: u32) -> Option<&'static KeyspaceOption> {
         let mut checked =
@@ -250,39 +253,28 @@ impl crate::policy::Policy {
     }
 }
 
-impl Catalog {
-    /// The cluster version, which decides what may be logged and sent. It rises once every member supports a later one.
-    #[must_use]
-    #[inline]
-    pub fn version(&self) -> u32 {
-        self.version.0
-    }
-
+impl Version {
     /// Whether every member understands the feature, now and in the future.
     #[inline]
-    #[doc(hidden)]
-    pub fn supports(&self, feature: Feature) -> bool {
-        feature.is_in(self.version())
+    pub fn supports(self, feature: Feature) -> bool {
+        feature.is_in(self.0)
     }
 
     /// The later version that the command needs, if some member could not decode it or a command that it carries.
     #[inline]
-    #[doc(hidden)]
-    pub fn version_awaited_by(&self, command: &Command) -> Option<u32> {
+    pub fn awaited_by(self, command: &Command) -> Option<u32> {
         // Envelopes are decoded only during an upgrade.
-        (self.version() < CLUSTER_VERSION)
-            .then(|| command.required_version())
-            .filter(|needed| *needed > self.version())
+        if self.0 >= CLUSTER_VERSION {
+            return None;
+        }
+        let needed = command.required_version();
+        (needed > self.0).then_some(needed)
     }
 
     /// Refuses a gossip policy with a limit or with eviction, which a member of version 2 would reject.
-    #[doc(hidden)]
-    pub fn check_gossip_eviction(&self, policy: &crate::policy::Policy) -> Result<(), String> {
-        let is_limited = policy.max_memory > 0 || policy.eviction != crate::policy::Eviction::NoEviction;
-        if is_limited
-            && policy.replication == crate::policy::Replication::Gossip
-            && !self.supports(Feature::GossipTypes)
-        {
+    pub fn check_gossip_eviction(self, policy: &Policy) -> Result<(), String> {
+        let is_limited = policy.max_memory > 0 || policy.eviction != Eviction::NoEviction;
+        if is_limited && policy.replication == Replication::Gossip && !self.supports(Feature::GossipTypes) {
             return Err("MAXMEMORY and EVICTION with gossip need cluster version 3: upgrade all nodes first"
                 .to_owned());
         }
@@ -290,9 +282,8 @@ impl Catalog {
     }
 
     /// Refuses a policy that uses an option, such as `FEED`, which some member could not decode. The table of options names the versions.
-    #[doc(hidden)]
-    pub fn check_options(&self, policy: &crate::policy::Policy) -> Result<(), String> {
-        match policy.option_unknown_to(self.version()) {
+    pub fn check_options(self, policy: &Policy) -> Result<(), String> {
+        match policy.option_unknown_to(self.0) {
             Some(option) => Err(format!(
                 "{} needs cluster version {}: upgrade all nodes first",
                 option.name,
@@ -303,9 +294,8 @@ impl Catalog {
     }
 
     /// Refuses a user whose record some member could not parse. That member would treat the user as off.
-    #[doc(hidden)]
-    pub fn check_user(&self, user: &User) -> Result<(), ErrorReply> {
-        match user.rule_unknown_to(self.version()) {
+    pub fn check_user(self, user: &User) -> Result<(), ErrorReply> {
+        match user.rule_unknown_to(self.0) {
             Some((rule, version)) => Err(ErrorReply::new(
                 "UNSUPPORTED",
                 format!(
@@ -317,15 +307,21 @@ impl Catalog {
         }
     }
 
-    /// Applies [`Update::RaiseVersion`](crate::log::update::Update::RaiseVersion).
-    pub(crate) fn raise_version(&mut self, version: u32, nodes: &[Member]) -> Result<(), String> {
-        if version <= self.version() || nodes != self.nodes() {
-            return Err("the entry is out of date".to_owned());
+    /// Refuses the definition of an index that some member could not parse.
+    pub fn check_index(self, definition: &Definition) -> Result<(), ErrorReply> {
+        if definition.needs_version_5() && !self.supports(Feature::IndexOptions) {
+            let name = quoted(definition.name());
+            return Err(ErrorReply::new(
+                "UNSUPPORTED",
+                format!("an option of index {name} needs cluster version 5: upgrade all nodes first"),
+            ));
         }
-        self.version = Version(version);
-        // Makes every node store the version with its manifest.
-        std::sync::Arc::make_mut(&mut self.topology).raise_revision();
         Ok(())
+    }
+
+    /// The most members of a cluster, including gateways.
+    pub fn nodes_max(self) -> usize {
+        if self.supports(Feature::Keyspaces) { CLUSTER_NODES_MAX } else { NODES_MAX }
     }
 }
 
@@ -347,8 +343,7 @@ mod tests {
         ];
         for (text, refusal) in rows {
             for version in 1..=CLUSTER_VERSION {
-                let catalog = Catalog { version: Version(version), ..Catalog::default() };
-                let found = catalog.check_options(&text.parse().unwrap()).err();
+                let found = Version(version).check_options(&text.parse().unwrap()).err();
                 assert_eq!(found.as_deref(), refusal.filter(|_| version < 3), "{text} at version {version}");
             }
         }

@@ -213,7 +213,7 @@ impl Controller {
             "cluster|slots" | "cluster|nodes" | "cluster|info" | "cluster|replicas" | "cluster|slaves"
             | "cluster|myshardid" => cluster::remote_groups(cx),
             "keyspace|info" => {
-                let keyspace = cx.catalog().keyspace_named(command.argument(2).unwrap_or_default());
+                let keyspace = cx.catalog().topology().user_keyspace(command.argument(2).unwrap_or_default());
                 keyspace.map(|keyspace| keyspace.groups.clone()).unwrap_or_default()
             }
             "keyspace|refuse" => {

@@ -1,7 +1,7 @@
 //! What the controllers of two nodes send each other. Variants are encoded by position: only append.
 
 use bytes::Bytes;
-use keypact_catalog::{Catalog, Feature, Location, Member, NewEpoch, Options, Swap, System};
+use keypact_catalog::{CatalogWriter, Feature, Followers, Location, Member, NewEpoch, Options, Swap, System};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
@@ -247,12 +247,12 @@ pub(crate) fn send_catalog(
     known_index: u64,
     snapshot: &mut Option<Vec<Bytes>>,
 ) -> u32 {
-    if let Some(entries) = cx.catalog().entries_after(known_index) {
+    if let Some(entries) = cx.catalog().history().after(known_index) {
         Message::Entries { first_index: known_index + 1, entries }.send(cx, to);
         return 1;
     }
     let index = cx.catalog().applied_index();
-    let chunks = snapshot.get_or_insert_with(|| cx.catalog().to_chunks().collect());
+    let chunks = snapshot.get_or_insert_with(|| CatalogWriter::new(cx.catalog()).collect());
     let count = chunks.len() as u32;
     for (chunk, bytes) in (0..).zip(chunks.iter().cloned()) {
         Message::Snapshot { index, chunk, count, bytes }.send(cx, to);
@@ -309,7 +309,7 @@ impl Request {
     /// Time beyond the command timeout. A fence may wait for a lease, and each group of a wide new keyspace must start and elect a leader.
     pub(crate) fn extra_ms(&self) -> u64 {
         if matches!(self, Request::Fence(_)) {
-            return Catalog::TOOL_LEASE_NS / crate::controller::MILLISECOND_NS;
+            return Followers::TOOL_LEASE_NS / crate::controller::MILLISECOND_NS;
         }
         let (Request::Command(words) | Request::ResumeCreate(words)) = self else { return 0 };
         if !words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"create")) {

@@ -103,27 +103,27 @@ type Plan = Result<(Vec<RecordChange>, Value), ErrorReply>;
 fn unchanged(catalog: &Catalog, name: &[u8]) -> RecordChange {
     let table = Table::Users;
     let key = Bytes::copy_from_slice(name);
-    RecordChange::ExpectValue { table, key, value: catalog.record(table, name).cloned() }
+    RecordChange::ExpectValue { table, key, value: catalog.tables().get(table, name).cloned() }
 }
 
 fn set_user(catalog: &Catalog, command: &Command) -> Plan {
     let name = command.argument(2).unwrap_or_default();
-    let user = match catalog.record(Table::Users, name) {
+    let user = match catalog.tables().get(Table::Users, name) {
         Some(record) => {
             User::decode(record).ok_or(ErrorReply::err("this user was written by a newer version"))?
         }
         None if name == DEFAULT_USER => User::initial_default(),
-        None if catalog.records(Table::Users).count() >= USERS_MAX => {
+        None if catalog.tables().rows(Table::Users).count() >= USERS_MAX => {
             return Err(ErrorReply::err(format!("a cluster has at most {USERS_MAX} users")));
         }
-        None => User::new(name, catalog.table_revision(Table::Users))?,
+        None => User::new(name, catalog.tables().revision(Table::Users))?,
     };
     let rules = &mut command.arguments().iter().skip(3);
     let user = match catalog.supports(Feature::CategoryAdditions) {
         true => user.with_rules(rules)?,
         false => user.with_stored_rules(rules)?,
     };
-    catalog.check_user(&user)?;
+    catalog.cluster_version().check_user(&user)?;
     Ok((vec![unchanged(catalog, name), RecordChange::put(Table::Users, name, &user.encode())], Value::ok()))
 }
 
@@ -133,9 +133,10 @@ fn delete_users(catalog: &Catalog, command: &Command) -> Plan {
     if names().any(|name| name == DEFAULT_USER) {
         return Err(ErrorReply::err("The 'default' user cannot be removed"));
     }
-    let found: SortedSet<&[u8]> = names().filter(|name| catalog.record(table, name).is_some()).collect();
+    let found: SortedSet<&[u8]> =
+        names().filter(|name| catalog.tables().get(table, name).is_some()).collect();
     // Also without a match: this node may not have heard of the user yet.
-    let mut changes = vec![RecordChange::Expect { table, revision: catalog.table_revision(table) }];
+    let mut changes = vec![RecordChange::Expect { table, revision: catalog.tables().revision(table) }];
     changes
         .extend(found.iter().map(|name| RecordChange::Delete { table, key: Bytes::copy_from_slice(name) }));
     Ok((changes, Value::Integer(found.len() as i64)))

@@ -8,7 +8,7 @@ mod spilling;
 use core::fmt;
 
 use bytes::Bytes;
-use keypact_catalog::{CATALOG, Catalog, Feature, MANIFEST, Member, Roster};
+use keypact_catalog::{CATALOG, Catalog, Feature, MANIFEST, Member, Refusal, Roster};
 use keypact_coordination::raft;
 use keypact_data::{Loader, Partition};
 use keypact_log::Kind;
@@ -350,7 +350,7 @@ impl NodeRecovery {
             replica.checkpoints.shrinking.on_stored(stored_bytes);
             groups.insert(replica);
         }
-        for (group, refusal) in self.described.refusals() {
+        for (group, refusal) in Refusal::all(self.described.tables()) {
             if let Some(replica) = groups.get_mut(group) {
                 replica.quarantine.on_refused(refusal, &mut replica.core);
             }

@@ -2,6 +2,18 @@
 //!
 //! Every node has one [`Catalog`], which only ever holds committed states and only moves forward. It is fed by the node's Raft replica, by
 //! the copy in its manifest, and, on a node without a vote, by the catalog's leader. So it may be ahead of the local replica.
+//!
+//! The catalog applies entries to its components, and answers the questions that need several of them. Each component answers the rest:
+//!
+//! | component | state |
+//! |---|---|
+//! | [`Version`] | the cluster version |
+//! | [`Roster`] | the current and the removed members |
+//! | [`Topology`], with [`Locations`] | keyspaces, groups, placement and votes; where the members run |
+//! | [`Tables`] | the rows of the small tables |
+//! | [`Databases`], [`Followers`], [`Distances`] | three of those tables, decoded after each change |
+//! | [`Routes`] | the index from key to group, rebuilt for each revision |
+//! | [`History`] | the latest entries |
 
 #[cfg(test)]
 mod tests;
@@ -13,19 +25,20 @@ use keypact_protocol::{DecodeError, GroupId, Incarnation, NodeId};
 use keypact_resp::Value;
 use keypact_support::sorted::{CompactSort, SortedMap};
 
-use crate::indexes::creations::Creations;
 use crate::keyspaces::databases::Databases;
-use crate::keyspaces::descriptor::{
-    GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState, Placement,
-};
-use crate::keyspaces::routes::{Route, Routes};
+use crate::keyspaces::descriptor::{GroupDescriptor, KeyspaceDescriptor, KeyspaceId, KeyspaceState};
+use crate::keyspaces::routes::Routes;
 use crate::log::command::{CatalogCommand, Keyspace};
 use crate::log::history::History;
 use crate::log::update::{Change, Entry, Layout, Update};
-use crate::nodes::roster::{CLUSTER_NODES_MAX, Member, NODES_MAX, Roster};
+use crate::nodes::hosts::Hosts;
+use crate::nodes::locations::Locations;
+use crate::nodes::roster::{Member, NODES_MAX, Roster};
 use crate::policy::{Policy, ReadPolicy};
+use crate::tables::distances::Distances;
+use crate::tables::followers::{Followers, NewEpoch};
 use crate::tables::restoring::Restoring;
-use crate::tables::{RecordChange, Records, Table};
+use crate::tables::{RecordChange, Table, Tables};
 use crate::topology::Topology;
 use crate::version::{Feature, Version};
 
@@ -91,10 +104,11 @@ pub struct Catalog {
     pub(crate) roster: Roster,
     pub(crate) summaries: Vec<Keyspace>,
     pub(crate) topology: Arc<Topology>,
-    pub(crate) records: Records,
+    pub(crate) tables: Tables,
+    pub(crate) followers: Followers,
+    pub(crate) distances: Distances,
     pub(crate) routes: Arc<Routes>,
     pub(crate) history: History,
-    pub(crate) creations: Creations,
 }
 
 impl Catalog {
@@ -176,17 +190,11 @@ impl Catalog {
             }
             Update::JoinGateway { member, ticket } => self.join(&member, ticket, true),
             Update::Controllers(states) => {
-                states.into_iter().for_each(|state| Arc::make_mut(&mut self.topology).save_controller(state))
-            }
-            Update::Topology(change) => {
-                match change {
-                    Change::Swap(step) => self.apply_swap_step(step)?,
-                    Change::Epoch(epoch) => self.begin_epoch(epoch)?,
-                    Change::LateFences(destination, ref groups) => self.defer_fences(destination, groups)?,
-                    _ => {}
+                for state in states {
+                    Arc::make_mut(&mut self.topology).save_controller(state);
                 }
-                Arc::make_mut(&mut self.topology).apply(change, &self.roster, self.version)?
             }
+            Update::Topology(change) => self.change_topology(change)?,
         }
         if self.revision() != revision {
             self.rebuild_routes();
@@ -210,24 +218,78 @@ impl Catalog {
         Ok(())
     }
 
-    pub(crate) fn change_records(&mut self, changes: Vec<RecordChange>) -> Value {
-        let revisions = |catalog: &Catalog| Table::NEEDED_AT_START.map(|table| catalog.table_revision(table));
-        let before = revisions(self);
-        let new_rows = self.new_index_rows(&changes);
-        let result = self.records.apply(changes);
-        self.note_creations(new_rows);
-        if revisions(self) != before {
+    fn raise_version(&mut self, version: u32, nodes: &[Member]) -> Result<(), String> {
+        // A member that has joined since the proposal may not support the version.
+        if version <= self.version() || nodes != self.nodes() {
+            return Err("the entry is out of date".to_owned());
+        }
+        self.version = Version(version);
+        // Makes every node store the version with its manifest.
+        Arc::make_mut(&mut self.topology).raise_revision();
+        Ok(())
+    }
+
+    fn change_topology(&mut self, change: Change) -> Result<(), String> {
+        // These three are stored as rows, which name the revision that the topology is about to get.
+        let next_revision = self.revision() + 1;
+        match change {
+            Change::Swap(step) => {
+                let row = self.databases().row_after(step, next_revision)?;
+                self.write_rows(vec![row]);
+            }
+            Change::Epoch(epoch) => {
+                let rows = self.followers.epoch_rows(epoch, next_revision)?;
+                self.write_rows(rows);
+            }
+            Change::LateFences(destination, ref groups) => {
+                // By the new epoch, a tool knows whether a node has the list.
+                let rows = self.followers.epoch_rows(NewEpoch { destination, run: None }, next_revision)?;
+                self.write_rows(rows);
+                let rows = self.followers.late_fence_rows(destination, groups);
+                self.write_rows(rows);
+            }
+            _ => {}
+        }
+        Arc::make_mut(&mut self.topology).apply(change, &self.roster, self.version)
+    }
+
+    fn change_records(&mut self, changes: Vec<RecordChange>) -> Value {
+        let revisions = |tables: &Tables| Table::NEEDED_AT_START.map(|table| tables.revision(table));
+        let before = revisions(&self.tables);
+        let result = self.write_rows(changes);
+        if revisions(&self.tables) != before {
+            // Makes every node store the tables with its manifest.
             Arc::make_mut(&mut self.topology).raise_revision();
-            if Restoring::stored_in(self) != self.restoring() {
+            if Restoring::stored_in(&self.tables, &self.topology) != self.routes.restoring() {
                 self.rebuild_routes();
             }
         }
         result
     }
 
+    /// Every change of the tables passes through here, so that the decoded followers and distances never lag behind their rows.
+    fn write_rows(&mut self, changes: Vec<RecordChange>) -> Value {
+        let followers_revision = self.tables.revision(Table::Followers);
+        let distances_revision = self.tables.revision(Table::Distances);
+        let result = self.tables.apply(changes);
+        if self.tables.revision(Table::Followers) != followers_revision {
+            self.followers = Followers::stored_in(&self.tables);
+        }
+        if self.tables.revision(Table::Distances) != distances_revision {
+            self.distances = Distances::stored_in(&self.tables);
+        }
+        result
+    }
+
+    fn derive_routes(&self) -> Routes {
+        let databases =
+            Databases::stored_in(&self.tables).expect("the record was checked when the catalog was decoded");
+        let restoring = Restoring::stored_in(&self.tables, &self.topology);
+        Routes::new(&self.topology, databases, restoring)
+    }
+
     pub(crate) fn rebuild_routes(&mut self) {
-        let map = Databases::stored_in(self).expect("the record was checked when the catalog was decoded");
-        self.routes = Arc::new(Routes::new(&self.topology, map, Restoring::stored_in(self)));
+        self.routes = Arc::new(self.derive_routes());
         let active =
             self.topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active);
         let summaries = active.map(|KeyspaceDescriptor { name, policy, .. }| Keyspace {
@@ -240,11 +302,15 @@ impl Catalog {
     }
 
     fn admit(&mut self, member: &Member, is_gateway: bool) {
-        let has_room = self.roster.node(member.node_id()).is_some() || self.nodes().len() < self.nodes_max();
-        if self.is_founded() && has_room && self.roster.admit(member) && self.supports(Feature::Keyspaces) {
-            Arc::make_mut(&mut self.topology).admit(member, is_gateway, &self.roster, self.version);
+        let nodes_max = self.version.nodes_max();
+        let has_capacity = self.roster.node(member.node_id()).is_some() || self.nodes().len() < nodes_max;
+        if self.is_founded() && has_capacity {
+            let is_admitted = self.roster.admit(member);
+            if is_admitted && self.supports(Feature::Keyspaces) {
+                Arc::make_mut(&mut self.topology).admit(member, is_gateway, &self.roster, self.version);
+            }
         }
-        assert!(self.nodes().len() <= self.nodes_max(), "a cluster's size is bounded");
+        assert!(self.nodes().len() <= nodes_max, "a cluster's size is bounded");
     }
 
     fn join(&mut self, member: &Member, ticket: u128, is_gateway: bool) {
@@ -252,7 +318,7 @@ impl Catalog {
         self.admit(member, is_gateway);
         if self.revision() != revision {
             let (key, value) = join_record(member, ticket);
-            self.records.apply(vec![RecordChange::Put { table: Table::Joins, key, value }]);
+            self.write_rows(vec![RecordChange::Put { table: Table::Joins, key, value }]);
             assert!(self.joined_with(ticket).is_some(), "the admitted process can learn of its admission");
         }
     }
@@ -262,17 +328,18 @@ impl Catalog {
     pub fn joined_with(&self, ticket: u128) -> Option<&Member> {
         self.nodes().iter().find(|member| {
             let (key, value) = join_record(member, ticket);
-            self.record(Table::Joins, &key) == Some(&value)
+            self.tables.get(Table::Joins, &key) == Some(&value)
         })
     }
 
     fn dismiss(&mut self, node: NodeId, incarnation: Incarnation) {
         let is_known = self.roster.node(node).is_some_and(|member| member.incarnation <= incarnation.0);
-        if is_known
-            && self.nodes().len() > 1
-            && self.roster.dismiss(node, incarnation)
-            && self.supports(Feature::Keyspaces)
-        {
+        // The last member stays, because a catalog without members counts as not founded.
+        if !is_known || self.nodes().len() <= 1 {
+            return;
+        }
+        let is_dismissed = self.roster.dismiss(node, incarnation);
+        if is_dismissed && self.supports(Feature::Keyspaces) {
             Arc::make_mut(&mut self.topology).dismiss(node, &self.roster, self.version);
         }
     }
@@ -290,12 +357,19 @@ impl Catalog {
             return;
         }
         self.topology.assert_invariants(&self.roster);
-        let map = Databases::stored_in(self).expect("the database numbers are a permutation of the homes");
+        assert!(*self.routes == self.derive_routes(), "the routes follow from the topology");
         assert!(
-            *self.routes == Routes::new(&self.topology, map, Restoring::stored_in(self)),
-            "the routes follow from the topology"
+            self.followers == Followers::stored_in(&self.tables),
+            "the followers follow from their table"
         );
-        assert!(self.swap_revision() <= self.revision(), "the last swap has led to a revision that exists");
+        assert!(
+            self.distances == Distances::stored_in(&self.tables),
+            "the distances follow from their table"
+        );
+        assert!(
+            self.databases().swap_revision() <= self.revision(),
+            "the last swap has led to a revision that exists"
+        );
     }
 
     /// Whether the first entry was applied.
@@ -314,6 +388,74 @@ impl Catalog {
     #[must_use]
     pub fn roster(&self) -> &Roster {
         &self.roster
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn cluster_version(&self) -> Version {
+        self.version
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn topology(&self) -> &Topology {
+        &self.topology
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn locations(&self) -> &Locations {
+        self.topology.locations()
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn tables(&self) -> &Tables {
+        &self.tables
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn databases(&self) -> &Databases {
+        &self.routes.map
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn followers(&self) -> &Followers {
+        &self.followers
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn distances(&self) -> &Distances {
+        &self.distances
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn routes(&self) -> &Arc<Routes> {
+        &self.routes
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// The cluster version, which decides what may be logged and sent. It rises once every member supports a later one.
+    #[must_use]
+    #[inline]
+    pub fn version(&self) -> u32 {
+        self.version.0
+    }
+
+    /// Whether every member understands the feature, now and in the future.
+    #[inline]
+    #[doc(hidden)]
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.version.supports(feature)
     }
 
     /// The nodes.
@@ -335,56 +477,19 @@ impl Catalog {
         self.routes.resolve(database, key)
     }
 
-    /// All groups of the keyspace that holds a key.
-    #[inline]
-    #[doc(hidden)]
-    pub fn keyspace_groups(&self, database: u8, key: &[u8]) -> &[GroupId] {
-        self.routes.find(database, key).map_or(&[], |route| &route.groups)
-    }
-
-    /// The current routes, for use on another thread. O(1).
-    #[doc(hidden)]
-    pub fn routes(&self) -> Arc<Routes> {
-        Arc::clone(&self.routes)
-    }
-
-    /// The index from key to position among these groups, which cover their keys in this order.
-    #[doc(hidden)]
-    pub fn route_over(&self, keyspace: KeyspaceId, policy: &Policy, groups: &[GroupId]) -> Route {
-        Route::new(keyspace, policy, groups, &self.topology)
-    }
-
     /// Another node may learn first that a new group is active. Until this one has too, the group's keys would look foreign to a script.
     #[doc(hidden)]
     pub fn is_routed(&self, group: GroupId) -> bool {
-        let keyspace = self.group(group).and_then(|descriptor| self.keyspace(descriptor.keyspace));
-        keyspace.is_none_or(|keyspace| {
-            self.database_groups(self.database_of(keyspace)).binary_search(&group).is_ok()
-        })
+        let Some(database) = self.database_of_group(group) else { return true };
+        self.routes.groups(database).binary_search(&group).is_ok()
     }
 
     /// A copy that has only the keyspaces and their groups, for a job that routes keys. O(1).
     #[doc(hidden)]
     pub fn clone_routing(&self) -> Catalog {
         let topology = self.topology.clone();
-        let routes = self.routes();
+        let routes = Arc::clone(&self.routes);
         Catalog { version: self.version, topology, routes, ..Catalog::default() }
-    }
-
-    /// The group of a database that has exactly one.
-    #[inline]
-    #[doc(hidden)]
-    pub fn sole_group(&self, database: u8) -> Option<GroupId> {
-        match self.routes.groups(database) {
-            [group] => Some(*group),
-            _ => None,
-        }
-    }
-
-    /// All groups of a database, by id. Keys move only to a higher id, so a scan in this order misses none.
-    #[doc(hidden)]
-    pub fn database_groups(&self, database: u8) -> &[GroupId] {
-        self.routes.groups(database)
     }
 
     /// Rises whenever the version, a keyspace, a span, a policy, a placement or a table needed at the start changes. 0 at version 1.
@@ -393,33 +498,10 @@ impl Catalog {
         self.topology.revision()
     }
 
-    /// Whether a keyspace is being created, and so may be in use at nodes whose catalog is newer.
-    #[inline]
-    #[doc(hidden)]
-    pub fn is_creating_keyspace(&self) -> bool {
-        self.routes.is_creating
-    }
-
-    #[doc(hidden)]
-    pub fn topology(&self) -> &Topology {
-        &self.topology
-    }
-
-    #[doc(hidden)]
-    pub fn nodes_max(&self) -> usize {
-        if self.supports(Feature::Keyspaces) { CLUSTER_NODES_MAX } else { NODES_MAX }
-    }
-
     /// Whether a member is to vote in the catalog's own group.
     #[doc(hidden)]
     pub fn is_voter(&self, node: NodeId) -> bool {
         !self.supports(Feature::Keyspaces) || self.topology.is_voter(node)
-    }
-
-    /// The read policy of `default`, once an operator has chosen one. Until then each node follows its own `reads` setting.
-    #[doc(hidden)]
-    pub fn default_reads(&self) -> Option<ReadPolicy> {
-        self.topology.default_reads()
     }
 
     #[doc(hidden)]
@@ -427,22 +509,9 @@ impl Catalog {
         self.topology.keyspace(id)
     }
 
-    /// The user's keyspace with this name, in any state. O(keyspaces).
-    #[doc(hidden)]
-    pub fn keyspace_named(&self, name: &[u8]) -> Option<&KeyspaceDescriptor> {
-        self.topology.user_keyspaces().find(|keyspace| keyspace.name.as_bytes() == name)
-    }
-
     #[doc(hidden)]
     pub fn keyspace_of(&self, database: u8, key: &[u8]) -> Option<&KeyspaceDescriptor> {
         self.keyspace(self.routes.find(database, key)?.keyspace)
-    }
-
-    /// The keyspace of a key, and its `RATE`. Cheaper than [`Catalog::keyspace_of`].
-    #[inline]
-    #[doc(hidden)]
-    pub fn quota_of(&self, database: u8, key: &[u8]) -> Option<(KeyspaceId, u32)> {
-        self.routes.quota(database, key)
     }
 
     /// The keyspace that a database is; `default` for database 0, until that is swapped.
@@ -468,57 +537,74 @@ impl Catalog {
         self.topology.groups()
     }
 
-    /// The replicas that this incarnation of a node's directory is to host.
+    /// The number under which clients reach a group's keyspace.
     #[doc(hidden)]
-    pub fn placed_on(
-        &self,
-        node: NodeId,
-        incarnation: Incarnation,
-    ) -> impl Iterator<Item = (&GroupDescriptor, &Placement)> {
-        let placed = self
-            .groups()
-            .filter_map(move |group| Some((group, group.copies().find(|copy| copy.node == node)?)));
-        placed.filter(move |(_, placement)| placement.incarnation == incarnation)
+    pub fn database_of_group(&self, group: GroupId) -> Option<u8> {
+        let keyspace = self.keyspace(self.group(group)?.keyspace)?;
+        Some(self.databases().number_of(keyspace))
     }
 
-    /// Whether a replica was removed for good. Once true it stays true, so a stale catalog never condemns a live replica.
+    /// Whether the group had another database number at this revision, so that a command routed then must be routed again.
+    #[inline]
     #[doc(hidden)]
-    pub fn is_retired(&self, group: GroupId, node: NodeId, generation: Incarnation) -> bool {
-        self.topology.is_retired(group, node, generation)
+    pub fn is_renumbered_since(&self, group: GroupId, revision: u64) -> bool {
+        let databases = self.databases();
+        revision < databases.swap_revision()
+            && self
+                .database_of_group(group)
+                .is_some_and(|number| databases.is_swapped_since(number, revision))
     }
 
-    /// What a group's controller last saved.
+    /// Whether the database has no keyspace, and is not about to get one. O(keyspaces).
     #[doc(hidden)]
-    pub fn controller_state(&self, group: GroupId) -> Option<&Bytes> {
-        self.topology.controller_state(group)
+    pub fn is_unused(&self, database: u8) -> bool {
+        let home = self.databases().home_of(database);
+        !self.databases().is_being_swapped(database)
+            && self.topology.keyspaces().all(|keyspace| keyspace.database != home)
     }
 
+    /// Whether a restore of the cluster, or of the group's keyspace, is unfinished.
+    #[inline]
     #[doc(hidden)]
-    pub fn record(&self, table: Table, key: &[u8]) -> Option<&Bytes> {
-        self.records.table(table)?.rows.get(key)
+    pub fn restores(&self, group: GroupId) -> bool {
+        let restoring = self.routes.restoring();
+        let has_group = |id| self.group(group).is_some_and(|group| group.keyspace == id);
+        restoring.is_cluster || restoring.keyspace.is_some_and(has_group)
     }
 
+    /// The members that are not gateways.
     #[doc(hidden)]
-    pub fn records(&self, table: Table) -> impl Iterator<Item = (&[u8], &Bytes)> {
-        let rows = self.records.table(table).into_iter().flat_map(|table| table.rows.iter());
-        rows.map(|(key, value)| (&key[..], value))
+    pub fn data_nodes(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.nodes().iter().filter(|member| !self.topology.is_gateway(member.node_id()))
     }
 
-    /// The size of the table's keys and values.
+    /// The members that are gateways.
     #[doc(hidden)]
-    pub fn table_bytes(&self, table: Table) -> usize {
-        self.records.table(table).map_or(0, |table| table.bytes)
+    pub fn gateways(&self) -> impl Iterator<Item = &Member> {
+        self.nodes().iter().filter(|member| self.topology.is_gateway(member.node_id()))
     }
 
-    /// Rises with each change of the table.
+    /// The number of members that [count for a majority](Topology::counts_for_majority).
     #[doc(hidden)]
-    pub fn table_revision(&self, table: Table) -> u64 {
-        self.records.table(table).map_or(0, |table| table.revision)
+    pub fn voting_nodes(&self) -> usize {
+        self.nodes().iter().filter(|member| self.topology.counts_for_majority(member.node_id())).count()
     }
 
-    /// The entries from `index + 1` to the applied index, if they are still in memory.
+    /// The hosts of the members that are neither edge nodes nor gateways. O(nodes).
     #[doc(hidden)]
-    pub fn entries_after(&self, index: u64) -> Option<Vec<Bytes>> {
-        self.history.after(index)
+    pub fn hosts(&self) -> Hosts<'_> {
+        self.topology.hosts(&self.roster)
+    }
+
+    /// Whether the controller gives out the votes in the shared groups by hosts. A new node then gets none before it runs. O(nodes).
+    #[doc(hidden)]
+    pub fn votes_by_hosts(&self) -> bool {
+        self.supports(Feature::VotesByHosts) && self.hosts().limit_votes()
+    }
+
+    /// Whether any member has a region, and all support work that stays within one. O(nodes).
+    #[doc(hidden)]
+    pub fn has_regional_work(&self) -> bool {
+        self.supports(Feature::RegionalWork) && self.locations().has_regions()
     }
 }

@@ -4,7 +4,7 @@ use keypact_partitioning::hash::Slot;
 
 use super::*;
 use crate::testing::member;
-use crate::{CatalogLoader, DEFAULT, EntryId, Refusal, Remedy, Replication, Span};
+use crate::{CatalogLoader, CatalogWriter, DEFAULT, EntryId, Refusal, Remedy, Replication, Span};
 
 fn on_node_1(options: &str) -> Layout {
     let policy: Policy = options.parse().expect("a legal policy");
@@ -135,8 +135,14 @@ fn a_returning_replica_gets_a_generation_that_no_older_catalog_retires() {
         catalog.commit(&CatalogCommand::Admit { member: member(1, incarnation) }.encode());
         let all = [first, second, generation(&catalog)];
         assert!(all[0] < all[1] && all[1] < all[2]);
-        assert_eq!(all.map(|generation| stale.is_retired(group, node, generation)), [true, false, false]);
-        assert_eq!(all.map(|generation| catalog.is_retired(group, node, generation)), [true, true, false]);
+        assert_eq!(
+            all.map(|generation| stale.topology().is_retired(group, node, generation)),
+            [true, false, false]
+        );
+        assert_eq!(
+            all.map(|generation| catalog.topology().is_retired(group, node, generation)),
+            [true, true, false]
+        );
     }
 }
 
@@ -149,7 +155,7 @@ fn a_large_catalog_takes_several_chunks() {
     let put =
         RecordChange::Put { table: Table::Scripts, key: "digest".into(), value: vec![7; 600 << 10].into() };
     catalog.commit(&Update::Records(vec![put]).encode());
-    let chunks = catalog.to_chunks().collect::<Vec<_>>();
+    let chunks = CatalogWriter::new(&catalog).collect::<Vec<_>>();
     let mut loader = CatalogLoader::default();
     assert_eq!(chunks.len(), 3);
     chunks.iter().for_each(|chunk| loader.chunk(chunk).expect("within the limit"));
@@ -184,7 +190,7 @@ fn a_failed_expectation_undoes_the_whole_change() {
         let result =
             catalog.commit(&Update::Records(vec![put, RecordChange::Expect { table, revision: 0 }]).encode());
         assert_eq!(result.is_ok(), value == "first");
-        assert_eq!(catalog.record(table, b"key"), Some(&Bytes::from("first")));
+        assert_eq!(catalog.tables().get(table, b"key"), Some(&Bytes::from("first")));
     }
 }
 
@@ -217,7 +223,7 @@ fn a_refusal_keeps_its_released_encoding() {
     let change: RecordChange = postcard::from_bytes(&released).unwrap();
     let mut catalog = Catalog::of_nodes(1);
     assert!(catalog.commit(&Update::Records(vec![change]).encode()).is_ok());
-    assert_eq!(catalog.refusals().collect::<Vec<_>>(), [(GroupId(7), refusal)]);
+    assert_eq!(Refusal::all(catalog.tables()).collect::<Vec<_>>(), [(GroupId(7), refusal)]);
 
     // Replicas may have skipped the entry in the released way, so its row stays.
     let other = Refusal { remedy: Remedy::SkipWithResends, ..refusal };

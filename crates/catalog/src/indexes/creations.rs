@@ -6,8 +6,7 @@
 use bytes::Bytes;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
-use crate::catalog::Catalog;
-use crate::tables::{RecordChange, Table};
+use crate::tables::{RecordChange, Rows, Table, Tables};
 
 /// The rows of [`Table::Indexes`] that were created after revision `first` of the table, up to revision `last`.
 #[derive(Clone, Debug, Default)]
@@ -33,42 +32,41 @@ pub(crate) struct NewRows {
     revision: u64,
 }
 
-impl Catalog {
-    pub(crate) fn new_index_rows(&self, changes: &[RecordChange]) -> NewRows {
+impl NewRows {
+    pub(crate) fn of(changes: &[RecordChange], tables: &Tables) -> NewRows {
         let table = Table::Indexes;
         let replaces_all = changes.contains(&RecordChange::Clear { table });
         let keys = changes.iter().filter_map(|change| match change {
             RecordChange::Put { table: Table::Indexes, key, .. } => Some(key),
             _ => None,
         });
-        let new_keys = keys.filter(|key| replaces_all || self.record(table, key).is_none());
-        NewRows { keys: new_keys.cloned().collect(), revision: self.table_revision(table) }
+        let new_keys = keys.filter(|key| replaces_all || tables.get(table, key).is_none());
+        NewRows { keys: new_keys.cloned().collect(), revision: tables.revision(table) }
     }
+}
 
-    /// Call this once the change has been applied or refused.
-    pub(crate) fn note_creations(&mut self, rows: NewRows) {
-        let Some(table) = self.records.table(Table::Indexes).filter(|it| it.revision != rows.revision) else {
+impl Creations {
+    /// Notes the rows of a change that has been applied to `table`.
+    pub(crate) fn note(&mut self, rows: NewRows, table: &Rows) {
+        if table.revision == rows.revision {
+            debug_assert!(rows.keys.is_empty(), "a new row raises its table's revision");
             return;
-        };
-        let creations = &mut self.creations;
-        if creations.last != rows.revision {
-            creations.first = rows.revision;
         }
-        creations.last = table.revision;
+        let follows_snapshot = self.last != rows.revision;
+        if follows_snapshot {
+            self.first = rows.revision;
+        }
+        self.last = table.revision;
         for key in rows.keys {
-            creations.revisions.insert(key, table.revision);
+            self.revisions.insert(key, table.revision);
         }
-        creations.revisions.retain(|key, _| table.rows.contains_key(key));
+        self.revisions.retain(|key, _| table.rows.contains_key(key));
     }
 
-    /// The keys of the rows that were created after this revision of [`Table::Indexes`]. Returns `None` if a snapshot has taken the place
-    /// of some changes since then.
-    #[doc(hidden)]
-    pub fn indexes_created_after(&self, revision: u64) -> Option<SortedSet<Bytes>> {
-        let Creations { revisions, first, last } = &self.creations;
-        let current = self.table_revision(Table::Indexes);
-        let is_known = revision == current || (*first <= revision && *last == current);
-        let younger = revisions.iter().filter(|(_, created)| **created > revision);
+    /// The keys that were created after `revision`, if all changes from there to the `current` one were noted.
+    pub(crate) fn after(&self, revision: u64, current: u64) -> Option<SortedSet<Bytes>> {
+        let is_known = revision == current || (self.first <= revision && self.last == current);
+        let younger = self.revisions.iter().filter(|(_, created)| **created > revision);
         is_known.then(|| younger.map(|(key, _)| key.clone()).collect())
     }
 }
@@ -77,40 +75,40 @@ impl Catalog {
 mod tests {
     use super::*;
 
-    fn change(catalog: &mut Catalog, change: RecordChange) -> u64 {
-        assert!(catalog.change_records(vec![change]).is_ok());
-        catalog.table_revision(Table::Indexes)
+    fn change(tables: &mut Tables, change: RecordChange) -> u64 {
+        assert!(tables.apply(vec![change]).is_ok());
+        tables.revision(Table::Indexes)
     }
 
     fn put(key: &'static str) -> RecordChange {
         RecordChange::Put { table: Table::Indexes, key: key.into(), value: Bytes::new() }
     }
 
-    fn created_after(catalog: &Catalog, revision: u64) -> Option<Vec<Bytes>> {
-        catalog.indexes_created_after(revision).map(|keys| keys.iter().cloned().collect())
+    fn created_after(tables: &Tables, revision: u64) -> Option<Vec<Bytes>> {
+        tables.indexes_created_after(revision).map(|keys| keys.iter().cloned().collect())
     }
 
     #[test]
     fn a_row_is_as_old_as_its_last_creation() {
-        let mut catalog = Catalog::default();
-        change(&mut catalog, put("altered"));
-        let revision = change(&mut catalog, put("replaced"));
-        change(&mut catalog, put("altered"));
-        change(&mut catalog, RecordChange::Delete { table: Table::Indexes, key: "replaced".into() });
-        change(&mut catalog, put("replaced"));
-        assert_eq!(created_after(&catalog, revision), Some(vec![Bytes::from("replaced")]));
+        let mut tables = Tables::default();
+        change(&mut tables, put("altered"));
+        let revision = change(&mut tables, put("replaced"));
+        change(&mut tables, put("altered"));
+        change(&mut tables, RecordChange::Delete { table: Table::Indexes, key: "replaced".into() });
+        change(&mut tables, put("replaced"));
+        assert_eq!(created_after(&tables, revision), Some(vec![Bytes::from("replaced")]));
     }
 
     #[test]
     fn nothing_is_known_across_a_snapshot() {
-        let mut catalog = Catalog::default();
-        let before = change(&mut catalog, put("a"));
-        let at_snapshot = change(&mut catalog, put("b"));
-        catalog.creations = Creations::default();
-        assert_eq!(created_after(&catalog, before), None);
-        assert_eq!(created_after(&catalog, at_snapshot), Some(Vec::new()));
-        change(&mut catalog, put("c"));
-        assert_eq!(created_after(&catalog, before), None);
-        assert_eq!(created_after(&catalog, at_snapshot), Some(vec![Bytes::from("c")]));
+        let mut tables = Tables::default();
+        let before = change(&mut tables, put("a"));
+        let at_snapshot = change(&mut tables, put("b"));
+        tables = Tables::restored(tables.stored().clone());
+        assert_eq!(created_after(&tables, before), None);
+        assert_eq!(created_after(&tables, at_snapshot), Some(Vec::new()));
+        change(&mut tables, put("c"));
+        assert_eq!(created_after(&tables, before), None);
+        assert_eq!(created_after(&tables, at_snapshot), Some(vec![Bytes::from("c")]));
     }
 }

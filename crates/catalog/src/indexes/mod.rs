@@ -1,6 +1,6 @@
 //! The decoded rows of [`Table::Indexes`]. A row's key is the number of a database, followed by the name of an index or an alias.
 
-pub(crate) mod coverage;
+pub mod coverage;
 pub(crate) mod creations;
 pub(crate) mod temporary;
 
@@ -8,16 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keypact_data::containment::contain;
-use keypact_protocol::GroupId;
-use keypact_resp::ErrorReply;
 use keypact_search::{Definition, Row};
-use keypact_support::sorted::{CompactSort, SortedMap};
+use keypact_support::sorted::SortedMap;
 
 use self::temporary::LastUses;
 use crate::catalog::Catalog;
-use crate::policy::Replication;
-use crate::tables::Table;
-use crate::version::Feature;
+use crate::tables::{Table, Tables};
 
 pub fn index_key(database: u8, name: &[u8]) -> Bytes {
     [&[database], name].concat().into()
@@ -38,23 +34,37 @@ impl Indexes {
     /// About what a replica needs for an index without documents.
     pub const EMPTY_BYTES: u64 = 1_024;
 
+    /// Whether this database has an index. `None` stands for any database.
+    pub fn exist(tables: &Tables, database: Option<u8>) -> bool {
+        let mut rows = tables.rows(Table::Indexes);
+        rows.any(|(key, _)| database.is_none_or(|database| key.starts_with(&[database])))
+    }
+
     pub fn follow(&mut self, catalog: &Catalog) -> &Indexes {
-        let revision = catalog.table_revision(Table::Indexes);
-        if core::mem::replace(&mut self.revision, revision) != revision {
-            let mut known = core::mem::take(&mut self.rows);
-            for (key, stored) in catalog.records(Table::Indexes) {
-                let row = known
-                    .remove(key)
-                    .filter(|(old, _)| old == stored)
-                    .or_else(|| Some((stored.clone(), contain(|| Row::decode(stored)).ok()??)));
-                self.rows.extend(row.map(|row| (Bytes::copy_from_slice(key), row)));
-            }
-            self.last_uses.retain(|index| self.rows.contains_key(index));
-            self.definitions_bytes = self.all().map(|(_, definition)| definition.memory_bytes()).sum();
-            let needs_dictionary = self.all().any(|(_, definition)| definition.needs_dictionary());
-            self.definitions_bytes += keypact_search::dictionary_bytes(needs_dictionary);
+        let revision = catalog.tables().revision(Table::Indexes);
+        if revision != self.revision {
+            self.revision = revision;
+            self.decode(catalog.tables());
         }
         self
+    }
+
+    /// Decodes the rows that have changed. One that fails to decode, or panics, is left out.
+    fn decode(&mut self, tables: &Tables) {
+        let mut known = core::mem::take(&mut self.rows);
+        for (key, stored) in tables.rows(Table::Indexes) {
+            let row = match known.remove(key) {
+                Some((old, row)) if old == *stored => Some(row),
+                _ => contain(|| Row::decode(stored)).ok().flatten(),
+            };
+            if let Some(row) = row {
+                self.rows.insert(Bytes::copy_from_slice(key), (stored.clone(), row));
+            }
+        }
+        self.last_uses.retain(|index| self.rows.contains_key(index));
+        self.definitions_bytes = self.all().map(|(_, definition)| definition.memory_bytes()).sum();
+        let needs_dictionary = self.all().any(|(_, definition)| definition.needs_dictionary());
+        self.definitions_bytes += keypact_search::dictionary_bytes(needs_dictionary);
     }
 
     /// Follows the catalog, and updates the definitions' part of the node's used memory.
@@ -88,7 +98,7 @@ impl Indexes {
         let all = catalog.groups().len();
         fits(&|_, _| all)
             || fits(&|database, definition| {
-                catalog.groups_of_index(database, definition).map_or(all, |groups| groups.len())
+                coverage::groups(catalog, database, definition).map_or(all, |groups| groups.len())
             })
     }
 
@@ -125,53 +135,5 @@ impl Indexes {
     pub fn definitions(&self, database: u8) -> impl Iterator<Item = &Arc<Definition>> {
         self.rows(database)
             .filter_map(|(_, row)| if let Row::Index(definition) = row { Some(definition) } else { None })
-    }
-}
-
-impl Catalog {
-    /// Whether this database has an index. `None` stands for any database.
-    #[doc(hidden)]
-    pub fn has_indexes(&self, database: Option<u8>) -> bool {
-        self.records(Table::Indexes)
-            .any(|(key, _)| database.is_none_or(|database| key.starts_with(&[database])))
-    }
-
-    /// Refuses a definition that some member could not parse.
-    #[doc(hidden)]
-    pub fn check_index(&self, definition: &Definition) -> Result<(), ErrorReply> {
-        if definition.needs_version_5() && !self.supports(Feature::IndexOptions) {
-            let name = crate::policy::options::quoted(definition.name());
-            return Err(ErrorReply::new(
-                "UNSUPPORTED",
-                format!("an option of index {name} needs cluster version 5: upgrade all nodes first"),
-            ));
-        }
-        Ok(())
-    }
-
-    /// The groups that can hold keys of an index. It fails if one of them can hold hashes that no replica indexes.
-    #[doc(hidden)]
-    pub fn groups_of_index(&self, database: u8, definition: &Definition) -> Result<Vec<GroupId>, ErrorReply> {
-        let mut groups: Vec<_> = definition
-            .prefixes()
-            .iter()
-            .flat_map(|prefix| self.routes().groups_under(database, prefix))
-            .collect();
-        groups.compact_sort();
-        groups.dedup();
-        let gossip = groups
-            .iter()
-            .filter_map(|id| self.group(*id))
-            .find(|group| group.policy.replication == Replication::Gossip);
-        match gossip.filter(|_| definition.is_on_hashes()).and_then(|group| self.keyspace(group.keyspace)) {
-            Some(keyspace) => Err(ErrorReply::new(
-                "UNSUPPORTED",
-                format!(
-                    "the index covers keyspace '{}', which uses gossip and cannot be searched; choose a PREFIX outside it",
-                    keyspace.name
-                ),
-            )),
-            None => Ok(groups),
-        }
     }
 }

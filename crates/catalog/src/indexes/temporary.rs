@@ -8,7 +8,7 @@ use keypact_support::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::Catalog;
-use crate::tables::{RecordChange, Table};
+use crate::tables::{RecordChange, Table, Tables};
 
 /// A mark is a row of [`Table::Indexes`]. It has the key of its index, with this bit set in the number of the database.
 const MARK_BIT: u8 = 0x80;
@@ -18,11 +18,25 @@ const MARK_BIT: u8 = 0x80;
 pub enum ExpiryMark {
     /// The nodes are being asked for the last time. The revision differs between attempts.
     Closed { revision: u64 },
-    /// This node deletes the documents, for as long as [`Catalog::replacements`] has this value.
+    /// This node deletes the documents, for as long as [`ExpiryMark::replacements`] has this value.
     Expired { node: u64, replacements: u64 },
 }
 
 impl ExpiryMark {
+    /// The mark of the index with this key.
+    pub fn of(tables: &Tables, index: &[u8]) -> Option<ExpiryMark> {
+        let stored = tables.get(Table::Indexes, &ExpiryMark::key(index))?;
+        postcard::from_bytes(stored).ok()
+    }
+
+    /// It rises with each restore and `SWAPDB`, which can give an index other keys. It is `None` during one.
+    pub fn replacements(catalog: &Catalog) -> Option<u64> {
+        let databases = catalog.databases();
+        let tables = catalog.tables();
+        let is_settled = databases.pending_swap().is_none() && tables.rows(Table::Backup).next().is_none();
+        is_settled.then(|| databases.swap_revision() + tables.revision(Table::Backup))
+    }
+
     pub fn is_row(table: Table, key: &[u8]) -> bool {
         table == Table::Indexes && key.first().is_some_and(|database| database & MARK_BIT != 0)
     }
@@ -42,20 +56,6 @@ impl ExpiryMark {
             *database |= MARK_BIT;
         }
         key.into()
-    }
-}
-
-impl Catalog {
-    #[doc(hidden)]
-    pub fn expiry_mark(&self, index: &[u8]) -> Option<ExpiryMark> {
-        postcard::from_bytes(self.record(Table::Indexes, &ExpiryMark::key(index))?).ok()
-    }
-
-    /// It rises with each restore and `SWAPDB`, which can give an index other keys. It is `None` during one.
-    #[doc(hidden)]
-    pub fn replacements(&self) -> Option<u64> {
-        let is_settled = self.pending_swap().is_none() && self.records(Table::Backup).next().is_none();
-        is_settled.then(|| self.swap_revision() + self.table_revision(Table::Backup))
     }
 }
 

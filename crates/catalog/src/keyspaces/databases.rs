@@ -4,12 +4,11 @@
 //! `SWAPDB` exchanges the homes of two of them. Until the first swap they are equal, and nothing is stored.
 
 use bytes::Bytes;
-use keypact_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::descriptor::KeyspaceDescriptor;
-use crate::catalog::{Catalog, DATABASES};
-use crate::tables::{RecordChange, Table};
+use crate::catalog::DATABASES;
+use crate::tables::{RecordChange, Table, Tables};
 
 const KEY: &[u8] = b"map";
 
@@ -29,8 +28,9 @@ pub enum SwapStep {
     Cancel(Swap),
 }
 
+/// The decoded row of [`Table::Databases`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Databases {
+pub struct Databases {
     /// By number.
     homes: [u8; DATABASES],
     /// By number, the revision that its last swap has led to.
@@ -43,125 +43,92 @@ pub(crate) struct Databases {
 
 impl Default for Databases {
     fn default() -> Databases {
-        let (swapped_at, last_swapped_at, pending, finished) = Default::default();
         Databases {
             homes: core::array::from_fn(|number| number as u8),
-            swapped_at,
-            last_swapped_at,
-            pending,
-            finished,
+            swapped_at: [0; DATABASES],
+            last_swapped_at: 0,
+            pending: None,
+            finished: None,
         }
     }
 }
 
 impl Databases {
     /// `None` if the catalog's record is damaged.
-    pub(crate) fn stored_in(catalog: &Catalog) -> Option<Databases> {
-        let Some(bytes) = catalog.record(Table::Databases, KEY) else { return Some(Databases::default()) };
+    pub(crate) fn stored_in(tables: &Tables) -> Option<Databases> {
+        let Some(bytes) = tables.get(Table::Databases, KEY) else { return Some(Databases::default()) };
         let databases: Databases = postcard::from_bytes(bytes).ok()?;
         let is_permutation = (0..DATABASES as u8).all(|home| databases.homes.contains(&home));
         (is_permutation && databases.pending.is_none_or(Swap::is_valid)).then_some(databases)
     }
 
     /// The system's home has no other number.
-    pub(crate) fn number_of(&self, home: u8) -> u8 {
+    fn number_of_home(&self, home: u8) -> u8 {
         self.homes.iter().position(|other| *other == home).map_or(home, |number| number as u8)
+    }
+
+    /// The number under which clients reach a keyspace.
+    pub fn number_of(&self, keyspace: &KeyspaceDescriptor) -> u8 {
+        self.number_of_home(keyspace.database)
+    }
+
+    /// The number of the database that has `default` and the keyspaces that own a prefix.
+    pub fn default_number(&self) -> u8 {
+        self.number_of_home(0)
+    }
+
+    pub fn home_of(&self, database: u8) -> u8 {
+        self.homes.get(usize::from(database)).copied().unwrap_or(database)
+    }
+
+    #[inline]
+    pub fn pending_swap(&self) -> Option<Swap> {
+        self.pending
+    }
+
+    pub fn is_being_swapped(&self, database: u8) -> bool {
+        self.pending_swap().is_some_and(|swap| swap.databases.contains(&database))
+    }
+
+    pub fn last_finished_swap(&self) -> Option<Swap> {
+        self.finished
+    }
+
+    /// The revision that the last swap has led to; 0 if there was none.
+    #[inline]
+    pub fn swap_revision(&self) -> u64 {
+        self.last_swapped_at
+    }
+
+    /// Whether a database has been swapped since the catalog had this revision.
+    pub fn is_swapped_since(&self, database: u8, revision: u64) -> bool {
+        self.swapped_at.get(usize::from(database)).is_some_and(|at| *at > revision)
+    }
+
+    /// The row after a step that leads to this revision of the catalog, or the reason why the step is refused.
+    pub(crate) fn row_after(&self, step: SwapStep, revision: u64) -> Result<RecordChange, String> {
+        let mut next = Databases { pending: None, ..self.clone() };
+        match (step, self.pending) {
+            (SwapStep::Begin(swap), None) if swap.is_valid() => next.pending = Some(swap),
+            (SwapStep::Finish(swap), Some(pending)) if swap == pending => {
+                assert!(swap.is_valid(), "a pending swap was checked when it began or was decoded");
+                let [a, b] = swap.databases.map(usize::from);
+                next.homes.swap(a, b);
+                next.swapped_at[a] = revision;
+                next.swapped_at[b] = revision;
+                next.last_swapped_at = revision;
+                next.finished = Some(swap);
+            }
+            (SwapStep::Cancel(swap), Some(pending)) if swap == pending => {}
+            _ => return Err("another SWAPDB is in progress; try again".to_owned()),
+        }
+        let value = postcard::to_allocvec(&next).expect("a vector takes any length").into();
+        Ok(RecordChange::Put { table: Table::Databases, key: Bytes::from_static(KEY), value })
     }
 }
 
 impl Swap {
     fn is_valid(self) -> bool {
         self.databases.iter().all(|number| usize::from(*number) < DATABASES)
-    }
-}
-
-impl Catalog {
-    /// Whether the database has no keyspace, and is not about to get one. O(keyspaces).
-    #[doc(hidden)]
-    pub fn is_unused(&self, database: u8) -> bool {
-        let home = self.home_of(database);
-        !self.is_being_swapped(database)
-            && self.topology.keyspaces().all(|keyspace| keyspace.database != home)
-    }
-
-    /// The caller raises the revision next.
-    pub(crate) fn apply_swap_step(&mut self, step: SwapStep) -> Result<(), String> {
-        let mut databases = self.routes.map.clone();
-        match (step, databases.pending.take()) {
-            (SwapStep::Begin(swap), None) if swap.is_valid() => databases.pending = Some(swap),
-            (SwapStep::Finish(swap), Some(pending)) if swap == pending => {
-                let [a, b] = swap.databases.map(usize::from);
-                let revision = self.revision() + 1;
-                databases.homes.swap(a, b);
-                databases.swapped_at[a] = revision;
-                databases.swapped_at[b] = revision;
-                databases.last_swapped_at = revision;
-                databases.finished = Some(swap);
-            }
-            (SwapStep::Cancel(swap), Some(pending)) if swap == pending => {}
-            _ => return Err("another SWAPDB is in progress; try again".to_owned()),
-        }
-        let value = postcard::to_allocvec(&databases).expect("a vector takes any length").into();
-        self.records.apply(vec![RecordChange::Put {
-            table: Table::Databases,
-            key: Bytes::from_static(KEY),
-            value,
-        }]);
-        Ok(())
-    }
-
-    /// The number under which clients reach a keyspace.
-    #[doc(hidden)]
-    pub fn database_of(&self, keyspace: &KeyspaceDescriptor) -> u8 {
-        self.routes.map.number_of(keyspace.database)
-    }
-
-    /// The number of the database that has `default` and the keyspaces that own a prefix.
-    #[doc(hidden)]
-    pub fn default_database(&self) -> u8 {
-        self.routes.map.number_of(0)
-    }
-
-    #[doc(hidden)]
-    pub fn home_of(&self, database: u8) -> u8 {
-        self.routes.map.homes.get(usize::from(database)).copied().unwrap_or(database)
-    }
-
-    #[inline]
-    #[doc(hidden)]
-    pub fn pending_swap(&self) -> Option<Swap> {
-        self.routes.map.pending
-    }
-
-    #[doc(hidden)]
-    pub fn is_being_swapped(&self, database: u8) -> bool {
-        self.pending_swap().is_some_and(|swap| swap.databases.contains(&database))
-    }
-
-    #[doc(hidden)]
-    pub fn last_finished_swap(&self) -> Option<Swap> {
-        self.routes.map.finished
-    }
-
-    /// The revision that the last swap has led to; 0 if there was none.
-    #[inline]
-    #[doc(hidden)]
-    pub fn swap_revision(&self) -> u64 {
-        self.routes.map.last_swapped_at
-    }
-
-    /// Whether a database has been swapped since the catalog had this revision.
-    #[doc(hidden)]
-    pub fn is_swapped_since(&self, database: u8, revision: u64) -> bool {
-        self.routes.map.swapped_at.get(usize::from(database)).is_some_and(|at| *at > revision)
-    }
-
-    /// Whether the group had another database number at this revision, so that a command routed then must be routed again.
-    #[inline]
-    #[doc(hidden)]
-    pub fn is_renumbered_since(&self, group: GroupId, revision: u64) -> bool {
-        let keyspace = || self.group(group).and_then(|group| self.keyspace(group.keyspace));
-        revision < self.swap_revision()
-            && keyspace().is_some_and(|keyspace| self.is_swapped_since(self.database_of(keyspace), revision))
     }
 }

@@ -19,19 +19,15 @@ pub struct Route {
     pub(crate) keyspace: KeyspaceId,
     /// The keyspace's `RATE`.
     rate: u32,
-    pub(crate) groups: Vec<GroupId>,
+    groups: Vec<GroupId>,
     order: KeyOrder,
     /// Where each range partition but the last ends. Empty for slots.
     ends: Vec<RangeKey>,
 }
 
 impl Route {
-    pub(crate) fn new(
-        keyspace: KeyspaceId,
-        policy: &Policy,
-        groups: &[GroupId],
-        topology: &Topology,
-    ) -> Route {
+    /// The index from key to position among these groups, which cover their keys in this order.
+    pub fn new(keyspace: KeyspaceId, policy: &Policy, groups: &[GroupId], topology: &Topology) -> Route {
         let ends = groups.iter().filter_map(|id| match &topology.group(*id)?.span {
             Span::Range { end, .. } => end.clone(),
             Span::Slots { .. } => None,
@@ -79,8 +75,8 @@ pub struct Routes {
     /// Whether any name begins with this byte: most keys of `default` skip the search.
     first_bytes: [bool; 256],
     /// Whether a keyspace is being created. It has no route yet, but a later catalog may have given it one.
-    pub(crate) is_creating: bool,
-    pub(crate) restoring: Restoring,
+    is_creating: bool,
+    restoring: Restoring,
 }
 
 impl Default for Routes {
@@ -115,12 +111,12 @@ impl Routes {
 
     /// O(groups · log groups).
     pub(crate) fn new(topology: &Topology, map: Databases, restoring: Restoring) -> Routes {
-        let mut routes = Routes { prefixed: map.number_of(0), map, restoring, ..Routes::empty() };
+        let mut routes = Routes { prefixed: map.default_number(), map, restoring, ..Routes::empty() };
         routes.is_creating =
             topology.user_keyspaces().any(|keyspace| keyspace.state == KeyspaceState::Creating);
         for keyspace in topology.user_keyspaces().filter(|keyspace| keyspace.state == KeyspaceState::Active) {
             let route = Route::new(keyspace.id, &keyspace.policy, &keyspace.groups, topology);
-            let database = &mut routes.databases[usize::from(routes.map.number_of(keyspace.database))];
+            let database = &mut routes.databases[usize::from(routes.map.number_of(keyspace))];
             database.groups.extend(&keyspace.groups);
             if let Some(prefix) = keyspace.prefix() {
                 routes.first_bytes[usize::from(prefix.as_bytes()[0])] = true;
@@ -133,8 +129,35 @@ impl Routes {
         routes
     }
 
+    /// Whether a keyspace is being created, and so may be in use at nodes whose catalog is newer.
     #[inline]
-    pub(crate) fn groups(&self, database: u8) -> &[GroupId] {
+    pub fn is_creating_keyspace(&self) -> bool {
+        self.is_creating
+    }
+
+    #[inline]
+    pub fn restoring(&self) -> Restoring {
+        self.restoring
+    }
+
+    /// The group of a database that has exactly one.
+    #[inline]
+    pub fn sole_group(&self, database: u8) -> Option<GroupId> {
+        match self.groups(database) {
+            [group] => Some(*group),
+            _ => None,
+        }
+    }
+
+    /// All groups of the keyspace that holds a key.
+    #[inline]
+    pub fn keyspace_groups(&self, database: u8, key: &[u8]) -> &[GroupId] {
+        self.find(database, key).map_or(&[], |route| &route.groups)
+    }
+
+    /// All groups of a database, by id. Keys move only to a higher id, so a scan in this order misses none.
+    #[inline]
+    pub fn groups(&self, database: u8) -> &[GroupId] {
         self.databases.get(usize::from(database)).map_or(&[], |database| &database.groups)
     }
 
@@ -164,7 +187,7 @@ impl Routes {
 
     /// The keyspace of a key, and its `RATE`.
     #[inline]
-    pub(crate) fn quota(&self, database: u8, key: &[u8]) -> Option<(KeyspaceId, u32)> {
+    pub fn quota(&self, database: u8, key: &[u8]) -> Option<(KeyspaceId, u32)> {
         self.find(database, key).map(|route| (route.keyspace, route.rate))
     }
 

@@ -1,14 +1,12 @@
 //! Keyspaces for the cluster's own state. They are placed, repaired and moved like any other, but no client can address them.
 
-mod coordinators;
+pub mod coordinators;
 
 use bytes::Bytes;
-use keypact_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
 pub use self::coordinators::RegionalCoordinator;
-use super::descriptor::KeyspaceState;
-use crate::catalog::{Catalog, DATABASES};
+use crate::catalog::DATABASES;
 
 /// The database of all system keyspaces, which `SELECT` cannot reach.
 pub const SYSTEM_DATABASE: u8 = DATABASES as u8;
@@ -35,16 +33,5 @@ impl System {
     /// The argument of `Services::change_catalog` that creates the keyspace unless it exists.
     pub fn request(self) -> Bytes {
         Bytes::from_static(self.name().as_bytes())
-    }
-}
-
-impl Catalog {
-    /// The groups of a system keyspace; none until it is active. O(keyspaces).
-    #[doc(hidden)]
-    pub fn system_groups(&self, system: System) -> &[GroupId] {
-        let keyspace = self.topology.keyspace_named(system.name());
-        keyspace
-            .filter(|keyspace| keyspace.state == KeyspaceState::Active)
-            .map_or(&[], |keyspace| &keyspace.groups)
     }
 }

@@ -9,7 +9,7 @@ const BYTES_MAX: usize = 1 << 20;
 
 /// Consecutive entries that end at `last_index`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct History {
+pub struct History {
     entries: VecDeque<Bytes>,
     last_index: u64,
     bytes: usize,
@@ -25,14 +25,19 @@ impl History {
         // Copied, so that it does not pin the buffer it arrived in.
         self.entries.push_back(Bytes::copy_from_slice(entry));
         while self.entries.len() > ENTRIES_MAX || self.bytes > BYTES_MAX {
-            self.bytes -= self.entries.pop_front().map_or(0, |oldest| oldest.len());
+            let oldest = self.entries.pop_front().expect("an empty history is within both limits");
+            self.bytes -= oldest.len();
         }
     }
 
     /// All entries after `index`, unless some are no longer kept.
-    pub(crate) fn after(&self, index: u64) -> Option<Vec<Bytes>> {
-        let count = usize::try_from(self.last_index.checked_sub(index)?).ok().filter(|count| *count > 0)?;
-        Some(self.entries.range(self.entries.len().checked_sub(count)?..).cloned().collect())
+    pub fn after(&self, index: u64) -> Option<Vec<Bytes>> {
+        let count = usize::try_from(self.last_index.checked_sub(index)?).ok()?;
+        if count == 0 {
+            return None;
+        }
+        let first = self.entries.len().checked_sub(count)?;
+        Some(self.entries.range(first..).cloned().collect())
     }
 
     pub(crate) fn assert_invariants(&self, applied_index: u64) {

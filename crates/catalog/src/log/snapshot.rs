@@ -15,9 +15,12 @@ use serde::de::DeserializeOwned;
 
 use super::command::Keyspace;
 use crate::catalog::Catalog;
+use crate::keyspaces::databases::Databases;
 use crate::keyspaces::relocation::Relocations;
 use crate::nodes::roster::{Member, Roster};
-use crate::tables::{Rows, Table};
+use crate::tables::distances::Distances;
+use crate::tables::followers::Followers;
+use crate::tables::{Rows, Table, Tables};
 use crate::topology::Topology;
 use crate::version::{Feature, Version};
 
@@ -44,48 +47,7 @@ impl Catalog {
     /// The whole catalog in the format of its cluster version. At version 1 it fits one checkpoint chunk.
     #[must_use]
     pub fn to_chunk(&self) -> Bytes {
-        self.to_chunks().collect::<Vec<_>>().concat().into()
-    }
-
-    /// The catalog as it is now, in one or more chunks for a [`CatalogLoader`]. The tables are encoded as the chunks are taken.
-    #[doc(hidden)]
-    pub fn to_chunks(&self) -> CatalogWriter {
-        let index = self.applied_index;
-        let roster = &self.roster;
-        let mut writer = CatalogWriter::default();
-        let out = &mut writer.encoded;
-        if !self.supports(Feature::Keyspaces) {
-            put(&(index, &self.cluster, roster.nodes(), &self.summaries, roster.gone()), out);
-            return writer;
-        }
-        out.extend_from_slice(MAGIC);
-        put(&(SECTION_MEMBERS, index, &self.cluster, roster), out);
-        put(&(SECTION_TOPOLOGY, &*self.topology), out);
-        put(&(SECTION_RECORDS, self.records.0.len()), out);
-        writer.tables = self.records.0.clone();
-        if self.supports(Feature::StoredVersion) {
-            put(&(SECTION_VERSION, self.version()), &mut writer.last_sections);
-        }
-        if *self.topology.relocations() != Relocations::default() {
-            put(&(SECTION_RELOCATIONS, self.topology.relocations()), &mut writer.last_sections);
-        }
-        let readers = self.topology.stored_readers();
-        if !readers.is_empty() {
-            put(&(SECTION_READERS, readers), &mut writer.last_sections);
-        }
-        if !self.topology.displaced().is_empty() {
-            put(&(SECTION_DISPLACED, self.topology.displaced()), &mut writer.last_sections);
-        }
-        if *self.topology.lineages() != Default::default() {
-            put(&(SECTION_LINEAGES, self.topology.lineages()), &mut writer.last_sections);
-        }
-        if !self.topology.retired_groups().is_empty() {
-            put(&(SECTION_RETIRED_GROUPS, self.topology.retired_groups()), &mut writer.last_sections);
-        }
-        if !self.topology.gateways().is_empty() {
-            put(&(SECTION_GATEWAYS, self.topology.gateways()), &mut writer.last_sections);
-        }
-        writer
+        CatalogWriter::new(self).collect::<Vec<_>>().concat().into()
     }
 
     /// Reads back what [`Catalog::to_chunk`] wrote.
@@ -96,7 +58,7 @@ impl Catalog {
         let Some(mut rest) = bytes.strip_prefix(MAGIC) else { return from_version_1(bytes) };
         let (applied_index, cluster, roster) = section(SECTION_MEMBERS, &mut rest)?;
         let mut topology: Topology = section(SECTION_TOPOLOGY, &mut rest)?;
-        let records = section(SECTION_RECORDS, &mut rest)?;
+        let tables = Tables::restored(section(SECTION_RECORDS, &mut rest)?);
         let version = stored_version(&mut rest)?;
         if rest.first() == Some(&SECTION_RELOCATIONS) {
             topology.set_relocations(section(SECTION_RELOCATIONS, &mut rest)?);
@@ -118,14 +80,17 @@ impl Catalog {
         }
         let topology = Arc::new(topology);
         let mut catalog =
-            Catalog { applied_index, version, cluster, roster, topology, records, ..Catalog::default() };
+            Catalog { applied_index, version, cluster, roster, topology, tables, ..Catalog::default() };
+        // The routes index by what was decoded, so these checks come before they are built.
         if !rest.is_empty()
             || !catalog.roster.is_sound()
             || !catalog.topology.is_consistent()
-            || crate::keyspaces::databases::Databases::stored_in(&catalog).is_none()
+            || Databases::stored_in(&catalog.tables).is_none()
         {
             return Err(INVALID);
         }
+        catalog.followers = Followers::stored_in(&catalog.tables);
+        catalog.distances = Distances::stored_in(&catalog.tables);
         catalog.rebuild_routes();
         Ok(catalog)
     }
@@ -167,6 +132,48 @@ pub struct CatalogWriter {
     cursor: Option<Bytes>,
     /// What follows the tables.
     last_sections: BytesMut,
+}
+
+impl CatalogWriter {
+    /// The catalog as it is now, in one or more chunks for a [`CatalogLoader`]. The tables are encoded as the chunks are taken.
+    pub fn new(catalog: &Catalog) -> CatalogWriter {
+        let index = catalog.applied_index;
+        let roster = &catalog.roster;
+        let mut writer = CatalogWriter::default();
+        let out = &mut writer.encoded;
+        if !catalog.supports(Feature::Keyspaces) {
+            put(&(index, &catalog.cluster, roster.nodes(), &catalog.summaries, roster.gone()), out);
+            return writer;
+        }
+        out.extend_from_slice(MAGIC);
+        put(&(SECTION_MEMBERS, index, &catalog.cluster, roster), out);
+        put(&(SECTION_TOPOLOGY, &*catalog.topology), out);
+        put(&(SECTION_RECORDS, catalog.tables.stored().len()), out);
+        writer.tables = catalog.tables.stored().clone();
+        if catalog.supports(Feature::StoredVersion) {
+            put(&(SECTION_VERSION, catalog.version()), &mut writer.last_sections);
+        }
+        if *catalog.topology.relocations() != Relocations::default() {
+            put(&(SECTION_RELOCATIONS, catalog.topology.relocations()), &mut writer.last_sections);
+        }
+        let readers = catalog.topology.stored_readers();
+        if !readers.is_empty() {
+            put(&(SECTION_READERS, readers), &mut writer.last_sections);
+        }
+        if !catalog.topology.displaced().is_empty() {
+            put(&(SECTION_DISPLACED, catalog.topology.displaced()), &mut writer.last_sections);
+        }
+        if *catalog.topology.lineages() != Default::default() {
+            put(&(SECTION_LINEAGES, catalog.topology.lineages()), &mut writer.last_sections);
+        }
+        if !catalog.topology.retired_groups().is_empty() {
+            put(&(SECTION_RETIRED_GROUPS, catalog.topology.retired_groups()), &mut writer.last_sections);
+        }
+        if !catalog.topology.gateways().is_empty() {
+            put(&(SECTION_GATEWAYS, catalog.topology.gateways()), &mut writer.last_sections);
+        }
+        writer
+    }
 }
 
 impl Iterator for CatalogWriter {

@@ -4,12 +4,9 @@
 //! clocks are counted. A node without the setting `cores` is a service of its own.
 
 use keypact_protocol::NodeId;
-use keypact_support::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 use super::location::Location;
-use super::roster::Member;
-use crate::catalog::Catalog;
 
 /// The most cores of one service.
 pub const CORES_MAX: u8 = 64;
@@ -102,47 +99,6 @@ impl<'a> Service<'a> {
     pub fn of(node: NodeId, location: Option<&'a Location>) -> Service<'a> {
         let core = location.and_then(Location::core);
         core.map_or(Service::Single(node), |core| Service::Cores(&core.shared_address))
-    }
-}
-
-impl Catalog {
-    #[doc(hidden)]
-    pub fn core_of(&self, node: NodeId) -> Option<&Core> {
-        self.topology.core(node)
-    }
-
-    /// Whether a node stands for its service wherever a majority of the cluster is counted. Edge nodes and gateways never do.
-    #[doc(hidden)]
-    pub fn counts_for_majority(&self, node: NodeId) -> bool {
-        !self.may_be_absent(node) && self.core_of(node).is_none_or(Core::is_first)
-    }
-
-    /// The number of services that these members belong to.
-    #[doc(hidden)]
-    pub fn count_services<'a>(&self, members: impl Iterator<Item = &'a Member>) -> usize {
-        let service = |node: NodeId| Service::of(node, self.topology.location(node));
-        members.map(|member| service(member.node_id())).collect::<SortedSet<_>>().len()
-    }
-
-    /// The members that are cores, by id.
-    #[doc(hidden)]
-    pub fn core_rows(&self) -> Vec<CoreRow> {
-        let row = |member: &Member| {
-            Some(CoreRow { node: member.id, core: self.core_of(member.node_id())?.clone() })
-        };
-        self.nodes().iter().filter_map(row).collect()
-    }
-
-    /// Whether a member is a core that its service no longer has. O(nodes) for a core.
-    #[doc(hidden)]
-    pub fn is_surplus_core(&self, node: NodeId) -> bool {
-        self.topology.is_surplus_core(node, &self.roster)
-    }
-
-    /// The client address that reaches this member and no other.
-    #[doc(hidden)]
-    pub fn own_address(&self, member: &Member) -> String {
-        self.core_of(member.node_id()).and_then(Core::own_address).unwrap_or_else(|| member.resp.clone())
     }
 }
 

@@ -7,9 +7,7 @@ use keypact_support::sorted::SortedMap;
 
 use super::location::Location;
 use super::roster::Member;
-use crate::catalog::Catalog;
 use crate::policy::{Policy, Replication};
-use crate::version::Feature;
 
 /// A majority outlives the loss of any host only if it is spread over this many.
 pub const MAJORITY_HOSTS: usize = 3;
@@ -116,19 +114,5 @@ impl Policy {
         let keeps_writes = |lost| self.replication != Replication::Gossip || acks == 0 || lost <= acks;
         let is_tolerated = |lost: &usize| self.continues_without(*lost, replicas) && keeps_writes(*lost);
         (1..replicas).rev().find(is_tolerated).unwrap_or(1)
-    }
-}
-
-impl Catalog {
-    /// The hosts of the members that are neither edge nodes nor gateways. O(nodes).
-    #[doc(hidden)]
-    pub fn hosts(&self) -> Hosts<'_> {
-        self.topology.hosts(&self.roster)
-    }
-
-    /// Whether the controller gives out the votes in the shared groups by hosts. A new node then gets none before it runs. O(nodes).
-    #[doc(hidden)]
-    pub fn votes_by_hosts(&self) -> bool {
-        self.supports(Feature::VotesByHosts) && self.hosts().limit_votes()
     }
 }

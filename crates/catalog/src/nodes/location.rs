@@ -1,10 +1,8 @@
 //! Where a node runs.
 
-use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::cores::Core;
-use crate::catalog::Catalog;
 
 const LABEL_CHARS_MAX: usize = 255;
 
@@ -113,24 +111,5 @@ impl From<Stored> for Location {
         let edge = host.split_once(EDGE_MARKER);
         let (host, region) = edge.or_else(|| host.split_once(REGION_MARKER)).unwrap_or((host, ""));
         Location { zone, host: host.to_owned(), region: region.to_owned(), is_edge: edge.is_some(), core }
-    }
-}
-
-impl Catalog {
-    /// A member's region; empty if it has none, or has not reported it yet.
-    #[doc(hidden)]
-    pub fn region_of(&self, node: NodeId) -> &str {
-        self.topology.location(node).map_or("", Location::region)
-    }
-
-    #[doc(hidden)]
-    pub fn is_edge(&self, node: NodeId) -> bool {
-        self.topology.is_edge(node)
-    }
-
-    /// The number of members that [count for a majority](Catalog::counts_for_majority).
-    #[doc(hidden)]
-    pub fn voting_nodes(&self) -> usize {
-        self.nodes().iter().filter(|member| self.counts_for_majority(member.node_id())).count()
     }
 }

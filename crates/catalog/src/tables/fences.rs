@@ -28,7 +28,7 @@ impl Fences {
             return Fences::default();
         }
         let claiming = catalog
-            .topology
+            .topology()
             .keyspaces()
             .filter(|keyspace| states.contains(&keyspace.state) || keyspace.is_closed());
         Fences(claiming.filter_map(|keyspace| keyspace.prefix()).map(String::into_bytes).collect())

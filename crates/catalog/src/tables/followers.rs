@@ -10,9 +10,10 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use keypact_protocol::GroupId;
 use keypact_support::plant::NodeBug;
+use keypact_support::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
-use super::{RecordChange, Table};
+use super::{RecordChange, Table, Tables};
 use crate::catalog::{Catalog, DATABASES};
 use crate::log::update::Update;
 
@@ -48,17 +49,10 @@ pub struct NewEpoch {
     pub run: Option<FollowerRun>,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct Row {
     epoch: u64,
     run: FollowerRun,
-}
-
-impl Row {
-    fn of(catalog: &Catalog, database: u8) -> Row {
-        let stored = catalog.record(Table::Followers, &[database]);
-        stored.and_then(|bytes| postcard::from_bytes(bytes).ok()).unwrap_or_default()
-    }
 }
 
 /// A partition that was unavailable during a fence. No attached connection writes to it until it refuses the earlier epochs too.
@@ -69,13 +63,17 @@ pub struct LateFence {
 }
 
 impl LateFence {
-    /// Its length tells it from the key of a database.
-    fn key(group: GroupId) -> [u8; 8] {
-        group.0.to_be_bytes()
+    /// The length of its key tells it from the row of a database.
+    fn row(self) -> (Bytes, Bytes) {
+        let key = self.group.0.to_be_bytes().to_vec();
+        let value = self.epoch.to_be_bytes().to_vec();
+        (key.into(), value.into())
     }
 
-    fn row(self) -> (Bytes, Bytes) {
-        (LateFence::key(self.group).to_vec().into(), self.epoch.to_be_bytes().to_vec().into())
+    fn from_row(key: &[u8], value: &[u8]) -> Option<LateFence> {
+        let group = GroupId(u64::from_be_bytes(key.try_into().ok()?));
+        let epoch = u64::from_be_bytes(value.try_into().ok()?);
+        Some(LateFence { group, epoch })
     }
 
     /// The entry that removes it, unless a later fence has listed the group again.
@@ -97,91 +95,90 @@ pub struct Attachment {
 impl Attachment {
     /// Whether a later epoch has begun.
     pub fn is_fenced(self, catalog: &Catalog) -> bool {
-        catalog.follower_epoch(self.destination) > self.epoch && !NodeBug::FencedConnectionWrites.is_planted()
+        catalog.followers().epoch(self.destination) > self.epoch
+            && !NodeBug::FencedConnectionWrites.is_planted()
     }
 }
 
-impl Catalog {
+/// The decoded rows of [`Table::Followers`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Followers {
+    databases: SortedMap<u8, Row>,
+    /// The epoch that each group has yet to be fenced for.
+    late_fences: SortedMap<GroupId, u64>,
+}
+
+impl Followers {
     /// For this long after a node has asked to confirm its catalog, it may start a tool's commands that no log can fence.
-    #[doc(hidden)]
     pub const TOOL_LEASE_NS: u64 = 2_000_000_000;
 
     /// How long another node waits for such a lease to end. The holder's clock may be slow, and its own fast.
-    #[doc(hidden)]
     pub fn tool_lease_wait_ns(drift_ppm: u64) -> u64 {
         const MILLION: u64 = 1_000_000;
-        (Catalog::TOOL_LEASE_NS * (MILLION + drift_ppm)).div_ceil(MILLION - drift_ppm)
+        (Followers::TOOL_LEASE_NS * (MILLION + drift_ppm)).div_ceil(MILLION - drift_ppm)
+    }
+
+    pub(crate) fn stored_in(tables: &Tables) -> Followers {
+        let mut followers = Followers::default();
+        for (key, value) in tables.rows(Table::Followers) {
+            if let [database] = key {
+                let row = postcard::from_bytes(value).unwrap_or_default();
+                followers.databases.insert(*database, row);
+            } else if let Some(fence) = LateFence::from_row(key, value) {
+                followers.late_fences.insert(fence.group, fence.epoch);
+            }
+        }
+        followers
+    }
+
+    fn row(&self, database: u8) -> Row {
+        self.databases.get(&database).copied().unwrap_or_default()
     }
 
     /// The latest epoch of these databases, or 0.
-    #[doc(hidden)]
-    pub fn follower_epoch(&self, destination: Destination) -> u64 {
-        destination.databases().map(|database| Row::of(self, database).epoch).max().unwrap_or(0)
-    }
-
-    /// The same for a group's database.
-    #[doc(hidden)]
-    pub fn follower_epoch_of(&self, group: GroupId) -> u64 {
-        let keyspace = self.group(group).and_then(|group| self.keyspace(group.keyspace));
-        keyspace.map_or(0, |keyspace| Row::of(self, self.database_of(keyspace)).epoch)
+    pub fn epoch(&self, destination: Destination) -> u64 {
+        destination.databases().map(|database| self.row(database).epoch).max().unwrap_or(0)
     }
 
     /// The highest number of a run that is registered for these databases, or 0.
-    #[doc(hidden)]
-    pub fn follower_run(&self, destination: Destination) -> u64 {
-        destination.databases().map(|database| Row::of(self, database).run.number).max().unwrap_or(0)
+    pub fn last_run(&self, destination: Destination) -> u64 {
+        destination.databases().map(|database| self.row(database).run.number).max().unwrap_or(0)
     }
 
     #[cold]
-    #[doc(hidden)]
     pub fn awaits_late_fence(&self, group: GroupId) -> bool {
-        self.record(Table::Followers, &LateFence::key(group)).is_some()
+        self.late_fences.contains_key(&group)
     }
 
-    #[doc(hidden)]
+    /// By group.
     pub fn late_fences(&self) -> impl Iterator<Item = LateFence> {
-        let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_be_bytes);
-        self.records(Table::Followers).filter_map(move |(key, value)| {
-            Some(LateFence { group: GroupId(number(key)?), epoch: number(value)? })
-        })
+        self.late_fences.iter().map(|(&group, &epoch)| LateFence { group, epoch })
     }
 
-    /// It begins an epoch, by which a tool knows whether a node has the list. The caller raises the revision next.
-    pub(crate) fn defer_fences(
-        &mut self,
-        destination: Destination,
-        groups: &[GroupId],
-    ) -> Result<(), String> {
-        self.begin_epoch(NewEpoch { destination, run: None })?;
-        let epoch = self.follower_epoch(destination);
+    /// The rows that list these groups as awaiting the fence of the destination's latest epoch.
+    pub(crate) fn late_fence_rows(&self, destination: Destination, groups: &[GroupId]) -> Vec<RecordChange> {
+        let epoch = self.epoch(destination);
         let rows = groups.iter().map(|&group| LateFence { group, epoch }.row());
-        let changes = rows.map(|(key, value)| RecordChange::Put { table: Table::Followers, key, value });
-        self.records.apply(changes.collect());
-        Ok(())
+        rows.map(|(key, value)| RecordChange::Put { table: Table::Followers, key, value }).collect()
     }
 
-    /// The caller raises the revision next.
-    pub(crate) fn begin_epoch(&mut self, NewEpoch { destination, run }: NewEpoch) -> Result<(), String> {
+    /// The rows that begin an epoch, or the reason why it is refused.
+    pub(crate) fn epoch_rows(&self, change: NewEpoch, epoch: u64) -> Result<Vec<RecordChange>, String> {
         // A client that could skip numbers could leave none for its successors.
-        let next = self.follower_run(destination) + 1;
-        if run.is_some_and(|run| run.number > next) {
+        let next = self.last_run(change.destination) + 1;
+        if change.run.is_some_and(|run| run.number > next) {
             return Err(format!("the next run has the number {next}"));
         }
-        let mut changes = Vec::new();
-        for database in destination.databases() {
-            let registered = Row::of(self, database).run;
-            let run = run.unwrap_or(registered);
+        let mut rows = Vec::new();
+        for database in change.destination.databases() {
+            let registered = self.row(database).run;
+            let run = change.run.unwrap_or(registered);
             if run != registered && run.number <= registered.number {
                 return Err(format!("run {} has taken over database {database}", registered.number));
             }
-            let row = Row { epoch: self.revision() + 1, run };
-            changes.push(RecordChange::Put {
-                table: Table::Followers,
-                key: Bytes::copy_from_slice(&[database]),
-                value: postcard::to_allocvec(&row).expect("a vector takes any length").into(),
-            });
+            let value = postcard::to_allocvec(&Row { epoch, run }).expect("a vector takes any length");
+            rows.push(RecordChange::put(Table::Followers, &[database], &value));
         }
-        self.records.apply(changes);
-        Ok(())
+        Ok(rows)
     }
 }

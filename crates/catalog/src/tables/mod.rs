@@ -1,5 +1,6 @@
 //! Small cluster-wide tables that other modules keep in the catalog.
 
+pub(crate) mod distances;
 pub(crate) mod fences;
 pub(crate) mod followers;
 pub(crate) mod refusals;
@@ -10,8 +11,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use keypact_resp::{ErrorReply, Value};
 use keypact_support::repr;
-use keypact_support::sorted::SortedMap;
+use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
+
+use crate::indexes::creations::{Creations, NewRows};
 
 /// The most bytes of keys and values in one table.
 const TABLE_BYTES_MAX: usize = 16 << 20;
@@ -119,12 +122,48 @@ impl Rows {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
-pub(crate) struct Records(pub(crate) SortedMap<Table, Rows>);
+/// The rows of all tables.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Tables {
+    tables: SortedMap<Table, Rows>,
+    creations: Creations,
+}
 
-impl Records {
-    pub(crate) fn table(&self, table: Table) -> Option<&Rows> {
-        self.0.get(&table)
+impl Tables {
+    /// The tables of a snapshot.
+    pub(crate) fn restored(tables: SortedMap<Table, Rows>) -> Tables {
+        Tables { tables, creations: Creations::default() }
+    }
+
+    /// What a snapshot stores.
+    pub(crate) fn stored(&self) -> &SortedMap<Table, Rows> {
+        &self.tables
+    }
+
+    pub fn get(&self, table: Table, key: &[u8]) -> Option<&Bytes> {
+        self.tables.get(&table)?.rows.get(key)
+    }
+
+    /// The keys and values of a table, by key.
+    pub fn rows(&self, table: Table) -> impl Iterator<Item = (&[u8], &Bytes)> {
+        let rows = self.tables.get(&table).into_iter().flat_map(|table| table.rows.iter());
+        rows.map(|(key, value)| (&key[..], value))
+    }
+
+    /// The size of the table's keys and values.
+    pub fn bytes(&self, table: Table) -> usize {
+        self.tables.get(&table).map_or(0, |table| table.bytes)
+    }
+
+    /// Rises with each change of the table.
+    pub fn revision(&self, table: Table) -> u64 {
+        self.tables.get(&table).map_or(0, |table| table.revision)
+    }
+
+    /// The keys of the rows that were created after this revision of [`Table::Indexes`]. Returns `None` if a snapshot has taken the place
+    /// of some changes since then.
+    pub fn indexes_created_after(&self, revision: u64) -> Option<SortedSet<Bytes>> {
+        self.creations.after(revision, self.revision(Table::Indexes))
     }
 
     /// Applies all changes or none.
@@ -132,33 +171,34 @@ impl Records {
         if let Some(error) = self.refusal(&changes) {
             return error;
         }
+        // Only the table as it was before can tell a new row from a replaced one.
+        let new_rows = NewRows::of(&changes, self);
         for change in changes {
             match change {
                 RecordChange::Put { table, key, value } => {
-                    let rows = self.0.entry(table).or_default();
+                    let rows = self.tables.entry(table).or_default();
                     rows.remove(&key);
                     rows.bytes += key.len() + value.len();
                     Arc::make_mut(&mut rows.rows).insert(key, value);
                 }
-                RecordChange::Delete { table, key } => self.0.entry(table).or_default().remove(&key),
+                RecordChange::Delete { table, key } => self.tables.entry(table).or_default().remove(&key),
                 RecordChange::Clear { table } => {
-                    let rows = self.0.entry(table).or_default();
+                    let rows = self.tables.entry(table).or_default();
                     *rows = Rows { revision: rows.revision + 1, ..Rows::default() };
                 }
                 RecordChange::Expect { .. } | RecordChange::ExpectValue { .. } => {}
             }
+        }
+        if let Some(indexes) = self.tables.get(&Table::Indexes) {
+            self.creations.note(new_rows, indexes);
         }
         Value::ok()
     }
 
     fn contradicts(&self, change: &RecordChange) -> bool {
         match change {
-            RecordChange::Expect { table, revision } => {
-                self.table(*table).map_or(0, |rows| rows.revision) != *revision
-            }
-            RecordChange::ExpectValue { table, key, value } => {
-                self.table(*table).and_then(|table| table.rows.get(key)) != value.as_ref()
-            }
+            RecordChange::Expect { table, revision } => self.revision(*table) != *revision,
+            RecordChange::ExpectValue { table, key, value } => self.get(*table, key) != value.as_ref(),
             RecordChange::Put { .. } | RecordChange::Delete { .. } | RecordChange::Clear { .. } => false,
         }
     }
@@ -166,7 +206,7 @@ impl Records {
     /// Rows that the same change replaces or deletes still count towards the limit.
     fn refusal(&self, changes: &[RecordChange]) -> Option<Value> {
         let mut sizes: SortedMap<Table, usize> =
-            self.0.iter().map(|(table, rows)| (*table, rows.bytes)).collect();
+            self.tables.iter().map(|(table, rows)| (*table, rows.bytes)).collect();
         for change in changes {
             match change {
                 RecordChange::Put { table, key, value } => {

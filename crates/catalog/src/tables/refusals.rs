@@ -14,8 +14,7 @@ use keypact_data::{Command, Partition};
 use keypact_protocol::{Delivery, GroupId};
 use serde::{Deserialize, Serialize};
 
-use super::{RecordChange, Table};
-use crate::catalog::Catalog;
+use super::{RecordChange, Table, Tables};
 
 /// Identifies an entry within its group. The index alone would not, because a failover of a leader-follower group can reuse it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -60,6 +59,11 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    /// The refusals of all groups.
+    pub fn all(tables: &Tables) -> impl Iterator<Item = (GroupId, Refusal)> {
+        tables.rows(Table::Refusals).filter_map(|(key, value)| Refusal::decode(key, value))
+    }
+
     fn key(self, group: GroupId) -> Bytes {
         let key = match self.remedy {
             Remedy::Skip | Remedy::SkipWithResends => postcard::to_allocvec(&(group.0, self.entry)),
@@ -103,6 +107,11 @@ impl Refusal {
 pub struct Refusals(Vec<Refusal>);
 
 impl Refusals {
+    pub fn of(tables: &Tables, group: GroupId) -> Refusals {
+        let of_group = Refusal::all(tables).filter(|(other, _)| *other == group);
+        Refusals(of_group.map(|(_, refusal)| refusal).collect())
+    }
+
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -115,7 +124,9 @@ impl Refusals {
     /// Returns whether it is new.
     pub fn add(&mut self, refusal: Refusal) -> bool {
         let is_new = !self.0.contains(&refusal);
-        self.0.extend(is_new.then_some(refusal));
+        if is_new {
+            self.0.push(refusal);
+        }
         is_new
     }
 
@@ -141,17 +152,5 @@ impl Refusals {
                 expire_plainly(partition, key);
             }
         }
-    }
-}
-
-impl Catalog {
-    #[doc(hidden)]
-    pub fn refusals(&self) -> impl Iterator<Item = (GroupId, Refusal)> {
-        self.records(Table::Refusals).filter_map(|(key, value)| Refusal::decode(key, value))
-    }
-
-    #[doc(hidden)]
-    pub fn refused_in(&self, group: GroupId) -> Refusals {
-        Refusals(self.refusals().filter(|(other, _)| *other == group).map(|(_, refusal)| refusal).collect())
     }
 }

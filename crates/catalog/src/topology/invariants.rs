@@ -35,7 +35,7 @@ impl Topology {
             self.controllers.keys().all(|group| self.group(*group).is_some()),
             "a controller's state is removed with its group"
         );
-        let mut nodes = self.voters.iter().chain(&self.draining).chain(self.locations.keys());
+        let mut nodes = self.voters.iter().chain(&self.draining).chain(self.locations.ids());
         assert!(
             nodes.all(|node| roster.node(NodeId(*node)).is_some()),
             "only members vote, drain or have a location"

@@ -1,4 +1,4 @@
-//! The part of the topology that follows from regions: locations, edge nodes and readers.
+//! The part of the topology that follows from locations: regions, edge nodes, cores and readers.
 
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::SortedMap;
@@ -27,18 +27,9 @@ fn allows_copy(group: &GroupDescriptor, node: NodeId, location: &Location) -> bo
 }
 
 impl Topology {
-    pub(crate) fn is_edge(&self, node: NodeId) -> bool {
-        self.location(node).is_some_and(Location::is_edge)
-    }
-
-    /// Whether any node has a region. O(nodes).
-    pub fn has_regions(&self) -> bool {
-        self.locations.values().any(|location| !location.region().is_empty())
-    }
-
     pub(super) fn locate(&mut self, node: NodeId, location: Location, roster: &Roster, version: Version) {
-        let surplus = self.surplus_cores(roster);
-        let before = self.locations.insert(node.0, location.clone()).unwrap_or_default();
+        let surplus = self.locations.surplus_cores(roster);
+        let before = self.locations.insert(node, location.clone()).unwrap_or_default();
         self.drain_surplus_cores(&surplus, roster);
         if before.region() != location.region() {
             // Those that the change does not concern are pruned at once.
@@ -52,13 +43,28 @@ impl Topology {
         }
         // A node that restarts while it is cut off must find the regions and the cores in its manifest.
         let has_moved = (before.region(), before.is_edge()) != (location.region(), location.is_edge());
-        self.revision += u64::from(has_moved || before.core() != location.core());
+        if has_moved || before.core() != location.core() {
+            self.revision += 1;
+        }
+    }
+
+    /// Drains the cores that a change of the members or locations has made surplus, and takes back those that are wanted again.
+    /// `before` has the surplus cores as they were.
+    pub(super) fn drain_surplus_cores(&mut self, before: &[NodeId], roster: &Roster) {
+        let surplus = self.locations.surplus_cores(roster);
+        for node in before.iter().filter(|node| !surplus.contains(node)) {
+            self.draining.remove(&node.0);
+        }
+        for node in surplus {
+            self.draining.insert(node.0);
+            self.plan.retain(|_, nodes| !nodes.contains(&node));
+        }
     }
 
     /// Where a node was before a change of its region put its copy of the group outside the options.
     pub fn displaced_from(&self, group: &GroupDescriptor, node: NodeId) -> Option<Location> {
         let region = self.displaced.get(&(group.keyspace, node.0))?;
-        let present = self.location(node)?;
+        let present = self.locations.get(node)?;
         let former = present.clone().with_region(region);
         (allows_copy(group, node, &former) && !allows_copy(group, node, present)).then_some(former)
     }

@@ -12,41 +12,28 @@ pub struct Claims {
     pub keyspaces: Vec<(String, u8)>,
 }
 
-#[doc(hidden)]
-impl Catalog {
-    /// Changes whenever [`Catalog::claims`] may have.
-    #[must_use]
-    #[inline]
-    pub fn claims_revision(&self) -> (u64, u64) {
-        (self.revision(), self.swap_revision())
-    }
-
+impl Claims {
     /// O(keyspaces).
     #[must_use]
-    pub fn claims(&self) -> Claims {
-        let keyspaces = self.topology().user_keyspaces();
+    pub fn of(catalog: &Catalog) -> Claims {
+        let keyspaces = catalog.topology().user_keyspaces();
         let active = keyspaces.filter(|it| it.state == KeyspaceState::Active && it.id != DEFAULT_KEYSPACE);
         Claims {
-            homes: core::array::from_fn(|database| self.home_of(database as u8)),
+            homes: core::array::from_fn(|database| catalog.databases().home_of(database as u8)),
             keyspaces: active.map(|keyspace| (keyspace.name.clone(), keyspace.database)).collect(),
         }
     }
 
+    /// Changes whenever the claims may have.
+    #[must_use]
+    #[inline]
+    pub fn revision(catalog: &Catalog) -> (u64, u64) {
+        (catalog.revision(), catalog.databases().swap_revision())
+    }
+
     /// The number under which clients reach the keyspace with this name. O(keyspaces).
-    pub fn database_of_keyspace(&self, name: &[u8]) -> Option<u8> {
-        self.keyspace_named(name).map(|keyspace| self.database_of(keyspace))
-    }
-
-    /// Whether any keyspace has a change feed. O(groups), without allocating.
-    #[must_use]
-    pub fn has_feed(&self) -> bool {
-        self.groups().any(|group| group.policy.feed_bytes() > 0 && self.keyspace(group.keyspace).is_some())
-    }
-
-    /// Whether the partition of a key has a change feed. Returns `None` if the database has no keyspace yet.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn key_has_feed(&self, database: u8, key: &[u8]) -> Option<bool> {
-        Some(self.group(self.resolve(database, key)?)?.policy.feed_bytes() > 0)
+    pub fn database_of(catalog: &Catalog, name: &[u8]) -> Option<u8> {
+        let keyspace = catalog.topology().user_keyspace(name)?;
+        Some(catalog.databases().number_of(keyspace))
     }
 }

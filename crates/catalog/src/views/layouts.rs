@@ -3,9 +3,9 @@
 use keypact_protocol::{GroupId, NodeId};
 
 use crate::DEFAULT;
-use crate::catalog::Catalog;
 use crate::keyspaces::descriptor::{DEFAULT_KEYSPACE, GroupDescriptor, Placement, PlacementState};
 use crate::policy::Policy;
+use crate::topology::Topology;
 
 /// The copies of one group.
 #[derive(Debug)]
@@ -23,8 +23,7 @@ pub struct GroupLayout<'a> {
     pub readers: Vec<NodeId>,
 }
 
-#[doc(hidden)]
-impl Catalog {
+impl Topology {
     /// Every group in the catalog.
     pub fn group_layouts(&self) -> impl Iterator<Item = GroupLayout<'_>> {
         let nodes = |copies: &[Placement]| copies.iter().map(|copy| copy.node).collect();
@@ -40,7 +39,7 @@ impl Catalog {
     /// Whether a move of replicas is planned or running.
     #[must_use]
     pub fn has_moves(&self) -> bool {
-        !self.topology().plan().is_empty() || self.groups().any(GroupDescriptor::is_moving)
+        !self.plan().is_empty() || self.groups().any(GroupDescriptor::is_moving)
     }
 
     pub fn default_groups(&self) -> &[GroupId] {

@@ -1,8 +1,8 @@
 //! What the simulator sees of relocations.
 
-use crate::catalog::Catalog;
 use crate::keyspaces::relocation::Phase;
 use crate::policy::Policy;
+use crate::topology::Topology;
 
 /// A relocation as one node's catalog has it.
 #[derive(Clone, Copy, Debug)]
@@ -26,11 +26,10 @@ pub struct RelocationState<'a> {
     pub restarts: u32,
 }
 
-#[doc(hidden)]
-impl Catalog {
+impl Topology {
     /// The relocations in progress.
     pub fn relocation_states(&self) -> impl Iterator<Item = RelocationState<'_>> {
-        self.topology().relocations().iter().map(|relocation| RelocationState {
+        self.relocations().iter().map(|relocation| RelocationState {
             id: relocation.id,
             version: relocation.version,
             purpose: relocation.purpose.name(),

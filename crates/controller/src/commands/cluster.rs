@@ -104,10 +104,9 @@ impl<'a> SlotMap<'a> {
     pub(crate) fn new(cx: &'a Services<'_>, statuses: &Statuses) -> SlotMap<'a> {
         let own = cx.id();
         let is_gateway = cx.options().gateway;
-        let members =
-            cx.options().config.members.iter().filter(|member| member.node_id() == own).chain(
-                cx.roster().nodes().iter().filter(|member| !cx.catalog().is_gateway(member.node_id())),
-            );
+        let members = cx.options().config.members.iter().filter(|member| member.node_id() == own).chain(
+            cx.roster().nodes().iter().filter(|member| !cx.catalog().topology().is_gateway(member.node_id())),
+        );
         let mut nodes: SortedMap<_, _> = members
             .map(|member| {
                 (member.node_id(), (member, member.node_id() == own || cx.is_reachable(member.node_id())))
@@ -167,7 +166,7 @@ impl<'a> SlotMap<'a> {
     pub(crate) fn slots(&self) -> Value {
         let rows = self.ranges.iter().map(|range| {
             let nodes = self.shard(range.primary).filter(|(_, is_up)| *is_up).map(|(member, _)| {
-                let address = self.catalog.own_address(member);
+                let address = self.catalog.locations().own_address(member);
                 let (host, port) = endpoint(&address);
                 Value::Array(vec![
                     text(host),
@@ -185,7 +184,7 @@ impl<'a> SlotMap<'a> {
         let shards = self.nodes.keys().filter(|node| !self.replicas.contains_key(node)).map(|&primary| {
             let slots = self.ranges_of(primary).flat_map(|range| [integer(range.first), integer(range.last)]);
             let nodes = self.shard(primary).map(|(member, is_up)| {
-                let address = self.catalog.own_address(member);
+                let address = self.catalog.locations().own_address(member);
                 let (host, port) = endpoint(&address);
                 let offsets =
                     self.ranges_of(primary).filter_map(|range| range.offsets.get(&member.node_id()));
@@ -207,7 +206,7 @@ impl<'a> SlotMap<'a> {
     fn line(&self, member: &Member, is_up: bool) -> String {
         let node = member.node_id();
         let name = node_name(node);
-        let address = self.catalog.own_address(member);
+        let address = self.catalog.locations().own_address(member);
         let (host, port) = endpoint(&address);
         let (_, bus) = endpoint(&member.peer);
         let myself = if node == self.own { "myself," } else { "" };

@@ -22,9 +22,12 @@ pub(crate) fn command(
         ("follower|help", _) => describe::help("follower"),
         (_, Err(reason)) => refusal(reason),
         ("follower|attach", Ok(NewEpoch { destination, .. })) => {
-            let epoch = cx.catalog().follower_epoch(destination);
+            let epoch = cx.catalog().followers().epoch(destination);
             cx.client(session).attach(Attachment { destination, epoch });
-            map(vec![("epoch", integer(epoch)), ("run", integer(cx.catalog().follower_run(destination)))])
+            map(vec![
+                ("epoch", integer(epoch)),
+                ("run", integer(cx.catalog().followers().last_run(destination))),
+            ])
         }
         (_, Ok(epoch)) => {
             return requests.push(cx, Origin::Client(session, seq), Request::Fence(epoch), true);

@@ -14,7 +14,7 @@ use crate::relocation::status::{cancellation, keyspace_fields};
 use crate::reports::survey::Statuses;
 
 pub(crate) fn find_keyspace<'a>(catalog: &'a Catalog, name: &[u8]) -> Result<&'a KeyspaceDescriptor, String> {
-    catalog.keyspace_named(name).ok_or_else(|| match cancellation(catalog, name) {
+    catalog.topology().user_keyspace(name).ok_or_else(|| match cancellation(catalog, name) {
         Some(last) => {
             format!("no such keyspace {}; its last change was cancelled: {}", quoted(name), last.reason)
         }
@@ -26,7 +26,7 @@ pub(crate) fn find_keyspace<'a>(catalog: &'a Catalog, name: &[u8]) -> Result<&'a
 pub(crate) fn stored_policy(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Policy {
     let mut policy = keyspace.policy.clone();
     if keyspace.id == DEFAULT_KEYSPACE {
-        policy.reads = cx.catalog().default_reads().unwrap_or(cx.options().config.reads.into());
+        policy.reads = cx.catalog().topology().default_reads().unwrap_or(cx.options().config.reads.into());
     }
     policy
 }
@@ -56,7 +56,7 @@ fn summary(cx: &Services<'_>, board: &Board, keyspace: &KeyspaceDescriptor) -> V
     let mut fields = vec![
         ("name", text(&keyspace.name)),
         ("state", text(state)),
-        ("database", integer(cx.catalog().database_of(keyspace))),
+        ("database", integer(cx.catalog().databases().number_of(keyspace))),
         ("prefix", keyspace.prefix().map_or(Value::Null, text)),
     ];
     let partitions = if is_adopting { policy.partitions as usize } else { keyspace.groups.len() };
@@ -164,7 +164,7 @@ fn replica(catalog: &Catalog, group: &GroupDescriptor, placement: &Placement, st
         ("staleness_ms", optional(status.and_then(|status| status.staleness_ms))),
         ("keys", optional(status.map(|status| status.keys))),
         ("position", optional(status.and_then(|status| status.chain_position))),
-        ("region", text(catalog.region_of(placement.node))),
+        ("region", text(catalog.locations().region_of(placement.node))),
         ("reader", Value::Boolean(group.reader(placement.node).is_some())),
     ])
 }

@@ -23,10 +23,10 @@ pub(crate) fn clause(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Option
     let catalog = cx.catalog();
     let nodes = || catalog.nodes().iter().map(|member| member.node_id());
     let regions: SortedSet<&str> =
-        nodes().map(|node| catalog.region_of(node)).filter(|it| !it.is_empty()).collect();
+        nodes().map(|node| catalog.locations().region_of(node)).filter(|it| !it.is_empty()).collect();
     let sentence = |region: &&str| {
         let voters = || nodes().filter(|node| catalog.is_voter(*node));
-        let remaining = voters().filter(|node| catalog.region_of(*node) != *region).count();
+        let remaining = voters().filter(|node| catalog.locations().region_of(*node) != *region).count();
         let has_catalog = cx.options().external_catalog || 2 * remaining > voters().count();
         let groups = keyspace.groups.iter().filter_map(|group| catalog.group(*group));
         let worst = groups.map(|group| effect(catalog, group, region, has_catalog)).max();
@@ -37,7 +37,7 @@ pub(crate) fn clause(cx: &Services<'_>, keyspace: &KeyspaceDescriptor) -> Option
 
 fn effect(catalog: &Catalog, group: &GroupDescriptor, region: &str, has_catalog: bool) -> Effect {
     let holders = || group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
-    let lost = holders().filter(|placement| catalog.region_of(placement.node) == region).count();
+    let lost = holders().filter(|placement| catalog.locations().region_of(placement.node) == region).count();
     let is_leased = matches!(group.policy.replication, Replication::Chain | Replication::LeaderFollower);
     if lost == holders().count() {
         Effect::Everything
@@ -47,7 +47,7 @@ fn effect(catalog: &Catalog, group: &GroupDescriptor, region: &str, has_catalog:
         Effect::Leases
     } else if lost > 0 {
         Effect::Replicas
-    } else if group.readers.iter().any(|reader| catalog.region_of(reader.node) == region) {
+    } else if group.readers.iter().any(|reader| catalog.locations().region_of(reader.node) == region) {
         Effect::Readers
     } else {
         Effect::Nothing

@@ -39,7 +39,7 @@ impl Drain {
     }
 
     pub(crate) fn flush(&mut self, cx: &mut Services<'_>, leader: Option<CatalogLeader>) {
-        let swap = cx.catalog().pending_swap().filter(|swap| self.reported != Some(*swap));
+        let swap = cx.catalog().databases().pending_swap().filter(|swap| self.reported != Some(*swap));
         let Some((swap, leader)) = swap.zip(leader) else { return };
         if cx.is_drained_for(swap) {
             self.reported = Some(swap);

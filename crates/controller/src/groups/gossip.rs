@@ -73,7 +73,7 @@ impl GossipController {
             return;
         }
         self.absent = joining(descriptor).map(|placement| placement.node).collect();
-        self.absent.retain(|node| cx.catalog.is_edge(*node) && !cx.is_alive(*node));
+        self.absent.retain(|node| cx.catalog.locations().is_edge(*node) && !cx.is_alive(*node));
         self.roster.set_acks(descriptor.policy.acks.into());
         let is_gone =
             |row: &&Member| descriptor.placement(row.node).is_none_or(|it| it.generation != row.folder);

@@ -148,7 +148,7 @@ fn create_or_adopt(
         (false, true) => Err("DRYRUN needs ADOPT".to_owned()),
         (false, false) => {
             cx.known_indexes().check_policy(catalog, &policy, |database, index| {
-                catalog.home_of(database) == home
+                catalog.databases().home_of(database) == home
                     && (home != 0 || index.overlaps(format!("{name}:").as_bytes()))
             })?;
             create(catalog, shared, name, home, policy)
@@ -182,7 +182,7 @@ fn valid_name(catalog: &Catalog, name: &[u8]) -> Result<String, String> {
         ));
     }
     // These are no names in a URL or a path. Releases allowed them, so a restore may still create them.
-    let is_restoring = catalog.records(Table::Backup).next().is_some();
+    let is_restoring = catalog.tables().rows(Table::Backup).next().is_some();
     if matches!(name, b"." | b"..") && !is_restoring {
         return Err(format!("a keyspace cannot be named {}", quoted(name)));
     }
@@ -216,7 +216,7 @@ fn partition<'a>(
 
 /// The home of a new keyspace that is to be this database, or with 0, to own a prefix.
 fn free_home(catalog: &Catalog, database: u8) -> Result<u8, String> {
-    let default = catalog.default_database();
+    let default = catalog.databases().default_number();
     match catalog.database(database) {
         _ if database == 0 && default != 0 => Err(format!(
             "only the database of 'default' has prefixes, and SWAPDB has made that database {default}; swap it back first"
@@ -224,7 +224,7 @@ fn free_home(catalog: &Catalog, database: u8) -> Result<u8, String> {
         Some(owner) if database > 0 => {
             Err(format!("database {database} is already keyspace '{}'", owner.name))
         }
-        _ => Ok(catalog.home_of(database)),
+        _ => Ok(catalog.databases().home_of(database)),
     }
 }
 
@@ -241,8 +241,8 @@ fn create(
     policy: Policy,
 ) -> Result<Decision, String> {
     catalog.topology().check_create(&name, database, policy.partitions)?;
-    catalog.check_gossip_eviction(&policy)?;
-    catalog.check_options(&policy)?;
+    catalog.cluster_version().check_gossip_eviction(&policy)?;
+    catalog.cluster_version().check_options(&policy)?;
     let planner = shared.planner(catalog);
     // The cluster's own keyspaces make do with the nodes that exist.
     let policy = if database == SYSTEM_DATABASE { policy } else { planner.fit(policy)? };
@@ -258,25 +258,25 @@ fn create(
 /// `None` unless the catalog has the keyspace that these words of `KEYSPACE CREATE` describe.
 pub(super) fn resume_create(catalog: &Catalog, words: &[Vec<u8>]) -> Option<Decision> {
     let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    let keyspace = catalog.keyspace_named(words.get(1)?)?;
+    let keyspace = catalog.topology().user_keyspace(words.get(1)?)?;
     let options = Options::parse(&words[2..]).ok()?;
     let mut policy = new_policy(catalog, &options).ok()?;
     policy.split_points.clear();
     let goal = Goal::Active { name: keyspace.name.clone(), failure: None };
-    (policy == keyspace.policy && options.database() == Ok(catalog.database_of(keyspace)))
+    (policy == keyspace.policy && options.database() == Ok(catalog.databases().number_of(keyspace)))
         .then(|| Decision { goal, ..Decision::reply(Value::ok()) })
 }
 
 /// Creates the keyspace of a database on its first write.
 pub(super) fn create_database(cx: &Services<'_>, shared: &Shared, database: u8) -> Result<Decision, String> {
     let catalog = cx.catalog();
-    let home = cx.catalog().home_of(database);
+    let home = cx.catalog().databases().home_of(database);
     if let Some(existing) = catalog.topology().keyspaces().find(|keyspace| keyspace.database == home) {
         let goal = Goal::Active { name: existing.name.clone(), failure: None };
         return Ok(Decision { goal, ..Decision::reply(Value::ok()) });
     }
     let mut name = format!("db{database}");
-    while catalog.keyspace_named(name.as_bytes()).is_some() {
+    while catalog.topology().user_keyspace(name.as_bytes()).is_some() {
         name.push('_');
     }
     let mut policy = Policy::default();
@@ -319,7 +319,7 @@ fn alter(
             catalog,
             "a change of REPLICATION, PARTITIONING, PARTITIONS, ORDER, SPLIT or DURABILITY",
         )?;
-        catalog.check_options(&changed)?;
+        catalog.cluster_version().check_options(&changed)?;
         return commands::begin(
             cx,
             shared,
@@ -328,8 +328,8 @@ fn alter(
         );
     }
     let mut policy = options.alter(&keyspace.policy)?;
-    catalog.check_gossip_eviction(&policy)?;
-    catalog.check_options(&policy)?;
+    catalog.cluster_version().check_gossip_eviction(&policy)?;
+    catalog.cluster_version().check_options(&policy)?;
     if options.has("REPLICAS") || options.has("ACKS") || policy.geography() != keyspace.policy.geography() {
         policy = shared.planner(catalog).fit(policy)?;
     }
@@ -448,7 +448,7 @@ fn choose_successor(
 }
 
 fn check_home(catalog: &Catalog, policy: &Policy, leader: NodeId) -> Result<(), String> {
-    match policy.home().filter(|home| catalog.region_of(leader) != *home) {
+    match policy.home().filter(|home| catalog.locations().region_of(leader) != *home) {
         Some(home) => {
             Err(format!("node {} is outside HOME {home}, where leaders return; alter HOME instead", leader.0))
         }
@@ -503,16 +503,18 @@ fn move_replica(
     if nodes.contains(&to) || group.placement(to).is_some() {
         return Err(format!("node {} already has a replica of this partition", to.0));
     }
-    if catalog.is_gateway(to) {
+    if catalog.topology().is_gateway(to) {
         return Err(format!("node {} is a gateway, which holds no data", to.0));
     }
     if catalog.topology().is_draining(to) {
         return Err(format!("node {} is drained", to.0));
     }
-    if !group.policy.admits_member(&catalog.topology().location(to).cloned().unwrap_or_default()) {
+    if !group.policy.admits_member(&catalog.locations().get(to).cloned().unwrap_or_default()) {
         return Err(format!("node {} is an edge node, or is in a region that the policy excludes", to.0));
     }
-    if group.policy.geography().places_replicas() && catalog.region_of(from) != catalog.region_of(to) {
+    if group.policy.geography().places_replicas()
+        && catalog.locations().region_of(from) != catalog.locations().region_of(to)
+    {
         return Err(
             "the policy chooses the regions of this keyspace; move within one, or use KEYSPACE ALTER"
                 .to_owned(),
@@ -573,7 +575,7 @@ fn drain(cx: &Services<'_>, shared: &Shared, mut nodes: Vec<NodeId>, mode: Mode)
         let changes = nodes.into_iter().map(|node| Change::Drain(node, false)).collect();
         return Ok(Decision { changes, ..Decision::reply(Value::ok()) });
     }
-    nodes.retain(|node| !catalog.is_gateway(*node));
+    nodes.retain(|node| !catalog.topology().is_gateway(*node));
     if nodes.is_empty() {
         return Ok(Decision::reply(Value::Array(Vec::new())));
     }
@@ -667,10 +669,10 @@ fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {
     }
     let rows = catalog.data_nodes().map(|member| {
         let node = member.node_id();
-        let location = catalog.topology().location(node);
+        let location = catalog.locations().get(node);
         map(vec![
             ("node", integer(member.id)),
-            ("address", text(catalog.own_address(member))),
+            ("address", text(catalog.locations().own_address(member))),
             ("zone", text(location.map_or("", |location| location.zone()))),
             ("host", text(host_name(member, location))),
             ("alive", Value::Boolean(shared.nodes.is_alive(node))),
@@ -686,9 +688,9 @@ fn describe_nodes(cx: &Services<'_>, shared: &Shared) -> Value {
             ("replicas", integer(replicas.get(&node).copied().unwrap_or(0))),
             ("leaders", integer(leaders.get(&Some(node)).copied().unwrap_or(0))),
             ("removal_obstacle", removal_obstacle(cx, node).map_or(Value::Null, text)),
-            ("region", text(catalog.region_of(node))),
-            ("edge", Value::Boolean(catalog.is_edge(node))),
-            ("core", optional(catalog.core_of(node).map(|core| u64::from(core.number)))),
+            ("region", text(catalog.locations().region_of(node))),
+            ("edge", Value::Boolean(catalog.locations().is_edge(node))),
+            ("core", optional(catalog.locations().core_of(node).map(|core| u64::from(core.number)))),
         ])
     });
     Value::Array(rows.collect())

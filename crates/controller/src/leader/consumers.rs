@@ -9,8 +9,8 @@ const FEED_BYTES_DEFAULT: u64 = 64 << 20;
 
 /// The keyspaces that named consumers follow, with `*` for all. None count during a restore, which must reproduce the backup's policies.
 fn followed(catalog: &Catalog) -> impl Iterator<Item = &[u8]> {
-    let is_restoring = catalog.records(Table::Backup).next().is_some();
-    let rows = catalog.records(Table::FeedReaders).filter(move |_| !is_restoring);
+    let is_restoring = catalog.tables().rows(Table::Backup).next().is_some();
+    let rows = catalog.tables().rows(Table::FeedReaders).filter(move |_| !is_restoring);
     // A row's key begins with the consumer's name.
     rows.flat_map(|(key, _)| key.split(|byte| b" ,".contains(byte)).skip(1))
 }

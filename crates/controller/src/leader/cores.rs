@@ -18,7 +18,11 @@ impl SurplusCores {
         if calls.any_running(&mut self.calls) {
             return;
         }
-        let mut surplus = cx.catalog().nodes().iter().filter(|it| cx.catalog().is_surplus_core(it.node_id()));
+        let mut surplus = cx
+            .catalog()
+            .nodes()
+            .iter()
+            .filter(|it| cx.catalog().locations().is_surplus_core(it.node_id(), cx.catalog().roster()));
         let Some(member) = surplus.find(|member| is_idle(cx, nodes, member.node_id())) else { return };
         let command = CatalogCommand::Dismiss { node: member.id, incarnation: member.incarnation };
         cx.log(LogLevel::Info, "membership", None, format!("removing node {}, a drained core", member.id));

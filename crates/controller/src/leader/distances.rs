@@ -68,6 +68,6 @@ impl Distances {
                 *best = (edges, ms).min(*best);
             }
         }
-        cx.catalog().distance_changes(longest_ms, regions.into_iter().map(|(pair, (_, ms))| (pair, ms)))
+        cx.catalog().distances().changes(longest_ms, regions.into_iter().map(|(pair, (_, ms))| (pair, ms)))
     }
 }

@@ -12,7 +12,7 @@
 //!
 //! Nothing else is stored. After a failover the request is repeated, and begins another epoch.
 
-use keypact_catalog::{Catalog, Change, Destination, Feature, LateFence, NewEpoch};
+use keypact_catalog::{Catalog, Change, Destination, Feature, Followers, LateFence, NewEpoch};
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -28,7 +28,7 @@ use crate::commands::reply::integer;
 const PARTITIONS_MAX: usize = 256;
 
 pub(super) fn decide(catalog: &Catalog, epoch: NewEpoch) -> Decision {
-    let goal = match catalog.follower_epoch(epoch.destination) {
+    let goal = match catalog.followers().epoch(epoch.destination) {
         // A follower fences before it writes, so none has written yet.
         0 => Goal::Committed,
         _ => Goal::Fenced(epoch.destination, None),
@@ -38,9 +38,9 @@ pub(super) fn decide(catalog: &Catalog, epoch: NewEpoch) -> Decision {
 
 /// The reply to a complete fence. If it has left partitions for later, that is the first epoch to which the tool may attach.
 pub(super) fn reply(catalog: &Catalog, destination: Destination) -> Value {
-    let mut groups = destination.databases().flat_map(|database| catalog.database_groups(database));
-    match groups.any(|group| catalog.awaits_late_fence(*group)) {
-        true => integer(catalog.follower_epoch(destination)),
+    let mut groups = destination.databases().flat_map(|database| catalog.routes().groups(database));
+    match groups.any(|group| catalog.followers().awaits_late_fence(*group)) {
+        true => integer(catalog.followers().epoch(destination)),
         false => Value::ok(),
     }
 }
@@ -103,14 +103,14 @@ impl Fencing {
     /// The new epoch must be applied. A group that enters service later gets only commands that were routed by a later revision.
     pub(super) fn new(cx: &Services<'_>, destination: Destination) -> Fencing {
         let catalog = cx.catalog();
-        let groups = destination.databases().flat_map(|database| catalog.database_groups(database));
+        let groups = destination.databases().flat_map(|database| catalog.routes().groups(database));
         let logged =
             groups.filter(|group| !catalog.group(**group).is_some_and(|group| group.keeps_own_state()));
         Fencing {
             destination,
-            epoch: catalog.follower_epoch(destination),
+            epoch: catalog.followers().epoch(destination),
             index: catalog.applied_index(),
-            leases_end_ns: cx.now_ns() + Catalog::tool_lease_wait_ns(cx.options().config.drift_bound_ppm),
+            leases_end_ns: cx.now_ns() + Followers::tool_lease_wait_ns(cx.options().config.drift_bound_ppm),
             partitions: logged.copied().map(Unfenced::new).collect(),
             deferral: Vec::new(),
         }
@@ -121,7 +121,7 @@ impl Fencing {
         let mut running = 0;
         self.partitions.retain_mut(|partition| {
             let is_done = partition.is_gone(cx.catalog())
-                || cx.catalog().awaits_late_fence(partition.group)
+                || cx.catalog().followers().awaits_late_fence(partition.group)
                 || (running < PARTITIONS_MAX && partition.advance(cx, &mut shared.calls, self.epoch));
             running += usize::from(!is_done);
             !is_done
@@ -152,7 +152,7 @@ pub(super) struct LateFences {
 
 impl LateFences {
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, calls: &mut Calls) {
-        let listed: Vec<LateFence> = cx.catalog().late_fences().collect();
+        let listed: Vec<LateFence> = cx.catalog().followers().late_fences().collect();
         let mut earlier = core::mem::take(&mut self.tasks);
         for fence in listed {
             let id = (fence.group, fence.epoch);

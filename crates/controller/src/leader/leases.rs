@@ -4,6 +4,7 @@
 //! once the leases that began before it have expired. Three things wait for that: the reply to a change, the activation of a database that
 //! nodes may take for unused, and a swap with such a database.
 
+use keypact_catalog::CatalogLease;
 use keypact_protocol::NodeId;
 use keypact_router::Services;
 use keypact_support::sorted::SortedMap;
@@ -57,7 +58,8 @@ impl Leases {
         let longest_ns = |lease_ns: u64| (lease_ns * (MILLION + drift_ppm)).div_ceil(MILLION - drift_ppm);
         self.0.iter().filter(|(_, holder)| holder.index < announcement.index).all(|(node, holder)| {
             let began_ns = announcement.at_ns.min(holder.granted_ns);
-            cx.catalog().lease_ns(*node).is_none_or(|lease_ns| cx.now_ns() >= began_ns + longest_ns(lease_ns))
+            CatalogLease::length_ns(cx.catalog(), *node)
+                .is_none_or(|lease_ns| cx.now_ns() >= began_ns + longest_ns(lease_ns))
         })
     }
 }

@@ -173,7 +173,7 @@ impl Leader {
 
     pub(crate) fn heartbeat(&mut self, cx: &Services<'_>, from: NodeId, heartbeat: Heartbeat) {
         self.shared.leases.report(from, heartbeat.catalog_index);
-        if self.shared.nodes.location(from).is_none() && !cx.catalog().is_gateway(from) {
+        if self.shared.nodes.location(from).is_none() && !cx.catalog().topology().is_gateway(from) {
             self.mover.check_again();
         }
         if self.shared.nodes.hear(cx, from, heartbeat) {

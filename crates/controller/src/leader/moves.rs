@@ -124,7 +124,7 @@ impl Mover {
             // A node that was just admitted gets its seat in group 2 before it has started, as it does in the catalog. No move
             // waits for an edge to join.
             let can_receive = |node: &NodeId| {
-                (shared.nodes.is_alive(*node) || *id == DEFAULT || catalog.is_edge(*node))
+                (shared.nodes.is_alive(*node) || *id == DEFAULT || catalog.locations().is_edge(*node))
                     && receivers.iter().filter(|receiver| *receiver == node).count() < MOVES_PER_NODE_MAX
                     && self.paid_ns <= now_ns + SECOND_NS / 10
             };
@@ -151,7 +151,7 @@ fn awaited_holder(cx: &Services<'_>, shared: &Shared, group: &GroupDescriptor) -
     let is_sound = |placement: &Placement| {
         let has_same_disk =
             |it: &Member| it.node_id() == placement.node && it.incarnation == placement.incarnation.0;
-        (shared.nodes.is_alive(placement.node) || cx.catalog().is_edge(placement.node))
+        (shared.nodes.is_alive(placement.node) || cx.catalog().locations().is_edge(placement.node))
             && cx.roster().nodes().iter().any(has_same_disk)
     };
     (group.staying().count() < group.replicas.len() && group.replicas.iter().all(is_sound)).then_some(holder)
@@ -192,10 +192,10 @@ pub(super) fn awaits_locations(cx: &Services<'_>, shared: &Shared) -> bool {
     let catalog = cx.catalog();
     let nodes = &shared.nodes;
     let is_unreported = |node: NodeId| {
-        nodes.is_alive(node) && nodes.location(node).or(catalog.topology().location(node)).is_none()
+        nodes.is_alive(node) && nodes.location(node).or(catalog.locations().get(node)).is_none()
     };
     !new_locations(catalog, shared).is_empty()
-        || (catalog.topology().has_regions()
+        || (catalog.locations().has_regions()
             && catalog.data_nodes().any(|member| is_unreported(member.node_id())))
 }
 
@@ -207,7 +207,7 @@ fn new_locations(catalog: &Catalog, shared: &Shared) -> Vec<Change> {
         .iter()
         .filter_map(|member| Some((member.node_id(), shared.nodes.location(member.node_id())?)));
     let changed =
-        reported.filter(|(node, location)| catalog.topology().location(*node).unwrap_or(&unset) != *location);
+        reported.filter(|(node, location)| catalog.locations().get(*node).unwrap_or(&unset) != *location);
     changed.map(|(node, location)| Change::Locate(node, location.clone())).collect()
 }
 
@@ -228,10 +228,12 @@ fn repairs(catalog: &Catalog, shared: &Shared, leader: NodeId) -> Vec<Change> {
     }
     let members = || catalog.data_nodes().map(|member| member.node_id());
     let unlocated = || {
-        members().filter(|node| shared.nodes.location(*node).is_none() && catalog.region_of(*node).is_empty())
+        members().filter(|node| {
+            shared.nodes.location(*node).is_none() && catalog.locations().region_of(*node).is_empty()
+        })
     };
     // A node that is down or never starts must not keep the voters in one region, or on one host.
-    let spreads_voters = catalog.topology().has_regions() || catalog.votes_by_hosts();
+    let spreads_voters = catalog.locations().has_regions() || catalog.votes_by_hosts();
     let may_skip = |node: NodeId| spreads_voters && !shared.nodes.is_alive(node);
     if changes.is_empty() && unlocated().all(may_skip) {
         let mut voters: Vec<NodeId> = members().filter(|node| catalog.is_voter(*node)).collect();

@@ -77,7 +77,7 @@ impl Nodes {
         if cx.roster().node(from).is_none_or(|member| member.incarnation != heartbeat.incarnation) {
             return false;
         }
-        if cx.catalog().is_gateway(from) {
+        if cx.catalog().topology().is_gateway(from) {
             self.gateways.entry(from).or_default();
         }
         let since_ns = self.alive_since_ns(from).unwrap_or(cx.now_ns());
@@ -97,7 +97,7 @@ impl Nodes {
     fn watch_gateways(&mut self, cx: &Services<'_>) {
         let catalog = cx.catalog();
         let mut before = core::mem::take(&mut self.gateways);
-        for (node, peer) in self.peers.iter().filter(|(node, _)| catalog.is_gateway(**node)) {
+        for (node, peer) in self.peers.iter().filter(|(node, _)| catalog.topology().is_gateway(**node)) {
             let earlier = before.remove(node).and_then(|gateway| gateway.lacks);
             let latest = (catalog.applied_index(), catalog.revision(), cx.now_ns());
             let lacks = earlier

@@ -104,7 +104,7 @@ impl Operations {
         let mut is_blocked = awaits_locations(cx, shared);
         let extended_ns = awaited_progress_ns(cx) + cx.options().command_timeout_ms * MILLISECOND_NS;
         // A swap waits until the one before has been answered, by when every node has routed the commands that it held.
-        let mut is_swapping = cx.catalog().pending_swap().is_some();
+        let mut is_swapping = cx.catalog().databases().pending_swap().is_some();
         self.running.retain_mut(|operation| {
             let is_swap = matches!(operation.request, Request::Swap(_));
             if matches!(operation.stage, Stage::Waiting(_)) {
@@ -144,7 +144,8 @@ impl Operation {
     fn awaits_trim(&self, cx: &Services<'_>) -> bool {
         let Request::Command(words) = &self.request else { return false };
         let [subcommand, name] = words.as_slice() else { return false };
-        let keyspace = cx.catalog().keyspace_named(name).filter(|_| subcommand.eq_ignore_ascii_case(b"drop"));
+        let keyspace =
+            cx.catalog().topology().user_keyspace(name).filter(|_| subcommand.eq_ignore_ascii_case(b"drop"));
         keyspace.is_some_and(|keyspace| cx.catalog().topology().has_leftovers_in_default(keyspace.id))
             && cx.now_ns() + cx.options().command_timeout_ms / 2 * MILLISECOND_NS < self.deadline_ns
     }
@@ -211,7 +212,9 @@ impl Operation {
             || shared.leases.is_in_force(cx, announcement);
         // An edge may have left without notice.
         let is_excused = |node| {
-            matches!(self.request, Request::Records(_)) && node != self.from && cx.catalog().is_edge(node)
+            matches!(self.request, Request::Records(_))
+                && node != self.from
+                && cx.catalog().locations().is_edge(node)
         };
         let is_stored = shared.nodes.lagging(announcement.index, revision).all(is_excused);
         is_in_force && (is_stored || cx.now_ns() >= announcement.at_ns + STRAGGLER_NS)
@@ -289,8 +292,8 @@ fn progress(
             let mut groups = ids.filter_map(|id| catalog.group(*id));
             groups.all(|group| !shared.roles.is_changing_acks(group)).then_some(Ok(()))
         }
-        Goal::Swapped(swap) if catalog.pending_swap() == Some(*swap) => None,
-        Goal::Swapped(swap) if catalog.last_finished_swap() == Some(*swap) => Some(Ok(())),
+        Goal::Swapped(swap) if catalog.databases().pending_swap() == Some(*swap) => None,
+        Goal::Swapped(swap) if catalog.databases().last_finished_swap() == Some(*swap) => Some(Ok(())),
         Goal::Swapped(_) => Some(Err(
             "the databases were not swapped: one of their partitions is unavailable, or busy with a long command".to_owned(),
         )),

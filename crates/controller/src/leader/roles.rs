@@ -67,7 +67,7 @@ impl Roles {
         let granted_ns = self.elected_ns.take().unwrap_or(cx.now_ns());
         for group in new {
             let Some(mut context) = context(cx, group) else { continue };
-            let saved = cx.catalog().controller_state(group);
+            let saved = cx.catalog().topology().controller_state(group);
             let controller = match context.descriptor.policy.replication {
                 Replication::Gossip => gossip::new(&mut context, saved),
                 _ => failover::new(&mut context, saved, granted_ns),

@@ -52,10 +52,10 @@ pub(super) struct Swaps(Option<Task>);
 impl Swaps {
     fn task(&mut self, cx: &Services<'_>) -> Option<&mut Task> {
         let catalog = cx.catalog();
-        self.0.take_if(|task| Some(task.swap) != catalog.pending_swap());
-        let swap = catalog.pending_swap()?;
+        self.0.take_if(|task| Some(task.swap) != catalog.databases().pending_swap());
+        let swap = catalog.databases().pending_swap()?;
         Some(self.0.get_or_insert_with(|| {
-            let groups = swap.databases.into_iter().flat_map(|database| catalog.database_groups(database));
+            let groups = swap.databases.into_iter().flat_map(|database| catalog.routes().groups(database));
             let logged =
                 groups.filter(|group| !catalog.group(**group).is_some_and(|group| group.keeps_own_state()));
             Task {
@@ -64,7 +64,7 @@ impl Swaps {
                 announcement: swap
                     .databases
                     .iter()
-                    .any(|database| catalog.database_groups(*database).is_empty())
+                    .any(|database| catalog.routes().groups(*database).is_empty())
                     .then(|| Announcement::now(cx)),
                 // Early enough that the commands which it holds do not time out.
                 cancel_at_ns: cx.now_ns() + cx.options().command_timeout_ms / 2 * MILLISECOND_NS,
@@ -90,8 +90,8 @@ impl Swaps {
         }
         // Checked again after the entries, in case a node has returned meanwhile.
         let members = cx.roster().nodes().iter().map(Member::node_id);
-        let members =
-            members.filter(|node| cx.now_ns() < task.gateways_due_ns || !cx.catalog().is_gateway(*node));
+        let members = members
+            .filter(|node| cx.now_ns() < task.gateways_due_ns || !cx.catalog().topology().is_gateway(*node));
         let mut live = members.filter(|node| shared.nodes.is_alive(*node) || cx.is_alive(*node));
         let is_drained = live.all(|node| task.drained.contains(&node))
             && shared.nodes.have_reached(0, task.revision)

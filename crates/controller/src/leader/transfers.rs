@@ -3,7 +3,7 @@
 //! Leaders outside their `HOME` and chains out of order are found by comparison with the catalog, so those attempts are repeated.
 //! So are leaders that must [build indexes](keypact_shared::peers::builds) which another replica has. A transfer waits for the build of its target.
 
-use keypact_catalog::{GroupDescriptor, PlacementState, Replication};
+use keypact_catalog::{GroupDescriptor, Indexes, PlacementState, Replication};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_router::Services;
 use keypact_support::sorted::{Entry, SortedMap, SortedSet};
@@ -136,7 +136,7 @@ impl Transfers {
         let catalog = cx.catalog();
         let now_ns = cx.now_ns();
         let before = core::mem::take(&mut self.tenures);
-        if catalog.nodes().iter().all(|member| catalog.region_of(member.node_id()).is_empty()) {
+        if catalog.nodes().iter().all(|member| catalog.locations().region_of(member.node_id()).is_empty()) {
             return;
         }
         let is_stable =
@@ -144,7 +144,7 @@ impl Transfers {
         let mut chains = Vec::new();
         for group in catalog.groups().filter(|group| group.policy.replication != Replication::Gossip) {
             let is_chain = group.policy.replication == Replication::Chain;
-            let is_away = |node: &NodeId| catalog.is_outside_home(group, *node);
+            let is_away = |node: &NodeId| catalog.locations().is_outside_home(group, *node);
             let Some(leader) = current_leader(nodes, group).filter(|leader| is_chain || is_away(leader))
             else {
                 continue;
@@ -187,7 +187,7 @@ impl Transfers {
     fn replace_unbuilt_leaders(&mut self, cx: &Services<'_>, nodes: &Nodes) {
         let catalog = cx.catalog();
         self.replaced_ns.retain(|_, at_ns| cx.now_ns() < *at_ns + REPLACE_AGAIN_NS);
-        if !catalog.has_indexes(None) {
+        if !Indexes::exist(catalog.tables(), None) {
             return;
         }
         for group in catalog.groups() {
@@ -196,7 +196,8 @@ impl Transfers {
                 cx.peers().builds.should_replace(group, *node, leader)
                     && nodes.is_alive(*node)
                     && !refuses_roles(cx, *node)
-                    && (!catalog.is_outside_home(group, *node) || catalog.is_outside_home(group, leader))
+                    && (!catalog.locations().is_outside_home(group, *node)
+                        || catalog.locations().is_outside_home(group, leader))
             };
             if let Some(to) = group.staying().map(|replica| replica.node).find(is_better)
                 && let Entry::Vacant(attempt) = self.replaced_ns.entry((group.id, leader))

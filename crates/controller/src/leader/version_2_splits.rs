@@ -100,7 +100,8 @@ impl Splits {
         if cx.now_ns() < self.not_before_ns {
             return;
         }
-        let is_held = cx.catalog().restoring().is_cluster || cx.now_ns() < cx.holds().splits_until_ns;
+        let is_held =
+            cx.catalog().routes().restoring().is_cluster || cx.now_ns() < cx.holds().splits_until_ns;
         if self.step.is_none() && split.is_none() && !is_held && !cx.catalog().supports(Feature::Relocations)
         {
             self.step = self.next_to_restore(cx, shared);

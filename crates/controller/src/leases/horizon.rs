@@ -60,7 +60,7 @@ impl Horizon {
             self.membership = Some((raft.membership_index(), cx.now_ns()));
         }
         // Among close nodes, an election ends so soon after the promises that a report would save nothing.
-        if cx.catalog().longest_distance_ms() == 0 || raft.seat() != Some(Seat::Voter) {
+        if cx.catalog().distances().longest_ms() == 0 || raft.seat() != Some(Seat::Voter) {
             return;
         }
         // A report to the candidate arrives before its first entry has committed.
@@ -94,7 +94,7 @@ impl Horizon {
         let raft = cx.raft(CATALOG)?;
         let (_, stable_ns) = self.membership?;
         let membership = raft.membership();
-        let longest_ms = cx.catalog().longest_distance_ms();
+        let longest_ms = cx.catalog().distances().longest_ms();
         if longest_ms == 0 || membership.is_joint() {
             return None;
         }

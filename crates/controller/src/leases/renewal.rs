@@ -6,7 +6,7 @@
 //! A node that has just started or was stalled has not yet read what others have sent. It falls back on its own catalog only after it has
 //! run without interruption for [`SETTLING_NS`]. While it is cut off, stalls only suspend that count, so that they cannot hold its commands for ever.
 
-use keypact_catalog::{Feature, Member};
+use keypact_catalog::{CatalogLease, Feature, Member};
 use keypact_protocol::NodeId;
 use keypact_router::Services;
 use keypact_shared::peers::inquiry::Retry;
@@ -227,7 +227,7 @@ impl Renewal {
 
 /// A new edge knows what it is before the catalog does.
 fn lease_ns(cx: &Services<'_>) -> Option<u64> {
-    cx.catalog().lease_ns(cx.id()).filter(|_| !cx.options().location.is_edge())
+    CatalogLease::length_ns(cx.catalog(), cx.id()).filter(|_| !cx.options().location.is_edge())
 }
 
 fn witnesses(cx: &Services<'_>) -> Vec<NodeId> {

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use keypact_catalog::{CATALOG, Feature};
+use keypact_catalog::{CATALOG, CatalogWriter, Feature};
 use keypact_coordination::raft::{self, Body};
 use keypact_log::CheckpointMeta;
 use keypact_protocol::{Incarnation, NodeId, SnapshotChunk};
@@ -72,7 +72,7 @@ impl FormerVoter {
         {
             return;
         }
-        let chunks: Vec<Bytes> = cx.catalog().to_chunks().collect();
+        let chunks: Vec<Bytes> = CatalogWriter::new(cx.catalog()).collect();
         let count = chunks.len() as u32;
         let message = |(chunk, bytes)| {
             let chunk = SnapshotChunk { meta: meta.clone(), chunk, bytes, last: chunk + 1 == count };

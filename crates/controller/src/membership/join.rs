@@ -113,7 +113,7 @@ fn gateway_obstacle(catalog: &Catalog, member: &Member, replaced: Option<NodeId>
             "a gateway needs cluster version {}: upgrade all nodes first",
             Feature::Gateways.version()
         )),
-        Some(node) if !catalog.is_gateway(node) => Some(JoinProgress::Refused(format!(
+        Some(node) if !catalog.topology().is_gateway(node) => Some(JoinProgress::Refused(format!(
             "{} is the address of node {}, which is not a gateway; choose another address, or remove that node",
             member.resp, node.0
         ))),
@@ -121,9 +121,10 @@ fn gateway_obstacle(catalog: &Catalog, member: &Member, replaced: Option<NodeId>
             waiting(format!("the previous gateway at {} has yet to be removed", member.resp))
         }
         // Absent gateways may be about to be removed.
-        None if catalog.nodes().len() >= catalog.nodes_max() => {
-            waiting(format!("a cluster has at most {} nodes, including gateways", catalog.nodes_max()))
-        }
+        None if catalog.nodes().len() >= catalog.cluster_version().nodes_max() => waiting(format!(
+            "a cluster has at most {} nodes, including gateways",
+            catalog.cluster_version().nodes_max()
+        )),
         _ => None,
     }
 }
@@ -131,7 +132,9 @@ fn gateway_obstacle(catalog: &Catalog, member: &Member, replaced: Option<NodeId>
 /// The id of a removed gateway. A roster remembers only a limited number of removed ids, which gateways would soon use up.
 fn vacant_gateway_id(catalog: &Catalog) -> Option<NodeId> {
     catalog.roster().gone().iter().map(|(id, _)| NodeId(*id)).find(|id| {
-        catalog.is_gateway(*id) && catalog.roster().node(*id).is_none() && has_incarnations_left(catalog, *id)
+        catalog.topology().is_gateway(*id)
+            && catalog.roster().node(*id).is_none()
+            && has_incarnations_left(catalog, *id)
     })
 }
 

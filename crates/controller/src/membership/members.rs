@@ -289,7 +289,7 @@ pub(crate) fn admission(cx: &Services<'_>, member: &Member) -> Result<CatalogCom
     // There must be room to remember every member as removed.
     let ids = roster.nodes().iter().map(|known| known.id).chain(roster.gone().iter().map(|(id, _)| *id));
     let ids: SortedSet<u64> = ids.chain([node]).collect();
-    if roster.nodes().len() >= cx.catalog().nodes_max() || ids.len() > GONE_MAX {
+    if roster.nodes().len() >= cx.catalog().cluster_version().nodes_max() || ids.len() > GONE_MAX {
         return Err(ChangeRefusal::TooMany.into());
     }
     Ok(CatalogCommand::Admit { member: member.clone() })

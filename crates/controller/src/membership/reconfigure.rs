@@ -164,7 +164,7 @@ fn steps_to_descriptor(
         Some(placement) => is_over(cx, member.id, placement.incarnation),
         // Before the upgrade, group 2 named its members by the incarnations of their directories.
         None => {
-            cx.catalog().is_retired(descriptor.id, member.id, member.incarnation)
+            cx.catalog().topology().is_retired(descriptor.id, member.id, member.incarnation)
                 || (descriptor.id == DEFAULT && is_over(cx, member.id, member.incarnation))
         }
     };

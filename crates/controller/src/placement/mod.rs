@@ -116,12 +116,13 @@ impl<'a> Planner<'a> {
             .nodes()
             .iter()
             .filter(|member| {
-                !catalog.is_gateway(member.node_id()) || NodeBug::GatewayGetsReplicas.is_planted()
+                !catalog.topology().is_gateway(member.node_id()) || NodeBug::GatewayGetsReplicas.is_planted()
             })
             .filter(|member| {
                 !topology.is_draining(member.node_id()) && !excluded.contains(&member.node_id())
             });
-        let members: Vec<_> = members.map(|member| (member, topology.location(member.node_id()))).collect();
+        let members: Vec<_> =
+            members.map(|member| (member, topology.locations().get(member.node_id()))).collect();
         Planner::with_members(catalog, &members, is_alive)
     }
 

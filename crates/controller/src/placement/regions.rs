@@ -28,7 +28,7 @@ fn region_limit(policy: &Policy, replicas: usize) -> usize {
 }
 
 fn distance_ms(catalog: &Catalog, a: &str, b: &str) -> u32 {
-    catalog.region_round_trip_ms(a, b).unwrap_or(UNKNOWN_MS)
+    catalog.distances().round_trip_ms(a, b).unwrap_or(UNKNOWN_MS)
 }
 
 impl Planner<'_> {
@@ -281,7 +281,9 @@ impl Planner<'_> {
 
     /// The same nodes under the next leader that the policy allows.
     pub(crate) fn with_next_leader(&self, policy: &Policy, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
-        let may_lead = |node: &NodeId| policy.home().is_none_or(|home| self.catalog.region_of(*node) == home);
+        let may_lead = |node: &NodeId| {
+            policy.home().is_none_or(|home| self.catalog.locations().region_of(*node) == home)
+        };
         let keeps_order = policy.replication == Replication::Chain && self.has_regions;
         let next = nodes.iter().skip(1).position(may_lead).filter(|_| !keeps_order);
         nodes.rotate_left(next.map_or(0, |at| at + 1));

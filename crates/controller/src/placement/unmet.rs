@@ -28,7 +28,7 @@ fn displacement(catalog: &Catalog, keyspace: &KeyspaceDescriptor) -> Option<Stri
         let readers = group.readers.iter().map(|reader| reader.node);
         target_nodes(catalog, group).into_iter().chain(readers).find_map(|node| {
             let former = catalog.topology().displaced_from(group, node)?;
-            let present = match catalog.region_of(node) {
+            let present = match catalog.locations().region_of(node) {
                 "" => "has none now".to_owned(),
                 region => format!("is now in {region}"),
             };
@@ -71,7 +71,8 @@ impl Planner<'_> {
         for (node, former) in self.displaced(group, current) {
             let is_member = group.reader(node).is_none() && group.policy.admits_member(&former);
             let replaces = |other: &NodeId| {
-                self.catalog.region_of(*other) == former.region() && !self.catalog.is_edge(*other)
+                self.catalog.locations().region_of(*other) == former.region()
+                    && !self.catalog.locations().is_edge(*other)
             };
             if !is_member && (former.is_edge() || !extra.iter().any(replaces)) {
                 extra.push(node);

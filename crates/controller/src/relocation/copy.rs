@@ -53,7 +53,12 @@ impl Targets {
         let sources: Vec<_> = descriptors(catalog, &relocation.sources).collect();
         let count = |target| sources.iter().filter(|source| source.may_share_keys(target)).count() as u32;
         Targets {
-            route: Some(catalog.route_over(relocation.keyspace, &relocation.policy, &relocation.targets)),
+            route: Some(Route::new(
+                relocation.keyspace,
+                &relocation.policy,
+                &relocation.targets,
+                catalog.topology(),
+            )),
             sources: descriptors(catalog, &relocation.targets).map(count).collect(),
         }
     }

@@ -65,7 +65,12 @@ impl Handovers {
             if exists && relocation.is_switched() && relocation.edges.contains(&cx.id()) {
                 let handover = before.remove(&relocation.id).unwrap_or_else(|| Handover {
                     relocation: relocation.clone(),
-                    route: catalog.route_over(relocation.keyspace, &relocation.policy, &relocation.targets),
+                    route: Route::new(
+                        relocation.keyspace,
+                        &relocation.policy,
+                        &relocation.targets,
+                        catalog.topology(),
+                    ),
                     waiting: relocation.sources.clone(),
                     merge: None,
                     targets: SortedMap::new(),
@@ -178,8 +183,9 @@ impl Handover {
 
     /// Whether the events are on this disk, and on those of the targets' running replicas other than edges.
     fn has_spread(&self, cx: &Services<'_>) -> bool {
-        let is_awaited =
-            |node: &NodeId| *node != cx.id() && cx.is_alive(*node) && !cx.catalog().is_edge(*node);
+        let is_awaited = |node: &NodeId| {
+            *node != cx.id() && cx.is_alive(*node) && !cx.catalog().locations().is_edge(*node)
+        };
         self.is_merged
             && self.targets.iter().filter(|(target, _)| is_placed(cx, **target)).all(
                 |(target, (events, lsn))| {

@@ -131,7 +131,7 @@ fn obstacle(view: ClusterView<'_>, relocation: &Relocation) -> Option<String> {
         nodes.filter(|node| *node != view.id && !view.peers.is_alive(*node)).map(|node| node.0).collect()
     };
     // The catalog's leader goes on without an absent edge, or cancels the change.
-    let is_needed = |node: &u64| !view.catalog.is_edge(NodeId(*node));
+    let is_needed = |node: &u64| !view.catalog.locations().is_edge(NodeId(*node));
     let of_source = |source: &GroupDescriptor| match down(source).into_iter().find(is_needed) {
         Some(node) if source.keeps_own_state() => {
             Some(format!("node {node} is down, and may have gossip writes that no other has"))

@@ -41,7 +41,7 @@ impl BuildReporter {
 }
 
 fn receivers(cx: &Services<'_>) -> impl Iterator<Item = NodeId> {
-    cx.peers().others().filter(|node| cx.is_reachable(*node) && !cx.catalog().is_gateway(*node))
+    cx.peers().others().filter(|node| cx.is_reachable(*node) && !cx.catalog().topology().is_gateway(*node))
 }
 
 pub(crate) fn take_report(cx: &mut Services<'_>, from: NodeId, report: BuildReport) {

@@ -150,7 +150,7 @@ impl Surveys {
 }
 
 fn is_absent_edge(cx: &Services<'_>, node: NodeId) -> bool {
-    cx.catalog().is_edge(node) && !cx.is_alive(node)
+    cx.catalog().locations().is_edge(node) && !cx.is_alive(node)
 }
 
 pub(crate) fn local_statuses(cx: &Services<'_>, groups: &[GroupId]) -> Vec<ReplicaStatus> {

@@ -7,7 +7,7 @@
 
 pub(crate) mod refusals;
 
-use keypact_catalog::{EntryId, Feature};
+use keypact_catalog::{EntryId, Feature, Refusals};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_router::Services;
 use keypact_shared::api::io::LogLevel;
@@ -53,7 +53,7 @@ impl Stops {
 
 /// Tells a stopped replica if the local one has applied its entry, and can take over. One that is about to skip it needs no help.
 pub(crate) fn answer(cx: &mut Services<'_>, to: NodeId, group: GroupId, entry: EntryId) {
-    if cx.catalog().refused_in(group).covering(entry, None).is_none() {
+    if Refusals::of(cx.catalog().tables(), group).covering(entry, None).is_none() {
         answer_stranded(cx, to, group, entry.index);
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariant: an entry is never skipped if a replica is known to have applied it, because its client may have had a reply.
 
-use keypact_catalog::{Catalog, Feature, Refusal, Remedy, Update, quoted};
+use keypact_catalog::{Catalog, Feature, Refusal, Refusals, Remedy, Update, quoted};
 use keypact_data::{Command, entry};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -77,7 +77,7 @@ impl Order {
     /// The request that records the refusal, unless the replicas' states forbid it. `None` if only the wait is left.
     fn decide(&self, catalog: &Catalog, statuses: &Statuses) -> Result<Option<Request>, String> {
         let copies = self.copies(catalog);
-        let refused = catalog.refused_in(self.group);
+        let refused = Refusals::of(catalog.tables(), self.group);
         let stop_at =
             |node: &NodeId| statuses.stop(self.group, *node).filter(|entry| entry.id.index == self.index);
         // A replica that cannot reload has tried the entry only once, so the others know better.
@@ -119,7 +119,7 @@ impl Order {
     /// An entry at which the whole partition has stopped, and which no refusal is about to end.
     fn next_stop<'a>(&self, catalog: &Catalog, statuses: &'a Statuses) -> Option<&'a StoppedEntry> {
         let copies = self.copies(catalog);
-        let refused = catalog.refused_in(self.group);
+        let refused = Refusals::of(catalog.tables(), self.group);
         copies.iter().filter_map(|node| statuses.stop(self.group, *node)).find(|entry| {
             let is_ending = entry.can_be_refused && refused.covering(entry.id, entry.expiry).is_some();
             !is_ending
@@ -135,7 +135,8 @@ fn parse_entry(word: &[u8]) -> Option<(GroupId, u64)> {
 }
 
 fn why_not_refusable(catalog: &Catalog, entry: &StoppedEntry) -> String {
-    let is_refused = catalog.refused_in(GroupId(entry.group)).covering(entry.id, entry.expiry).is_some();
+    let is_refused =
+        Refusals::of(catalog.tables(), GroupId(entry.group)).covering(entry.id, entry.expiry).is_some();
     String::from(match entry.is_in_expiry() {
         _ if is_refused => {
             "this entry meets a bug even after its refusal; run a release with a fix, or restore a backup"

@@ -186,13 +186,13 @@ impl Capture {
         self.deadline_ns = cx.now_ns() + ATTEMPT_NS;
         self.has_transactions = self.groups.iter().any(|group| !layout::is_gossip(cx.catalog(), *group));
         (self.parts, self.versions) = Default::default();
-        self.swap_revision = cx.catalog().swap_revision();
+        self.swap_revision = cx.catalog().databases().swap_revision();
         let gossip = self.groups.iter().filter(|group| layout::is_gossip(cx.catalog(), **group));
         let gossip = gossip.filter_map(|group| cx.catalog().group(*group));
         self.skipped = gossip.flat_map(|group| group.replicas.iter().map(|it| (group.id, it.node))).collect();
         let mut questions = to_replicas(cx, &self.groups, &|_| Question::Position);
         // An edge may disconnect at any time, or have weeks of writes to send. It is asked only where no other replica runs.
-        let is_dependable = |node| node == cx.id() || !cx.catalog().is_edge(node);
+        let is_dependable = |node| node == cx.id() || !cx.catalog().locations().is_edge(node);
         let covered: SortedSet<GroupId> =
             questions.keys().filter(|(_, node)| is_dependable(*node)).map(|(group, _)| *group).collect();
         questions.retain(|(group, node), _| is_dependable(*node) || !covered.contains(group));
@@ -216,8 +216,8 @@ impl Capture {
     }
 
     fn finish_opening(&mut self, cx: &Services<'_>) {
-        let is_swapped =
-            cx.catalog().pending_swap().is_some() || cx.catalog().swap_revision() != self.swap_revision;
+        let is_swapped = cx.catalog().databases().pending_swap().is_some()
+            || cx.catalog().databases().swap_revision() != self.swap_revision;
         if is_swapped
             || self.extent.groups(cx.catalog()) != self.groups
             || is_restore_unfinished(cx.catalog())
@@ -257,8 +257,8 @@ impl Capture {
                 .collect();
             let fields = [
                 ("node", Value::Integer(member.id as i64)),
-                ("address", Value::bulk(cx.catalog().own_address(member))),
-                ("edge", Value::Integer(catalog.is_edge(member.node_id()).into())),
+                ("address", Value::bulk(cx.catalog().locations().own_address(member))),
+                ("edge", Value::Integer(catalog.locations().is_edge(member.node_id()).into())),
                 ("keyspaces", Value::Array(names.iter().map(|name| Value::bulk((*name).clone())).collect())),
             ];
             (!names.is_empty())

@@ -55,7 +55,7 @@ impl Extent {
 
 pub(super) fn database(catalog: &Catalog, group: GroupId) -> u8 {
     let keyspace = catalog.group(group).and_then(|group| catalog.keyspace(group.keyspace));
-    keyspace.map_or(0, |keyspace| catalog.database_of(keyspace))
+    keyspace.map_or(0, |keyspace| catalog.databases().number_of(keyspace))
 }
 
 pub(super) fn is_gossip(catalog: &Catalog, group: GroupId) -> bool {
@@ -74,7 +74,7 @@ pub(super) fn describe(catalog: &Catalog, group: GroupId) -> String {
 pub(super) fn summaries(catalog: &Catalog, keys: &dyn Fn(GroupId) -> u64) -> Vec<KeyspaceSummary> {
     let summary = |keyspace: &KeyspaceDescriptor| KeyspaceSummary {
         name: keyspace.name.clone(),
-        database: catalog.database_of(keyspace),
+        database: catalog.databases().number_of(keyspace),
         policy: portable_policy(catalog, keyspace),
         keys: keyspace.groups.iter().map(|group| keys(*group)).sum(),
     };
@@ -120,13 +120,13 @@ pub(super) fn to_value(summaries: Vec<KeyspaceSummary>) -> Value {
 
 /// Rises whenever the result of [`summaries`] or [`rows`] changes.
 pub(super) fn revision(catalog: &Catalog) -> u64 {
-    catalog.revision() + TABLES.iter().map(|table| catalog.table_revision(*table)).sum::<u64>()
+    catalog.revision() + TABLES.iter().map(|table| catalog.tables().revision(*table)).sum::<u64>()
 }
 
 pub(super) fn rows(catalog: &Catalog) -> BytesMut {
     let mut out = BytesMut::new();
     for (number, table) in (0..).zip(TABLES) {
-        let lasting = catalog.records(table).filter(|(key, _)| !ExpiryMark::is_row(table, key));
+        let lasting = catalog.tables().rows(table).filter(|(key, _)| !ExpiryMark::is_row(table, key));
         lasting.for_each(|(key, value)| put_row(number, key, value, &mut out));
     }
     out

@@ -31,7 +31,7 @@ pub fn is_restore_unfinished(catalog: &Catalog) -> bool {
 
 /// Logs the start or the end of a restore, if the catalog no longer has what was `logged` last.
 pub(super) fn log_change(cx: &mut Services<'_>, logged: &mut Restoring) {
-    if core::mem::replace(logged, cx.catalog().restoring()) == cx.catalog().restoring() {
+    if core::mem::replace(logged, cx.catalog().routes().restoring()) == cx.catalog().routes().restoring() {
         return;
     }
     let message = match Scope::unfinished(cx.catalog()) {
@@ -69,9 +69,11 @@ impl Scope {
     }
 
     pub(super) fn unfinished(catalog: &Catalog) -> Option<Scope> {
-        catalog.records(Table::Backup).find_map(|(key, _)| match key.strip_prefix(Restoring::KEYSPACE_KEY) {
-            Some(name) => Some(Scope::Keyspace(Bytes::copy_from_slice(name))),
-            None => (key == Restoring::CLUSTER_KEY).then_some(Scope::Cluster),
+        catalog.tables().rows(Table::Backup).find_map(|(key, _)| {
+            match key.strip_prefix(Restoring::KEYSPACE_KEY) {
+                Some(name) => Some(Scope::Keyspace(Bytes::copy_from_slice(name))),
+                None => (key == Restoring::CLUSTER_KEY).then_some(Scope::Cluster),
+            }
         })
     }
 
@@ -84,14 +86,14 @@ impl Scope {
 
     /// `None` unless a restore of this scope is unfinished.
     pub(super) fn state<'a>(&self, catalog: &'a Catalog) -> Option<&'a [u8]> {
-        let marker = catalog.record(Table::Backup, &self.key())?;
+        let marker = catalog.tables().get(Table::Backup, &self.key())?;
         Some(marker.get(size_of::<u64>()..).unwrap_or_default())
     }
 
     /// `None` for the cluster, and for a keyspace that does not serve.
     pub(super) fn keyspace<'a>(&self, catalog: &'a Catalog) -> Option<&'a KeyspaceDescriptor> {
         let Scope::Keyspace(name) = self else { return None };
-        catalog.keyspace_named(name).filter(|keyspace| keyspace.state == KeyspaceState::Active)
+        catalog.topology().user_keyspace(name).filter(|keyspace| keyspace.state == KeyspaceState::Active)
     }
 
     pub(super) fn groups(&self, catalog: &Catalog) -> Vec<GroupId> {

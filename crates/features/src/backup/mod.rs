@@ -245,7 +245,7 @@ fn catalog_since(cx: &Services<'_>, known: &[u8]) -> Value {
     let revision = layout::revision(cx.catalog());
     let mut reply = vec![Value::Integer(cx.wall_ms() as i64), Value::Integer(revision as i64)];
     if revision > known {
-        reply.push(Value::Integer(catalog.swap_revision() as i64));
+        reply.push(Value::Integer(catalog.databases().swap_revision() as i64));
         reply.push(layout::to_value(layout::summaries(catalog, &|_| 0)));
         reply.push(Value::Bulk(layout::rows(catalog).freeze()));
     }
@@ -262,12 +262,14 @@ fn info(cx: &Services<'_>, backup: Option<&Capture>) -> Value {
         || Scope::Cluster.awaits_relocation(catalog);
     // A restore cannot load keys into a closed keyspace.
     let mut keyspaces = layout::summaries(catalog, &|_| 0);
-    keyspaces.retain(|each| catalog.keyspace_named(each.name.as_bytes()).is_some_and(|it| !it.is_closed()));
+    keyspaces.retain(|each| {
+        catalog.topology().user_keyspace(each.name.as_bytes()).is_some_and(|it| !it.is_closed())
+    });
     let fields = [
         ("restoring", Value::Integer(marker::is_restore_unfinished(catalog).into())),
         ("backing_up", Value::Integer((cx.holds().moves_until_ns > cx.now_ns()).into())),
         ("changing", Value::Integer(is_changing.into())),
-        ("nodes", Value::Integer(catalog.count_services(nodes) as i64)),
+        ("nodes", Value::Integer(catalog.locations().count_services(nodes) as i64)),
         ("value_limit", Value::Integer(cx.options().config.value_limit_bytes as i64)),
         ("keyspaces", layout::to_value(keyspaces)),
         ("time_ms", Value::Integer(cx.wall_ms().cast_signed())),

@@ -18,7 +18,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use keypact_catalog::{CATALOG, Catalog, Feature, RecordChange, System, Table, Update};
+use keypact_catalog::{CATALOG, Feature, Followers, RecordChange, System, Table, Update};
 use keypact_data::backup::{self, Operation};
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::{GroupId, NodeId};
@@ -181,7 +181,7 @@ impl Restore {
     }
 
     fn new(cx: &Services<'_>, job: u64, scope: Scope, steps: Vec<Step>) -> Restore {
-        let revision = cx.catalog().table_revision(Table::Backup);
+        let revision = cx.catalog().tables().revision(Table::Backup);
         Restore {
             job,
             scope,
@@ -194,12 +194,13 @@ impl Restore {
     }
 
     fn begin_command(&mut self, cx: &Services<'_>) -> Result<(), ErrorReply> {
-        if cx.catalog().table_revision(Table::Backup) > self.revision {
+        if cx.catalog().tables().revision(Table::Backup) > self.revision {
             return Err(ErrorReply::err(TAKEN_OVER));
         }
         if !self.groups.is_empty()
             && (self.groups != self.scope.groups(cx.catalog())
-                || (self.scope == Scope::Cluster && self.swap_revision != cx.catalog().swap_revision()))
+                || (self.scope == Scope::Cluster
+                    && self.swap_revision != cx.catalog().databases().swap_revision()))
         {
             return Err(ErrorReply::err(
                 "a keyspace was created, dropped, split or swapped during the restore",
@@ -214,7 +215,7 @@ impl Restore {
         self.begin_command(cx)?;
         if self.groups.is_empty() && !bytes.is_empty() {
             self.groups = self.scope.groups(cx.catalog());
-            self.swap_revision = cx.catalog().swap_revision();
+            self.swap_revision = cx.catalog().databases().swap_revision();
         }
         let shares = self.router.divide(cx.catalog(), &self.scope, bytes)?;
         for (group, records) in shares.records {
@@ -276,7 +277,8 @@ impl Restore {
     /// Has the partition refuse commands that were routed without the marker. A displaced attempt must not fence its successor.
     fn push_fence(&mut self, cx: &Services<'_>, group: GroupId) {
         let catalog = cx.catalog();
-        if catalog.supports(Feature::SwapFences) && catalog.table_revision(Table::Backup) == self.revision {
+        if catalog.supports(Feature::SwapFences) && catalog.tables().revision(Table::Backup) == self.revision
+        {
             self.push(group, Call::Data(relocation::require_revision(catalog.revision())));
         }
     }
@@ -319,7 +321,7 @@ impl Restore {
                 }
             }
             Step::OutlastLease => {
-                let wait_ns = Catalog::tool_lease_wait_ns(cx.options().config.drift_bound_ppm);
+                let wait_ns = Followers::tool_lease_wait_ns(cx.options().config.drift_bound_ppm);
                 if let Some(group) = groups.into_iter().find(|group| layout::is_gossip(cx.catalog(), *group))
                 {
                     self.push(group, keyless(b"RANDOMKEY"));
@@ -380,7 +382,7 @@ impl Restore {
             if *at_ns > now_ns || !layout::is_gossip(cx.catalog(), *group) {
                 continue;
             }
-            if cx.catalog().table_revision(Table::Backup) > self.revision {
+            if cx.catalog().tables().revision(Table::Backup) > self.revision {
                 self.reply = Some(Value::error("ERR", TAKEN_OVER));
                 return;
             }
@@ -405,8 +407,8 @@ impl Restore {
         let lane = self.lanes.entry(group).or_default();
         let is_gossip = layout::is_gossip(cx.catalog(), group);
         let is_mark = matches!(lane.calls.front(), Some(Call::Mark(_)));
-        let revision = cx.catalog().table_revision(Table::Backup);
-        let marker = cx.catalog().record(Table::Backup, &self.scope.key());
+        let revision = cx.catalog().tables().revision(Table::Backup);
+        let marker = cx.catalog().tables().get(Table::Backup, &self.scope.key());
         let is_count =
             matches!(lane.calls.front(), Some(Call::Data(command)) if command.spec().name == "dbsize");
         let replies =

@@ -101,7 +101,7 @@ impl Router {
 
 impl Dividing<'_> {
     fn group_of(&self, key: &[u8]) -> Result<GroupId, ErrorReply> {
-        let database = self.only.map_or(self.state.database, |only| self.catalog.database_of(only));
+        let database = self.only.map_or(self.state.database, |only| self.catalog.databases().number_of(only));
         self.catalog
             .resolve(database, key)
             .ok_or_else(|| ErrorReply::err(format!("database {database} has no keyspace")))
@@ -130,7 +130,7 @@ impl Sink for Dividing<'_> {
         if table == Table::Users
             && let Some(user) = User::decode(value)
         {
-            self.catalog.check_user(&user)?;
+            self.catalog.cluster_version().check_user(&user)?;
         }
         if table == Table::Indexes && !self.catalog.supports(keypact_catalog::Feature::Indexes) {
             return Err(ErrorReply::err("the backup has search indexes; upgrade all nodes first"));
@@ -139,7 +139,7 @@ impl Sink for Dividing<'_> {
             && !self.catalog.supports(Feature::IndexOptions)
             && let Ok(Some(Row::Index(definition))) = contain(|| Row::decode(&value.to_vec().into()))
         {
-            self.catalog.check_index(&definition)?;
+            self.catalog.cluster_version().check_index(&definition)?;
         }
         let size = key.len() + value.len() + ROW_BYTES;
         self.state.rows_bytes += size;

@@ -190,13 +190,13 @@ impl Sources {
                 (!is_behind).then_some(Answer::Confirmed)
             }
             Question::Closed { revision } => {
-                let is_current = cx.catalog().table_revision(Table::Backup) >= *revision;
+                let is_current = cx.catalog().tables().revision(Table::Backup) >= *revision;
                 // A keyspace may be in use, and a transaction that began before the marker must not write among the loaded keys.
                 // A transaction that has locked keys may still write them.
                 let has_locks = cx
                     .replica(group)
                     .is_some_and(|it| it.locks.is_recovering() || it.locks.has_key_locks(it.core));
-                let is_idle = cx.catalog().restoring().is_cluster || !has_locks;
+                let is_idle = cx.catalog().routes().restoring().is_cluster || !has_locks;
                 (is_current && cx.catalog().restores(group) && is_idle).then_some(Answer::Confirmed)
             }
             Question::Open { .. } | Question::Check if store.is_some() => self.decide(cx, subject, question),

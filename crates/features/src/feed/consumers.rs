@@ -67,7 +67,7 @@ impl User {
     }
 
     fn check_limits(&self, cx: &Services<'_>) -> Result<(), ErrorReply> {
-        let rows = || cx.catalog().records(Table::FeedReaders);
+        let rows = || cx.catalog().tables().rows(Table::FeedReaders);
         let own = rows().filter(|(_, value)| self.name.is_some() && owner_of(value) == self.name.as_deref());
         let (holder, limit) = if rows().count() >= CONSUMERS_MAX {
             ("cluster", CONSUMERS_MAX)
@@ -140,7 +140,7 @@ impl FeedReader {
 
 /// The named consumers in the catalog, without their lag.
 pub(super) fn stored<'a>(cx: &'a Services<'_>) -> impl Iterator<Item = FeedReader> + 'a {
-    cx.catalog().records(Table::FeedReaders).filter_map(|(key, value)| FeedReader::decode(key, value))
+    cx.catalog().tables().rows(Table::FeedReaders).filter_map(|(key, value)| FeedReader::decode(key, value))
 }
 
 pub(super) fn key_of(selection: &Selection, name: &str) -> Bytes {
@@ -152,7 +152,7 @@ pub(super) fn stored_cursor(
     selection: &Selection,
     name: &str,
 ) -> Result<Cursor, ErrorReply> {
-    let row = cx.catalog().record(Table::FeedReaders, &key_of(selection, name));
+    let row = cx.catalog().tables().get(Table::FeedReaders, &key_of(selection, name));
     row.and_then(|value| Cursor::from_text(cx, split_row(value)?.cursor)).ok_or_else(|| {
         ErrorReply::new(
             "NOREADER",
@@ -164,7 +164,7 @@ pub(super) fn stored_cursor(
 /// The condition that a consumer's row is still as this node's catalog has it.
 fn is_unchanged(cx: &Services<'_>, key: &Bytes) -> Option<RecordChange> {
     let table = Table::FeedReaders;
-    let value = cx.catalog().record(Table::FeedReaders, key).cloned();
+    let value = cx.catalog().tables().get(Table::FeedReaders, key).cloned();
     cx.catalog().supports(Feature::ReaderOwners).then(|| RecordChange::ExpectValue {
         table,
         key: key.clone(),
@@ -187,13 +187,13 @@ pub(super) struct Save {
 
 impl Save {
     pub(super) fn new(cx: &Services<'_>, user: User, key: Bytes, origin: &Origin) -> Save {
-        let row_at_arrival = cx.catalog().record(Table::FeedReaders, &key).cloned();
+        let row_at_arrival = cx.catalog().tables().get(Table::FeedReaders, &key).cloned();
         Save { user, key, row_at_arrival, is_rewind: matches!(origin, Origin::Oldest), attempts: 0 }
     }
 
     /// The catalog entry that stores the cursor.
     pub(super) fn entry(&mut self, cx: &Services<'_>, cursor: &Cursor) -> Result<Bytes, ErrorReply> {
-        let row = cx.catalog().record(Table::FeedReaders, &self.key);
+        let row = cx.catalog().tables().get(Table::FeedReaders, &self.key);
         self.user.check_owner(row)?;
         if row.is_none() {
             self.user.check_limits(cx)?;
@@ -228,7 +228,7 @@ impl Save {
 
 /// The catalog entry that deletes a consumer.
 pub(super) fn forget(cx: &Services<'_>, user: &User, key: Bytes) -> Result<Bytes, ErrorReply> {
-    let row = cx.catalog().record(Table::FeedReaders, &key);
+    let row = cx.catalog().tables().get(Table::FeedReaders, &key);
     user.check_owner(row)?;
     // This node's catalog may not have the owner yet.
     let may_have_other_owner = !user.is_administrator && row.and_then(|value| owner_of(value)).is_none();

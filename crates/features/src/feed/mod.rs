@@ -34,7 +34,7 @@ use consumers::{Save, Survey, User};
 use cursor::Cursor;
 pub(crate) use cursor::cursor_at;
 use holder::Holder;
-use keypact_catalog::{Feature, Table};
+use keypact_catalog::{Feature, Indexes, Table};
 use keypact_data::{Command, describe};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
@@ -129,11 +129,11 @@ fn map<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
 /// While there are indexes it has their revision, so that a follower need not poll the catalog for them.
 fn info(cx: &Services<'_>, is_latest: bool) -> Value {
     let keyspaces = cx.catalog().topology().user_keyspaces().filter(|it| it.can_be_followed());
-    let index_revision =
-        cx.catalog().has_indexes(None).then(|| cx.catalog().table_revision(keypact_catalog::Table::Indexes));
+    let index_revision = Indexes::exist(cx.catalog().tables(), None)
+        .then(|| cx.catalog().tables().revision(keypact_catalog::Table::Indexes));
     let rows = keyspaces.map(|keyspace| {
         let name = ("keyspace", Value::bulk(keyspace.name.clone()));
-        let database = ("database", Value::Integer(cx.catalog().database_of(keyspace).into()));
+        let database = ("database", Value::Integer(cx.catalog().databases().number_of(keyspace).into()));
         let size = ("size", Value::Integer(keyspace.policy.feed_bytes() as i64));
         let id = is_latest.then(|| ("id", Value::Integer(keyspace.id.0.into())));
         let revision =
@@ -151,7 +151,8 @@ fn is_restoring(cx: &Services<'_>, command: &Command) -> bool {
         let keyspaces = selection.and_then(|selection| selection.resolve(cx.catalog()));
         keyspaces.is_ok_and(|keyspaces| keyspaces.iter().any(|keyspace| keyspace.id == id))
     };
-    cx.catalog().restoring().is_cluster || cx.catalog().restoring().keyspace.is_some_and(is_selected)
+    cx.catalog().routes().restoring().is_cluster
+        || cx.catalog().routes().restoring().keyspace.is_some_and(is_selected)
 }
 
 impl Feeds {
@@ -230,7 +231,7 @@ impl Feeds {
             }
             _ => {
                 let key = consumers::key_of(&selection, &consumer_name(argument(3))?);
-                let exists = cx.catalog().record(Table::FeedReaders, &key).is_some();
+                let exists = cx.catalog().tables().get(Table::FeedReaders, &key).is_some();
                 let entry = consumers::forget(cx, &User::of(command), key)?;
                 self.change_catalog(cx, caller, entry, Change::Forget(exists));
                 return Ok(());
@@ -342,7 +343,7 @@ impl Feeds {
     /// A cluster without named consumers has no timer.
     fn schedule_survey(&mut self, cx: &mut Services<'_>, delay_ns: u64) {
         let has_consumers =
-            !self.consumers.is_empty() || cx.catalog().records(Table::FeedReaders).next().is_some();
+            !self.consumers.is_empty() || cx.catalog().tables().rows(Table::FeedReaders).next().is_some();
         if has_consumers && !core::mem::replace(&mut self.is_survey_due, true) {
             cx.set_timer(tag::SURVEY, cx.now_ns() + delay_ns);
         }

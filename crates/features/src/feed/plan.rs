@@ -142,7 +142,7 @@ impl Plan {
         self.handoffs.extend(lineage.handoffs_after(revision).iter().map(|handoff| (index, handoff.clone())));
         self.keyspaces.push(Followed {
             id: keyspace.id,
-            label: Label { name: name.clone().into(), database: catalog.database_of(keyspace) },
+            label: Label { name: name.clone().into(), database: catalog.databases().number_of(keyspace) },
             revision,
             partitions: groups.len(),
             lineage: [lineage.since, lineage.revision()],

@@ -99,7 +99,7 @@ impl Scans {
         let Lease { resume_ns, parts, .. } = self.0.get_mut(&scan)?;
         let Part { catalog, pages, page, .. } = parts.get_mut(&group)?;
         if number == *pages {
-            let database = catalog.database_of(catalog.keyspace(catalog.group(group)?.keyspace)?);
+            let database = catalog.databases().number_of(catalog.keyspace(catalog.group(group)?.keyspace)?);
             let is_wanted = |key: &[u8]| {
                 pattern.is_none_or(|pattern| glob::matches(pattern, key))
                     && catalog.resolve(database, key) == Some(group)

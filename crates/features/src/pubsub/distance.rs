@@ -8,12 +8,12 @@ use keypact_router::Services;
 const CONGESTED_BYTES: usize = 1 << 20;
 
 fn is_edge(cx: &Services<'_>, node: NodeId) -> bool {
-    cx.catalog().supports(Feature::RegionalWork) && cx.catalog().is_edge(node)
+    cx.catalog().supports(Feature::RegionalWork) && cx.catalog().locations().is_edge(node)
 }
 
 /// Whether the node is an edge or a gateway.
 pub(super) fn may_be_absent(cx: &Services<'_>, node: NodeId) -> bool {
-    is_edge(cx, node) || cx.catalog().is_gateway(node)
+    is_edge(cx, node) || cx.catalog().topology().is_gateway(node)
 }
 
 /// Whether the peer is in another region, or one of the two nodes is an edge.
@@ -23,27 +23,32 @@ fn is_distant(cx: &Services<'_>, peer: NodeId) -> bool {
     if cx.options().gateway {
         // The catalog has no location for it. A region without data nodes would leave it nobody to wait for.
         let own = cx.options().location.region();
-        let is_local = |node: NodeId| catalog.region_of(node) == own && !catalog.is_edge(node);
-        return topology.location(peer).is_some()
+        let is_local =
+            |node: NodeId| catalog.locations().region_of(node) == own && !catalog.locations().is_edge(node);
+        return topology.locations().get(peer).is_some()
             && !is_local(peer)
-            && (catalog.is_edge(peer) || catalog.data_nodes().any(|member| is_local(member.node_id())));
+            && (catalog.locations().is_edge(peer)
+                || catalog.data_nodes().any(|member| is_local(member.node_id())));
     }
     peer != cx.id()
         && catalog.supports(Feature::RegionalWork)
         && topology
-            .location(cx.id())
-            .zip(topology.location(peer))
+            .locations()
+            .get(cx.id())
+            .zip(topology.locations().get(peer))
             .is_some_and(|(here, there)| here.is_edge() || there.is_edge() || here.region() != there.region())
 }
 
 /// Whether this node and the peer tell each other of their subscriptions, because one of them may not wait for the other.
 pub(super) fn shares_census(cx: &Services<'_>, peer: NodeId) -> bool {
-    is_distant(cx, peer) || cx.catalog().is_gateway(cx.id()) || cx.catalog().is_gateway(peer)
+    is_distant(cx, peer)
+        || cx.catalog().topology().is_gateway(cx.id())
+        || cx.catalog().topology().is_gateway(peer)
 }
 
 /// Whether the reply to a publish waits for this node's count of receivers.
 pub(super) fn is_awaited(cx: &Services<'_>, node: NodeId) -> bool {
-    let is_other_gateway = node != cx.id() && cx.catalog().is_gateway(node);
+    let is_other_gateway = node != cx.id() && cx.catalog().topology().is_gateway(node);
     !(is_distant(cx, node) || is_other_gateway)
         || (cx.queued_bytes(node) > CONGESTED_BYTES && cx.is_alive(node) && !is_edge(cx, node))
 }

@@ -40,9 +40,9 @@ struct Batch {
 impl Batch {
     /// Whether its commands may have been routed by numbers that this catalog does not have yet.
     fn awaits(&self, catalog: &Catalog) -> bool {
-        let is_swapped = |it| catalog.is_being_swapped(catalog.database_of(it));
+        let is_swapped = |it| catalog.databases().is_being_swapped(catalog.databases().number_of(it));
         catalog.revision() < self.routed_since
-            || (catalog.pending_swap().is_some_and(|swap| swap.id < self.routed_since)
+            || (catalog.databases().pending_swap().is_some_and(|swap| swap.id < self.routed_since)
                 && catalog.keyspace(self.keyspace).is_some_and(is_swapped))
     }
 }
@@ -93,11 +93,11 @@ impl Notifications {
     }
 
     pub(crate) fn catalog_changed(&mut self, cx: &mut Services<'_>) {
-        let revision = cx.catalog().table_revision(Table::Settings);
+        let revision = cx.catalog().tables().revision(Table::Settings);
         if self.saving.is_none()
             && std::mem::replace(&mut self.revision, revision) != revision
             && let Some(classes) =
-                cx.catalog().record(Table::Settings, SETTING).and_then(|text| EventClasses::parse(text))
+                cx.catalog().tables().get(Table::Settings, SETTING).and_then(|text| EventClasses::parse(text))
         {
             self.adopt(cx, classes.bits());
         }
@@ -163,7 +163,9 @@ impl Notifications {
     }
 
     fn number(&mut self, cx: &mut Services<'_>, pubsub: &PubSub, batch: Batch) {
-        if let Some(database) = cx.catalog().keyspace(batch.keyspace).map(|it| cx.catalog().database_of(it)) {
+        if let Some(database) =
+            cx.catalog().keyspace(batch.keyspace).map(|it| cx.catalog().databases().number_of(it))
+        {
             self.enqueue(cx, pubsub, database, batch.events);
         }
     }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use keypact_catalog::ExpiryMark;
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
@@ -16,7 +17,7 @@ const RETRY_NS: u64 = 200 * MS;
 pub(super) struct Deletion {
     database: u8,
     definition: Arc<Definition>,
-    /// The value of `Catalog::replacements` when the index expired.
+    /// The value of `ExpiryMark::replacements` when the index expired.
     replacements: u64,
     command: Command,
     /// The partitions before this one are finished.
@@ -55,7 +56,8 @@ impl Deletion {
         while self.awaited_tag.is_none() && self.retry.is_due(cx.now_ns()) && cx.use_tool_lease() {
             let next_group = super::next_group(cx.catalog(), self.database, &self.definition, self.group);
             // The keys that a restore or a swap has brought were no documents when the index expired.
-            let Some(group) = next_group.filter(|_| cx.catalog().replacements() == Some(self.replacements))
+            let Some(group) =
+                next_group.filter(|_| ExpiryMark::replacements(cx.catalog()) == Some(self.replacements))
             else {
                 return true;
             };

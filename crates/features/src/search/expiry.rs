@@ -13,7 +13,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keypact_catalog::{Catalog, ExpiryMark, Member, RecordChange, Table, Update, index_key, quoted};
+use keypact_catalog::{
+    Catalog, CatalogLease, ExpiryMark, Member, RecordChange, Table, Update, index_key, quoted,
+};
 use keypact_protocol::NodeId;
 use keypact_resp::Value;
 use keypact_router::Services;
@@ -94,7 +96,9 @@ fn members(catalog: &Catalog) -> impl Iterator<Item = NodeId> {
 
 /// All nodes must answer anyway, so the one that polls needs no election.
 fn coordinator(catalog: &Catalog) -> Option<NodeId> {
-    members(catalog).min_by_key(|node| (catalog.is_edge(*node) || catalog.is_gateway(*node), *node))
+    members(catalog).min_by_key(|node| {
+        (catalog.locations().is_edge(*node) || catalog.topology().is_gateway(*node), *node)
+    })
 }
 
 /// The idle time after which the index expires, with a margin for a fast clock.
@@ -121,7 +125,7 @@ impl Expiry {
 
     fn follow_catalog(&mut self, cx: &mut Services<'_>) {
         let (catalog, indexes) = cx.indexes();
-        let revision = catalog.table_revision(Table::Indexes);
+        let revision = catalog.tables().revision(Table::Indexes);
         if core::mem::replace(&mut self.revision, revision) == revision {
             return;
         }
@@ -132,7 +136,7 @@ impl Expiry {
         });
         self.indexes = Arc::new(rows.collect());
         self.tasks.retain(|index, task| {
-            self.indexes.contains_key(index) && task.mark == catalog.expiry_mark(index)
+            self.indexes.contains_key(index) && task.mark == ExpiryMark::of(catalog.tables(), index)
         });
     }
 
@@ -140,8 +144,9 @@ impl Expiry {
     fn discount_outage(&mut self, cx: &mut Services<'_>) {
         let now_ns = cx.now_ns();
         let passed_ns = now_ns.saturating_sub(core::mem::replace(&mut self.ticked_ns, now_ns));
-        let lacks_lease = cx.catalog().lease_ns(cx.id()).is_some() && now_ns >= cx.catalog_lease().until_ns;
-        if passed_ns > STALL_NS || lacks_lease || cx.catalog().replacements().is_none() {
+        let lacks_lease =
+            CatalogLease::length_ns(cx.catalog(), cx.id()).is_some() && now_ns >= cx.catalog_lease().until_ns;
+        if passed_ns > STALL_NS || lacks_lease || ExpiryMark::replacements(cx.catalog()).is_none() {
             cx.last_index_uses().discount(passed_ns, now_ns);
         }
     }
@@ -161,7 +166,7 @@ impl Expiry {
         let is_idle = cx.last_index_uses().idle_ns(index, now_ns) >= limit_ns(cx, definition);
         let catalog = cx.catalog();
         let is_coordinator = || coordinator(catalog) == Some(cx.id());
-        match catalog.expiry_mark(index) {
+        match ExpiryMark::of(catalog.tables(), index) {
             // No node takes over from one that may return, because its late deletions would hit the documents of a new index.
             Some(ExpiryMark::Expired { node, replacements }) => {
                 if node == cx.id().0 {
@@ -177,7 +182,7 @@ impl Expiry {
     }
 
     fn poll(&mut self, cx: &mut Services<'_>, index: &Bytes) {
-        let mark = cx.catalog().expiry_mark(index);
+        let mark = ExpiryMark::of(cx.catalog().tables(), index);
         let is_busy = mark.is_none() && self.tasks.len() >= TASKS_MAX && !self.tasks.contains_key(index);
         if is_busy || members(cx.catalog()).any(|node| node != cx.id() && !cx.is_alive(node)) {
             return;
@@ -191,7 +196,7 @@ impl Expiry {
                 awaited.into_iter().for_each(|node| Message::Ask { index: index.to_vec() }.send(cx, node));
             }
             cx.set_timer_no_later(TIMER, task.poll.due_ns());
-        } else if let Some(replacements) = cx.catalog().replacements() {
+        } else if let Some(replacements) = ExpiryMark::replacements(cx.catalog()) {
             let next = match mark {
                 None if !trusts_itself => ExpiryMark::Closed { revision: self.revision },
                 _ => ExpiryMark::Expired { node: cx.id().0, replacements },
@@ -209,7 +214,7 @@ impl Expiry {
             // A mark that it reports must survive a restart. The coordinator asks again.
             Message::Ask { .. } if cx.persisted_revision() < cx.catalog().revision() => {}
             Message::Ask { .. } => {
-                let mark = cx.catalog().expiry_mark(&index);
+                let mark = ExpiryMark::of(cx.catalog().tables(), &index);
                 let idle_ns = cx.last_index_uses().idle_ns(&index, now_ns);
                 Message::Answer { index: index.to_vec(), mark, idle_ns }.send(cx, from);
             }
@@ -232,7 +237,7 @@ impl Expiry {
         definition: &Arc<Definition>,
         replacements: u64,
     ) {
-        let mark = cx.catalog().expiry_mark(index);
+        let mark = ExpiryMark::of(cx.catalog().tables(), index);
         let task = self.tasks.entry(index.clone()).or_insert_with(|| Task { mark, ..Task::default() });
         let deletion = task.deletion.get_or_insert_with(|| {
             let message =

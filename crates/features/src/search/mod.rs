@@ -14,7 +14,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use expiry::Expiry;
 use keypact_catalog::{
-    Catalog, DATABASES, ExpiryMark, Indexes, RecordChange, Replication, Table, Update, index_key,
+    Catalog, DATABASES, ExpiryMark, Indexes, RecordChange, Replication, Table, Update, index_coverage,
+    index_key,
 };
 use keypact_data::Command;
 use keypact_data::containment::contain;
@@ -155,7 +156,7 @@ fn plan(
 ) -> (Value, Vec<RecordChange>) {
     let limit_bytes = cx.memory_budget().empty_indexes_bytes();
     let (catalog, indexes) = cx.indexes();
-    let revision = catalog.table_revision(Table::Indexes);
+    let revision = catalog.tables().revision(Table::Indexes);
     let changes = vec![RecordChange::Expect { table: Table::Indexes, revision }];
     let mut plan = Plan { catalog, indexes, database, command, began_at, limit_bytes, changes };
     (plan.make().unwrap_or_else(Value::Error), plan.changes)
@@ -227,7 +228,7 @@ impl<'a> Plan<'a> {
     /// The keys of the rows that were created after the command began to delete keys.
     fn younger_rows(&self) -> Result<SortedSet<Bytes>, ErrorReply> {
         match self.began_at.filter(|_| !NodeBug::FlushDropsNewIndex.is_planted()) {
-            Some(revision) => self.catalog.indexes_created_after(revision).ok_or(INDEXES_REMAIN),
+            Some(revision) => self.catalog.tables().indexes_created_after(revision).ok_or(INDEXES_REMAIN),
             None => Ok(SortedSet::new()),
         }
     }
@@ -252,9 +253,9 @@ impl<'a> Plan<'a> {
     fn define(&mut self, definition: Definition) -> Result<(), ErrorReply> {
         // A temporary index deletes its documents.
         definition.check_access(self.command, definition.idle_limit_ns().is_some())?;
-        self.catalog.check_future_gossip(self.database, &definition)?;
-        self.catalog.check_index(&definition)?;
-        self.catalog.groups_of_index(self.database, &definition)?;
+        index_coverage::check_future_gossip(self.catalog, self.database, &definition)?;
+        self.catalog.cluster_version().check_index(&definition)?;
+        index_coverage::groups(self.catalog, self.database, &definition)?;
         if !self.indexes.fit_with((self.database, &definition), self.catalog, self.limit_bytes) {
             return Err(ErrorReply::fixed(
                 "OOM",
@@ -283,7 +284,8 @@ impl<'a> Plan<'a> {
 
     fn delete(&mut self, database: u8, name: &[u8]) {
         let key = index_key(database, name);
-        self.changes.extend(self.catalog.expiry_mark(&key).map(|_| ExpiryMark::change(&key, None)));
+        self.changes
+            .extend(ExpiryMark::of(self.catalog.tables(), &key).map(|_| ExpiryMark::change(&key, None)));
         self.changes.push(RecordChange::Delete { table: Table::Indexes, key });
     }
 }

@@ -37,7 +37,7 @@ impl Tables<'_> {
     }
 
     fn bytes(&self, table: Table) -> usize {
-        self.sizes.get(&table).copied().unwrap_or_else(|| self.catalog.table_bytes(table))
+        self.sizes.get(&table).copied().unwrap_or_else(|| self.catalog.tables().bytes(table))
     }
 
     fn grow(&mut self, table: Table, added_bytes: usize) -> Result<(), ErrorReply> {
@@ -49,7 +49,8 @@ impl Tables<'_> {
     fn load_script(&mut self, source: &[u8]) -> Result<(), ErrorReply> {
         let digest = script::digest(source);
         self.longest_script_bytes = self.longest_script_bytes.max(source.len());
-        let is_stored = !self.are_scripts_flushed && self.catalog.record(Table::Scripts, &digest).is_some();
+        let is_stored =
+            !self.are_scripts_flushed && self.catalog.tables().get(Table::Scripts, &digest).is_some();
         if is_stored || !self.loaded_scripts.insert(digest) {
             return Ok(());
         }
@@ -69,7 +70,7 @@ impl Tables<'_> {
     }
 
     fn stored_library_bytes(&self, name: &[u8]) -> usize {
-        self.catalog.record(Table::Functions, name).map_or(0, |row| row.len())
+        self.catalog.tables().get(Table::Functions, name).map_or(0, |row| row.len())
     }
 
     fn follow(&mut self, command: &Command) -> Result<(), ErrorReply> {

@@ -113,11 +113,11 @@ pub(super) struct Functions {
 
 impl Functions {
     pub(super) fn refresh(&mut self, catalog: &Catalog) {
-        let revision = catalog.table_revision(Table::Functions);
+        let revision = catalog.tables().revision(Table::Functions);
         if std::mem::replace(&mut self.revision, revision) == revision {
             return;
         }
-        let records = catalog.records(Table::Functions);
+        let records = catalog.tables().rows(Table::Functions);
         self.libraries = records.filter_map(|(_, record)| postcard::from_bytes(record).ok()).collect();
         self.by_name.clear();
         for (index, library) in self.libraries.iter().enumerate() {

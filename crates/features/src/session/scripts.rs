@@ -1,7 +1,7 @@
 //! Script sources at the client's node. `SCRIPT LOAD` and `FUNCTION` change the catalog; `EVAL` fills a local cache.
 
 use bytes::Bytes;
-use keypact_catalog::{Catalog, DEFAULT_KEYSPACE, RecordChange, Table, Update};
+use keypact_catalog::{Catalog, CatalogLease, DEFAULT_KEYSPACE, RecordChange, Table, Update};
 use keypact_data::internal::{COMPILE_NS_PER_BYTE, Program};
 use keypact_data::script::{self, Call, Digest, Engine};
 use keypact_data::{Command, Family, once};
@@ -87,15 +87,17 @@ impl Scripts {
     }
 
     pub(super) fn count(&self, catalog: &Catalog) -> usize {
-        let loaded =
-            catalog.records(Table::Scripts).filter(|(digest, _)| self.compiler.source(digest).is_none());
+        let loaded = catalog
+            .tables()
+            .rows(Table::Scripts)
+            .filter(|(digest, _)| self.compiler.source(digest).is_none());
         self.compiler.len() + loaded.count()
     }
 
     pub(super) fn catalog_changed(&mut self, cx: &Services<'_>) {
-        self.compiler.follow_flushes(cx.catalog().record(Table::Settings, FLUSH_MARK));
+        self.compiler.follow_flushes(cx.catalog().tables().get(Table::Settings, FLUSH_MARK));
         self.functions.refresh(cx.catalog());
-        let revision = cx.catalog().table_revision(Table::Scripts);
+        let revision = cx.catalog().tables().revision(Table::Scripts);
         if revision != self.stored.0 {
             self.stored = (revision, cx.now_ns());
         }
@@ -108,7 +110,7 @@ impl Scripts {
         let (revision, seen_ns) = self.stored;
         let now_ns = cx.now_ns();
         let reaches_catalog = now_ns < cx.catalog_lease().until_ns;
-        (reaches_catalog && now_ns < seen_ns + Catalog::SPREAD_NS_MAX)
+        (reaches_catalog && now_ns < seen_ns + CatalogLease::SPREAD_NS_MAX)
             .then_some(RecordChange::Expect { table: Table::Scripts, revision })
     }
 
@@ -121,7 +123,10 @@ impl Scripts {
         let mut digest = Digest::try_from(name).ok()?;
         digest.make_ascii_lowercase();
         let cached = self.compiler.source(&digest);
-        Some((digest, cached.or_else(|| catalog.record(Table::Scripts, &digest).map(|source| &source[..]))?))
+        Some((
+            digest,
+            cached.or_else(|| catalog.tables().get(Table::Scripts, &digest).map(|source| &source[..]))?,
+        ))
     }
 
     pub(super) fn is_read_only(&self, catalog: &Catalog, command: &Command) -> bool {
@@ -221,7 +226,7 @@ impl Scripts {
             }
             // This node may not know yet that the follower's epoch has ended.
             let table = Table::Followers;
-            changes.push(RecordChange::Expect { table, revision: cx.catalog().table_revision(table) });
+            changes.push(RecordChange::Expect { table, revision: cx.catalog().tables().revision(table) });
         }
         let tag = self.draw_tag();
         self.saving.insert(tag, (request, reply));
@@ -256,7 +261,7 @@ impl Scripts {
             }
             "script|load" => {
                 let digest = self.cache(cx, arguments[0])?;
-                let is_new = cx.catalog().record(Table::Scripts, &digest).is_none();
+                let is_new = cx.catalog().tables().get(Table::Scripts, &digest).is_none();
                 let change = if is_new {
                     Some(RecordChange::put(Table::Scripts, &digest, arguments[0]))
                 } else {

@@ -407,7 +407,7 @@ fn bind(token: once::Token, sources: &VecDeque<Source>, commands: &[Command]) ->
 
 /// Whether the command may reach other partitions than those of its keys.
 fn leaves_partition(cx: &Services<'_>, database: u8, command: &Command) -> bool {
-    let groups = |database| cx.catalog().database_groups(database).len();
+    let groups = |database| cx.catalog().routes().groups(database).len();
     let spans_database = command.spec().is_keyspace_wide() || command.reads_undeclared_keys();
     let has_other_database =
         || (0..super::DATABASES as u8).any(|other| other != database && groups(other) > 0);

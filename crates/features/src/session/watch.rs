@@ -100,7 +100,8 @@ impl Watches {
         });
         let is_lost = watcher.registrations.iter().any(|(&(database, group), it)| {
             let has_moved = |key: &Bytes| group.is_some() && catalog.resolve(database, key) != group;
-            catalog.is_swapped_since(database, it.revision) || it.keys.first().is_some_and(has_moved)
+            catalog.databases().is_swapped_since(database, it.revision)
+                || it.keys.first().is_some_and(has_moved)
         });
         (!watcher.is_incomplete && !is_lost).then(|| watches.collect())
     }

@@ -8,7 +8,7 @@
 //! If they released earlier, a client could overwrite what it read, and then miss its write at a chain's tail, which sees no reservations.
 
 use bytes::Bytes;
-use keypact_catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceId};
+use keypact_catalog::{DEFAULT_KEYSPACE, Feature, KeyspaceId, coordinators};
 use keypact_data::Command;
 use keypact_data::internal::account::Purpose;
 use keypact_data::internal::account::refusal::TOO_LARGE;
@@ -126,7 +126,11 @@ impl Attempt {
         let catalog = cx.catalog();
         let groups = || plan.claims.keys().copied();
         let keyspaces = groups().filter_map(|group| Some(catalog.group(group)?.keyspace)).collect();
-        let is_early = catalog.commits_early(&groups().collect::<Vec<_>>(), cx.options().external_catalog);
+        let is_early = coordinators::commits_early(
+            catalog,
+            &groups().collect::<Vec<_>>(),
+            cx.options().external_catalog,
+        );
         let mut parts = SortedMap::new();
         for (group, claim) in plan.claims {
             let key = claim.keys.first().map(|lock| lock.key.clone());
@@ -300,9 +304,7 @@ impl Attempt {
             self.reply.is_some() && self.unchecked_token.is_empty(),
             "a commit starts with its reply known and its token new"
         );
-        let Some((coordinator, node)) = cx
-            .catalog()
-            .coordinator_for(self.parts.keys().copied())
+        let Some((coordinator, node)) = coordinators::group_for(cx.catalog(), self.parts.keys().copied())
             .and_then(|group| Some((group, live_leader(cx, group)?)))
         else {
             return Some(Ending::NoCoordinator);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keypact_catalog::{Attachment, CATALOG};
+use keypact_catalog::{Attachment, CATALOG, coordinators};
 use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::transaction::Request;
 use keypact_protocol::{GroupId, NodeId};
@@ -204,7 +204,7 @@ impl Driver {
     fn may_miss_keyspace(&self, cx: &Services<'_>) -> bool {
         let is_write = || self.request.commands.iter().any(|(_, command)| command.spec().is_write());
         // An edge may stay offline, so its reads do not wait.
-        cx.catalog().is_creating_keyspace()
+        cx.catalog().routes().is_creating_keyspace()
             && cx.catalog_confirmed_ns() < Some(self.arrived_ns)
             && covers_keyspace(&self.request)
             && (!cx.options().location.is_edge() || is_write())
@@ -221,7 +221,9 @@ impl Driver {
             return Ok(None);
         };
         let mut plan = match plan {
-            _ if cx.catalog().restoring().is_cluster => return Ok(Some(Ending::Aborted(errors::loading()))),
+            _ if cx.catalog().routes().restoring().is_cluster => {
+                return Ok(Some(Ending::Aborted(errors::loading())));
+            }
             _ if self.attachment.is_some_and(|attachment| attachment.is_fenced(cx.catalog())) => {
                 return Ok(Some(Ending::Aborted(errors::fenced())));
             }
@@ -237,7 +239,8 @@ impl Driver {
             }
         };
         if self.attachment.is_some()
-            && let Some(group) = plan.claims.keys().find(|group| cx.catalog().awaits_late_fence(**group))
+            && let Some(group) =
+                plan.claims.keys().find(|group| cx.catalog().followers().awaits_late_fence(**group))
         {
             return Err(*group);
         }
@@ -248,7 +251,7 @@ impl Driver {
             return Ok(None);
         }
         if self.needs_coordinator {
-            let Some(coordinator) = cx.catalog().coordinator_for(plan.claims.keys().copied()) else {
+            let Some(coordinator) = coordinators::group_for(cx.catalog(), plan.claims.keys().copied()) else {
                 common.create_coordinator(cx);
                 return Err(CATALOG);
             };

@@ -284,7 +284,9 @@ impl Transactions {
             Notice::Reply { tag: tag::CREATE, .. } => self.common.is_creating_coordinator = false,
             Notice::Reply { tag, value } => self.replied(cx, tag, value),
             Notice::CatalogChanged => {
-                if is_dividing_keys(cx) && cx.catalog().system_groups(System::Transactions).is_empty() {
+                if is_dividing_keys(cx)
+                    && cx.catalog().topology().system_groups(System::Transactions).is_empty()
+                {
                     self.common.create_coordinator(cx);
                 }
                 self.for_each_driver(&mut |driver, common| driver.follow_catalog(cx, common));

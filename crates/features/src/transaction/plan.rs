@@ -46,7 +46,7 @@ impl Layout for Routes<'_> {
 
     fn groups(&self, database: Option<u8>) -> Vec<GroupId> {
         let databases = database.map_or(0..DATABASES as u8, |database| database..database + 1);
-        let groups = databases.flat_map(|database| self.catalog.database_groups(database)).copied();
+        let groups = databases.flat_map(|database| self.catalog.routes().groups(database)).copied();
         let is_gossip = |group| self.catalog.group(group).is_some_and(|group| group.keeps_own_state());
         groups.filter(|group| !(self.skips_gossip && is_gossip(*group))).collect()
     }

@@ -76,7 +76,7 @@ impl Shares {
                 share = once::wrap(token, &share);
             }
             let keyspace = catalog.group(group).and_then(|group| catalog.keyspace(group.keyspace));
-            let database = keyspace.map_or(0, |keyspace| catalog.database_of(keyspace));
+            let database = keyspace.map_or(0, |keyspace| catalog.databases().number_of(keyspace));
             shares.push(Share { group, database, commands, entry: Some(share), is_remainder: false });
             if claim.token.is_some() || !claim.watches.is_empty() {
                 shares.rotate_right(1);

@@ -60,7 +60,7 @@ impl Access {
             sentinel_users: Users::new(options.sentinel.password.as_deref(), None),
             seen_index: 0,
             seen_revision: node.users_revision(),
-            seen_swap: node.catalog().swap_revision(),
+            seen_swap: node.catalog().databases().swap_revision(),
             log: Log::new(),
             exposure: Exposure::default(),
             platform,
@@ -225,7 +225,7 @@ impl Access {
         let revision = host.node.users_revision();
         let has_changed = revision != self.seen_revision;
         self.seen_revision = revision;
-        let swap = host.node.catalog().swap_revision();
+        let swap = host.node.catalog().databases().swap_revision();
         let is_swapped = swap != self.seen_swap;
         self.seen_swap = swap;
         if !has_changed && !is_swapped && knowledge == self.users.knowledge {

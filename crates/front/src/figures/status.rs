@@ -89,7 +89,9 @@ pub(super) struct Group<'a> {
 /// Without a replica of `default`, the node itself has only the router's guess of who leads it.
 fn status_with_announced_leader(node: &Node, sentinel: &Sentinel) -> Status {
     let mut status = node.status();
-    if node.replicas().default_leader().is_none() && node.catalog().default_gossip_holders().is_none() {
+    if node.replicas().default_leader().is_none()
+        && node.catalog().topology().default_gossip_holders().is_none()
+    {
         let leader = sentinel.default_leader(node).map(|(_, leader)| leader.0);
         for row in status.nodes.iter_mut().filter(|row| row.id != node.id().0) {
             row.role = if Some(row.id) == leader { Role::Leader } else { Role::Follower };

@@ -60,8 +60,12 @@ fn copies(name: &[u8], connection: &Connection, node: &Node) -> u64 {
     let is_in_transaction = connection.transaction.is_some();
     // Only the key of a plain write is known this early. For the others, any feed counts.
     let key = connection.input.upcoming_key().filter(|_| !is_in_transaction && has_sole_key(name));
-    let has_own_feed = key.and_then(|key| node.catalog().key_has_feed(connection.next_database(), key));
-    let has_feed = has_own_feed.unwrap_or_else(|| node.catalog().has_feed());
+    let catalog = node.catalog();
+    let group = key.and_then(|key| catalog.resolve(connection.next_database(), key));
+    let has_feed = match group.and_then(|group| catalog.group(group)) {
+        Some(group) => group.policy.feed_bytes() > 0,
+        None => catalog.topology().has_feed(),
+    };
     let for_transaction = if is_in_transaction { TRANSACTION_COPIES } else { 0 };
     let for_feed = if has_feed { FEED_COPIES } else { 0 };
     own + for_transaction + for_feed

@@ -291,7 +291,7 @@ impl Sentinel {
             usable: &candidates,
             is_edge: node.members().may_be_absent(node.id()),
             leader: leader.map(|(_, leader)| leader),
-            gossip_holders: node.catalog().default_gossip_holders(),
+            gossip_holders: node.catalog().topology().default_gossip_holders(),
             previous: self.primary.as_ref().map(Member::node_id),
             expects_leader: self.leaderless_since_ns.is_some_and(|since_ns| now_ns < since_ns + patience_ns),
             can_serve: &|| node.readiness(host.context).is_ok(),

@@ -24,7 +24,7 @@ mod usage;
 mod tests;
 
 use keypact_node::Node;
-use keypact_node::internal::IndexName;
+use keypact_node::internal::{Claims, IndexName};
 
 use self::recorder::Profiler;
 
@@ -39,10 +39,10 @@ impl Profiler {
     /// Follows the keyspaces and indexes. Runs once a batch, before the clients' commands.
     #[inline]
     pub(crate) fn follow_claims(&mut self, node: &Node) {
-        let revision = Some((node.catalog().claims_revision(), IndexName::revision(node)));
+        let revision = Some((Claims::revision(node.catalog()), IndexName::revision(node)));
         if self.claims_revision != revision {
             self.claims_revision = revision;
-            let claims = node.catalog().claims();
+            let claims = Claims::of(node.catalog());
             self.table.set_claims(claims.homes, &claims.keyspaces);
             self.indexes = indexes::IndexPrefixes::new(node, &claims);
         }

@@ -3,6 +3,7 @@
 use keypact_data::Command;
 use keypact_data::acl::DatabaseSet;
 use keypact_node::Node;
+use keypact_node::internal::Claims;
 
 /// A longer list of keyspaces is not looked up, and may concern any database.
 const NAMES_BYTES_MAX: usize = 16 << 10;
@@ -15,7 +16,7 @@ pub(crate) fn used_by(node: &Node, command: &Command, selected: u8) -> DatabaseS
         Some(names) if names.len() > NAMES_BYTES_MAX => DatabaseSet::ALL,
         Some(names) => {
             let of =
-                |name| node.catalog().database_of_keyspace(name).map_or(DatabaseSet::ALL, DatabaseSet::of);
+                |name| Claims::database_of(node.catalog(), name).map_or(DatabaseSet::ALL, DatabaseSet::of);
             names.split(|byte| *byte == b',').map(of).fold(DatabaseSet::NONE, DatabaseSet::and)
         }
     }

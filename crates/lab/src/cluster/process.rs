@@ -239,7 +239,9 @@ impl Process for ClusterProcess {
     fn describe(&self) -> Vec<String> {
         let replicas =
             self.node().replica_reports(self.context).into_iter().map(|report| format!("{report:?}"));
-        replicas.chain(self.node().catalog().relocation_states().map(|state| format!("{state:?}"))).collect()
+        replicas
+            .chain(self.node().catalog().topology().relocation_states().map(|state| format!("{state:?}")))
+            .collect()
     }
 
     fn count(&self, counters: &mut Counters) {

@@ -62,7 +62,8 @@ pub(super) struct Injector {
 
 impl Injector {
     pub(super) fn new(node: &Node, seed: u64) -> Injector {
-        let version = node.catalog().relocation_states().map(|state| state.version).max().unwrap_or(0);
+        let version =
+            node.catalog().topology().relocation_states().map(|state| state.version).max().unwrap_or(0);
         Injector { random: Random::new(seed.rotate_left(32)), version, outage_ns: 0, crash_in_ns: None }
     }
 
@@ -78,7 +79,7 @@ impl Injector {
 
     /// Call after each step. Returns whether the process must crash.
     pub(super) fn stepped(&mut self, faults: &AimedFaults, node: &Node) -> bool {
-        let newest = node.catalog().relocation_states().max_by_key(|state| state.version);
+        let newest = node.catalog().topology().relocation_states().max_by_key(|state| state.version);
         if let Some(state) = newest.filter(|state| faults.left_ns > 0 && state.version > self.version) {
             self.version = state.version;
             if self.random.chance(if state.is_fenced { FENCE_PPM } else { TRANSITION_PPM }) {
@@ -95,7 +96,7 @@ impl Injector {
 
 /// Whether a relocation is in progress, or has left a local partition fenced, importing or with keys that it has given up.
 pub(super) fn is_relocating(node: &Node) -> bool {
-    node.catalog().relocation_states().next().is_some()
+    node.catalog().topology().relocation_states().next().is_some()
         || node.partitions().any(|(_, partition)| {
             partition.source().fence().is_some()
                 || partition.target().is_importing()
@@ -128,7 +129,7 @@ impl RelocationWatch {
             self.counters.add("background-work-paused", 1);
         }
         self.fenced.remove(&id);
-        for state in node.catalog().relocation_states() {
+        for state in node.catalog().topology().relocation_states() {
             let RelocationState { version, is_fenced, is_switched, restarts, .. } = state;
             self.fenced.extend(is_fenced.then_some(id));
             let seen = self.seen.entry(state.id).or_default();

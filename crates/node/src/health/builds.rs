@@ -25,8 +25,9 @@ pub fn awaited_build(node: &Node, waited_ns: u64) -> Option<String> {
     let reported = |id: NodeId| builds.report_of(id).and_then(first_rebuilding);
     // Until the node has reported the end of its builds, the others would refuse to hand it a leadership.
     let group = first_rebuilding(builds.local()).or_else(|| reported(node.id()))?;
-    let can_take_clients =
-        |id| shared.peers.is_alive(id) && !shared.catalog.may_be_absent(id) && reported(id).is_none();
+    let can_take_clients = |id| {
+        shared.peers.is_alive(id) && !shared.catalog.topology().may_be_absent(id) && reported(id).is_none()
+    };
     (shared.peers.others().any(can_take_clients) && !NodeBug::ReadyWhileBuilding.is_planted())
         .then(|| format!("the replica of {} is building its search indexes", shared.partition_name(group)))
 }

@@ -206,7 +206,7 @@ impl Layout {
         let nodes: Vec<u64> = ids().map(|id| id.0).collect();
         let drained: Vec<u64> =
             ids().filter(|id| catalog.topology().is_draining(*id)).map(|id| id.0).collect();
-        let edges: Vec<u64> = ids().filter(|id| catalog.is_edge(*id)).map(|id| id.0).collect();
+        let edges: Vec<u64> = ids().filter(|id| catalog.locations().is_edge(*id)).map(|id| id.0).collect();
         let hosts = catalog.hosts();
         let founding = |name: &str, group: u64, quorum: Quorum| {
             let is_member = |id: &_| quorum == Quorum::External || catalog.is_voter(*id);
@@ -263,7 +263,7 @@ impl Layout {
             edges,
             sites: ids().map(|id| site(node, id)).collect(),
             hosts: host_layouts(catalog),
-            cores: catalog.core_rows(),
+            cores: catalog.locations().core_rows(),
             tolerates_full_disks: catalog.supports(Feature::CapacityReports),
             keyspaces,
         }
@@ -278,17 +278,19 @@ fn site(node: &Node, id: NodeId) -> Site {
 fn eligible_nodes(node: &Node, keyspace: &KeyspaceDescriptor, drained: &[u64]) -> usize {
     let unknown = Location::default();
     let members = node.members().data_nodes().filter(|member| !drained.contains(&member.id));
-    let location = |node_id: NodeId| node.catalog().topology().location(node_id).unwrap_or(&unknown);
-    node.catalog().count_services(members.filter(|it| keyspace.policy.admits_member(location(it.node_id()))))
+    let location = |node_id: NodeId| node.catalog().locations().get(node_id).unwrap_or(&unknown);
+    node.catalog()
+        .locations()
+        .count_services(members.filter(|it| keyspace.policy.admits_member(location(it.node_id()))))
 }
 
 fn host_layouts(catalog: &Catalog) -> Vec<HostLayout> {
-    let hosts = Hosts::new(catalog.data_nodes().map(|it| (it, catalog.topology().location(it.node_id()))));
+    let hosts = Hosts::new(catalog.data_nodes().map(|it| (it, catalog.locations().get(it.node_id()))));
     hosts.all().iter().map(|host| HostLayout::new(host.name, &host.nodes)).collect()
 }
 
 fn crowded_host(catalog: &Catalog, hosts: &Hosts<'_>, group: &GroupDescriptor) -> Option<CrowdedHost> {
-    let is_member = |node: &NodeId| !catalog.is_edge(*node);
+    let is_member = |node: &NodeId| !catalog.locations().is_edge(*node);
     let holders = group.replicas.iter().filter(|placement| placement.state != PlacementState::Joining);
     let holders: Vec<NodeId> = holders.map(|placement| placement.node).filter(is_member).collect();
     let planned: Vec<NodeId> = target_nodes(catalog, group).into_iter().filter(is_member).collect();

@@ -124,7 +124,7 @@ impl Observer {
             pass.replica(replica);
             pass.import(replica);
         }
-        for (group, _) in shared.catalog.placed_on(node.id(), node.config().incarnation) {
+        for (group, _) in shared.catalog.topology().placed_on(node.id(), node.config().incarnation) {
             pass.report_if(node.plane.groups.get(group.id).is_none(), group.id, node.id(), Fault::Rebuilding);
         }
         if node.options().location.is_edge() {
@@ -136,7 +136,7 @@ impl Observer {
             pass.after.imports.has_suspended_expiry(context.now_ns).then_some(ToolFault::ExpirySuspended),
         );
         tools.retain(|_| shared.catalog.supports(Feature::ToolObservations));
-        let is_data_node = |peer: &NodeId| !shared.catalog.is_gateway(*peer);
+        let is_data_node = |peer: &NodeId| !shared.catalog.topology().is_gateway(*peer);
         let unreachable =
             shared.peers.others().filter(is_data_node).filter(|peer| !shared.peers.is_alive(*peer));
         let relayed = node.members().relayed_peers().into_iter().filter(|(peer, _)| is_data_node(peer));
@@ -171,7 +171,7 @@ impl Pass<'_> {
 
     fn is_isolated(&self) -> bool {
         let nodes = self.shared.peers.roster().nodes().iter().map(|member| member.node_id());
-        let nodes = nodes.filter(|node| self.shared.catalog.counts_for_majority(*node));
+        let nodes = nodes.filter(|node| self.shared.catalog.topology().counts_for_majority(*node));
         2 * nodes.clone().filter(|node| self.is_up(*node)).count() <= nodes.count()
     }
 

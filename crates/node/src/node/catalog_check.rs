@@ -12,7 +12,7 @@
 //! No lease notices a pause in which both clocks stand still. So under `read-index` a command [needs a round trip](CatalogCheck::needs_round_trip)
 //! instead: the catalog must have been confirmed after it arrived. If that still fails a second after the lease's end, the table applies again.
 
-use keypact_catalog::{Feature, PlacementState, ReadPolicy, Reads, Replication, Table};
+use keypact_catalog::{Feature, PlacementState, ReadPolicy, Reads, Replication, Table, index_coverage};
 use keypact_data::{Command, Family, Flags, Place, once};
 use keypact_protocol::{Context, GroupId};
 use keypact_resp::ErrorReply;
@@ -85,8 +85,9 @@ impl CatalogCheck<'_> {
     #[must_use]
     pub fn is_offline_edge(self) -> bool {
         let catalog = &self.0.shared.catalog;
-        let is_source = |node| !catalog.is_edge(node) && self.0.members().is_alive(node);
-        catalog.is_edge(self.0.id()) && !catalog.data_nodes().any(|member| is_source(member.node_id()))
+        let is_source = |node| !catalog.locations().is_edge(node) && self.0.members().is_alive(node);
+        catalog.locations().is_edge(self.0.id())
+            && !catalog.data_nodes().any(|member| is_source(member.node_id()))
     }
 
     /// Whether the commands behind this one would run in the wrong state if it failed.
@@ -185,7 +186,11 @@ impl CatalogCheck<'_> {
         let catalog = &self.0.shared.catalog;
         if let Some(names) = command.named_keyspaces() {
             let has_read_index = |name: &[u8]| {
-                name == b"*" || catalog.keyspace_named(name).is_some_and(|it| catalog.has_read_index(it))
+                name == b"*"
+                    || catalog
+                        .topology()
+                        .user_keyspace(name)
+                        .is_some_and(|it| catalog.topology().has_read_index(it))
             };
             return names.split(|byte| *byte == b',').any(has_read_index);
         }
@@ -193,7 +198,7 @@ impl CatalogCheck<'_> {
         let mut keys = command.keys();
         let mut is_keyless = true;
         for key in keys.by_ref().take(KEYS_MAX) {
-            if catalog.keyspace_of(database, key).is_some_and(|it| catalog.has_read_index(it)) {
+            if catalog.keyspace_of(database, key).is_some_and(|it| catalog.topology().has_read_index(it)) {
                 return true;
             }
             is_keyless = false;
@@ -204,10 +209,13 @@ impl CatalogCheck<'_> {
             || matches!(spec.family(), Family::Scripting | Family::Search);
         let has_unknown_keys = (is_keyless && uses_data) || keys.next().is_some();
         let spans_databases = matches!(spec.name, "flushall" | "swapdb" | "move" | "copy");
-        let is_in_database = |group| catalog.database_groups(database).contains(group);
+        let is_in_database = |group| catalog.routes().groups(database).contains(group);
         spans_databases
             || (has_unknown_keys
-                && catalog.read_index_keyspaces().any(|it| it.groups.first().is_some_and(is_in_database)))
+                && catalog
+                    .topology()
+                    .read_index_keyspaces()
+                    .any(|it| it.groups.first().is_some_and(is_in_database)))
     }
 
     fn judge_without_lease(
@@ -250,14 +258,13 @@ impl CatalogCheck<'_> {
         if spec.family() == Family::Search {
             let name = Gather::index_name(command).filter(|_| Gather::answers(command) && !spec.is_write());
             let Some(index) = name.and_then(|name| shared.indexes.find(database, name)) else { return true };
-            return catalog
-                .groups_of_index(database, index)
+            return index_coverage::groups(catalog, database, index)
                 .is_ok_and(|groups| groups.into_iter().any(is_out_of_reach));
         }
         // A script is named by its digest, so its name never gets another meaning.
         let is_function = matches!(spec.name, "fcall" | "fcall_ro");
         let uses_data = spec.place() == Place::Partition || spec.family() == Family::Scripting;
-        let depends_on_user = uses_data && catalog.table_revision(Table::Users) > 0;
+        let depends_on_user = uses_data && catalog.tables().revision(Table::Users) > 0;
         let implied_key = (is_function && command.keys().next().is_none()).then_some(&b""[..]);
         let keys = command.keys().take(KEYS_MAX).chain(implied_key);
         (is_function || depends_on_user)
@@ -293,13 +300,13 @@ impl Node {
 fn is_exempt(shared: &Shared) -> bool {
     !shared.catalog.supports(Feature::CatalogLeases)
         || shared.options.location.is_edge()
-        || shared.catalog.is_edge(shared.options.config.id)
+        || shared.catalog.locations().is_edge(shared.options.config.id)
 }
 
 /// The value of [`CatalogCheck::has_round_trips`] for the present catalog. O(keyspaces).
 pub(super) fn has_round_trips(shared: &Shared) -> bool {
     let is_asked_for = shared.options.config.reads == Reads::ReadIndex
-        || shared.catalog.read_index_keyspaces().next().is_some();
+        || shared.catalog.topology().read_index_keyspaces().next().is_some();
     is_asked_for && !is_exempt(shared) && !NodeBug::ReadIndexTrustsCatalogLease.is_planted()
 }
 

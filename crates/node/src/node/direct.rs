@@ -81,7 +81,7 @@ impl Node {
                 Checked { burst, session, database: self.sessions.plain_database(session)?, is_idle: false };
         }
         select_behaviour(command, catalog, &self.shared.options, self.shared.memory.budget());
-        let key = command.argument(1).filter(|_| catalog.version_awaited_by(command).is_none())?;
+        let key = command.argument(1).filter(|_| catalog.cluster_version().awaited_by(command).is_none())?;
         catalog.resolve(self.checked.database, key)
     }
 }

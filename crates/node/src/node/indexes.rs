@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keypact_catalog::DATABASES;
+use keypact_catalog::{DATABASES, index_coverage};
 use keypact_data::Command;
 use keypact_search::{Definition, Gather};
 
@@ -58,6 +58,6 @@ impl IndexName {
     /// Whether the index can have keys of this keyspace. A name that no keyspace has stands for that prefix of `default`.
     #[must_use]
     pub fn covers(&self, node: &Node, keyspace: &[u8]) -> bool {
-        node.catalog().index_covers(self.database, &self.definition, keyspace)
+        index_coverage::covers(node.catalog(), self.database, &self.definition, keyspace)
     }
 }

@@ -100,7 +100,7 @@ impl Node {
     pub fn prefetch(&self, database: u8, keys: &[&[u8]]) {
         let catalog = self.catalog();
         let groups = &self.plane.groups;
-        let Some(group) = catalog.sole_group(database) else {
+        let Some(group) = catalog.routes().sole_group(database) else {
             return groups
                 .prefetch(keys.iter().filter_map(|key| Some((catalog.resolve(database, key)?, *key))));
         };
@@ -123,7 +123,7 @@ impl Node {
         let votes =
             |raft: &Raft| raft.seat() == Some(Seat::Voter) && raft.commit_index() >= raft.membership_index();
         let must_vote = |replica: &&Replica| replica.group() != CATALOG || self.catalog().is_voter(self.id());
-        let mut placed = self.catalog().placed_on(self.id(), self.config().incarnation);
+        let mut placed = self.catalog().topology().placed_on(self.id(), self.config().incarnation);
         (!self.catalog().supports(Feature::Keyspaces) || self.members().is_admitted())
             && placed.all(|(group, placement)| {
                 placement.state != PlacementState::Joining && self.plane.groups.get(group.id).is_some()
@@ -227,9 +227,9 @@ impl Node {
             (self.catalog().is_founded(), "the catalog has no leader yet"),
             (self.members().is_admitted(), "this node has not been admitted to the cluster yet"),
             (
-                self.catalog().default_groups().iter().any(is_served)
+                self.catalog().topology().default_groups().iter().any(is_served)
                     || self.members().serves_without_default()
-                    || self.catalog().is_edge(self.id()),
+                    || self.catalog().locations().is_edge(self.id()),
                 "keyspace default has no reachable leader",
             ),
             (!self.members().is_voting_edge(), "this edge node is still giving up its votes"),
@@ -304,7 +304,7 @@ impl Node {
 
 /// All members but the gateways, and this node even if it is not among them.
 fn node_rows(node: &Node) -> Vec<NodeStatus> {
-    let group = node.catalog().default_groups().first().copied().unwrap_or(DEFAULT);
+    let group = node.catalog().topology().default_groups().first().copied().unwrap_or(DEFAULT);
     let is_candidate = node.plane.groups.get(group).is_some_and(|replica| replica.view().role == "candidate");
     let is_listed =
         |member: &&Member| member.node_id() == node.id() || !node.members().is_gateway(member.node_id());
@@ -316,7 +316,7 @@ fn node_rows(node: &Node) -> Vec<NodeStatus> {
     let rows = node.roster().nodes().iter().filter(is_listed).chain(own).map(|member| NodeStatus {
         id: member.id,
         incarnation: member.incarnation,
-        resp: node.catalog().own_address(member),
+        resp: node.catalog().locations().own_address(member),
         peer: member.peer.clone(),
         http: member.http.clone(),
         alive: member.node_id() == node.id() || node.shared.peers.is_alive(member.node_id()),

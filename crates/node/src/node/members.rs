@@ -1,6 +1,6 @@
 //! The members of the cluster as one node sees them: where they are, which it reaches, and how full their disks are.
 
-use keypact_catalog::{Core, CoreRow, Feature, Member, PlacementState, System, host_name};
+use keypact_catalog::{Core, CoreRow, Feature, Member, PlacementState, System, coordinators, host_name};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_shared::api::io::{NodeIo, Traffic};
@@ -33,7 +33,11 @@ impl<'a> Members<'a> {
     /// Whether a member is a gateway.
     #[must_use]
     pub fn is_gateway(self, node: NodeId) -> bool {
-        if node == self.id() { self.shared.options.gateway } else { self.shared.catalog.is_gateway(node) }
+        if node == self.id() {
+            self.shared.options.gateway
+        } else {
+            self.shared.catalog.topology().is_gateway(node)
+        }
     }
 
     /// Whether a member's absence is no fault: it is an edge node or a gateway.
@@ -54,14 +58,14 @@ impl<'a> Members<'a> {
         if node == self.id() {
             self.shared.options.location.core()
         } else {
-            self.shared.catalog.core_of(node)
+            self.shared.catalog.locations().core_of(node)
         }
     }
 
     /// The members that the catalog knows as cores.
     #[must_use]
     pub fn cores(self) -> Vec<CoreRow> {
-        self.shared.catalog.core_rows()
+        self.shared.catalog.locations().core_rows()
     }
 
     /// Whether two members are the same node, or cores of the same service.
@@ -80,7 +84,7 @@ impl<'a> Members<'a> {
     /// The name of a member's host.
     #[must_use]
     pub fn host_of(self, node: NodeId) -> &'a str {
-        let location = self.shared.catalog.topology().location(node);
+        let location = self.shared.catalog.locations().get(node);
         self.shared.peers.roster().node(node).map_or("", |member| host_name(member, location))
     }
 
@@ -124,7 +128,7 @@ impl<'a> Members<'a> {
     /// A member's zone; empty if it has none.
     #[must_use]
     pub fn zone_of(self, node: NodeId) -> &'a str {
-        match self.shared.catalog.topology().location(node) {
+        match self.shared.catalog.locations().get(node) {
             _ if node == self.id() => self.shared.options.location.zone(),
             location => location.map_or("", |location| location.zone()),
         }
@@ -136,7 +140,7 @@ impl<'a> Members<'a> {
         if node == self.id() {
             self.shared.options.location.region()
         } else {
-            self.shared.catalog.region_of(node)
+            self.shared.catalog.locations().region_of(node)
         }
     }
 
@@ -146,7 +150,7 @@ impl<'a> Members<'a> {
         if node == self.id() {
             self.shared.options.location.is_edge()
         } else {
-            self.shared.catalog.is_edge(node)
+            self.shared.catalog.locations().is_edge(node)
         }
     }
 
@@ -159,7 +163,7 @@ impl<'a> Members<'a> {
     /// The round trip between two regions that placement relies on.
     #[must_use]
     pub fn region_round_trip_ms(self, a: &str, b: &str) -> Option<u32> {
-        self.shared.catalog.region_round_trip_ms(a, b)
+        self.shared.catalog.distances().round_trip_ms(a, b)
     }
 
     /// Each peer that is reached only through other nodes, with the first of them.
@@ -210,7 +214,7 @@ impl<'a> Members<'a> {
         let mut groups: Vec<GroupId> = match command.spec().name {
             "backup|restore" | "backup|load" => catalog.groups().map(|group| group.id).collect(),
             "publish" if keypact_features::is_totally_ordered(catalog, command) => {
-                catalog.system_groups(System::Topics).to_vec()
+                catalog.topology().system_groups(System::Topics).to_vec()
             }
             // A node logs its own FIFO and causal messages before it sends them.
             "publish" => return self.shared.disk_space(self.id()),
@@ -225,7 +229,7 @@ impl<'a> Members<'a> {
             // The write creates its database, wherever there are nodes.
             0 => return self.disk_spaces().min().unwrap_or_default(),
             1 => {}
-            _ => groups.extend(catalog.coordinator_for(groups.iter().copied())),
+            _ => groups.extend(coordinators::group_for(catalog, groups.iter().copied())),
         }
         groups.into_iter().map(|group| self.shared.group_disk_space(group)).max().unwrap_or_default()
     }
@@ -250,7 +254,7 @@ impl<'a> Members<'a> {
         self.shared.options.location.is_edge()
             && catalog.supports(Feature::Regions)
             && catalog.voting_nodes() > 0
-            && (!catalog.is_edge(self.id())
+            && (!catalog.locations().is_edge(self.id())
                 || catalog
                     .groups()
                     .any(|group| !group.keeps_own_state() && group.placement(self.id()).is_some()))
@@ -264,7 +268,7 @@ impl<'a> Members<'a> {
             .nodes()
             .iter()
             .map(Member::node_id)
-            .filter(move |node| self.shared.catalog.counts_for_majority(*node))
+            .filter(move |node| self.shared.catalog.topology().counts_for_majority(*node))
     }
 
     /// Whether this node reaches a majority of the counted members. Edge nodes never count.
@@ -293,6 +297,7 @@ impl<'a> Members<'a> {
         let group = self
             .shared
             .catalog
+            .topology()
             .default_groups()
             .first()
             .filter(|_| self.shared.catalog.supports(Feature::Keyspaces))?;
@@ -306,19 +311,20 @@ impl<'a> Members<'a> {
         // A lost region may have had most of the nodes.
         let survives_region = || {
             let mut lost: SortedSet<&str> =
-                self.counted_nodes().map(|node| catalog.region_of(node)).collect();
+                self.counted_nodes().map(|node| catalog.locations().region_of(node)).collect();
             self.counted_nodes()
                 .filter(|node| self.is_alive(*node))
-                .for_each(|node| _ = lost.remove(catalog.region_of(node)));
+                .for_each(|node| _ = lost.remove(catalog.locations().region_of(node)));
             lost.iter().any(|region| {
-                !region.is_empty() && self.reaches_most(&|node| catalog.region_of(*node) != *region)
+                !region.is_empty()
+                    && self.reaches_most(&|node| catalog.locations().region_of(*node) != *region)
             })
         };
         let has_majority = self.reaches_most(&|_| true);
         let keyspaces = catalog.topology().user_keyspaces();
         let expected = keyspaces.filter(|keyspace| has_majority || keyspace.policy.survive().is_some());
         (has_majority || survives_region())
-            && !self.shared.catalog.default_groups().iter().any(has_quorum)
+            && !self.shared.catalog.topology().default_groups().iter().any(has_quorum)
             && expected.flat_map(|keyspace| &keyspace.groups).any(has_quorum)
     }
 }

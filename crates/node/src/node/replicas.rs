@@ -57,14 +57,14 @@ impl Replicas<'_> {
     pub fn needs_gathering(self, database: u8, write: &keypact_data::Command) -> bool {
         let catalog = &self.shared.catalog;
         let is_script = !write.spec().is_write();
-        let groups = catalog.keyspace_groups(database, write.keys().next().unwrap_or_default());
+        let groups = catalog.routes().keyspace_groups(database, write.keys().next().unwrap_or_default());
         let is_replicated_by_raft = |group: &GroupDescriptor| {
             group.policy.replication == Replication::Raft && group.replicas.len() > 1
         };
         (is_script || groups.len() > 1)
             && groups.first().and_then(|first| catalog.group(*first)).is_some_and(is_replicated_by_raft)
             // Between regions, nobody should wait for the slowest commit.
-            && catalog.longest_distance_ms() == 0
+            && catalog.distances().longest_ms() == 0
     }
 
     /// How often all phases of a replica's flush have run since the start.
@@ -162,7 +162,7 @@ impl Replicas<'_> {
 
     /// The sums over the local replicas' search indexes.
     pub fn search_figures(self) -> SearchFigures {
-        let rows = self.shared.catalog.records(keypact_catalog::Table::Indexes);
+        let rows = self.shared.catalog.tables().rows(keypact_catalog::Table::Indexes);
         let defined = rows.filter(|(_, row)| keypact_search::Row::is_index(row)).count();
         let account = self.shared.jobs.account();
         let mut figures = SearchFigures {
@@ -207,7 +207,7 @@ impl Replicas<'_> {
     /// announcements, other nodes return the router's guess with term 0.
     #[must_use]
     pub fn default_leader(self) -> Option<(u64, NodeId)> {
-        let group = self.shared.catalog.default_groups().first().copied().unwrap_or(DEFAULT);
+        let group = self.shared.catalog.topology().default_groups().first().copied().unwrap_or(DEFAULT);
         match self.plane.groups.get(group).filter(|replica| replica.core.tracks_leader() || replica.leads()) {
             Some(replica) => Some((replica.view().term, replica.view().leader?)),
             None if self.shared.catalog.supports(Feature::Announcements) => None,

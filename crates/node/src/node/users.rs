@@ -10,13 +10,14 @@ impl Node {
     /// The users in this node's copy of the catalog. One that cannot be decoded is off and may do nothing.
     pub fn users(&self) -> impl Iterator<Item = (&[u8], User)> {
         self.catalog()
-            .records(Table::Users)
+            .tables()
+            .rows(Table::Users)
             .map(|(name, record)| (name, User::decode(record).unwrap_or_default()))
     }
 
     /// Changes whenever [`Node::users`] does.
     pub fn users_revision(&self) -> u64 {
-        self.catalog().table_revision(Table::Users)
+        self.catalog().tables().revision(Table::Users)
     }
 
     /// Whether this names a keyspace that owns the keys `name:*`, rather than a whole database.

@@ -8,7 +8,7 @@
 //! state is spoiled. Recovery then begins again, and ignores the group's hints up to that record.
 
 use bytes::Bytes;
-use keypact_catalog::{CATALOG, Feature};
+use keypact_catalog::{CATALOG, Feature, Refusals};
 use keypact_log::{CheckpointMeta, Position, Tail};
 use keypact_protocol::{GroupId, Lsn};
 use keypact_replica::{Label, Marks, decode_hints, empty_partition};
@@ -161,7 +161,7 @@ impl NodeRecovery {
             .recover(
                 index - u64::from(skipped.is_some()),
                 tail,
-                &self.described.refused_in(group),
+                &Refusals::of(self.described.tables(), group),
                 partition,
                 &after_entry,
             )

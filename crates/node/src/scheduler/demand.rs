@@ -32,7 +32,7 @@ impl Demand {
 /// The id of the key's keyspace, and its `RATE`.
 #[inline(always)]
 fn quota_of_key(catalog: &Catalog, database: u8, key: &[u8]) -> (u32, u32) {
-    catalog.quota_of(database, key).map_or((NO_KEYSPACE, 0), |(id, rate)| (id.0, rate))
+    catalog.routes().quota(database, key).map_or((NO_KEYSPACE, 0), |(id, rate)| (id.0, rate))
 }
 
 /// The same for any command that can wait.

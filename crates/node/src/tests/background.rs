@@ -133,9 +133,11 @@ fn a_change_at_most_doubles_the_latency_of_a_client() {
         let (normal_ms, _) = bench.take_latencies_ms();
         bench.call("KEYSPACE ALTER k PARTITIONS 4");
         // The copy is so short that the commands which its fence holds would reach the 99th percentile.
-        bench.until(|cluster| cluster.nodes[&1].catalog().relocation_states().any(|state| state.is_fenced));
+        bench.until(|cluster| {
+            cluster.nodes[&1].catalog().topology().relocation_states().any(|state| state.is_fenced)
+        });
         let (p99_ms, longest_ms) = bench.take_latencies_ms();
-        bench.until(|cluster| cluster.nodes[&1].catalog().relocation_states().next().is_none());
+        bench.until(|cluster| cluster.nodes[&1].catalog().topology().relocation_states().next().is_none());
         (normal_ms, p99_ms, longest_ms.max(bench.take_latencies_ms().1))
     });
     assert!(unlimited_p99_ms > 5 * normal_ms, "{unlimited_p99_ms} ms without yielding");

@@ -535,7 +535,7 @@ fn a_new_keyspace_gets_a_feed_while_a_named_reader_follows_all() {
     ] {
         ok(cluster, command);
         until_relocated(cluster);
-        let keyspace = cluster.nodes[&1].catalog().keyspace_named(name.as_bytes());
+        let keyspace = cluster.nodes[&1].catalog().topology().user_keyspace(name.as_bytes());
         assert_eq!(keyspace.map(|it| it.policy.feed_bytes()), Some(bytes), "{command}");
     }
 }
@@ -586,11 +586,11 @@ fn a_drop_that_waits_for_a_named_reader_ends_after_a_restart() {
     ok(cluster, "FEED SAVE * all $");
     cluster.ask(1, 2, "KEYSPACE DROP k");
     cluster.advance(500);
-    assert!(cluster.nodes[&1].catalog().keyspace_named(b"k").is_some_and(|it| it.is_closed()));
+    assert!(cluster.nodes[&1].catalog().topology().user_keyspace(b"k").is_some_and(|it| it.is_closed()));
     (1..=3).for_each(|node| cluster.crash(node, false));
     (1..=3).for_each(|node| cluster.start(node));
     cluster.advance(6_000);
-    cluster.until(|it| it.nodes.values().all(|node| node.catalog().keyspace_named(b"k").is_none()));
+    cluster.until(|it| it.nodes.values().all(|node| node.catalog().topology().user_keyspace(b"k").is_none()));
     ok(cluster, "SET k:a 1");
 }
 

@@ -278,7 +278,7 @@ fn a_repeated_load_waits_for_the_leases_as_the_first_does() {
     scene.cut_off();
     scene.cluster.ask(scene.leader, 2, "SCRIPT LOAD return(1)");
     scene.cluster.advance(100);
-    assert_eq!(scene.cluster.nodes[&scene.leader].catalog().records(Table::Scripts).count(), 1);
+    assert_eq!(scene.cluster.nodes[&scene.leader].catalog().tables().rows(Table::Scripts).count(), 1);
     scene.succeed(scene.leader, &["SCRIPT LOAD return(1)"]);
     assert!(!CatalogCheck(&scene.cluster.nodes[&scene.victim]).passes_all(scene.cluster.now_ns));
 }

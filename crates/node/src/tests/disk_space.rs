@@ -29,7 +29,7 @@ fn set_space(cluster: &mut Cluster, id: u64, space: DiskSpace) {
 }
 
 fn groups(cluster: &Cluster) -> Vec<GroupId> {
-    cluster.nodes[&1].catalog().keyspace_named(b"k").expect("it exists").groups.clone()
+    cluster.nodes[&1].catalog().topology().user_keyspace(b"k").expect("it exists").groups.clone()
 }
 
 fn space_for(cluster: &Cluster, text: &str) -> Vec<DiskSpace> {

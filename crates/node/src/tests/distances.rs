@@ -47,7 +47,7 @@ fn create(cluster: &mut Cluster, (name, replication): (&str, &str), options: &st
         &format!("KEYSPACE CREATE {name} REPLICATION {replication} PARTITIONS 1 {options}"),
     );
     assert!(reply.is_ok(), "{name}: {reply:?}");
-    cluster.nodes[&1].catalog().keyspace_named(name.as_bytes()).unwrap().groups[0]
+    cluster.nodes[&1].catalog().topology().user_keyspace(name.as_bytes()).unwrap().groups[0]
 }
 
 /// The latest term or epoch, and its leader.
@@ -106,7 +106,7 @@ fn the_catalog_records_distances_and_ignores_small_changes() {
     assert_eq!(cluster.nodes[&2].members().round_trip_ns(NodeId(3)), Some(80 * MS));
     cluster.wan.as_mut().unwrap().round_trip_ms = Box::new(|_, _| 220);
     cluster.until(|cluster| recorded(cluster) == [220, 180, 260].map(Some));
-    assert_eq!(cluster.nodes[&1].catalog().longest_distance_ms(), 300);
+    assert_eq!(cluster.nodes[&1].catalog().distances().longest_ms(), 300);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn stalls_do_not_make_close_nodes_distant() {
     }
     for node in cluster.nodes.values() {
         assert_eq!(node.shared.peers.farthest_ms(node.shared.peers.others()), 0);
-        assert_eq!(node.catalog().table_revision(Table::Distances), 0);
+        assert_eq!(node.catalog().tables().revision(Table::Distances), 0);
     }
 }
 
@@ -128,7 +128,7 @@ fn stalls_do_not_make_close_nodes_distant() {
 fn a_distant_edge_lengthens_no_lease() {
     let cluster = continents(&["us", "us", "us", "edge"]);
     assert_eq!(cluster.nodes[&1].members().region_round_trip_ms("us", "edge"), Some(180));
-    assert_eq!(cluster.nodes[&1].catalog().longest_distance_ms(), 0);
+    assert_eq!(cluster.nodes[&1].catalog().distances().longest_ms(), 0);
     assert_eq!(cluster.nodes[&1].shared.peers.farthest_ms((1..=4).map(NodeId)), 0);
 }
 

@@ -43,7 +43,8 @@ fn read_all(cluster: &mut Cluster, prefix: &str, keys: core::ops::Range<u64>) ->
 }
 
 fn keyspace_bytes(cluster: &Cluster, name: &str) -> u64 {
-    let groups = &cluster.nodes[&1].catalog().keyspace_named(name.as_bytes()).expect("it exists").groups;
+    let groups =
+        &cluster.nodes[&1].catalog().topology().user_keyspace(name.as_bytes()).expect("it exists").groups;
     let bytes = |group: &GroupId| {
         let replicas = cluster.nodes.values().filter_map(|node| node.plane.groups.get(*group));
         replicas.map(|replica| replica.core.memory_bytes()).max().unwrap_or(0)

@@ -99,7 +99,7 @@ fn fence_without_a_partition() -> (Cluster, u64, u64) {
     let Value::Integer(epoch) = cluster.call(live, NEW, "FOLLOWER FENCE * 2 6") else {
         panic!("the fence names its epoch");
     };
-    assert_eq!(cluster.nodes[&live].shared.catalog.follower_epoch(Destination::All), epoch.unsigned_abs());
+    assert_eq!(cluster.nodes[&live].shared.catalog.followers().epoch(Destination::All), epoch.unsigned_abs());
     assert_eq!(reply(&mut cluster, live, NEW, "FOLLOWER ATTACH *"), ":2");
     (cluster, live, down)
 }
@@ -111,7 +111,7 @@ fn a_fence_leaves_an_unavailable_partition_for_later() {
     cluster.paused.clear();
     let write = cluster.ask(live, NEW, "SET a:k new");
     assert_eq!(cluster.until_told(&[write]), ["+OK"]);
-    assert_eq!(cluster.nodes[&live].shared.catalog.late_fences().count(), 0);
+    assert_eq!(cluster.nodes[&live].shared.catalog.followers().late_fences().count(), 0);
     assert_eq!(reply(&mut cluster, down, OLD, "SET a:k old"), "-TRYAGAIN");
     assert_eq!(reply(&mut cluster, live, NEW, "GET a:k"), "new");
     assert_eq!(reply(&mut cluster, live, 1, "FOLLOWER FENCE *"), "+OK");

@@ -96,7 +96,7 @@ fn a_gateway_serves_every_kind_of_keyspace_and_gets_no_replica_or_vote() {
     assert!(catalog.groups().flat_map(|group| group.copies()).all(|copy| copy.node != NodeId(4)));
     assert_eq!(cluster.nodes[&1].raft(CATALOG).unwrap().membership().members().len(), 3);
     assert_eq!(Layout::of(&cluster.nodes[&1]).nodes, [1, 2, 3]);
-    assert!(Catalog::from_chunk(&catalog.to_chunk()).unwrap().is_gateway(NodeId(4)));
+    assert!(Catalog::from_chunk(&catalog.to_chunk()).unwrap().topology().is_gateway(NodeId(4)));
 }
 
 #[test]

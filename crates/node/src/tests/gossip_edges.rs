@@ -19,7 +19,9 @@ fn cluster() -> Cluster {
         options.location =
             Location::default().with_region(["us", "us", "eu", "shop", "ship"][id - 1]).with_edge(id > 3);
     });
-    cluster.until(|cluster| catalog(cluster).is_edge(NodeId(4)) && catalog(cluster).is_edge(NodeId(EDGE)));
+    cluster.until(|cluster| {
+        catalog(cluster).locations().is_edge(NodeId(4)) && catalog(cluster).locations().is_edge(NodeId(EDGE))
+    });
     create(&mut cluster, "g");
     cluster
 }

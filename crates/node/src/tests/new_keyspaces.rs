@@ -40,7 +40,7 @@ impl Setup {
     }
 
     fn state_at(&self, node: u64) -> Option<KeyspaceState> {
-        self.cluster.nodes[&node].catalog().keyspace_named(b"new").map(|keyspace| keyspace.state)
+        self.cluster.nodes[&node].catalog().topology().user_keyspace(b"new").map(|keyspace| keyspace.state)
     }
 
     fn step_until(&mut self, holds: impl Fn(&Setup) -> bool) {

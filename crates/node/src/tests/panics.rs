@@ -34,7 +34,7 @@ impl Bench {
         injected::allow();
         let mut cluster = Cluster::current(3, set);
         assert!(cluster.call(1, 1, &format!("KEYSPACE CREATE app {policy}")).is_ok());
-        let group = cluster.nodes[&1].catalog().keyspace_named(b"app").unwrap().groups[0];
+        let group = cluster.nodes[&1].catalog().topology().user_keyspace(b"app").unwrap().groups[0];
         let mut bench = Bench { cluster, group };
         assert!(bench.call("SET app:n 0").is_ok());
         bench.until_equal();

@@ -17,7 +17,7 @@ fn restart_in(cluster: &mut Cluster, node: u64, region: &str) {
     let options = cluster.options.get_mut(&node).expect("it has run");
     options.location = location(region).with_edge(options.location.is_edge());
     cluster.start(node);
-    cluster.until(|cluster| catalog(cluster).region_of(NodeId(node)) == region);
+    cluster.until(|cluster| catalog(cluster).locations().region_of(NodeId(node)) == region);
     until_placed(cluster);
 }
 
@@ -43,7 +43,7 @@ fn copies(cluster: &Cluster, keyspace: &str) -> BTreeSet<(u64, u64)> {
 fn voters(cluster: &Cluster) -> String {
     let catalog = catalog(cluster);
     let voters = catalog.nodes().iter().map(|member| member.node_id()).filter(|id| catalog.is_voter(*id));
-    voters.map(|id| catalog.region_of(id)).collect::<Vec<_>>().join(" ")
+    voters.map(|id| catalog.locations().region_of(id)).collect::<Vec<_>>().join(" ")
 }
 
 #[test]

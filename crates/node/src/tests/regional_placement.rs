@@ -22,8 +22,9 @@ pub(super) fn located(regions: &str, set: impl Fn(&mut NodeOptions)) -> Cluster 
         options.location = location(regions[options.config.id.0 as usize - 1]);
         set(options);
     });
-    cluster
-        .until(|cluster| cluster.nodes.keys().all(|id| !catalog(cluster).region_of(NodeId(*id)).is_empty()));
+    cluster.until(|cluster| {
+        cluster.nodes.keys().all(|id| !catalog(cluster).locations().region_of(NodeId(*id)).is_empty())
+    });
     until_placed(&mut cluster);
     cluster
 }
@@ -78,7 +79,7 @@ pub(super) fn until_placed(cluster: &mut Cluster) {
 pub(super) fn placement(cluster: &Cluster, keyspace: &str) -> String {
     let describe = |group: &GroupDescriptor| {
         let mut regions: Vec<&str> =
-            group.copies().map(|copy| catalog(cluster).region_of(copy.node)).collect();
+            group.copies().map(|copy| catalog(cluster).locations().region_of(copy.node)).collect();
         regions[usize::from(group.policy.home().is_some())..group.replicas.len()].sort_unstable();
         let (members, readers) = regions.split_at(group.replicas.len());
         format!("{} | {}", members.join(" "), readers.join(" "))

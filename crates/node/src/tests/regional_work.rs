@@ -26,7 +26,7 @@ fn cluster_with(regions: &[&str], set: fn(&mut NodeOptions)) -> Cluster {
     });
     cluster.until(|cluster| {
         cluster.nodes.values().all(|node| {
-            (1..).zip(regions).all(|(id, region)| node.catalog().region_of(NodeId(id)) == *region)
+            (1..).zip(regions).all(|(id, region)| node.catalog().locations().region_of(NodeId(id)) == *region)
         })
     });
     cluster.advance(3_000);

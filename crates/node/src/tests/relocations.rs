@@ -151,7 +151,7 @@ fn a_change_survives_a_crash_of_any_nodes_in_any_phase() {
         victims.iter().for_each(|node| cluster.start(*node));
         cluster.until_ready();
         until_done(&mut cluster);
-        let has_keyspace = cluster.nodes[&1].catalog().keyspace_named(b"k").is_some();
+        let has_keyspace = cluster.nodes[&1].catalog().topology().user_keyspace(b"k").is_some();
         assert_eq!(has_keyspace, change.contains("ADOPT"), "{change}");
         assert_counters(&mut cluster, 7, change);
     }
@@ -256,7 +256,7 @@ fn a_copy_of_default_keeps_its_number_of_replicas() {
         ok(&mut cluster, &format!("KEYSPACE {change}"));
         until_done(&mut cluster);
         let catalog = cluster.nodes[&1].catalog();
-        for group in catalog.database_groups(0).iter().filter_map(|id| catalog.group(*id)) {
+        for group in catalog.routes().groups(0).iter().filter_map(|id| catalog.group(*id)) {
             let wanted = if group.keyspace == DEFAULT_KEYSPACE { 5 } else { 3 };
             assert_eq!(group.replicas.len(), wanted, "after {change}");
         }
@@ -266,8 +266,9 @@ fn a_copy_of_default_keeps_its_number_of_replicas() {
 #[test]
 fn the_coordinator_is_created_before_keys_are_divided() {
     let mut cluster = Cluster::current(3, |_| ());
-    let has_coordinator =
-        |cluster: &Cluster| !cluster.nodes[&1].catalog().system_groups(System::Transactions).is_empty();
+    let has_coordinator = |cluster: &Cluster| {
+        !cluster.nodes[&1].catalog().topology().system_groups(System::Transactions).is_empty()
+    };
     ok(&mut cluster, "KEYSPACE ALTER default REPLICATION chain");
     until_done(&mut cluster);
     assert!(!has_coordinator(&cluster));
@@ -306,7 +307,8 @@ fn transactions_and_changes_go_on_without_two_of_five_nodes() {
     ok(&mut cluster, "KEYSPACE CREATE k REPLICAS 5");
     ok(&mut cluster, "MSET k:a 1 other 1");
     let catalog = cluster.nodes[&1].catalog();
-    let coordinator = catalog.group(catalog.system_groups(System::Transactions)[0]).expect("it exists");
+    let coordinator =
+        catalog.group(catalog.topology().system_groups(System::Transactions)[0]).expect("it exists");
     for victim in [0, 1].map(|at| coordinator.replicas[at].node.0) {
         cluster.crash(victim, true);
     }

@@ -38,7 +38,7 @@ pub(super) fn cluster_with(nodes: u64, options: &str, set: impl Fn(&mut NodeOpti
     let reply = cluster.call(1, 1, &format!("KEYSPACE CREATE k PARTITIONS 1 REPLICATION {options}"));
     assert!(reply.is_ok(), "{options}: {reply:?}");
     cluster.advance(2_000);
-    let group = cluster.nodes[&1].catalog().keyspace_named(b"k").expect("it exists").groups[0];
+    let group = cluster.nodes[&1].catalog().topology().user_keyspace(b"k").expect("it exists").groups[0];
     (cluster, group)
 }
 

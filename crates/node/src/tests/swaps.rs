@@ -35,7 +35,7 @@ fn replies_at_returning_node(takes_over: bool) -> Vec<String> {
     succeed(&mut cluster, 1, &["KEYSPACE CREATE one DATABASE 1", "SELECT 1", "SET name old"]);
     let controller = (1..=5).find(|node| replica(&cluster, *node, CATALOG).leads()).expect("it is ready");
     let catalog = cluster.nodes[&1].catalog();
-    let group = catalog.database_groups(1)[0];
+    let group = catalog.routes().groups(1)[0];
     let members = catalog.group(group).expect("it was created").replicas.iter().map(|it| it.node.0);
     let members: Vec<u64> = members.filter(|node| *node != controller).collect();
     let leader = members[0];
@@ -64,8 +64,11 @@ fn replies_at_returning_node(takes_over: bool) -> Vec<String> {
         cluster.input(leader, NodeInput::Wake);
         cluster.until(|cluster| replica(cluster, absent, group).leads());
     }
-    assert!(cluster.nodes[&absent].catalog().pending_swap().is_none(), "it has missed the beginning");
-    assert!(cluster.nodes[&leader].catalog().pending_swap().is_some(), "it has missed the end");
+    assert!(
+        cluster.nodes[&absent].catalog().databases().pending_swap().is_none(),
+        "it has missed the beginning"
+    );
+    assert!(cluster.nodes[&leader].catalog().databases().pending_swap().is_some(), "it has missed the end");
 
     let reply = |cluster: &mut Cluster, text| {
         let asked = cluster.ask(absent, 1, text);
@@ -73,7 +76,7 @@ fn replies_at_returning_node(takes_over: bool) -> Vec<String> {
     };
     let mut replies = vec![reply(&mut cluster, "GET name"), reply(&mut cluster, "SET order paid")];
     cut_off(&mut cluster, Vec::new());
-    cluster.until(|cluster| cluster.nodes[&absent].catalog().swap_revision() > 0);
+    cluster.until(|cluster| cluster.nodes[&absent].catalog().databases().swap_revision() > 0);
     succeed(&mut cluster, absent, &["SELECT 2"]);
     replies.push(reply(&mut cluster, "EXISTS name order"));
     replies
@@ -97,7 +100,7 @@ fn a_notification_after_a_swap_has_the_new_number() {
     let writer = (controller + 1) % 3 + 1;
     let failover = format!("KEYSPACE FAILOVER one TO {leader}");
     succeed(&mut cluster, writer, &["KEYSPACE CREATE one DATABASE 1", &failover, "SELECT 2"]);
-    let group = cluster.nodes[&writer].catalog().database_groups(1)[0];
+    let group = cluster.nodes[&writer].catalog().routes().groups(1)[0];
     let context = cluster.context();
     let (node, world) = cluster.nodes.get_mut(&leader).zip(cluster.worlds.get_mut(&leader)).expect("it runs");
     node.set_notifications("E$", context, world).expect("the cluster is current");
@@ -117,7 +120,7 @@ fn a_notification_after_a_swap_has_the_new_number() {
     });
     assert_eq!(cluster.until_told(&[swap]), ["+OK"]);
     succeed(&mut cluster, writer, &["SET name new"]);
-    assert!(cluster.nodes[&leader].catalog().pending_swap().is_some(), "it has missed the end");
+    assert!(cluster.nodes[&leader].catalog().databases().pending_swap().is_some(), "it has missed the end");
     cut_off(&mut cluster, Vec::new());
     cluster.until(|cluster| !cluster.worlds[&leader].pushes.is_empty());
     let [(_, Value::Push(message))] = &cluster.worlds[&leader].pushes[..] else { panic!("not one message") };

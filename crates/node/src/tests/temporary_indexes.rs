@@ -28,7 +28,7 @@ fn finds_both(cluster: &mut Cluster, node: u64) -> bool {
 }
 
 fn mark(cluster: &Cluster) -> Option<ExpiryMark> {
-    cluster.nodes[&2].catalog().expiry_mark(b"\0i")
+    ExpiryMark::of(cluster.nodes[&2].catalog().tables(), b"\0i")
 }
 
 /// Stops between two messages, as soon as node 2 has such a mark.
@@ -44,7 +44,7 @@ fn run_until_marked(cluster: &mut Cluster, is_awaited: fn(ExpiryMark) -> bool) {
 }
 
 fn keys_after_expiry(cluster: &mut Cluster) -> Value {
-    cluster.until(|cluster| cluster.nodes[&2].catalog().records(Table::Indexes).next().is_none());
+    cluster.until(|cluster| cluster.nodes[&2].catalog().tables().rows(Table::Indexes).next().is_none());
     cluster.call(2, 1, "DBSIZE")
 }
 

@@ -38,7 +38,7 @@ impl Roles {
             assert_eq!(cluster.call(1, 1, text), Value::ok(), "{text}");
         }
         cluster.advance(1_000);
-        let group = cluster.nodes[&1].catalog().system_groups(System::Transactions)[0];
+        let group = cluster.nodes[&1].catalog().topology().system_groups(System::Transactions)[0];
         let coordinator = leader(&cluster, group).expect("it has just committed");
         let client = coordinator % 3 + 1;
         let participant = (coordinator + 1) % 3 + 1;
@@ -226,7 +226,7 @@ fn an_early_commit_whose_only_evidence_is_dropped_is_not_acknowledged() {
         roles.withhold_commit();
         roles
     };
-    let group = cluster.nodes[&1].catalog().system_groups(System::Transactions)[0];
+    let group = cluster.nodes[&1].catalog().topology().system_groups(System::Transactions)[0];
     let mut withholds = core::mem::replace(&mut cluster.loses, Box::new(|_, _, _| false));
     cluster.loses = Box::new(move |from, to, frame| {
         let is_decision = matches!(frame.0, Frame::Message(keypact_shared::wire::message::PeerMessage::Group { group: of, .. }) if of == group);

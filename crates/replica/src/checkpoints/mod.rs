@@ -293,7 +293,7 @@ impl Checkpoints {
             number: env.shared.counters.checkpoints,
             is_requested,
             catalog: if core.group == CATALOG {
-                env.shared.catalog.to_chunks()
+                CatalogWriter::new(&env.shared.catalog)
             } else {
                 CatalogWriter::default()
             },

@@ -141,8 +141,8 @@ impl Lifecycle {
             if env.shared.catalog.supports(keypact_catalog::Feature::ClusterTime) {
                 self.manifest.time_ms = env.shared.peers.clock.passed_ms();
             }
-            let chunks = env.shared.catalog.to_chunks();
-            let refusals = env.shared.catalog.refusals().collect();
+            let chunks = CatalogWriter::new(&env.shared.catalog);
+            let refusals = Refusal::all(env.shared.catalog.tables()).collect();
             self.write = Some(Write { manifest: self.manifest.clone(), revision, chunks, refusals });
             env.io.checkpoint_begin(MANIFEST, self.manifest.encode());
         }
@@ -161,27 +161,28 @@ impl Lifecycle {
         let incarnation = env.config().incarnation;
         let is_listed =
             env.shared.catalog.roster().node(node).is_some_and(|own| own.incarnation == incarnation.0);
-        if is_listed && env.shared.options.gateway != env.shared.catalog.is_gateway(node) {
+        if is_listed && env.shared.options.gateway != env.shared.catalog.topology().is_gateway(node) {
             env.shared.fatal = Some("the setting `gateway` differs from how this node has joined".to_owned());
             return;
         }
         let entries: Vec<(GroupId, Entry)> =
             self.manifest.entries().filter(|(group, _)| *group != CATALOG).collect();
         for (group, entry) in entries {
-            if env.shared.catalog.is_retired(group, node, Incarnation(entry.generation)) {
+            if env.shared.catalog.topology().is_retired(group, node, Incarnation(entry.generation)) {
                 self.stop(group, groups, env);
             } else if let Some(replica) = groups.activate(group, env.shared) {
                 replica.reconfigure(env);
             }
         }
         let catalog = &env.shared.catalog;
-        for (descriptor, placement) in catalog.placed_on(node, incarnation) {
+        for (descriptor, placement) in catalog.topology().placed_on(node, incarnation) {
             if self.manifest.entry(descriptor.id).is_none() && !self.dropped.contains_key(&descriptor.id) {
                 self.manifest.add(descriptor.id, placement.generation, groups.durable());
                 self.is_dirty = true;
             }
         }
-        let members = catalog.placed_on(node, incarnation).flat_map(|(descriptor, _)| &descriptor.replicas);
+        let members =
+            catalog.topology().placed_on(node, incarnation).flat_map(|(descriptor, _)| &descriptor.replicas);
         // A gateway must notice a leader's silence as soon as the leader's followers do.
         let leaders = catalog.data_nodes().filter(|_| env.shared.options.gateway).map(Member::node_id);
         // Any voter may come to lead the catalog, where only pings reveal a failure in a group that has stopped renewing its leases.
@@ -261,6 +262,7 @@ impl Lifecycle {
             let catalog = &env.shared.catalog;
             let node = env.id();
             if catalog
+                .topology()
                 .placed_on(node, env.config().incarnation)
                 .any(|(group, _)| self.manifest.entry(group.id).is_none())
             {

@@ -130,7 +130,7 @@ impl Monitor {
             group: core.group.0,
             keyspace: shared.keyspace_name(core.group).to_owned(),
             partition: shared.partition_number(core.group).map(|(number, _)| number as u32),
-            database: keyspace.map_or(0, |keyspace| shared.catalog.database_of(keyspace)),
+            database: keyspace.map_or(0, |keyspace| shared.catalog.databases().number_of(keyspace)),
             copy: shared.unrouted_copy(core.group),
             replication: core.descriptor.as_ref().map_or(founding, |group| group.policy.replication.name()),
             role: view.role,
@@ -160,7 +160,12 @@ impl Monitor {
 
 /// An edge node may be away, so it does not count.
 fn lag(peers: &[PeerProgress], core: &Core, shared: &Shared) -> u64 {
-    match peers.iter().filter(|peer| !shared.catalog.is_edge(peer.node)).map(|peer| peer.matched).min() {
+    match peers
+        .iter()
+        .filter(|peer| !shared.catalog.locations().is_edge(peer.node))
+        .map(|peer| peer.matched)
+        .min()
+    {
         Some(matched) => core.view.last.saturating_sub(matched),
         None if core.adapter.own_state().is_some() => 0,
         None => core.view.commit.saturating_sub(core.applied_index()),

@@ -53,7 +53,7 @@ fn own(shared: &Shared) -> LeaseHolder {
 
 /// A gateway follows the store, but neither leads nor counts.
 fn is_member(shared: &Shared, (node, incarnation): LeaseHolder) -> bool {
-    !shared.catalog.is_gateway(node)
+    !shared.catalog.topology().is_gateway(node)
         && shared
             .catalog
             .roster()

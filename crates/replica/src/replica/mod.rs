@@ -203,7 +203,7 @@ impl Replica {
         self.ownership.follow_descriptor(descriptor, &self.core, catalog);
         self.change_feed.follow(descriptor);
         self.core.read_policy = match self.core.group {
-            DEFAULT => catalog.default_reads().unwrap_or(env.config().reads.into()),
+            DEFAULT => catalog.topology().default_reads().unwrap_or(env.config().reads.into()),
             _ => descriptor.policy.reads,
         };
         if self.core.descriptor.as_ref() != Some(descriptor) {

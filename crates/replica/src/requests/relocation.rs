@@ -6,7 +6,7 @@
 //! The leader also logs what the catalog implies and its partition lacks. That ends fences and imports, and repeats the steps that an
 //! asynchronous failover has undone.
 
-use keypact_catalog::{Catalog, Feature, Fences, GroupDescriptor, Phase, Span};
+use keypact_catalog::{Catalog, Destination, Feature, Fences, GroupDescriptor, Phase, Span};
 use keypact_data::internal::RetiredTable;
 use keypact_data::{Command, relocation};
 use keypact_protocol::{Bug, GroupId};
@@ -80,7 +80,10 @@ impl Ownership {
     pub(crate) fn follow_relocations(&mut self, core: &Core, shared: &Shared) {
         let relocations = shared.catalog.topology().relocations();
         self.revision = shared.catalog.revision();
-        self.switched_at = self.switched_at.max(shared.catalog.follower_epoch_of(core.group));
+        if let Some(database) = shared.catalog.database_of_group(core.group) {
+            let epoch = shared.catalog.followers().epoch(Destination::Database(database));
+            self.switched_at = self.switched_at.max(epoch);
+        }
         self.owes_handover = relocations.edges_owing_to(core.group).contains(&shared.options.config.id);
         if self.role == Role::Filling {
             self.filled_index = core.view.last;

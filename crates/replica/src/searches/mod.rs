@@ -205,7 +205,8 @@ impl Searches {
         }
         let mut dropped = core::mem::take(&mut self.indexers);
         let mut added = Vec::new();
-        for definition in indexes.follow(catalog).definitions(catalog.database_of(keyspace)).filter(overlaps)
+        for definition in
+            indexes.follow(catalog).definitions(catalog.databases().number_of(keyspace)).filter(overlaps)
         {
             match dropped.remove(&definition.id()) {
                 Some(indexer) => _ = self.indexers.insert(definition.id(), indexer),

@@ -105,8 +105,9 @@ pub(crate) fn deadline_ns(command: &Command, env: &Env<'_>) -> Result<u64, Value
 pub(crate) fn last_writes(streams: &Streams, database: u8, catalog: &Catalog) -> Vec<(GroupId, Token)> {
     let mut writes: Vec<_> = tokens(streams).collect();
     if writes.is_empty() {
-        let group =
-            catalog.resolve(database, b"").or_else(|| catalog.resolve(catalog.default_database(), b""));
+        let group = catalog
+            .resolve(database, b"")
+            .or_else(|| catalog.resolve(catalog.databases().default_number(), b""));
         writes.extend(group.map(|group| (group, Token::default())));
     }
     writes

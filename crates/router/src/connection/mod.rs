@@ -289,7 +289,7 @@ impl Connection {
             || queue.routed >= scope.env.config().session_limit
             || queue.is_read_only
             || (queue.has_session && !command.spec().is_write())
-            || (queue.attachment.is_some() && scope.env.shared.catalog.awaits_late_fence(group))
+            || (queue.attachment.is_some() && scope.env.shared.catalog.followers().awaits_late_fence(group))
         {
             scope.env.shared.burst.end();
             return self.accept(seq, command, routing, Recipient::Client, scope);
@@ -549,7 +549,7 @@ impl Connection {
                 let command = crate::queries::without_alias(&command, header.database, scope.env.shared);
                 Box::new(IndexDrop {
                     command,
-                    revision: scope.env.shared.catalog.table_revision(Table::Indexes),
+                    revision: scope.env.shared.catalog.tables().revision(Table::Indexes),
                 })
             });
             let is_query = Gather::answers(&command) && !header.is_write;
@@ -771,7 +771,7 @@ fn is_relocation_target(group: GroupId, shared: &Shared) -> bool {
 #[inline]
 fn plan(request: &Request, pinned_to: Option<GroupId>, shared: &Shared) -> Plan {
     let plan = plan_by_catalog(request, pinned_to, shared);
-    match shared.catalog.pending_swap() {
+    match shared.catalog.databases().pending_swap() {
         Some(swap) if swaps::must_wait(request, plan, swap) => Plan::Hold,
         _ => plan,
     }
@@ -789,7 +789,7 @@ fn plan_by_catalog(
     if shared.awaits_catalog() {
         return Plan::Hold;
     }
-    if let Some(needed) = catalog.version_awaited_by(command) {
+    if let Some(needed) = catalog.cluster_version().awaited_by(command) {
         return await_version(shared, needed);
     }
     if spec.place() != Place::Partition || swaps::is_swap(command) {
@@ -804,7 +804,7 @@ fn plan_by_catalog(
     if let Some(group) = pinned_to.filter(|_| matches!(header.recipient, Recipient::Module(_))) {
         return Plan::Group(group);
     }
-    if catalog.restoring().is_cluster {
+    if catalog.routes().restoring().is_cluster {
         return Plan::Refuse(errors::loading);
     }
     // Checked here too, so that it is never forwarded.
@@ -816,7 +816,7 @@ fn plan_by_catalog(
     }
     // The group may have been chosen before a swap.
     let pinned_to = pinned_to.filter(|group| {
-        catalog.swap_revision() == 0 || catalog.database_groups(header.database).contains(group)
+        catalog.databases().swap_revision() == 0 || catalog.routes().groups(header.database).contains(group)
     });
     // None of the cases below applies to a command with one key that has a route.
     if let Some(group) = command.sole_key().and_then(|key| catalog.resolve(header.database, key))
@@ -835,7 +835,7 @@ fn plan_by_catalog(
         let is_in_doubt = is_ahead || may_miss_index(header, command, shared);
         return if is_in_doubt && is_unconfirmed() { Plan::Unconfirmed } else { Plan::Barrier };
     }
-    match catalog.sole_group(header.database) {
+    match catalog.routes().sole_group(header.database) {
         Some(group) => Plan::Group(pinned_to.unwrap_or(group)),
         None if offload::has_many_keys(command) => Plan::ManyKeys,
         None => plan_by_keys(command, header.database, pinned_to, catalog),
@@ -862,7 +862,7 @@ fn plan_barrier(command: &Command, header: &Header, is_unconfirmed: bool, shared
         let is_in_doubt =
             may_miss_keyspace(header, command, shared) || may_miss_index(header, command, shared);
         return match is_unconfirmed && is_in_doubt {
-            _ if shared.catalog.restoring().is_cluster => Plan::Refuse(errors::loading),
+            _ if shared.catalog.routes().restoring().is_cluster => Plan::Refuse(errors::loading),
             true => Plan::Unconfirmed,
             false => Plan::Barrier,
         };
@@ -886,7 +886,7 @@ fn plan_barrier(command: &Command, header: &Header, is_unconfirmed: bool, shared
 #[inline]
 fn may_miss_keyspace(header: &Header, command: &Command, shared: &Shared) -> bool {
     let covers_database = || command.covers_keyspace() || Gather::answers(command);
-    if shared.catalog.database_groups(header.database).is_empty() {
+    if shared.catalog.routes().groups(header.database).is_empty() {
         // Other writes create the database, and so learn of one that exists.
         let is_write = header.is_write && !is_read_only_call(command);
         let is_in_doubt = if is_write { covers_database() } else { !is_leased(header, shared) };
@@ -895,7 +895,7 @@ fn may_miss_keyspace(header: &Header, command: &Command, shared: &Shared) -> boo
         }
     }
     // The creation may have ended. An edge may stay offline, so its reads do not wait.
-    shared.catalog.is_creating_keyspace()
+    shared.catalog.routes().is_creating_keyspace()
         && (covers_database() || transaction_covers_keyspace(command))
         && (header.is_write || !shared.options.location.is_edge())
 }

@@ -63,7 +63,7 @@ impl Connection {
             fan_out.begin_attempt(self.queue.query.as_deref_mut(), scope.env.shared);
             // Each attempt of an `FT.DROPINDEX` deletes the documents of the index that has the name by then.
             if let Some(drop) = self.index_drop.as_mut().filter(|drop| Gather::answers(&drop.command)) {
-                drop.revision = scope.env.shared.catalog.table_revision(Table::Indexes);
+                drop.revision = scope.env.shared.catalog.tables().revision(Table::Indexes);
             }
         }
         let replies = core::mem::take(&mut self.queue.parts);

@@ -33,7 +33,7 @@ impl Connection {
     /// Whether it has commands in flight of the kinds that [`must_wait`] holds.
     pub(crate) fn delays(&self, swap: Swap, catalog: &Catalog) -> bool {
         let is_swapped = |group| {
-            swap.databases.iter().any(|it| catalog.database_groups(*it).binary_search(&group).is_ok())
+            swap.databases.iter().any(|it| catalog.routes().groups(*it).binary_search(&group).is_ok())
         };
         match self.barrier.as_deref() {
             Some((_, Barrier::Transaction { .. })) => true,

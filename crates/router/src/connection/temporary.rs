@@ -1,7 +1,7 @@
 //! Notes the uses of temporary indexes, and holds the commands for one that is expiring (`search/expiry.rs`).
 
 use bytes::Bytes;
-use keypact_catalog::{IndexUse, index_key};
+use keypact_catalog::{ExpiryMark, IndexUse, index_key};
 use keypact_data::{Command, Family};
 use keypact_search::Gather;
 use keypact_shared::env::{Env, Shared};
@@ -24,7 +24,7 @@ fn named_by(Request { header, command }: &Request, shared: &mut Shared) -> Optio
 pub(crate) fn must_wait(request: &Request, env: &mut Env<'_>) -> bool {
     named_by(request, env.shared).is_some_and(|index| {
         env.shared.indexes.last_uses.note(&index, env.context.now_ns);
-        env.shared.catalog.expiry_mark(&index).is_some()
+        ExpiryMark::of(env.shared.catalog.tables(), &index).is_some()
     })
 }
 

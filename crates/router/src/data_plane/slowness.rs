@@ -72,7 +72,9 @@ impl DataPlane {
 fn substitutes(replica: &Replica, shared: &Shared) -> Option<Vec<NodeId>> {
     let is_fit = |node: NodeId| shared.can_store(node) && !shared.peers.is_impaired(node);
     if replica.group() == CATALOG {
-        let may_lead = |node: &NodeId| !shared.catalog.is_edge(*node) && !shared.catalog.is_gateway(*node);
+        let may_lead = |node: &NodeId| {
+            !shared.catalog.locations().is_edge(*node) && !shared.catalog.topology().is_gateway(*node)
+        };
         return Some(shared.peers.others().filter(may_lead).filter(|node| is_fit(*node)).collect());
     }
     let descriptor = shared.catalog.group(replica.group())?;

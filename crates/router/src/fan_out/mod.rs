@@ -6,7 +6,7 @@ pub(crate) mod slot_keys;
 
 use std::collections::VecDeque;
 
-use keypact_catalog::{Catalog, DATABASES, DEFAULT, KeyspaceState, Partitioning, ReadPolicy, Span};
+use keypact_catalog::{Catalog, DATABASES, DEFAULT, Indexes, KeyspaceState, Partitioning, ReadPolicy, Span};
 use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
 use keypact_protocol::{Bug, GroupId};
 use keypact_resp::{Bulks, Value};
@@ -99,8 +99,8 @@ pub(crate) fn partly_applied() -> Value {
 /// Whether the command drops search indexes once it has deleted keys. As in Redis, a flush does.
 pub(crate) fn drops_indexes(command: &Command, database: u8, catalog: &Catalog) -> bool {
     match command.spec().name {
-        "flushall" => catalog.has_indexes(None),
-        "flushdb" => catalog.has_indexes(Some(database)),
+        "flushall" => Indexes::exist(catalog.tables(), None),
+        "flushdb" => Indexes::exist(catalog.tables(), Some(database)),
         name => name == "ft.dropindex",
     }
 }
@@ -112,7 +112,7 @@ impl FanOut {
         if !command.spec().flags.contains(Flags::KEYSPACE) {
             return false;
         }
-        let sole = shared.catalog.sole_group(database).filter(|_| !shared.options.local_scans);
+        let sole = shared.catalog.routes().sole_group(database).filter(|_| !shared.options.local_scans);
         match command.spec().name {
             _ if drops_indexes(command, database, &shared.catalog) => true,
             "dbsize" | "keys" | "randomkey" | "flushdb" => sole.is_none(),
@@ -285,7 +285,9 @@ impl FanOut {
             .user_keyspaces()
             .filter(|it| it.policy.feed_bytes() > 0 && it.groups.len() > 1);
         self.is_atomic = matches!(name, "flushall" | "flushdb")
-            && fed.any(|keyspace| name == "flushall" || catalog.database_of(keyspace) == self.database);
+            && fed.any(|keyspace| {
+                name == "flushall" || catalog.databases().number_of(keyspace) == self.database
+            });
     }
 
     /// The flush that must follow as a transaction, if there is one.
@@ -313,14 +315,14 @@ impl FanOut {
         let mut groups = match pattern::literal_prefix(&self.command) {
             Some(prefix) => shared.catalog.routes().groups_under(self.database, &prefix),
             None => {
-                databases.flat_map(|database| shared.catalog.database_groups(database)).copied().collect()
+                databases.flat_map(|database| shared.catalog.routes().groups(database)).copied().collect()
             }
         };
         if self.is_atomic {
             groups.retain(|group| shared.catalog.group(*group).is_some_and(|group| group.keeps_own_state()));
         }
         let is_local = shared.options.local_scans && self.database == 0 && !spec.is_write();
-        let default = shared.catalog.database(shared.catalog.default_database());
+        let default = shared.catalog.database(shared.catalog.databases().default_number());
         let Some(default) = default.filter(|_| is_local) else { return groups };
         // Cluster clients ask only the leaders of `default`, so the first of those answers for the other keyspaces.
         let covers_others = default.groups.first().is_some_and(is_led_here);
@@ -471,7 +473,7 @@ fn advance_slots(scan: &mut SlotScan, replies: Vec<Value>, groups: &[GroupId]) -
 
 /// The partitions that a `KEYRANGE` touches, in the order of its reply, and the most keys that it returns.
 fn plan_range(command: &Command, catalog: &Catalog) -> Result<(Vec<GroupId>, usize), Value> {
-    let keyspace = catalog.keyspace_named(command.argument(1).unwrap_or_default());
+    let keyspace = catalog.topology().user_keyspace(command.argument(1).unwrap_or_default());
     let keyspace = keyspace
         .filter(|keyspace| keyspace.state == KeyspaceState::Active)
         .ok_or(Value::error("ERR", "no such keyspace"))?;

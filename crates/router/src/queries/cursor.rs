@@ -69,5 +69,5 @@ pub(crate) fn skipped_groups(database: u8, shared: &Shared) -> Vec<GroupId> {
     let has_lost_replica = |group: &GroupId| {
         shared.catalog.group(*group).is_some_and(|group| group.replicas.iter().any(|it| is_lost(it.node)))
     };
-    shared.catalog.database_groups(database).iter().copied().filter(has_lost_replica).collect()
+    shared.catalog.routes().groups(database).iter().copied().filter(has_lost_replica).collect()
 }

@@ -4,7 +4,7 @@ pub(crate) mod cursor;
 pub(crate) mod supervision;
 
 use bytes::Bytes;
-use keypact_catalog::{Catalog, Feature};
+use keypact_catalog::{Catalog, Feature, index_coverage};
 use keypact_data::Command;
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
@@ -114,7 +114,7 @@ impl Query {
             return Err(error.clone());
         }
         let gather = self.gather.as_mut().ok_or_else(|| unknown_index(command))?;
-        let groups = catalog.groups_of_index(database, gather.definition())?;
+        let groups = index_coverage::groups(catalog, database, gather.definition())?;
         // These are the replies to deletions, and those of gossip groups.
         replies.retain(|reply| !matches!(reply, Value::Integer(_)));
         loop {

@@ -182,13 +182,13 @@ impl Leaders {
         });
         self.terms.retain(|group, _| catalog.group(*group).is_some());
         let distance = |node: NodeId| {
-            let region = catalog.region_of(node);
+            let region = catalog.locations().region_of(node);
             (
-                catalog.is_edge(node) && region != own,
-                catalog.region_round_trip_ms(own, region).unwrap_or(u32::MAX),
+                catalog.locations().is_edge(node) && region != own,
+                catalog.distances().round_trip_ms(own, region).unwrap_or(u32::MAX),
             )
         };
-        let members = if catalog.topology().has_regions() { catalog.nodes() } else { &[] };
+        let members = if catalog.locations().has_regions() { catalog.nodes() } else { &[] };
         self.distances =
             members.iter().map(|member| (member.node_id(), distance(member.node_id()))).collect();
     }

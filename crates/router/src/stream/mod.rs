@@ -243,7 +243,7 @@ impl Stream {
     fn awaits_catalog(&self, env: &mut Env<'_>) -> bool {
         match env.shared.catalog.group(self.group).is_some_and(|group| group.keeps_own_state()) {
             true => !env.shared.use_tool_lease(env.context.now_ns),
-            false => env.shared.catalog.awaits_late_fence(self.group),
+            false => env.shared.catalog.followers().awaits_late_fence(self.group),
         }
     }
 

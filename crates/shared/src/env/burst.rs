@@ -51,8 +51,8 @@ impl Shared {
             && self.lease_clock.uncounted_ns(context) == 0
             && self.catalog.supports(Feature::RevisedCommands)
             && !self.awaits_catalog()
-            && self.catalog.pending_swap().is_none()
-            && self.catalog.restoring() == Restoring::default()
+            && self.catalog.databases().pending_swap().is_none()
+            && self.catalog.routes().restoring() == Restoring::default()
             && !self.tracking.is_subscribed
             && self.completions.is_empty();
         self.burst = Burst {

@@ -46,7 +46,7 @@ impl Shared {
 
     /// The keyspace's own `EVICTION`, or else this node's `maxmemory_policy`. A restore is never undone by the latter.
     pub fn eviction_of(&self, keyspace: &KeyspaceDescriptor) -> Eviction {
-        let restoring = self.catalog.restoring();
+        let restoring = self.catalog.routes().restoring();
         let is_restoring = restoring.is_cluster || restoring.keyspace == Some(keyspace.id);
         match keyspace.policy.chosen_eviction() {
             // A gossip value is restored by many commands. An eviction between two would leave a part of it.

@@ -15,7 +15,7 @@ pub mod notices;
 
 use std::collections::VecDeque;
 
-use keypact_catalog::{Catalog, CatalogLease, Feature, Roster};
+use keypact_catalog::{Catalog, CatalogLease, Feature, Followers, Roster};
 use keypact_data::script::Evaluation;
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId, SnapshotRead};
 use keypact_support::sorted::SortedSet;
@@ -142,10 +142,10 @@ impl Shared {
         let lease_time_ns = self.lease_clock.lease_time_ns(now_ns);
         let age_ns =
             self.catalog_lease.requested_ns.map_or(u64::MAX, |at_ns| lease_time_ns.saturating_sub(at_ns));
-        if age_ns > Catalog::TOOL_LEASE_NS / 4 {
+        if age_ns > Followers::TOOL_LEASE_NS / 4 {
             self.calls.push_back(Call::ConfirmCatalog);
         }
-        age_ns < Catalog::TOOL_LEASE_NS
+        age_ns < Followers::TOOL_LEASE_NS
     }
 
     /// What `maxmemory` limits. A node without keys counts for a little, so that `maxmemory 1` refuses writes as it does in Redis.

@@ -192,18 +192,19 @@ impl Interpreters {
         (memory, account): (&Memory, &Account),
     ) -> Runner {
         let engine = self.borrow_engine(options);
-        let revision = catalog.table_revision(Table::Topics);
+        let revision = catalog.tables().revision(Table::Topics);
         if self.topics.1 != revision {
-            let names = catalog.records(Table::Topics).map(|(name, _)| bytes::Bytes::copy_from_slice(name));
+            let names =
+                catalog.tables().rows(Table::Topics).map(|(name, _)| bytes::Bytes::copy_from_slice(name));
             self.topics = (Arc::new(names.collect()), revision);
         }
         let keyspace = catalog.group(group).and_then(|descriptor| catalog.keyspace(descriptor.keyspace));
         let mut scope = Scope {
-            routes: catalog.routes(),
+            routes: catalog.routes().clone(),
             topics: Arc::clone(&self.topics.0),
             audience: Arc::clone(&self.audience),
             group,
-            database: keyspace.map_or(0, |keyspace| catalog.database_of(keyspace)),
+            database: keyspace.map_or(0, |keyspace| catalog.databases().number_of(keyspace)),
             is_unused: false,
             sole_partition_of: match keyspace {
                 Some(keyspace) => (keyspace.groups.len() == 1).then(|| keyspace.name.clone()),

@@ -327,7 +327,8 @@ impl ClusterClock {
                 true => Carriers::Pings,
                 false => Carriers::None,
             };
-            self.tolerance_ns = nanoseconds(TOLERANCE_MS + catalog.longest_distance_ms()).min(self.bound_ns);
+            self.tolerance_ns =
+                nanoseconds(TOLERANCE_MS + catalog.distances().longest_ms()).min(self.bound_ns);
         }
         let interval = self.consult_witnesses(own);
         if own.now_ns >= self.next_round_ns {

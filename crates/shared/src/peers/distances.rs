@@ -42,7 +42,7 @@ impl Peers {
         2 * super::PATIENCE_ROUND_TRIPS * self.durable_distance_ms
     }
 
-    /// The [`Catalog::longest_distance_ms`] that this node would know after a crash.
+    /// The longest distance in the catalog that this node would know after a crash.
     pub fn durable_distance_ms(&self) -> u64 {
         self.durable_distance_ms
     }
@@ -61,9 +61,9 @@ impl Peers {
     /// Takes the edges, the gateways and the longest distance from a catalog that the manifest has on disk.
     pub fn follow_durable_catalog(&mut self, catalog: &Catalog) {
         if core::mem::replace(&mut self.catalog_revision, catalog.revision()) != catalog.revision() {
-            self.edges = self.others().filter(|id| catalog.is_edge(*id)).collect();
+            self.edges = self.others().filter(|id| catalog.locations().is_edge(*id)).collect();
             self.set_gateways(catalog.gateways().map(Member::node_id).collect());
-            self.durable_distance_ms = catalog.longest_distance_ms();
+            self.durable_distance_ms = catalog.distances().longest_ms();
             self.distance_revision += 1;
         }
     }

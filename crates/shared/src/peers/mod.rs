@@ -246,7 +246,7 @@ impl Peers {
             return self.clock.advance(own);
         }
         let members = self.roster.nodes().iter().map(Member::node_id);
-        self.clock.witnesses.set_members(members.filter(|id| catalog.counts_for_majority(*id)));
+        self.clock.witnesses.set_members(members.filter(|id| catalog.topology().counts_for_majority(*id)));
         self.clock.run_round(catalog, own);
     }
 

@@ -48,7 +48,8 @@ impl<'a> RegionalCoordinator<'a> {
             _ => group.policy.home()?,
         };
         let voters = group.staying().count();
-        let away = group.staying().filter(|placement| catalog.region_of(placement.node) != home).count();
+        let away =
+            group.staying().filter(|placement| catalog.locations().region_of(placement.node) != home).count();
         let class = match group.policy.survive() {
             Some(Survive::Zone) => Class::Zone,
             None if away == 0 => Class::Zone,
@@ -80,10 +81,11 @@ impl<'a> RegionalCoordinator<'a> {
             }
         }
         let unmixed: Vec<_> = needed.clone().into_iter().collect();
-        for (a, b) in unmixed.iter().zip(unmixed.iter().skip(1)) {
-            if let Some(mixed) = a.0.join(b.0) {
+        // The coordinators of one home are adjacent in the map's order.
+        for (&(a, a_replicas), &(b, b_replicas)) in unmixed.iter().zip(unmixed.iter().skip(1)) {
+            if let Some(mixed) = a.join(b) {
                 let replicas = needed.entry(mixed).or_default();
-                *replicas = a.1.max(b.1).max(*replicas);
+                *replicas = a_replicas.max(b_replicas).max(*replicas);
             }
         }
         needed
@@ -91,12 +93,12 @@ impl<'a> RegionalCoordinator<'a> {
 
     /// How many the cluster has.
     pub fn count(catalog: &Catalog) -> usize {
-        catalog.topology.keyspaces().filter(|keyspace| keyspace.name.starts_with(PREFIX)).count()
+        catalog.topology().keyspaces().filter(|keyspace| keyspace.name.starts_with(PREFIX)).count()
     }
 
     /// The keyspace of the coordinator with this name.
     pub fn find<'c>(catalog: &'c Catalog, name: &[u8]) -> Option<&'c KeyspaceDescriptor> {
-        catalog.topology.keyspace_named(str::from_utf8(name).ok().filter(|name| name.starts_with(PREFIX))?)
+        catalog.topology().keyspace_named(str::from_utf8(name).ok().filter(|name| name.starts_with(PREFIX))?)
     }
 
     pub fn name(self) -> String {
@@ -112,63 +114,56 @@ impl<'a> RegionalCoordinator<'a> {
     }
 }
 
-impl Catalog {
-    /// Whether any member has a region, and all support work that stays within one. O(nodes).
-    #[doc(hidden)]
-    pub fn has_regional_work(&self) -> bool {
-        self.supports(Feature::RegionalWork)
-            && self.nodes().iter().any(|member| !self.region_of(member.node_id()).is_empty())
-    }
+/// The coordinator for a transaction among these groups. `None` if [`System::Transactions`] must be created first.
+pub fn group_for(catalog: &Catalog, participants: impl Iterator<Item = GroupId>) -> Option<GroupId> {
+    regional_group_for(catalog, participants)
+        .or_else(|| catalog.topology().system_groups(System::Transactions).first().copied())
+}
 
-    /// The coordinator for a transaction among these groups. `None` if [`System::Transactions`] must be created first.
-    #[doc(hidden)]
-    pub fn coordinator_for(&self, participants: impl Iterator<Item = GroupId>) -> Option<GroupId> {
-        self.regional_coordinator_for(participants)
-            .or_else(|| self.system_groups(System::Transactions).first().copied())
-    }
+fn regional_group_for(catalog: &Catalog, participants: impl Iterator<Item = GroupId>) -> Option<GroupId> {
+    let mut each = participants.map(|group| RegionalCoordinator::of(catalog, catalog.group(group)?));
+    let first = each.next()??;
+    let common = each.try_fold(first, |common, next| common.join(next?))?;
+    let keyspace = catalog.topology().keyspace_named(&common.name())?;
+    keyspace.groups.first().copied().filter(|_| keyspace.state == KeyspaceState::Active)
+}
 
-    /// Whether the participants may commit while the coordinator logs its decision. After a failover the coordinator then needs every
-    /// participant, so they must survive what it does: the loss of a region, or of any minority of its nodes.
-    ///
-    /// Across keyspaces it needs the catalog too. `has_external_catalog`: that can fail independently of the nodes.
-    #[doc(hidden)]
-    pub fn commits_early(&self, participants: &[GroupId], has_external_catalog: bool) -> bool {
-        let coordinator =
-            self.coordinator_for(participants.iter().copied()).and_then(|group| self.group(group));
-        let Some(coordinator) = coordinator.filter(|_| self.supports(Feature::EarlyCommits)) else {
-            return false;
-        };
-        let name = self.keyspace(coordinator.keyspace).map_or("", |keyspace| &keyspace.name);
-        let fails_alike = |group: &GroupDescriptor| {
-            let policy = &group.policy;
-            let count = coordinator.replicas.len();
-            policy.supports_transactions()
-                && (policy.replication != Replication::LeaderFollower
-                    || usize::from(policy.acks) == count / 2)
-                && group.replicas.len() == count
-                && group.staying().filter(|replica| coordinator.placement(replica.node).is_some()).count()
-                    == count
-        };
-        let is_raft = |group: &GroupDescriptor| group.policy.replication == Replication::Raft;
-        let all = |test: &dyn Fn(&GroupDescriptor) -> bool| {
-            participants.iter().all(|id| self.group(*id).is_some_and(test))
-        };
-        let needs_catalog = self.spans_keyspaces(participants) || !all(&is_raft);
-        let survives_catalog = has_external_catalog || name != System::Transactions.name();
-        name.ends_with(Class::Region.suffix()) || (all(&fails_alike) && !(needs_catalog && survives_catalog))
+/// Whether the participants may commit while the coordinator logs its decision. After a failover the coordinator then needs every
+/// participant, so they must survive what it does: the loss of a region, or of any minority of its nodes.
+///
+/// Across keyspaces it needs the catalog too. `has_external_catalog`: that can fail independently of the nodes.
+pub fn commits_early(catalog: &Catalog, participants: &[GroupId], has_external_catalog: bool) -> bool {
+    if !catalog.supports(Feature::EarlyCommits) {
+        return false;
     }
+    let coordinator = group_for(catalog, participants.iter().copied());
+    let Some(coordinator) = coordinator.and_then(|group| catalog.group(group)) else { return false };
+    let name = catalog.keyspace(coordinator.keyspace).map_or("", |keyspace| &keyspace.name);
+    let all_survive_a_region = name.ends_with(Class::Region.suffix());
+    if all_survive_a_region {
+        return true;
+    }
+    let all = |test: &dyn Fn(&GroupDescriptor) -> bool| {
+        participants.iter().all(|id| catalog.group(*id).is_some_and(test))
+    };
+    let all_use_raft = all(&|group| group.policy.replication == Replication::Raft);
+    let needs_catalog = catalog.topology().spans_keyspaces(participants) || !all_use_raft;
+    let survives_catalog = has_external_catalog || name != System::Transactions.name();
+    if needs_catalog && survives_catalog {
+        return false;
+    }
+    all(&|group| fails_alike(group, coordinator))
+}
 
-    #[doc(hidden)]
-    pub fn spans_keyspaces(&self, groups: &[GroupId]) -> bool {
-        let keyspace = |group: GroupId| self.group(group).map(|group| group.keyspace);
-        groups.windows(2).any(|pair| keyspace(pair[0]) != keyspace(pair[1]))
-    }
-
-    fn regional_coordinator_for(&self, participants: impl Iterator<Item = GroupId>) -> Option<GroupId> {
-        let mut each = participants.map(|group| RegionalCoordinator::of(self, self.group(group)?));
-        let first = each.next()??;
-        let common = each.try_fold(first, |common, next| common.join(next?))?;
-        let keyspace = self.topology.keyspace_named(&common.name())?;
-        keyspace.groups.first().copied().filter(|_| keyspace.state == KeyspaceState::Active)
-    }
+/// Whether a participant is on exactly the coordinator's nodes, and survives the loss of any minority of them.
+fn fails_alike(group: &GroupDescriptor, coordinator: &GroupDescriptor) -> bool {
+    let policy = &group.policy;
+    let count = coordinator.replicas.len();
+    let waits_for_majority =
+        policy.replication != Replication::LeaderFollower || usize::from(policy.acks) == count / 2;
+    let shared_nodes = group.staying().filter(|replica| coordinator.placement(replica.node).is_some());
+    policy.supports_transactions()
+        && waits_for_majority
+        && group.replicas.len() == count
+        && shared_nodes.count() == count
 }

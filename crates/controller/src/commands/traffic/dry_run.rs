@@ -1,6 +1,6 @@
 //! The part of the reply to `DRYRUN` that names the commands in use which the change would break.
 
-use keypact_catalog::{Catalog, Durability, Eviction, Partitioning, Policy, Replication};
+use keypact_catalog::{Catalog, Claims, Durability, Eviction, Partitioning, Policy, Replication};
 use keypact_resp::Value;
 use keypact_shared::api::options::NodeOptions;
 use keypact_support::sorted::{CompactSort, SortedSet};
@@ -89,7 +89,7 @@ impl DryRun {
     /// The change that `reply` describes, if it is a reply to `DRYRUN`. O(keyspaces).
     #[must_use]
     pub fn of(reply: &Value, catalog: &Catalog, options: &NodeOptions) -> Option<DryRun> {
-        DryRun::new(reply, &catalog.claims().keyspaces, options.maxmemory_policy)
+        DryRun::new(reply, &Claims::of(catalog).keyspaces, options.maxmemory_policy)
     }
 
     /// `keyspaces` are those other than `default`, with their databases. `None` if `plan` is no reply to `DRYRUN`.

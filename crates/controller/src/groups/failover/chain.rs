@@ -145,8 +145,9 @@ impl GroupController for ChainController {
 
     fn reorder(&mut self, order: &[NodeId], cx: &mut GroupContext<'_>) {
         // The order within a region is not worth a member's absence.
-        let regions = self.controller.layout().serving().map(|member| cx.catalog.region_of(member.node));
-        if regions.ne(order.iter().map(|node| cx.catalog.region_of(*node))) {
+        let regions =
+            self.controller.layout().serving().map(|member| cx.catalog.locations().region_of(member.node));
+        if regions.ne(order.iter().map(|node| cx.catalog.locations().region_of(*node))) {
             send_orders(&self.controller.reorder(order), cx);
         }
     }

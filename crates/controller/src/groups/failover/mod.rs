@@ -47,7 +47,7 @@ pub(crate) fn new(
     granted_ns: u64,
 ) -> Result<Box<dyn GroupController>, DecodeError> {
     // The longest that a predecessor may have granted. The monitor shortens later grants.
-    let lease = Lease::new(lease_ns_at(cx.catalog.longest_distance_ms()), cx.config.drift_bound_ppm);
+    let lease = Lease::new(lease_ns_at(cx.catalog.distances().longest_ms()), cx.config.drift_bound_ppm);
     // No renewal was heard since then. Going back further than a round trip would leave healthy replicas too little time.
     let granted_ns = granted_ns.max(cx.now_ns.saturating_sub(distance_ms(cx) * MS));
     if saved.is_none() && cx.descriptor.replicas.is_empty() {
@@ -79,7 +79,11 @@ fn placements(cx: &GroupContext<'_>) -> Vec<Placement> {
     let mut replicas: Vec<_> = cx.descriptor.replicas.iter().collect();
     replicas.compact_sort_by_key(|replica| {
         let build = Reverse(cx.peers.builds.state(cx.descriptor, replica.node));
-        (cx.peers.is_impaired(replica.node), cx.catalog.is_outside_home(cx.descriptor, replica.node), build)
+        (
+            cx.peers.is_impaired(replica.node),
+            cx.catalog.locations().is_outside_home(cx.descriptor, replica.node),
+            build,
+        )
     });
     replicas
         .into_iter()

@@ -220,7 +220,8 @@ impl Assessment {
     fn check_maxmemory(&self, cx: &Services<'_>, bytes: u64, notes: &mut Vec<String>) -> Option<String> {
         let Blueprint { purpose, keyspace, layout, .. } = &self.blueprint;
         let limit = layout.policy.max_memory;
-        let current = cx.catalog().keyspace_named(keyspace.as_bytes()).map_or(0, |it| it.policy.max_memory);
+        let current =
+            cx.catalog().topology().user_keyspace(keyspace.as_bytes()).map_or(0, |it| it.policy.max_memory);
         let is_new = match purpose {
             Purpose::Alter => current == 0 || limit < current,
             Purpose::Adopt { .. } | Purpose::Return(_) => true,

@@ -2,7 +2,7 @@
 
 use keypact_catalog::{
     Blueprint, Catalog, Change, DEFAULT_KEYSPACE, Feature, GroupDescriptor, KeyspaceDescriptor, Partitioning,
-    Phase, Policy, Purpose, RelocationStep, Span, quoted,
+    Phase, Policy, Purpose, RelocationStep, Span, index_coverage, quoted,
 };
 use keypact_partitioning::range::RangeKey;
 use keypact_resp::Value;
@@ -63,7 +63,7 @@ pub(in crate::leader) fn check_indexes(
 ) -> Result<(), String> {
     let catalog = cx.catalog();
     cx.known_indexes().check_policy(catalog, policy, |database, index| {
-        catalog.index_covers(database, index, subject.as_bytes())
+        index_coverage::covers(catalog, database, index, subject.as_bytes())
     })
 }
 
@@ -136,7 +136,7 @@ pub(in crate::leader) fn adopt(
     is_dry_run: bool,
 ) -> Result<Decision, String> {
     require_support(cx.catalog(), "ADOPT")?;
-    cx.catalog().check_options(&policy)?;
+    cx.catalog().cluster_version().check_options(&policy)?;
     begin(cx, shared, blueprints::adopt(cx.catalog(), shared, name, policy)?, is_dry_run)
 }
 

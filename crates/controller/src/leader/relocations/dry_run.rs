@@ -1,6 +1,8 @@
 //! The reply to `DRYRUN`: what a change copies, whether it fits, and how the contract changes.
 
-use keypact_catalog::{Blueprint, DEFAULT_KEYSPACE, KeyspaceDescriptor, Policy, Purpose, Replication};
+use keypact_catalog::{
+    Blueprint, DEFAULT_KEYSPACE, KeyspaceDescriptor, Policy, Purpose, Replication, index_coverage,
+};
 use keypact_resp::Value;
 use keypact_router::Services;
 
@@ -17,7 +19,7 @@ pub(super) fn of_relocation(
     mut estimate: Estimate,
 ) -> Value {
     let Blueprint { purpose, layout, spans, .. } = blueprint;
-    let named = cx.catalog().keyspace_named(subject.as_bytes());
+    let named = cx.catalog().topology().user_keyspace(subject.as_bytes());
     let current = named.or(cx.catalog().keyspace(DEFAULT_KEYSPACE)).expect("`default` cannot be dropped");
     match purpose {
         Purpose::Adopt { .. } => estimate.notes.extend([
@@ -42,7 +44,9 @@ fn index_note(cx: &Services<'_>, keyspace: &str) -> Option<String> {
     const NAMED_MAX: usize = 8;
     let indexes = cx.known_indexes().all();
     let mut names = indexes
-        .filter(|(database, index)| cx.catalog().index_covers(*database, index, keyspace.as_bytes()))
+        .filter(|(database, index)| {
+            index_coverage::covers(cx.catalog(), *database, index, keyspace.as_bytes())
+        })
         .map(|(_, index)| keypact_catalog::quoted(index.name()));
     let named = names.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
     let others = if names.next().is_some() { " and others" } else { "" };

@@ -27,7 +27,8 @@ fn deferrable(
         && policy.replication == Replication::Gossip
         && catalog.supports(Feature::GossipRelays)
         && nodes().count() <= targets.len() * IDENTITIES_MAX / 4;
-    let edges: SortedSet<NodeId> = nodes().filter(|node| is_possible && catalog.is_edge(*node)).collect();
+    let edges: SortedSet<NodeId> =
+        nodes().filter(|node| is_possible && catalog.locations().is_edge(*node)).collect();
     edges.into_iter().filter(|edge| targets.iter().all(|nodes| nodes.contains(edge))).collect()
 }
 
@@ -54,7 +55,7 @@ pub(super) fn missing<'a>(
 
 pub(super) fn describe_missing(catalog: &Catalog, node: NodeId) -> String {
     let id = node.0;
-    if !catalog.is_edge(node) {
+    if !catalog.locations().is_edge(node) {
         return format!("node {id} is down, and may have gossip writes that no other has");
     }
     format!(

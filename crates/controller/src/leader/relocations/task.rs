@@ -239,7 +239,7 @@ impl Task {
         let catalog = cx.catalog();
         let stage = &mut self.stage;
         let mut missing = edges::missing(catalog, shared, &relocation.sources, &relocation.edges);
-        let Some(edge) = missing.find(|node| catalog.is_edge(*node)) else {
+        let Some(edge) = missing.find(|node| catalog.locations().is_edge(*node)) else {
             stage.edge_missing_ns = None;
             return;
         };
@@ -343,7 +343,10 @@ impl Task {
         if is_complete && !relocation.sources.iter().any(|source| cx.catalog().restores(*source)) {
             return Some(Transition::Switch);
         }
-        let live = cx.peers().others().filter(|node| cx.is_alive(*node) && !cx.catalog().is_gateway(*node));
+        let live = cx
+            .peers()
+            .others()
+            .filter(|node| cx.is_alive(*node) && !cx.catalog().topology().is_gateway(*node));
         let round_trip_ns = live.filter_map(|node| cx.peers().round_trip_ns(node)).max().unwrap_or(0);
         let first_ns = FENCE_NS_MIN.max(FENCE_ROUND_TRIPS * round_trip_ns);
         let taken_ns = cx.now_ns() - self.stage.since_ns;
@@ -412,7 +415,10 @@ fn sender(cx: &Services<'_>, shared: &Shared, source: &GroupDescriptor) -> Optio
     let is_fit = |node: &NodeId| shared.nodes.is_alive(*node);
     let node = if source.keeps_own_state() {
         let active = source.replicas.iter().filter(|placement| placement.state == PlacementState::Active);
-        active.map(|placement| placement.node).filter(is_fit).min_by_key(|node| cx.catalog().is_edge(*node))
+        active
+            .map(|placement| placement.node)
+            .filter(is_fit)
+            .min_by_key(|node| cx.catalog().locations().is_edge(*node))
     } else {
         current_leader(&shared.nodes, source)
             .or(unreported_leader(cx, &shared.nodes, source.id))

@@ -164,7 +164,7 @@ impl BestCopies {
         let evidence = transactions::cut(&mut self.logs, &lossy, &is_replaced);
         self.logs
             .iter_mut()
-            .try_for_each(|(group, log)| log.apply(*group, &self.catalog.refused_in(*group)))?;
+            .try_for_each(|(group, log)| log.apply(*group, &Refusals::of(self.catalog.tables(), *group)))?;
         let transactions = evidence.settle(&mut self.logs, &self.catalog);
         if let Some(split) = self.catalog.topology().split().filter(|split| self.has_copy(split.target)) {
             self.update(&Update::Topology(Change::SwitchSplit(split.target)));

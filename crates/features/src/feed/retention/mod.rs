@@ -105,7 +105,7 @@ impl Retention {
 
     fn is_wanted(&self, cx: &Services<'_>) -> bool {
         let has_consumers =
-            cx.catalog().records(Table::FeedReaders).next().is_some() || !self.files.is_empty();
+            cx.catalog().tables().rows(Table::FeedReaders).next().is_some() || !self.files.is_empty();
         has_consumers && cx.options().feed_disk_bytes > 0 && cx.catalog().supports(Feature::FeedRetention)
     }
 

@@ -56,7 +56,7 @@ impl Needs {
         }
         let catalog = cx.catalog();
         if self.shape.is_none() || self.applied_index != catalog.applied_index() {
-            let shape = Some((catalog.revision(), catalog.records(Table::FeedReaders).count()));
+            let shape = Some((catalog.revision(), catalog.tables().rows(Table::FeedReaders).count()));
             if core::mem::replace(&mut self.shape, shape) != shape || cx.now_ns() >= self.pause_until_ns {
                 self.compute(cx);
             }

@@ -44,8 +44,9 @@ impl Retention {
         if cx.now_ns() < self.failed_until_ns {
             return;
         }
-        let is_source =
-            |node: &NodeId| *node != cx.id() && cx.is_alive(*node) && !cx.catalog().is_gateway(*node);
+        let is_source = |node: &NodeId| {
+            *node != cx.id() && cx.is_alive(*node) && !cx.catalog().topology().is_gateway(*node)
+        };
         let unasked = cx.roster().nodes().iter().map(Member::node_id).filter(is_source).collect();
         self.repair = Some(Repair { file, unasked });
         let segments = vec![(header, location)];

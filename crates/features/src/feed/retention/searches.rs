@@ -66,7 +66,7 @@ impl Searches {
             setbacks = search.setbacks + u32::from(hole > search.hole);
         }
         let nodes = cx.roster().nodes().iter().map(keypact_catalog::Member::node_id);
-        let nodes = nodes.filter(|node| !cx.catalog().is_gateway(*node));
+        let nodes = nodes.filter(|node| !cx.catalog().topology().is_gateway(*node));
         let awaited: SortedSet<_> = nodes.filter(|node| *node != cx.id() && cx.is_alive(*node)).collect();
         if awaited.is_empty() {
             return Answer::Trimmed;

@@ -55,7 +55,7 @@ pub(super) struct Admin {
 }
 
 pub(super) fn log_group(catalog: &Catalog) -> Option<GroupId> {
-    catalog.system_groups(System::Topics).first().copied()
+    catalog.topology().system_groups(System::Topics).first().copied()
 }
 
 pub(super) fn topic_name(command: &Command) -> Result<&str, ErrorReply> {
@@ -192,7 +192,8 @@ impl Admin {
     /// Whether a majority of the nodes, this one included, has reported its revision. Edges, gateways and all but a
     /// service's first core do not count.
     pub(super) fn has_heard_majority(&self, cx: &Services<'_>) -> bool {
-        let counts = |node: NodeId| !may_be_absent(cx, node) && cx.catalog().counts_for_majority(node);
+        let counts =
+            |node: NodeId| !may_be_absent(cx, node) && cx.catalog().topology().counts_for_majority(node);
         let heard = self.states.keys().copied().chain([cx.id()]).filter(|node| counts(*node));
         let members = cx.roster().nodes().iter().filter(|member| counts(member.node_id()));
         2 * heard.count() > members.count() && cx.catalog().is_founded()

@@ -6,15 +6,15 @@ use keypact_data::Command;
 pub(super) use keypact_router::replica::Order;
 
 pub(super) fn revision(catalog: &Catalog) -> u64 {
-    catalog.table_revision(Table::Topics)
+    catalog.tables().revision(Table::Topics)
 }
 
 pub(super) fn all(catalog: &Catalog) -> impl Iterator<Item = (&[u8], Order)> {
-    catalog.records(Table::Topics).filter_map(|(name, order)| Some((name, Order::parse(order)?)))
+    catalog.tables().rows(Table::Topics).filter_map(|(name, order)| Some((name, Order::parse(order)?)))
 }
 
 pub(super) fn named(catalog: &Catalog, name: &[u8]) -> Option<Order> {
-    Order::parse(catalog.record(Table::Topics, name)?)
+    Order::parse(catalog.tables().get(Table::Topics, name)?)
 }
 
 /// The order of a `PUBLISH` to a topic.

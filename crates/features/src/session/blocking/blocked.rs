@@ -98,7 +98,7 @@ impl Blocked {
                 .all(|key| cx.catalog().resolve(routing.database, key) == Some(group))
         };
         // It also refuses a newer command or option, which a leader of an earlier release could not decode.
-        let is_supported = cx.catalog().version_awaited_by(&blocked.command).is_none();
+        let is_supported = cx.catalog().cluster_version().awaited_by(&blocked.command).is_none();
         // A leader would queue the command during a restore too, and report that the incomplete data has nothing for it.
         let is_served = |group| is_supported && !cx.catalog().restores(group);
         match blocked.target(cx).filter(|(group, _)| is_served(*group)) {
@@ -218,7 +218,7 @@ impl Blocked {
         let catalog = cx.catalog();
         let keyspace =
             self.registered.and_then(|(group, _)| catalog.keyspace(catalog.group(group)?.keyspace));
-        keyspace.is_some_and(|keyspace| catalog.database_of(keyspace) != self.routing.database)
+        keyspace.is_some_and(|keyspace| catalog.databases().number_of(keyspace) != self.routing.database)
     }
 
     pub(super) fn is_group_read(&self) -> bool {

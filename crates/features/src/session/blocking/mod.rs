@@ -234,7 +234,9 @@ impl Blocking {
             _ if blocked.phase != Phase::Waiting => {}
             Step::Register => self.registrations.register(cx, blocked),
             // The router would hold the attempt, and the leader those behind it, for which the swap waits. It registers again afterwards.
-            Step::Wake { .. } if cx.catalog().is_being_swapped(blocked.routing.database) => blocked.leave(cx),
+            Step::Wake { .. } if cx.catalog().databases().is_being_swapped(blocked.routing.database) => {
+                blocked.leave(cx)
+            }
             Step::Wake { key_is_gone } => {
                 assert!(
                     blocked.has_waited && blocked.cancelled.is_none(),

@@ -337,7 +337,7 @@ impl Tracking {
         let locate = |key: &[u8]| {
             cx.catalog()
                 .resolve(database, key)
-                .or_else(|| cx.catalog().resolve(cx.catalog().default_database(), key))
+                .or_else(|| cx.catalog().resolve(cx.catalog().databases().default_number(), key))
         };
         for group in command.keys().chain(keyless).filter_map(locate) {
             if last.replace(group) != Some(group) {

@@ -44,7 +44,7 @@ pub(super) struct Subscription {
 }
 
 fn routes(cx: &Services<'_>) -> (Vec<Vec<GroupId>>, u64) {
-    let groups = (0..DATABASES as u8).map(|database| cx.catalog().database_groups(database).to_vec());
+    let groups = (0..DATABASES as u8).map(|database| cx.catalog().routes().groups(database).to_vec());
     (groups.collect(), cx.catalog().revision())
 }
 

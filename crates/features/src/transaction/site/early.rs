@@ -98,7 +98,7 @@ impl Site {
     /// An earlier leader may have aborted because the only writer with evidence was dropped. This one must know of that drop before it
     /// believes the writer, or it would commit in the keyspaces that the abort has not reached.
     fn may_miss_drop(&self, cx: &Services<'_>, writers: &[GroupId]) -> bool {
-        cx.catalog_confirmed_ns() < Some(self.started_ns) && cx.catalog().spans_keyspaces(writers)
+        cx.catalog_confirmed_ns() < Some(self.started_ns) && cx.catalog().topology().spans_keyspaces(writers)
     }
 
     pub(super) fn fence_orphans(&mut self, cx: &mut Services<'_>) {

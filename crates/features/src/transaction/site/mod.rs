@@ -503,7 +503,8 @@ impl Site {
 
 /// Whether the group was dropped or replaced.
 fn is_gone(cx: &Services<'_>, group: GroupId) -> bool {
-    cx.catalog().group(group).is_none() && cx.catalog().is_retired(group, NodeId(0), Incarnation(0))
+    cx.catalog().group(group).is_none()
+        && cx.catalog().topology().is_retired(group, NodeId(0), Incarnation(0))
 }
 
 /// Whether the group's log holds a prepare, staged operations or a decision that someone must follow up. While the partition is lent, that is unknown:

@@ -56,7 +56,7 @@ impl Observer<ClusterProcess> for SwitchWatch {
     ) -> Result<(), Violation> {
         let mut switches = self.switches.get();
         let node = process.node();
-        for state in node.catalog().relocation_states().filter(|state| state.is_switched) {
+        for state in node.catalog().topology().relocation_states().filter(|state| state.is_switched) {
             self.switched.entry(state.id).or_insert_with(|| {
                 switches.splits += u64::from(state.purpose == "split");
                 switches.merges += u64::from(state.purpose == "merge");
@@ -65,7 +65,7 @@ impl Observer<ClusterProcess> for SwitchWatch {
             });
         }
         for (relocation, witness) in self.switched.iter_mut().filter(|(_, witness)| **witness == Some(id)) {
-            if node.catalog().relocation_states().all(|state| state.id != *relocation) {
+            if node.catalog().topology().relocation_states().all(|state| state.id != *relocation) {
                 *witness = None;
                 switches.finished_alters = switches.finished_alters + 1;
             }

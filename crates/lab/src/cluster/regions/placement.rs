@@ -38,7 +38,7 @@ pub(in crate::cluster) fn check_settled(process: &ClusterProcess) -> Result<(), 
         return Ok(());
     }
     let reports: Vec<_> = process.data_replicas().collect();
-    for layout in node.catalog().group_layouts() {
+    for layout in node.catalog().topology().group_layouts() {
         let policy = layout.policy;
         let is_placed = copies(&layout).any(|copy| copy == id);
         let report = reports.iter().find(|report| report.group == layout.group.0);
@@ -151,8 +151,9 @@ impl Observer<ClusterProcess> for PlacementWatch {
             return Ok(());
         }
         self.index = node.catalog().applied_index();
-        let layouts: Vec<_> = node.catalog().group_layouts().collect();
-        let is_moving = node.catalog().has_moves() || node.catalog().relocation_states().next().is_some();
+        let layouts: Vec<_> = node.catalog().topology().group_layouts().collect();
+        let is_moving = node.catalog().topology().has_moves()
+            || node.catalog().topology().relocation_states().next().is_some();
         self.check_regions(&layouts, is_moving)?;
         self.check_edges(node, &layouts, is_moving)
     }

@@ -30,8 +30,8 @@ impl Seen {
             index: catalog.applied_index(),
             version: node.cluster_version(),
             is_restoring: node.is_restoring(),
-            is_relocating: catalog.relocation_states().next().is_some(),
-            groups: catalog.group_layouts().map(|layout| layout.group).collect(),
+            is_relocating: catalog.topology().relocation_states().next().is_some(),
+            groups: catalog.topology().group_layouts().map(|layout| layout.group).collect(),
         }
     }
 }

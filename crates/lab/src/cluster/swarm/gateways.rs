@@ -47,6 +47,7 @@ pub(in crate::cluster) fn check_settled(process: &ClusterProcess) -> Result<(), 
     }
     let placed = node
         .catalog()
+        .topology()
         .group_layouts()
         .find(|layout| layout.members.contains(&id) || layout.readers.contains(&id));
     let group = placed.map(|layout| layout.group);

@@ -59,7 +59,7 @@ fn an_interrupted_create_or_drop_leaves_the_prefix_with_one_owner() {
             [("KEYSPACE CREATE k", frames, true), ("KEYSPACE DROP k", frames / 3, false)]
         {
             let reply = interrupted(&mut cluster, text, frames);
-            if cluster.nodes[&1].catalog().keyspace_named(b"k").is_some() == wanted {
+            if cluster.nodes[&1].catalog().topology().user_keyspace(b"k").is_some() == wanted {
                 resumed += usize::from(!reply.is_ok());
             } else {
                 assert!(!reply.is_ok(), "{text} was acknowledged");
@@ -142,7 +142,7 @@ fn a_write_during_create_is_never_hidden_in_a_default_without_logged_fences() {
         });
         let create = cluster.ask(1, 2, "KEYSPACE CREATE k");
         cluster.until(|cluster| {
-            cluster.nodes.values().all(|node| node.catalog().keyspace_named(b"k").is_some())
+            cluster.nodes.values().all(|node| node.catalog().topology().user_keyspace(b"k").is_some())
         });
         assert_eq!(cluster.nodes[&2].catalog().keyspaces().len(), 1, "it is not active yet");
         ok(&mut cluster, 2, "SET k:1 v");

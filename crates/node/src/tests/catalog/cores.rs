@@ -92,7 +92,7 @@ fn join(cluster: &mut Cluster, service: u64, number: u8, count: u8) -> u64 {
         }
     };
     let catalog = cluster.nodes[&1].catalog();
-    assert_eq!(catalog.core_of(member.node_id()), location(service, number, count).core());
+    assert_eq!(catalog.locations().core_of(member.node_id()), location(service, number, count).core());
     assert!(!catalog.is_voter(member.node_id()));
     let mut config = NodeConfig::new(member.node_id(), catalog.nodes().to_vec());
     config.incarnation = Incarnation(member.incarnation);
@@ -108,7 +108,7 @@ fn join(cluster: &mut Cluster, service: u64, number: u8, count: u8) -> u64 {
 
 fn raise(cluster: &mut Cluster, service: u64, count: u8) -> Vec<u64> {
     restart_with(cluster, service, location(service, 1, count));
-    cluster.until(|cluster| cluster.nodes[&1].catalog().core_of(NodeId(service)).is_some());
+    cluster.until(|cluster| cluster.nodes[&1].catalog().locations().core_of(NodeId(service)).is_some());
     let nodes = [service]
         .into_iter()
         .chain((2..=count).map(|number| join(cluster, service, number, count)))
@@ -121,9 +121,9 @@ fn raise(cluster: &mut Cluster, service: u64, count: u8) -> Vec<u64> {
 fn lanes(cluster: &Cluster, keyspace: &str, replicas: usize) -> Vec<usize> {
     let catalog = cluster.nodes[&1].catalog();
     let mut counts = BTreeMap::<u8, usize>::new();
-    for group in &catalog.keyspace_named(keyspace.as_bytes()).unwrap().groups {
+    for group in &catalog.topology().user_keyspace(keyspace.as_bytes()).unwrap().groups {
         let placements = &catalog.group(*group).unwrap().replicas;
-        let lane = |node: NodeId| catalog.core_of(node).map_or(1, |core| core.number);
+        let lane = |node: NodeId| catalog.locations().core_of(node).map_or(1, |core| core.number);
         let lanes: BTreeSet<u8> = placements.iter().map(|placement| lane(placement.node)).collect();
         assert_eq!((placements.len(), lanes.len()), (replicas, 1), "{keyspace}: {placements:?}");
         *counts.entry(lane(placements[0].node)).or_default() += 1;

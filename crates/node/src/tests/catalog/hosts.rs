@@ -111,13 +111,13 @@ fn replicas_leave_a_crowded_host_once_another_takes_them_again() {
 fn a_move_onto_a_host_that_has_a_replica_is_refused() {
     let mut cluster = on_hosts("abca");
     let catalog = cluster.nodes[&1].catalog();
-    let group = catalog.group(catalog.keyspace_named(b"raft").unwrap().groups[0]).unwrap();
+    let group = catalog.group(catalog.topology().user_keyspace(b"raft").unwrap().groups[0]).unwrap();
     let (holder, free) = if group.placement(NodeId(1)).is_some() { (1, 4) } else { (4, 1) };
     let refusal = cluster.call(1, 1, &format!("KEYSPACE MOVE raft 0 2 {free}"));
     assert!(format!("{refusal:?}").contains("would not survive"), "{refusal:?}");
 
     // Within the host, the two nodes swap their vote in one step.
-    let group = cluster.nodes[&1].catalog().keyspace_named(b"raft").unwrap().groups[0];
+    let group = cluster.nodes[&1].catalog().topology().user_keyspace(b"raft").unwrap().groups[0];
     ok(&mut cluster, 1, &format!("KEYSPACE MOVE raft 0 {holder} {free}"));
     cluster.until(|cluster| {
         let membership = cluster.nodes[&2].raft(group).unwrap().membership();

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use keypact_catalog::coordinators;
 use keypact_protocol::{GroupId, NodeId, Wire};
 use keypact_resp::Value;
 use keypact_shared::wire::message::PeerMessage;
@@ -24,7 +25,7 @@ fn groups(cluster: &Cluster) -> Option<[GroupId; 3]> {
     let catalog = cluster.nodes[&1].catalog();
     let a = catalog.resolve(0, b"a:k")?;
     let b = catalog.resolve(0, b"b:k")?;
-    Some([a, b, catalog.coordinator_for([a, b].into_iter())?])
+    Some([a, b, coordinators::group_for(catalog, [a, b].into_iter())?])
 }
 
 /// Three nodes, with or without regions, whose frames travel only in [`Wan::hop`]. One node leads both participants and the coordinator.
@@ -201,7 +202,7 @@ fn a_commit_takes_three_rounds_if_a_participant_can_fail_without_the_coordinator
         );
         let [a, b, _] = groups(&cluster).expect("it has just committed");
         assert_eq!(
-            cluster.nodes[&1].catalog().commits_early(&[a, b], false),
+            coordinators::commits_early(cluster.nodes[&1].catalog(), &[a, b], false),
             is_early,
             "{version} {options}"
         );

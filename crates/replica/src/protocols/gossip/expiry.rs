@@ -149,7 +149,7 @@ impl GossipAdapter {
             false => horizon_ms(None),
         };
         let has_silent = !silent.is_empty();
-        let lacks_only_edges = silent.iter().all(|node| fx.shared.catalog.is_edge(*node));
+        let lacks_only_edges = silent.iter().all(|node| fx.shared.catalog.locations().is_edge(*node));
         let is_settled = move |replica: ReplicaId| {
             let is_silent =
                 || view.members.iter().any(|row| row.replica == replica && silent.contains(&row.node));

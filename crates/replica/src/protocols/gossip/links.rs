@@ -26,12 +26,13 @@ impl GossipAdapter {
         {
             return;
         }
-        let mut regions: Vec<&str> = view.members.iter().map(|row| catalog.region_of(row.node)).collect();
+        let mut regions: Vec<&str> =
+            view.members.iter().map(|row| catalog.locations().region_of(row.node)).collect();
         regions.compact_sort();
         let link = |&Member { node, .. }: &Member| Link {
             node,
-            region: regions.partition_point(|name| *name < catalog.region_of(node)),
-            is_edge: catalog.is_edge(node),
+            region: regions.partition_point(|name| *name < catalog.locations().region_of(node)),
+            is_edge: catalog.locations().is_edge(node),
             is_up: node == protocol.config().id || shared.peers.is_alive(node),
             is_full: shared.disk_space(node) != DiskSpace::Ample,
             round_trip_ns: shared.peers.round_trip_ns(node).unwrap_or(UNKNOWN_ROUND_TRIP_NS),

@@ -18,7 +18,7 @@ pub(super) fn of(group: GroupId, raft: &Raft, shared: &Shared) -> Distances {
     distances.round_trip_ms = peers.farthest_ms(members.iter().map(|member| member.id));
     distances.durable_round_trip_ms = peers.durable_distance_ms();
 
-    let is_away = |node| descriptor.is_some_and(|group| catalog.is_outside_home(group, node));
+    let is_away = |node| descriptor.is_some_and(|group| catalog.locations().is_outside_home(group, node));
     if distances.round_trip_ms == 0 && !members.iter().any(|member| is_away(member.id)) {
         return distances;
     }
@@ -40,7 +40,10 @@ pub(super) fn of(group: GroupId, raft: &Raft, shared: &Shared) -> Distances {
 /// How long a commit would take with this leader.
 fn quorum_round_trip_ms(catalog: &Catalog, leader: NodeId, voters: &[NodeId]) -> Option<u32> {
     let round_trip_ms = |voter: &NodeId| {
-        catalog.region_round_trip_ms(catalog.region_of(leader), catalog.region_of(*voter)).unwrap_or(u32::MAX)
+        catalog
+            .distances()
+            .round_trip_ms(catalog.locations().region_of(leader), catalog.locations().region_of(*voter))
+            .unwrap_or(u32::MAX)
     };
     let mut round_trips_ms: Vec<u32> = voters.iter().map(round_trip_ms).collect();
     round_trips_ms.sort_unstable();

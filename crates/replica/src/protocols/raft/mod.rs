@@ -181,7 +181,7 @@ impl RaftAdapter {
     /// The previous process promised no more than its manifest allowed, and the catalog is at least as recent as that.
     fn start(&mut self, fx: &mut Effects<'_>) {
         let mut distances = distances::of(fx.group, self.protocol(), fx.shared);
-        distances.durable_round_trip_ms = fx.shared.catalog.longest_distance_ms();
+        distances.durable_round_trip_ms = fx.shared.catalog.distances().longest_ms();
         self.host.protocol_mut().set_distances(distances);
         self.host.step(Step::Start, fx);
         // New promises need a bound that is known to be on disk.
@@ -371,7 +371,7 @@ impl Adapter for RaftAdapter {
             if let Some(group) = fx.shared.catalog.group(fx.group) {
                 successors.compact_sort_by_key(|node| {
                     (
-                        fx.shared.catalog.is_outside_home(group, *node),
+                        fx.shared.catalog.locations().is_outside_home(group, *node),
                         Reverse(fx.shared.peers.builds.state(group, *node)),
                     )
                 });

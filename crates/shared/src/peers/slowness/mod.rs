@@ -195,7 +195,7 @@ impl Peers {
         let since_ns = now_ns.saturating_sub(self.speed.fresh_ns);
         for (id, peer) in &mut self.peers {
             // The route to another region may change. Within a region, a delay that lasts is still a fault.
-            let is_local = catalog.region_of(*id) == catalog.region_of(self.own);
+            let is_local = catalog.locations().region_of(*id) == catalog.locations().region_of(self.own);
             let known_ms = peer.speed.baseline_ms.filter(|_| is_local).unwrap_or(u64::MAX);
             peer.speed.baseline_ms = peer.round_trip.estimate_ns().map(|ns| known_ms.min(ns / MS));
         }

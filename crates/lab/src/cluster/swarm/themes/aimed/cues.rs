@@ -86,7 +86,7 @@ impl Observer<ClusterProcess> for CueWatch {
                 }
             }
         }
-        for state in process.node().catalog().relocation_states() {
+        for state in process.node().catalog().topology().relocation_states() {
             if (state.is_fenced || state.is_switched) && state.version > seen.relocation_version {
                 seen.relocation_version = state.version;
                 let mut changing = process.data_replicas().filter(|report| report.copy.is_some());
