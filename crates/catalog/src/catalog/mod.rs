@@ -80,9 +80,11 @@ pub fn members_in_entry(entry: &[u8], members: &mut SortedMap<u64, Member>) {
             members.extend(nodes.into_iter().map(|member| (member.id, member)));
         }
         Ok(Entry::Command(CatalogCommand::Admit { member }) | Entry::Update(Update::Join { member, .. })) => {
-            _ = members.insert(member.id, member)
+            members.insert(member.id, member);
         }
-        Ok(Entry::Command(CatalogCommand::Dismiss { node, .. })) => _ = members.remove(&node),
+        Ok(Entry::Command(CatalogCommand::Dismiss { node, .. })) => {
+            members.remove(&node);
+        }
         _ => {}
     }
 }

@@ -125,10 +125,14 @@ impl Roster {
 
     /// Takes in what another knows. Returns whether that was news.
     pub fn merge(&mut self, other: &Roster) -> bool {
-        let gone =
-            other.gone.iter().filter(|(id, last)| self.dismiss(NodeId(*id), Incarnation(*last))).count();
-        let here = other.nodes.iter().filter(|member| self.admit(member)).count();
-        gone + here > 0
+        let mut has_changed = false;
+        for &(id, last) in &other.gone {
+            has_changed |= self.dismiss(NodeId(id), Incarnation(last));
+        }
+        for member in &other.nodes {
+            has_changed |= self.admit(member);
+        }
+        has_changed
     }
 
     /// Whether the other knows nothing that this one does not.

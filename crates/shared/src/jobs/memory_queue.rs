@@ -202,7 +202,10 @@ impl MemoryQueue {
         if self.waiters.first_key_value().is_some_and(|(first, _)| *first == id) {
             self.stalled_since_ns = None;
         }
-        self.waiters.remove(&id).is_some() && self.members.remove(&id).is_some()
+        if self.waiters.remove(&id).is_none() {
+            return false;
+        }
+        self.members.remove(&id).is_some()
     }
 
     /// Returns the job whose result is the query's memory.

@@ -250,7 +250,9 @@ impl Jobs {
     /// Charges the turn, unless it has less left.
     #[inline]
     pub fn try_charge(&mut self, cost_ns: u64) -> bool {
-        self.left_ns.checked_sub(cost_ns).inspect(|left_ns| self.left_ns = *left_ns).is_some()
+        let Some(left_ns) = self.left_ns.checked_sub(cost_ns) else { return false };
+        self.left_ns = left_ns;
+        true
     }
 
     /// Whether work of unknown cost may start on the main thread. Its caller must stop it in time, and then [charge](Jobs::charge) it.
@@ -294,7 +296,11 @@ impl Jobs {
     ) -> JobId {
         let (id, output) = self.add_entry(owner, lane);
         let result = output.clone();
-        let attempt = Box::new(move || attempt().map(|value| result.put(value)).is_some());
+        let attempt = Box::new(move || {
+            let Some(value) = attempt() else { return false };
+            result.put(value);
+            true
+        });
         if let Some(job) = self.memory.add(id, (lane, cost_ns), claim, output, attempt) {
             self.lanes.entry(lane).or_default().waiting.push_back(job);
         }
@@ -365,10 +371,7 @@ impl Jobs {
         is_growing: bool,
     ) -> JobId {
         let lane = keyspace.map_or(Lane::Payloads, Lane::Queries);
-        let id = place.unwrap_or_else(|| {
-            self.last_id += 1;
-            JobId(self.last_id)
-        });
+        let id = place.unwrap_or_else(|| self.next_id());
         let output = Output::default();
         let earlier = self.entries.insert(id, Entry { owner, lane, output: output.clone() });
         assert!(earlier.is_none(), "a place is taken by one job at a time");
@@ -383,9 +386,13 @@ impl Jobs {
         }
     }
 
-    fn add_entry(&mut self, owner: Owner, lane: Lane) -> (JobId, Output) {
+    fn next_id(&mut self) -> JobId {
         self.last_id += 1;
-        let id = JobId(self.last_id);
+        JobId(self.last_id)
+    }
+
+    fn add_entry(&mut self, owner: Owner, lane: Lane) -> (JobId, Output) {
+        let id = self.next_id();
         let output = Output::default();
         self.entries.insert(id, Entry { owner, lane, output: output.clone() });
         (id, output)
@@ -463,19 +470,26 @@ impl Jobs {
         }
         let computing = self.lanes.iter().filter(|(lane, _)| lane.disk_depth().is_none());
         let has_worker = computing.map(|(_, queue)| queue.running).sum::<usize>() < self.workers;
-        let may_start = |lane: &Lane, running| {
-            lane.disk_depth().map_or(has_worker || running == 0, |depth| running < depth)
+        let may_start = |lane: &Lane, running| match lane.disk_depth() {
+            Some(depth) => running < depth,
+            // A lane's first job does not wait for the other lanes.
+            None => has_worker || running == 0,
         };
-        let ready = self.lanes.iter_mut().filter(|(lane, queue)| may_start(lane, queue.running)).filter_map(
-            |(lane, queue)| Some((queue.next_position(*lane, &self.replies, &self.memory)?, queue)),
-        );
+        let open = self.lanes.iter_mut().filter(|(lane, queue)| may_start(lane, queue.running));
+        let ready = open.filter_map(|(lane, queue)| {
+            let position = queue.next_position(*lane, &self.replies, &self.memory)?;
+            Some((position, queue))
+        });
         let (position, queue) = ready.min_by_key(|(_, queue)| (queue.running, queue.served))?;
-        (self.running, self.started) = (self.running + 1, self.started + 1);
+        let job = queue.waiting.remove(position).expect("the position is that of a waiting job");
+        self.running += 1;
+        self.started += 1;
+        debug_assert!(self.running <= JOBS_MAX, "a driver has a thread for each running job");
         queue.running += 1;
         queue.served = self.started;
-        let job = queue.waiting.remove(position)?;
-        if let bytes @ 1.. = ReplyMemory::expected_bytes(job.cost_ns) {
-            queue.replies.push((job.id, bytes));
+        let reply_bytes = ReplyMemory::expected_bytes(job.cost_ns);
+        if reply_bytes > 0 {
+            queue.replies.push((job.id, reply_bytes));
         }
         Some(job)
     }
@@ -490,7 +504,8 @@ impl Jobs {
         if queue.running == 0 && queue.waiting.is_empty() {
             self.lanes.remove(&lane);
         }
-        if !self.memory.on_finished(id) {
+        let has_result = self.memory.on_finished(id);
+        if !has_result {
             return (Owner::Nobody, Output::default());
         }
         let Entry { owner, output, .. } = self.entries.remove(&id).expect("it was just found");

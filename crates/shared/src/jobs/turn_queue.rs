@@ -29,8 +29,14 @@ struct Waiter {
     work: Work,
     /// It is set at the end of the batch.
     since_ns: Option<u64>,
-    /// Once its turn has come: its reservation, and when it starts at the latest.
-    turn: Option<(Reservation, u64)>,
+    turn: Option<Turn>,
+}
+
+/// What a waiter has once its turn has come.
+struct Turn {
+    reservation: Reservation,
+    /// When it starts at the latest.
+    latest_ns: u64,
 }
 
 #[derive(Default)]
@@ -92,10 +98,12 @@ impl TurnQueue {
         let waiter = self.waiters.get_mut(&key)?;
         let bytes = waiter.bytes;
         if waiter.turn.is_none() && fits(account, Claim { purpose, bytes }, 0) {
-            waiter.turn = Some((account.occupy(purpose, bytes), now_ns + PATIENCE_NS));
+            let reservation = account.occupy(purpose, bytes);
+            waiter.turn = Some(Turn { reservation, latest_ns: now_ns + PATIENCE_NS });
             self.unused_bytes += bytes;
         }
-        let &(_, latest_ns) = waiter.turn.as_ref()?;
+        let latest_ns = waiter.turn.as_ref()?.latest_ns;
+        assert!(bytes <= self.unused_bytes, "a waiter's reservation counts as unused until it starts");
         let other_bytes = account.used_bytes().saturating_sub(self.unused_bytes);
         let has_memory = other_bytes == 0 || other_bytes + bytes <= account.capacity_bytes();
         // The jobs of a transaction wait for their memory by themselves.
@@ -103,8 +111,8 @@ impl TurnQueue {
         if is_large_job && !has_memory && now_ns < latest_ns {
             return None;
         }
-        let Waiter { lane, cost_ns, work, turn, .. } = self.waiters.remove(&key)?;
-        let (reservation, _) = turn?;
+        let Waiter { lane, cost_ns, work, turn, .. } = self.waiters.remove(&key).expect("it was just found");
+        let reservation = turn.expect("its turn has come").reservation;
         self.unused_bytes -= bytes;
         Some((lane, Job { id, cost_ns, work: Box::new(move || work(reservation)) }))
     }

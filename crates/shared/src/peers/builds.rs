@@ -75,12 +75,16 @@ impl Builds {
     }
 
     pub fn record(&mut self, node: NodeId, report: BuildReport, now_ns: u64) {
-        self.revision += u64::from(self.report_of(node) != Some(&report));
+        if self.report_of(node) != Some(&report) {
+            self.revision += 1;
+        }
         self.reports.insert(node, (report, now_ns));
     }
 
     pub(super) fn forget(&mut self, node: NodeId) {
-        self.revision += u64::from(self.reports.remove(&node).is_some());
+        if self.reports.remove(&node).is_some() {
+            self.revision += 1;
+        }
     }
 
     pub fn expire(&mut self, now_ns: u64) {

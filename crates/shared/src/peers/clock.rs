@@ -221,7 +221,9 @@ impl ClusterClock {
     #[inline]
     pub fn advance(&mut self, own: Context) {
         let own_ns = wall_offset_ns(own);
-        if own_ns > core::mem::replace(&mut self.own_ns, own_ns).saturating_add(self.bound_ns) {
+        let has_jumped = own_ns > self.own_ns.saturating_add(self.bound_ns);
+        self.own_ns = own_ns;
+        if has_jumped {
             self.may_have_slept = true;
             self.witnesses.invalidate_all();
         }
@@ -260,7 +262,9 @@ impl ClusterClock {
             _ if offset_ns > self.ceiling_ns.min(self.known.offset_ns.saturating_add(self.bound_ns)) => {}
             _ if NodeBug::TimeIgnoresCauses.is_planted() => {}
             _ => {
-                self.may_have_slept &= !time.is_confirmed;
+                if time.is_confirmed {
+                    self.may_have_slept = false;
+                }
                 self.raise(offset_ns);
             }
         }
@@ -293,7 +297,9 @@ impl ClusterClock {
         self.ceiling_ns = i64::MAX;
         if let Some(Interval { earliest_ns, latest_ns, is_complete, .. }) = interval {
             let is_agreed = is_complete || latest_ns.saturating_sub(earliest_ns) <= self.bound_ns;
-            self.may_have_slept &= !is_agreed;
+            if is_agreed {
+                self.may_have_slept = false;
+            }
             if is_agreed && !self.is_confirmed() {
                 self.confirm(earliest_ns);
             }

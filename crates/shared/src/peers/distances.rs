@@ -42,7 +42,7 @@ impl Peers {
         2 * super::PATIENCE_ROUND_TRIPS * self.durable_distance_ms
     }
 
-    /// The longest distance in the catalog that this node would know after a crash.
+    /// The catalog's longest distance, as this node would know it after a crash.
     pub fn durable_distance_ms(&self) -> u64 {
         self.durable_distance_ms
     }
@@ -60,7 +60,8 @@ impl Peers {
 
     /// Takes the edges, the gateways and the longest distance from a catalog that the manifest has on disk.
     pub fn follow_durable_catalog(&mut self, catalog: &Catalog) {
-        if core::mem::replace(&mut self.catalog_revision, catalog.revision()) != catalog.revision() {
+        if self.catalog_revision != catalog.revision() {
+            self.catalog_revision = catalog.revision();
             self.edges = self.others().filter(|id| catalog.locations().is_edge(*id)).collect();
             self.set_gateways(catalog.gateways().map(Member::node_id).collect());
             self.durable_distance_ms = catalog.distances().longest_ms();
@@ -85,7 +86,9 @@ impl Peers {
             self.clock.witnesses.record_echo(id, sent_ns);
             let before_ms = peer.round_trip.distance_ms();
             peer.round_trip.record(now_ns - sent_ns, now_ns);
-            self.distance_revision += u64::from(peer.round_trip.distance_ms() != before_ms);
+            if peer.round_trip.distance_ms() != before_ms {
+                self.distance_revision += 1;
+            }
         }
     }
 }

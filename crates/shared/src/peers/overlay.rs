@@ -181,9 +181,13 @@ impl Overlay {
     /// Notices a restart of the peer.
     pub(crate) fn record_boot_id(&mut self, peer: NodeId, boot_id: u64) {
         let link = self.links.entry(peer).or_default();
-        if link.boot_id.replace(boot_id).is_some_and(|earlier| earlier != boot_id) {
+        let has_restarted = link.boot_id.is_some_and(|earlier| earlier != boot_id);
+        link.boot_id = Some(boot_id);
+        if has_restarted {
             link.is_established = false;
-            link.path.iter_mut().for_each(|path| path.rounds = 0);
+            if let Some(path) = &mut link.path {
+                path.rounds = 0;
+            }
         }
     }
 
@@ -247,7 +251,9 @@ impl Overlay {
         let mut changes = Vec::new();
         let mut routes = Vec::new();
         for &peer in peers.keys() {
-            changes.extend(self.update_path(peer).map(|change| (peer, change)));
+            if let Some(change) = self.update_path(peer) {
+                changes.push((peer, change));
+            }
             self.update_ignored(peer);
             if let Some(link) = self.links[&peer].state {
                 let relays = self.relayed.get(&peer).cloned().unwrap_or_default();
@@ -270,13 +276,16 @@ impl Overlay {
         let peer_hears = link.table.route(self.own.0).is_none_or(|route| route.link != LinkState::Silent);
         link.working_rounds =
             if hears_peer && peer_hears { link.working_rounds.saturating_add(1) } else { 0 };
+        let is_relayed = self.relayed.contains_key(&peer);
         link.state = match (hears_peer, peer_hears) {
             (false, _) => Some(LinkState::Silent),
             (true, false) => Some(LinkState::OneWay),
-            (true, true) => (self.relayed.contains_key(&peer) && link.working_rounds < RECOVERY_ROUNDS)
-                .then_some(LinkState::Recovering),
+            (true, true) if is_relayed && link.working_rounds < RECOVERY_ROUNDS => {
+                Some(LinkState::Recovering)
+            }
+            (true, true) => None,
         };
-        link.is_established |= link.state.is_none() || self.relayed.contains_key(&peer);
+        link.is_established |= link.state.is_none() || is_relayed;
         // Counting rounds instead of time keeps a pause of this node, in which the complaints piled up, from counting.
         let is_new = core::mem::take(&mut link.has_new_table);
         link.one_way_rounds = match link.state {
@@ -292,7 +301,9 @@ impl Overlay {
         let link = self.links.get_mut(&peer).expect("every member's link was judged");
         if let Some(path) = link.path.as_mut().filter(|path| Some(&path.relays) == best.as_ref()) {
             path.rounds = path.rounds.saturating_add(1);
-            path.is_answered &= !Bug::RelayNeverUsed.is_planted();
+            if Bug::RelayNeverUsed.is_planted() {
+                path.is_answered = false;
+            }
             let rounds_min = if link.is_established { PROBING_ROUNDS } else { STARTUP_PROBING_ROUNDS };
             if !path.is_answered || path.rounds < rounds_min || self.relayed.contains_key(&peer) {
                 return None;
@@ -301,6 +312,7 @@ impl Overlay {
             return Some(Change::Relayed(path.relays.clone()));
         }
         link.path = best.map(|relays| Path { relays, rounds: 0, is_answered: false });
+        // A new path is probed before it carries traffic. If the old one carried none, nothing has changed for the caller.
         self.relayed.remove(&peer)?;
         match link.state {
             None => Some(Change::Direct { relay_failed: false }),
@@ -326,8 +338,12 @@ impl Overlay {
         // When a node dies, its neighbours' paths through each other would otherwise be tried one after another.
         let last = self.links.get(&NodeId(*route.relays.last()?));
         let is_withdrawn = last.is_some_and(|last| last.table.route(peer.0).is_some());
-        (!is_withdrawn && route.relays.len() < RELAYS_MAX && !route.relays.contains(&self.own.0))
-            .then(|| [via.0].into_iter().chain(route.relays.iter().copied()).collect())
+        let is_too_long = route.relays.len() >= RELAYS_MAX;
+        let is_loop = route.relays.contains(&self.own.0);
+        if is_withdrawn || is_too_long || is_loop {
+            return None;
+        }
+        Some([via.0].into_iter().chain(route.relays.iter().copied()).collect())
     }
 
     /// This round's tables, each with its next hop. They go to the peers that were pinged, over every failed link and every path, and
@@ -344,9 +360,9 @@ impl Overlay {
             if has_changed || link.state.is_some() || pinged.contains(peer) {
                 frames.push((*peer, frame.clone()));
             }
-            frames.extend(
-                link.path.iter().map(|path| self.wrap(&path.relays, *peer, Traffic::Control, &frame)),
-            );
+            if let Some(path) = &link.path {
+                frames.push(self.wrap(&path.relays, *peer, Traffic::Control, &frame));
+            }
         }
         frames
     }

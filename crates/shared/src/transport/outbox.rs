@@ -23,6 +23,10 @@ struct Queue {
 
 impl Queue {
     fn take(&mut self) -> Option<PeerFrame> {
+        debug_assert!(
+            self.sole.is_none() || self.batch.is_empty(),
+            "a sole message joins the batch that follows it"
+        );
         match self.batch.is_empty() {
             true => self.sole.take(),
             false => Some(PeerFrame(Frame::EncodedBatch(core::mem::take(&mut self.batch)))),
@@ -78,9 +82,11 @@ impl Outbox {
         });
         let queue = &mut self.queues[at];
         let joins = batch::may_join(&frame.0);
+        let is_reply = frame.is_reply();
+        let changes_kind = queue.ends_with_reply != is_reply;
+        queue.ends_with_reply = is_reply;
         // A driver queues more replies than other frames, and those must not use up that capacity.
-        let must_part = core::mem::replace(&mut queue.ends_with_reply, frame.is_reply()) != frame.is_reply()
-            && io.queued_bytes(to) >= CONGESTED_BYTES;
+        let must_part = changes_kind && io.queued_bytes(to) >= CONGESTED_BYTES;
         if (!joins || must_part || queue.batch.is_full())
             && let Some(earlier) = queue.take()
         {

@@ -19,7 +19,8 @@ const BUSY_GROUPS: usize = 4;
 #[derive(Debug, Default)]
 struct Follower {
     /// The sum and the number of the times measured in this period.
-    measured: (u64, u64),
+    sum_ns: u64,
+    count: u64,
     /// The moving average over the earlier periods. It starts at 0, so that every follower is tried.
     average_ns: u64,
     has_forwarded: bool,
@@ -27,10 +28,11 @@ struct Follower {
 
 impl Follower {
     fn end_period(&mut self, has_forwarded: bool) {
-        let (sum_ns, count) = core::mem::take(&mut self.measured);
-        if let Some(mean_ns) = sum_ns.checked_div(count) {
+        if let Some(mean_ns) = self.sum_ns.checked_div(self.count) {
             self.average_ns = self.average_ns - self.average_ns / 4 + mean_ns / 4;
         }
+        self.sum_ns = 0;
+        self.count = 0;
         self.has_forwarded = has_forwarded;
     }
 
@@ -100,7 +102,8 @@ impl Pacing {
     fn rate(&mut self, node: NodeId, acknowledgement_ns: Option<u64>) -> u32 {
         let follower = self.followers.entry(node).or_default();
         if let Some(time_ns) = acknowledgement_ns {
-            follower.measured = (follower.measured.0.saturating_add(time_ns), follower.measured.1 + 1);
+            follower.sum_ns = follower.sum_ns.saturating_add(time_ns);
+            follower.count += 1;
         }
         follower.rating()
     }

@@ -179,15 +179,17 @@ impl Assembly {
         if part.offset == 0 {
             *self = Assembly { id: part.id, ..Assembly::default() };
         }
-        if part.id != self.id
-            || part.offset != self.length
-            || part.bytes.is_empty()
-            || part.total > REPLY_BYTES_MAX + PART_BYTES
-        {
+        let is_next = part.id == self.id && part.offset == self.length;
+        let is_too_large = part.total > REPLY_BYTES_MAX + PART_BYTES;
+        if !is_next || is_too_large || part.bytes.is_empty() {
             return None;
         }
         self.length += part.len();
         self.pieces.push(part.bytes);
-        (self.length >= part.total).then(|| core::mem::take(self).pieces)
+        if self.length < part.total {
+            return None;
+        }
+        let complete = core::mem::take(self);
+        Some(complete.pieces)
     }
 }

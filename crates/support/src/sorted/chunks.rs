@@ -123,15 +123,17 @@ impl<K, V> Chunks<K, V> {
         if self.chunk(position.chunk).len() == CHUNK_MAX {
             position = self.divide(position);
         }
+        debug_assert!(self.chunk(position.chunk).len() < CHUNK_MAX, "a divided chunk has capacity");
         self.chunk_mut(position.chunk).insert(position.index, entry);
         self.len += 1;
         position
     }
 
-    /// Makes room in a full chunk. Keys that arrive in ascending order leave full chunks behind.
+    /// Divides a full chunk. Keys that arrive in ascending order leave full chunks behind.
     #[cold]
     fn divide(&mut self, Position { chunk, index }: Position) -> Position {
-        let kept = if index == CHUNK_MAX { CHUNK_MAX } else { CHUNK_MAX / 2 };
+        let is_append = index == CHUNK_MAX;
+        let kept = if is_append { CHUNK_MAX } else { CHUNK_MAX / 2 };
         let entries = self.chunk_mut(chunk);
         let upper = entries.split_off(kept);
         let lower = mem::replace(entries, upper);
@@ -159,8 +161,10 @@ impl<K, V> Chunks<K, V> {
     fn mend(&mut self, mut position: Position) -> Position {
         self.join(position.chunk);
         if let Some(chunk) = position.chunk.checked_sub(1) {
+            // The length must be read before the join, which removes that chunk.
             let index = self.earlier[chunk].len() + position.index;
-            if self.join(chunk) {
+            let is_joined = self.join(chunk);
+            if is_joined {
                 position = Position { chunk, index };
             }
         }

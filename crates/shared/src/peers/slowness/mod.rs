@@ -138,13 +138,17 @@ impl Peers {
 
     /// Tells the peers until this time that a local job is overdue.
     pub fn report_overdue_job(&mut self, until_ns: u64) {
-        self.speed.revision += u64::from(core::mem::replace(&mut self.speed.overdue_until_ns, until_ns) == 0);
+        let was_overdue = self.speed.overdue_until_ns > 0;
+        self.speed.overdue_until_ns = until_ns;
+        if !was_overdue {
+            self.speed.revision += 1;
+        }
     }
 
     pub(super) fn timings_for(&mut self, id: NodeId, now_ns: u64) -> Timings {
         let peer = self.peers.get_mut(&id).map(|peer| &mut peer.speed);
-        let (offset_ms, vote) =
-            peer.map_or((None, None), |peer| (peer.unanswered_offset_ms.take(), peer.vote));
+        let vote = peer.as_ref().and_then(|peer| peer.vote);
+        let offset_ms = peer.and_then(|peer| peer.unanswered_offset_ms.take());
         Timings {
             sent_ms: now_ns / MS,
             echo_ms: offset_ms.map(|offset_ms| (now_ns / MS).saturating_add_signed(offset_ms)),
@@ -164,12 +168,16 @@ impl Peers {
             peer.round_trips.record((now_ns / MS).saturating_sub(echo_ms), now_ns);
         }
         peer.report = Some((timings, now_ns));
-        self.speed.revision += u64::from(self.is_impaired(id) != was_impaired);
+        if self.is_impaired(id) != was_impaired {
+            self.speed.revision += 1;
+        }
     }
 
     /// A peer that has disconnected is no longer known to be impaired.
     pub(super) fn forget_impairment(&mut self, id: NodeId) {
-        self.speed.revision += u64::from(self.is_impaired(id));
+        if self.is_impaired(id) {
+            self.speed.revision += 1;
+        }
     }
 
     /// Takes this node's own measurements for a round that begins `late_ns` late.

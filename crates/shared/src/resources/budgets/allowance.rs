@@ -17,7 +17,8 @@ pub struct Allowance {
 impl Allowance {
     /// Starts afresh in each turn. The clock is sampled once in a turn, so it tells them apart.
     pub fn at(&mut self, now_ns: u64) -> &mut Allowance {
-        if core::mem::replace(&mut self.turn_ns, now_ns) != now_ns {
+        if self.turn_ns != now_ns {
+            self.turn_ns = now_ns;
             self.used = 0;
         }
         self

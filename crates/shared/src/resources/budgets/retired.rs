@@ -48,7 +48,9 @@ impl RetiredTables {
         }
         if self.backlog_bytes() == 0 {
             self.peak_bytes = 0;
-        } else if let Some(table) = self.waiting.pop_front_if(|_| self.lent_bytes.is_none()) {
+        } else if self.lent_bytes.is_none()
+            && let Some(table) = self.waiting.pop_front()
+        {
             let bytes = STEP_BYTES.max(self.peak_bytes / BACKLOG_DIVISOR);
             self.lent_bytes = Some(table.memory_bytes());
             jobs.submit(Owner::RetiredTables, Lane::Freeing, 0, move || table.free(bytes));
@@ -56,7 +58,8 @@ impl RetiredTables {
     }
 
     pub fn on_job_done(&mut self, output: Output, timers: &mut Timers, now_ns: u64) {
-        assert!(self.lent_bytes.take().is_some(), "a job had a table");
+        assert!(self.lent_bytes.is_some(), "a job had a table");
+        self.lent_bytes = None;
         if let Some(rest) = output.take::<Option<RetiredTable>>() {
             self.waiting.push_front(rest);
         }

@@ -45,7 +45,8 @@ pub struct Disks {
 impl Disks {
     pub fn set_own(&mut self, space: DiskSpace, available_bytes: u64) {
         self.available_bytes = available_bytes;
-        if core::mem::replace(&mut self.own, space) != space {
+        if self.own != space {
+            self.own = space;
             self.has_changed = true;
             self.overdraft_bytes = 0;
         }

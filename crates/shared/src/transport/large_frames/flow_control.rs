@@ -117,7 +117,9 @@ impl Arrivals {
         let arriving = self.senders.values().filter(|sender| is_recent(sender));
         let arriving_bytes: usize = arriving.map(|sender| sender.arriving_bytes).sum();
         let is_full = link.jobs.replies.is_full_with(arriving_bytes + self.decoding_bytes);
-        if core::mem::replace(&mut self.was_full, is_full) && !is_full {
+        let has_drained = self.was_full && !is_full;
+        self.was_full = is_full;
+        if has_drained {
             // The driver has yet to count the replies of this batch.
             return link.timers.set_no_later(TimerKey::LargeFrames, now_ns);
         }

@@ -147,7 +147,8 @@ impl LargeFrames {
             self.windows.entry(to).or_default().push(key.1, bytes);
             self.release_replies(link);
         } else {
-            queue.push_back(Outgoing::Encoding(link.encode(key, frame), expires_ns));
+            let job = link.encode(key, frame);
+            queue.push_back(Outgoing::Encoding(job, expires_ns));
         }
     }
 
@@ -166,7 +167,8 @@ impl LargeFrames {
                 let Some(Outgoing::Unencoded(frame)) = queue.remove(at) else {
                     unreachable!("a reply is released once")
                 };
-                queue.insert(at, Outgoing::Encoding(link.encode((*to, flow), frame), u64::MAX));
+                let job = link.encode((*to, flow), frame);
+                queue.insert(at, Outgoing::Encoding(job, u64::MAX));
             }
         }
         self.windows.retain(|_, window| !window.is_idle(link.now_ns));
@@ -182,6 +184,7 @@ impl LargeFrames {
         });
         let (at, expires_ns) = found.expect("a frame is encoded once");
         queue[at] = Outgoing::Encoded(bytes, expires_ns);
+        // Otherwise the flow gets its turn when the frames before this one have been sent.
         if at == 0 {
             transfers.entry(to).or_default().flows.push_back(flow);
         }
@@ -206,13 +209,15 @@ impl LargeFrames {
         for (to, mut transfer) in core::mem::take(&mut self.transfers) {
             let next_hop = link.peers.overlay().relayed().get(&to).map_or(to, |relays| NodeId(relays[0]));
             let has_capacity = link.io.queued_bytes(next_hop) < QUEUED_BYTES_MAX;
-            let mut left =
-                if has_capacity || now_ns >= transfer.sent_ns + PART_WAIT_NS { PART_BYTES } else { 0 };
-            while left > 0 && !transfer.flows.is_empty() {
-                left = left.saturating_sub(self.send_part(to, &mut transfer, link));
+            let is_overdue = now_ns >= transfer.sent_ns + PART_WAIT_NS;
+            let mut left_bytes = if has_capacity || is_overdue { PART_BYTES } else { 0 };
+            while left_bytes > 0 && !transfer.flows.is_empty() {
+                let sent_bytes = self.send_part(to, &mut transfer, link);
+                left_bytes = left_bytes.saturating_sub(sent_bytes);
             }
             if !transfer.flows.is_empty() {
-                link.timers.set_no_later(TimerKey::LargeFrames, now_ns + if has_capacity { 0 } else { MS });
+                let pause_ns = if has_capacity { 0 } else { MS };
+                link.timers.set_no_later(TimerKey::LargeFrames, now_ns + pause_ns);
                 self.transfers.insert(to, transfer);
             }
         }
@@ -238,29 +243,45 @@ impl LargeFrames {
             link.send(to, Frame::Part(part));
         }
         if is_expired || transfer.offset == bytes.len() {
-            transfer.offset = 0;
-            transfer.flows.pop_front();
-            queue.pop_front();
-            if let Some(bytes) = self.windows.get_mut(&to).and_then(|window| window.finish(key.1)) {
-                link.jobs.replies.on_sent(bytes);
-                // Reads may have waited for that memory.
-                link.timers.set(TimerKey::LargeFrames, link.now_ns);
-            }
-            while let Some(Outgoing::Small(frame, expires_ns)) =
-                queue.pop_front_if(|next| matches!(next, Outgoing::Small(..)))
-            {
-                if link.now_ns <= expires_ns {
-                    link.send(to, frame);
-                }
-            }
-            if matches!(queue.front(), Some(Outgoing::Encoded(..))) {
-                transfer.flows.push_back(key.1);
-            }
+            self.finish_frame(to, &mut queue, transfer, link);
         }
         if !queue.is_empty() {
             self.outgoing.insert(key, queue);
         }
         length
+    }
+
+    /// Removes the large frame that was being sent, and sends the small ones that have waited for it. If another large one is ready, its
+    /// flow goes behind the peer's other flows.
+    fn finish_frame(
+        &mut self,
+        to: NodeId,
+        queue: &mut VecDeque<Outgoing>,
+        transfer: &mut Transfer,
+        link: &mut Link<'_>,
+    ) {
+        transfer.offset = 0;
+        let flow = transfer.flows.pop_front().expect("its first flow was being sent");
+        queue.pop_front();
+        if let Some(bytes) = self.windows.get_mut(&to).and_then(|window| window.finish(flow)) {
+            link.jobs.replies.on_sent(bytes);
+            // Reads may have waited for that memory.
+            link.timers.set(TimerKey::LargeFrames, link.now_ns);
+        }
+        while let Some(Outgoing::Small(frame, expires_ns)) =
+            queue.pop_front_if(|next| matches!(next, Outgoing::Small(..)))
+        {
+            if link.now_ns <= expires_ns {
+                link.send(to, frame);
+            }
+        }
+        if matches!(queue.front(), Some(Outgoing::Encoded(..))) {
+            transfer.flows.push_back(flow);
+        }
+        debug_assert!(
+            !matches!(queue.front(), Some(Outgoing::Small(..))),
+            "a small frame waits only behind a large one"
+        );
     }
 
     /// Takes a part. The frame comes from [`LargeFrames::on_decoded`].
@@ -348,8 +369,11 @@ impl LargeFrames {
         while let Some(Incoming::Decoded(frame, arrived_ns)) =
             queue.pop_front_if(|next| matches!(next, Incoming::Decoded(..)))
         {
-            ready
-                .extend(frame.filter(|frame| now_ns <= arrived_ns + RESEND_INCOMING_NS || !is_resend(frame)));
+            let Some(frame) = frame else { continue };
+            let is_expired = now_ns > arrived_ns + RESEND_INCOMING_NS && is_resend(&frame);
+            if !is_expired {
+                ready.push(frame);
+            }
         }
         if queue.is_empty() {
             self.incoming.remove(&key);
