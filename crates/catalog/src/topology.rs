@@ -553,13 +553,17 @@ impl Topology {
         {
             return;
         }
-        let staying = members.iter().map(|member| {
-            let existing = group.placement(member.node_id()).copied();
-            existing.unwrap_or_else(|| self.generations.place(id, member, PlacementState::Joining))
-        });
+        let mut replicas = Vec::new();
+        for member in members {
+            let placement = match group.placement(member.node_id()) {
+                Some(existing) => *existing,
+                None => self.generations.place(id, member, PlacementState::Joining),
+            };
+            replicas.push(placement);
+        }
         let leaving = group.replicas.iter().filter(|placement| !nodes.contains(&placement.node));
-        let leaving = leaving.map(|placement| Placement { state: PlacementState::Leaving, ..*placement });
-        group.replicas = staying.chain(leaving).collect();
+        replicas.extend(leaving.map(|placement| Placement { state: PlacementState::Leaving, ..*placement }));
+        group.replicas = replicas;
         group.readers.retain(|reader| !nodes.contains(&reader.node));
         group.version += 1;
     }

@@ -64,7 +64,9 @@ impl Lineage {
     pub fn groups_at(&self, revision: u64, current: &[GroupId]) -> SortedSet<GroupId> {
         let mut groups: SortedSet<GroupId> = current.iter().copied().collect();
         for handoff in self.handoffs_after(revision).iter().rev() {
-            handoff.targets.iter().for_each(|target| _ = groups.remove(target));
+            for target in &handoff.targets {
+                groups.remove(target);
+            }
             groups.extend(&handoff.sources);
         }
         groups
@@ -74,7 +76,8 @@ impl Lineage {
         self.handoffs.push(handoff);
         let size = |handoff: &Handoff| handoff.sources.len() + handoff.targets.len();
         while self.handoffs.iter().map(size).sum::<usize>() > GROUPS_MAX {
-            self.since = self.handoffs.remove(0).revision;
+            let oldest = self.handoffs.remove(0);
+            self.since = oldest.revision;
             self.is_complete = false;
         }
     }

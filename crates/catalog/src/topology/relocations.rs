@@ -48,7 +48,9 @@ impl Topology {
             RelocationStep::Begin(blueprint) => self.begin_relocation(*blueprint, roster),
             RelocationStep::Cancel { id, reason } => {
                 let relocation = self.relocations.get(id).filter(|relocation| !relocation.is_switched());
-                relocation.ok_or("the change has already ended")?;
+                if relocation.is_none() {
+                    return Err("the change has already ended".to_owned());
+                }
                 self.cancel_relocation(id, reason);
                 Ok(())
             }
@@ -56,7 +58,8 @@ impl Topology {
                 let mut all = self.relocations.running.values_mut().chain(&mut self.relocations.handovers);
                 let relocation =
                     all.find(|it| it.attempt() == attempt && it.is_switched() && it.edges.contains(&edge));
-                relocation.ok_or("the step is out of date")?.edges.retain(|other| *other != edge);
+                let relocation = relocation.ok_or("the step is out of date")?;
+                relocation.edges.retain(|other| *other != edge);
                 self.prune_handovers();
                 Ok(())
             }
@@ -119,13 +122,19 @@ impl Topology {
                 }
                 let span = self.group(*source).and_then(|group| group.span.upper_part(at));
                 let is_current = named.contains(source) && blueprint.spans == span.as_slice();
-                is_current.then(|| vec![*source]).ok_or_else(|| OUT_OF_DATE.to_owned())
+                if !is_current {
+                    return Err(OUT_OF_DATE.to_owned());
+                }
+                Ok(vec![*source])
             }
             Purpose::Merge { first, .. } => {
                 let pair: Vec<GroupId> = named()?.into_iter().skip_while(|id| id != first).take(2).collect();
                 let span = |index: usize| Some(&self.group(*pair.get(index)?)?.span);
-                let span = span(0).zip(span(1)).and_then(|(first, second)| first.joined(second));
-                (blueprint.spans == span.as_slice()).then_some(pair).ok_or_else(|| OUT_OF_DATE.to_owned())
+                let joined = span(0).zip(span(1)).and_then(|(first, second)| first.joined(second));
+                if blueprint.spans != joined.as_slice() {
+                    return Err(OUT_OF_DATE.to_owned());
+                }
+                Ok(pair)
             }
         }
     }
@@ -140,7 +149,13 @@ impl Topology {
             Some(keyspace) => keyspace.id,
             None => self.add_adopting_keyspace(name.clone(), policy.clone())?,
         };
-        for id in self.conflicts(&sources).map(|other| other.id).collect::<Vec<_>>() {
+        // Nothing can fail from here on, so a refused relocation has cancelled none. The check has left only automatic ones.
+        debug_assert!(
+            self.conflicts(&sources).all(|other| other.purpose.is_automatic()),
+            "an operator's relocation is never displaced"
+        );
+        let displaced: Vec<u64> = self.conflicts(&sources).map(|other| other.id).collect();
+        for id in displaced {
             self.cancel_relocation(id, String::new());
         }
         let subject = match purpose {
@@ -185,12 +200,14 @@ impl Topology {
         policy: &Policy,
         members: &[Vec<&Member>],
     ) -> Vec<GroupId> {
-        let add = |(span, members): (Span, &Vec<&Member>)| {
+        assert!(spans.len() == members.len(), "the caller has checked that each target has a placement");
+        let mut targets = Vec::new();
+        for (span, members) in spans.into_iter().zip(members) {
             let id = self.add_group(keyspace, span, policy.clone(), members);
             self.groups.get_mut(&id.0).expect("it was just added").is_split_off = true;
-            id
-        };
-        spans.into_iter().zip(members).map(add).collect()
+            targets.push(id);
+        }
+        targets
     }
 
     fn remove_groups(&mut self, groups: &[GroupId]) {
@@ -267,13 +284,14 @@ impl Topology {
             (Phase::Preparing | Phase::Copying | Phase::Fenced, Transition::Restart(nodes))
                 if nodes.len() == relocation.targets.len() =>
             {
+                // This can fail, so it comes before the old targets are removed.
                 let members = members_of_each(&nodes, roster)?;
                 let spans = relocation.targets.iter().map(|id| self.groups[&id.0].span.clone()).collect();
                 self.remove_groups(&relocation.targets);
                 relocation.targets =
                     self.add_targets(relocation.keyspace, spans, &relocation.policy, &members);
-                (relocation.senders, relocation.restarts) =
-                    (Vec::new(), relocation.restarts.saturating_add(1));
+                relocation.restarts = relocation.restarts.saturating_add(1);
+                relocation.senders.clear();
                 relocation.edges.clear();
                 Phase::Preparing
             }

@@ -237,7 +237,9 @@ impl MemoryQueue {
         );
         self.counts.waits += 1;
         self.has_new_waiters = true;
-        self.has_waited_in_vain &= !self.waiters.is_empty();
+        if self.waiters.is_empty() {
+            self.has_waited_in_vain = false;
+        }
         self.waiters.insert(id, waiter);
     }
 
@@ -275,7 +277,8 @@ impl MemoryQueue {
         let wanted_bytes = waiter.wanted_bytes;
         let bytes = self.grant(needed_bytes, wanted_bytes, now_ns)?;
         self.stalled_since_ns = None;
-        let Some(attempt) = self.waiters.remove(&id)?.attempt else { return self.admit_query(id, bytes) };
+        let waiter = self.waiters.remove(&id).expect("a grant leaves the waiters as they are");
+        let Some(attempt) = waiter.attempt else { return self.admit_query(id, bytes) };
         let member = &self.members[&id];
         member.reservation.set(bytes);
         Some((member.lane, self.job(id, attempt, true)))
@@ -310,7 +313,8 @@ impl MemoryQueue {
         }
         let patient_from_ns =
             if self.has_waited_in_vain { self.spilling_ns } else { since_ns.max(self.spilling_ns) };
-        if now_ns < (patient_from_ns + PATIENCE_NS).min(since_ns + SPILL_PATIENCE_NS) {
+        let deadline_ns = (patient_from_ns + PATIENCE_NS).min(since_ns + SPILL_PATIENCE_NS);
+        if now_ns < deadline_ns {
             return None;
         }
         self.has_waited_in_vain = true;

@@ -234,7 +234,11 @@ impl Peers {
 
     /// Gateways may outnumber the other nodes, and their clocks decide nothing.
     pub fn record_clock(&mut self, id: NodeId, wall_ms: u64, own: Context) {
-        if !self.gateways.contains(&id) && self.clock.witnesses.record(id, Context { wall_ms, ..own }) {
+        if self.gateways.contains(&id) {
+            return;
+        }
+        let is_news = self.clock.witnesses.record(id, Context { wall_ms, ..own });
+        if is_news {
             self.clock.consult_witnesses(own);
         }
     }
@@ -351,11 +355,16 @@ impl Peers {
     pub fn announce_roster(&mut self, io: &mut dyn NodeIo) -> Vec<NodeId> {
         io.roster_changed(&self.roster);
         self.send_roster(None, None, io);
-        let strangers = self.peers.iter_mut().filter(|(id, _)| self.roster.node(**id).is_none());
-        let removed: Vec<NodeId> = strangers
-            .filter_map(|(id, peer)| core::mem::take(&mut peer.is_reachable).then_some(*id))
-            .collect();
-        removed.iter().for_each(|id| self.send_roster(Some(*id), None, io));
+        let mut removed = Vec::new();
+        for (id, peer) in &mut self.peers {
+            if peer.is_reachable && self.roster.node(*id).is_none() {
+                peer.is_reachable = false;
+                removed.push(*id);
+            }
+        }
+        for id in &removed {
+            self.send_roster(Some(*id), None, io);
+        }
         removed
     }
 
