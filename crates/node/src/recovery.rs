@@ -8,7 +8,15 @@ mod spilling;
 use core::fmt;
 
 use bytes::Bytes;
-use keypact_catalog::{CATALOG, CLUSTER_NODES_MAX, Catalog, Feature, MANIFEST, Member, NODES_MAX, Roster};
+use keypact_catalog::CATALOG;
+use keypact_catalog::CLUSTER_NODES_MAX;
+use keypact_catalog::Catalog;
+use keypact_catalog::Feature;
+use keypact_catalog::MANIFEST;
+use keypact_catalog::Member;
+use keypact_catalog::NODES_MAX;
+use keypact_catalog::Refusal;
+use keypact_catalog::Roster;
 use keypact_coordination::raft;
 use keypact_data::{Loader, Partition};
 use keypact_log::Kind;
@@ -350,7 +358,7 @@ impl NodeRecovery {
             replica.checkpoints.shrinking.on_stored(stored_bytes);
             groups.insert(replica);
         }
-        for (group, refusal) in self.described.refusals() {
+        for (group, refusal) in Refusal::all(self.described.tables()) {
             if let Some(replica) = groups.get_mut(group) {
                 replica.quarantine.on_refused(refusal, &mut replica.core);
             }

@@ -7,7 +7,10 @@
 
 pub(crate) mod refusals;
 
-use keypact_catalog::{EntryId, Feature, Placement};
+use keypact_catalog::EntryId;
+use keypact_catalog::Feature;
+use keypact_catalog::Placement;
+use keypact_catalog::Refusals;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_router::Services;
 use keypact_router::replica::StoppedEntry;
@@ -76,7 +79,7 @@ fn needs_rebuild(cx: &Services<'_>, group: GroupId) -> bool {
 
 /// Tells a stopped replica if the local one has applied its entry, and can take over. One that is about to skip it needs no help.
 pub(crate) fn answer(cx: &mut Services<'_>, to: NodeId, group: GroupId, entry: EntryId) {
-    if cx.catalog().refused_in(group).covering(entry, None).is_none() {
+    if Refusals::of(cx.catalog().tables(), group).covering(entry, None).is_none() {
         answer_stranded(cx, to, group, entry.index);
     }
 }

@@ -16,7 +16,10 @@ pub mod notices;
 
 use std::collections::VecDeque;
 
-use keypact_catalog::{Catalog, Feature, Roster};
+use keypact_catalog::Catalog;
+use keypact_catalog::Feature;
+use keypact_catalog::Followers;
+use keypact_catalog::Roster;
 use keypact_data::script::Evaluation;
 use keypact_protocol::{Context, DraftArena, GroupId, NodeId, SnapshotRead};
 use keypact_support::sorted::SortedSet;
@@ -137,10 +140,10 @@ impl Shared {
     #[cold]
     pub fn use_tool_lease(&mut self, now_ns: u64) -> bool {
         let age_ns = self.leases.confirmation_age_ns(now_ns);
-        if age_ns > Catalog::TOOL_LEASE_NS / 4 {
+        if age_ns > Followers::TOOL_LEASE_NS / 4 {
             self.calls.push_back(Call::ConfirmCatalog);
         }
-        age_ns < Catalog::TOOL_LEASE_NS
+        age_ns < Followers::TOOL_LEASE_NS
     }
 
     /// What `maxmemory` limits. A node without keys counts for a little, so that `maxmemory 1` refuses writes as it does in Redis.

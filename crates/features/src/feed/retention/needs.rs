@@ -56,7 +56,7 @@ impl Needs {
         }
         let catalog = cx.catalog();
         if self.shape.is_none() || self.applied_index != catalog.applied_index() {
-            let shape = Some((catalog.revision(), catalog.records(Table::FeedReaders).count()));
+            let shape = Some((catalog.revision(), catalog.tables().rows(Table::FeedReaders).count()));
             let has_new_shape = self.shape != shape;
             self.shape = shape;
             if has_new_shape || cx.now_ns() >= self.pause_until_ns {

@@ -56,7 +56,7 @@ impl Observer<ClusterProcess> for SwitchWatch {
     ) -> Result<(), Violation> {
         let mut switches = self.switches.get();
         let node = process.node();
-        for state in node.catalog().relocation_states().filter(|state| state.is_switched) {
+        for state in node.catalog().topology().relocation_states().filter(|state| state.is_switched) {
             if self.switched.contains_key(&state.id) {
                 continue;
             }
@@ -70,7 +70,7 @@ impl Observer<ClusterProcess> for SwitchWatch {
             self.switched.insert(state.id, witness);
         }
         for (relocation, witness) in self.switched.iter_mut().filter(|(_, witness)| **witness == Some(id)) {
-            if node.catalog().relocation_states().all(|state| state.id != *relocation) {
+            if node.catalog().topology().relocation_states().all(|state| state.id != *relocation) {
                 *witness = None;
                 switches.finished_alters += 1;
             }
