@@ -12,7 +12,8 @@
 //! | `groups` | which replicas exist here, and their shares of the log, the memory and the disk |
 //! | `replica` | one replica: it steps its protocol, and orders the work of the components below |
 //! | `protocols` | the adapters of Raft, chain, leader-follower, gossip, readers and the catalog in etcd |
-//! | `requests` | the commands in flight, and what they wait for |
+//! | `executor` | the commands that have started, and how each ends |
+//! | `requests` | their order, and what they wait for |
 //! | `checkpoints`, `memory` | the state on disk; eviction and cold values |
 //! | `scripts`, `searches` | the evaluation of scripts; search indexes |
 //! | `changes`, `maintenance`, `health` | feeds and tracking; expiry; reports and quarantine |
@@ -26,6 +27,7 @@
 
 mod changes;
 mod checkpoints;
+mod executor;
 mod groups;
 mod health;
 mod maintenance;

@@ -174,7 +174,7 @@ impl Node {
     /// Requests in flight at the local replicas.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.plane.groups.iter().map(|replica| replica.requests.len()).sum()
+        self.plane.groups.iter().map(|replica| replica.executor.requests.len()).sum()
     }
 
     /// Whether the driver may delay the next write to the log until after a later batch. The node wakes up in time for it.

@@ -172,7 +172,7 @@ impl Replicas<'_> {
             query_limit_bytes: account.request_bytes_max() as u64,
             ..SearchFigures::default()
         };
-        self.plane.groups.iter().for_each(|replica| replica.searches.add_figures(&mut figures));
+        self.plane.groups.iter().for_each(|replica| replica.executor.searches.add_figures(&mut figures));
         figures
     }
 

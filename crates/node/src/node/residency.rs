@@ -44,7 +44,9 @@ impl DefragmentationPass {
             let partition = node.plane.groups.get_mut(group).and_then(|replica| replica.core.partition_mut());
             let next = partition.and_then(|partition| self.position.step(partition, bytes));
             // Its indexes take the moved entries at its next flush.
-            node.plane.groups.activate_if(group, &node.shared, |replica| replica.searches.has_indexes());
+            node.plane
+                .groups
+                .activate_if(group, &node.shared, |replica| replica.executor.searches.has_indexes());
             self.groups.pop_if(|_| next.is_none());
             self.position = next.unwrap_or_default();
         }

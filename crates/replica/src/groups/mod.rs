@@ -58,7 +58,7 @@ impl Slot {
         self.activations += 1;
         if self.activations == 1 {
             active.push_back(replica.group());
-            replica.account.follow_budget(&mut replica.core, &replica.searches, shared);
+            replica.account.follow_budget(&mut replica.core, &replica.executor.searches, shared);
         }
         replica.core.clock.refresh(&shared.peers);
         replica
@@ -288,7 +288,7 @@ impl Groups {
                 continue;
             };
             let has_input = core::mem::take(&mut slot.has_input);
-            if core::mem::take(&mut slot.activations) == slot.replica.reads.take_direct_count() {
+            if core::mem::take(&mut slot.activations) == slot.replica.executor.reads.take_direct_count() {
                 continue;
             }
             let group = slot.replica.group();

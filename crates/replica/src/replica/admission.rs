@@ -177,7 +177,7 @@ impl Reason {
             }
             Reason::Relocation => session == Module::Controller.session() || ownership.is_held(core),
             Reason::Throttled => ownership.slows_writes(context.now_ns),
-            Reason::Staging => replica.scripts.is_staging(),
+            Reason::Staging => replica.executor.scripts.is_staging(),
             Reason::NoPartition => core.partition().is_none(),
             Reason::DiskKeyspace => replica.residency.is_on_disk(),
             Reason::Locks => replica.locks.is_recovering() || replica.locks.has_locks(core),
@@ -190,7 +190,7 @@ impl Reason {
             Reason::LargeWrite => command.is_version_5() && may_exceed_limits(command, core, shared),
             Reason::FeedSetting => replica.change_feed.owes_setting(core),
             Reason::UnconfirmedTime => core.owes_provisional_time(shared),
-            Reason::QueuedScripts => replica.scripts.is_holding(),
+            Reason::QueuedScripts => replica.executor.scripts.is_holding(),
         }
     }
 }
@@ -235,7 +235,7 @@ impl Replica {
     #[inline(never)]
     fn leaves_query_to_leader(&self, part: &Command, freshness: Freshness, env: &Env<'_>) -> bool {
         let meets_locks = !self.staleness.is_relaxed(freshness, &self.core) && self.core.meets_prepared(part);
-        (meets_locks || self.searches.awaits_build(part)) && can_ask_leader(&self.core, env.shared)
+        (meets_locks || self.executor.searches.awaits_build(part)) && can_ask_leader(&self.core, env.shared)
     }
 
     /// Whether an admitted command starts now. After [`Turn::Later`], the component that holds it back resumes its stream.
@@ -243,7 +243,7 @@ impl Replica {
     pub fn turn_of(&mut self, head: StreamHead<'_>, env: &mut Env<'_>) -> Turn {
         // A command that cannot start anyway must not load values or take a place in the queue for locks.
         if self.turn_at(Stage::Ownership, head, env) == Turn::Later
-            || (head.is_write && !self.requests.admits_write(head.origin))
+            || (head.is_write && !self.executor.requests.admits_write(head.origin))
         {
             return Turn::Later;
         }
@@ -288,7 +288,7 @@ impl Replica {
             Reason::Staging => {
                 let needs_tick = !command.spec().is_write() && core.needs_tick(command, freshness, env);
                 if needs_tick {
-                    self.scripts.await_tick(origin);
+                    self.executor.scripts.await_tick(origin);
                 }
                 !needs_tick
             }

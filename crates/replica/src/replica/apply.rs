@@ -29,7 +29,7 @@ impl Replica {
     /// Whether entries or confirmed reads wait for a job.
     #[inline]
     pub fn has_backlog(&self) -> bool {
-        self.reads.has_backlog(&self.core)
+        self.executor.reads.has_backlog(&self.core)
     }
 
     /// Whether the replica waits for jobs that can be expected to end.
@@ -37,14 +37,12 @@ impl Replica {
         if let Some(state) = self.core.adapter.own_state() {
             return state.is_working(now_ns);
         }
-        let is_staging = self.scripts.is_staging_actively(now_ns);
-        (self.core.is_lent()
+
+        let has_work = self.core.is_lent()
             || self.has_backlog()
-            || is_staging
-            || self.reads.is_working(now_ns)
-            || self.searches.is_working(now_ns)
-            || self.misses.is_working(now_ns))
-            && !self.core.partition.is_overdue(now_ns)
+            || self.executor.is_working(now_ns)
+            || self.misses.is_working(now_ns);
+        has_work && !self.core.partition.is_overdue(now_ns)
     }
 
     /// Does all the waiting work that the main thread may do now.
@@ -64,10 +62,8 @@ impl Replica {
         if self.core.is_lent() {
             return self.continue_install(env);
         }
-        self.tracking.report_changes(&mut self.core, &self.requests, env);
-        while let Some(id) = self.reads.pop_readable(&self.core) {
-            self.confirm_read(id, env);
-        }
+        self.tracking.report_changes(&mut self.core, &self.executor.requests, env);
+        self.executor.confirm_readable(&mut self.core, &self.ownership, env);
         if !self.has_backlog() {
             self.core.output.deliveries.shrink_to(4_096);
             self.continue_install(env);
@@ -82,7 +78,7 @@ impl Replica {
         let mut spent_ns = 0u64;
         let mut command = None;
         while let Some(delivery) = self.core.output.deliveries.front()
-            && !self.reads.awaits_loan()
+            && !self.executor.reads.awaits_loan()
         {
             let failed = |reason| (delivery.index, reason);
             let applied = match &mut self.core.partition {
@@ -130,7 +126,14 @@ impl Replica {
             };
             let request = self.core.output.deliveries.pop_front().and_then(|delivery| delivery.request);
             if let (Some(id), Some(applied)) = (request, applied) {
-                self.on_applied(id, applied, env);
+                self.executor.on_applied(
+                    id,
+                    applied,
+                    &mut self.tracking,
+                    &mut self.core,
+                    &self.ownership,
+                    env,
+                );
             }
             self.checkpoints.capture_if_due(&mut self.core, &mut self.snapshots, env);
             count += 1;
@@ -149,7 +152,7 @@ impl Replica {
     #[cold]
     fn stop_at_panic(&mut self, failure: Failure, env: &mut Env<'_>) {
         self.quarantine.begin(failure, &mut self.core, &mut self.checkpoints, env);
-        self.reads.abandon_listings(&mut self.requests, env);
+        self.executor.abandon_listings(env);
     }
 
     fn stop_at_undecodable(&mut self, (index, reason): Undecodable, env: &mut Env<'_>) {
@@ -184,16 +187,28 @@ impl Replica {
         if self.quarantine.has_job(job) {
             return self.on_reloaded(output, env);
         }
-        if self.searches.has_job(job) {
-            return self.searches.on_job_done(job, output, &mut self.core, &mut self.requests, env);
+        if self.executor.searches.has_job(job) {
+            return self.executor.searches.on_job_done(
+                job,
+                output,
+                &mut self.core,
+                &mut self.executor.requests,
+                env,
+            );
         }
         if !self.core.partition.is_lent_to(job) {
-            return self.reads.on_job_done(job, output, &mut self.core, &mut self.requests, env);
+            return self.executor.reads.on_job_done(
+                job,
+                output,
+                &mut self.core,
+                &mut self.executor.requests,
+                env,
+            );
         }
         let group = self.core.group;
         let (loan, Results { mut own, listings, chunks }) = self.core.partition.take_back(group, output, env);
         for (id, value) in listings {
-            self.reads.end_listing(id, value, &mut self.requests, env);
+            self.executor.reads.end_listing(id, value, &mut self.executor.requests, env);
         }
         // After a failure, no component may take the placeholder for the state.
         let failure = match loan.borrower {
@@ -227,7 +242,7 @@ impl Replica {
         self.locks.reexamine();
         self.advance(env);
         // A module may borrow the partition again before the next flush.
-        self.locks.advance(&self.core, self.scripts.held_writes(), env);
+        self.locks.advance(&self.core, self.executor.scripts.held_writes(), env);
         loan.announce_return(self.core.group, env);
     }
 
@@ -236,14 +251,33 @@ impl Replica {
             Borrower::Entries => match output.take::<Result<Progress, Undecodable>>() {
                 Ok(Progress { results, rest, cost_ns, .. }) => {
                     self.core.applied_cost_ns = self.core.applied_cost_ns.wrapping_add(cost_ns);
-                    rest.into_iter().rev().for_each(|entry| self.core.output.deliveries.push_front(entry));
-                    results.into_iter().for_each(|(id, applied)| self.on_applied(id, applied, env));
+                    for entry in rest.into_iter().rev() {
+                        self.core.output.deliveries.push_front(entry);
+                    }
+                    for (id, applied) in results {
+                        self.executor.on_applied(
+                            id,
+                            applied,
+                            &mut self.tracking,
+                            &mut self.core,
+                            &self.ownership,
+                            env,
+                        );
+                    }
                 }
                 Err(entry) => self.stop_at_undecodable(entry, env),
             },
-            Borrower::Read(ticket) => self.reads.on_returned(ticket, output.take(), &mut self.requests, env),
+            Borrower::Read(ticket) => {
+                self.executor.reads.on_returned(ticket, output.take(), &mut self.executor.requests, env)
+            }
             Borrower::Scripts(run) => {
-                if self.scripts.on_evaluated(run, output.take(), &self.core, &self.requests, env) {
+                if self.executor.scripts.on_evaluated(
+                    run,
+                    output.take(),
+                    &self.core,
+                    &self.executor.requests,
+                    env,
+                ) {
                     self.stage_effects(env);
                 }
             }

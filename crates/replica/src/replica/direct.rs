@@ -42,11 +42,11 @@ impl Replica {
     /// Answers a read of a burst, unless it needs the router. The protocol gets no input, so the replica need not be activated.
     #[inline(always)]
     pub fn read_in_burst(&mut self, read: Candidate<'_>, shared: &mut Shared) -> Option<ReadReply<'_>> {
-        let clearance = match self.reads.cleared {
+        let clearance = match self.executor.reads.cleared {
             Some((burst, clearance)) if burst == shared.burst.number() => clearance,
             _ => {
                 let clearance = self.clear_for_reads(read, shared)?;
-                self.reads.cleared = Some((shared.burst.number(), clearance));
+                self.executor.reads.cleared = Some((shared.burst.number(), clearance));
                 clearance
             }
         };
@@ -88,7 +88,7 @@ impl Replica {
             return None;
         }
         self.core.clock.refresh(&shared.peers);
-        self.reads.clearance(Freshness::Policy, &self.core, &self.staleness, read.context)
+        self.executor.reads.clearance(Freshness::Policy, &self.core, &self.staleness, read.context)
     }
 
     /// Whether a client's write of a burst can be proposed at once. The replica must have been activated.
@@ -109,7 +109,7 @@ impl Replica {
             |reason| reason.row().writes == Test::PerCommand && reason.applies(self, write, env.shared),
         );
         // The order within the stream comes last, because its test marks the stream as waiting.
-        !is_declined && self.requests.admits_write(origin)
+        !is_declined && self.executor.requests.admits_write(origin)
     }
 
     #[inline(never)]

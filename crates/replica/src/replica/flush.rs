@@ -14,22 +14,24 @@ use keypact_data::{Command, entry};
 use keypact_protocol::{Draft, Request, RequestId, SnapshotInput};
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::env::Env;
-use keypact_shared::env::completion::Ending;
+
 use keypact_shared::env::notices::Notice;
-use keypact_shared::errors;
+
 use keypact_shared::jobs::progress::Cause;
+use keypact_support::units::MS;
 
 use super::core::entries;
 use super::core::loan::{Borrower, Terms};
 use super::{Replica, draft};
+use crate::executor::CommandExecutor;
 use crate::health::monitor;
 use crate::maintenance;
 use crate::protocols::adapter::{Step, View};
 use crate::protocols::gossip::eviction::Progress;
 use crate::protocols::readers::staleness::expire_by_clock_without_leader;
 use crate::requests::Pending;
-use crate::requests::reads::ending_of;
-use crate::scripts::{Answer, Due, Front, can_evaluate, is_ready};
+
+use crate::scripts::{Due, Front, can_evaluate, is_ready};
 use crate::searches::Circumstances;
 
 /// The phases.
@@ -49,7 +51,7 @@ impl Replica {
         self.publish_changes(env);
         let has_resumed = self.resume_waiting(env);
         // The indexes take the keys that were changed above. Their memory is accounted for with the maintenance.
-        if self.searches.has_indexes() {
+        if self.executor.searches.has_indexes() {
             self.flush_indexes(env);
         }
 
@@ -62,7 +64,7 @@ impl Replica {
             &self.checkpoints,
             &self.snapshots,
             &self.shipping,
-            &self.searches,
+            &self.executor.searches,
             env,
         );
         if self.residency.is_on_disk() {
@@ -71,7 +73,9 @@ impl Replica {
         }
         // A job takes the partition away, and all phases above need it.
         self.start_job(env);
-        has_proposed || has_resumed || self.scripts.has_due_work(&self.core, &self.reads, env)
+        has_proposed
+            || has_resumed
+            || self.executor.scripts.has_due_work(&self.core, &self.executor.reads, env)
     }
 
     /// Ends a batch in which the replica only got acknowledgements. Returns whether that is enough; otherwise [`Replica::flush`] must follow.
@@ -141,7 +145,7 @@ impl Replica {
             self.on_leadership_changed(before, env);
         }
         self.monitor.follow_entries(before, &self.core, env);
-        self.tracking.flush(&mut self.core, &self.requests, &self.staleness, &self.ownership, env);
+        self.tracking.flush(&mut self.core, &self.executor.requests, &self.staleness, &self.ownership, env);
         self.change_feed.report_growth(&self.core, env);
         self.change_feed.pass_on_trimmed(&mut self.core, env);
     }
@@ -154,7 +158,7 @@ impl Replica {
             self.maintenance.begin_term(term, env.now_ns());
         }
         // The entries that they wait for may have been discarded.
-        self.retry_queued_reads(env);
+        self.executor.retry_queued_reads(env);
         self.locks.resume_waiters(group, env);
         self.core.partition.resume_waiters(group, env);
         env.notify_all(Notice::Leadership { group });
@@ -164,8 +168,8 @@ impl Replica {
     /// Continues the blocked clients, and the commands behind locks or a fence. Returns whether a stream was resumed.
     fn resume_waiting(&mut self, env: &mut Env<'_>) -> bool {
         self.waiters.serve(&mut self.core, env);
-        self.locks.advance(&self.core, self.scripts.held_writes(), env)
-            | self.ownership.advance(&self.core, self.reads.has_listings(), env)
+        self.locks.advance(&self.core, self.executor.scripts.held_writes(), env)
+            | self.ownership.advance(&self.core, self.executor.reads.has_listings(), env)
     }
 
     #[inline(never)]
@@ -176,21 +180,21 @@ impl Replica {
             is_installing: self.snapshots.is_installing(),
             is_filling: self.ownership.is_filling(),
         };
-        self.searches.flush(circumstances, &mut self.core, &mut self.requests, env);
+        self.executor.searches.flush(circumstances, &mut self.core, &mut self.executor.requests, env);
     }
 
     /// Sets the timers that the state calls for, and proposes the most urgent maintenance entry. Returns whether it proposed one.
     fn maintain(&mut self, env: &mut Env<'_>) -> bool {
-        self.evictions.account(&self.core, &self.searches, env.shared);
-        self.evictions.settle_held_growth(self.scripts.held_writes(), env.shared);
-        self.evictions.settle(&self.core, &self.requests, env.shared);
+        self.evictions.account(&self.core, &self.executor.searches, env.shared);
+        self.evictions.settle_held_growth(self.executor.scripts.held_writes(), env.shared);
+        self.evictions.settle(&self.core, &self.executor.requests, env.shared);
         if self.begin_provisional_time(env) {
             return true;
         }
         let Some(partition) = self.core.partition() else { return self.evict_without_log(env) };
-        assert!(self.reads.has_listings() == partition.is_listing(), "each listing has a client");
+        assert!(self.executor.reads.has_listings() == partition.is_listing(), "each listing has a client");
         self.maintenance.set_timers(partition, &self.core, self.tracking.is_logging(), env);
-        self.maintenance.may_propose(&self.core, &self.requests, self.scripts.is_staging())
+        self.maintenance.may_propose(&self.core, &self.executor.requests, self.executor.scripts.is_staging())
             && env.shared.catalog.supports(Feature::MaintenanceEntries)
             && !self.locks.is_recovering()
             && self.propose_most_urgent(env)
@@ -209,34 +213,33 @@ impl Replica {
         }
     }
 
-    /// Lends the partition to the first that needs it: a read, which must see the present state, the waiting entries, or a walk.
+    /// Lends the partition to the first that needs it: the backlog, a walk, or the checkpoint.
     fn start_job(&mut self, env: &mut Env<'_>) {
-        if self.has_backlog()
-            && !self.core.is_lent()
-            && !self.reads.lend_if_due(
-                &mut self.core,
-                &mut self.requests,
-                &mut self.searches,
-                &self.checkpoints,
-                env,
-            )
-            && !self.misses.load_for_entries(&mut self.core, env)
-            && !entries::lend(
-                &mut self.core,
-                self.scripts.holds_memory(),
-                &self.requests,
-                &self.checkpoints,
-                env,
-            )
-        {
-            // The last read was short after all.
-            self.advance(env);
+        if self.has_backlog() && !self.core.is_lent() {
+            self.start_job_for_backlog(env);
         }
         if self.core.partition().is_some_and(|partition| partition.walks().has_long_step()) {
-            let terms = Terms::new(Borrower::Checkpoint, keypact_support::units::MS, &self.checkpoints, env);
+            let terms = Terms::new(Borrower::Checkpoint, MS, &self.checkpoints, env);
             self.core.lend(terms, env, |_| ());
         }
         self.checkpoints.lend_if_awaited(&mut self.core, env);
+    }
+
+    /// A read comes first, because it must see the state before the waiting entries.
+    fn start_job_for_backlog(&mut self, env: &mut Env<'_>) {
+        let CommandExecutor { reads, requests, searches, scripts, .. } = &mut self.executor;
+        let core = &mut self.core;
+        if reads.lend_if_due(core, requests, searches, &self.checkpoints, env) {
+            return;
+        }
+        if self.misses.load_for_entries(core, env) {
+            return;
+        }
+        if entries::lend(core, scripts.holds_memory(), requests, &self.checkpoints, env) {
+            return;
+        }
+        // The last read was short after all.
+        self.advance(env);
     }
 }
 
@@ -265,7 +268,8 @@ impl Replica {
             self.call(env, |_, fx| fx.log(LogLevel::Warn, "clock", message));
             return true;
         }
-        if let Some(entry) = self.maintenance.expire_replies(&self.core, &self.requests, env.now_ns())
+        if let Some(entry) =
+            self.maintenance.expire_replies(&self.core, &self.executor.requests, env.now_ns())
             && self.propose_maintenance(Some(&entry), env).is_some()
         {
             return true;
@@ -306,7 +310,7 @@ impl Replica {
         env: &mut Env<'_>,
     ) -> Option<RequestId> {
         let command = command.map_or_else(|| Draft::copy_of(&[]), |command| draft(command, env));
-        let id = self.maintenance.begin_proposal(&mut self.requests);
+        let id = self.maintenance.begin_proposal(&mut self.executor.requests);
         let last = self.core.view.last;
         self.step(Step::Request(Request::Propose { id, command }), env);
         self.locks.note_command(&self.core);
@@ -316,7 +320,11 @@ impl Replica {
     /// If this replica leads, proposes an empty entry.
     pub(crate) fn log_tick(&mut self, env: &mut Env<'_>) {
         if self.core.adapter.tail().is_some()
-            && self.maintenance.may_propose(&self.core, &self.requests, self.scripts.is_staging())
+            && self.maintenance.may_propose(
+                &self.core,
+                &self.executor.requests,
+                self.executor.scripts.is_staging(),
+            )
         {
             self.propose_maintenance(None, env);
         }
@@ -342,7 +350,7 @@ impl Replica {
                 adapter.gossip_mut().expect("only a gossip replica evicts without a log").evict(bytes, fx)
             }),
         };
-        self.evictions.on_progress(progress, &self.core, &self.searches, env);
+        self.evictions.on_progress(progress, &self.core, &self.executor.searches, env);
         progress == Progress::Done
     }
 
@@ -359,30 +367,35 @@ impl Replica {
 impl Replica {
     /// Advances the batches of scripts, and begins the next if it need not wait for them.
     fn run_scripts(&mut self, env: &mut Env<'_>) {
-        if !self.scripts.is_holding() {
+        if !self.executor.scripts.is_holding() {
             return;
         }
-        let due = self.scripts.end_first_batch(&self.core, env);
+        let due = self.executor.scripts.end_first_batch(&self.core, env);
         self.do_for_scripts(due, env);
-        let due = self.scripts.advance(&self.core, env);
+        let due = self.executor.scripts.advance(&self.core, env);
         self.do_for_scripts(due, env);
-        if !self.scripts.is_idle() {
-            if is_ready(&self.core, &self.reads, env) {
-                let is_staging =
-                    self.scripts.evaluate_overlapping(&mut self.core, &self.requests, &self.evictions, env);
+        if !self.executor.scripts.is_idle() {
+            if is_ready(&self.core, &self.executor.reads, env) {
+                let is_staging = self.executor.scripts.evaluate_overlapping(
+                    &mut self.core,
+                    &self.executor.requests,
+                    &self.evictions,
+                    env,
+                );
                 self.follow_evaluation(is_staging, env);
             }
             return;
         }
-        if !self.scripts.leads_held_term(&self.core) {
+        if !self.executor.scripts.leads_held_term(&self.core) {
             return self.do_for_scripts(Due::GiveBack, env);
         }
-        if can_evaluate(&self.core, &self.reads, env)
+        if can_evaluate(&self.core, &self.executor.reads, env)
             && let Some(length) = self.next_batch(env)
-            && can_evaluate(&self.core, &self.reads, env)
+            && can_evaluate(&self.core, &self.executor.reads, env)
         {
-            let Replica { scripts, core, requests, checkpoints, evictions, .. } = self;
-            let is_staging = scripts.evaluate(length, core, requests, checkpoints, evictions, env);
+            let CommandExecutor { scripts, requests, .. } = &mut self.executor;
+            let is_staging =
+                scripts.evaluate(length, &mut self.core, requests, &self.checkpoints, &self.evictions, env);
             self.follow_evaluation(is_staging, env);
         }
     }
@@ -400,53 +413,23 @@ impl Replica {
             Due::Nothing => {}
             Due::Stage => self.stage_effects(env),
             Due::Answer { answers, index } => {
-                answers.into_iter().for_each(|answer| self.answer_held(answer, index, env));
-            }
-            Due::GiveBack => {
-                while let Some((id, command)) = self.scripts.pop_held() {
-                    // The later writes of their stream are given back too, so they can be retried.
-                    let reads = self.requests.take_reads_behind(id);
-                    self.give_back(id, command, env);
-                    reads.into_iter().for_each(|read| self.requests.retry_read(id, read, env));
+                for answer in answers {
+                    self.executor.answer_held(answer, index, &mut self.core, &self.ownership, env);
                 }
             }
-        }
-    }
-
-    /// Answers the first held request, and the reads behind it.
-    fn answer_held(&mut self, Answer { mut reply, read_replies }: Answer, index: u64, env: &mut Env<'_>) {
-        self.script_messages.number(&mut reply, self.core.view.term);
-        let (id, command) = self.scripts.pop_held().expect("a batch's requests stay queued");
-        // The present state cannot answer a read behind an uncertain write.
-        let is_uncertain = read_replies.is_empty() && errors::has_code(&reply, "UNCERTAIN");
-        let reads = if is_uncertain { Vec::new() } else { self.requests.take_reads_behind(id) };
-        match entry::is_wrong_partition(&reply) {
-            // Later writes of its stream may have been applied.
-            true => self.fail(id, Some(Ending::WrongPartition(Box::new(command))), env),
-            false => self.finish(id, index, reply, env),
-        }
-        let mut read_replies = read_replies.into_iter();
-        for (ticket, read) in reads {
-            match read_replies.next() {
-                Some(reply) => {
-                    env.shared.counters.reads_answered += 1;
-                    self.requests.complete(ticket, ending_of(read, reply), env);
-                }
-                // The batch has no later write of its stream.
-                None => self.answer_read((ticket, read), env),
-            }
+            Due::GiveBack => self.executor.give_back_held(&self.core, env),
         }
     }
 
     /// Proposes the writes at the front that share no batch with a script. Returns the length of the next batch.
     fn next_batch(&mut self, env: &mut Env<'_>) -> Option<usize> {
-        while self.scripts.is_holding() {
-            let count = match self.scripts.front(&self.core, &self.requests, env) {
+        while self.executor.scripts.is_holding() {
+            let count = match self.executor.scripts.front(&self.core, &self.executor.requests, env) {
                 Front::Batch(length) => return Some(length),
                 Front::Writes(count) => count,
             };
             for _ in 0..count {
-                let (id, command) = self.scripts.pop_held().expect("it was just counted");
+                let (id, command) = self.executor.scripts.pop_held().expect("it was just counted");
                 self.step(Step::Request(Request::Propose { id, command: draft(&command, env) }), env);
                 self.evictions.note_growth(&command, &self.core, env.shared);
                 self.locks.note_command(&self.core);
@@ -458,24 +441,25 @@ impl Replica {
     /// Logs one part of a batch's effects in each turn, and after the last one the entry that ends the batch.
     pub(crate) fn stage_effects(&mut self, env: &mut Env<'_>) {
         let group = self.core.group;
-        let mut staging = self.scripts.take_staging();
+        let mut staging = self.executor.scripts.take_staging();
         // The parts do not wait for evictions, because those wait for the staging.
         if !self.is_log_full(env.shared)
-            && let Some(part) = self.scripts.next_part(&staging, &self.core, env.now_ns())
+            && let Some(part) = self.executor.scripts.next_part(&staging, &self.core, env.now_ns())
         {
             // A part's outcome does not matter: the last entry applies nothing unless all parts were applied.
-            let id = self.requests.insert(Pending::Maintenance);
+            let id = self.executor.requests.insert(Pending::Maintenance);
             let last = self.core.view.last;
             self.step(Step::Request(Request::Propose { id, command: draft(part, env) }), env);
-            self.scripts.on_part_proposed(&mut staging, self.core.view.last > last, group, env);
+            self.executor.scripts.on_part_proposed(&mut staging, self.core.view.last > last, group, env);
         }
         if staging.is_done() {
-            let request = self.scripts.commit(&self.core, &mut self.requests, env);
+            let request = self.executor.scripts.commit(&self.core, &mut self.executor.requests, env);
             let last = self.core.view.last;
             self.step(Step::Request(request), env);
-            self.scripts.on_proposed(last, &self.core);
-            self.scripts.resume_tick_waiters(group, env);
-        } else if self.scripts.continue_staging(staging, group, env) && self.is_working(env.now_ns()) {
+            self.executor.scripts.on_proposed(last, &self.core);
+            self.executor.scripts.resume_tick_waiters(group, env);
+        } else if self.executor.scripts.continue_staging(staging, group, env) && self.is_working(env.now_ns())
+        {
             env.shared.note_progress(group, Cause::Jobs, env.context.now_ns);
         }
     }

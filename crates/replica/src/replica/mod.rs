@@ -15,7 +15,7 @@
 //! |---|---|
 //! | this one | creation, the catalog's changes, timers, and the steps of the protocol |
 //! | `admission.rs`, `direct.rs` | whether a command may start; the short path, which caches that |
-//! | `execute.rs` | the start and end of commands |
+//! | `execute.rs` | the start of commands |
 //! | `apply.rs` | delivered entries, and the return of jobs |
 //! | `storage.rs` | the log on disk, checkpoints and snapshots |
 //! | `flush.rs` | the phases at the end of a batch |
@@ -42,12 +42,10 @@ use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_shared::api::config::NodeConfig;
-use keypact_shared::env::completion::Ending;
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::resources::memory::Usage;
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_shared::wire::readers::{ReaderFrame, ReaderMessage};
-use keypact_shared::wire::script_messages::Numbering;
 use keypact_support::unknown_variant;
 
 pub(crate) use crate::changes::change_feed::ChangeFeed;
@@ -56,6 +54,7 @@ use crate::checkpoints::marks::Marks;
 use crate::checkpoints::reload::Reload;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::checkpoints::{Checkpoints, reload};
+use crate::executor::CommandExecutor;
 use crate::health::monitor::Monitor;
 use crate::health::report::ReplicaReport;
 use crate::health::{monitor, quarantine};
@@ -68,14 +67,10 @@ use crate::protocols::readers::shipping::Shipping;
 use crate::protocols::readers::staleness;
 use crate::protocols::readers::staleness::Staleness;
 use crate::protocols::{chain, gossip, leader_follower, raft, readers};
-use crate::requests::Requests;
 pub(crate) use crate::requests::locks::LockQueue;
 pub(crate) use crate::requests::reads::Freshness;
-use crate::requests::reads::Reads;
 pub(crate) use crate::requests::relocation::Ownership;
 use crate::requests::waiters::Waiters;
-use crate::scripts::Scripts;
-use crate::searches::Searches;
 
 /// Begins to build the protocol that the group's policy names.
 #[warn(clippy::wildcard_enum_match_arm)]
@@ -124,11 +119,7 @@ pub fn empty_partition(
 /// The layers above call a component directly for whatever does not step the protocol.
 pub struct Replica {
     pub core: Core,
-    pub requests: Requests,
-    pub(crate) reads: Reads,
-    pub searches: Searches,
-    scripts: Scripts,
-    script_messages: Numbering,
+    pub executor: CommandExecutor,
     pub locks: LockQueue,
     pub waiters: Waiters,
     pub ownership: Ownership,
@@ -165,11 +156,7 @@ impl Replica {
     ) -> Replica {
         Replica {
             core: Core::new(group, generation, adapter, partition, marks.recovered_cost_ns(), config),
-            requests: Requests::new(group),
-            reads: Reads::default(),
-            searches: Searches::default(),
-            scripts: Scripts::default(),
-            script_messages: Numbering::default(),
+            executor: CommandExecutor::new(group),
             locks: LockQueue::default(),
             waiters: Waiters::default(),
             ownership: Ownership::default(),
@@ -197,7 +184,7 @@ impl Replica {
         self.residency.follow_policy(&self.core, self.monitor.operations, env.shared);
         self.evictions.follow_policy(&mut self.core, env.shared);
         self.ownership.follow_relocations(&self.core, env.shared);
-        self.searches.follow_catalog(&mut self.core, &mut self.requests, env);
+        self.executor.searches.follow_catalog(&mut self.core, &mut self.executor.requests, env);
         let catalog = &env.shared.catalog;
         let Some(descriptor) = catalog.group(self.core.group) else { return };
         self.ownership.follow_descriptor(descriptor, &self.core, catalog);
@@ -221,15 +208,10 @@ impl Replica {
         let group = self.core.group;
         env.shared.stopped.remove(&group);
         env.shared.peers.builds.set_local(group, None);
-        self.scripts.cancel_batch(group, env);
+        self.executor.scripts.cancel_batch(group, env);
         self.tracking.stop(&self.core, env);
         self.change_feed.pass_on_all(&mut self.core, env);
-        for id in self.requests.ids() {
-            self.fail(id, Some(Ending::Uncertain), env);
-        }
-        self.reads.abandon_listings(&mut self.requests, env);
-        self.searches.tickets().for_each(|ticket| self.requests.lose_read(ticket, env));
-        self.reads.abandon(&mut self.requests, env);
+        self.executor.abandon(env);
         self.locks.resume_waiters(group, env);
         self.core.partition.resume_waiters(group, env);
         self.ownership.resume_waiters(group, env);
@@ -275,9 +257,9 @@ impl Replica {
 
     pub fn residency_figures(&self) -> Option<keypact_shared::resources::capacity::spills::ResidencyFigures> {
         self.residency.figures(
-            self.searches.occupancy_with(&self.core),
+            self.executor.searches.occupancy_with(&self.core),
             self.monitor.operations,
-            [self.reads.misses, self.misses.tally],
+            [self.executor.reads.misses, self.misses.tally],
         )
     }
 
@@ -306,7 +288,7 @@ impl Replica {
         );
         assert!(self.reload.is_none() || !core.leads(), "a replica without valid data takes no writes");
         core.output.assert_invariants(core.partition.applied_index());
-        self.requests.assert_invariants(self.reads.tickets().chain(self.searches.tickets()));
+        self.executor.assert_invariants();
         self.locks.assert_invariants();
         self.ownership.assert_invariants();
         self.waiters.assert_invariants();
@@ -394,10 +376,15 @@ impl Replica {
             return;
         }
         let mut replies = mem::take(&mut self.core.output.replies);
-        replies.drain(..).for_each(|reply| self.on_reply(reply, env));
+        for reply in replies.drain(..) {
+            self.executor.on_reply(reply, &self.quarantine, &mut self.core, &self.ownership, env);
+        }
         self.core.output.replies = replies;
         let mut answers = mem::take(&mut self.core.output.answers);
-        answers.drain(..).for_each(|(id, value)| self.finish(id, self.core.applied_index(), value, env));
+        for (id, value) in answers.drain(..) {
+            let index = self.core.applied_index();
+            self.executor.finish(id, index, value, &mut self.core, &self.ownership, env);
+        }
         self.core.output.answers = answers;
         for request in mem::take(&mut self.core.output.storage) {
             self.on_storage_request(request, env);
@@ -415,7 +402,7 @@ impl Replica {
                 if let Some(partition) = self.core.partition_mut()
                     && let Some((id, value)) = maintenance::run_slice(partition, env)
                 {
-                    self.reads.end_listing(id, value, &mut self.requests, env);
+                    self.executor.reads.end_listing(id, value, &mut self.executor.requests, env);
                 }
             }
             // These only cause a flush.
@@ -423,7 +410,11 @@ impl Replica {
             ReplicaTimer::Loan => self.on_loan_overdue(env),
             ReplicaTimer::Expiry => {
                 if self.maintenance.on_expiry_timer(&self.core, env)
-                    && self.maintenance.may_propose(&self.core, &self.requests, self.scripts.is_staging())
+                    && self.maintenance.may_propose(
+                        &self.core,
+                        &self.executor.requests,
+                        self.executor.scripts.is_staging(),
+                    )
                 {
                     env.shared.counters.idle_ticks += 1;
                     self.propose_maintenance(None, env);
@@ -447,8 +438,15 @@ impl Replica {
         match frame.message {
             ReaderMessage::Pull(pull) => self.shipping.on_pull(from, pull, &self.core, env),
             ReaderMessage::Probe(probe) => {
-                let Replica { core, requests, ownership, .. } = self;
-                if let Some(barrier) = staleness::on_probe(from, probe, core, requests, ownership, env) {
+                let barrier = staleness::on_probe(
+                    from,
+                    probe,
+                    &self.core,
+                    &mut self.executor.requests,
+                    &self.ownership,
+                    env,
+                );
+                if let Some(barrier) = barrier {
                     self.step(Step::Request(barrier), env);
                 }
             }

@@ -90,7 +90,7 @@ impl Replica {
         }
         if let Some(meta) = self.checkpoints.finish(&mut self.core, env) {
             // A checkpoint that overtakes a batch is small, so its snapshot is cheap, unless the peer must then rebuild indexes.
-            if self.searches.has_indexes() {
+            if self.executor.searches.has_indexes() {
                 self.core.adapter.send_before_compaction();
             }
             self.step(Step::Snapshot(SnapshotInput::Checkpointed { meta }), env);
@@ -122,7 +122,7 @@ impl Replica {
             self.checkpoints.take_encoded(Vec::new(), &mut self.core, env);
         }
         // The node decides on the next spill before this replica's flush.
-        self.evictions.account(&self.core, &self.searches, env.shared);
+        self.evictions.account(&self.core, &self.executor.searches, env.shared);
     }
 
     pub(crate) fn on_storage_request(&mut self, request: StorageRequest, env: &mut Env<'_>) {
@@ -201,7 +201,8 @@ impl Replica {
 /// Incoming snapshots.
 impl Replica {
     fn receive_snapshot(&mut self, chunk: SnapshotChunk, env: &mut Env<'_>) {
-        let Replica { core, checkpoints, snapshots, shipping, account, searches, .. } = self;
+        let Replica { core, checkpoints, snapshots, shipping, account, executor, .. } = self;
+        let searches = &executor.searches;
         match snapshots.receive(chunk, core, searches, checkpoints, env) {
             // The usage is reported at once, because other snapshots may begin in the same batch.
             Ok(()) => account.report(core, checkpoints, snapshots, shipping, searches, env),
@@ -248,7 +249,7 @@ impl Replica {
         for id in
             core::mem::take(&mut self.core.output.deliveries).into_iter().filter_map(|entry| entry.request)
         {
-            self.fail(id, Some(keypact_shared::env::completion::Ending::Uncertain), env);
+            self.executor.fail(id, Some(keypact_shared::env::completion::Ending::Uncertain), env);
         }
         self.install(loaded, meta, needs_reload, env);
         self.end_loan(*loan, env);
@@ -261,7 +262,7 @@ impl Replica {
             Loaded::Data(_) => {
                 let empty = empty_partition(self.core.group, self.core.descriptor.as_ref(), env.config());
                 self.replace_partition(empty.expect("only partitions are reloaded"), env);
-                self.reads.forbid_direct();
+                self.executor.reads.forbid_direct();
                 self.reload = Some(Box::new(Reload::begin(meta, &mut self.core, env)));
                 return;
             }
@@ -288,7 +289,7 @@ impl Replica {
     fn replace_partition(&mut self, mut partition: Box<Partition>, env: &mut Env<'_>) {
         partition.replace(*self.core.partition.take().expect("only log-based protocols send snapshots"));
         self.core.partition = Holding::Here(partition);
-        self.reads.abandon_listings(&mut self.requests, env);
+        self.executor.abandon_listings(env);
         self.shipping.reset();
         self.staleness.forget();
     }
@@ -296,7 +297,7 @@ impl Replica {
     fn finish_install(&mut self, meta: Bytes, env: &mut Env<'_>) {
         let group = self.core.group;
         self.snapshots.finish(&self.core, &mut self.checkpoints);
-        self.retry_queued_reads(env);
+        self.executor.retry_queued_reads(env);
         env.shared.counters.snapshots_installed += 1;
         env.notify_all(Notice::Leadership { group });
         self.step(Step::Snapshot(SnapshotInput::Installed { meta }), env);

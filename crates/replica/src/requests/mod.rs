@@ -25,6 +25,8 @@ use keypact_shared::wire::readers::Probe;
 use keypact_support::table::Table;
 
 use crate::changes::tracking::Client;
+use crate::replica::Core;
+use crate::requests::relocation::Ownership;
 
 pub(crate) type Read = (Ticket, Command);
 
@@ -37,6 +39,16 @@ pub(crate) struct Admitted {
     pub(crate) unlocked_in: Option<u64>,
     /// It was routed by this catalog revision or a later one.
     pub(crate) routed_since: u64,
+}
+
+impl Admitted {
+    /// Whether a prepare or a swap's entry that concerns the read was applied after the read began.
+    #[inline]
+    pub(crate) fn is_outdated(&self, read: &Command, core: &Core, ownership: &Ownership) -> bool {
+        let may_miss_transaction =
+            !self.is_relaxed && core.meets_prepared(read) && self.unlocked_in != Some(core.view.term);
+        may_miss_transaction || self.routed_since < ownership.routed_since(core)
+    }
 }
 
 #[derive(Debug)]
@@ -164,7 +176,7 @@ impl Requests {
         self.window.get_mut(usize::try_from(id.0.checked_sub(self.first_id)?).ok()?)
     }
 
-    fn get(&self, id: RequestId) -> Option<&Pending> {
+    pub(crate) fn get(&self, id: RequestId) -> Option<&Pending> {
         self.window.get(usize::try_from(id.0.checked_sub(self.first_id)?).ok()?)?.as_ref()
     }
 

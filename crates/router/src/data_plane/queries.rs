@@ -19,7 +19,8 @@ impl DataPlane {
                 Origin::Local(session) => self.router.awaits(session, group, ticket.number),
                 Origin::Remote(stream) => self.inbound.is_awaited(stream, env),
             };
-            let (awaited, abandoned): (Vec<_>, Vec<_>) = replica.searches.tickets().partition(is_awaited);
+            let (awaited, abandoned): (Vec<_>, Vec<_>) =
+                replica.executor.searches.tickets().partition(is_awaited);
             let is_from_higher_node = |ticket: &Ticket| match ticket.origin {
                 Origin::Local(_) => false,
                 Origin::Remote(stream) => {
@@ -27,7 +28,7 @@ impl DataPlane {
                 }
             };
             let mut yielding: Vec<_> =
-                replica.searches.long_waiting(now_ns).filter(is_from_higher_node).collect();
+                replica.executor.searches.long_waiting(now_ns).filter(is_from_higher_node).collect();
             if !yielding.is_empty() && !env.shared.jobs.has_idle_query() {
                 yielding.clear();
             }
@@ -37,8 +38,8 @@ impl DataPlane {
             }
             if !abandoned.is_empty() || !yielding.is_empty() {
                 self.with_replica(group, env, |replica, env| {
-                    replica.searches.refuse_waiting(&yielding, &mut replica.requests, env);
-                    replica.searches.cancel(&abandoned, &mut replica.requests, env)
+                    replica.executor.searches.refuse_waiting(&yielding, &mut replica.executor.requests, env);
+                    replica.executor.searches.cancel(&abandoned, &mut replica.executor.requests, env)
                 });
             }
         }

@@ -123,7 +123,7 @@ fn survey(scope: Scope, members: &[(GroupId, u64)], groups: &mut Groups, env: &m
     for &(group, bytes) in members {
         let policy = env.shared.eviction_of_group(group);
         let local = groups.get(group).filter(|_| scope == Scope::Node && policy != Eviction::NoEviction);
-        let indexes = local.map(|replica| replica.searches.memory()).unwrap_or_default();
+        let indexes = local.map(|replica| replica.executor.searches.memory()).unwrap_or_default();
         survey.releasing_bytes += indexes.releasing_bytes;
         if policy == Eviction::NoEviction || bytes == 0 {
             continue;
