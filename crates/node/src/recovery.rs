@@ -347,7 +347,7 @@ impl NodeRecovery {
                 partition,
                 config,
             );
-            replica.checkpoints.shrinking.on_stored(stored_bytes);
+            replica.storage.checkpoints.shrinking.on_stored(stored_bytes);
             groups.insert(replica);
         }
         for (group, refusal) in self.described.refusals() {

@@ -201,7 +201,7 @@ impl Pass<'_> {
         if is_external {
             return;
         }
-        let is_rebuilding = is_rebuilding_role(view.role) || replica.snapshots.is_installing();
+        let is_rebuilding = is_rebuilding_role(view.role) || replica.storage.snapshots.is_installing();
         self.report_if(is_rebuilding, group, own, Fault::Rebuilding);
         let is_lagging = self.is_lagging((group, own), view.applied, view.commit) || !view.serves_stale;
         self.report_if(is_lagging && !is_gossip, group, own, Fault::Lagging);

@@ -513,7 +513,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
         Event::CheckpointDeleted(group) => plane.lifecycle.on_checkpoint_deleted(group),
         Event::CheckpointChunkWanted(group) => {
             _ = plane.with_replica(group, env, |replica, env| {
-                replica.checkpoints.write_chunk(&mut replica.core, env)
+                replica.storage.checkpoints.write_chunk(&mut replica.core, env)
             })
         }
         Event::Checkpointed(group) => _ = plane.with_replica(group, env, Replica::on_checkpointed),

@@ -101,15 +101,10 @@ impl Save {
         let mut is_writing = false;
         self.groups.retain_mut(|(group, was_asked)| {
             let unsaved = groups.get(*group).filter(|replica| {
-                !replica.checkpoints.is_saved_since(
-                    self.checkpoints,
-                    *was_asked,
-                    &replica.core,
-                    &replica.snapshots,
-                )
+                !replica.storage.is_saved_since(self.checkpoints, *was_asked, &replica.core)
             });
             let Some(replica) = unsaved else { return false };
-            if replica.checkpoints.is_in_progress() || replica.snapshots.is_installing() {
+            if replica.storage.is_replacing_checkpoint() {
                 is_writing = true;
             } else {
                 groups.activate(*group, env.shared).expect("it was just found").compact(env);

@@ -23,11 +23,11 @@ pub(crate) fn start_due(groups: &mut Groups, env: &mut Env<'_>) {
     for group in env.shared.stopped.clone() {
         let replica = groups.get_mut(group).expect("a dropped replica is not stopped");
         replica.quarantine.follow_version(&env.shared.catalog);
-        if replica.quarantine.is_reload_due(&replica.snapshots, env.now_ns()) {
+        if replica.quarantine.is_reload_due(&replica.storage.snapshots, env.now_ns()) {
             let stored = env.io.stored_state();
             let options = env.shared.options.clone();
             let load = move |plan| load(&plan, &*stored.ok_or("the driver cannot read its files")?, options);
-            replica.quarantine.reload(load, &mut replica.core, &replica.checkpoints, env);
+            replica.quarantine.reload(load, &mut replica.core, &replica.storage.checkpoints, env);
         }
     }
 }

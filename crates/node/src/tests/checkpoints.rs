@@ -175,6 +175,7 @@ fn a_bad_chunk_fails_the_install_and_no_more() {
                 .groups
                 .get(DEFAULT)
                 .expect("it is hosted")
+                .storage
                 .snapshots
                 .is_installing(),
             "given up"
@@ -232,7 +233,14 @@ fn a_late_answer_of_an_abandoned_snapshot_installs_nothing() {
     cluster.deliver(second);
     cluster.input(lagging, NodeInput::IncomingTaken { group: DEFAULT, chunk: 0 });
     assert!(
-        cluster.nodes[&lagging].plane.groups.get(DEFAULT).expect("it is hosted").snapshots.is_installing(),
+        cluster.nodes[&lagging]
+            .plane
+            .groups
+            .get(DEFAULT)
+            .expect("it is hosted")
+            .storage
+            .snapshots
+            .is_installing(),
         "the second is under way"
     );
     assert_eq!(cluster.nodes[&lagging].counters().snapshots_installed, 0, "the answer was about the first");
@@ -258,7 +266,14 @@ fn snapshots_that_begin_anew_are_few_while_the_disk_hangs() {
     cluster.until(|cluster| state(cluster, lagging) == state(cluster, leader));
     assert_eq!(cluster.nodes[&lagging].counters().snapshots_installed, 1);
     assert_eq!(
-        cluster.nodes[&lagging].plane.groups.get(DEFAULT).expect("it is hosted").snapshots.abandoned_writes(),
+        cluster.nodes[&lagging]
+            .plane
+            .groups
+            .get(DEFAULT)
+            .expect("it is hosted")
+            .storage
+            .snapshots
+            .abandoned_writes(),
         0
     );
 }

@@ -144,7 +144,11 @@ fn checkpoints_of_a_large_partition_write_at_most_twice_the_log() {
     for (policy, budget) in pairs(&LOGGED, &[Some(BUDGET), None]) {
         let (mut cluster, group) = large(policy, |options| options.memory_budget_bytes = budget);
         cluster.worlds.values_mut().for_each(|world| world.logged.clear());
-        let released = cluster.nodes[&1].plane.groups.get(group).unwrap().oldest_needed_lsn();
+        let oldest_needed = |cluster: &Cluster| {
+            let replica = cluster.nodes[&1].plane.groups.get(group).unwrap();
+            replica.storage.oldest_needed_lsn(&replica.core)
+        };
+        let released = oldest_needed(&cluster);
         write(&mut cluster, 0..2 * KEYS);
         for id in 1..=3 {
             let ratio =
@@ -152,7 +156,7 @@ fn checkpoints_of_a_large_partition_write_at_most_twice_the_log() {
             assert!((1.0..2.1).contains(&ratio), "{policy}, {budget:?}, node {id}: {ratio}");
             assert!(cluster.nodes[&id].memory_report().log_bytes < BUDGET / 2);
         }
-        assert!(cluster.nodes[&1].plane.groups.get(group).unwrap().oldest_needed_lsn() > released);
+        assert!(oldest_needed(&cluster) > released);
     }
 }
 

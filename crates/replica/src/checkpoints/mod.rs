@@ -10,10 +10,12 @@
 
 pub(crate) mod hints;
 pub(crate) mod marks;
+pub(crate) mod outgoing;
 pub(crate) mod reload;
 pub(crate) mod replay;
 pub(crate) mod shrinking;
 pub(crate) mod snapshots;
+pub(crate) mod storage;
 
 use std::collections::VecDeque;
 
@@ -29,7 +31,6 @@ use keypact_support::units::MS;
 use marks::Marks;
 use replay::Replay;
 use shrinking::Shrinking;
-use snapshots::Snapshots;
 
 use crate::protocols::adapter::View;
 use crate::replica::Core;
@@ -193,61 +194,24 @@ impl Checkpoints {
         self.writing.is_some() || self.requested.is_some()
     }
 
-    /// Whether the checkpoint on disk has all data that the replica had when the node had captured `checkpoints` of them.
-    /// Gossip does not tell whether it has changed, but declines a request unless it has; `was_asked` means that it has had one.
-    pub fn is_saved_since(
-        &self,
-        checkpoints: u64,
-        was_asked: bool,
-        core: &Core,
-        snapshots: &Snapshots,
-    ) -> bool {
-        let is_unchanged = match core.statistics() {
-            Some(figures) => {
-                figures.changes == 0 || (core.view.log_bytes == 0 && !self.marks.is_ahead_of_checkpoint())
-            }
-            None => was_asked,
-        };
-        self.last_number > checkpoints
-            || (is_unchanged && !self.is_in_progress() && !snapshots.is_installing())
-    }
-
-    /// The gate may still hold deliveries that belong in the checkpoint, so it is captured when its index is applied.
-    pub(crate) fn request(
-        &mut self,
-        meta: Bytes,
-        core: &mut Core,
-        snapshots: &mut Snapshots,
-        env: &mut Env<'_>,
-    ) {
+    /// Notes the protocol's request. Deliveries that belong in the checkpoint may still wait, so it is captured when its index is applied.
+    fn request(&mut self, meta: Bytes, core: &Core) {
         let is_writing = self.writing.as_ref().is_some_and(|checkpoint| checkpoint.is_requested);
         assert!(!is_writing && self.requested.is_none(), "one checkpoint at a time");
         let decoded = CheckpointMeta::decode(&meta).filter(|_| core.adapter.own_state().is_none());
-        self.requested = Some((meta, decoded.map_or(0, |meta| meta.position.index)));
-        self.capture_if_due(core, snapshots, env);
+        let index = decoded.map_or(0, |meta| meta.position.index);
+        self.requested = Some((meta, index));
     }
 
-    #[inline(always)]
-    pub(crate) fn capture_if_due(&mut self, core: &mut Core, snapshots: &mut Snapshots, env: &mut Env<'_>) {
-        if self.requested.is_some() {
-            self.capture_if_applied(core, snapshots, env);
-        }
-    }
-
-    fn capture_if_applied(&mut self, core: &mut Core, snapshots: &mut Snapshots, env: &mut Env<'_>) {
+    /// Removes the requested checkpoint if the state has reached its index.
+    fn take_due_request(&mut self, core: &Core, env: &Env<'_>) -> Option<(Bytes, u64)> {
         let is_due = |index: u64| match &core.partition {
             // The catalog may be ahead of its checkpoint's index, so a request can wait for a rewrite.
             Holding::Absent => self.writing.is_none() && index <= env.shared.catalog.applied_index(),
             Holding::Here(partition) => index <= partition.applied_index(),
             Holding::Lent(_) => false,
         };
-        if let Some((meta, index)) = self.requested.take_if(|(_, index)| is_due(*index)) {
-            // A protocol requests no checkpoint while it receives a snapshot, so it has given that up.
-            snapshots.abandon_install(&mut env.shared.jobs);
-            if !self.marks.mark_instead(&meta, index, self.writing.is_some(), core, env) {
-                self.capture(meta, index, true, core, env);
-            }
-        }
+        self.requested.take_if(|(_, index)| is_due(*index))
     }
 
     /// Writes a needed checkpoint if no entry follows the last mark. The protocol would not request it, since it has one there.

@@ -102,7 +102,7 @@ pub struct Snapshots {
 
 impl Snapshots {
     /// Adds what the snapshot in progress uses of the memory budget to the usage of a checkpoint.
-    pub(crate) fn usage(&self, mut usage: Usage) -> Usage {
+    pub(super) fn usage(&self, mut usage: Usage) -> Usage {
         match &self.install {
             Some(Install { old: OldData { bytes, is_kept: true }, .. }) => usage.duplicated = *bytes,
             Some(Install { old, loader, writing, .. }) => {
@@ -114,7 +114,7 @@ impl Snapshots {
         usage
     }
 
-    pub(crate) fn abandon_install(&mut self, jobs: &mut Jobs) {
+    pub(super) fn abandon_install(&mut self, jobs: &mut Jobs) {
         if let Some(install) = self.install.take() {
             self.abandoned_writes += u32::from(install.writing == Some(0));
             jobs.discard(install);
@@ -191,7 +191,7 @@ impl Snapshots {
     }
 
     /// Decodes a chunk and has it written. After an error, the caller must abandon the snapshot.
-    pub(crate) fn receive(
+    pub(super) fn receive(
         &mut self,
         chunk: SnapshotChunk,
         core: &Core,
@@ -244,12 +244,7 @@ impl Snapshots {
         Some((chunk, Written { meta, loaded, needs_reload: !install.old.is_kept }))
     }
 
-    /// Ends the installation, whose state has replaced the replica's.
-    pub(crate) fn finish(&mut self, core: &Core, checkpoints: &mut Checkpoints) {
-        assert!(!checkpoints.is_writing(), "a replica never installs a snapshot during a checkpoint");
+    pub(super) fn finish(&mut self) {
         self.install = None;
-        checkpoints.marks.on_installed();
-        checkpoints.replay.on_installed(core.applied_cost_ns);
-        checkpoints.shrinking.on_stored(core.checkpoint_bytes());
     }
 }

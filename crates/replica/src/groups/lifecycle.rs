@@ -238,7 +238,7 @@ impl Lifecycle {
         let mut dropped = Dropped { step: DropStep::Stopped(groups.durable()), last_lsn: Lsn::ZERO };
         if let Some(replica) = groups.remove(group) {
             dropped = Dropped {
-                step: DropStep::Stopped(replica.oldest_needed_lsn()),
+                step: DropStep::Stopped(replica.storage.oldest_needed_lsn(&replica.core)),
                 last_lsn: replica.core.last_lsn(),
             };
             replica.stop(env);

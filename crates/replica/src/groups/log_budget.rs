@@ -37,9 +37,9 @@ impl Groups {
 
     /// Requests the checkpoints that shorten the next start. Returns how many remain, and the replay that they save.
     pub fn checkpoint_before_stop(&mut self, env: &mut Env<'_>) -> (usize, u64) {
-        let all = self
-            .unordered_mut()
-            .map(|replica| (replica.group(), replica.checkpoints.replay.after_stop_ns(&replica.core)));
+        let all = self.unordered_mut().map(|replica| {
+            (replica.group(), replica.storage.checkpoints.replay.after_stop_ns(&replica.core))
+        });
         let mut costly: Vec<_> = all.filter(|(_, replay_ns)| *replay_ns > 0).collect();
         let total_ns = costly.iter().fold(0, |sum: u64, (_, replay_ns)| sum.saturating_add(*replay_ns));
         if total_ns / MS < env.shared.options.replay_limit_ms / STOP_DIVISOR {
@@ -48,7 +48,7 @@ impl Groups {
         costly.compact_sort_by_key(|(group, replay_ns)| (Reverse(*replay_ns), *group));
         for (group, _) in &costly {
             let replica = self.activate(*group, env.shared).expect("it was just listed");
-            if !replica.checkpoints.is_in_progress() {
+            if !replica.storage.checkpoints.is_in_progress() {
                 replica.shorten_replay(env);
             }
         }

@@ -309,12 +309,12 @@ impl Groups {
                 if !core::mem::replace(&mut slot.awaits_sync, true) {
                     self.awaiting_sync.push(group);
                 }
-                if slot.replica.checkpoints.marks.sync_need(&slot.replica.core) == SyncNeed::Lazy {
+                if slot.replica.storage.checkpoints.marks.sync_need(&slot.replica.core) == SyncNeed::Lazy {
                     env.shared.timers.set_no_later(TimerKey::LazySync, env.context.now_ns + LAZY_SYNC_NS);
                 }
             }
             slot.log_bytes = log_bytes;
-            let replay_ns = slot.replica.checkpoints.avoidable_replay_ns(&slot.replica.core);
+            let replay_ns = slot.replica.storage.checkpoints.avoidable_replay_ns(&slot.replica.core);
             self.replay_ns = self.replay_ns + replay_ns - core::mem::replace(&mut slot.replay_ns, replay_ns);
             recount(&mut self.leading, &mut slot.leads, slot.replica.leads());
             recount(
@@ -348,7 +348,8 @@ impl Groups {
 
     /// Whether every group with unsynced records agrees to delay the sync.
     pub fn log_may_wait(&self) -> bool {
-        let agrees = |replica: &Replica| replica.checkpoints.marks.sync_need(&replica.core) != SyncNeed::Now;
+        let agrees =
+            |replica: &Replica| replica.storage.checkpoints.marks.sync_need(&replica.core) != SyncNeed::Now;
         !self.awaiting_sync.is_empty()
             && self.sync_due <= self.durable
             && self.unsynced_bytes < LAZY_SYNC_BYTES
@@ -394,7 +395,12 @@ impl Groups {
             return;
         }
         let pinned = pinned().into_iter().chain(self.journal.oldest_needed_lsn());
-        let needed = self.iter().map(Replica::oldest_needed_lsn).chain(pinned).min().unwrap_or_default();
+        let needed = self
+            .iter()
+            .map(|replica| replica.storage.oldest_needed_lsn(&replica.core))
+            .chain(pinned)
+            .min()
+            .unwrap_or_default();
         if needed > self.dropped_before {
             self.dropped_before = needed;
             env.io.drop_log_before(needed);
@@ -403,7 +409,11 @@ impl Groups {
 
     /// Asks all that still need a record up to `lsn` to release it.
     fn compact_through(&mut self, lsn: Lsn, env: &mut Env<'_>) {
-        self.for_each(env, &|replica| replica.oldest_needed_lsn() <= lsn, &mut Replica::compact);
+        self.for_each(
+            env,
+            &|replica| replica.storage.oldest_needed_lsn(&replica.core) <= lsn,
+            &mut Replica::compact,
+        );
         if self.journal.oldest_needed_lsn().is_some_and(|needed| needed <= lsn) {
             self.journal.release_delivered();
         }
@@ -432,12 +442,12 @@ impl Groups {
             let is_small = replica.core.checkpoint_bytes() < small_bytes as u64
                 && replica.view().log_bytes < small_bytes / 8;
             let is_cheap = replica.group() == CATALOG || is_small;
-            is_cheap || (is_over_limit && replica.oldest_needed_lsn() <= middle)
+            is_cheap || (is_over_limit && replica.storage.oldest_needed_lsn(&replica.core) <= middle)
         };
         let mut due: Vec<(Lsn, GroupId)> = self
             .iter()
             .filter(is_due)
-            .map(|replica| (replica.oldest_needed_lsn(), replica.group()))
+            .map(|replica| (replica.storage.oldest_needed_lsn(&replica.core), replica.group()))
             .collect();
         due.sort_unstable();
         for (_, group) in due {

@@ -9,20 +9,16 @@ pub(crate) mod misses;
 pub(crate) mod old_values;
 pub(crate) mod residency;
 
-use bytes::Bytes;
 use keypact_catalog::{CATALOG, Durability};
 use keypact_log::Tail;
-use keypact_protocol::{NodeId, SnapshotChunk};
 use keypact_shared::env::Env;
 use keypact_shared::resources::memory::{Memory, Pacer, Usage};
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 use old_values::OldValues;
 
-use crate::checkpoints::Checkpoints;
 use crate::checkpoints::hints::Hints;
-use crate::checkpoints::snapshots::Snapshots;
-use crate::protocols::catch_up::CatchUps;
+use crate::checkpoints::storage::ReplicaStorage;
 use crate::protocols::readers::shipping::Shipping;
 use crate::replica::Core;
 use crate::searches::Searches;
@@ -41,10 +37,7 @@ pub(crate) struct Account {
     usage: Usage,
     /// Whether the replica takes no new entries at the moment.
     pub(crate) is_paced: bool,
-    catch_ups: CatchUps,
-    /// Peers whose snapshot begins when the checkpoint in progress, which would outdate it, has ended.
-    awaiting_checkpoint: Vec<NodeId>,
-    /// The work that remains for them, as of the last flush.
+    /// The work that remains for the peers that catch up from a snapshot, as of the last flush.
     catch_up_work: u64,
     /// Keeps a retained log below `tail_limit_bytes`, where the protocol would stop retaining it.
     pacer: Pacer,
@@ -92,66 +85,35 @@ impl Account {
     /// Whether writes may be waiting for a peer's progress, or for the memory of the entries that it acknowledges.
     #[inline]
     pub(crate) fn follows_acknowledgements(&self, memory: &Memory) -> bool {
-        self.is_paced || self.catch_up_work > 0 || !self.awaiting_checkpoint.is_empty() || memory.is_tight()
-    }
-
-    /// The first chunk is being read for a peer.
-    pub(crate) fn expect_transfer(&mut self, to: NodeId, core: &Core, now_ns: u64) {
-        if !self.catch_ups.contains(to) {
-            self.catch_ups.begin(to, Bytes::new(), core.checkpoint_bytes(), now_ns);
-        }
-    }
-
-    /// A chunk was read for a peer, or could not be.
-    pub(crate) fn follow_transfer(
-        &mut self,
-        to: NodeId,
-        chunk: Option<&SnapshotChunk>,
-        core: &Core,
-        now_ns: u64,
-    ) {
-        let Some(chunk) = chunk else { return self.catch_ups.forget(to) };
-        self.catch_ups.on_chunk(to, chunk, core.checkpoint_bytes(), core.view.last, now_ns);
-    }
-
-    pub(crate) fn send_after_checkpoint(&mut self, to: NodeId) {
-        if !self.awaiting_checkpoint.contains(&to) {
-            self.awaiting_checkpoint.push(to);
-        }
-    }
-
-    /// The peers whose snapshot has waited for the checkpoint that has just ended.
-    pub(crate) fn take_awaited_transfers(&mut self) -> Vec<NodeId> {
-        core::mem::take(&mut self.awaiting_checkpoint)
-    }
-
-    pub(crate) fn forget_transfer(&mut self, to: NodeId) {
-        self.catch_ups.forget(to);
+        self.is_paced || self.catch_up_work > 0 || memory.is_tight()
     }
 
     /// Decides whether the next flush may begin a checkpoint, and repacks the log.
-    pub(crate) fn manage_log(&mut self, core: &mut Core, checkpoints: &Checkpoints, env: &mut Env<'_>) {
+    pub(crate) fn manage_log(&mut self, core: &mut Core, storage: &mut ReplicaStorage, env: &mut Env<'_>) {
         if core.group == CATALOG {
             return;
         }
         let memory = &env.shared.memory;
         let now_ns = env.now_ns();
-        let matched = |peer| core.adapter.matched(peer).filter(|_| env.shared.peers.is_alive(peer));
-        self.catch_ups.update(matched, core.view.last, now_ns);
-        let work = if memory.is_exceeded() { 0 } else { self.catch_ups.work(now_ns) };
-        let done = core::mem::replace(&mut self.catch_up_work, work).saturating_sub(work);
+        storage.outgoing.follow_peers(core, env);
+        let work = if memory.is_exceeded() { 0 } else { storage.outgoing.remaining_work(now_ns) };
+        let done = self.catch_up_work.saturating_sub(work);
+        self.catch_up_work = work;
         self.pacer_limit = env.config().tail_limit_bytes as u64 / 4 * 3;
         self.pacer.update(self.pacer_limit, core.view.log_bytes as u64, work, done);
-        // A transfer that waits for a checkpoint to begin must not also postpone it.
-        let blocks_transfer = !self.awaiting_checkpoint.is_empty()
-            && checkpoints.marks.is_ahead_of_checkpoint()
-            && !checkpoints.is_writing();
+
         let Some(tail) = core.adapter.tail_mut() else { return };
-        tail.set_retained(if work > 0 && !blocks_transfer {
+        let is_retained = if storage.blocks_transfer() {
+            // A transfer that waits for a checkpoint to begin must not also postpone it.
+            Some(false)
+        } else if work > 0 {
             Some(true)
+        } else if memory.is_tight() {
+            Some(false)
         } else {
-            (blocks_transfer || memory.is_tight()).then_some(false)
-        });
+            None
+        };
+        tail.set_retained(is_retained);
         if now_ns >= self.next_repack_ns {
             self.next_repack_ns = now_ns + REVIEW_NS;
             tail.repack();
@@ -166,8 +128,7 @@ impl Account {
     pub(crate) fn report(
         &mut self,
         core: &mut Core,
-        checkpoints: &Checkpoints,
-        snapshots: &Snapshots,
+        storage: &ReplicaStorage,
         shipping: &Shipping,
         searches: &Searches,
         env: &mut Env<'_>,
@@ -176,12 +137,13 @@ impl Account {
             return;
         }
         self.old_values.update(core, env);
-        if !checkpoints.is_writing() {
+        if !storage.checkpoints.is_writing() {
             self.checkpoint_pending_bytes = 0;
         } else if let Some(partition) = core.partition() {
             self.checkpoint_pending_bytes = partition.storage().snapshot_pending_bytes();
         }
-        self.set_usage(self.measure(core, checkpoints, snapshots, shipping, env.now_ns()), env);
+        let usage = self.measure(core, storage, shipping, env.now_ns());
+        self.set_usage(usage, env);
         self.hints.follow_log(self.usage.charged, core, env);
         if self.usage.feeds > 0
             && let Some((partition, area)) = core.partition_mut().zip(env.shared.options.spill_area.as_ref())
@@ -206,15 +168,8 @@ impl Account {
         self.usage.backlog
     }
 
-    fn measure(
-        &self,
-        core: &Core,
-        checkpoints: &Checkpoints,
-        snapshots: &Snapshots,
-        shipping: &Shipping,
-        now_ns: u64,
-    ) -> Usage {
-        let mut usage = Usage { replicas: 1, ..snapshots.usage(checkpoints.usage(core.view.log_bytes)) };
+    fn measure(&self, core: &Core, storage: &ReplicaStorage, shipping: &Shipping, now_ns: u64) -> Usage {
+        let mut usage = Usage { replicas: 1, ..storage.usage(core) };
         usage.replaced += self.checkpoint_pending_bytes;
         if let Some(tail) = core.adapter.tail() {
             let with_slots =
@@ -243,7 +198,7 @@ impl Account {
         }
         usage.old_values = self.old_values.bytes();
         usage.duplicated += usage.backlog;
-        usage.work += u64::from(checkpoints.marks.is_pending());
+        usage.work += u64::from(storage.checkpoints.marks.is_pending());
         if self.catch_up_work > 0 {
             // Capacity must be left for the checkpoint that follows.
             usage.work += self.catch_up_work + core.checkpoint_bytes();

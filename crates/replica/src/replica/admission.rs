@@ -328,7 +328,7 @@ impl Replica {
     /// Whether the log must not grow before a checkpoint has advanced, or memory is released.
     #[inline]
     pub fn is_log_full(&self, shared: &Shared) -> bool {
-        self.checkpoints.holds_back_log(&self.core.view, shared.options.config.tail_limit_bytes)
+        self.storage.checkpoints.holds_back_log(&self.core.view, shared.options.config.tail_limit_bytes)
             || self.account.is_paced
     }
 

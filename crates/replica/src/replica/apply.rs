@@ -55,7 +55,7 @@ impl Replica {
             }
             return self.continue_install(env);
         }
-        self.checkpoints.capture_if_due(&mut self.core, &mut self.snapshots, env);
+        self.storage.capture_if_due(&mut self.core, env);
         if let Err(entry) = self.apply_inline(env) {
             return self.stop_at_undecodable(entry, env);
         }
@@ -135,7 +135,7 @@ impl Replica {
                     env,
                 );
             }
-            self.checkpoints.capture_if_due(&mut self.core, &mut self.snapshots, env);
+            self.storage.capture_if_due(&mut self.core, env);
             count += 1;
         }
         Ok(())
@@ -151,7 +151,7 @@ impl Replica {
 
     #[cold]
     fn stop_at_panic(&mut self, failure: Failure, env: &mut Env<'_>) {
-        self.quarantine.begin(failure, &mut self.core, &mut self.checkpoints, env);
+        self.quarantine.begin(failure, &mut self.core, &mut self.storage.checkpoints, env);
         self.executor.abandon_listings(env);
     }
 
@@ -172,7 +172,7 @@ impl Replica {
         env: &mut Env<'_>,
         attempt: impl FnMut(&mut Partition) -> Option<T> + Send + 'static,
     ) {
-        let terms = Terms::new(Borrower::Module(module, tag), cost_ns, &self.checkpoints, env);
+        let terms = Terms::new(Borrower::Module(module, tag), cost_ns, &self.storage.checkpoints, env);
         self.core.lend_for_attempts(terms.metered(Purpose::Evaluations, known_bytes), env, attempt);
     }
 
@@ -217,17 +217,18 @@ impl Replica {
         };
         match failure {
             Some(failure) => self.stop_at_panic(*failure, env),
-            None => self.checkpoints.take_encoded(chunks, &mut self.core, env),
+            None => self.storage.checkpoints.take_encoded(chunks, &mut self.core, env),
         }
         self.deliver_result(loan.borrower, own, env);
         self.end_loan(*loan, env);
     }
 
     fn on_reloaded(&mut self, output: jobs::Output, env: &mut Env<'_>) {
-        let Some(loan) = self.quarantine.on_reloaded(output, &mut self.core, &self.snapshots, env) else {
+        let Some(loan) = self.quarantine.on_reloaded(output, &mut self.core, &self.storage.snapshots, env)
+        else {
             return self.continue_install(env);
         };
-        self.checkpoints.take_encoded(Vec::new(), &mut self.core, env);
+        self.storage.checkpoints.take_encoded(Vec::new(), &mut self.core, env);
         // As after a snapshot, the modules have lost their scans, exports and copies.
         env.notify_all(Notice::Leadership { group: self.core.group });
         self.end_loan(*loan, env);

@@ -59,17 +59,10 @@ impl Replica {
         let has_proposed = self.maintain(env);
         // Readers get all that was delivered above. Shipping trims their backlog, which the usage includes, so it comes before that.
         self.serve_readers(env);
-        self.account.report(
-            &mut self.core,
-            &self.checkpoints,
-            &self.snapshots,
-            &self.shipping,
-            &self.executor.searches,
-            env,
-        );
+        self.account.report(&mut self.core, &self.storage, &self.shipping, &self.executor.searches, env);
         if self.residency.is_on_disk() {
             self.misses.end_batch();
-            self.residency.flush(self.checkpoints.is_writing(), &mut self.core, env);
+            self.residency.flush(self.storage.checkpoints.is_writing(), &mut self.core, env);
         }
         // A job takes the partition away, and all phases above need it.
         self.start_job(env);
@@ -97,7 +90,7 @@ impl Replica {
 
     /// Whether a component waits for the disk or for a follower, which the protocol's view does not show.
     fn follows_acknowledgements(&self, env: &Env<'_>) -> bool {
-        self.checkpoints.marks.is_pending()
+        self.storage.follows_acknowledgements()
             || self.account.follows_acknowledgements(&env.shared.memory)
             || self.shipping.is_enabled
             || self.staleness.is_measured
@@ -109,32 +102,31 @@ impl Replica {
                 self.core.partition().map_or(0, |partition| partition.storage().staged_bytes());
             self.core.adapter.weigh_state(bytes + self.core.feed_bytes() + staged_bytes);
         }
-        if let Some(meta) = self.checkpoints.marks.take_completed(&self.core, env) {
+        if let Some(meta) = self.storage.checkpoints.marks.take_completed(&self.core, env) {
             self.step(Step::Snapshot(SnapshotInput::Checkpointed { meta }), env);
-            if self.checkpoints.marks.needs_checkpoint() {
+            if self.storage.checkpoints.marks.needs_checkpoint() {
                 self.step(Step::Compact, env);
             }
         }
         if self.ownership.is_filling()
-            && !self.checkpoints.is_in_progress()
-            && self.checkpoints.marks.take_early_mark(&self.core, env.shared)
+            && !self.storage.checkpoints.is_in_progress()
+            && self.storage.checkpoints.marks.take_early_mark(&self.core, env.shared)
         {
             self.step(Step::Compact, env);
         }
         if self.residency.is_on_disk()
-            && !self.checkpoints.is_in_progress()
-            && !self.snapshots.is_installing()
-            && self.checkpoints.shrinking.take_due(&self.core, env)
+            && !self.storage.is_replacing_checkpoint()
+            && self.storage.checkpoints.shrinking.take_due(&self.core, env)
         {
             self.compact(env);
         }
-        self.account.manage_log(&mut self.core, &self.checkpoints, env);
+        self.account.manage_log(&mut self.core, &mut self.storage, env);
     }
 
     fn flush_protocol(&mut self, env: &mut Env<'_>) {
         self.drive(env, |adapter, fx| adapter.flush(fx));
-        let is_busy = self.snapshots.is_installing() || self.has_backlog();
-        self.checkpoints.capture_at_last_mark(is_busy, &mut self.core, env);
+        let is_busy = self.storage.snapshots.is_installing() || self.has_backlog();
+        self.storage.checkpoints.capture_at_last_mark(is_busy, &mut self.core, env);
     }
 
     /// Tells the other modules, the tracking clients, the change feed and the operator what has changed since the last flush.
@@ -177,7 +169,7 @@ impl Replica {
         let circumstances = Circumstances {
             refuses_writes: self.evictions.is_out_of_memory(env.shared),
             is_stopped: self.quarantine.lasting().is_some() || self.core.is_bypassed,
-            is_installing: self.snapshots.is_installing(),
+            is_installing: self.storage.snapshots.is_installing(),
             is_filling: self.ownership.is_filling(),
         };
         self.executor.searches.flush(circumstances, &mut self.core, &mut self.executor.requests, env);
@@ -202,7 +194,7 @@ impl Replica {
 
     fn serve_readers(&mut self, env: &mut Env<'_>) {
         if self.shipping.is_enabled {
-            self.shipping.ship(&self.core, &self.checkpoints, &self.snapshots, &self.account, env);
+            self.shipping.ship(&self.core, &self.storage, &self.account, env);
         }
         if self.staleness.is_measured {
             self.staleness.measure(&self.core, env);
@@ -219,23 +211,23 @@ impl Replica {
             self.start_job_for_backlog(env);
         }
         if self.core.partition().is_some_and(|partition| partition.walks().has_long_step()) {
-            let terms = Terms::new(Borrower::Checkpoint, MS, &self.checkpoints, env);
+            let terms = Terms::new(Borrower::Checkpoint, MS, &self.storage.checkpoints, env);
             self.core.lend(terms, env, |_| ());
         }
-        self.checkpoints.lend_if_awaited(&mut self.core, env);
+        self.storage.checkpoints.lend_if_awaited(&mut self.core, env);
     }
 
     /// A read comes first, because it must see the state before the waiting entries.
     fn start_job_for_backlog(&mut self, env: &mut Env<'_>) {
         let CommandExecutor { reads, requests, searches, scripts, .. } = &mut self.executor;
         let core = &mut self.core;
-        if reads.lend_if_due(core, requests, searches, &self.checkpoints, env) {
+        if reads.lend_if_due(core, requests, searches, &self.storage.checkpoints, env) {
             return;
         }
         if self.misses.load_for_entries(core, env) {
             return;
         }
-        if entries::lend(core, scripts.holds_memory(), requests, &self.checkpoints, env) {
+        if entries::lend(core, scripts.holds_memory(), requests, &self.storage.checkpoints, env) {
             return;
         }
         // The last read was short after all.
@@ -394,8 +386,14 @@ impl Replica {
             && can_evaluate(&self.core, &self.executor.reads, env)
         {
             let CommandExecutor { scripts, requests, .. } = &mut self.executor;
-            let is_staging =
-                scripts.evaluate(length, &mut self.core, requests, &self.checkpoints, &self.evictions, env);
+            let is_staging = scripts.evaluate(
+                length,
+                &mut self.core,
+                requests,
+                &self.storage.checkpoints,
+                &self.evictions,
+                env,
+            );
             self.follow_evaluation(is_staging, env);
         }
     }

@@ -51,9 +51,8 @@ use keypact_support::unknown_variant;
 pub(crate) use crate::changes::change_feed::ChangeFeed;
 use crate::changes::tracking::Tracking;
 use crate::checkpoints::marks::Marks;
-use crate::checkpoints::reload::Reload;
-use crate::checkpoints::snapshots::Snapshots;
-use crate::checkpoints::{Checkpoints, reload};
+use crate::checkpoints::reload;
+use crate::checkpoints::storage::ReplicaStorage;
 use crate::executor::CommandExecutor;
 use crate::health::monitor::Monitor;
 use crate::health::report::ReplicaReport;
@@ -125,10 +124,7 @@ pub struct Replica {
     pub ownership: Ownership,
     pub tracking: Tracking,
     pub change_feed: ChangeFeed,
-    pub checkpoints: Checkpoints,
-    pub snapshots: Snapshots,
-    /// While this is set, the partition is an empty placeholder.
-    reload: Option<Box<Reload>>,
+    pub storage: ReplicaStorage,
     pub quarantine: quarantine::Quarantine,
     pub(crate) account: Account,
     pub evictions: Evictions,
@@ -162,9 +158,7 @@ impl Replica {
             ownership: Ownership::default(),
             tracking: Tracking::default(),
             change_feed: ChangeFeed::default(),
-            checkpoints: Checkpoints::new(marks),
-            snapshots: Snapshots::default(),
-            reload: None,
+            storage: ReplicaStorage::new(marks),
             quarantine: quarantine::Quarantine::default(),
             account: Account::default(),
             evictions: Evictions::new(group),
@@ -270,7 +264,7 @@ impl Replica {
             return None;
         }
         let stalled_ms = self.monitor.stalled_ms(&self.core, self.is_working(now_ns), shared, now_ns);
-        monitor::unready_reason(stalled_ms, &self.core, &self.ownership, &self.snapshots, shared)
+        monitor::unready_reason(stalled_ms, &self.core, &self.ownership, &self.storage.snapshots, shared)
     }
 
     /// Checks what holds between batches, in O(the requests, the waiters and the partition's keys).
@@ -286,7 +280,10 @@ impl Replica {
             core.descriptor.as_ref().is_none_or(|descriptor| descriptor.id == core.group),
             "a replica follows the descriptor of its own group"
         );
-        assert!(self.reload.is_none() || !core.leads(), "a replica without valid data takes no writes");
+        assert!(
+            self.storage.reload.is_none() || !core.leads(),
+            "a replica without valid data takes no writes"
+        );
         core.output.assert_invariants(core.partition.applied_index());
         self.executor.assert_invariants();
         self.locks.assert_invariants();
@@ -349,7 +346,7 @@ impl Replica {
         if self.shipping.is_enabled {
             self.shipping.extend_backlog(delivered, &self.core);
         }
-        if self.reload.is_some() {
+        if self.storage.reload.is_some() {
             reload::withdraw_service(&mut self.core);
         }
         if self.core.is_left_behind {
@@ -369,7 +366,7 @@ impl Replica {
     fn execute_effects(&mut self, env: &mut Env<'_>) {
         self.has_effects = true;
         if let Some(meta) = self.core.output.checkpoint.take() {
-            self.checkpoints.request(meta, &mut self.core, &mut self.snapshots, env);
+            self.storage.request_checkpoint(meta, &mut self.core, env);
         }
         self.advance(env);
         if self.core.output.is_empty() {
@@ -395,10 +392,10 @@ impl Replica {
         match timer {
             ReplicaTimer::Protocol | ReplicaTimer::Adapter => self.step(Step::Timer, env),
             ReplicaTimer::Background => {
-                if let Some(reload) = &mut self.reload {
+                if let Some(reload) = &mut self.storage.reload {
                     reload.retry(&self.core, env);
                 }
-                self.checkpoints.resume(&mut self.core, env);
+                self.storage.checkpoints.resume(&mut self.core, env);
                 if let Some(partition) = self.core.partition_mut()
                     && let Some((id, value)) = maintenance::run_slice(partition, env)
                 {

@@ -15,34 +15,30 @@ use keypact_shared::wire::{Frame, capacity};
 use super::core::loan::Holding;
 use super::{Replica, empty_partition};
 use crate::checkpoints::marks::Label;
+use crate::checkpoints::outgoing::ChunkRead;
 use crate::checkpoints::reload::Reload;
 use crate::checkpoints::snapshots::{Loaded, Written};
 use crate::protocols::adapter::{Step, StorageRequest};
 
 /// The log and the checkpoints.
 impl Replica {
-    /// The oldest record of the write-ahead log that recovery needs.
-    pub fn oldest_needed_lsn(&self) -> Lsn {
-        self.checkpoints.marks.oldest_needed_lsn(&self.core)
-    }
-
     /// The write-ahead log is durable up to `lsn`.
     pub(crate) fn on_durable(&mut self, lsn: Lsn, env: &mut Env<'_>) {
-        self.checkpoints.marks.on_durable(lsn);
+        self.storage.checkpoints.marks.on_durable(lsn);
         self.step(Step::Durable(lsn), env);
     }
 
     /// Releases the log on disk, by a checkpoint if there are entries.
     pub fn compact(&mut self, env: &mut Env<'_>) {
-        let is_writing = self.checkpoints.is_writing();
-        if self.checkpoints.marks.demand_checkpoint(is_writing) {
+        let is_writing = self.storage.checkpoints.is_writing();
+        if self.storage.checkpoints.marks.demand_checkpoint(is_writing) {
             self.step(Step::Compact, env);
         }
     }
 
     /// Replaces a damaged checkpoint by the state in memory. A protocol requests one only after a new entry, so call it repeatedly.
     pub fn rewrite_checkpoint(&mut self, env: &mut Env<'_>) {
-        if self.checkpoints.is_in_progress() {
+        if self.storage.checkpoints.is_in_progress() {
             return;
         }
         if let Some(gossip) = self.core.adapter.gossip_mut() {
@@ -50,8 +46,8 @@ impl Replica {
         } else if self.core.leads() {
             self.log_tick(env);
         } else if self.core.group == CATALOG {
-            if !self.snapshots.is_installing() {
-                self.checkpoints.rewrite_catalog(&mut self.core, env);
+            if !self.storage.snapshots.is_installing() {
+                self.storage.checkpoints.rewrite_catalog(&mut self.core, env);
             }
         } else if env.shared.catalog.supports(Feature::Repairs) {
             // A reader does not know the leader.
@@ -74,7 +70,7 @@ impl Replica {
 
     /// Compacts the log because a restart would take too long to apply it.
     pub(crate) fn shorten_replay(&mut self, env: &mut Env<'_>) {
-        self.checkpoints.replay.on_requested(self.core.applied_cost_ns);
+        self.storage.checkpoints.replay.on_requested(self.core.applied_cost_ns);
         self.compact(env);
     }
 
@@ -85,20 +81,20 @@ impl Replica {
     }
 
     pub fn on_checkpointed(&mut self, env: &mut Env<'_>) {
-        if !self.checkpoints.is_writing() {
+        if !self.storage.checkpoints.is_writing() {
             return;
         }
-        if let Some(meta) = self.checkpoints.finish(&mut self.core, env) {
+        if let Some(meta) = self.storage.checkpoints.finish(&mut self.core, env) {
             // A checkpoint that overtakes a batch is small, so its snapshot is cheap, unless the peer must then rebuild indexes.
             if self.executor.searches.has_indexes() {
                 self.core.adapter.send_before_compaction();
             }
             self.step(Step::Snapshot(SnapshotInput::Checkpointed { meta }), env);
         } else if self.core.group == CATALOG {
-            self.checkpoints.capture_if_due(&mut self.core, &mut self.snapshots, env);
+            self.storage.capture_if_due(&mut self.core, env);
         }
-        for to in self.account.take_awaited_transfers() {
-            self.account.forget_transfer(to);
+        for to in self.storage.outgoing.take_waiting() {
+            self.storage.outgoing.forget(to);
             self.read_snapshot(SnapshotRead { to, chunk: 0 }, env);
         }
     }
@@ -113,13 +109,13 @@ impl Replica {
         if self.misses.has_job(job) {
             self.misses.on_job_done(job, output, &mut self.core, env);
             self.advance(env);
-        } else if self.snapshots.has_job(job) {
-            self.snapshots.on_spilled(output, self.core.group, env);
+        } else if self.storage.snapshots.has_job(job) {
+            self.storage.snapshots.on_spilled(output, self.core.group, env);
             self.continue_install(env);
-        } else if let Some(reload) = self.reload.as_mut().filter(|reload| reload.has_job(job)) {
+        } else if let Some(reload) = self.storage.reload.as_mut().filter(|reload| reload.has_job(job)) {
             reload.on_spilled(output, &self.core, env);
         } else if self.residency.on_job_done(job, output, &mut self.core, env) {
-            self.checkpoints.take_encoded(Vec::new(), &mut self.core, env);
+            self.storage.checkpoints.take_encoded(Vec::new(), &mut self.core, env);
         }
         // The node decides on the next spill before this replica's flush.
         self.evictions.account(&self.core, &self.executor.searches, env.shared);
@@ -127,7 +123,7 @@ impl Replica {
 
     pub(crate) fn on_storage_request(&mut self, request: StorageRequest, env: &mut Env<'_>) {
         match request {
-            StorageRequest::DropLogBefore(lsn) => self.checkpoints.marks.release_log_before(lsn, env),
+            StorageRequest::DropLogBefore(lsn) => self.storage.checkpoints.marks.release_log_before(lsn, env),
             StorageRequest::SnapshotOut(read) => self.read_snapshot(read, env),
             StorageRequest::SnapshotIn(chunk) => self.receive_snapshot(chunk, env),
         }
@@ -136,41 +132,12 @@ impl Replica {
 
 /// Outgoing snapshots.
 impl Replica {
-    /// Has a chunk of the checkpoint read for a peer, unless the transfer must wait or start over.
-    fn read_snapshot(&mut self, SnapshotRead { to, chunk }: SnapshotRead, env: &mut Env<'_>) {
-        // Then the checkpoint on disk ends before the entries in memory begin, so a peer would need another after it.
-        let group = self.core.group;
-        let is_outdated = self.checkpoints.marks.is_ahead_of_checkpoint();
-        match chunk {
-            0 if is_outdated && env.shared.peers.is_alive(to) => {
-                self.account.send_after_checkpoint(to);
-                self.compact(env);
-            }
-            1.. if is_outdated => {
-                env.shared.budgets.end_snapshot(group, to);
-                self.account.forget_transfer(to);
-                self.step(Step::Snapshot(SnapshotInput::ReadFailed { to }), env);
-            }
-            // A rewritten checkpoint has the same metadata, so the peer could not tell its chunks from those of the old one.
-            0 if group == CATALOG && self.checkpoints.is_writing_unrequested() => {
-                self.account.send_after_checkpoint(to)
-            }
-            // While memory is tight, one checkpoint follows another.
-            0 if self.checkpoints.is_writing() && env.shared.memory.is_tight() => {
-                self.account.send_after_checkpoint(to)
-            }
-            _ => {
-                if !env.shared.withholds(group, to)
-                    && env.shared.budgets.may_send_snapshot(group, to, env.context.now_ns)
-                {
-                    if chunk == 0 {
-                        self.account.expect_transfer(to, &self.core, env.now_ns());
-                    }
-                    env.read_snapshot_chunk(group, SnapshotRead { to, chunk }, self.core.view.log_bytes);
-                } else {
-                    self.step(Step::Snapshot(SnapshotInput::ReadFailed { to }), env);
-                }
-            }
+    fn read_snapshot(&mut self, read: SnapshotRead, env: &mut Env<'_>) {
+        let to = read.to;
+        match self.storage.read_for_peer(read, &self.core, env) {
+            ChunkRead::Accepted => {}
+            ChunkRead::NeedsCheckpoint => self.compact(env),
+            ChunkRead::Failed => self.step(Step::Snapshot(SnapshotInput::ReadFailed { to }), env),
         }
     }
 
@@ -186,14 +153,7 @@ impl Replica {
             }
             return;
         }
-        self.account.follow_transfer(to, chunk.as_ref(), &self.core, env.now_ns());
-        if chunk.as_ref().is_none_or(|chunk| chunk.last) {
-            env.shared.budgets.end_snapshot(self.core.group, to);
-        }
-        if chunk.as_ref().is_some_and(|chunk| chunk.chunk == 0) && env.shared.peers.is_alive(to) {
-            env.log_group("snapshot", self.core.group, format_args!("sending a snapshot to node {}", to.0));
-        }
-        let input = chunk.map_or(SnapshotInput::ReadFailed { to }, |chunk| SnapshotInput::Read { to, chunk });
+        let input = self.storage.outgoing.on_read(to, chunk, &self.core, env);
         self.step(Step::Snapshot(input), env);
     }
 }
@@ -201,13 +161,11 @@ impl Replica {
 /// Incoming snapshots.
 impl Replica {
     fn receive_snapshot(&mut self, chunk: SnapshotChunk, env: &mut Env<'_>) {
-        let Replica { core, checkpoints, snapshots, shipping, account, executor, .. } = self;
-        let searches = &executor.searches;
-        match snapshots.receive(chunk, core, searches, checkpoints, env) {
+        let searches = &self.executor.searches;
+        match self.storage.receive_chunk(chunk, &self.core, searches, env) {
             // The usage is reported at once, because other snapshots may begin in the same batch.
-            Ok(()) => account.report(core, checkpoints, snapshots, shipping, searches, env),
+            Ok(()) => self.account.report(&mut self.core, &self.storage, &self.shipping, searches, env),
             Err(reason) => {
-                snapshots.abandon_install(&mut env.shared.jobs);
                 self.drive(env, |adapter, fx| {
                     fx.log(LogLevel::Warn, "snapshot", format!("abandoned a snapshot: {reason}"));
                     adapter.step(Step::Snapshot(SnapshotInput::InstallFailed), fx);
@@ -218,13 +176,15 @@ impl Replica {
 
     /// A chunk of a peer's snapshot is on disk. The replica first finishes its other work, which to the protocol looks like a slow disk.
     pub fn on_incoming_written(&mut self, chunk: u32, env: &mut Env<'_>) {
-        self.snapshots.on_written(chunk);
+        self.storage.snapshots.on_written(chunk);
         self.continue_install(env);
     }
 
     #[inline]
     pub(crate) fn continue_install(&mut self, env: &mut Env<'_>) {
-        while self.snapshots.has_written() && (self.quarantine.is_idle() || self.is_free_for_snapshot()) {
+        while self.storage.snapshots.has_written()
+            && (self.quarantine.is_idle() || self.is_free_for_snapshot())
+        {
             self.take_written_chunk(env);
         }
     }
@@ -235,7 +195,8 @@ impl Replica {
 
     /// After the last chunk, the snapshot becomes the state.
     fn take_written_chunk(&mut self, env: &mut Env<'_>) {
-        let Some((chunk, Written { meta, loaded, needs_reload })) = self.snapshots.take_written() else {
+        let Some((chunk, Written { meta, loaded, needs_reload })) = self.storage.snapshots.take_written()
+        else {
             return;
         };
         self.monitor.note_progress();
@@ -263,7 +224,7 @@ impl Replica {
                 let empty = empty_partition(self.core.group, self.core.descriptor.as_ref(), env.config());
                 self.replace_partition(empty.expect("only partitions are reloaded"), env);
                 self.executor.reads.forbid_direct();
-                self.reload = Some(Box::new(Reload::begin(meta, &mut self.core, env)));
+                self.storage.reload = Some(Box::new(Reload::begin(meta, &mut self.core, env)));
                 return;
             }
         }
@@ -271,11 +232,11 @@ impl Replica {
     }
 
     fn on_reload_chunk(&mut self, chunk: Option<SnapshotChunk>, env: &mut Env<'_>) {
-        let Some(reload) = &mut self.reload else { return };
+        let Some(reload) = &mut self.storage.reload else { return };
         match reload.on_chunk(chunk, &mut self.core, &mut self.monitor, env) {
             Ok(None) => {}
             Ok(Some((partition, meta))) => {
-                self.reload = None;
+                self.storage.reload = None;
                 self.replace_partition(partition, env);
                 self.finish_install(meta, env);
             }
@@ -296,7 +257,7 @@ impl Replica {
 
     fn finish_install(&mut self, meta: Bytes, env: &mut Env<'_>) {
         let group = self.core.group;
-        self.snapshots.finish(&self.core, &mut self.checkpoints);
+        self.storage.finish_install(&self.core);
         self.executor.retry_queued_reads(env);
         env.shared.counters.snapshots_installed += 1;
         env.notify_all(Notice::Leadership { group });

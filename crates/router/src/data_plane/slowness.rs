@@ -41,7 +41,7 @@ impl DataPlane {
         env.shared.options.location.is_edge()
             || env.shared.options.gateway
             || env.shared.peers.others().any(|peer| env.io.queued_bytes(peer) >= SATURATED_BYTES)
-            || self.groups.iter().any(|replica| replica.snapshots.is_installing())
+            || self.groups.iter().any(|replica| replica.storage.snapshots.is_installing())
     }
 
     /// O(groups).

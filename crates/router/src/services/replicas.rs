@@ -87,7 +87,7 @@ impl Services<'_> {
             |copy: &Placement| copy.node == self.id() && copy.generation == replica.core.generation();
         descriptor.copies().any(is_current)
             && !replica.leads()
-            && !replica.snapshots.is_installing()
+            && !replica.storage.snapshots.is_installing()
             && descriptor.has_quorum_among(&|node| rescuers.contains(&node) && self.is_alive(node))
     }
 

@@ -18,6 +18,7 @@ use super::backlog::Backlog;
 use super::{flush_no_later, send};
 use crate::checkpoints::Checkpoints;
 use crate::checkpoints::snapshots::Snapshots;
+use crate::checkpoints::storage::ReplicaStorage;
 use crate::memory::Account;
 use crate::replica::Core;
 
@@ -162,12 +163,12 @@ impl Shipping {
     pub(crate) fn ship(
         &mut self,
         core: &Core,
-        checkpoints: &Checkpoints,
-        snapshots: &Snapshots,
+        storage: &ReplicaStorage,
         account: &Account,
         env: &mut Env<'_>,
     ) {
-        let Some(mut backlog) = self.backlog.take().or_else(|| empty_backlog(core, snapshots)) else {
+        let Some(mut backlog) = self.backlog.take().or_else(|| empty_backlog(core, &storage.snapshots))
+        else {
             return;
         };
         backlog.seal();
@@ -179,7 +180,7 @@ impl Shipping {
             }
             if subscription.choose_source(&backlog) {
                 send_entries(to, subscription, &backlog, core.group, env);
-                self.read_chunk(to, subscription, core, checkpoints, env);
+                self.read_chunk(to, subscription, core, &storage.checkpoints, env);
             }
             if core::mem::take(&mut subscription.owes_status) {
                 send_status(to, subscription.pull.stream, subscription.sent, core, env);
