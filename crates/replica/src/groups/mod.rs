@@ -288,7 +288,7 @@ impl Groups {
                 continue;
             };
             let has_input = core::mem::take(&mut slot.has_input);
-            if core::mem::take(&mut slot.activations) == slot.replica.executor.reads.take_direct_count() {
+            if core::mem::take(&mut slot.activations) == slot.replica.short_path.take_direct_count() {
                 continue;
             }
             let group = slot.replica.group();

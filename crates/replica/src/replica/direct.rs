@@ -1,52 +1,29 @@
-//! The short path at a replica, which caches the answers of [admission](super::admission) for the length of a [burst](keypact_shared::env::burst).
+//! The short path at a replica, which asks [admission](super::admission) only once in a [burst](keypact_shared::env::burst).
 //!
 //! It never holds back or refuses a command. While any [`Reason`] applies, it leaves the command to the general path. Reads also need a
 //! [`Clearance`] from the protocol, which they share until the burst ends or the replica takes a write.
 
+use keypact_data::Command;
 use keypact_data::internal::ReadReply;
-use keypact_data::{Command, Partition};
 use keypact_shared::env::completion::Origin;
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::ids::SessionId;
-use keypact_shared::jobs::Jobs;
 use keypact_support::plant::NodeBug;
 
 use super::admission::{Candidate, Reason, Test};
 use super::{Freshness, Replica};
 use crate::requests::reads::needs_general_path;
-
-/// Shows that the protocol lets reads be answered from the current state.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Clearance {
-    /// The group's time.
-    pub(crate) wall_ms: u64,
-    /// Some key may have expired by that time, but by no entry's stamp.
-    has_unapplied_deadline: bool,
-}
-
-impl Clearance {
-    #[inline]
-    pub(crate) fn new(partition: &Partition, wall_ms: u64) -> Clearance {
-        Clearance { wall_ms, has_unapplied_deadline: partition.has_unapplied_deadline(wall_ms) }
-    }
-
-    /// Whether this read needs no job and no tick. It is charged to the turn.
-    #[inline(always)]
-    pub(crate) fn admits(self, command: &Command, partition: &Partition, jobs: &mut Jobs) -> bool {
-        jobs.admit_read(partition.estimates().cost_ns(command))
-            && !(self.has_unapplied_deadline && partition.read_meets_deadline(command, self.wall_ms))
-    }
-}
+use crate::requests::short_path::Clearance;
 
 impl Replica {
     /// Answers a read of a burst, unless it needs the router. The protocol gets no input, so the replica need not be activated.
     #[inline(always)]
     pub fn read_in_burst(&mut self, read: Candidate<'_>, shared: &mut Shared) -> Option<ReadReply<'_>> {
-        let clearance = match self.executor.reads.cleared {
-            Some((burst, clearance)) if burst == shared.burst.number() => clearance,
-            _ => {
+        let clearance = match self.short_path.cached_read_clearance(shared) {
+            Some(clearance) => clearance,
+            None => {
                 let clearance = self.clear_for_reads(read, shared)?;
-                self.executor.reads.cleared = Some((shared.burst.number(), clearance));
+                self.short_path.cache_read_clearance(clearance, shared);
                 clearance
             }
         };
@@ -88,7 +65,7 @@ impl Replica {
             return None;
         }
         self.core.clock.refresh(&shared.peers);
-        self.executor.reads.clearance(Freshness::Policy, &self.core, &self.staleness, read.context)
+        self.short_path.clearance(Freshness::Policy, &self.core, &self.staleness, read.context)
     }
 
     /// Whether a client's write of a burst can be proposed at once. The replica must have been activated.
@@ -100,7 +77,9 @@ impl Replica {
         command: &Command,
         env: &Env<'_>,
     ) -> bool {
-        if self.cleared_burst != env.shared.burst.number() && !self.clear_for_writes(session, command, env) {
+        let is_cleared =
+            self.short_path.is_cleared_for_writes(env.shared) || self.clear_for_writes(session, command, env);
+        if !is_cleared {
             return false;
         }
         let write = Candidate::new(session, command, env);
@@ -126,7 +105,7 @@ impl Replica {
             },
         );
         if !is_declined {
-            self.cleared_burst = env.shared.burst.number();
+            self.short_path.cache_write_clearance(env.shared);
         }
         !is_declined
     }

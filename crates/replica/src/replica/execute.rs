@@ -38,11 +38,11 @@ impl Replica {
         freshness: Freshness,
         env: &mut Env<'_>,
     ) -> Option<Value> {
-        let clearance = self.executor.reads.clearance(freshness, &self.core, &self.staleness, env.context)?;
+        let clearance = self.short_path.clearance(freshness, &self.core, &self.staleness, env.context)?;
         if is_incremental(read.command) || self.declines_read(read, env.shared) {
             return None;
         }
-        let value = self.executor.reads.answer_directly(read.command, clearance, &self.core, env)?;
+        let value = self.short_path.answer_directly(read.command, clearance, &self.core, env)?;
         self.monitor.count_operation();
         Some(value)
     }
@@ -51,8 +51,7 @@ impl Replica {
     #[inline(always)]
     pub fn write_in_burst(&mut self, ticket: Ticket, client: Client, command: &Command, env: &mut Env<'_>) {
         self.monitor.count_operation();
-        // A protocol may allow direct reads only while it has no write in flight.
-        self.executor.reads.cleared = None;
+        self.short_path.note_write();
         self.propose_write(ticket, client, command, env);
     }
 
@@ -198,7 +197,7 @@ impl Replica {
     }
 
     fn begin_read(&mut self, ticket: Ticket, command: Command, freshness: Freshness, env: &mut Env<'_>) {
-        self.executor.reads.allow_direct(env.now_ns());
+        self.short_path.allow_direct(env.now_ns());
         // A read behind a write takes its time from that write's entry.
         if self.executor.requests.reads_behind_write(ticket.origin).is_none()
             && self.core.needs_tick(&command, freshness, env)

@@ -69,6 +69,7 @@ use crate::protocols::{chain, gossip, leader_follower, raft, readers};
 pub(crate) use crate::requests::locks::LockQueue;
 pub(crate) use crate::requests::reads::Freshness;
 pub(crate) use crate::requests::relocation::Ownership;
+use crate::requests::short_path::ShortPath;
 use crate::requests::waiters::Waiters;
 
 /// Begins to build the protocol that the group's policy names.
@@ -119,6 +120,7 @@ pub fn empty_partition(
 pub struct Replica {
     pub core: Core,
     pub executor: CommandExecutor,
+    pub(crate) short_path: ShortPath,
     pub locks: LockQueue,
     pub waiters: Waiters,
     pub ownership: Ownership,
@@ -134,8 +136,6 @@ pub struct Replica {
     shipping: Shipping,
     pub staleness: Staleness,
     pub monitor: Monitor,
-    /// The last [burst](keypact_shared::env::burst) whose writes concerned no component.
-    cleared_burst: u64,
     /// The protocol has had effects that the components have not been flushed for.
     has_effects: bool,
 }
@@ -153,6 +153,7 @@ impl Replica {
         Replica {
             core: Core::new(group, generation, adapter, partition, marks.recovered_cost_ns(), config),
             executor: CommandExecutor::new(group),
+            short_path: ShortPath::default(),
             locks: LockQueue::default(),
             waiters: Waiters::default(),
             ownership: Ownership::default(),
@@ -168,7 +169,6 @@ impl Replica {
             shipping: Shipping::default(),
             staleness: Staleness::default(),
             monitor: Monitor::default(),
-            cleared_burst: 0,
             has_effects: false,
         }
     }

@@ -223,7 +223,7 @@ impl Replica {
             Loaded::Data(_) => {
                 let empty = empty_partition(self.core.group, self.core.descriptor.as_ref(), env.config());
                 self.replace_partition(empty.expect("only partitions are reloaded"), env);
-                self.executor.reads.forbid_direct();
+                self.short_path.forbid_direct();
                 self.storage.reload = Some(Box::new(Reload::begin(meta, &mut self.core, env)));
                 return;
             }

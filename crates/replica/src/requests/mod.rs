@@ -11,6 +11,7 @@ pub(crate) mod origins;
 pub(crate) mod reads;
 pub(crate) mod redundant;
 pub(crate) mod relocation;
+pub(crate) mod short_path;
 pub(crate) mod waiters;
 
 use std::collections::VecDeque;

@@ -1,6 +1,6 @@
 //! Answers reads from the replica's state.
 //!
-//! A read under a valid lease is answered directly. Any other is first confirmed by the protocol, which names an index, and waits in a
+//! A read under a valid lease is answered [directly](super::short_path). Any other is first confirmed by the protocol, which names an index, and waits in a
 //! queue until that index is applied. A confirmed read then runs in the cheapest place that does not hold up the main thread:
 //!
 //! | read | example | where it runs |
@@ -18,7 +18,7 @@ use keypact_data::internal::Detached;
 use keypact_data::internal::account::{Purpose, meter, refusal};
 use keypact_data::internal::spill::{EmptyTable, Loaded};
 use keypact_data::{Command, ListingId, entry, is_listing};
-use keypact_protocol::{Bug, Context, RequestId};
+use keypact_protocol::{Bug, RequestId};
 use keypact_resp::Value;
 use keypact_search::is_part;
 use keypact_shared::api::job::JobId;
@@ -32,14 +32,10 @@ use keypact_support::units::MS;
 use super::{Read, Requests};
 use crate::checkpoints::Checkpoints;
 use crate::memory::misses::MissTally;
-use crate::protocols::readers::staleness::Staleness;
 use crate::replica::Core;
 use crate::replica::core::loan::{Borrower, Terms, loan_overdue_ns};
-use crate::replica::direct::Clearance;
 use crate::searches::Searches;
 
-/// How often a read goes through the protocol although it need not, so that a group that is only read keeps its lease.
-const KEEP_AWAKE_NS: u64 = 100 * MS;
 /// A read that needs more from disk may also compute for long, so it counts as a worker.
 const MISS_BYTES_MAX: u64 = 1 << 20;
 /// A listing advances on the main thread, so `KEYS` with a longer pattern runs in a job instead.
@@ -72,11 +68,6 @@ impl Freshness {
 
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// Until then, reads need not go through the protocol to keep it from going idle.
-    direct_until_ns: u64,
-    direct_count: u64,
-    /// The last run of [direct reads](crate::replica::direct) for which the replica was cleared, with that clearance.
-    pub(crate) cleared: Option<(u64, Clearance)>,
     /// Confirmed reads and barriers, by the index that must be applied first.
     queue: SortedSet<(u64, RequestId)>,
     listings: SortedMap<ListingId, Ticket>,
@@ -140,59 +131,6 @@ impl Reads {
 
     pub(crate) fn is_working(&self, now_ns: u64) -> bool {
         self.running.first_key_value().is_some_and(|(_, (_, at_ns))| now_ns < self.overdue_ns.max(*at_ns))
-    }
-
-    /// Notes that a read goes through the protocol, so that the next ones need not.
-    pub(crate) fn allow_direct(&mut self, now_ns: u64) {
-        self.direct_until_ns = now_ns + KEEP_AWAKE_NS;
-    }
-
-    pub(crate) fn forbid_direct(&mut self) {
-        self.direct_until_ns = 0;
-    }
-
-    /// Whether the protocol lets reads be answered from the current state.
-    #[inline]
-    pub(crate) fn clearance(
-        &self,
-        freshness: Freshness,
-        core: &Core,
-        staleness: &Staleness,
-        context: Context,
-    ) -> Option<Clearance> {
-        let partition = core.delivered_state().filter(|_| context.now_ns < self.direct_until_ns)?;
-        let is_current = core.adapter.can_read_now(staleness.read_level(freshness, core), context.now_ns);
-        is_current.then(|| Clearance::new(partition, core.context(context).wall_ms))
-    }
-
-    /// Answers a read at once if it needs no job and no tick.
-    #[inline]
-    pub(crate) fn answer_directly(
-        &mut self,
-        command: &Command,
-        clearance: Clearance,
-        core: &Core,
-        env: &mut Env<'_>,
-    ) -> Option<Value> {
-        let partition = core.partition()?;
-        if !clearance.admits(command, partition, &mut env.shared.jobs) {
-            return None;
-        }
-        let value = partition.read(clearance.wall_ms, command);
-        if needs_general_path(&value) {
-            return None;
-        }
-        env.shared.counters.reads_answered += 1;
-        // A tracked read may have changed what the replica reports, which takes a flush.
-        self.direct_count +=
-            u64::from(!env.shared.tracking.is_subscribed && !env.shared.tracking.has_subscribers());
-        Some(value)
-    }
-
-    /// The number of activations since the last call that ended in a direct read, and so left nothing to flush.
-    #[inline]
-    pub(crate) fn take_direct_count(&mut self) -> u64 {
-        core::mem::take(&mut self.direct_count)
     }
 
     pub(crate) fn can_read_at(&self, index: u64, core: &Core) -> bool {
