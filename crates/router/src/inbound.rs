@@ -28,6 +28,7 @@ use keypact_shared::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Tok
 use keypact_support::table::Table;
 use keypact_support::units::MS;
 
+use crate::router::discard_ending;
 use crate::stream::RETENTION_MARGIN_MS;
 
 const STREAMS_MAX: usize = 65_536;
@@ -462,7 +463,7 @@ impl Inbound {
         env: &mut Env<'_>,
     ) {
         let Some(stream) = self.streams.get_mut(&id) else {
-            return crate::router::discard_ending(ending, env);
+            return discard_ending(ending, env);
         };
         if stream.in_flight.pop_front_if(|first| *first == place).is_none() {
             let at = stream.in_flight.iter().position(|other| *other == place);
@@ -472,7 +473,7 @@ impl Inbound {
         let resolution = match ending {
             Ending::Uncertain => return stream.doubt(place, groups, env),
             Ending::Reply(_, None) if place > stream.in_doubt_from => {
-                crate::router::discard_ending(ending, env);
+                discard_ending(ending, env);
                 Resolution::Uncertain
             }
             Ending::Reply(value, token) => {

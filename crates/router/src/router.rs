@@ -1,11 +1,15 @@
 //! Takes each client command to the replica that can execute it, and brings the reply back.
 //!
-//! ```text
-//! connection.rs   database and keys -> group; barriers          fan_out.rs      commands over several groups
-//! stream.rs       one connection's commands for one group       consistency.rs  READONLY, SESSION, WAIT
-//! leaders.rs      group -> node                                 inbound.rs      streams forwarded by other nodes
-//! sync_wait.rs    WAITAOF                                       milestones.rs   when earlier commands are answered
-//! ```
+//! | file | job |
+//! |---|---|
+//! | `connection/mod.rs` | finds the group of a command's database and keys; barriers |
+//! | `connection/consistency.rs`, `connection/sync_wait.rs` | `READONLY`, `SESSION` and `WAIT`; `WAITAOF` |
+//! | `connection/milestones.rs` | tells when earlier commands are answered |
+//! | `fan_out/mod.rs` | commands over several groups |
+//! | `stream/mod.rs` | one connection's commands for one group |
+//! | `stream/leaders.rs` | finds the node that serves a group |
+//! | `inbound.rs` | the streams that other nodes forward |
+//!
 //! A connection's commands take effect in order within a partition. Commands over several partitions are barriers: they wait for all
 //! earlier commands, and later ones wait for them. Consecutive ones may be merged into one transaction.
 
@@ -13,6 +17,7 @@ use keypact_catalog::{Attachment, Catalog, Swap};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_replica::Groups;
+use keypact_resp::Value;
 use keypact_shared::api::job::JobId;
 use keypact_shared::env::completion::{Completion, Ending, Origin, Resume};
 use keypact_shared::env::{Env, Shared};
@@ -355,13 +360,7 @@ impl Router {
     }
 
     /// A module answers the command that the connection is waiting for.
-    pub(crate) fn admin_reply(
-        &mut self,
-        session: SessionId,
-        seq: u64,
-        value: keypact_resp::Value,
-        env: &mut Env<'_>,
-    ) {
+    pub(crate) fn admin_reply(&mut self, session: SessionId, seq: u64, value: Value, env: &mut Env<'_>) {
         if let Some(connection) = self.connections.get_mut(&session) {
             connection.admin_reply(seq, value, env);
         }

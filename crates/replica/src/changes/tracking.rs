@@ -3,6 +3,7 @@
 //! A leader reports to all of them. A follower or reader reports to each node from which it has answered a stale read, because the
 //! leader's report may arrive before it has the write.
 
+use keypact_catalog::CATALOG;
 use keypact_data::internal::{Extent, KeyLog};
 use keypact_protocol::{Bug, GroupId, NodeId, RequestId};
 use keypact_shared::api::io::Traffic;
@@ -124,7 +125,7 @@ impl Tracking {
         }
         let keyspace = core.descriptor.as_ref().and_then(|own| env.shared.catalog.keyspace(own.keyspace));
         let is_source = core.leads()
-            && core.group != keypact_catalog::CATALOG
+            && core.group != CATALOG
             && ownership.is_in_service()
             && env.shared.tracking.has_subscribers()
             && keyspace.is_some_and(|keyspace| !keyspace.is_system());

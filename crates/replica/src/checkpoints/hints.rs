@@ -1,7 +1,7 @@
 //! Hints: records in the write-ahead log that say how far a replica has applied its entries.
 //!
 //! [Marks](super::marks) are as far apart as the node's memory allows. A node that starts with less memory uses hints to apply and release
-//! the entries between them (`recovery/logs.rs`). Unlike a mark, a hint has no effect on the running protocol, and nothing waits for it.
+//! the entries between them (`node: recovery/logs.rs`). Unlike a mark, a hint has no effect on the running protocol, and nothing waits for it.
 //!
 //! ```text
 //! hint   group u64, index u64, term u64

@@ -16,7 +16,7 @@ use keypact_shared::jobs::{Jobs, Output};
 use keypact_shared::resources::memory::Usage;
 
 use super::Checkpoints;
-use crate::memory::residency;
+use crate::memory::{fixed_feed_bytes, residency};
 use crate::replica::Core;
 use crate::searches::Searches;
 
@@ -207,7 +207,7 @@ impl Snapshots {
         let spilled_bytes =
             if env.shared.spills.groups.contains(&core.group) { occupancy.spillable_bytes } else { 0 };
         let feed_bytes = match env.shared.options.spill_area {
-            Some(_) => crate::memory::fixed_feed_bytes(core.feed_bytes()),
+            Some(_) => fixed_feed_bytes(core.feed_bytes()),
             None => core.feed_bytes(),
         };
         let bytes = occupancy.resident_bytes - spilled_bytes + feed_bytes;

@@ -6,7 +6,7 @@
 //! ```
 //! After a crash at any step, recovery finds either a complete replica or one that it ignores.
 
-use keypact_catalog::{CATALOG, CatalogWriter, MANIFEST, Member, Refusal, Replication};
+use keypact_catalog::{CATALOG, CatalogWriter, Feature, MANIFEST, Member, Refusal, Replication};
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn};
 use keypact_shared::env::Env;
@@ -138,7 +138,7 @@ impl Lifecycle {
         if self.write.is_none()
             && (core::mem::take(&mut self.is_dirty) || revision != self.persisted_revision)
         {
-            if env.shared.catalog.supports(keypact_catalog::Feature::ClusterTime) {
+            if env.shared.catalog.supports(Feature::ClusterTime) {
                 self.manifest.time_ms = env.shared.peers.clock.passed_ms();
             }
             let chunks = env.shared.catalog.to_chunks();

@@ -16,12 +16,13 @@ use std::collections::VecDeque;
 
 use holds::Holds;
 use journal::Journal;
-use keypact_catalog::{CATALOG, Roster};
+use keypact_catalog::{CATALOG, DEFAULT, Roster};
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn, NodeId};
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::resources::capacity::usage::Usage;
 use keypact_shared::timers::TimerKey;
+use keypact_shared::wire::Token;
 use keypact_support::sorted::SortedSet;
 use keypact_support::table::Table;
 use keypact_support::units::MS;
@@ -198,8 +199,7 @@ impl Groups {
             for member in raft.membership().members().iter().filter(|member| roster.node(member.id).is_none())
             {
                 // Only in the founding groups is a member's generation its directory's incarnation.
-                removed
-                    .extend((group <= keypact_catalog::DEFAULT).then_some((member.id, member.incarnation)));
+                removed.extend((group <= DEFAULT).then_some((member.id, member.incarnation)));
                 let last = roster.gone().iter().find(|(id, _)| *id == member.id.0 && group != CATALOG);
                 removed.extend(last.map(|(_, incarnation)| (member.id, Incarnation(*incarnation))));
             }
@@ -380,7 +380,7 @@ impl Groups {
     }
 
     /// If the local replica has this write on disk, whether it leads. Otherwise the log is synced without the usual delay.
-    pub fn check_synced(&mut self, group: GroupId, token: keypact_shared::wire::Token) -> Option<bool> {
+    pub fn check_synced(&mut self, group: GroupId, token: Token) -> Option<bool> {
         let replica = self.get(group)?;
         if replica.core.has_synced(token) {
             return Some(replica.leads());

@@ -3,7 +3,7 @@
 //! Nothing here changes what the replica does. At each flush, [`Monitor`] compares the protocol's view with that of the last one.
 
 use keypact_catalog::{CATALOG, PlacementState};
-use keypact_data::Partition;
+use keypact_data::{Partition, script};
 use keypact_protocol::NodeId;
 use keypact_shared::api::status::{GroupStatus, SeatStatus};
 use keypact_shared::env::notices::{Module, Notice};
@@ -88,7 +88,7 @@ impl Monitor {
     pub(crate) fn hash_own_state(&mut self, core: &Core, shared: &Shared) {
         self.own_hash = core.adapter.own_state().map(|state| (0, state.state_hash()));
         if core.group == CATALOG {
-            let digest = keypact_data::script::digest(&shared.catalog.to_chunk());
+            let digest = script::digest(&shared.catalog.to_chunk());
             let digits = digest.iter().filter_map(|digit| char::from(*digit).to_digit(16));
             let hash = digits.fold(0, |hash: u64, digit| hash << 4 | u64::from(digit));
             self.own_hash = Some((shared.catalog.applied_index(), hash));

@@ -8,7 +8,7 @@ use core::ops::ControlFlow;
 
 use keypact_catalog::{Eviction, KeyspaceId};
 use keypact_data::internal::spill::Occupancy;
-use keypact_data::{Command, EvictionPolicy, transaction};
+use keypact_data::{Command, EvictionPolicy, entry, transaction};
 use keypact_protocol::{GroupId, RequestId};
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::resources::capacity::copies::SecondCopy;
@@ -321,7 +321,7 @@ impl Evictions {
         let Plan { entry, owed_bytes, average_bytes } = plan;
         match id.zip(entry) {
             Some((id, entry)) => {
-                let bytes = owed_bytes.min(keypact_data::entry::victim_count(&entry) as u64 * average_bytes);
+                let bytes = owed_bytes.min(entry::victim_count(&entry) as u64 * average_bytes);
                 self.owed_bytes = owed_bytes - bytes;
                 self.proposal = Some((id, bytes));
                 self.progressed_ns = Some(env.now_ns());

@@ -2,7 +2,7 @@
 //!
 //! | command | what waits for its values |
 //! |---|---|
-//! | a read of up to 512 keys | only its reply, which a job computes on clones (`reads.rs`) |
+//! | a read of up to 512 keys | only its reply, which a job computes on clones (`requests/reads.rs`) |
 //! | a write, a script with declared keys, or a larger read | its stream, before the command is admitted |
 //! | a round of a transaction across partitions | that round |
 //! | a delivered entry | the entries after it, whose values are read at the same time |

@@ -11,7 +11,7 @@ pub(crate) mod residency;
 
 use keypact_catalog::{CATALOG, Durability};
 use keypact_log::Tail;
-use keypact_shared::env::Env;
+use keypact_shared::env::{Env, Shared};
 use keypact_shared::resources::memory::{Memory, Pacer, Usage};
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
@@ -54,12 +54,7 @@ pub(crate) struct Account {
 impl Account {
     /// Opens or closes the log for the coming batch. A leader's clients wait; a follower takes no entries, and gets them again.
     #[inline]
-    pub(crate) fn follow_budget(
-        &mut self,
-        core: &mut Core,
-        searches: &Searches,
-        shared: &keypact_shared::env::Shared,
-    ) {
+    pub(crate) fn follow_budget(&mut self, core: &mut Core, searches: &Searches, shared: &Shared) {
         let leads = core.leads();
         let memory = &shared.memory;
         // A follower that falls behind may need a snapshot, so it waits longer, unless it must slow its chain for a peer.
@@ -221,7 +216,7 @@ impl Account {
 }
 
 #[cold]
-fn seems_to_hang(shared: &keypact_shared::env::Shared) -> bool {
+fn seems_to_hang(shared: &Shared) -> bool {
     shared.peers.delays.hangs_alone(shared.options.config.disk_hang_ms / 2)
 }
 
@@ -229,7 +224,7 @@ fn seems_to_hang(shared: &keypact_shared::env::Shared) -> bool {
 ///
 /// Such a disk releases no memory, and a protocol gives up its role only when a write of its own is overdue.
 #[cold]
-fn needs_entry_to_notice_hang(core: &Core, shared: &keypact_shared::env::Shared) -> bool {
+fn needs_entry_to_notice_hang(core: &Core, shared: &Shared) -> bool {
     seems_to_hang(shared)
         && (core.leads() || core.adapter.chain_position().is_some())
         && !core.is_left_behind

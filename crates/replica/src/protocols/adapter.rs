@@ -9,6 +9,8 @@ use bytes::Bytes;
 use keypact_catalog::{GroupDescriptor, StoreEvent};
 use keypact_coordination::raft::{self, ChangeRefusal, Raft};
 use keypact_data::Command;
+use keypact_data::convergent::Store;
+use keypact_log::{Position, Tail};
 use keypact_protocol::{
     Context, Delivery, Draft, GroupId, Incarnation, Lsn, NodeId, ReadLevel, Reply, Request, RequestId,
     SnapshotChunk, SnapshotInput, SnapshotRead,
@@ -19,7 +21,9 @@ use keypact_shared::api::job::JobId;
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::env::Shared;
 use keypact_shared::env::notices::{Call, Module, Notice};
+use keypact_shared::jobs;
 use keypact_shared::peers::delays::Delays;
+use keypact_shared::resources::memory::Usage;
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_shared::wire::readers::ReaderFrame;
 use keypact_shared::wire::{Frame, PeerFrame, Token};
@@ -46,12 +50,12 @@ pub trait Recovering: Send {
     fn replay(&mut self, lsn: Lsn, record: Bytes) -> Result<(), String>;
 
     /// The entries so far, if the protocol has a log.
-    fn tail(&self) -> Option<&keypact_log::Tail> {
+    fn tail(&self) -> Option<&Tail> {
         None
     }
 
     /// The last of them that is committed, if the protocol's own records show that.
-    fn committed(&self) -> Option<keypact_log::Position> {
+    fn committed(&self) -> Option<Position> {
         None
     }
 
@@ -210,12 +214,12 @@ pub trait Adapter: Send {
     }
 
     /// The log since the last checkpoint, committed or not.
-    fn tail(&self) -> Option<&keypact_log::Tail> {
+    fn tail(&self) -> Option<&Tail> {
         None
     }
 
     /// For the tail's memory controls.
-    fn tail_mut(&mut self) -> Option<&mut keypact_log::Tail> {
+    fn tail_mut(&mut self) -> Option<&mut Tail> {
         None
     }
 
@@ -278,7 +282,7 @@ pub trait Adapter: Send {
     }
 
     /// The data of a gossip replica.
-    fn convergent_store(&self) -> Option<&keypact_data::convergent::Store> {
+    fn convergent_store(&self) -> Option<&Store> {
         None
     }
 
@@ -297,7 +301,7 @@ pub trait OwnState {
     fn execute(&mut self, id: RequestId, command: &Command, fx: &mut Effects<'_>);
 
     /// Takes the result of a job of this group.
-    fn on_job_done(&mut self, job: JobId, output: keypact_shared::jobs::Output, fx: &mut Effects<'_>);
+    fn on_job_done(&mut self, job: JobId, output: jobs::Output, fx: &mut Effects<'_>);
 
     /// Whether commands wait for jobs that can be expected to end.
     fn is_working(&self, now_ns: u64) -> bool;
@@ -306,7 +310,7 @@ pub trait OwnState {
     fn next_chunk(&mut self, max_bytes: usize) -> Option<Bytes>;
 
     /// Lends the data for work that does not change its value.
-    fn with_store(&mut self, work: &mut dyn FnMut(&mut keypact_data::convergent::Store));
+    fn with_store(&mut self, work: &mut dyn FnMut(&mut Store));
 
     fn keys(&self) -> u64;
 
@@ -315,7 +319,7 @@ pub trait OwnState {
     fn bytes(&self) -> u64;
 
     /// What it uses of the memory budget besides its data.
-    fn usage(&self, now_ns: u64) -> keypact_shared::resources::memory::Usage;
+    fn usage(&self, now_ns: u64) -> Usage;
 
     fn state_hash(&self) -> u64;
 }

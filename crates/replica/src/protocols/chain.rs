@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use keypact_catalog::{GroupDescriptor, ReadPolicy};
+use keypact_log::Tail;
 use keypact_protocol::{Input, Lsn, NodeId, Protocol, ReadLevel, Recover, Wire};
 use keypact_replication::chain::{
     Body, Chain, Config, Managed, ManagedConfig, MemberState, Message, Record, Timer,
@@ -45,7 +46,7 @@ impl Recovering for Recovery {
         self.0.replay(lsn, record).map_err(|error| error.to_string())
     }
 
-    fn tail(&self) -> Option<&keypact_log::Tail> {
+    fn tail(&self) -> Option<&Tail> {
         Some(self.0.inner().tail())
     }
 
@@ -141,11 +142,11 @@ impl Adapter for ChainAdapter {
         self.quiescence.flush(&mut self.host, fx);
     }
 
-    fn tail(&self) -> Option<&keypact_log::Tail> {
+    fn tail(&self) -> Option<&Tail> {
         Some(self.member().tail())
     }
 
-    fn tail_mut(&mut self) -> Option<&mut keypact_log::Tail> {
+    fn tail_mut(&mut self) -> Option<&mut Tail> {
         Some(self.host.protocol_mut().tail_mut())
     }
 

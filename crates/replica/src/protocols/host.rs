@@ -1,6 +1,7 @@
 //! Runs a [`Protocol`] behind its gate: timers, encoding, and translation of its effects.
 
 use bytes::Bytes;
+use keypact_catalog::CATALOG;
 use keypact_protocol::{
     Context, Delivery, Gate, Gated, Input, Lsn, NodeId, Outlet, Protocol, Reply, SnapshotChunk, SnapshotRead,
     Wire,
@@ -47,7 +48,7 @@ pub(crate) fn encoded(message: &impl Wire) -> Bytes {
 pub(crate) fn admit_to_disk<P: Hosted>(message: &P::Message, fx: &mut Effects<'_>) -> bool {
     !fx.shared.disks.is_own_exhausted()
         || P::traffic(message) != Traffic::Bulk
-        || fx.group == keypact_catalog::CATALOG
+        || fx.group == CATALOG
         || fx.shared.exhausted_disk_takes(encoded(message).len() as u64, P::is_snapshot(message))
 }
 

@@ -1,4 +1,6 @@
-//! The adapters that join each replication protocol to a replica. Nothing else distinguishes between protocols.
+//! The adapters that join each replication protocol to a replica.
+//!
+//! The rest of the crate steps every protocol through the trait [`Adapter`](adapter::Adapter).
 
 pub(crate) mod adapter;
 pub(crate) mod catch_up;

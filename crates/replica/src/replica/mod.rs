@@ -14,13 +14,11 @@
 //! | file | job |
 //! |---|---|
 //! | this one | creation, the catalog's changes, timers, and the steps of the protocol |
-//! | `admission.rs`, `direct.rs` | whether a command may start; the short path, which caches that |
+//! | `admission.rs`, `direct.rs` | whether a command may start; the short path, which asks that once in a burst |
 //! | `execute.rs` | the start of commands |
 //! | `apply.rs` | delivered entries, and the return of jobs |
-//! | `storage.rs` | the log on disk, checkpoints and snapshots |
+//! | `storage.rs` | the protocol's requests to the disk, and their results |
 //! | `flush.rs` | the phases at the end of a batch |
-//!
-//! This is the only module that distinguishes between protocols.
 
 pub(crate) mod admission;
 mod apply;
@@ -43,6 +41,7 @@ use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_shared::api::config::NodeConfig;
 use keypact_shared::env::{Env, Shared};
+use keypact_shared::resources::capacity::spills::ResidencyFigures;
 use keypact_shared::resources::memory::Usage;
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_shared::wire::readers::{ReaderFrame, ReaderMessage};
@@ -249,7 +248,7 @@ impl Replica {
         self.monitor.report(&self.core, &self.staleness, self.is_working(now_ns), shared, now_ns)
     }
 
-    pub fn residency_figures(&self) -> Option<keypact_shared::resources::capacity::spills::ResidencyFigures> {
+    pub fn residency_figures(&self) -> Option<ResidencyFigures> {
         self.residency.figures(
             self.executor.searches.occupancy_with(&self.core),
             self.monitor.operations,

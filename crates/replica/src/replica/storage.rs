@@ -8,8 +8,11 @@ use keypact_catalog::{CATALOG, Feature};
 use keypact_data::Partition;
 use keypact_protocol::{Bug, Lsn, NodeId, SnapshotChunk, SnapshotInput, SnapshotRead};
 use keypact_shared::api::io::{LogLevel, Traffic};
+use keypact_shared::api::job::JobId;
 use keypact_shared::env::Env;
+use keypact_shared::env::completion::Ending;
 use keypact_shared::env::notices::Notice;
+use keypact_shared::jobs;
 use keypact_shared::wire::{Frame, capacity};
 
 use super::core::loan::Holding;
@@ -100,12 +103,7 @@ impl Replica {
     }
 
     /// Takes the result of a read or write of spill files, and continues what has waited for it.
-    pub fn on_spill_job_done(
-        &mut self,
-        job: keypact_shared::api::job::JobId,
-        output: keypact_shared::jobs::Output,
-        env: &mut Env<'_>,
-    ) {
+    pub fn on_spill_job_done(&mut self, job: JobId, output: jobs::Output, env: &mut Env<'_>) {
         if self.misses.has_job(job) {
             self.misses.on_job_done(job, output, &mut self.core, env);
             self.advance(env);
@@ -210,7 +208,7 @@ impl Replica {
         for id in
             core::mem::take(&mut self.core.output.deliveries).into_iter().filter_map(|entry| entry.request)
         {
-            self.executor.fail(id, Some(keypact_shared::env::completion::Ending::Uncertain), env);
+            self.executor.fail(id, Some(Ending::Uncertain), env);
         }
         self.install(loaded, meta, needs_reload, env);
         self.end_loan(*loan, env);

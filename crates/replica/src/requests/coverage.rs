@@ -8,8 +8,8 @@
 //! - A range partition takes care of its splits.
 //! - `default` takes care of new keyspaces, because it is part of every command that can miss one.
 //!
-//! A node that knows of a creation but not of its end passes this check, so it confirms its catalog first (`router/connection.rs`,
-//! `transaction/driver.rs`).
+//! A node that knows of a creation but not of its end passes this check, so it confirms its catalog first (`router: connection/mod.rs`,
+//! `features: transaction/driver.rs`).
 
 use keypact_catalog::{Catalog, DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, Span};
 use keypact_data::Partition;

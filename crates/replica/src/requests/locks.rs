@@ -12,6 +12,7 @@ use keypact_catalog::Feature;
 use keypact_coordination::two_phase_commit::{Lock, Locks, Mode, TransactionId};
 use keypact_data::transaction::{conflicts, locks_of, partition_lock};
 use keypact_data::{Command, Partition};
+use keypact_log::Kind;
 use keypact_protocol::{Bug, GroupId, RequestId};
 use keypact_shared::env::Env;
 use keypact_shared::env::completion::{Origin, Resume};
@@ -192,7 +193,7 @@ impl LockQueue {
     fn may_write_early(&self, core: &Core, env: &Env<'_>) -> bool {
         let is_empty = |index| {
             let slot = core.adapter.tail().and_then(|tail| tail.slot(index));
-            slot.is_some_and(|slot| slot.entry.header().kind == keypact_log::Kind::Noop)
+            slot.is_some_and(|slot| slot.entry.header().kind == Kind::Noop)
         };
         env.shared.peers.durable_distance_ms() > 0
             && self.recovery_index.is_some_and(|index| index == core.applied_index() + 1 && is_empty(index))

@@ -32,6 +32,7 @@ use keypact_shared::env::notices::{Module, Notice, Outcome};
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::interpreters::{RunId, Runner};
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
+use keypact_shared::wire::value;
 use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
@@ -351,8 +352,7 @@ impl Scripts {
     fn reserve_for_entry(&mut self, core: &Core, env: &Env<'_>) {
         let account = env.shared.jobs.account();
         let batch = self.batch.as_mut().expect("a batch is staging");
-        let reply_bytes: usize =
-            batch.evaluation.replies.iter().map(keypact_shared::wire::value::memory_bytes).sum();
+        let reply_bytes: usize = batch.evaluation.replies.iter().map(value::memory_bytes).sum();
         let Some((entry, partition)) = batch.evaluation.entry.as_ref().zip(core.partition()) else { return };
         let replay_bytes = partition.evaluated_bytes().max(stated_bytes_of(entry));
         // The values that the evaluation found in memory may be on disk by then.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: an idle indexer is built, has no queries, tasks or job, and does not change until it is woken.
 
+use keypact_data::Partition;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
 use super::indexer::Indexer;
@@ -59,11 +60,7 @@ impl Activity {
     }
 
     /// Wakes the indexes for which the partition has noted keys.
-    pub(super) fn follow(
-        &mut self,
-        partition: &mut keypact_data::Partition,
-        indexers: &mut SortedMap<u64, Indexer>,
-    ) {
+    pub(super) fn follow(&mut self, partition: &mut Partition, indexers: &mut SortedMap<u64, Indexer>) {
         match partition.trackers().take_woken() {
             Some(ids) => ids.into_iter().for_each(|id| self.wake(id, indexers)),
             None => self.wake_all(indexers),

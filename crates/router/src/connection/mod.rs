@@ -15,7 +15,7 @@ pub(crate) mod temporary;
 mod unused_database;
 
 use consistency::Wait;
-use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature, Reads, Table};
+use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature, IndexUse, Reads, Table};
 use keypact_data::internal::{Owner, is_read_only_call, transaction_covers_keyspace};
 use keypact_data::{Command, Family, Partition, Place, script, transaction};
 use keypact_protocol::{GroupId, NodeId};
@@ -27,6 +27,7 @@ use keypact_shared::env::notices::{Call, IndexDrop, Module};
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::errors;
 use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::QueryOwner;
 use keypact_shared::wire::Token;
 use keypact_shared::wire::message::ForwardReply;
 use keypact_shared::wire::script_messages::Slice;
@@ -35,7 +36,9 @@ use keypact_support::sorted::SortedSet;
 use queue::{Attempts, Header, Queue, Queued, Recipient, Request};
 use sync_wait::SyncWait;
 
-use crate::fan_out::{FanOut, Progress};
+use crate::fan_out::slot_keys::SlotScan;
+use crate::fan_out::{self, FanOut, Progress};
+use crate::queries::cursor;
 use crate::queries::supervision::Supervision;
 use crate::router::{Input, Milestone, Routing, SWEEP_NS, Scope};
 use crate::stream::Stream;
@@ -157,7 +160,7 @@ pub(crate) struct Connection {
     /// What is left of the barrier once it has deleted its keys.
     index_drop: Option<Box<IndexDrop>>,
     /// The barrier keeps its temporary index from expiring.
-    index_use: Option<keypact_catalog::IndexUse>,
+    index_use: Option<IndexUse>,
 }
 
 impl Connection {
@@ -540,11 +543,10 @@ impl Connection {
             return Ok(self.begin_script(command, header.database, scope));
         }
         if command.spec().place() == Place::Partition
-            || crate::fan_out::slot_keys::SlotScan::answers(&command)
+            || SlotScan::answers(&command)
             || Gather::answers(&command)
         {
-            let drops_indexes =
-                crate::fan_out::drops_indexes(&command, header.database, &scope.env.shared.catalog);
+            let drops_indexes = fan_out::drops_indexes(&command, header.database, &scope.env.shared.catalog);
             self.index_drop = drops_indexes.then(|| {
                 let command = crate::queries::without_alias(&command, header.database, scope.env.shared);
                 Box::new(IndexDrop {
@@ -557,8 +559,7 @@ impl Connection {
             return FanOut::new(command, header.database).map(Barrier::FanOut);
         }
         if command.spec().container() == Some("ft.cursor") {
-            return Err(crate::queries::cursor::answer(&command, header.database, scope.env)
-                .unwrap_or_else(Value::Error));
+            return Err(cursor::answer(&command, header.database, scope.env).unwrap_or_else(Value::Error));
         }
         if let Some(module) = module_of(&command) {
             return Ok(self.hand_to(module, Request { header, command }, scope));
@@ -637,7 +638,7 @@ impl Connection {
                 self.barrier = Some(Box::new((header, Barrier::Transaction { has_written })));
             }
             Progress::Page(page) => {
-                let reply = crate::queries::cursor::commit(*page, header.database, scope.env);
+                let reply = cursor::commit(*page, header.database, scope.env);
                 self.end_barrier(reply, scope.env);
             }
             Progress::Stalled => (self.queue.is_stalled, self.has_stalled) = (true, true),
@@ -676,7 +677,7 @@ impl Connection {
         self.queue.end_gathering();
         self.has_stalled = false;
         if self.queue.query.take().is_some() {
-            env.shared.jobs.forget_query(keypact_shared::jobs::QueryOwner::Session(self.queue.session));
+            env.shared.jobs.forget_query(QueryOwner::Session(self.queue.session));
         }
         if let Some(drop) = self.index_drop.take().filter(|_| reply.is_ok()) {
             let Header { seq, database, .. } = header;
@@ -697,7 +698,7 @@ impl Connection {
         };
         let is_partial =
             matches!((barrier, &reply), (Barrier::Transaction { has_written: true }, Value::Error(_)));
-        self.queue.reply(&header, if is_partial { crate::fan_out::partly_applied() } else { reply }, env);
+        self.queue.reply(&header, if is_partial { fan_out::partly_applied() } else { reply }, env);
         if restarts_deadlines {
             self.restart_deadlines(env);
         }
@@ -851,8 +852,7 @@ fn may_stage(command: &Command, database: u8, shared: &Shared) -> bool {
     command.is_revised_restore()
         || (shared.options.allows_large_values(catalog)
             && !group.is_some_and(|group| group.keeps_own_state())
-            && (command.needs_staging(config.command_limit_bytes())
-                || keypact_data::script::is_call(command))
+            && (command.needs_staging(config.command_limit_bytes()) || script::is_call(command))
             && command.keys().all(|key| key.len() <= config.value_limit_bytes))
 }
 
@@ -902,7 +902,7 @@ fn may_miss_keyspace(header: &Header, command: &Command, shared: &Shared) -> boo
 
 /// Whether the command drops the indexes that exist when it begins, and the local catalog may lack one of those.
 fn may_miss_index(header: &Header, command: &Command, shared: &Shared) -> bool {
-    crate::fan_out::drops_indexes(command, header.database, &shared.catalog) && !holds_lease(header, shared)
+    fan_out::drops_indexes(command, header.database, &shared.catalog) && !holds_lease(header, shared)
 }
 
 /// Whether a lease proves that the command's database is empty.

@@ -14,8 +14,9 @@ use keypact_shared::env::completion::Resume;
 use keypact_shared::env::notices::{Module, Notice};
 use keypact_shared::errors;
 use keypact_shared::ids::SessionId;
-use keypact_shared::wire::script_messages;
 use keypact_shared::wire::script_messages::Slice;
+use keypact_shared::wire::{script_messages, value};
+use keypact_support::plant::NodeBug;
 
 use super::milestones::{Milestone, Milestones};
 use crate::queries::supervision::Supervision;
@@ -246,7 +247,7 @@ impl Queue {
 
     /// Each partition checks only its own reply, so this refuses a command whose replies do not fit together.
     fn admit_part(&mut self, value: Value, env: &mut Env<'_>) -> Value {
-        self.gathered_bytes += keypact_shared::wire::value::memory_bytes(&value);
+        self.gathered_bytes += value::memory_bytes(&value);
         let account = env.shared.jobs.account();
         // The whole reply exists twice while it is encoded.
         if 2 * self.gathered_bytes > account.request_bytes_max() {
@@ -360,7 +361,7 @@ impl Queue {
         if request.header.is_pinned {
             return self.answer(group, &request.header, errors::wrong_partition(), env);
         }
-        if keypact_support::plant::NodeBug::SwitchRefusesCommands.is_planted() {
+        if NodeBug::SwitchRefusesCommands.is_planted() {
             return self.answer(group, &request.header, errors::repartitioning(), env);
         }
         let at = self.unrouted.partition_point(|queued| queued.request.header.order < request.header.order);

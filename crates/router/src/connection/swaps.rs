@@ -1,8 +1,8 @@
 //! The router's part of `SWAPDB`: while a swap is pending, it holds new commands for its databases and lets the others finish.
 
 use keypact_catalog::{Catalog, Swap};
-use keypact_data::Command;
 use keypact_data::internal::Owner;
+use keypact_data::{Command, Family, Place};
 
 use super::{Barrier, Connection, Plan};
 use crate::connection::queue::{Recipient, Request};
@@ -19,8 +19,8 @@ pub(super) fn must_wait(Request { header, command }: &Request, plan: Plan, swap:
     match plan {
         _ if matches!(header.recipient, Recipient::Module(_)) || is_swap(command) => false,
         Plan::Transaction | Plan::ManyKeys => true,
-        Plan::Barrier if command.spec().family() == keypact_data::Family::Search => is_swapped,
-        Plan::Barrier if command.spec().place() != keypact_data::Place::Partition => {
+        Plan::Barrier if command.spec().family() == Family::Search => is_swapped,
+        Plan::Barrier if command.spec().place() != Place::Partition => {
             command.spec().owner() == Some(Owner::Transactions)
         }
         Plan::Barrier => is_swapped || header.is_write,

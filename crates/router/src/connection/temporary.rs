@@ -1,4 +1,4 @@
-//! Notes the uses of temporary indexes, and holds the commands for one that is expiring (`search/expiry.rs`).
+//! Notes the uses of temporary indexes, and holds the commands for one that is expiring (`features: search/expiry.rs`).
 
 use bytes::Bytes;
 use keypact_catalog::{IndexUse, index_key};

@@ -14,15 +14,15 @@ use keypact_replica::{
 };
 use keypact_shared::api::io::{LogLevel, Traffic};
 use keypact_shared::api::job::JobId;
-use keypact_shared::env::Env;
 use keypact_shared::env::completion::{Completion, Origin, Resume};
 use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::env::{Env, Shared};
 use keypact_shared::ids::SessionId;
 use keypact_shared::jobs::Output;
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_shared::wire::message::{ForwardReply, PeerMessage, Resolution};
 use keypact_shared::wire::overlay::OverlayFrame;
-use keypact_shared::wire::{Frame, PeerFrame, Signal};
+use keypact_shared::wire::{Frame, PeerFrame, Signal, Token};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
 
@@ -338,13 +338,7 @@ impl DataPlane {
     }
 
     /// The answer to [`Signal::CountCopies`].
-    fn count_copies(
-        &self,
-        session: u64,
-        group: u64,
-        token: keypact_shared::wire::Token,
-        shared: &keypact_shared::env::Shared,
-    ) -> Signal {
+    fn count_copies(&self, session: u64, group: u64, token: Token, shared: &Shared) -> Signal {
         let replica = self.groups.get(GroupId(group));
         match replica.and_then(|replica| count_copies(token, &replica.core, &replica.ownership, shared)) {
             Some(count) => Signal::Copies { session, group, token, count },

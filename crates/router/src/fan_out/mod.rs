@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use keypact_catalog::{Catalog, DATABASES, DEFAULT, KeyspaceState, Partitioning, ReadPolicy, Span};
 use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
 use keypact_protocol::{Bug, GroupId};
-use keypact_resp::{Bulks, Value};
+use keypact_resp::{Bulks, Value, encode_bulk};
 use keypact_search::{CONTENDED, Gather};
 use keypact_shared::env::Shared;
 use keypact_shared::errors;
@@ -517,7 +517,7 @@ fn concatenate(lists: Vec<Value>) -> Value {
         }
         for key in elements(list) {
             count += 1;
-            keypact_resp::encode_bulk(key.as_bytes().unwrap_or_default(), &mut text);
+            encode_bulk(key.as_bytes().unwrap_or_default(), &mut text);
         }
     }
     Value::Bulks(Bulks::of_text(count, &text))

@@ -1,5 +1,6 @@
 //! What the pattern of a `SCAN` or `KEYS` tells about the keys that it can match.
 
+use keypact_catalog::NAME_BYTES_MAX;
 use keypact_data::Command;
 
 /// The bytes with which every key in the command's reply begins. `None` if there are none, and for other commands.
@@ -21,6 +22,6 @@ pub(crate) fn literal_prefix(command: &Command) -> Option<Vec<u8>> {
         byte => Some(byte),
     });
     // Only a keyspace's name and the colon after it matter.
-    let prefix: Vec<u8> = literals.take(keypact_catalog::NAME_BYTES_MAX + 1).collect();
+    let prefix: Vec<u8> = literals.take(NAME_BYTES_MAX + 1).collect();
     (!prefix.is_empty()).then_some(prefix)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keypact_data::Command;
+use keypact_data::{Command, describe};
 use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 use keypact_search::{Gather, unknown_index};
@@ -56,7 +56,7 @@ pub(crate) fn answer(command: &Command, database: u8, env: &mut Env<'_>) -> Resu
             require_index(command, database, shared)?;
             Ok(Value::Integer(shared.cursors.sweep(&mut shared.timers, now_ns) as i64))
         }
-        _ => Ok(keypact_data::describe::help("ft.cursor")),
+        _ => Ok(describe::help("ft.cursor")),
     }
 }
 

@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use keypact_catalog::{Catalog, Feature, KeyspaceId, ReadPolicy};
 use keypact_data::Command;
 use keypact_protocol::{GroupId, NodeId};
-use keypact_replica::{Admission, Candidate, Freshness, Replica, StreamHead, Turn};
+use keypact_replica::{Admission, Candidate, Freshness, Replica, StreamHead, Turn, restore_refuses};
 use keypact_resp::Value;
 use keypact_shared::api::io::Traffic;
 use keypact_shared::env::Env;
@@ -255,7 +255,7 @@ impl Stream {
             queue.answer(self.group, &request.header, unanswered(&request.header, scope.env), scope.env);
             return *unstarted = None;
         }
-        if keypact_replica::restore_refuses(queue.session, &scope.env.shared.catalog, self.group) {
+        if restore_refuses(queue.session, &scope.env.shared.catalog, self.group) {
             // It was routed before the restore began.
             queue.answer(self.group, &request.header, errors::loading(), scope.env);
             return *unstarted = None;

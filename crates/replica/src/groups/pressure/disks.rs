@@ -1,6 +1,6 @@
 //! Has replicas leave their groups while this node's disk is full, and rejoin them afterwards.
 
-use keypact_catalog::PlacementState;
+use keypact_catalog::{CATALOG, PlacementState};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::resources::capacity;
@@ -92,7 +92,7 @@ fn shrunk_groups(groups: &Groups, shared: &Shared) -> SortedSet<GroupId> {
 fn follow_disk(replica: &mut Replica, env: &mut Env<'_>) {
     let group = replica.group();
     let shared = &*env.shared;
-    if group == keypact_catalog::CATALOG {
+    if group == CATALOG {
         // The node keeps following the catalog, which is small and which it needs for routing.
         if shared.disks.is_own_full() && replica.leads() {
             let successors: Vec<NodeId> =

@@ -15,6 +15,7 @@ use keypact_shared::resources::capacity::limits::Scope;
 use keypact_shared::resources::capacity::usage::Sample;
 use keypact_shared::timers::TimerKey;
 use keypact_shared::wire::capacity::Message;
+use keypact_support::units::MS;
 
 use super::{limits, send};
 use crate::groups::Groups;
@@ -202,7 +203,7 @@ fn rank(candidates: &[Candidate], now_ns: u64) -> Vec<Ranked> {
     let largest = candidates.iter().map(|candidate| candidate.bytes).max().unwrap_or(0).max(1);
     let mut ranked = Vec::new();
     for (index, Candidate { policy, bytes, sample, .. }) in candidates.iter().enumerate() {
-        let elapsed_ms = now_ns.saturating_sub(sample.at_ns) / keypact_support::units::MS;
+        let elapsed_ms = now_ns.saturating_sub(sample.at_ns) / MS;
         let for_size_ms = (u128::from(AGE_RESOLUTION_MS) * u128::from(*bytes) / u128::from(largest)) as u64;
         // Under LFU the age stands for an access counter, which these corrections would distort.
         let is_lfu = matches!(policy, Eviction::AllKeysLfu | Eviction::VolatileLfu);

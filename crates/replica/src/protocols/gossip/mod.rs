@@ -33,6 +33,7 @@ use keypact_shared::api::io::{LogLevel, Traffic};
 use keypact_shared::api::job::JobId;
 use keypact_shared::jobs::Output;
 use keypact_shared::peers::delays::Delays;
+use keypact_shared::resources::memory::Usage;
 use keypact_support::sorted::SortedMap;
 use keypact_support::wording::counted;
 use peers::Peers;
@@ -453,14 +454,11 @@ impl OwnState for GossipAdapter {
         self.summary().bytes
     }
 
-    fn usage(&self, now_ns: u64) -> keypact_shared::resources::memory::Usage {
+    fn usage(&self, now_ns: u64) -> Usage {
         let copy = self.copy.as_ref().zip(self.convergent_store());
         let copied = copy.map_or(0, |((_, copier), store)| copier.retained_bytes(store));
         let usage = self.retained.usage(self.host.protocol(), copied, now_ns);
-        keypact_shared::resources::memory::Usage {
-            resident: usage.resident + self.work.queued_bytes(),
-            ..usage
-        }
+        Usage { resident: usage.resident + self.work.queued_bytes(), ..usage }
     }
 
     fn state_hash(&self) -> u64 {

@@ -6,10 +6,10 @@
 use std::collections::VecDeque;
 
 use keypact_catalog::{DEFAULT_KEYSPACE, Feature, Fences};
-use keypact_data::Command;
 use keypact_data::convergent::relocation::Relocation;
 use keypact_data::convergent::{Delta, KeyListing, Origin, Settings, Store};
 use keypact_data::internal::account::{Purpose, meter, refusal};
+use keypact_data::{Command, EventClasses};
 use keypact_protocol::{Context, NodeId, Refusal, RequestId};
 use keypact_replication::gossip::{Body, Detached, Gossip, Message, Writer};
 use keypact_resp::{Bulks, Value};
@@ -221,7 +221,7 @@ impl GossipAdapter {
         }
         // Subscribers must not learn of keys that cannot be read yet.
         if settings.is_restoring {
-            settings.classes = keypact_data::EventClasses::default();
+            settings.classes = EventClasses::default();
         }
         settings
     }

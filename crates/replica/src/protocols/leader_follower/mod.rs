@@ -4,6 +4,7 @@ pub(crate) mod quiescence;
 
 use bytes::Bytes;
 use keypact_catalog::{Durability, Feature};
+use keypact_log::Tail;
 use keypact_protocol::{Input, Lsn, NodeId, Protocol, ReadLevel, Recover, Wire};
 use keypact_replication::control::Frame;
 use keypact_replication::leader_follower::{
@@ -64,7 +65,7 @@ impl Recovering for Recovery {
         self.0.replay(lsn, record).map_err(|error| error.to_string())
     }
 
-    fn tail(&self) -> Option<&keypact_log::Tail> {
+    fn tail(&self) -> Option<&Tail> {
         Some(self.0.inner().tail())
     }
 
@@ -154,11 +155,11 @@ impl Adapter for LeaderFollowerAdapter {
         self.quiescence.flush(&mut self.host, fx);
     }
 
-    fn tail(&self) -> Option<&keypact_log::Tail> {
+    fn tail(&self) -> Option<&Tail> {
         Some(self.member().tail())
     }
 
-    fn tail_mut(&mut self) -> Option<&mut keypact_log::Tail> {
+    fn tail_mut(&mut self) -> Option<&mut Tail> {
         Some(self.host.protocol_mut().tail_mut())
     }
 

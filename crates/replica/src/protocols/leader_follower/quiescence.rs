@@ -1,7 +1,7 @@
 //! Lets idle chain and leader-follower replicas stop their timers.
 //!
 //! A quiesced replica lets its lease expire, so safety does not depend on anything here. Its controller watches the node instead of the
-//! renewals (`controller/failover/monitor.rs`). The first request restarts the timers and waits for a new lease.
+//! renewals (`controller: groups/failover/monitor.rs`). The first request restarts the timers and waits for a new lease.
 
 use bytes::Bytes;
 use keypact_protocol::Request;

@@ -5,8 +5,9 @@ mod distances;
 use core::cmp::Reverse;
 
 use bytes::Bytes;
-use keypact_catalog::{Feature, GroupDescriptor};
+use keypact_catalog::{CATALOG, DEFAULT, Feature, GroupDescriptor};
 use keypact_coordination::raft::{self, Body, ChangeRefusal, Message, Raft, Role, Seat};
+use keypact_log::{Position, Tail};
 use keypact_protocol::{
     Draft, Incarnation, Input, Lsn, NodeId, Protocol, ReadLevel, Recover, RecoveryError, RequestId, Wire,
 };
@@ -37,8 +38,7 @@ pub(crate) fn begin(setup: &Setup<'_>, meta: Option<Bytes>) -> Result<Box<dyn Re
     let node = &setup.options.config;
     let founders = &setup.descriptor.founders;
     // The founders of group 2 have had their replicas since the start, so one created from a descriptor always joins.
-    let is_founder =
-        setup.group != keypact_catalog::DEFAULT && founders.contains(&(node.id, setup.generation));
+    let is_founder = setup.group != DEFAULT && founders.contains(&(node.id, setup.generation));
     let config = config(node, setup.generation, if is_founder { founders.clone() } else { Vec::new() });
     Ok(Box::new(Raft::begin(config, meta, setup.seed).map_err(|error| error.to_string())?))
 }
@@ -49,12 +49,12 @@ impl Recovering for raft::Recovering {
         Recover::replay(self, lsn, record).map_err(|error| error.to_string())
     }
 
-    fn committed(&self) -> Option<keypact_log::Position> {
+    fn committed(&self) -> Option<Position> {
         let index = self.commit_index();
-        Some(keypact_log::Position { index, term: self.tail().term_at(index)? })
+        Some(Position { index, term: self.tail().term_at(index)? })
     }
 
-    fn tail(&self) -> Option<&keypact_log::Tail> {
+    fn tail(&self) -> Option<&Tail> {
         Some(raft::Recovering::tail(self))
     }
 
@@ -245,7 +245,7 @@ impl Adapter for RaftAdapter {
     }
 
     fn flush(&mut self, fx: &mut Effects<'_>) {
-        if fx.group == keypact_catalog::CATALOG && fx.shared.catalog.supports(Feature::Keyspaces) {
+        if fx.group == CATALOG && fx.shared.catalog.supports(Feature::Keyspaces) {
             self.announce_commits();
         }
         self.follow_distances(fx);
@@ -261,11 +261,11 @@ impl Adapter for RaftAdapter {
         }
     }
 
-    fn tail(&self) -> Option<&keypact_log::Tail> {
+    fn tail(&self) -> Option<&Tail> {
         Some(self.protocol().tail())
     }
 
-    fn tail_mut(&mut self) -> Option<&mut keypact_log::Tail> {
+    fn tail_mut(&mut self) -> Option<&mut Tail> {
         Some(self.host.protocol_mut().tail_mut())
     }
 

@@ -85,7 +85,7 @@ impl Recovering for Reader {
         self.log.replay(lsn, record)
     }
 
-    fn tail(&self) -> Option<&keypact_log::Tail> {
+    fn tail(&self) -> Option<&Tail> {
         Some(&self.log.tail)
     }
 

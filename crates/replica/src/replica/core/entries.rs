@@ -16,6 +16,7 @@ use keypact_protocol::{Bug, Delivery, RequestId};
 use keypact_resp::Value;
 use keypact_shared::env::Env;
 use keypact_shared::jobs::Output;
+use keypact_support::plant::NodeBug;
 use keypact_support::units::MS;
 
 use super::loan::{Borrower, Terms};
@@ -87,7 +88,7 @@ pub(crate) fn decode(
         return Ok(());
     }
     Command::decode_into(delivery.command.clone(), command).map_err(|error| error.to_string())?;
-    if keypact_support::plant::NodeBug::FollowerIgnoresMark.is_planted() && delivery.request.is_none() {
+    if NodeBug::FollowerIgnoresMark.is_planted() && delivery.request.is_none() {
         command.iter_mut().for_each(|command| command.mark_version_5(None));
     }
     if !refused.is_empty() {

@@ -18,6 +18,7 @@ use keypact_shared::env::completion::{Origin, Ticket};
 use keypact_shared::env::notices::{Call, Module, Notice};
 use keypact_shared::interpreters::RunId;
 use keypact_shared::jobs::{Claim, Lane, Output, Owner};
+use keypact_shared::resources::budgets::CHUNK_BYTES;
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 
@@ -253,8 +254,7 @@ impl Holding {
     ) -> JobId {
         let partition = self.take().expect("only a partition that is here can be lent");
         let summary = Summary::of(&partition);
-        let chunk_bytes =
-            env.shared.options.checkpoint_chunk_bytes.min(keypact_shared::resources::budgets::CHUNK_BYTES);
+        let chunk_bytes = env.shared.options.checkpoint_chunk_bytes.min(CHUNK_BYTES);
         let mut lent = Some(partition);
         let mut background = None;
         let mut work = move || {

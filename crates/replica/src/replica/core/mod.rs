@@ -10,7 +10,7 @@ pub(crate) mod loan;
 use std::borrow::Cow;
 
 use clock::ReplicaClock;
-use keypact_catalog::{DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, PlacementState, ReadPolicy};
+use keypact_catalog::{DEFAULT_KEYSPACE, GroupDescriptor, KeyspaceId, PlacementState, ReadPolicy, Refusals};
 use keypact_coordination::raft::Raft;
 use keypact_crdt::clock::DotContext;
 use keypact_data::convergent::Store;
@@ -53,7 +53,7 @@ pub struct Core {
     /// The replica has [stopped](crate::health::quarantine) at an entry that another has applied. It takes no entries and serves no reads.
     pub(crate) is_left_behind: bool,
     /// The entries that are refused by the catalog in the durable manifest, so that recovery refuses them too.
-    pub(crate) refused: keypact_catalog::Refusals,
+    pub(crate) refused: Refusals,
 }
 
 impl Core {
