@@ -43,7 +43,8 @@ impl ChangeFeed {
     /// Whether the partition has yet to apply the setting that the catalog has.
     #[inline]
     pub fn lacks_setting(&self, core: &Core) -> bool {
-        let (wanted, Some(partition)) = (self.wanted, core.partition()) else { return false };
+        let Some(partition) = core.partition() else { return false };
+        let wanted = self.wanted;
         let applied = partition.feed().setting();
         (wanted.limit_bytes > 0 || applied.limit_bytes > 0) && applied.version < wanted.version
     }

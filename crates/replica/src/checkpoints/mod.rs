@@ -281,7 +281,8 @@ impl Checkpoints {
     pub(crate) fn lose_capture(&mut self) -> Option<u64> {
         let checkpoint = self.writing.as_mut().filter(|checkpoint| !checkpoint.is_finished)?;
         checkpoint.ahead.clear();
-        checkpoint.must_restart |= core::mem::take(&mut checkpoint.written_bytes) > 0;
+        checkpoint.must_restart |= checkpoint.written_bytes > 0;
+        checkpoint.written_bytes = 0;
         Some(checkpoint.index)
     }
 
@@ -328,14 +329,17 @@ impl Checkpoints {
         let Some(checkpoint) = self.writing.as_mut().filter(|it| !it.is_finished) else {
             return;
         };
-        if core::mem::take(&mut checkpoint.must_restart) {
+        if checkpoint.must_restart {
+            checkpoint.must_restart = false;
             checkpoint.is_awaited = false;
             checkpoint.is_paused = false;
             return env.io.checkpoint_begin(core.group, checkpoint.stored_meta.clone());
         }
         let is_background = is_background(core, env);
         checkpoint.is_paused = is_background && env.now_ns() < checkpoint.resume_ns;
-        (checkpoint.has_begun, checkpoint.is_awaited) = (true, !checkpoint.is_paused);
+        checkpoint.has_begun = true;
+        // This stays set if a job must produce the chunk, so that the job's return continues the checkpoint.
+        checkpoint.is_awaited = !checkpoint.is_paused;
         if checkpoint.is_paused {
             let timer = TimerKey::Replica(core.group, ReplicaTimer::Background);
             env.shared.timers.set_no_later(timer, checkpoint.resume_ns);

@@ -154,7 +154,8 @@ impl Snapshots {
         let is_next =
             |install: &&mut Install| install.next_chunk == chunk.chunk && install.meta == chunk.meta;
         let install = self.install.as_mut().filter(is_next).ok_or("a chunk is out of order")?;
-        install.loader.as_mut().ok_or("a chunk follows the last")?.chunk(chunk.bytes.clone())?;
+        let loader = install.loader.as_mut().ok_or("a chunk follows the last")?;
+        loader.chunk(chunk.bytes.clone())?;
         assert!(install.writing.is_none(), "one chunk is written at a time");
         install.loaded = install.loader.take_if(|_| chunk.last).map(StateLoader::finish).transpose()?;
         install.next_chunk += 1;

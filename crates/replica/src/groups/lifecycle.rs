@@ -135,9 +135,9 @@ impl Lifecycle {
         if self.reconciled_revision.replace(revision) != Some(revision) {
             self.reconcile(groups, env);
         }
-        if self.write.is_none()
-            && (core::mem::take(&mut self.is_dirty) || revision != self.persisted_revision)
-        {
+        let is_outdated = self.is_dirty || revision != self.persisted_revision;
+        if self.write.is_none() && is_outdated {
+            self.is_dirty = false;
             if env.shared.catalog.supports(Feature::ClusterTime) {
                 self.manifest.time_ms = env.shared.peers.clock.passed_ms();
             }

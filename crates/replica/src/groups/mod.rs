@@ -107,7 +107,8 @@ impl Groups {
 
     pub fn insert(&mut self, replica: Replica) {
         let group = replica.group();
-        assert!(self.ids.insert(group), "a node holds one replica of a group");
+        let is_new = self.ids.insert(group);
+        assert!(is_new, "a node holds one replica of a group");
         let slot = Slot {
             replica,
             activations: 0,
@@ -199,7 +200,9 @@ impl Groups {
             for member in raft.membership().members().iter().filter(|member| roster.node(member.id).is_none())
             {
                 // Only in the founding groups is a member's generation its directory's incarnation.
-                removed.extend((group <= DEFAULT).then_some((member.id, member.incarnation)));
+                if group <= DEFAULT {
+                    removed.insert((member.id, member.incarnation));
+                }
                 let last = roster.gone().iter().find(|(id, _)| *id == member.id.0 && group != CATALOG);
                 removed.extend(last.map(|(_, incarnation)| (member.id, Incarnation(*incarnation))));
             }
@@ -283,55 +286,69 @@ impl Groups {
 
     /// Flushes each active replica once, unless it was only read.
     pub fn flush(&mut self, env: &mut Env<'_>) {
+        // A replica that needs another flush joins the queue again, and waits for the next call.
         for _ in 0..self.active.len() {
-            let Some(slot) = self.active.pop_front().and_then(|group| self.slots.get_mut(&group)) else {
-                continue;
-            };
-            let has_input = core::mem::take(&mut slot.has_input);
-            if core::mem::take(&mut slot.activations) == slot.replica.short_path.take_direct_count() {
-                continue;
-            }
-            let group = slot.replica.group();
-            if has_input || !slot.replica.flush_protocol_alone(env) {
-                self.flush_count += 1;
-                if slot.replica.flush(env) {
-                    slot.activations = 1;
-                    slot.has_input = true;
-                    self.active.push_back(group);
-                }
-            }
-            let log_bytes = slot.replica.view().log_bytes;
-            if slot.replica.core.last_lsn() > self.durable {
-                self.last_lsn = self.last_lsn.max(slot.replica.core.last_lsn());
-                self.is_compacted &=
-                    log_bytes <= slot.log_bytes && slot.replica.core.adapter.own_state().is_none();
-                self.unsynced_bytes += log_bytes.saturating_sub(slot.log_bytes);
-                if !core::mem::replace(&mut slot.awaits_sync, true) {
-                    self.awaiting_sync.push(group);
-                }
-                if slot.replica.storage.checkpoints.marks.sync_need(&slot.replica.core) == SyncNeed::Lazy {
-                    env.shared.timers.set_no_later(TimerKey::LazySync, env.context.now_ns + LAZY_SYNC_NS);
-                }
-            }
-            slot.log_bytes = log_bytes;
-            let replay_ns = slot.replica.storage.checkpoints.avoidable_replay_ns(&slot.replica.core);
-            self.replay_ns = self.replay_ns + replay_ns - core::mem::replace(&mut slot.replay_ns, replay_ns);
-            recount(&mut self.leading, &mut slot.leads, slot.replica.leads());
-            recount(
-                &mut self.with_long_log,
-                &mut slot.is_log_long,
-                log_bytes > env.config().tail_limit_bytes / 2,
-            );
+            let Some(group) = self.active.pop_front() else { break };
+            self.flush_replica(group, env);
         }
         env.shared.memory.end_flush();
         self.shorten_logs(env);
         self.shorten_replay(env);
     }
 
+    #[inline(always)]
+    fn flush_replica(&mut self, group: GroupId, env: &mut Env<'_>) {
+        // The replica may have been dropped since its input.
+        let Some(slot) = self.slots.get_mut(&group) else { return };
+        let has_input = core::mem::take(&mut slot.has_input);
+        let activations = core::mem::take(&mut slot.activations);
+        let direct_reads = slot.replica.short_path.take_direct_count();
+        if activations == direct_reads {
+            return;
+        }
+        let needs_all_phases = has_input || !slot.replica.flush_protocol_alone(env);
+        if needs_all_phases {
+            self.flush_count += 1;
+            let needs_another = slot.replica.flush(env);
+            if needs_another {
+                slot.activations = 1;
+                slot.has_input = true;
+                self.active.push_back(group);
+            }
+        }
+
+        let core = &slot.replica.core;
+        let checkpoints = &slot.replica.storage.checkpoints;
+        let log_bytes = core.view.log_bytes;
+        if core.last_lsn() > self.durable {
+            self.last_lsn = self.last_lsn.max(core.last_lsn());
+            let has_logged_data = log_bytes > slot.log_bytes || core.adapter.own_state().is_some();
+            self.is_compacted &= !has_logged_data;
+            self.unsynced_bytes += log_bytes.saturating_sub(slot.log_bytes);
+            if !slot.awaits_sync {
+                slot.awaits_sync = true;
+                self.awaiting_sync.push(group);
+            }
+            if checkpoints.marks.sync_need(core) == SyncNeed::Lazy {
+                env.shared.timers.set_no_later(TimerKey::LazySync, env.context.now_ns + LAZY_SYNC_NS);
+            }
+        }
+        slot.log_bytes = log_bytes;
+
+        let replay_ns = checkpoints.avoidable_replay_ns(core);
+        debug_assert!(self.replay_ns >= slot.replay_ns, "the avoidable replay is the sum over the replicas");
+        self.replay_ns = self.replay_ns - slot.replay_ns + replay_ns;
+        slot.replay_ns = replay_ns;
+        let is_log_long = log_bytes > env.config().tail_limit_bytes / 2;
+        recount(&mut self.leading, &mut slot.leads, core.leads());
+        recount(&mut self.with_long_log, &mut slot.is_log_long, is_log_long);
+    }
+
     pub fn on_durable(&mut self, lsn: Lsn, env: &mut Env<'_>) {
         assert!(lsn >= self.durable, "the durable LSN never decreases");
         let previous = core::mem::replace(&mut self.durable, lsn);
-        self.sync_timer.end(core::mem::take(&mut self.unsynced_bytes), env.now_ns());
+        self.sync_timer.end(self.unsynced_bytes, env.now_ns());
+        self.unsynced_bytes = 0;
         // A driver may sync in the middle of a batch, before the flush that would list these.
         let is_unlisted = |slot: &Slot| !slot.awaits_sync && slot.replica.core.last_lsn() > previous;
         let mut groups = core::mem::take(&mut self.awaiting_sync);
@@ -428,9 +445,10 @@ impl Groups {
             return;
         }
         // Compaction writes records of its own, which must not trigger the next round.
-        if core::mem::replace(&mut self.is_compacted, true) {
+        if self.is_compacted {
             return;
         }
+        self.is_compacted = true;
         self.next_compaction_bytes = next_bytes;
         self.journal.compact(self.durable);
         // With a log shorter than the data, checkpoints would write more than twice as much as the log does.
@@ -458,5 +476,6 @@ impl Groups {
 
 /// Keeps `count` equal to the number of flags that are set.
 fn recount(count: &mut usize, flag: &mut bool, value: bool) {
-    *count = *count + usize::from(value) - usize::from(core::mem::replace(flag, value));
+    *count = *count + usize::from(value) - usize::from(*flag);
+    *flag = value;
 }

@@ -56,7 +56,9 @@ impl Purge {
         // `default` has the keys of an adopted prefix until the relocation has trimmed them.
         let trimmed = catalog.topology().relocations().iter().filter(|each| each.purpose.keeps_sources());
         let adopting = trimmed.map(|each| each.keyspace).filter(|id| !manifest.purged.contains(id));
-        held.chain(adopting).for_each(|id| _ = excluded.remove(&id));
+        for id in held.chain(adopting) {
+            excluded.remove(&id);
+        }
         let is_new = |id| catalog.keyspace(id).is_some_and(|each| each.state == KeyspaceState::Creating);
         let (purged, pending) =
             excluded.into_iter().partition(|id| manifest.purged.contains(id) || is_new(*id));
@@ -65,7 +67,8 @@ impl Purge {
         self.pending.extend(earlier.into_iter().filter(|id| catalog.keyspace(*id).is_none()));
         self.covered.retain(|id| self.pending.contains(id));
         self.schedule(env);
-        core::mem::replace(&mut manifest.purged, purged) != manifest.purged
+        let earlier_purged = core::mem::replace(&mut manifest.purged, purged);
+        earlier_purged != manifest.purged
     }
 
     /// A purge that is running may not cover the damaged file, so call it until that is gone.
@@ -92,7 +95,8 @@ impl Purge {
             // A full disk needs its recycled files, and has no room for checkpoints.
             _ if !is_needed || env.shared.disks.is_own_full() => {}
             Step::Idle if may_begin => {
-                (self.step, self.covered) = (Step::AwaitingDriver, self.pending.clone());
+                self.step = Step::AwaitingDriver;
+                self.covered = self.pending.clone();
                 env.io.begin_purge();
             }
             Step::Releasing { last, .. }

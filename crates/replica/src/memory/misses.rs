@@ -63,7 +63,8 @@ pub(crate) struct MissTally {
 impl MissTally {
     pub(crate) fn record(&mut self, began_ns: u64, env: &mut Env<'_>) {
         let us = env.now_ns().saturating_sub(began_ns) / 1_000;
-        (self.count, self.total_us) = (self.count + 1, self.total_us + us);
+        self.count += 1;
+        self.total_us += us;
         env.shared.spills.latency.record(us);
     }
 }

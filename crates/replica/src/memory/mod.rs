@@ -70,7 +70,8 @@ impl Account {
         if is_paced && leads && seems_to_hang(shared) {
             core.adapter.await_deferred_sync();
         }
-        if (core::mem::replace(&mut self.is_paced, is_paced) || is_paced)
+        let was_paced = core::mem::replace(&mut self.is_paced, is_paced);
+        if (was_paced || is_paced)
             && let Some(tail) = core.adapter.tail_mut()
         {
             tail.set_closed(is_paced && !leads);

@@ -174,7 +174,8 @@ impl Residency {
     pub(crate) fn flush(&mut self, is_checkpointing: bool, core: &mut Core, env: &mut Env<'_>) {
         self.unencoded.take_if(|_| !is_checkpointing);
         self.end_long_turn(core.group, env);
-        let (group, Some(partition)) = (core.group, core.partition_mut()) else { return };
+        let group = core.group;
+        let Some(partition) = core.partition_mut() else { return };
         env.shared.options.spill_area.iter().for_each(|area| partition.spiller().allow_spills(area));
         partition.spiller().release_spill_files();
         // Values can leave for the disk much faster than the main thread frees them in slices.

@@ -86,7 +86,11 @@ impl CatchUps {
             match self.0.iter_mut().find(|other| other.peer == peer && other.meta == chunk.meta) {
                 _ if chunk.last => self.forget(peer),
                 // Sending the first chunk again is no progress.
-                Some(again) => (again.chunk, again.began_ns, again.replay) = (0, now_ns, None),
+                Some(again) => {
+                    again.chunk = 0;
+                    again.began_ns = now_ns;
+                    again.replay = None;
+                }
                 None => self.begin(peer, chunk.meta.clone(), size, now_ns),
             }
             return;
@@ -110,7 +114,9 @@ impl CatchUps {
         self.0.retain_mut(|catch_up| {
             let Some(matched) = matched(catch_up.peer) else { return false };
             let Some(replay) = &mut catch_up.replay else { return matched < last };
-            if matched > core::mem::replace(&mut replay.matched, matched) {
+            let has_advanced = matched > replay.matched;
+            replay.matched = matched;
+            if has_advanced {
                 catch_up.deadline_ns = catch_up.deadline_ns.max(now_ns + STALL_NS);
             }
             let (goal, chosen_ns) = replay.goal;

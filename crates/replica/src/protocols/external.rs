@@ -147,10 +147,12 @@ impl ExternalCatalog {
     }
 
     fn step_down(&mut self, fx: &mut Effects<'_>) {
-        if !core::mem::take(&mut self.leads) {
+        if !self.leads {
             return;
         }
-        (self.leader, self.barred_term) = (None, Some(self.term));
+        self.leads = false;
+        self.leader = None;
+        self.barred_term = Some(self.term);
         self.unsent.clear();
         let why = Refusal::NotLeader { leader: None };
         fx.output.replies.extend(self.proposals.drain(..).map(|(id, _)| Reply::Uncertain { id }));

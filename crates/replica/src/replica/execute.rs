@@ -5,7 +5,7 @@
 
 use keypact_catalog::CATALOG;
 use keypact_data::{Command, Flags, Partition, once, script};
-use keypact_protocol::{Draft, DraftArena, ReadLevel, Refusal, Reply, Request};
+use keypact_protocol::{Draft, DraftArena, ReadLevel, Refusal, Reply, Request, RequestId};
 use keypact_resp::Value;
 use keypact_search::is_part;
 use keypact_shared::env::Env;
@@ -99,30 +99,30 @@ impl Replica {
         {
             return self.propose_write(ticket, client, &command, env);
         }
-        let (id, _) = self.executor.requests.begin_write(
-            ticket.origin,
-            Pending::Write { ticket, client, term: self.core.view.term, reads: Vec::new() },
-        );
+        let pending = Pending::Write { ticket, client, term: self.core.view.term, reads: Vec::new() };
+        let (id, _) = self.executor.requests.begin_write(ticket.origin, pending);
         if !has_log {
-            let counters = &mut env.shared.counters;
-            *if command.spec().is_write() {
-                &mut counters.writes_applied
-            } else {
-                &mut counters.reads_answered
-            } += 1;
-            self.drive(env, |adapter, fx| {
-                adapter
-                    .own_state_mut()
-                    .expect("commands are routed to data groups")
-                    .execute(id, &command, fx);
-            });
-        } else {
-            if once::is_resend(&command) {
-                self.maintenance.keep_replies_for(id);
-            }
-            self.evictions.note_held_growth(id, &command, &self.core, env.shared);
-            self.executor.scripts.hold(id, command, self.core.view.term);
+            return self.execute_without_log(id, &command, env);
         }
+        if once::is_resend(&command) {
+            self.maintenance.keep_replies_for(id);
+        }
+        self.evictions.note_held_growth(id, &command, &self.core, env.shared);
+        self.executor.scripts.hold(id, command, self.core.view.term);
+    }
+
+    /// Gives a read or write to a protocol that keeps its own state.
+    #[inline]
+    fn execute_without_log(&mut self, id: RequestId, command: &Command, env: &mut Env<'_>) {
+        if command.spec().is_write() {
+            env.shared.counters.writes_applied += 1;
+        } else {
+            env.shared.counters.reads_answered += 1;
+        }
+        self.drive(env, |adapter, fx| {
+            let state = adapter.own_state_mut().expect("commands are routed to data groups");
+            state.execute(id, command, fx);
+        });
     }
 
     /// How a write ends if it is refused, or is a script that turns out to write nothing.
@@ -185,8 +185,15 @@ impl Replica {
         }
         // The protocol has refused the entry or delivered it at once, or earlier entries wait for a job.
         env.shared.burst.end();
-        let (_, previous) = self.executor.requests.begin_write(ticket.origin, pending);
-        let is_redirect = |reply: &mut Reply| matches!(*reply, Reply::Refused { id: refused, why: Refusal::NotLeader { .. } | Refusal::NoQuorum } if refused == id);
+        let (registered, previous) = self.executor.requests.begin_write(ticket.origin, pending);
+        debug_assert!(registered == id, "no request begins while the protocol takes a proposal");
+        let is_redirect = |reply: &mut Reply| match reply {
+            Reply::Refused { id: refused, why: Refusal::NotLeader { .. } | Refusal::NoQuorum } => {
+                *refused == id
+            }
+            _ => false,
+        };
+        // The protocol's refusal does not carry the command, so only here can it be given back for another leader.
         if self.core.output.replies.pop_if(is_redirect).is_some() {
             self.executor.give_back(id, command.clone(), &self.core, env);
         }
@@ -203,10 +210,8 @@ impl Replica {
             && self.core.needs_tick(&command, freshness, env)
         {
             env.shared.counters.ticks += 1;
-            let (id, previous) = self
-                .executor
-                .requests
-                .begin_write(ticket.origin, Pending::Tick { reads: vec![(ticket, command)] });
+            let tick = Pending::Tick { reads: vec![(ticket, command)] };
+            let (id, previous) = self.executor.requests.begin_write(ticket.origin, tick);
             self.step(Step::Request(Request::Propose { id, command: Draft::copy_of(&[]) }), env);
             if !self.executor.requests.contains(id) {
                 self.executor.requests.restore_last_write(ticket.origin, previous);

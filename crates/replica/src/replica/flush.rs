@@ -160,8 +160,9 @@ impl Replica {
     /// Continues the blocked clients, and the commands behind locks or a fence. Returns whether a stream was resumed.
     fn resume_waiting(&mut self, env: &mut Env<'_>) -> bool {
         self.waiters.serve(&mut self.core, env);
-        self.locks.advance(&self.core, self.executor.scripts.held_writes(), env)
-            | self.ownership.advance(&self.core, self.executor.reads.has_listings(), env)
+        let has_passed_locks = self.locks.advance(&self.core, self.executor.scripts.held_writes(), env);
+        let has_passed_fence = self.ownership.advance(&self.core, self.executor.reads.has_listings(), env);
+        has_passed_locks || has_passed_fence
     }
 
     #[inline(never)]
@@ -275,10 +276,11 @@ impl Replica {
     /// Makes the partition's time provisional if that is owed. Returns whether it proposed so.
     #[inline]
     pub(crate) fn begin_provisional_time(&mut self, env: &mut Env<'_>) -> bool {
+        if !self.core.owes_provisional_time(env.shared) || self.core.view.paused {
+            return false;
+        }
         let term = self.core.view.term;
-        let is_logged = self.core.owes_provisional_time(env.shared)
-            && !self.core.view.paused
-            && self.propose_maintenance(Some(&provisional::begin()), env).is_some();
+        let is_logged = self.propose_maintenance(Some(&provisional::begin()), env).is_some();
         if is_logged {
             self.core.clock.provisional_term = Some(term);
         }
@@ -288,11 +290,16 @@ impl Replica {
     /// Ends a provisional time as soon as possible, and keeps it running until then. Returns whether it proposed an entry.
     #[cold]
     fn advance_provisional_time(&mut self, env: &mut Env<'_>) -> bool {
-        let needs_tick =
-            self.core.clock.take_tick(self.core.group, env) && !env.shared.disks.is_own_exhausted();
+        let is_tick_due = self.core.clock.take_tick(self.core.group, env);
+        let needs_tick = is_tick_due && !env.shared.disks.is_own_exhausted();
         let may_end = env.shared.peers.clock.is_confirmed() && !self.locks.has_key_locks(&self.core);
-        (may_end || needs_tick)
-            && self.propose_maintenance(may_end.then(provisional::end).as_ref(), env).is_some()
+        if may_end {
+            self.propose_maintenance(Some(&provisional::end()), env).is_some()
+        } else if needs_tick {
+            self.propose_maintenance(None, env).is_some()
+        } else {
+            false
+        }
     }
 
     /// Proposes a command, or a tick. Returns its id if the protocol accepted it.
@@ -325,9 +332,12 @@ impl Replica {
     /// Proposes the option `FEED` if it is owed. Returns whether it did.
     #[inline]
     pub(crate) fn log_feed_setting(&mut self, env: &mut Env<'_>) -> bool {
+        if !self.change_feed.owes_setting(&self.core) {
+            return false;
+        }
         let term = self.core.view.term;
-        let is_logged = self.change_feed.owes_setting(&self.core)
-            && self.propose_maintenance(Some(&self.change_feed.setting_entry()), env).is_some();
+        let entry = self.change_feed.setting_entry();
+        let is_logged = self.propose_maintenance(Some(&entry), env).is_some();
         if is_logged {
             self.change_feed.on_setting_proposed(term);
         }
@@ -428,7 +438,8 @@ impl Replica {
             };
             for _ in 0..count {
                 let (id, command) = self.executor.scripts.pop_held().expect("it was just counted");
-                self.step(Step::Request(Request::Propose { id, command: draft(&command, env) }), env);
+                let entry = draft(&command, env);
+                self.step(Step::Request(Request::Propose { id, command: entry }), env);
                 self.evictions.note_growth(&command, &self.core, env.shared);
                 self.locks.note_command(&self.core);
             }
@@ -447,8 +458,10 @@ impl Replica {
             // A part's outcome does not matter: the last entry applies nothing unless all parts were applied.
             let id = self.executor.requests.insert(Pending::Maintenance);
             let last = self.core.view.last;
-            self.step(Step::Request(Request::Propose { id, command: draft(part, env) }), env);
-            self.executor.scripts.on_part_proposed(&mut staging, self.core.view.last > last, group, env);
+            let entry = draft(part, env);
+            self.step(Step::Request(Request::Propose { id, command: entry }), env);
+            let is_logged = self.core.view.last > last;
+            self.executor.scripts.on_part_proposed(&mut staging, is_logged, group, env);
         }
         if staging.is_done() {
             let request = self.executor.scripts.commit(&self.core, &mut self.executor.requests, env);

@@ -470,7 +470,8 @@ impl Replica {
     /// Leaves the replica's role to one of `substitutes`, because the disk is full. Call it repeatedly. With `wants_data`, the replica
     /// still tries to catch up.
     pub(crate) fn bypass(&mut self, substitutes: &[NodeId], wants_data: bool, env: &mut Env<'_>) {
-        if !mem::replace(&mut self.core.is_bypassed, true) {
+        if !self.core.is_bypassed {
+            self.core.is_bypassed = true;
             let message = format_args!("continues without this node, whose disk is full");
             env.log_group("disk", self.core.group, message);
             env.shared.routes_changed = true;

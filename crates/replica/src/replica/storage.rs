@@ -16,7 +16,7 @@ use keypact_shared::jobs;
 use keypact_shared::wire::{Frame, capacity};
 
 use super::core::loan::Holding;
-use super::{Replica, empty_partition};
+use super::{Core, Replica, empty_partition};
 use crate::checkpoints::marks::Label;
 use crate::checkpoints::outgoing::ChunkRead;
 use crate::checkpoints::reload::Reload;
@@ -53,20 +53,7 @@ impl Replica {
                 self.storage.checkpoints.rewrite_catalog(&mut self.core, env);
             }
         } else if env.shared.catalog.supports(Feature::Repairs) {
-            // A reader does not know the leader.
-            let members = self
-                .core
-                .descriptor
-                .iter()
-                .flat_map(|descriptor| &descriptor.replicas)
-                .map(|member| member.node);
-            for node in members.filter(|_| self.core.is_reader()).chain(self.core.view.leader) {
-                env.send(
-                    node,
-                    Traffic::Control,
-                    Frame::Capacity(capacity::Message::Tick { group: self.core.group.0 }),
-                );
-            }
+            ask_leader_for_tick(&self.core, env);
         }
         self.compact(env);
     }
@@ -205,9 +192,8 @@ impl Replica {
             return self.install(loaded, meta, needs_reload, env);
         };
         // The snapshot covers the entries that a stopped replica could not apply, or discards them.
-        for id in
-            core::mem::take(&mut self.core.output.deliveries).into_iter().filter_map(|entry| entry.request)
-        {
+        let unapplied = core::mem::take(&mut self.core.output.deliveries);
+        for id in unapplied.into_iter().filter_map(|entry| entry.request) {
             self.executor.fail(id, Some(Ending::Uncertain), env);
         }
         self.install(loaded, meta, needs_reload, env);
@@ -222,7 +208,8 @@ impl Replica {
                 let empty = empty_partition(self.core.group, self.core.descriptor.as_ref(), env.config());
                 self.replace_partition(empty.expect("only partitions are reloaded"), env);
                 self.short_path.forbid_direct();
-                self.storage.reload = Some(Box::new(Reload::begin(meta, &mut self.core, env)));
+                let reload = Reload::begin(meta, &mut self.core, env);
+                self.storage.reload = Some(Box::new(reload));
                 return;
             }
         }
@@ -246,7 +233,8 @@ impl Replica {
 
     /// The old data is freed incrementally.
     fn replace_partition(&mut self, mut partition: Box<Partition>, env: &mut Env<'_>) {
-        partition.replace(*self.core.partition.take().expect("only log-based protocols send snapshots"));
+        let old = self.core.partition.take().expect("only log-based protocols send snapshots");
+        partition.replace(*old);
         self.core.partition = Holding::Here(partition);
         self.executor.abandon_listings(env);
         self.shipping.reset();
@@ -262,5 +250,24 @@ impl Replica {
         self.step(Step::Snapshot(SnapshotInput::Installed { meta }), env);
         let index = self.core.applied_index();
         env.log_group("snapshot", group, format_args!("installed a snapshot at index {index}"));
+    }
+}
+
+/// Asks for an empty entry, after which the protocol can request a checkpoint.
+fn ask_leader_for_tick(core: &Core, env: &mut Env<'_>) {
+    let mut ask = |node| {
+        let request = capacity::Message::Tick { group: core.group.0 };
+        env.send(node, Traffic::Control, Frame::Capacity(request));
+    };
+    // A reader does not know the leader.
+    if core.is_reader()
+        && let Some(descriptor) = &core.descriptor
+    {
+        for member in &descriptor.replicas {
+            ask(member.node);
+        }
+    }
+    if let Some(leader) = core.view.leader {
+        ask(leader);
     }
 }

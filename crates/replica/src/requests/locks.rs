@@ -228,8 +228,11 @@ impl LockQueue {
     pub fn drop_reservations(&mut self, core: &Core) {
         self.generation += 1;
         self.recovery_index = self.term.map(|_| core.view.last);
-        (self.reserved, self.draining, self.granted, self.last_command, self.examined_at) =
-            Default::default();
+        self.reserved = Default::default();
+        self.draining = Default::default();
+        self.granted = Default::default();
+        self.last_command = Default::default();
+        self.examined_at = Default::default();
         self.waiting.retain(|waiter| matches!(waiter, Waiter::Stream(_)));
     }
 

@@ -126,6 +126,7 @@ impl Requests {
     /// [`Requests::begin_write`] for a [`Pending::Write`] that the protocol has accepted.
     #[inline(always)]
     pub(crate) fn push_without_lane(&mut self, write: Pending) {
+        debug_assert!(matches!(write, Pending::Write { .. }), "only a write has no lane");
         self.window.push_back(Some(write));
         self.len += 1;
         self.without_lane += 1;
@@ -140,7 +141,9 @@ impl Requests {
         let Some(Pending::Write { ticket, client, term, .. }) = self.window.pop_front()? else {
             unreachable!("only a write has no lane");
         };
-        (self.first_id, self.len, self.without_lane) = (id.0 + 1, self.len - 1, self.without_lane - 1);
+        self.first_id = id.0 + 1;
+        self.len -= 1;
+        self.without_lane -= 1;
         Some((ticket, client, term))
     }
 
@@ -153,7 +156,8 @@ impl Requests {
 
     #[inline(never)]
     fn add_to_lanes(&mut self) {
-        let first = self.window.len() - core::mem::take(&mut self.without_lane);
+        let first = self.window.len() - self.without_lane;
+        self.without_lane = 0;
         for (id, pending) in (self.first_id + first as u64..).zip(self.window.range(first..)) {
             let Some(Pending::Write { ticket, .. }) = pending else {
                 unreachable!("only a write has no lane")

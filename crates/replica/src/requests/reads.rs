@@ -179,7 +179,8 @@ impl Reads {
         {
             return match partition.begin_listing(partition.read_stamp_ms(wall_ms), &command) {
                 Some(id) => {
-                    assert!(self.listings.insert(id, ticket).is_none(), "each listing has its own id")
+                    let earlier = self.listings.insert(id, ticket);
+                    assert!(earlier.is_none(), "each listing has its own id");
                 }
                 None => requests.complete(ticket, Ending::Overloaded, env),
             };

@@ -49,8 +49,14 @@ impl Batch {
         let mut answers: Vec<Answer> = Vec::with_capacity(self.request_count());
         for (index, reply) in self.places.into_iter().zip(self.evaluation.replies) {
             match answers.get_mut(index) {
-                Some(answer) => answer.read_replies.extend(error.is_none().then_some(reply)),
+                // A further reply at the same index is that of a read behind the request.
+                Some(answer) if error.is_none() => answer.read_replies.push(reply),
+                Some(_) => {}
                 None => {
+                    debug_assert!(
+                        index == answers.len(),
+                        "a batch covers the held requests in order, without gaps"
+                    );
                     let reply = match &error {
                         // The refusal of the batch proves nothing about the first copy of a resent write.
                         Some(_) if is_resent_write(&held[index].1) => uncertain(),

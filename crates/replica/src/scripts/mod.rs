@@ -393,7 +393,9 @@ impl Scripts {
         assert!(!evaluation.replies.is_empty(), "a batch answers its first request");
         let reads = core::mem::take(&mut evaluation.reads);
         let parts = VecDeque::from(core::mem::take(&mut evaluation.parts));
-        let batch = Batch::new(evaluation, core::mem::take(&mut self.places), !self.commits.is_empty());
+        let places = core::mem::take(&mut self.places);
+        let overlaps = !self.commits.is_empty();
+        let batch = Batch::new(evaluation, places, overlaps);
         let first = self.committing_count();
         report_script_reads(reads, |place| self.client_at(&batch, first, place, requests), group, env);
         self.batch = Some(batch);
@@ -496,15 +498,17 @@ impl Scripts {
     fn publish_messages(&mut self, group: GroupId, env: &mut Env<'_>) {
         let Some(batch) = self.commits.front_mut().map(|first| &mut first.batch.evaluation) else { return };
         let has_more = batch.messages.len() > MESSAGES_PER_TURN;
-        if has_more && core::mem::replace(&mut self.sliced_ns, env.now_ns()) == env.now_ns() {
-            return flush_no_later(group, env.now_ns() + SLICE_GAP_NS, env);
+        if has_more {
+            // Each turn publishes at most one full slice.
+            if self.sliced_ns == env.now_ns() {
+                return flush_no_later(group, env.now_ns() + SLICE_GAP_NS, env);
+            }
+            self.sliced_ns = env.now_ns();
         }
         let first = batch.messages.len().saturating_sub(MESSAGES_PER_TURN);
-        batch
-            .messages
-            .drain(first..)
-            .rev()
-            .for_each(|each| env.notify(Module::Session, Notice::Publish(each)));
+        for message in batch.messages.drain(first..).rev() {
+            env.notify(Module::Session, Notice::Publish(message));
+        }
         if has_more {
             flush_no_later(group, env.now_ns() + SLICE_GAP_NS, env);
         }

@@ -358,7 +358,9 @@ impl Searches {
         });
         self.publish(Some(state), core, env.shared);
         // Paced writes would otherwise wait for the router's next sweep.
-        env.shared.routes_changed |= core::mem::replace(&mut self.is_behind, is_behind) && !is_behind;
+        let has_caught_up = self.is_behind && !is_behind;
+        env.shared.routes_changed |= has_caught_up;
+        self.is_behind = is_behind;
         self.memory = self.activity.memory(&self.indexers);
     }
 

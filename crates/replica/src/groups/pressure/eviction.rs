@@ -129,24 +129,25 @@ fn survey(scope: Scope, members: &[(GroupId, u64)], groups: &mut Groups, env: &m
         if policy == Eviction::NoEviction || bytes == 0 {
             continue;
         }
-        let (sample, leader, pending_bytes, is_ready) =
-            if let Some(replica) = groups.get_mut(group).filter(|replica| replica.leads()) {
-                (
-                    replica.evictions.sample(&replica.core, env).clone(),
-                    None,
-                    replica.evictions.evicting_bytes(),
-                    replica.evictions.can_evict(&replica.core, env),
-                )
-            } else if let Some((sample, leader)) = groups.usage.sample(group, now_ns) {
-                (sample.clone(), Some(*leader), groups.usage.requested_bytes(group), true)
-            } else {
-                survey.unknown_bytes = survey.unknown_bytes.saturating_add(bytes);
-                survey.awaits_sample |=
-                    capacity::is_supported(&env.shared.catalog) && groups.usage.awaits_sample(group, now_ns);
-                continue;
-            };
         let index_bytes = indexes.evictable_bytes;
-        let candidate = Candidate { group, policy, bytes, sample, leader, pending_bytes, index_bytes };
+        let is_ready;
+        let candidate = if let Some(replica) = groups.get_mut(group).filter(|replica| replica.leads()) {
+            let sample = replica.evictions.sample(&replica.core, env).clone();
+            let pending_bytes = replica.evictions.evicting_bytes();
+            is_ready = replica.evictions.can_evict(&replica.core, env);
+            Candidate { group, policy, bytes, sample, leader: None, pending_bytes, index_bytes }
+        } else if let Some((sample, leader)) = groups.usage.sample(group, now_ns) {
+            let sample = sample.clone();
+            let leader = Some(*leader);
+            let pending_bytes = groups.usage.requested_bytes(group);
+            is_ready = true;
+            Candidate { group, policy, bytes, sample, leader, pending_bytes, index_bytes }
+        } else {
+            survey.unknown_bytes = survey.unknown_bytes.saturating_add(bytes);
+            survey.awaits_sample |=
+                capacity::is_supported(&env.shared.catalog) && groups.usage.awaits_sample(group, now_ns);
+            continue;
+        };
         survey.evictable_bytes =
             survey.evictable_bytes.saturating_add(candidate.freed_by(total(&candidate.sample)));
         if is_ready {

@@ -176,7 +176,8 @@ impl GossipAdapter {
         if !self.store().needs_sweep(before_ms, &|_| false) {
             return;
         }
-        let (Some(seen), mut cursor) = (self.silence.seen.clone(), self.silence.cursor) else { return };
+        let Some(seen) = self.silence.seen.clone() else { return };
+        let mut cursor = self.silence.cursor;
         self.maintain_store(
             self.store().sweep_cost_ns(cursor, before_ms, fx.shared.options.inline_budget_ns),
             fx,

@@ -190,7 +190,9 @@ impl Waiters {
             Entry { ticket, position, session, demand, is_write: true, has_attempted: false },
             now_ns,
         );
-        table.unchecked.extend(is_lent.then_some((ticket, command)));
+        if is_lent {
+            table.unchecked.push_back((ticket, command));
+        }
     }
 
     /// Registers a waiter whose attempt found nothing. One without a position is placed by its node's clock.
@@ -236,7 +238,9 @@ impl Waiters {
     fn follow_term(&mut self, core: &Core, now_ns: u64) {
         let has_keys = core.partition.exists() || core.adapter.own_state().is_some();
         let term = (core.leads() && has_keys).then_some(core.view.term);
-        if core::mem::replace(&mut self.term, term) != term && term > Some(1) {
+        let has_changed = self.term != term;
+        self.term = term;
+        if has_changed && term > Some(1) {
             self.led_since_ns = now_ns;
             self.recovered_ns = now_ns + RECOVERY_NS;
         }
@@ -256,8 +260,10 @@ impl Waiters {
         let wall_ms = core.context(env.context).wall_ms;
         let is_lent = core.is_lent();
         let now_ns = env.now_ns();
-        let (Some(table), leads) = (&mut self.table, self.term.is_some()) else { return };
-        if core::mem::replace(&mut self.served_ns, now_ns) != now_ns {
+        let leads = self.term.is_some();
+        let Some(table) = &mut self.table else { return };
+        if self.served_ns != now_ns {
+            self.served_ns = now_ns;
             env.waiter_allowance().ensure_minimum();
         }
         let timer = TimerKey::Replica(core.group, ReplicaTimer::Waiters);

@@ -241,7 +241,12 @@ impl Table {
         let waiter = self.waiters.get_mut(&ticket)?;
         let Awake { claim: (id, elements), attempt, .. } = waiter.awake.take()?;
         let queue = self.queues.get_mut(id);
-        (queue.awake, queue.claimed) = (queue.awake - 1, queue.claimed - elements);
+        debug_assert!(
+            queue.awake > 0 && queue.claimed >= elements,
+            "a queue counts the claims of the waiters that it woke"
+        );
+        queue.awake -= 1;
+        queue.claimed -= elements;
         if let (Attempt::Held(origin), Some(session)) = (attempt, waiter.session) {
             // Nobody would receive what it took.
             self.refuse_attempt((ticket.node, session), env);
@@ -383,14 +388,19 @@ impl Table {
     fn wake(&mut self, ticket: Ticket, claim: (QueueId, u64), key_is_gone: bool, env: &mut Env<'_>) {
         let waiter = self.waiters.get_mut(&ticket).expect(IS_REGISTERED);
         let awake = Awake { claim, woken_ns: env.now_ns(), key_is_gone, attempt: Attempt::Expected };
-        assert!(waiter.awake.replace(awake).is_none(), "a waiter is asleep in all of its queues or in none");
+        assert!(waiter.awake.is_none(), "a waiter is asleep in all of its queues or in none");
+        waiter.awake = Some(awake);
         for &id in &waiter.queues {
             let queue = self.queues.get_mut(id);
             queue.asleep.remove(&(waiter.position, ticket));
-            queue.turns.extend(waiter.is_write.then_some((waiter.position, ticket)));
+            if waiter.is_write {
+                queue.turns.insert((waiter.position, ticket));
+            }
         }
-        let queue = self.queues.get_mut(claim.0);
-        (queue.awake, queue.claimed) = (queue.awake + 1, queue.claimed + claim.1);
+        let (woken_by, elements) = claim;
+        let queue = self.queues.get_mut(woken_by);
+        queue.awake += 1;
+        queue.claimed += elements;
         if let Some(session) = waiter.session.filter(|_| waiter.is_write) {
             self.clients.insert((ticket.node, session), ticket);
             self.wakes.push_back((awake.woken_ns, ticket));
@@ -504,7 +514,8 @@ impl Table {
             if let Some(Awake { claim: (id, elements), .. }) = waiter.awake {
                 assert!(waiter.queues.contains(&id), "a waiter is woken by one of its own queues");
                 let tally = expected.entry(id).or_default();
-                (tally.awake, tally.claimed) = (tally.awake + 1, tally.claimed + elements);
+                tally.awake += 1;
+                tally.claimed += elements;
             }
         }
         self.queues.assert_invariants(&expected);
