@@ -147,9 +147,10 @@ impl Stream {
 
     fn refuse(&mut self, groups: &Groups, env: &mut Env<'_>) {
         self.is_refused = true;
-        core::mem::take(&mut self.parked)
-            .into_keys()
-            .for_each(|place| self.sender.redirect(place, groups, env));
+        let parked = core::mem::take(&mut self.parked);
+        for place in parked.into_keys() {
+            self.sender.redirect(place, groups, env);
+        }
     }
 
     /// Reports that a command's outcome is unknown.
@@ -158,6 +159,30 @@ impl Stream {
         if self.is_sequenced {
             self.in_doubt_from = self.in_doubt_from.min(place);
             self.refuse(groups, env);
+        }
+    }
+
+    /// Takes a command of this generation that has not started. It may have overtaken earlier ones, or be a copy of a parked one.
+    #[inline]
+    fn receive(&mut self, id: u64, place: u64, received: Received, groups: &mut Groups, env: &mut Env<'_>) {
+        debug_assert!(place >= self.next_place, "a command starts at most once");
+        let is_beyond_window = place >= self.end_place || place - self.next_place >= PARKED_MAX as u64;
+        if is_beyond_window {
+            // The sender will send it again, so no later command may run before it.
+            self.end_place = self.end_place.min(place);
+            self.parked.split_off(&place);
+            self.sender.redirect(place, groups, env);
+            return;
+        }
+        if place == self.next_place && self.parked.is_empty() {
+            self.start(id, received, groups, env);
+            return;
+        }
+        self.parked.entry(place).or_insert(received);
+        if self.is_refused {
+            self.refuse(groups, env);
+        } else {
+            self.resume(id, groups, env);
         }
     }
 
@@ -247,6 +272,10 @@ impl Stream {
         if is_write {
             env.shared.pacing.note_forwarded_write(node);
         }
+        debug_assert!(
+            self.in_flight.back().is_none_or(|last| *last < place),
+            "commands start in the order of their places"
+        );
         self.in_flight.push_back(place);
         replica.execute(ticket, client, command, freshness, env);
     }
@@ -255,10 +284,8 @@ impl Stream {
         while let Some(entry) = self.parked.first_entry().filter(|entry| *entry.key() == self.next_place) {
             if !env.shared.completions.is_empty() {
                 // One of them may refuse this generation.
-                return env
-                    .shared
-                    .resumes
-                    .push_back(Resume::Stream(self.sender.key.group, Origin::Remote(id)));
+                let resume = Resume::Stream(self.sender.key.group, Origin::Remote(id));
+                return env.shared.resumes.push_back(resume);
             }
             let received = entry.remove();
             if !self.start(id, received, groups, env) {
@@ -395,33 +422,18 @@ impl Inbound {
         stream.is_refused |= is_outdated;
         let received =
             Received { command, conditions: conditions.unwrap_or_default(), at_ns: env.now_ns(), term };
-        if place >= stream.end_place || place - stream.next_place >= PARKED_MAX as u64 {
-            stream.end_place = stream.end_place.min(place);
-            stream.parked.split_off(&place);
-            stream.sender.redirect(place, groups, env);
-        } else if place == stream.next_place && stream.parked.is_empty() {
-            stream.start(id, received, groups, env);
-        } else {
-            stream.parked.entry(place).or_insert(received);
-            if stream.is_refused { stream.refuse(groups, env) } else { stream.resume(id, groups, env) }
-        }
+        stream.receive(id, place, received, groups, env);
     }
 
     /// Creates the stream of a new generation, in place of the sender's earlier one. Returns its id.
     #[cold]
     fn open_stream(&mut self, sender: Sender, env: &mut Env<'_>) -> Result<u64, Resolution> {
-        let process = (sender.key.node, sender.key.boot_id);
-        match self.ids.get(&sender.key) {
-            Some(id) => _ = self.streams.remove(id),
-            None if self
-                .forgotten
-                .iter()
-                .any(|(of, highest)| *of == process && sender.generation <= *highest) =>
-            {
-                return Err(Resolution::Forgotten);
-            }
-            None if self.streams.len() >= STREAMS_MAX => self.forget_idle(u64::MAX, STREAMS_MAX / 2),
-            None => {}
+        if let Some(earlier) = self.ids.get(&sender.key) {
+            self.streams.remove(earlier);
+        } else if self.may_have_forgotten(sender) {
+            return Err(Resolution::Forgotten);
+        } else if self.streams.len() >= STREAMS_MAX {
+            self.forget_idle(u64::MAX, STREAMS_MAX / 2);
         }
         if self.streams.len() >= STREAMS_MAX {
             self.note_forgotten(sender);
@@ -586,6 +598,12 @@ impl Inbound {
                 "a parked command has not started, and lies within the stream's window"
             );
         }
+    }
+
+    /// Whether this generation may have run in part before its stream was forgotten.
+    fn may_have_forgotten(&self, sender: Sender) -> bool {
+        let process = (sender.key.node, sender.key.boot_id);
+        self.forgotten.iter().any(|(of, highest)| *of == process && sender.generation <= *highest)
     }
 
     fn note_forgotten(&mut self, sender: Sender) {

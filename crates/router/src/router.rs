@@ -443,7 +443,9 @@ impl Router {
         self.busy.retain(|session| {
             let Some(connection) = self.connections.get_mut(session) else { return false };
             connection.is_listed = !connection.is_idle();
-            busy.extend(connection.is_listed.then(|| (connection.waiting_since_ns(), *session)));
+            if connection.is_listed {
+                busy.push((connection.waiting_since_ns(), *session));
+            }
             connection.is_listed
         });
         busy.sort_unstable();

@@ -38,8 +38,8 @@ use sync_wait::SyncWait;
 
 use crate::fan_out::slot_keys::SlotScan;
 use crate::fan_out::{self, FanOut, Progress};
-use crate::queries::cursor;
 use crate::queries::supervision::Supervision;
+use crate::queries::{cursor, without_alias};
 use crate::router::{Input, Milestone, Routing, SWEEP_NS, Scope};
 use crate::stream::Stream;
 
@@ -452,28 +452,7 @@ impl Connection {
         };
         let next = &self.queue.unrouted[0];
         let header = next.request.header;
-        let plan = match plan {
-            // The fan-out would include the group that has already executed a later command.
-            Plan::Barrier | Plan::Transaction if next.is_overtaken => Plan::Refuse(errors::repartitioning),
-            Plan::Transaction
-                if FanOut::reads_near_copies(
-                    &next.request,
-                    self.queue.is_read_only,
-                    &scope.env.shared.catalog,
-                ) =>
-            {
-                Plan::Barrier
-            }
-            // A switch rejects all keys alike. So a fence rejected this one and was lifted, and the later command may have the same key.
-            Plan::Group(group)
-                if next.is_overtaken
-                    && next.rejected_by != Some(group)
-                    && is_relocation_target(group, scope.env.shared) =>
-            {
-                Plan::Refuse(errors::repartitioning)
-            }
-            plan => plan,
-        };
+        let plan = revise_plan(plan, next, self.queue.is_read_only, scope.env.shared);
         let must_wait = match plan {
             Plan::Group(group) => next.is_overtaken && next.rejected_by == Some(group),
             Plan::Barrier | Plan::Transaction => {
@@ -511,7 +490,8 @@ impl Connection {
             Plan::Group(group) => self.streams.of(group).push(request, &mut self.queue, scope),
             Plan::Refuse(error) => self.queue.reply(&header, error(), scope.env),
             Plan::Transaction => {
-                self.barrier = Some(Box::new((header, self.hand_to(Module::Transactions, request, scope))));
+                let barrier = self.hand_to(Module::Transactions, request, scope);
+                self.barrier = Some(Box::new((header, barrier)));
             }
             Plan::Barrier => {
                 let index_use = temporary::begin_use(&mut request, scope.env);
@@ -548,7 +528,7 @@ impl Connection {
         {
             let drops_indexes = fan_out::drops_indexes(&command, header.database, &scope.env.shared.catalog);
             self.index_drop = drops_indexes.then(|| {
-                let command = crate::queries::without_alias(&command, header.database, scope.env.shared);
+                let command = without_alias(&command, header.database, scope.env.shared);
                 Box::new(IndexDrop {
                     command,
                     revision: scope.env.shared.catalog.table_revision(Table::Indexes),
@@ -641,7 +621,10 @@ impl Connection {
                 let reply = cursor::commit(*page, header.database, scope.env);
                 self.end_barrier(reply, scope.env);
             }
-            Progress::Stalled => (self.queue.is_stalled, self.has_stalled) = (true, true),
+            Progress::Stalled => {
+                self.queue.is_stalled = true;
+                self.has_stalled = true;
+            }
             Progress::Contended => self.await_memory(scope),
             Progress::Send(parts) => {
                 if let Some((_, Barrier::FanOut(fan_out))) = self.barrier.as_deref_mut() {
@@ -659,12 +642,8 @@ impl Connection {
                     ..header
                 };
                 for (seq, (group, command)) in (0..).zip(parts) {
-                    let header = Header {
-                        order: self.take_order(),
-                        seq,
-                        is_write: command.spec().is_write(),
-                        ..header
-                    };
+                    let order = self.take_order();
+                    let header = Header { order, seq, is_write: command.spec().is_write(), ..header };
                     self.streams.of(group).push(Request { header, command }, &mut self.queue, scope);
                 }
                 self.supervise_query(scope);
@@ -687,7 +666,8 @@ impl Connection {
                 database,
                 drop,
             });
-            return self.barrier = Some(Box::new((header, Barrier::Admin)));
+            self.barrier = Some(Box::new((header, Barrier::Admin)));
+            return;
         }
         self.index_use = None;
         // Time spent behind a blocking command, or behind transactions that make progress, does not count against a deadline.
@@ -698,7 +678,8 @@ impl Connection {
         };
         let is_partial =
             matches!((barrier, &reply), (Barrier::Transaction { has_written: true }, Value::Error(_)));
-        self.queue.reply(&header, if is_partial { fan_out::partly_applied() } else { reply }, env);
+        let reply = if is_partial { fan_out::partly_applied() } else { reply };
+        self.queue.reply(&header, reply, env);
         if restarts_deadlines {
             self.restart_deadlines(env);
         }
@@ -709,8 +690,10 @@ impl Connection {
     }
 
     pub(crate) fn admin_reply(&mut self, seq: u64, value: Value, env: &mut Env<'_>) {
-        if matches!(self.barrier.as_deref(), Some((header, Barrier::Admin | Barrier::Transaction { .. })) if header.seq == seq)
-        {
+        let Some((header, Barrier::Admin | Barrier::Transaction { .. })) = self.barrier.as_deref() else {
+            return;
+        };
+        if header.seq == seq {
             if self.merger.is_running() {
                 self.end_merged(value, env)
             } else {
@@ -761,6 +744,27 @@ impl Connection {
 
     pub(crate) fn on_peer_lost(&mut self, peer: NodeId, scope: &mut Scope<'_, '_>) {
         self.streams.busy().for_each(|stream| stream.on_peer_lost(peer, &mut self.queue, scope));
+    }
+}
+
+/// Adjusts a plan to the connection's mode, and to the later commands that have overtaken this one.
+#[inline]
+fn revise_plan(plan: Plan, next: &Queued, is_read_only: bool, shared: &Shared) -> Plan {
+    match plan {
+        // The fan-out would include the group that has already executed a later command.
+        Plan::Barrier | Plan::Transaction if next.is_overtaken => Plan::Refuse(errors::repartitioning),
+        Plan::Transaction if FanOut::reads_near_copies(&next.request, is_read_only, &shared.catalog) => {
+            Plan::Barrier
+        }
+        // A switch rejects all keys alike. So a fence rejected this one and was lifted, and the later command may have the same key.
+        Plan::Group(group)
+            if next.is_overtaken
+                && next.rejected_by != Some(group)
+                && is_relocation_target(group, shared) =>
+        {
+            Plan::Refuse(errors::repartitioning)
+        }
+        plan => plan,
     }
 }
 

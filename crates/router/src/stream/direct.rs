@@ -32,6 +32,7 @@ impl Stream {
         queue.routed += 1;
         match self.start_in_burst(&header, &mut command, queue, scope) {
             Some(Start::Proposed) => {
+                debug_assert!(self.sent.is_empty(), "commands are in flight at one node only");
                 self.local.push_back(header);
                 if self.is_sequenced() {
                     command.remove_trailer();
@@ -39,6 +40,7 @@ impl Stream {
                 }
             }
             Some(Start::Forwarded { place }) => {
+                debug_assert!(self.local.is_empty(), "commands are in flight at one node only");
                 command.remove_trailer();
                 self.sent.push_back(Sent {
                     request: Request { header, command },
@@ -94,7 +96,8 @@ impl Stream {
                 let (target, term) = common.leaders.target_in_burst(self.group, groups, env.shared)?;
                 self.route.as_ref().filter(|route| route.leads_to(target, term))?;
                 self.add_trailer(header, command, env);
-                Some(Start::Forwarded { place: self.send(command, None, queue, env) })
+                let place = self.send(command, None, queue, env);
+                Some(Start::Forwarded { place })
             }
             _ => None,
         }

@@ -90,7 +90,8 @@ impl Leaders {
         groups: &Groups,
         shared: &Shared,
     ) -> Option<(Target, Option<u64>)> {
-        if core::mem::replace(&mut self.burst, shared.burst.number()) != shared.burst.number() {
+        if self.burst != shared.burst.number() {
+            self.burst = shared.burst.number();
             self.targets.clear();
         }
         self.targets.get(&group).copied().or_else(|| self.add_target(group, groups, shared))
@@ -174,9 +175,10 @@ impl Leaders {
             self.guesses
                 .retain(|group, _| !catalog.group(*group).is_some_and(|group| group.keeps_own_state()));
         }
-        if core::mem::replace(&mut self.revision, catalog.revision()) == catalog.revision() {
+        if self.revision == catalog.revision() {
             return;
         }
+        self.revision = catalog.revision();
         self.guesses.retain(|group, (node, _)| {
             catalog.group(*group).is_some_and(|group| group.placement(*node).is_some())
         });

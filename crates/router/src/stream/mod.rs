@@ -131,13 +131,12 @@ pub(crate) struct Stream {
 
 impl Stream {
     pub(crate) fn new(group: GroupId) -> Stream {
-        let (waiting, local, sent, epoch, last_local) = Default::default();
         Stream {
             group,
-            waiting,
-            local,
+            waiting: VecDeque::new(),
+            local: VecDeque::new(),
             kept: VecDeque::new(),
-            sent,
+            sent: VecDeque::new(),
             id: None,
             is_never_sequenced: false,
             last_position: 0,
@@ -146,8 +145,8 @@ impl Stream {
             answered_ns: 0,
             progress_ns: 0,
             inquired_ns: 0,
-            epoch,
-            last_local,
+            epoch: None,
+            last_local: None,
             has_stray_write: false,
             token: None,
             keyspace: None,
@@ -247,22 +246,31 @@ impl Stream {
         }
     }
 
+    /// The reply to a command that must not start at any replica. It is checked at each attempt, because the command may have waited.
+    #[inline(always)]
+    fn error_before_start(&self, header: &Header, queue: &Queue, scope: &mut Scope<'_, '_>) -> Option<Value> {
+        if header.is_resent() && self.may_have_lost_reply(header, scope) {
+            return Some(unanswered(header, scope.env));
+        }
+        let catalog = &scope.env.shared.catalog;
+        if restore_refuses(queue.session, catalog, self.group) {
+            // It was routed before the restore began.
+            return Some(errors::loading());
+        }
+        if queue.is_fenced(catalog) {
+            return Some(errors::fenced());
+        }
+        None
+    }
+
     /// Takes the request out of `unstarted`, unless it must wait.
     #[inline]
     fn start(&mut self, unstarted: &mut Option<Request>, queue: &mut Queue, scope: &mut Scope<'_, '_>) {
         let Some(request) = &*unstarted else { return };
-        if request.header.is_resent() && self.may_have_lost_reply(&request.header, scope) {
-            queue.answer(self.group, &request.header, unanswered(&request.header, scope.env), scope.env);
-            return *unstarted = None;
-        }
-        if restore_refuses(queue.session, &scope.env.shared.catalog, self.group) {
-            // It was routed before the restore began.
-            queue.answer(self.group, &request.header, errors::loading(), scope.env);
-            return *unstarted = None;
-        }
-        if queue.is_fenced(&scope.env.shared.catalog) {
-            queue.answer(self.group, &request.header, errors::fenced(), scope.env);
-            return *unstarted = None;
+        if let Some(error) = self.error_before_start(&request.header, queue, scope) {
+            queue.answer(self.group, &request.header, error, scope.env);
+            *unstarted = None;
+            return;
         }
         if !scope.env.shared.completions.is_empty() {
             // One of them may hand back an earlier command.
@@ -334,9 +342,12 @@ impl Stream {
         let Some(request) = &*unstarted else { return };
         let Request { header, ref command } = *request;
         let origin = Origin::Local(queue.session);
+        // The first copies of later commands have yet to end.
+        let awaits_first_copies =
+            || header.is_resent() && self.local.back().is_some_and(|last| last.order > header.order);
+        // These checks come before the turn, because a blocked client that passes has used its turn.
         if !self.sent.is_empty()
-            // The first copies of later commands have yet to end.
-            || (header.is_resent() && self.local.back().is_some_and(|last| last.order > header.order))
+            || awaits_first_copies()
             || self.backs_off(env.id(), replica.view().term, env)
         {
             return;
@@ -349,7 +360,8 @@ impl Stream {
             Turn::Later => return,
             Turn::Withdrawn => {
                 queue.answer(self.group, &header, errors::attempt_withdrawn(), env);
-                return *unstarted = None;
+                *unstarted = None;
+                return;
             }
         }
         let mut resolution = None;
@@ -370,11 +382,13 @@ impl Stream {
                 && let Some(value) = replica.read_directly(candidate, freshness, env)
             {
                 queue.answer(self.group, &header, value, env);
-                return *unstarted = None;
+                *unstarted = None;
+                return;
             }
             if let Some((value, token)) = replica.answer_redundant(command, env) {
                 self.answer(&header, value, Some(token), queue, env);
-                return *unstarted = None;
+                *unstarted = None;
+                return;
             }
         }
         let command = match self.id {
@@ -404,12 +418,10 @@ impl Stream {
             return queue.reroute(group, take(unstarted), false, scope.env);
         }
         let nearest = descriptor.and_then(|descriptor| self.nearest_copy(descriptor, request, queue, scope));
-        let target = self.target(nearest, reader, scope);
-        let Some(target) = target
-            .filter(|target| self.local.is_empty() && !self.backs_off(target.node, target.term, scope.env))
-        else {
+        let Some(target) = self.target(nearest, reader, scope) else { return };
+        if !self.local.is_empty() || self.backs_off(target.node, target.term, scope.env) {
             return;
-        };
+        }
         let freshness = descriptor.map_or(Freshness::Policy, |it| self.freshness(it.policy.reads, queue));
         let is_relaxed = freshness != Freshness::Policy;
         let after = match freshness {
@@ -420,6 +432,7 @@ impl Stream {
         };
         let term = descriptor.and_then(|it| scope.common.leaders.term_for(it, target, &shared.catalog));
         if !self.route.as_ref().is_some_and(|route| route.leads_to(target, term)) {
+            // The receiver orders only the commands of one generation, so the next must wait until those have ended.
             if !self.sent.is_empty() {
                 return;
             }
