@@ -96,7 +96,7 @@ impl Sender {
     }
 
     fn redirect(self, place: u64, groups: &Groups, env: &mut Env<'_>) {
-        let view = groups.get(self.key.group).map(|replica| replica.view());
+        let view = groups.get(self.key.group).map(|replica| replica.core.view());
         let leader = view.filter(|view| !view.paused).and_then(|view| view.leader);
         let term = view.filter(|_| leader.is_some()).map(|view| Token { term: view.term, index: 0 });
         self.reply(place, Resolution::Redirect { leader }, term, env);
@@ -196,7 +196,7 @@ impl Stream {
         let freshness = Freshness::of_forwarded(conditions.after);
         let replica = groups.activate(group, env.shared).filter(|_| group != CATALOG && !self.is_refused);
         let mut replica =
-            replica.filter(|replica| !is_write || term.is_none_or(|term| term == replica.view().term));
+            replica.filter(|replica| !is_write || term.is_none_or(|term| term == replica.core.view().term));
         let session = SessionId(self.sender.key.session);
         let candidate = Candidate::new(session, &command, env);
         let admission = replica.as_mut().map(|replica| replica.admit(candidate, freshness, env));
@@ -355,7 +355,7 @@ impl Inbound {
         if command.spec().is_write() {
             let origin = Origin::Remote(id);
             let replica = groups.activate(group, env.shared)?;
-            if conditions.term != Some(replica.view().term)
+            if conditions.term != Some(replica.core.view().term)
                 || !replica.admits_in_burst(origin, session, command, env)
             {
                 return None;
@@ -404,8 +404,9 @@ impl Inbound {
             return sender.reply(place, Resolution::Uncertain, None, env);
         }
         let is_outdated = sender.is_version_1
-            && replica.is_none_or(|replica| !replica.leads() || replica.view().term != term);
-        let term = conditions.and_then(|it| it.term).or_else(|| replica.map(|replica| replica.view().term));
+            && replica.is_none_or(|replica| !replica.core.leads() || replica.core.view().term != term);
+        let term =
+            conditions.and_then(|it| it.term).or_else(|| replica.map(|replica| replica.core.view().term));
         let known = self.ids.get(&sender.key).copied();
         let known = known.map(|id| (id, self.streams.get_mut(&id).expect("each id has a stream")));
         let (id, stream) = match known.filter(|(_, stream)| stream.sender.generation >= generation) {
@@ -524,7 +525,8 @@ impl Inbound {
                 || stream.in_flight.binary_search(&place).is_ok()
                 || (place == stream.next_place && stream.parked.contains_key(&place)),
             idle_ns: env.now_ns().saturating_sub(progress_ns),
-            unapplied_from: (replica.leads() && !replica.view().paused).then_some(stream.unapplied_from),
+            unapplied_from: (replica.core.leads() && !replica.core.view().paused)
+                .then_some(stream.unapplied_from),
         };
         env.send(from, Traffic::Control, Frame::Signal(Signal::Status(inquiry, status)));
     }

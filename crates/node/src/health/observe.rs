@@ -187,14 +187,14 @@ impl Pass<'_> {
     fn replica(&mut self, replica: &Replica) {
         let group = replica.group();
         let own = self.shared.options.config.id;
-        let view = replica.view();
+        let view = replica.core.view();
         let peers = replica.core.adapter.peers();
         let is_gossip = replica.core.adapter.own_state().is_some();
-        let is_external = group == CATALOG && replica.raft().is_none();
-        let has_leader = match replica.raft() {
-            Some(_) if replica.leads() => self.reaches_majority(&peers),
+        let is_external = group == CATALOG && replica.core.raft().is_none();
+        let has_leader = match replica.core.raft() {
+            Some(_) if replica.core.leads() => self.reaches_majority(&peers),
             // The others have probably replaced a leader that has lost its lease and most of its peers.
-            None if replica.leads() && view.paused && self.is_isolated() => false,
+            None if replica.core.leads() && view.paused && self.is_isolated() => false,
             _ => view.leader.is_some_and(|leader| self.is_up(leader)) && !(is_external && view.paused),
         };
         self.report_if(!has_leader && !is_gossip, group, own, Fault::NoLeader);
@@ -205,7 +205,7 @@ impl Pass<'_> {
         self.report_if(is_rebuilding, group, own, Fault::Rebuilding);
         let is_lagging = self.is_lagging((group, own), view.applied, view.commit) || !view.serves_stale;
         self.report_if(is_lagging && !is_gossip, group, own, Fault::Lagging);
-        if !replica.leads() || !has_leader {
+        if !replica.core.leads() || !has_leader {
             return;
         }
         for peer in &peers {
@@ -235,7 +235,7 @@ impl Pass<'_> {
     fn import(&mut self, replica: &Replica) {
         let group = replica.group();
         let before = &self.before.imports;
-        if !replica.leads() && replica.core.adapter.own_state().is_none() {
+        if !replica.core.leads() && replica.core.adapter.own_state().is_none() {
             return;
         }
         match replica.core.peek_string(STATE_KEY) {

@@ -93,7 +93,7 @@ impl Node {
     /// The protocol of a local Raft replica.
     #[must_use]
     pub fn raft(&self, group: GroupId) -> Option<&Raft> {
-        self.plane.groups.get(group)?.raft()
+        self.plane.groups.get(group)?.core.raft()
     }
 
     /// Loads the entries of keys that are about to be read into the processor's cache, if this node leads their partition. This is only a hint.
@@ -104,8 +104,10 @@ impl Node {
             return groups
                 .prefetch(keys.iter().filter_map(|key| Some((catalog.resolve(database, key)?, *key))));
         };
-        if let Some(partition) =
-            groups.get(group).filter(|replica| replica.leads()).and_then(Replica::partition)
+        if let Some(partition) = groups
+            .get(group)
+            .filter(|replica| replica.core.leads())
+            .and_then(|replica| replica.core.partition())
         {
             keypact_data::Partition::look_ahead_across(keys.iter().map(|key| (partition, *key)));
         }
@@ -128,7 +130,7 @@ impl Node {
             && placed.all(|(group, placement)| {
                 placement.state != PlacementState::Joining && self.plane.groups.get(group.id).is_some()
             })
-            && self.plane.groups.iter().filter(must_vote).filter_map(Replica::raft).all(votes)
+            && self.plane.groups.iter().filter(must_vote).filter_map(|replica| replica.core.raft()).all(votes)
     }
 
     /// The data of group 2, which is keyspace `default` unless the cluster was founded with another policy. Empty if it is not hosted here.
@@ -137,13 +139,13 @@ impl Node {
         self.plane
             .groups
             .get(DEFAULT)
-            .and_then(Replica::partition)
+            .and_then(|replica| replica.core.partition())
             .unwrap_or(self.plane.lifecycle.empty_partition())
     }
 
     /// The data of the local replicas, by group. Gossip replicas have no [`Partition`].
     pub fn partitions(&self) -> impl Iterator<Item = (GroupId, &Partition)> {
-        self.plane.groups.iter().filter_map(|replica| Some((replica.group(), replica.partition()?)))
+        self.plane.groups.iter().filter_map(|replica| Some((replica.group(), replica.core.partition()?)))
     }
 
     /// A hash of a local replica's data as applied now. O(data): for tests and simulations.
@@ -209,8 +211,8 @@ impl Node {
     pub fn readiness(&self, context: Context) -> Result<(), String> {
         let is_served = |group: &GroupId| {
             let is_current = match self.plane.groups.get(*group) {
-                Some(replica) if replica.core.tracks_leader() => replica.view().serves_stale,
-                Some(replica) if replica.leads() => true,
+                Some(replica) if replica.core.tracks_leader() => replica.core.view().serves_stale,
+                Some(replica) if replica.core.leads() => true,
                 // The router only guesses the leader then, and any live replica will do for a guess.
                 _ => self.members().reaches_quorum(*group),
             };
@@ -305,7 +307,8 @@ impl Node {
 /// All members but the gateways, and this node even if it is not among them.
 fn node_rows(node: &Node) -> Vec<NodeStatus> {
     let group = node.catalog().default_groups().first().copied().unwrap_or(DEFAULT);
-    let is_candidate = node.plane.groups.get(group).is_some_and(|replica| replica.view().role == "candidate");
+    let is_candidate =
+        node.plane.groups.get(group).is_some_and(|replica| replica.core.view().role == "candidate");
     let is_listed =
         |member: &&Member| member.node_id() == node.id() || !node.members().is_gateway(member.node_id());
     let own = node

@@ -232,7 +232,7 @@ impl Node {
         }
         self.shared.peers.keep_time(&self.shared.catalog, context);
         if self.shared.peers.clock.take_step() {
-            self.plane.groups.schedule_flush(&self.shared, &Replica::leads);
+            self.plane.groups.schedule_flush(&self.shared, &|replica| replica.core.leads());
         }
         let Some(before) = self.last_context.replace(context) else { return };
         let expected_ms = before.wall_ms.saturating_add(context.now_ns.saturating_sub(before.now_ns) / MS);

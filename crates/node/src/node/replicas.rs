@@ -107,6 +107,7 @@ impl Replicas<'_> {
         replica.is_some_and(|replica| {
             replica.core.is_lent()
                 || replica
+                    .core
                     .partition()
                     .is_some_and(|partition| partition.estimates().cost_ns(command) >= LONG_NS)
         })
@@ -116,7 +117,7 @@ impl Replicas<'_> {
     #[must_use]
     pub fn expected_reply_bytes(self, database: u8, command: &keypact_data::Command) -> usize {
         let group = command.keys().next().and_then(|key| self.shared.catalog.resolve(database, key));
-        let partition = group.and_then(|group| self.plane.groups.get(group)?.partition());
+        let partition = group.and_then(|group| self.plane.groups.get(group)?.core.partition());
         let cost_ns = partition.map_or(0, |partition| {
             let estimates = partition.estimates();
             let shared_bytes = estimates.shared_reply_bytes(command);
@@ -131,8 +132,8 @@ impl Replicas<'_> {
     pub fn has_applied_writes_of(self, session: SessionId) -> bool {
         self.plane.router.last_writes(session).all(|(group, write)| {
             let follower =
-                self.plane.groups.get(group).filter(|replica| !replica.leads() && self.is_used(replica));
-            follower.is_none_or(|replica| replica.view().applied >= write.index)
+                self.plane.groups.get(group).filter(|replica| !replica.core.leads() && self.is_used(replica));
+            follower.is_none_or(|replica| replica.core.view().applied >= write.index)
         })
     }
 
@@ -208,8 +209,13 @@ impl Replicas<'_> {
     #[must_use]
     pub fn default_leader(self) -> Option<(u64, NodeId)> {
         let group = self.shared.catalog.default_groups().first().copied().unwrap_or(DEFAULT);
-        match self.plane.groups.get(group).filter(|replica| replica.core.tracks_leader() || replica.leads()) {
-            Some(replica) => Some((replica.view().term, replica.view().leader?)),
+        match self
+            .plane
+            .groups
+            .get(group)
+            .filter(|replica| replica.core.tracks_leader() || replica.core.leads())
+        {
+            Some(replica) => Some((replica.core.view().term, replica.core.view().leader?)),
             None if self.shared.catalog.supports(Feature::Announcements) => None,
             None => Some((0, self.leader_of(group)?)),
         }

@@ -119,7 +119,7 @@ impl<'a> Replicas<'a> {
                 .plane
                 .groups
                 .get(DEFAULT)
-                .and_then(Replica::raft)
+                .and_then(|replica| replica.core.raft())
                 .is_some_and(|raft| raft.membership().members().is_empty());
         !is_unused
     }
@@ -135,13 +135,13 @@ impl<'a> Replicas<'a> {
     /// `None` unless this is the catalog's Raft replica on a node without a vote. A leader that has lost its vote is still a member.
     fn subscription(self, replica: &Replica) -> Option<Subscription> {
         let is_subscriber = replica.group() == CATALOG
-            && replica.raft().is_some()
-            && !replica.leads()
+            && replica.core.raft().is_some()
+            && !replica.core.leads()
             && !self.shared.catalog.is_voter(self.id());
         is_subscriber.then(|| {
             let leader = self.controller.catalog_leader();
             Subscription {
-                term: self.controller.announced_term().max(replica.view().term),
+                term: self.controller.announced_term().max(replica.core.view().term),
                 leader: leader.map(|leader| leader.0),
                 applied: self.shared.catalog.applied_index(),
             }

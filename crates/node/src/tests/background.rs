@@ -259,7 +259,11 @@ fn a_target_keeps_a_short_log_in_memory_and_recovers_from_its_marks() {
             let chunks = cluster.worlds[&node].checkpoints[&target].1.len();
             assert!(chunks < 24, "only the first request becomes a checkpoint, but it has {chunks} chunks");
             lengths.push(
-                cluster.nodes[&node].plane.groups.get(target).map_or(0, |replica| replica.view().log_bytes),
+                cluster.nodes[&node]
+                    .plane
+                    .groups
+                    .get(target)
+                    .map_or(0, |replica| replica.core.view().log_bytes),
             );
         }
         assert!(lengths.iter().all(|bytes| *bytes < 6 << 20), "{lengths:?}");

@@ -36,7 +36,7 @@ fn a_backup_passes_over_a_head_that_does_not_know_that_it_was_deposed() {
     cluster.advance(6_000);
     let group = cluster.group_of("a:k");
     let heads =
-        cluster.nodes.values().filter(|node| node.plane.groups.get(group).is_some_and(|it| it.leads()));
+        cluster.nodes.values().filter(|node| node.plane.groups.get(group).is_some_and(|it| it.core.leads()));
     assert_eq!(heads.count(), 2);
     let begun = cluster.call(deposed, 2, &format!("BACKUP BEGIN {FORMAT}"));
     assert!(matches!(begun, Value::Array(_)), "{begun:?}");
@@ -82,7 +82,7 @@ fn a_node_that_missed_the_start_of_a_restore_does_not_serve_its_keyspace() {
     let transfer = Body::Transfer { to: NodeId(absent) };
     node.with_controller(context, world, |_, cx| cx.ask_raft(group, transfer)).expect("it leads");
     cluster.input(leader, NodeInput::Wake);
-    cluster.until(|cluster| cluster.nodes[&absent].plane.groups.get(group).is_some_and(|it| it.leads()));
+    cluster.until(|cluster| cluster.nodes[&absent].plane.groups.get(group).is_some_and(|it| it.core.leads()));
     assert!(!cluster.nodes[&absent].is_restoring(), "it has missed the marker");
     let asked = [cluster.ask(absent, 1, "GET a:k"), cluster.ask(absent, 2, "SET a:k v")];
     cluster.advance(500);

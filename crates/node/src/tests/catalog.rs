@@ -22,11 +22,10 @@ fn it_is_founded_once_and_equal_on_all() {
         assert_eq!(catalog(&cluster, id).keyspaces()[0].reads, "read-index");
     }
     let founded_at = catalog(&cluster, 1).applied_index();
-    let leader = cluster
-        .nodes
-        .keys()
-        .copied()
-        .find(|id| cluster.nodes[id].plane.groups.get(CATALOG).is_some_and(|replica| replica.leads()));
+    let leader =
+        cluster.nodes.keys().copied().find(|id| {
+            cluster.nodes[id].plane.groups.get(CATALOG).is_some_and(|replica| replica.core.leads())
+        });
     let leader = leader.expect("someone leads the catalog");
     cluster.network(
         move |packet| {

@@ -43,7 +43,8 @@ impl Cluster {
 
     pub(super) fn key_leader(&self, key: &str) -> u64 {
         let group = self.group_of(key);
-        let leads = |id: &&u64| self.nodes[id].plane.groups.get(group).is_some_and(|replica| replica.leads());
+        let leads =
+            |id: &&u64| self.nodes[id].plane.groups.get(group).is_some_and(|replica| replica.core.leads());
         *self.nodes.keys().find(leads).expect("the group has a leader")
     }
 
@@ -99,7 +100,7 @@ fn a_long_command_and_those_behind_it_get_their_replies_at_every_node() {
 fn a_read_waits_for_a_chains_tail_that_works_through_its_backlog() {
     let mut cluster = cluster(3, &["a REPLICATION chain READS tail"]);
     let head = cluster.key_leader("a:k");
-    let view = cluster.nodes[&head].plane.groups.get(cluster.group_of("a:k")).expect("it leads").view();
+    let view = cluster.nodes[&head].plane.groups.get(cluster.group_of("a:k")).expect("it leads").core.view();
     let tail = view.reader.expect("the tail serves reads").0;
     cluster.hold_jobs(tail);
     assert_eq!(cluster.call(head, 2, "SET a:k v"), Value::ok());
@@ -202,7 +203,7 @@ fn a_working_leader_that_is_cut_off_fails_commands_in_time() {
         let group = cluster.group_of("a:k");
         cluster.until(|cluster| {
             let replica = cluster.nodes[&leader].plane.groups.get(group).expect("it is not dropped");
-            !replica.leads() || replica.view().paused
+            !replica.core.leads() || replica.core.view().paused
         });
         cluster.advance(3_100);
         assert_eq!(cluster.told(waiting), "-CLUSTERDOWN", "{policy}");

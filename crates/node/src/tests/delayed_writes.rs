@@ -38,7 +38,7 @@ impl Script {
         self.cluster.advance(500);
         let node = &self.cluster.nodes[&node];
         let replica = node.catalog().resolve(0, b"k:x").and_then(|group| node.plane.groups.get(group));
-        assert!(replica.is_some_and(|replica| replica.leads()));
+        assert!(replica.is_some_and(|replica| replica.core.leads()));
     }
 
     /// Pipelines two writes to the first replica, and keeps their frames and all resends back until the writes are given up.

@@ -16,7 +16,7 @@ fn with_keys() -> (Cluster, u64) {
     for text in ["SET a 1", &long, "HSET hash field 2", "SET brief 3 PX 5000"] {
         assert!(!matches!(cluster.call(1, 1, text), Value::Error(_)), "{text}");
     }
-    let leads = |node: &u64| cluster.nodes[node].plane.groups.get(DEFAULT).is_some_and(|it| it.leads());
+    let leads = |node: &u64| cluster.nodes[node].plane.groups.get(DEFAULT).is_some_and(|it| it.core.leads());
     let leader = (1..=3).find(leads).expect("a write has succeeded");
     assert_eq!(cluster.call(leader, 1, "GET a"), Value::bulk("1"));
     (cluster, leader)

@@ -52,7 +52,7 @@ fn create(cluster: &mut Cluster, (name, replication): (&str, &str), options: &st
 
 /// The latest term or epoch, and its leader.
 fn leadership(cluster: &Cluster, group: GroupId) -> (u64, Option<u64>) {
-    let views = cluster.nodes.values().filter_map(|node| Some(node.plane.groups.get(group)?.view()));
+    let views = cluster.nodes.values().filter_map(|node| Some(node.plane.groups.get(group)?.core.view()));
     views.map(|view| (view.term, view.leader.map(|leader| leader.0))).max().unwrap()
 }
 

@@ -21,8 +21,9 @@ fn group(cluster: &Cluster, key: &str) -> GroupId {
 }
 
 fn leader(cluster: &Cluster, key: &str) -> u64 {
-    let leads =
-        |id: &u64| cluster.nodes[id].plane.groups.get(group(cluster, key)).is_some_and(|each| each.leads());
+    let leads = |id: &u64| {
+        cluster.nodes[id].plane.groups.get(group(cluster, key)).is_some_and(|each| each.core.leads())
+    };
     cluster.nodes.keys().copied().find(leads).expect("the partition has a leader")
 }
 

@@ -46,7 +46,7 @@ fn fetched_bytes(cluster: &Cluster) -> u64 {
 fn leader(cluster: &Cluster) -> u64 {
     let group = cluster.nodes.values().find_map(|node| node.catalog().resolve(0, b"k:a")).expect("it exists");
     let mut leaders =
-        cluster.nodes.iter().filter(|(_, it)| it.plane.groups.get(group).is_some_and(|it| it.leads()));
+        cluster.nodes.iter().filter(|(_, it)| it.plane.groups.get(group).is_some_and(|it| it.core.leads()));
     *leaders.next().expect("it has taken writes").0
 }
 

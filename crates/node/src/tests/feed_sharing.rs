@@ -135,7 +135,7 @@ fn being_read(begin: &str) -> (Cluster, u64, u64) {
     (0..50).for_each(|n| ok(&mut cluster, &format!("SET k:{n} v")));
     let catalog = cluster.nodes[&1].catalog();
     let group = catalog.group(catalog.resolve(0, b"k:0").expect("it exists")).expect("it exists").clone();
-    let leads = |node: &u64| cluster.nodes[node].plane.groups.get(group.id).is_some_and(|it| it.leads());
+    let leads = |node: &u64| cluster.nodes[node].plane.groups.get(group.id).is_some_and(|it| it.core.leads());
     let leader = (1..=4).find(leads).expect("it has taken writes");
     let spare = (1..=4).find(|node| group.placement(NodeId(*node)).is_none()).expect("it has three replicas");
     assert!(matches!(cluster.call(spare, 9, begin), Value::Array(_)));

@@ -187,7 +187,7 @@ fn a_checkpoint_that_overtakes_a_batch_costs_no_follower_its_index() {
     cluster.advance(500);
     let group = cluster.group_of("d");
     let leader = leadership(&cluster, group).1;
-    let view = |cluster: &Cluster, node| cluster.nodes[&node].plane.groups.get(group).unwrap().view();
+    let view = |cluster: &Cluster, node| cluster.nodes[&node].plane.groups.get(group).unwrap().core.view();
     let is_delayed =
         |cluster: &Cluster| (1..=3).any(|node| view(cluster, node).last < view(cluster, leader).commit);
     assert!((0..20).any(|_| {

@@ -151,7 +151,8 @@ fn a_leader_that_dies_while_staging_leaves_no_parts_behind() {
     let leader = cluster.key_leader("b:s");
     let group = cluster.group_of("b:s");
     let has_parts = |cluster: &Cluster, id: u64| {
-        let partition = cluster.nodes[&id].plane.groups.get(group).and_then(|replica| replica.partition());
+        let partition =
+            cluster.nodes[&id].plane.groups.get(group).and_then(|replica| replica.core.partition());
         partition.is_some_and(|partition| partition.has_staged_operations())
     };
     // The leader is cut off once it has sent a few parts.

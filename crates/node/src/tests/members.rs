@@ -43,7 +43,7 @@ impl Cluster {
 
     fn catalog_leader(&self) -> Option<u64> {
         let leads =
-            |id: &&u64| self.nodes[id].plane.groups.get(CATALOG).is_some_and(|replica| replica.leads());
+            |id: &&u64| self.nodes[id].plane.groups.get(CATALOG).is_some_and(|replica| replica.core.leads());
         let leaders = self.nodes.keys().filter(leads);
         leaders.max_by_key(|id| self.nodes[id].raft(CATALOG).expect("it has the group").term()).copied()
     }

@@ -142,8 +142,9 @@ fn one_snapshot_is_enough_under_continuing_writes() {
     for replication in LOGGED {
         let (mut cluster, mut writer) = after_outage(replication);
         let group = groups(&cluster)[0];
-        let applied =
-            move |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).unwrap().view().applied;
+        let applied = move |cluster: &Cluster, id| {
+            cluster.nodes[&id].plane.groups.get(group).unwrap().core.view().applied
+        };
         cluster.start(3);
         writer.run(&mut cluster, |cluster, _| applied(cluster, 3) + 16 >= applied(cluster, 1));
         let caught_up_at = writer.sent;

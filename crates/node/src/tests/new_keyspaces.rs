@@ -16,7 +16,8 @@ struct Setup {
 impl Setup {
     fn new() -> Setup {
         let mut cluster = Cluster::current(5, |_| ());
-        let leads = |node: &u64| cluster.nodes[node].plane.groups.get(CATALOG).is_some_and(|it| it.leads());
+        let leads =
+            |node: &u64| cluster.nodes[node].plane.groups.get(CATALOG).is_some_and(|it| it.core.leads());
         let controller = (1..=5).find(leads).expect("the cluster is ready");
         assert_eq!(cluster.call(controller, 1, "KEYSPACE ALTER default REPLICAS 3"), Value::ok());
         cluster.advance(5_000);

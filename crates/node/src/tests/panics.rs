@@ -47,7 +47,7 @@ impl Bench {
 
     fn leader(&self) -> u64 {
         let leads =
-            |id: &u64| self.cluster.nodes[id].plane.groups.get(self.group).is_some_and(|it| it.leads());
+            |id: &u64| self.cluster.nodes[id].plane.groups.get(self.group).is_some_and(|it| it.core.leads());
         self.cluster.nodes.keys().copied().find(leads).unwrap()
     }
 

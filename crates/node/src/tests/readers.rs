@@ -25,16 +25,16 @@ fn replica(cluster: &Cluster, node: u64) -> Option<&Replica> {
 }
 
 fn leader(cluster: &Cluster) -> Option<u64> {
-    (1..=3).find(|node| replica(cluster, *node).is_some_and(Replica::leads))
+    (1..=3).find(|node| replica(cluster, *node).is_some_and(|replica| replica.core.leads()))
 }
 
 fn until_copied(cluster: &mut Cluster) {
     cluster.until(|cluster| {
         let pair = replica(cluster, 4).zip(leader(cluster).and_then(|node| replica(cluster, node)));
         pair.is_some_and(|(reader, leader)| {
-            let view = reader.view();
+            let view = reader.core.view();
             view.serves_stale
-                && view.applied == leader.view().applied
+                && view.applied == leader.core.view().applied
                 && reader.core.state_hash() == leader.core.state_hash()
         })
     });

@@ -23,7 +23,7 @@ fn has_phase(cluster: &Cluster, is_wanted: impl Fn(Phase) -> bool) -> bool {
 }
 
 fn catalog_leader(cluster: &Cluster) -> u64 {
-    let leads = |id: &&u64| cluster.nodes[id].plane.groups.get(CATALOG).is_some_and(|it| it.leads());
+    let leads = |id: &&u64| cluster.nodes[id].plane.groups.get(CATALOG).is_some_and(|it| it.core.leads());
     *cluster.nodes.keys().find(leads).expect("the catalog has a leader")
 }
 
@@ -287,7 +287,7 @@ fn nothing_is_logged_behind_a_fence_that_commits_after_its_thaw() {
     cluster.ask(1, 9, "KEYSPACE ALTER k REPLICATION leader-follower");
     until_phase(&mut cluster, |phase| phase == Phase::Fenced);
     cluster.loses = Box::new(move |_, _, frame| group_of(&frame.0) == Some(source));
-    let view = |cluster: &Cluster| cluster.nodes[&leader].plane.groups.get(source).unwrap().view();
+    let view = |cluster: &Cluster| cluster.nodes[&leader].plane.groups.get(source).unwrap().core.view();
     cluster.until(|cluster| view(cluster).last > view(cluster).applied);
     cluster.until(|cluster| relocation(cluster, leader).is_some_and(|each| each.phase == Phase::Copying));
     let last = view(&cluster).last;

@@ -119,7 +119,8 @@ fn a_chain_does_not_quiesce_while_a_member_has_missed_an_epoch() {
         cluster.loses = Box::new(|_, _, _| false);
         cluster.advance(1_000);
         let group = cluster.nodes[&1].catalog().resolve(0, b"a:n").expect("the key has a group");
-        let epochs = [1, 2, 3].map(|id| cluster.nodes[&id].plane.groups.get(group).map(|it| it.view().term));
+        let epochs =
+            [1, 2, 3].map(|id| cluster.nodes[&id].plane.groups.get(group).map(|it| it.core.view().term));
         assert!(epochs.iter().all(|epoch| *epoch == epochs[0]), "{epochs:?}");
         assert_eq!(cluster.call(outdated, 1, "INCR a:n"), Value::Integer(2));
     }
@@ -133,7 +134,8 @@ fn a_leader_stays_awake_for_a_follower_that_has_asked_for_its_assignment() {
     });
     assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a REPLICATION leader-follower ACKS 1"), Value::ok());
     let group = cluster.nodes[&1].catalog().resolve(0, b"a:n").expect("the key has a group");
-    let role = |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).map(|it| it.view().role);
+    let role =
+        |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).map(|it| it.core.view().role);
     for delay_ms in (0..700).step_by(50) {
         let controller = cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader).expect("it is elected").0;
         let follower = (1..=3)
@@ -161,7 +163,8 @@ fn a_restarted_follower_keeps_its_leader_awake_until_it_has_caught_up() {
     cluster.advance(3_000);
     let group = cluster.group_of("a:n");
     let controller = cluster.nodes[&1].raft(CATALOG).and_then(Raft::leader);
-    let role = |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).map(|it| it.view().role);
+    let role =
+        |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).map(|it| it.core.view().role);
     let follows =
         |id: &u64| controller.is_some_and(|it| it.0 != *id) && role(&cluster, *id) == Some("follower");
     let follower = (1..=3).find(follows).expect("one is left");
@@ -181,7 +184,8 @@ fn a_leader_stays_awake_for_a_follower_that_has_missed_the_commit_index() {
     let mut cluster = cluster_with("leader-follower ACKS 1");
     cluster.advance(500);
     let group = cluster.group_of("a:n");
-    let view = |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).expect("it exists").view();
+    let view =
+        |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).expect("it exists").core.view();
     let leader = view(&cluster, 1).leader.expect("it has one").0;
     let follower = leader % 3 + 1;
     cluster.loses = Box::new(move |_, to, frame| {
@@ -208,7 +212,8 @@ fn learns_the_commit_despite_a_delayed_reply(version: u32) -> bool {
     assert_eq!(cluster.call(1, 1, "KEYSPACE CREATE a REPLICATION leader-follower ACKS 1"), Value::ok());
     cluster.advance(500);
     let group = cluster.group_of("a:k");
-    let view = |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).expect("it exists").view();
+    let view =
+        |cluster: &Cluster, id| cluster.nodes[&id].plane.groups.get(group).expect("it exists").core.view();
     let leader = cluster.key_leader("a:k");
     let follower = leader % 3 + 1;
     let reply = Rc::new(OnceCell::new());

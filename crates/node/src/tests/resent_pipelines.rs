@@ -32,7 +32,8 @@ impl Script {
         (1..=4).for_each(|node| assert!(cluster.call(node, 1, "SET k:n 0").is_ok()));
         let group = cluster.nodes[&1].catalog().resolve(0, b"k:n").expect("it was created");
         let with_role = |role: Option<bool>| {
-            let leads = |id: &u64| cluster.nodes[id].plane.groups.get(group).map(|replica| replica.leads());
+            let leads =
+                |id: &u64| cluster.nodes[id].plane.groups.get(group).map(|replica| replica.core.leads());
             (1..=4).find(|id| leads(id) == role).expect("there are three replicas and a leader")
         };
         let [leader, follower, outsider] = [Some(true), Some(false), None].map(with_role);

@@ -198,7 +198,7 @@ fn a_peer_behind_a_mark_gets_a_new_checkpoint() {
                 node.plane.groups.activate(group, env.shared).unwrap().force_checkpoint(env);
                 cluster.input(id, Event::Wake);
                 cluster.settle();
-                assert_eq!(cluster.nodes[&id].plane.groups.get(group).unwrap().view().log_bytes, 0);
+                assert_eq!(cluster.nodes[&id].plane.groups.get(group).unwrap().core.view().log_bytes, 0);
             }
             cluster.worlds.values_mut().for_each(|world| world.logged.clear());
             cluster.start(3);
@@ -240,7 +240,8 @@ fn a_snapshot_whose_first_chunk_was_lost_starts_again_after_a_mark() {
 #[test]
 fn marks_over_entries_that_were_rolled_back_are_ignored() {
     let (mut cluster, group) = large("leader-follower ACKS 0", |_| ());
-    let leads = move |cluster: &Cluster, id: u64| cluster.nodes[&id].plane.groups.get(group).unwrap().leads();
+    let leads =
+        move |cluster: &Cluster, id: u64| cluster.nodes[&id].plane.groups.get(group).unwrap().core.leads();
     let old = (1..=3).find(|id| leads(&cluster, *id)).unwrap();
     (1..=3).for_each(|id| cluster.input(id, Event::LogLong(group)));
     let hash = until_converged(&mut cluster, group);

@@ -130,7 +130,7 @@ fn check_writes_behind_a_script(version: u32, replies: [&str; 2], value: &'stati
     cluster.hold_jobs(leader);
     cluster.ask(leader, 1, &format!("{FILL} list"));
     let last = |cluster: &Cluster| {
-        cluster.nodes[&leader].plane.groups.get(keypact_catalog::DEFAULT).expect("it leads").view().last
+        cluster.nodes[&leader].plane.groups.get(keypact_catalog::DEFAULT).expect("it leads").core.view().last
     };
     let before = last(&cluster);
     while last(&cluster) == before {

@@ -161,7 +161,7 @@ fn a_leader_whose_disk_hangs_is_replaced_although_its_writes_wait_for_memory() {
         assert!(slow.serves_within(12_000, other, "SET k:a 1"), "{replication}");
         // Raft commits that write at the followers, before the leader steps down.
         slow.cluster.until(|cluster| {
-            let view = cluster.nodes[&other].plane.groups.get(group).unwrap().view();
+            let view = cluster.nodes[&other].plane.groups.get(group).unwrap().core.view();
             view.leader.is_some_and(|node| node.0 != leader)
         });
         assert!(slow.serves_within(3_000, other, "SET k:a 2"), "{replication}");

@@ -44,7 +44,7 @@ pub(super) fn cluster_with(nodes: u64, options: &str, set: impl Fn(&mut NodeOpti
 
 /// The latest term or epoch, and its leader.
 pub(super) fn leadership(cluster: &Cluster, group: GroupId) -> (u64, u64) {
-    let views = cluster.nodes.values().filter_map(|node| Some(node.plane.groups.get(group)?.view()));
+    let views = cluster.nodes.values().filter_map(|node| Some(node.plane.groups.get(group)?.core.view()));
     views.filter_map(|view| Some((view.term, view.leader?.0))).max().expect("it has a leader")
 }
 

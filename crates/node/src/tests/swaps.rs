@@ -33,7 +33,8 @@ fn cut_off(cluster: &mut Cluster, nodes: Vec<u64>) {
 fn replies_at_returning_node(takes_over: bool) -> Vec<String> {
     let mut cluster = Cluster::current(5, |_| ());
     succeed(&mut cluster, 1, &["KEYSPACE CREATE one DATABASE 1", "SELECT 1", "SET name old"]);
-    let controller = (1..=5).find(|node| replica(&cluster, *node, CATALOG).leads()).expect("it is ready");
+    let controller =
+        (1..=5).find(|node| replica(&cluster, *node, CATALOG).core.leads()).expect("it is ready");
     let catalog = cluster.nodes[&1].catalog();
     let group = catalog.database_groups(1)[0];
     let members = catalog.group(group).expect("it was created").replicas.iter().map(|it| it.node.0);
@@ -44,9 +45,9 @@ fn replies_at_returning_node(takes_over: bool) -> Vec<String> {
     cut_off(&mut cluster, vec![absent]);
     cluster.advance(5_000);
 
-    let applied = replica(&cluster, leader, group).view().applied;
+    let applied = replica(&cluster, leader, group).core.view().applied;
     let swap = cluster.ask(controller, 2, "SWAPDB 1 2");
-    while replica(&cluster, leader, group).view().applied == applied {
+    while replica(&cluster, leader, group).core.view().applied == applied {
         assert_eq!(cluster.told(swap), "nothing");
         if !cluster.settle_step() {
             cluster.wake_next();
@@ -62,7 +63,7 @@ fn replies_at_returning_node(takes_over: bool) -> Vec<String> {
         let transfer = Body::Transfer { to: NodeId(absent) };
         node.with_controller(context, world, |_, cx| cx.ask_raft(group, transfer)).expect("it leads");
         cluster.input(leader, NodeInput::Wake);
-        cluster.until(|cluster| replica(cluster, absent, group).leads());
+        cluster.until(|cluster| replica(cluster, absent, group).core.leads());
     }
     assert!(cluster.nodes[&absent].catalog().pending_swap().is_none(), "it has missed the beginning");
     assert!(cluster.nodes[&leader].catalog().pending_swap().is_some(), "it has missed the end");
@@ -92,7 +93,8 @@ fn a_node_that_missed_a_swap_is_not_served_by_the_old_numbers() {
 #[test]
 fn a_notification_after_a_swap_has_the_new_number() {
     let mut cluster = Cluster::current(3, |_| ());
-    let controller = (1..=3).find(|node| replica(&cluster, *node, CATALOG).leads()).expect("it is ready");
+    let controller =
+        (1..=3).find(|node| replica(&cluster, *node, CATALOG).core.leads()).expect("it is ready");
     let leader = controller % 3 + 1;
     let writer = (controller + 1) % 3 + 1;
     let failover = format!("KEYSPACE FAILOVER one TO {leader}");
@@ -104,9 +106,9 @@ fn a_notification_after_a_swap_has_the_new_number() {
     cluster.call(leader, 3, "PSUBSCRIBE __keyevent@*");
     cluster.advance(500);
 
-    let applied = replica(&cluster, leader, group).view().applied;
+    let applied = replica(&cluster, leader, group).core.view().applied;
     let swap = cluster.ask(writer, 2, "SWAPDB 1 2");
-    while replica(&cluster, leader, group).view().applied == applied {
+    while replica(&cluster, leader, group).core.view().applied == applied {
         if !cluster.settle_step() {
             cluster.wake_next();
         }

@@ -279,7 +279,7 @@ fn a_leader_that_restarts_without_its_followers_expires_nothing_early() {
             cluster.nodes[&node].plane.groups.get(cluster.nodes[&1].catalog().resolve(0, key.as_bytes())?)
         };
         let mut keys = (0..1_000).map(|number| format!("k:{number}"));
-        let key = keys.find(|key| replica(leader, key).is_some_and(|it| it.leads())).unwrap();
+        let key = keys.find(|key| replica(leader, key).is_some_and(|it| it.core.leads())).unwrap();
         let (followers, others): (Vec<u64>, Vec<u64>) =
             (1..leader).partition(|node| replica(*node, &key).is_some());
         assert_eq!(cluster.call(1, 1, &format!("SET {key} v EX 3600")), Value::ok());

@@ -25,7 +25,8 @@ struct Roles {
 }
 
 fn leader(cluster: &Cluster, group: GroupId) -> Option<u64> {
-    let leads = |id: &&u64| cluster.nodes[id].plane.groups.get(group).is_some_and(|replica| replica.leads());
+    let leads =
+        |id: &&u64| cluster.nodes[id].plane.groups.get(group).is_some_and(|replica| replica.core.leads());
     cluster.nodes.keys().find(leads).copied()
 }
 

@@ -171,7 +171,7 @@ impl Groups {
     /// Loads the entries of keys that are about to be read into the processor's cache, where this node leads. The misses of all groups overlap.
     #[inline]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = (GroupId, &'k [u8])>) {
-        let led = |group| self.get(group).filter(|replica| replica.leads())?.partition();
+        let led = |group| self.get(group).filter(|replica| replica.core.leads())?.core.partition();
         Partition::look_ahead_across(keys.filter_map(|(group, key)| Some((led(group)?, key))));
     }
 
@@ -188,15 +188,15 @@ impl Groups {
         self.ids()
             .filter_map(|group| self.get(group))
             .filter(|replica| {
-                replica.leads() || (replica.view().leader.is_none() && !replica.core.is_reader())
+                replica.core.leads() || (replica.core.view().leader.is_none() && !replica.core.is_reader())
             })
-            .filter_map(|replica| Some((replica.group(), replica.partition()?)))
+            .filter_map(|replica| Some((replica.group(), replica.core.partition()?)))
     }
 
     /// Members of local Raft groups that are not in the roster, with the incarnation of their directory.
     pub fn removed_members(&self, roster: &Roster) -> Vec<(NodeId, Incarnation)> {
         let mut removed = SortedSet::new();
-        for (group, raft) in self.iter().filter_map(|replica| Some((replica.group(), replica.raft()?))) {
+        for (group, raft) in self.iter().filter_map(|replica| Some((replica.group(), replica.core.raft()?))) {
             for member in raft.membership().members().iter().filter(|member| roster.node(member.id).is_none())
             {
                 // Only in the founding groups is a member's generation its directory's incarnation.
@@ -383,7 +383,7 @@ impl Groups {
 
     /// The fewest further writes that would end a delay of the sync.
     pub fn awaited_writes(&self) -> u64 {
-        let rafts = self.awaiting_sync.iter().filter_map(|group| self.get(*group)?.raft());
+        let rafts = self.awaiting_sync.iter().filter_map(|group| self.get(*group)?.core.raft());
         rafts.map(|raft| raft.awaited_entries()).min().unwrap_or(0)
     }
 
@@ -400,7 +400,7 @@ impl Groups {
     pub fn check_synced(&mut self, group: GroupId, token: Token) -> Option<bool> {
         let replica = self.get(group)?;
         if replica.core.has_synced(token) {
-            return Some(replica.leads());
+            return Some(replica.core.leads());
         }
         self.on_lazy_sync_due();
         None
@@ -458,7 +458,7 @@ impl Groups {
         let middle = Lsn(self.dropped_before.0.midpoint(self.durable.0));
         let is_due = |replica: &&Replica| {
             let is_small = replica.core.checkpoint_bytes() < small_bytes as u64
-                && replica.view().log_bytes < small_bytes / 8;
+                && replica.core.view().log_bytes < small_bytes / 8;
             let is_cheap = replica.group() == CATALOG || is_small;
             is_cheap || (is_over_limit && replica.storage.oldest_needed_lsn(&replica.core) <= middle)
         };

@@ -74,7 +74,7 @@ impl Replica {
     /// Ends a batch in which the replica only got acknowledgements. Returns whether that is enough; otherwise [`Replica::flush`] must follow.
     pub(crate) fn flush_protocol_alone(&mut self, env: &mut Env<'_>) -> bool {
         // Only Raft's heartbeats are sure to cause a whole flush later, which accounts for the entries that this one evicts.
-        if self.has_news() || self.follows_acknowledgements(env) || self.raft().is_none() {
+        if self.has_news() || self.follows_acknowledgements(env) || self.core.raft().is_none() {
             return false;
         }
         self.core.clock.refresh(&env.shared.peers);

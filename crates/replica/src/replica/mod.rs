@@ -34,7 +34,7 @@ use std::mem;
 use bytes::Bytes;
 pub(crate) use execute::{draft, is_resent_write};
 use keypact_catalog::{CATALOG, DEFAULT, Feature, GroupDescriptor, Replication, Span};
-use keypact_coordination::raft::{Message, Raft};
+use keypact_coordination::raft::Message;
 use keypact_data::{Partition, entry};
 use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
@@ -60,7 +60,7 @@ use crate::maintenance;
 use crate::maintenance::Maintenance;
 use crate::memory::eviction::Evictions;
 use crate::memory::{Account, misses, residency};
-use crate::protocols::adapter::{Adapter, Effects, Recovering, Setup, Step, View};
+use crate::protocols::adapter::{Adapter, Effects, Recovering, Setup, Step};
 use crate::protocols::readers::shipping::Shipping;
 use crate::protocols::readers::staleness;
 use crate::protocols::readers::staleness::Staleness;
@@ -221,27 +221,6 @@ impl Replica {
 
     pub fn group(&self) -> GroupId {
         self.core.group
-    }
-
-    #[inline]
-    pub fn view(&self) -> View {
-        self.core.view()
-    }
-
-    /// Whether this replica takes writes.
-    #[inline]
-    pub fn leads(&self) -> bool {
-        self.core.leads()
-    }
-
-    pub fn raft(&self) -> Option<&Raft> {
-        self.core.raft()
-    }
-
-    /// Returns `None` also while the partition is lent.
-    #[inline]
-    pub fn partition(&self) -> Option<&Partition> {
-        self.core.partition()
     }
 
     pub fn report(&self, shared: &Shared, now_ns: u64) -> ReplicaReport {
@@ -423,7 +402,7 @@ impl Replica {
         // An edge node can be invited before the catalog knows what it is. One that never catches up is never given a vote.
         if env.shared.options.location.is_edge()
             && Feature::Regions.is_in(env.shared.peers.directory_version())
-            && self.raft().is_some_and(|raft| raft.seat().is_none() && raft.last().index == 0)
+            && self.core.raft().is_some_and(|raft| raft.seat().is_none() && raft.last().index == 0)
         {
             return;
         }

@@ -344,7 +344,7 @@ impl DataPlane {
             Some(count) => Signal::Copies { session, group, token, count },
             None => Signal::NotLeader {
                 group,
-                leader: replica.and_then(|replica| replica.view().leader).map(|leader| leader.0),
+                leader: replica.and_then(|replica| replica.core.view().leader).map(|leader| leader.0),
             },
         }
     }
@@ -390,9 +390,9 @@ impl DataPlane {
     /// A quiesced group has no timers, so it must be told when a member falls silent, returns or restarts.
     fn wake_quiesced(&mut self, peer: NodeId, only_leaders: bool, env: &mut Env<'_>) {
         let is_affected = |replica: &Replica| {
-            replica.raft().is_some_and(|raft| raft.is_quiesced() || raft.follows_distant_leader())
+            replica.core.raft().is_some_and(|raft| raft.is_quiesced() || raft.follows_distant_leader())
                 && replica.core.involves(peer)
-                && (replica.leads() || !only_leaders)
+                && (replica.core.leads() || !only_leaders)
         };
         self.groups
             .for_each(env, &is_affected, &mut |replica, env| replica.step(Step::Unreachable(peer), env));
@@ -419,7 +419,11 @@ impl DataPlane {
     pub fn on_replica_timer(&mut self, group: GroupId, timer: ReplicaTimer, env: &mut Env<'_>) {
         if timer == ReplicaTimer::Protocol
             && env.shared.options.location.is_edge()
-            && self.groups.get(group).and_then(Replica::raft).is_some_and(|raft| raft.last().index == 0)
+            && self
+                .groups
+                .get(group)
+                .and_then(|replica| replica.core.raft())
+                .is_some_and(|raft| raft.last().index == 0)
             && env.now_ns() < *self.defers_until_ns.get_or_insert(env.now_ns() + EDGE_DEFERS_NS)
         {
             let again_ns = env.now_ns() + env.config().heartbeat_ms * MS;
@@ -427,8 +431,12 @@ impl DataPlane {
         }
         let is_rationed =
             timer == ReplicaTimer::Protocol && group != CATALOG && self.groups.len() >= MANY_GROUPS;
-        let is_leaderless =
-            || self.groups.get(group).and_then(Replica::raft).is_some_and(|raft| raft.leader().is_none());
+        let is_leaderless = || {
+            self.groups
+                .get(group)
+                .and_then(|replica| replica.core.raft())
+                .is_some_and(|raft| raft.leader().is_none())
+        };
         if !is_rationed || !is_leaderless() || env.shared.budgets.may_campaign(group) {
             self.with_replica(group, env, |replica, env| replica.on_timer(timer, env));
         }

@@ -36,7 +36,7 @@ impl DataPlane {
         peers.retain(|_| shared.catalog.supports(Feature::ProgressReports));
         for (group, cause) in causes {
             let Some(replica) = self.groups.get(group) else { continue };
-            let view = replica.view();
+            let view = replica.core.view();
             let shared = &mut *env.shared;
             shared.progress.remember_commit(group, view.commit);
             // Commits do not wait for jobs. If they have stopped, the group lacks a quorum, however busy this replica is.
@@ -46,7 +46,7 @@ impl DataPlane {
                 continue;
             }
             shared.progress.record_local(group, &shared.catalog, now_ns);
-            if replica.leads() {
+            if replica.core.leads() {
                 shared.progress.record_leader(group, cause, &shared.catalog, now_ns);
                 let signal = Signal::Working { group: group.0, cause };
                 peers.iter().for_each(|peer| env.send(*peer, Traffic::Control, Frame::Signal(signal)));

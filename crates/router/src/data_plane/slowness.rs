@@ -46,7 +46,8 @@ impl DataPlane {
 
     /// O(groups).
     fn reconcile_roles(&mut self, is_slow: bool, env: &mut Env<'_>) {
-        let has_role = |replica: &Replica| replica.leads() || replica.core.adapter.chain_position().is_some();
+        let has_role =
+            |replica: &Replica| replica.core.leads() || replica.core.adapter.chain_position().is_some();
         let concerned = self
             .groups
             .iter()

@@ -307,7 +307,7 @@ impl FanOut {
                     members.find(|node| *node == scope.env.id() || shared.peers.is_reachable(*node))
                         == Some(scope.env.id())
                 }
-                None => scope.groups.get(*group).is_some_and(|replica| replica.leads()),
+                None => scope.groups.get(*group).is_some_and(|replica| replica.core.leads()),
             };
         // Chosen anew in each round: keys that change their keyspace move to higher ids, which a cursor has yet to reach.
         let mut groups = match pattern::literal_prefix(&self.command) {

@@ -86,7 +86,7 @@ impl Services<'_> {
         let is_current =
             |copy: &Placement| copy.node == self.id() && copy.generation == replica.core.generation();
         descriptor.copies().any(is_current)
-            && !replica.leads()
+            && !replica.core.leads()
             && !replica.storage.snapshots.is_installing()
             && descriptor.has_quorum_among(&|node| rescuers.contains(&node) && self.is_alive(node))
     }
@@ -120,7 +120,7 @@ impl Services<'_> {
     }
 
     pub fn view(&self, group: GroupId) -> Option<View> {
-        self.local(group).map(Replica::view)
+        self.local(group).map(|replica| replica.core.view())
     }
 
     /// Whether this node takes the group's writes.
@@ -138,12 +138,12 @@ impl Services<'_> {
     }
 
     pub fn raft(&self, group: GroupId) -> Option<&Raft> {
-        self.local(group)?.raft()
+        self.local(group)?.core.raft()
     }
 
     /// Returns `None` also while the partition is lent to a job.
     pub fn partition(&self, group: GroupId) -> Option<&Partition> {
-        self.local(group)?.partition()
+        self.local(group)?.core.partition()
     }
 
     /// The stamp that the group's next entry would get.

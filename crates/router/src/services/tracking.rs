@@ -1,7 +1,7 @@
 //! The streams of changed keys for client-side caching: those that this node sends, and the replicas that report to it.
 
 use keypact_protocol::NodeId;
-use keypact_replica::{Groups, Replica, renew_subscription};
+use keypact_replica::{Groups, renew_subscription};
 use keypact_shared::env::Env;
 use keypact_shared::transport::tracking::Streams;
 
@@ -38,7 +38,7 @@ impl TrackingMut<'_, '_> {
     /// Starts or renews the reports to a node, which may be this one.
     pub fn renew(self, node: NodeId, subscription: u64) {
         if renew_subscription(node, subscription, self.env) {
-            self.groups.schedule_flush(self.env.shared, &Replica::leads);
+            self.groups.schedule_flush(self.env.shared, &|replica| replica.core.leads());
         }
     }
 

@@ -50,8 +50,8 @@ impl Stream {
                 || scope.is_past_deadline(request.header.arrived_ns.max(progress_ns))
         }) {
             let leader = scope.common.leaders.leader(self.group, scope.groups, scope.env.shared);
-            let is_busy = match scope.groups.get(self.group).filter(|replica| replica.leads()) {
-                Some(replica) => !replica.view().paused,
+            let is_busy = match scope.groups.get(self.group).filter(|replica| replica.core.leads()) {
+                Some(replica) => !replica.core.view().paused,
                 None => self
                     .refusal
                     .is_some_and(|refusal| refusal.is_busy && leader == Some((refusal.node, refusal.term))),

@@ -80,8 +80,8 @@ impl Stream {
             return None;
         }
         let leader = match header.is_write {
-            true => groups.activate_if(self.group, env.shared, Replica::leads),
-            false => groups.get_mut(self.group).filter(|replica| replica.leads()),
+            true => groups.activate_if(self.group, env.shared, |replica| replica.core.leads()),
+            false => groups.get_mut(self.group).filter(|replica| replica.core.leads()),
         };
         match leader {
             Some(_) if !self.sent.is_empty() || !common.backpressured.is_empty() => None,

@@ -35,6 +35,7 @@ impl Target {
             let raft = groups
                 .get(group)
                 .filter(|_| group == DEFAULT && !shared.catalog.supports(Feature::PeerFrames))?
+                .core
                 .raft()?;
             Some(raft.leader_heard_ns() > shared.peers.disconnected_ns(node))
         };
@@ -67,9 +68,9 @@ impl Leaders {
     /// The leader and its term, or a guess and 0.
     pub(crate) fn leader(&self, group: GroupId, groups: &Groups, shared: &Shared) -> Option<(NodeId, u64)> {
         if let Some(replica) =
-            groups.get(group).filter(|replica| replica.core.tracks_leader() || replica.leads())
+            groups.get(group).filter(|replica| replica.core.tracks_leader() || replica.core.leads())
         {
-            let view = replica.view();
+            let view = replica.core.view();
             return view.leader.map(|leader| (leader, view.term));
         }
         let descriptor = shared.catalog.group(group)?;

@@ -287,7 +287,7 @@ impl Stream {
         };
         let header = request.header;
         let freshness = self.freshness(replica.core.read_policy(), queue);
-        let leads = replica.leads();
+        let leads = replica.core.leads();
         let candidate = Candidate::new(queue.session, &request.command, scope.env);
         let admission = match replica.admit(candidate, freshness, scope.env) {
             _ if header.needs_leader && !leads => Admission::Elsewhere,
@@ -307,6 +307,7 @@ impl Stream {
         };
         // A chain's head leaves strong reads to the tail, unless they follow commands in flight here.
         let reader = replica
+            .core
             .view()
             .reader
             .filter(|reader| *reader != scope.env.id() && !header.is_write && !header.needs_leader)
@@ -348,7 +349,7 @@ impl Stream {
         // These checks come before the turn, because a blocked client that passes has used its turn.
         if !self.sent.is_empty()
             || awaits_first_copies()
-            || self.backs_off(env.id(), replica.view().term, env)
+            || self.backs_off(env.id(), replica.core.view().term, env)
         {
             return;
         }

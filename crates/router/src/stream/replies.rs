@@ -2,7 +2,6 @@
 
 use keypact_data::entry;
 use keypact_protocol::NodeId;
-use keypact_replica::Replica;
 use keypact_shared::env::completion::Ending;
 use keypact_shared::errors;
 use keypact_shared::wire::Token;
@@ -117,7 +116,7 @@ impl Stream {
 
     /// If the local replica still leads, another attempt in this turn would end the same way, and so without end.
     fn back_off_from_own_leader(&mut self, scope: &Scope<'_, '_>) {
-        if scope.groups.get(self.group).is_some_and(Replica::leads) {
+        if scope.groups.get(self.group).is_some_and(|replica| replica.core.leads()) {
             self.note_refusal(scope.env.id(), false, scope);
         }
     }

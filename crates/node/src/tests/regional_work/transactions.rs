@@ -15,7 +15,8 @@ use crate::tests::cluster::{Asked, encoded};
 use crate::tests::sizes::{pairs, subset};
 
 fn leader(cluster: &Cluster, group: GroupId) -> Option<u64> {
-    let leads = |id: &u64| cluster.nodes[id].plane.groups.get(group).is_some_and(|replica| replica.leads());
+    let leads =
+        |id: &u64| cluster.nodes[id].plane.groups.get(group).is_some_and(|replica| replica.core.leads());
     cluster.nodes.keys().copied().find(leads)
 }
 

@@ -94,7 +94,7 @@ fn follow_disk(replica: &mut Replica, env: &mut Env<'_>) {
     let shared = &*env.shared;
     if group == CATALOG {
         // The node keeps following the catalog, which is small and which it needs for routing.
-        if shared.disks.is_own_full() && replica.leads() {
+        if shared.disks.is_own_full() && replica.core.leads() {
             let successors: Vec<NodeId> =
                 shared.peers.others().filter(|peer| shared.can_store(*peer)).collect();
             replica.transfer_leadership(&successors, env);

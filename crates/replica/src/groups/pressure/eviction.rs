@@ -131,7 +131,7 @@ fn survey(scope: Scope, members: &[(GroupId, u64)], groups: &mut Groups, env: &m
         }
         let index_bytes = indexes.evictable_bytes;
         let is_ready;
-        let candidate = if let Some(replica) = groups.get_mut(group).filter(|replica| replica.leads()) {
+        let candidate = if let Some(replica) = groups.get_mut(group).filter(|replica| replica.core.leads()) {
             let sample = replica.evictions.sample(&replica.core, env).clone();
             let pending_bytes = replica.evictions.evicting_bytes();
             is_ready = replica.evictions.can_evict(&replica.core, env);

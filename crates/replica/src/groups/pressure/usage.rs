@@ -10,7 +10,6 @@ use keypact_support::sorted::SortedMap;
 
 use super::send;
 use crate::groups::Groups;
-use crate::replica::Replica;
 
 const GROUPS_PER_MESSAGE: usize = 256;
 
@@ -42,7 +41,7 @@ fn needed(groups: &Groups, shared: &Shared) -> SortedMap<GroupId, bool> {
             }
         }
     }
-    needed.retain(|group, _| !groups.get(*group).is_some_and(Replica::leads));
+    needed.retain(|group, _| !groups.get(*group).is_some_and(|replica| replica.core.leads()));
     needed
 }
 
@@ -56,7 +55,7 @@ pub(super) fn poll(groups: &mut Groups, env: &mut Env<'_>) {
     groups.usage.begin_poll(&needed, env.context.now_ns);
     let mut asked: SortedMap<(NodeId, bool), Vec<u64>> = SortedMap::new();
     for (group, wants_cohorts) in needed {
-        let leader = groups.get(group).and_then(|replica| replica.view().leader);
+        let leader = groups.get(group).and_then(|replica| replica.core.view().leader);
         let members = catalog.group(group).into_iter().flat_map(|descriptor| &descriptor.replicas);
         for node in members.map(|placement| placement.node) {
             if leader.is_none_or(|leader| leader == node) && peers.is_alive(node) {
@@ -74,7 +73,7 @@ pub(super) fn poll(groups: &mut Groups, env: &mut Env<'_>) {
 pub(super) fn answer(to: NodeId, asked: &[u64], wants_cohorts: bool, groups: &mut Groups, env: &mut Env<'_>) {
     let mut reports = Vec::new();
     for &group in asked.iter().take(GROUPS_PER_MESSAGE) {
-        let Some(replica) = groups.get_mut(GroupId(group)).filter(|replica| replica.leads()) else {
+        let Some(replica) = groups.get_mut(GroupId(group)).filter(|replica| replica.core.leads()) else {
             continue;
         };
         let cohorts = wants_cohorts.then(|| match replica.evictions.can_evict(&replica.core, env) {

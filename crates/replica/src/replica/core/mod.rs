@@ -158,13 +158,13 @@ impl Core {
         View { applied: self.applied_index(), ..self.view }
     }
 
-    pub(crate) fn raft(&self) -> Option<&Raft> {
+    pub fn raft(&self) -> Option<&Raft> {
         self.adapter.raft()
     }
 
     /// Whether this replica takes writes.
     #[inline]
-    pub(crate) fn leads(&self) -> bool {
+    pub fn leads(&self) -> bool {
         self.view.leader == Some(self.node)
     }
 
