@@ -190,7 +190,7 @@ impl Checkpoints {
     }
 
     /// Whether a checkpoint is being written, or waits for its index to be applied.
-    pub fn is_in_progress(&self) -> bool {
+    pub(crate) fn is_in_progress(&self) -> bool {
         self.writing.is_some() || self.requested.is_some()
     }
 
