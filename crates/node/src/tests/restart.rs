@@ -144,7 +144,11 @@ fn checkpoints_of_a_large_partition_write_at_most_twice_the_log() {
     for (policy, budget) in pairs(&LOGGED, &[Some(BUDGET), None]) {
         let (mut cluster, group) = large(policy, |options| options.memory_budget_bytes = budget);
         cluster.worlds.values_mut().for_each(|world| world.logged.clear());
-        let released = cluster.nodes[&1].plane.groups.get(group).unwrap().oldest_needed_lsn();
+        let oldest_needed = |cluster: &Cluster| {
+            let replica = cluster.nodes[&1].plane.groups.get(group).unwrap();
+            replica.storage.oldest_needed_lsn(&replica.core)
+        };
+        let released = oldest_needed(&cluster);
         write(&mut cluster, 0..2 * KEYS);
         for id in 1..=3 {
             let ratio =
@@ -152,7 +156,7 @@ fn checkpoints_of_a_large_partition_write_at_most_twice_the_log() {
             assert!((1.0..2.1).contains(&ratio), "{policy}, {budget:?}, node {id}: {ratio}");
             assert!(cluster.nodes[&id].memory_report().log_bytes < BUDGET / 2);
         }
-        assert!(cluster.nodes[&1].plane.groups.get(group).unwrap().oldest_needed_lsn() > released);
+        assert!(oldest_needed(&cluster) > released);
     }
 }
 
@@ -194,7 +198,7 @@ fn a_peer_behind_a_mark_gets_a_new_checkpoint() {
                 node.plane.groups.activate(group, env.shared).unwrap().force_checkpoint(env);
                 cluster.input(id, Event::Wake);
                 cluster.settle();
-                assert_eq!(cluster.nodes[&id].plane.groups.get(group).unwrap().view().log_bytes, 0);
+                assert_eq!(cluster.nodes[&id].plane.groups.get(group).unwrap().core.view().log_bytes, 0);
             }
             cluster.worlds.values_mut().for_each(|world| world.logged.clear());
             cluster.start(3);
@@ -236,7 +240,8 @@ fn a_snapshot_whose_first_chunk_was_lost_starts_again_after_a_mark() {
 #[test]
 fn marks_over_entries_that_were_rolled_back_are_ignored() {
     let (mut cluster, group) = large("leader-follower ACKS 0", |_| ());
-    let leads = move |cluster: &Cluster, id: u64| cluster.nodes[&id].plane.groups.get(group).unwrap().leads();
+    let leads =
+        move |cluster: &Cluster, id: u64| cluster.nodes[&id].plane.groups.get(group).unwrap().core.leads();
     let old = (1..=3).find(|id| leads(&cluster, *id)).unwrap();
     (1..=3).for_each(|id| cluster.input(id, Event::LogLong(group)));
     let hash = until_converged(&mut cluster, group);

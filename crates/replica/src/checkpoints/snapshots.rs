@@ -16,7 +16,7 @@ use keypact_shared::jobs::{Jobs, Output};
 use keypact_shared::resources::memory::Usage;
 
 use super::Checkpoints;
-use crate::memory::residency;
+use crate::memory::{fixed_feed_bytes, residency};
 use crate::replica::Core;
 use crate::searches::Searches;
 
@@ -102,7 +102,7 @@ pub struct Snapshots {
 
 impl Snapshots {
     /// Adds what the snapshot in progress uses of the memory budget to the usage of a checkpoint.
-    pub(crate) fn usage(&self, mut usage: Usage) -> Usage {
+    pub(super) fn usage(&self, mut usage: Usage) -> Usage {
         match &self.install {
             Some(Install { old: OldData { bytes, is_kept: true }, .. }) => usage.duplicated = *bytes,
             Some(Install { old, loader, writing, .. }) => {
@@ -114,7 +114,7 @@ impl Snapshots {
         usage
     }
 
-    pub(crate) fn abandon_install(&mut self, jobs: &mut Jobs) {
+    pub(super) fn abandon_install(&mut self, jobs: &mut Jobs) {
         if let Some(install) = self.install.take() {
             self.abandoned_writes += u32::from(install.writing == Some(0));
             jobs.discard(install);
@@ -154,7 +154,8 @@ impl Snapshots {
         let is_next =
             |install: &&mut Install| install.next_chunk == chunk.chunk && install.meta == chunk.meta;
         let install = self.install.as_mut().filter(is_next).ok_or("a chunk is out of order")?;
-        install.loader.as_mut().ok_or("a chunk follows the last")?.chunk(chunk.bytes.clone())?;
+        let loader = install.loader.as_mut().ok_or("a chunk follows the last")?;
+        loader.chunk(chunk.bytes.clone())?;
         assert!(install.writing.is_none(), "one chunk is written at a time");
         install.loaded = install.loader.take_if(|_| chunk.last).map(StateLoader::finish).transpose()?;
         install.next_chunk += 1;
@@ -191,7 +192,7 @@ impl Snapshots {
     }
 
     /// Decodes a chunk and has it written. After an error, the caller must abandon the snapshot.
-    pub(crate) fn receive(
+    pub(super) fn receive(
         &mut self,
         chunk: SnapshotChunk,
         core: &Core,
@@ -207,7 +208,7 @@ impl Snapshots {
         let spilled_bytes =
             if env.shared.spills.groups.contains(&core.group) { occupancy.spillable_bytes } else { 0 };
         let feed_bytes = match env.shared.options.spill_area {
-            Some(_) => crate::memory::fixed_feed_bytes(core.feed_bytes()),
+            Some(_) => fixed_feed_bytes(core.feed_bytes()),
             None => core.feed_bytes(),
         };
         let bytes = occupancy.resident_bytes - spilled_bytes + feed_bytes;
@@ -244,12 +245,7 @@ impl Snapshots {
         Some((chunk, Written { meta, loaded, needs_reload: !install.old.is_kept }))
     }
 
-    /// Ends the installation, whose state has replaced the replica's.
-    pub(crate) fn finish(&mut self, core: &Core, checkpoints: &mut Checkpoints) {
-        assert!(!checkpoints.is_writing(), "a replica never installs a snapshot during a checkpoint");
+    pub(super) fn finish(&mut self) {
         self.install = None;
-        checkpoints.marks.on_installed();
-        checkpoints.replay.on_installed(core.applied_cost_ns);
-        checkpoints.shrinking.on_stored(core.checkpoint_bytes());
     }
 }

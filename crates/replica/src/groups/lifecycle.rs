@@ -6,7 +6,7 @@
 //! ```
 //! After a crash at any step, recovery finds either a complete replica or one that it ignores.
 
-use keypact_catalog::{CATALOG, CatalogWriter, MANIFEST, Member, Refusal, Replication};
+use keypact_catalog::{CATALOG, CatalogWriter, Feature, MANIFEST, Member, Refusal, Replication};
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn};
 use keypact_shared::env::Env;
@@ -135,10 +135,10 @@ impl Lifecycle {
         if self.reconciled_revision.replace(revision) != Some(revision) {
             self.reconcile(groups, env);
         }
-        if self.write.is_none()
-            && (core::mem::take(&mut self.is_dirty) || revision != self.persisted_revision)
-        {
-            if env.shared.catalog.supports(keypact_catalog::Feature::ClusterTime) {
+        let is_outdated = self.is_dirty || revision != self.persisted_revision;
+        if self.write.is_none() && is_outdated {
+            self.is_dirty = false;
+            if env.shared.catalog.supports(Feature::ClusterTime) {
                 self.manifest.time_ms = env.shared.peers.clock.passed_ms();
             }
             let chunks = CatalogWriter::new(&env.shared.catalog);
@@ -239,7 +239,7 @@ impl Lifecycle {
         let mut dropped = Dropped { step: DropStep::Stopped(groups.durable()), last_lsn: Lsn::ZERO };
         if let Some(replica) = groups.remove(group) {
             dropped = Dropped {
-                step: DropStep::Stopped(replica.oldest_needed_lsn()),
+                step: DropStep::Stopped(replica.storage.oldest_needed_lsn(&replica.core)),
                 last_lsn: replica.core.last_lsn(),
             };
             replica.stop(env);

@@ -41,12 +41,13 @@ impl DataPlane {
         env.shared.options.location.is_edge()
             || env.shared.options.gateway
             || env.shared.peers.others().any(|peer| env.io.queued_bytes(peer) >= SATURATED_BYTES)
-            || self.groups.iter().any(|replica| replica.snapshots.is_installing())
+            || self.groups.iter().any(|replica| replica.storage.snapshots.is_installing())
     }
 
     /// O(groups).
     fn reconcile_roles(&mut self, is_slow: bool, env: &mut Env<'_>) {
-        let has_role = |replica: &Replica| replica.leads() || replica.core.adapter.chain_position().is_some();
+        let has_role =
+            |replica: &Replica| replica.core.leads() || replica.core.adapter.chain_position().is_some();
         let concerned = self
             .groups
             .iter()

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use keypact_catalog::{Catalog, DATABASES, DEFAULT, Indexes, KeyspaceState, Partitioning, ReadPolicy, Span};
 use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
 use keypact_protocol::{Bug, GroupId};
-use keypact_resp::{Bulks, Value};
+use keypact_resp::{Bulks, Value, encode_bulk};
 use keypact_search::{CONTENDED, Gather};
 use keypact_shared::env::Shared;
 use keypact_shared::errors;
@@ -309,7 +309,7 @@ impl FanOut {
                     members.find(|node| *node == scope.env.id() || shared.peers.is_reachable(*node))
                         == Some(scope.env.id())
                 }
-                None => scope.groups.get(*group).is_some_and(|replica| replica.leads()),
+                None => scope.groups.get(*group).is_some_and(|replica| replica.core.leads()),
             };
         // Chosen anew in each round: keys that change their keyspace move to higher ids, which a cursor has yet to reach.
         let mut groups = match pattern::literal_prefix(&self.command) {
@@ -519,7 +519,7 @@ fn concatenate(lists: Vec<Value>) -> Value {
         }
         for key in elements(list) {
             count += 1;
-            keypact_resp::encode_bulk(key.as_bytes().unwrap_or_default(), &mut text);
+            encode_bulk(key.as_bytes().unwrap_or_default(), &mut text);
         }
     }
     Value::Bulks(Bulks::of_text(count, &text))
