@@ -48,8 +48,9 @@ impl Services<'_> {
 
     #[inline]
     pub fn replica(&self, group: GroupId) -> Option<Components<'_>> {
-        let Replica { core, locks, ownership, change_feed, misses, quarantine, snapshots, .. } =
+        let Replica { core, locks, ownership, change_feed, misses, quarantine, storage, .. } =
             self.local(group)?;
+        let snapshots = &storage.snapshots;
         Some(Components { core, locks, ownership, change_feed, misses, quarantine, snapshots })
     }
 
