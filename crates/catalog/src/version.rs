@@ -243,6 +243,7 @@ impl Default for Version {
 
 impl crate::policy::Policy {
     /// An option in use that a node of this cluster version could not decode. Those of `Regions` are refused together, elsewhere.
+    #[doc(hidden)]
     pub fn option_unknown_to(&self, version: u32) -> Option<&'static KeyspaceOption> {
         let mut checked =
             OPTIONS.iter().filter(|option| option.is_recent() && option.feature != Feature::Regions);

@@ -235,6 +235,7 @@ impl From<KeyOrdering> for KeyOrder {
 /// How a keyspace is replicated, partitioned and stored. Its text form is the options of `KEYSPACE CREATE`.
 ///
 /// ```
+/// # use keypact_catalog as keypact_node;
 /// use keypact_node::{Policy, Replication};
 ///
 /// let policy: Policy = "REPLICATION chain PARTITIONS 4".parse()?;

@@ -53,7 +53,7 @@ pub enum Cause {
 
 /// A message between nodes. Its first encoded byte is below 64.
 #[derive(Clone, Debug)]
-pub struct PeerFrame(pub Frame);
+pub struct PeerFrame(#[doc(hidden)] pub Frame);
 
 /// The position of a write in its group's log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
