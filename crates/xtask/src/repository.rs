@@ -26,6 +26,20 @@ pub(crate) struct Package {
     /// The registries that it may be published to, or `None` for all.
     publish: Option<Vec<String>>,
     targets: Vec<Target>,
+    dependencies: Vec<Dependency>,
+    metadata: Option<PackageMetadata>,
+}
+
+/// A manifest's table `package.metadata`.
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct PackageMetadata {
+    part_of: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Dependency {
+    name: String,
 }
 
 #[derive(Deserialize)]
@@ -74,6 +88,21 @@ impl Package {
         self.publish.is_none()
     }
 
+    /// For an internal crate, the name of the library that it is a part of. Only that library has a public API.
+    pub(crate) fn part_of(&self) -> Option<&str> {
+        self.metadata.as_ref()?.part_of.as_deref()
+    }
+
+    /// Whether its manifest names `other` as a dependency of any kind.
+    pub(crate) fn depends_on(&self, other: &Package) -> bool {
+        self.dependencies.iter().any(|dependency| dependency.name == other.name)
+    }
+
+    /// Its name in paths and symbols.
+    pub(crate) fn crate_name(&self) -> String {
+        self.name.replace('-', "_")
+    }
+
     /// Whether it has a library target.
     pub(crate) fn is_library(&self) -> bool {
         self.targets.iter().any(|target| target.kind.iter().any(|kind| kind == "lib"))
@@ -93,7 +122,11 @@ impl Repository {
     ///
     /// If cargo fails, or writes what it does not document.
     pub(crate) fn find() -> Result<Repository, Failure> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        Repository::at(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))
+    }
+
+    /// Asks cargo about the workspace in `root`, and fails as [`Repository::find`] does.
+    pub(crate) fn at(root: PathBuf) -> Result<Repository, Failure> {
         let start = Repository { target: root.join("target"), root, packages: Vec::new() };
         let task = Task::cargo(&start, ["metadata", "--format-version", "1", "--no-deps"]);
         let command = task.shown();
@@ -175,6 +208,17 @@ impl Repository {
     /// The package with this bare name.
     pub(crate) fn package(&self, bare_name: &str) -> Option<&Package> {
         self.packages.iter().find(|package| package.bare_name() == bare_name)
+    }
+
+    /// The internal crates of `library`.
+    pub(crate) fn parts_of<'a>(&'a self, library: &'a Package) -> impl Iterator<Item = &'a Package> {
+        self.packages.iter().filter(|package| package.part_of() == Some(&library.name))
+    }
+
+    /// The packages with these bare names, each followed by its internal crates.
+    pub(crate) fn with_parts<'a>(&'a self, bare_names: &'a [&str]) -> impl Iterator<Item = &'a Package> {
+        let packages = bare_names.iter().filter_map(|name| self.package(name));
+        packages.flat_map(|package| std::iter::once(package).chain(self.parts_of(package)))
     }
 
     /// A path as it is shown: from the root, with `/`.

@@ -2,13 +2,18 @@
 //!
 //! The full check, in `semver`, compiles a large tool and documents a whole release. So the gate only compares each library with a
 //! checked-in `listing`. `cargo xtask api` rewrites a listing once its library has passed the full check against the latest release.
+//!
+//! An internal crate has no API of its own. What a library exports from it is checked as a part of that library, as `descriptions` explains.
 
+mod descriptions;
 mod listing;
+mod merge;
 mod semver;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use self::descriptions::Descriptions;
 use super::Context;
 use super::unit::Unit;
 use crate::process::{Failure, Task, none_found, read_file, write_file};
@@ -74,9 +79,10 @@ fn changes(repository: &Repository) -> Result<Vec<Change<'_>>, Failure> {
     // With Clippy's features, so that the dependencies are not checked again.
     let task = Task::cargo(repository, DOCUMENT).argument(super::tools::ALL_ADAPTERS);
     as_json(repository, task, "-D warnings").run()?;
+    let mut descriptions = Descriptions::new(repository, &repository.target);
     let mut changes = Vec::new();
     for package in libraries(repository) {
-        let items = listing::list(&repository.target.join(json_file(package)))?;
+        let items = listing::list(&descriptions.file(package)?)?;
         // The first line makes every listing stale when there is a new release.
         let current =
             format!("// Written by `cargo xtask api`, and compatible with {}.\n{items}", LATEST.commit);
@@ -100,16 +106,11 @@ impl Change<'_> {
 }
 
 fn libraries(repository: &Repository) -> impl Iterator<Item = &Package> {
-    repository.published().filter(|package| package.is_library())
+    repository.published().filter(|package| package.is_library() && package.part_of().is_none())
 }
 
 fn listing_path(repository: &Repository, package: &Package) -> PathBuf {
     repository.root.join(LISTINGS).join(format!("{}.txt", package.bare_name()))
-}
-
-/// Where rustdoc writes a library's JSON, below the target directory.
-fn json_file(package: &Package) -> String {
-    format!("doc/{}.json", package.name.replace('-', "_"))
 }
 
 /// Makes `cargo doc` write JSON, with further flags for rustdoc.

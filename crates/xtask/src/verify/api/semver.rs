@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::{DOCUMENT, as_json, json_file};
+use super::{DOCUMENT, Descriptions, as_json};
 use crate::process::{Failure, Task, none_found, read_file, write_file};
 use crate::release::Release;
 use crate::repository::{Package, Repository};
@@ -22,18 +22,22 @@ pub(super) fn check(
     // One rustdoc run per workspace: left to itself, the checker builds each crate's dependencies again.
     as_json(repository, Task::cargo(repository, DOCUMENT).argument(FEATURES), RUSTDOC_FLAGS).run()?;
     let release_target = document(repository, release)?;
-    let released_crates = release.sources(repository)?.join("crates");
+    let released_workspace = Repository::at(release.sources(repository)?)?;
     let released: Vec<_> =
-        libraries.iter().filter(|it| released_crates.join(it.bare_name()).is_dir()).collect();
+        libraries.iter().filter_map(|it| Some((it, released_workspace.package(it.bare_name())?))).collect();
+    let mut baseline = Descriptions::new(&released_workspace, &release_target);
+    let mut current = Descriptions::new(repository, &repository.target);
     let mut broken = Vec::new();
-    for package in &released {
+    for (package, released_package) in &released {
+        let baseline_file = baseline.file(released_package)?;
+        let current_file = current.file(package)?;
         let task = Task::new(repository, &checker)
             // Unoptimized code has large stack frames.
             .variable("RUST_MIN_STACK", "67108864")
             .arguments(["semver-checks", "--release-type", "minor", "--baseline-rustdoc"])
-            .argument(release_target.join(json_file(package)))
+            .argument(baseline_file)
             .argument("--current-rustdoc")
-            .argument(repository.target.join(json_file(package)));
+            .argument(current_file);
         if let Err(failure) = task.run() {
             broken.push(format!("{} since {}: {failure}", package.name, release.commit));
         }
