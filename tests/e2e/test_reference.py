@@ -51,8 +51,12 @@ def check_generated(name: str, expected: str) -> None:
 
 
 def source_of(*crates: str) -> str:
-    """The crates' code, without their tests."""
-    paths = [path for crate in crates for path in sorted((ROOT / "crates" / crate / "src").rglob("*.rs"))]
+    """The code of the crates and of their internal crates, without their tests."""
+    directories = [ROOT / "crates" / crate for crate in crates]
+    for manifest in sorted(ROOT.glob("crates/*/Cargo.toml")):
+        if any(f'part-of = "keypact-{crate}"' in manifest.read_text() for crate in crates):
+            directories.append(manifest.parent)
+    paths = [path for directory in directories for path in sorted((directory / "src").rglob("*.rs"))]
     paths = [path for path in paths if "tests" not in path.relative_to(ROOT).with_suffix("").parts]
     return "".join(path.read_text().split("#[cfg(test)]\nmod tests {")[0] for path in paths)
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::find_program;
 use super::tree::at;
 use crate::process::{Failure, Task};
-use crate::repository::Repository;
+use crate::repository::{Package, Repository};
 
 /// In the first build, this variable holds the directory for the raw profiles.
 const GENERATE: &str = "KEYPACT_PROFILE_GENERATE";
@@ -135,7 +135,8 @@ pub(crate) fn optimize(repository: &Repository) -> Result<PathBuf, Failure> {
     let hottest =
         Task::new(repository, &profdata).arguments(["show", "--topn=200"]).argument(&profile).output()?;
     let symbols = Task::new(repository, "objdump").argument("--syms").argument(&optimized).output()?;
-    if !describes(&hottest, &symbols) {
+    let node_crates: Vec<String> = repository.with_parts(&["node"]).map(Package::crate_name).collect();
+    if !describes(&hottest, &symbols, &node_crates) {
         return Err(Failure::found(
             "the profile does not match the binary: it has none of the hottest functions",
         ));
@@ -147,11 +148,12 @@ pub(crate) fn optimize(repository: &Repository) -> Result<PathBuf, Failure> {
 }
 
 /// Whether one of a node's hottest functions is in the symbol table. The compiler silently ignores a profile whose names differ.
-fn describes(hottest: &str, symbols: &str) -> bool {
+fn describes(hottest: &str, symbols: &str, node_crates: &[String]) -> bool {
     // A function that is local to its crate has a prefix that ends in a semicolon.
     let names =
         hottest.lines().filter_map(|line| line.split_once(", max count")?.0.rsplit([' ', ';']).next());
-    names.filter(|name| name.contains("keypact_node")).any(|name| symbols.contains(name))
+    let is_of_node = |name: &&str| node_crates.iter().any(|each| name.contains(each));
+    names.filter(is_of_node).any(|name| symbols.contains(name))
 }
 
 /// Finds an `llvm-profdata` of the compiler's major version of LLVM, since the raw format changes between them.
@@ -194,6 +196,7 @@ mod tests {
     #[test]
     fn a_profile_with_other_names_is_noticed() {
         let hottest = "Top 2 functions:\n  _ZN4core3fmtE, max count = 9\n  unit.0;_ZN12keypact_node3h1aE, max count = 7\n";
+        let describes = |hottest, symbols| describes(hottest, symbols, &["keypact_node".to_string()]);
         assert!(describes(hottest, "01 l F .text _ZN12keypact_node3h1aE\n"));
         assert!(!describes(hottest, "01 l F .text _ZN12keypact_node3h2bE\n02 l F .text _ZN4core3fmtE\n"));
         assert!(!describes("", "01 l F .text _ZN12keypact_node3h1aE\n"));

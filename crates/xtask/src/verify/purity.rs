@@ -6,7 +6,7 @@ use super::{Context, blocking, patterns};
 use crate::process::{Failure, Task, none_found};
 use crate::repository::Package;
 
-/// Crates that must behave the same in every process, with std or without.
+/// Crates that must behave the same in every process, with std or without. So must their internal crates.
 const DETERMINISTIC: [&str; 13] = [
     "protocol",
     "log",
@@ -88,7 +88,7 @@ pub(super) fn alone(context: &Context) -> Result<String, Failure> {
 }
 
 fn deterministic<'a>(context: &Context<'a>) -> impl Iterator<Item = &'a Package> {
-    DETERMINISTIC.iter().filter_map(|name| context.repository.package(name))
+    context.repository.with_parts(&DETERMINISTIC)
 }
 
 fn is_no_std(package: &Package) -> Result<bool, Failure> {

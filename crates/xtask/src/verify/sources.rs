@@ -9,7 +9,8 @@ use crate::budget::RECORD_FILE;
 use crate::process::{Failure, Task};
 use crate::repository::Repository;
 
-/// The crates that no library scenario runs. Any other crate, including a new one, counts as an input.
+/// The crates that no library scenario runs, and neither does it run their internal crates. Any other crate, including a new one, counts
+/// as an input.
 const NODE_CRATES: [&str; 15] = [
     "resp", "data", "search", "node", "front", "console", "storage", "server", "client", "blocking",
     "backup", "migrate", "driver", "etcd", "cli",
@@ -31,7 +32,7 @@ pub(super) enum Inputs {
 }
 
 impl Inputs {
-    fn includes(self, path: &str) -> bool {
+    fn includes(self, path: &str, node_parts: &[String]) -> bool {
         // A long run writes this file between its parts.
         if path == HISTORY_FILE {
             return false;
@@ -44,7 +45,8 @@ impl Inputs {
             Inputs::Libraries | Inputs::Crates if path == RECORD_FILE => false,
             Inputs::Libraries => {
                 let name = in_crates.split('/').next().unwrap_or_default();
-                path == SIM_COMMAND || !NODE_CRATES.contains(&name)
+                let is_of_node = NODE_CRATES.contains(&name) || node_parts.iter().any(|part| part == name);
+                path == SIM_COMMAND || !is_of_node
             }
             Inputs::Crates => !in_crates.starts_with("xtask/seeds/"),
             Inputs::Server | Inputs::Repository => true,
@@ -57,6 +59,8 @@ impl Inputs {
 pub(super) struct Sources {
     /// Git's hash of each file's contents.
     files: BTreeMap<String, String>,
+    /// The directories of the internal crates of `NODE_CRATES`.
+    node_parts: Vec<String>,
     commit: String,
     compiler: String,
     /// The hash of a binary that was given, since it may come from other sources.
@@ -86,8 +90,10 @@ impl Sources {
                 .extend(paths.iter().zip(hashes.lines()).map(|(path, hash)| (path.to_string(), hash.into())));
         }
         let hash_of = |binary| git(&["hash-object", "--no-filters", "--"]).argument(binary).output();
+        let node_parts = repository.with_parts(&NODE_CRATES).filter(|package| package.part_of().is_some());
         Ok(Sources {
             files,
+            node_parts: node_parts.map(|package| package.bare_name().to_string()).collect(),
             commit: git(&["rev-parse", "HEAD"]).output()?,
             compiler: repository.compiler()?,
             given_binary: choice.binary.as_ref().map(hash_of).transpose()?,
@@ -99,7 +105,8 @@ impl Sources {
     pub(super) fn fingerprint(&self, inputs: Inputs) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.compiler.hash(&mut hasher);
-        self.files.iter().filter(|(path, _)| inputs.includes(path)).for_each(|file| file.hash(&mut hasher));
+        let files = self.files.iter().filter(|(path, _)| inputs.includes(path, &self.node_parts));
+        files.for_each(|file| file.hash(&mut hasher));
         match inputs {
             Inputs::Libraries | Inputs::Crates => self.given_binary.hash(&mut hasher),
             Inputs::Server => (&self.given_binary, self.serves_test_binary).hash(&mut hasher),
@@ -128,22 +135,26 @@ mod tests {
     #[test]
     fn a_file_changes_only_the_fingerprints_that_depend_on_it() {
         let all = [Libraries, Crates, Server, Repository];
-        let rows: [(&str, &[Inputs]); 10] = [
+        let rows: [(&str, &[Inputs]); 11] = [
             (HISTORY_FILE, &[]),
             ("crates/log/src/lib.rs", &all),
             ("crates/new/src/lib.rs", &all),
             ("Cargo.lock", &all),
             (SIM_COMMAND, &all),
             ("crates/node/src/lib.rs", &[Crates, Server, Repository]),
+            ("crates/catalog/src/lib.rs", &[Crates, Server, Repository]),
             ("crates/xtask/seeds/plants.txt", &[Libraries, Server, Repository]),
             (RECORD_FILE, &[Server, Repository]),
             ("tests/e2e/harness.py", &[Server, Repository]),
             ("README.md", &[Server, Repository]),
         ];
-        assert!(crate::repository::Repository::find().unwrap().root.join(SIM_COMMAND).is_file());
+        let repository = crate::repository::Repository::find().unwrap();
+        assert!(repository.root.join(SIM_COMMAND).is_file());
+        let current = Sources::read(&repository, &Choice::default()).unwrap();
+        let before = Sources { files: BTreeMap::new(), ..current };
         for (path, expected) in rows {
-            let after = Sources { files: [(path.into(), "a".into())].into(), ..Sources::default() };
-            assert_eq!(changed(&Sources::default(), &after), expected, "{path}");
+            let after = Sources { files: [(path.into(), "a".into())].into(), ..before.clone() };
+            assert_eq!(changed(&before, &after), expected, "{path}");
         }
     }
 

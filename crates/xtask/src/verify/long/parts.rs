@@ -86,7 +86,7 @@ impl Part {
 mod tests {
     use super::*;
     use crate::process::Task;
-    use crate::repository::Repository;
+    use crate::repository::{Package, Repository};
     use crate::verify::{STEPS, Units};
 
     fn unit(name: &str) -> Unit {
@@ -111,6 +111,20 @@ mod tests {
     fn every_step_that_can_have_long_units_is_in_a_subject() {
         for step in STEPS.iter().filter(|step| !matches!(step.units, Units::One(_))) {
             assert!(SUBJECTS.iter().any(|subject| subject.has_step(step.name)), "{}", step.name);
+        }
+    }
+
+    #[test]
+    fn an_internal_crate_touches_what_its_library_touches() {
+        let repository = Repository::find().unwrap();
+        let first_page = |package: &Package| repository.shown(&package.folder().join("src/lib.rs"));
+        for library in repository.published() {
+            let touched = SUBJECTS.iter().filter(|subject| subject.is_touched_by(&first_page(library)));
+            for subject in touched {
+                for part in repository.parts_of(library) {
+                    assert!(subject.is_touched_by(&first_page(part)), "{}: {}", subject.name, part.name);
+                }
+            }
         }
     }
 

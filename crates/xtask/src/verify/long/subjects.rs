@@ -9,7 +9,9 @@ pub(super) static SUBJECTS: &[Subject] = &[
         about: "the latest release's short end-to-end tests, on the new binary",
         parts: 2,
         units: "requests/short/",
-        paths: "crates/data/src crates/front/src crates/node/src crates/server/src crates/cli/src crates/migrate/src \
+        paths: "crates/data/src crates/front/src crates/server/src crates/cli/src crates/migrate/src \
+                crates/support/src crates/catalog/src crates/shared/src crates/replica/src crates/router/src \
+                crates/controller/src crates/features/src crates/node/src \
                 crates/search/src crates/xtask/released-requests.txt",
     },
     Subject {
@@ -17,14 +19,16 @@ pub(super) static SUBJECTS: &[Subject] = &[
         about: "fresh seeds of the scenario that mixes all features",
         parts: 5,
         units: "seeds/swarm/",
-        paths: "crates/data/src crates/front/src crates/node/src crates/storage/src crates/lab/src",
+        paths: "crates/data/src crates/front/src crates/storage/src crates/lab/src \
+                crates/support/src crates/catalog/src crates/shared/src crates/replica/src crates/router/src \
+                crates/controller/src crates/features/src crates/node/src",
     },
     Subject {
         name: "upgrades",
         about: "rolling upgrades from each release, and mixed clusters",
         parts: 2,
         units: "e2e/test_upgrade.py e2e/test_search_upgrade.py",
-        paths: "crates/node/src/catalog/version.rs crates/node/src/compat.rs crates/node/src/wire crates/storage/src/folder.rs \
+        paths: "crates/catalog/src/version.rs crates/node/src/compat.rs crates/shared/src/wire crates/storage/src/folder.rs \
                 crates/server/src/peer crates/xtask/src/release.rs",
     },
     Subject {
@@ -62,8 +66,8 @@ pub(super) static SUBJECTS: &[Subject] = &[
         parts: 8,
         units: "seeds/node/ seeds/cluster/ seeds/transactions/ seeds/topics/ seeds/caching/ seeds/feeds/ \
                 seeds/partial-partitions/ seeds/regions/ seeds/beyond/",
-        paths: "crates/node/src/transaction crates/node/src/pubsub crates/node/src/feed crates/node/src/overlay \
-                crates/lab/src/cluster crates/lab/src/node",
+        paths: "crates/features/src/transaction crates/features/src/pubsub crates/features/src/feed \
+                crates/shared/src/peers/overlay.rs crates/lab/src/cluster crates/lab/src/node",
     },
     Subject {
         name: "chaos",
@@ -71,14 +75,15 @@ pub(super) static SUBJECTS: &[Subject] = &[
         parts: 6,
         units: "e2e/test_chaos e2e/test_faults e2e/test_partial_partitions e2e/test_slow_ e2e/test_self_repair \
                 e2e/test_nine_nodes e2e/test_silent_cluster e2e/test_handover e2e/test_resends",
-        paths: "crates/coordination/src crates/replication/src crates/node/src/peers crates/node/src/router",
+        paths: "crates/coordination/src crates/replication/src crates/shared/src/peers crates/router/src",
     },
     Subject {
         name: "backups",
         about: "backups, restores and recovery at scale",
         parts: 3,
         units: "e2e/test_backup e2e/test_recover e2e/test_tool_completeness",
-        paths: "crates/backup crates/migrate/src/backup crates/node/src/backup crates/data/src/backup",
+        paths: "crates/backup crates/migrate/src/backup crates/features/src/backup crates/node/src/backup \
+                crates/data/src/backup",
     },
     Subject {
         name: "migration",
@@ -93,14 +98,14 @@ pub(super) static SUBJECTS: &[Subject] = &[
         parts: 8,
         units: "e2e/test_memory e2e/test_disk_ e2e/test_backlog e2e/test_large_ e2e/test_long_commands \
                 e2e/test_eviction e2e/test_restart",
-        paths: "crates/node/src/memory crates/node/src/jobs crates/data/src/disk crates/data/src/store/spill",
+        paths: "crates/shared/src/resources/memory crates/shared/src/jobs crates/data/src/disk crates/data/src/store/spill",
     },
     Subject {
         name: "account",
         about: "every command within the memory figure, alone and sixteen at once",
         parts: 2,
         units: "e2e/test_account e2e/test_request_memory",
-        paths: "crates/data/src/account crates/node/src/jobs tests/e2e/account_cases.py",
+        paths: "crates/data/src/account crates/shared/src/jobs tests/e2e/account_cases.py",
     },
     Subject {
         name: "topology",
@@ -108,14 +113,14 @@ pub(super) static SUBJECTS: &[Subject] = &[
         parts: 5,
         units: "e2e/test_cores e2e/test_shared_hosts e2e/test_gateways e2e/test_region e2e/test_sentinel e2e/test_etcd \
                 e2e/test_change_ e2e/test_operations e2e/test_join",
-        paths: "crates/node/src/controller crates/front/src/cores crates/front/src/sentinel crates/etcd",
+        paths: "crates/controller/src crates/front/src/cores crates/front/src/sentinel crates/etcd",
     },
     Subject {
         name: "search",
         about: "documents, indexes and vectors at scale",
         parts: 1,
         units: "e2e/test_search_ e2e/test_index_ e2e/test_document e2e/test_vectors e2e/test_query_limits",
-        paths: "crates/search crates/node/src/search",
+        paths: "crates/search crates/features/src/search",
     },
     Subject {
         name: "deployment",
@@ -164,7 +169,7 @@ pub(super) static SUBJECTS: &[Subject] = &[
         about: "each injected bug is caught from a fresh seed, and refutes its claim",
         parts: 12,
         units: "plants/ claims/",
-        paths: "crates/checker crates/node/src/plant.rs crates/lab/src/exemptions.rs",
+        paths: "crates/checker crates/support/src/plant.rs crates/lab/src/exemptions.rs",
     },
     Subject {
         name: "determinism",
