@@ -28,10 +28,14 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("etcd", &[]),
     ("data", &["crdt", "partitioning", "recovery", "ordering", "resp", "coordination"]),
     ("search", &["data"]),
-    (
-        "node",
-        &["search", "replication", "coordination", "partitioning", "ordering", "crdt", "recovery", "log"],
-    ),
+    ("support", &["data"]),
+    ("catalog", &["support", "search"]),
+    ("shared", &["catalog", "replication"]),
+    ("replica", &["shared"]),
+    ("router", &["replica"]),
+    ("controller", &["router"]),
+    ("features", &["router"]),
+    ("node", &["controller", "features"]),
     ("storage", &["protocol"]),
     ("driver", &["coordination", "storage"]),
     ("simulator", &["protocol"]),
@@ -44,6 +48,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("lab", &["front", "storage", "simulator", "checker", "migrate"]),
     ("cli", &["server", "client", "lab", "checker", "backup"]),
 ];
+
+/// Edges that the arrows imply, but that must not exist. These crates reach a replica only through `Services`.
+const BARRED: &[(&str, &str)] = &[("controller", "replica"), ("features", "replica")];
 
 /// Crates on which nothing may depend, tests included.
 const ENDS: &[&str] = &["server", "cli"];
@@ -123,6 +130,40 @@ fn wrong_edges(packages: &[Value], arrows: &[(&str, &[&str])]) -> Vec<String> {
     wrong
 }
 
+/// The library of which an internal crate is a part.
+fn part_of(package: &Value) -> Option<&str> {
+    package["metadata"]["part-of"].as_str()
+}
+
+/// Every edge that goes around a library to one of its internal crates, or that breaks their order. Tests get no exception.
+fn wrong_internal_edges(
+    packages: &[Value],
+    arrows: &[(&str, &[&str])],
+    barred: &[(&str, &str)],
+) -> Vec<String> {
+    let library_of = |package| part_of(package).unwrap_or(text(package, "name"));
+    let mut wrong = Vec::new();
+    for package in packages {
+        let Some(from) = text(package, "name").strip_prefix("keypact-") else { continue };
+        for dependency in list(package, "dependencies") {
+            let Some(used) = packages.iter().find(|it| it["name"] == dependency["name"]) else { continue };
+            let Some(to) = text(used, "name").strip_prefix("keypact-") else { continue };
+            let library = library_of(used);
+            if library != library_of(package) {
+                if part_of(used).is_some() {
+                    wrong.push(format!("{from} -> {to} goes around {library}"));
+                }
+                continue;
+            }
+            let is_in_order = closure(arrows, from).contains(to) && !barred.contains(&(from, to));
+            if !is_in_order {
+                wrong.push(format!("{from} -> {to} breaks the order within {library}"));
+            }
+        }
+    }
+    wrong
+}
+
 /// Every way in which a manifest would switch planted bugs on for whoever builds it.
 fn planting(packages: &[Value]) -> Vec<String> {
     let plants = |feature: &str| feature == "plant" || feature.ends_with("/plant");
@@ -165,7 +206,7 @@ fn reason_not_pure(source: &str) -> Option<&'static str> {
 fn every_edge_between_crates_is_an_arrow_of_the_layout() {
     let packages = packages(&root().join("Cargo.toml"));
     assert!(packages.len() > 10, "cargo metadata lists {} packages only", packages.len());
-    let wrong = wrong_edges(&packages, ARROWS);
+    let wrong = [wrong_edges(&packages, ARROWS), wrong_internal_edges(&packages, ARROWS, BARRED)].concat();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -226,7 +267,10 @@ fn crates_with_std_under_bans_have_the_same_bans() {
         std::fs::read_to_string(&file).unwrap_or_else(|e| panic!("{}: {e}", file.display()))
     };
     let data = read("data");
-    for name in ["search", "node", "front"] {
+    let packages = packages(&root().join("Cargo.toml"));
+    let node_parts = packages.iter().filter(|package| part_of(package) == Some("keypact-node"));
+    let node_parts = node_parts.filter_map(|package| text(package, "name").strip_prefix("keypact-"));
+    for name in node_parts.chain(["search", "node", "front"]) {
         assert!(data == read(name), "crates/data/clippy.toml and crates/{name}/clippy.toml differ");
     }
     for banned in ["std::time::Instant", "std::collections::HashMap", "std::thread::spawn", "std::env::var"] {
@@ -270,6 +314,32 @@ fn each_kind_of_wrong_manifest_is_named() {
     ];
     for (dependency, features, wrong) in plants {
         assert_eq!(planting(&[package("p", dependency, features)]).join("\n"), wrong);
+    }
+}
+
+#[test]
+fn each_wrong_edge_to_an_internal_crate_is_named() {
+    let arrows: &[(&str, &[&str])] = &[("middle", &["low"]), ("high", &["middle"]), ("whole", &["high"])];
+    let edges = [
+        ("whole", "low", "normal", ""),
+        ("high", "middle", "normal", ""),
+        ("user", "whole", "normal", ""),
+        ("user", "low", "normal", "user -> low goes around keypact-whole"),
+        ("high", "low", "normal", "high -> low breaks the order within keypact-whole"),
+        ("low", "middle", "dev", "low -> middle breaks the order within keypact-whole"),
+    ];
+    for (from, to, kind, wrong) in edges {
+        let package = |name: &str| {
+            let dependency = serde_json::json!({ "name": format!("keypact-{to}"), "kind": kind });
+            let is_internal = ["low", "middle", "high"].contains(&name);
+            serde_json::json!({
+                "name": format!("keypact-{name}"),
+                "dependencies": Vec::from_iter((name == from).then_some(dependency)),
+                "metadata": { "part-of": is_internal.then_some("keypact-whole") },
+            })
+        };
+        let packages = ["low", "middle", "high", "whole", "user"].map(package);
+        assert_eq!(wrong_internal_edges(&packages, arrows, &[("high", "low")]).join("\n"), wrong);
     }
 }
 

@@ -185,7 +185,7 @@ const STEPS: &[Step] = &[
     },
     Step {
         name: "tasks",
-        about: "the tests of these tasks pass; the node keeps to its layers",
+        about: "the tests of these tasks pass; the modules of each crate keep to their layers",
         units: One(tools::tasks),
     },
     Step {

@@ -1,6 +1,10 @@
 //! The layers of each crate.
 
-pub(crate) const CRATES: &[Crate] = &[DATA, SEARCH, NODE, FRONT, SERVER];
+pub(crate) const CRATES: &[Crate] =
+    &[DATA, SEARCH, SUPPORT, SHARED, REPLICA, ROUTER, CONTROLLER, FEATURES, NODE, FRONT, SERVER];
+
+/// The name of the layers that reach the state below them only through `Services`.
+pub(crate) const FEATURE_LAYER: &str = "features";
 
 /// Its unit tests drive the lower layers through a `Partition`.
 const DATA: Crate = Crate {
@@ -33,20 +37,67 @@ const SEARCH: Crate = Crate {
     includes_tests: true,
 };
 
-pub(crate) const NODE: Crate = Crate {
+const SUPPORT: Crate = Crate {
+    name: "support",
+    layers: &[Layer::new("base", "blob input plant repr sorted table units wording")],
+    includes_tests: true,
+};
+
+const SHARED: Crate = Crate {
+    name: "shared",
+    layers: &[Layer::new(
+        "base",
+        "api env errors ids interpreters jobs peers queries resources timers transport wire",
+    )],
+    includes_tests: true,
+};
+
+pub(crate) const REPLICA: Crate = Crate {
+    name: "replica",
+    layers: &[
+        // A replica owns its components, and they work on its core.
+        Layer::new(
+            "replica",
+            "changes checkpoints health maintenance memory protocols replica requests scripts searches",
+        )
+        .with_cycles_of(10),
+        Layer::new("groups", "groups"),
+    ],
+    includes_tests: true,
+};
+
+pub(crate) const ROUTER: Crate = Crate {
+    name: "router",
+    layers: &[
+        Layer::new("router", "connection fan_out inbound queries reporters router stream").with_cycles_of(5),
+        Layer::new("data plane", "data_plane"),
+        Layer::new("services", "replica services"),
+    ],
+    includes_tests: true,
+};
+
+const CONTROLLER: Crate = Crate {
+    name: "controller",
+    layers: &[Layer::new(
+        FEATURE_LAYER,
+        "commands controller groups leader leases membership message placement relocation reports stops uplink",
+    )
+    .with_cycles_of(10)],
+    includes_tests: true,
+};
+
+const FEATURES: Crate = Crate {
+    name: "features",
+    layers: &[Layer::new(FEATURE_LAYER, "acl backup command feed pubsub search session transaction")
+        .with_cycles_of(2)],
+    includes_tests: true,
+};
+
+const NODE: Crate = Crate {
     name: "node",
     layers: &[
-        Layer::new(
-            "base",
-            "api budgets capacity catalog completion cursors env errors ids input inquiry interpreters jobs large_frames memory notices outbox overlay pacing peers plant progress queries roster scheduler sorted table timers tracking units wire wording",
-        ),
-        Layer::new("replica", "replica"),
-        Layer::new("groups", "groups"),
-        Layer::new("router", "data_plane router").with_cycles_of(2),
-        Layer::new("services", "services"),
-        Layer::new("features", "acl backup controller feed pubsub search session transaction")
-            .with_cycles_of(8),
-        Layer::new("node", "compat health internal node recovery tests").with_cycles_of(6),
+        Layer::new("base", "event scheduler"),
+        Layer::new("node", "backup compat health internal node recovery tests").with_cycles_of(6),
     ],
     includes_tests: true,
 };
@@ -92,7 +143,7 @@ pub(crate) struct Layer {
 
 impl Layer {
     /// A layer without cycles.
-    const fn new(name: &'static str, modules: &'static str) -> Layer {
+    pub(crate) const fn new(name: &'static str, modules: &'static str) -> Layer {
         Layer { name, modules, cycle_max: 1 }
     }
 

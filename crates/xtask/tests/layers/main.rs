@@ -1,7 +1,8 @@
 //! Checks the layers in `crates.rs`. A module imports only from its own layer and lower ones, and no cycle of imports is larger than its
 //! layer allows. To fix a failure, move the shared type down, or pass what a function uses as an argument.
 //!
-//! In `node`, a feature also reaches the state below it only through `Services` (`docs/decisions/0054-node-layers.md`).
+//! The compiler keeps the order between crates. It lets `controller` and `features` name any public type of the crates that they use, so
+//! this test checks that they reach the state below them only through `Services` (`docs/decisions/0054-node-layers.md`).
 
 mod crates;
 mod paths;
@@ -11,11 +12,13 @@ use std::path::Path;
 
 use syn::{Item, Visibility};
 
-use crates::{CRATES, Crate, NODE};
+use crates::{CRATES, Crate, FEATURE_LAYER, Layer, REPLICA, ROUTER};
 
 /// The types that own the state below `Services`. A feature may not name them.
 const STATE_OWNERS: &[&str] =
     &["DataPlane", "Env", "Groups", "Inbound", "Journal", "Lifecycle", "Replica", "Router", "Shared"];
+/// The crates through which a feature could name those types.
+const STATE_CRATES: &[&str] = &["keypact_router", "keypact_shared"];
 
 /// Source text by its path below `src`.
 type Sources = BTreeMap<String, String>;
@@ -63,17 +66,23 @@ impl Root {
             return None;
         }
         let path = self.resolve(path);
+        if paths::is_our_crate(&path[0]) {
+            return objection_to_state(&path).filter(|_| from.1 == FEATURE_LAYER);
+        }
         let Some(to) = rules.layer_of(&path[0]) else {
             return Some(format!("imports `{}`, which is in no layer", path[0]));
         };
-        if to.0 > from.0 {
-            return Some(format!("{} imports `{}` from the higher layer {}", from.1, path[0], to.1));
-        }
-        let item = path.iter().find(|segment| !segment.starts_with(char::is_lowercase))?;
-        let is_feature = rules.name == NODE.name && from.1 == "features";
-        (is_feature && to.0 < from.0 && (item == "*" || STATE_OWNERS.contains(&item.as_str())))
-            .then(|| format!("a feature imports `{item}` from `{}`; add a method to `Services`", path[0]))
+        (to.0 > from.0).then(|| format!("{} imports `{}` from the higher layer {}", from.1, path[0], to.1))
     }
+}
+
+/// Why a feature may not name `path`, which leads into another crate.
+fn objection_to_state(path: &[String]) -> Option<String> {
+    let source = path[0].as_str();
+    let item = path.iter().find(|segment| !segment.starts_with(char::is_lowercase))?;
+    let may_own_state = item == "*" || STATE_OWNERS.contains(&item.as_str());
+    (STATE_CRATES.contains(&source) && may_own_state)
+        .then(|| format!("a feature imports `{item}` from `{source}`; add a method to `Services`"))
 }
 
 fn module_of(file: &str) -> Vec<String> {
@@ -163,9 +172,21 @@ fn the_modules_of_each_crate_keep_to_their_layers() {
 
 #[test]
 fn the_files_in_subdirectories_are_read() {
-    let count = sources_of(&NODE).len();
-    assert!(count > 100, "only {count} files were read");
+    let count = sources_of(&REPLICA).len();
+    assert!(count > 50, "only {count} files were read");
 }
+
+/// The layers of the small crates in the tests below.
+const SAMPLE: Crate = Crate {
+    name: "sample",
+    layers: &[
+        Layer::new("base", "api env jobs peers timers wire"),
+        Layer::new("services", "services"),
+        Layer::new(FEATURE_LAYER, "acl backup session"),
+        Layer::new("node", "node"),
+    ],
+    includes_tests: true,
+};
 
 #[test]
 fn a_crate_can_exempt_its_tests_and_nothing_else() {
@@ -176,8 +197,8 @@ fn a_crate_can_exempt_its_tests_and_nothing_else() {
         ("wire/parts.rs", "use crate::node;"),
     ];
     let sources = Sources::from(sources.map(|(file, source)| (file.into(), source.into())));
-    assert_eq!(violations(&NODE, &sources).len(), 3);
-    assert_eq!(violations(&Crate { includes_tests: false, ..NODE }, &sources).len(), 1);
+    assert_eq!(violations(&SAMPLE, &sources).len(), 3);
+    assert_eq!(violations(&Crate { includes_tests: false, ..SAMPLE }, &sources).len(), 1);
 }
 
 #[test]
@@ -196,18 +217,18 @@ fn a_cycle_is_found_however_long_it_is() {
             ("jobs.rs", jobs),
         ];
         let sources = Sources::from(sources.map(|(file, source)| (file.into(), source.into())));
-        assert_eq!(large_cycles(&NODE, &sources), cycle.as_slice(), "{jobs}");
+        assert_eq!(large_cycles(&SAMPLE, &sources), cycle.as_slice(), "{jobs}");
     }
 }
 
 #[test]
 fn the_fields_of_services_are_private() {
-    let file = syn::parse_file(&sources_of(&NODE)["services.rs"]).expect("services.rs is Rust");
+    let file = syn::parse_file(&sources_of(&ROUTER)["services/mod.rs"]).expect("the file is Rust");
     let fields = file.items.iter().find_map(|item| match item {
         Item::Struct(item) if item.ident == "Services" => Some(&item.fields),
         _ => None,
     });
-    for field in fields.expect("services.rs defines `Services`") {
+    for field in fields.expect("the file defines `Services`") {
         assert!(matches!(field.vis, Visibility::Inherited), "{:?} is not private", field.ident);
     }
 }
@@ -216,7 +237,7 @@ fn the_fields_of_services_are_private() {
 fn check(file: &str, source: &str) -> String {
     let root = "mod wire; mod node; pub use node::Node; pub use api::{io::NodeIo, Event as Input}; pub const CATALOG: u8 = 1;";
     let sources = [("lib.rs", root), (file, source)].map(|(file, source)| (file.into(), source.into()));
-    violations(&NODE, &Sources::from(sources)).join("\n")
+    violations(&SAMPLE, &Sources::from(sources)).join("\n")
 }
 
 #[test]
@@ -251,8 +272,8 @@ fn imports_from_the_same_or_a_lower_layer_pass() {
         ("wire.rs", "/// See [`crate::Node`].\nconst NAME: &str = \"crate::node\";"),
         ("wire.rs", "mod node {} mod tests { use super::*; use super::node; }"),
         ("wire/parts.rs", "use super::node;"),
-        ("services.rs", "use crate::replica::Replica;"),
-        ("session/mod.rs", "use crate::{backup::Router, env::MS, replica::adapter::View};"),
+        ("services.rs", "use keypact_shared::env::Shared;"),
+        ("session/mod.rs", "use crate::backup::Router; use keypact_shared::{env::MS, wire::Frame};"),
     ];
     for (file, source) in cases {
         assert_eq!(check(file, source), "", "{source}");
@@ -262,10 +283,13 @@ fn imports_from_the_same_or_a_lower_layer_pass() {
 #[test]
 fn a_feature_may_not_name_the_state_below_services() {
     let cases = [
-        ("use crate::groups::Groups as Registry;", "`Groups` from `groups`"),
-        ("use crate::env; fn f(shared: &env::Shared) {}", "`Shared` from `env`"),
-        ("use crate::replica::{self}; fn f() { replica::Replica::new() }", "`Replica` from `replica`"),
-        ("use crate::router::*;", "`*` from `router`"),
+        ("use keypact_router::DataPlane as Plane;", "`DataPlane` from `keypact_router`"),
+        ("use keypact_shared::env; fn f(shared: &env::Shared) {}", "`Shared` from `keypact_shared`"),
+        (
+            "use keypact_router::replica::{self}; fn f() { replica::Replica::new() }",
+            "`Replica` from `keypact_router`",
+        ),
+        ("use keypact_router::*;", "`*` from `keypact_router`"),
     ];
     for (source, what) in cases {
         assert_eq!(

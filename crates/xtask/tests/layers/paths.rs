@@ -18,11 +18,12 @@ pub(crate) struct Mention {
 }
 
 impl Mention {
-    /// The path from the crate's root, if it starts with `crate`, `super` or `self`.
+    /// The path from the crate's root, if it starts with `crate`, `super` or `self`. One into another of our crates stays as it is.
     fn absolute(&self) -> Option<Vec<String>> {
         let mut path = match self.segments[0].as_str() {
             "crate" => Vec::new(),
             "super" | "self" => self.module.clone(),
+            name if is_our_crate(name) => Vec::new(),
             _ => return None,
         };
         for segment in &self.segments {
@@ -36,6 +37,10 @@ impl Mention {
     }
 }
 
+pub(crate) fn is_our_crate(name: &str) -> bool {
+    name.starts_with("keypact_")
+}
+
 /// Every path in the file that holds `module`, as written.
 pub(crate) fn mentions(source: &str, module: &[String]) -> Vec<Mention> {
     let mut found = Vec::new();
@@ -43,7 +48,7 @@ pub(crate) fn mentions(source: &str, module: &[String]) -> Vec<Mention> {
     found
 }
 
-/// The file's paths into its own crate, each with its line and starting at the root. After `use crate::a;`, `a::B` is one of them.
+/// The file's paths into our crates, each with its line and starting at a root. After `use crate::a;`, `a::B` is one of them.
 pub(crate) fn crate_paths(
     source: &str,
     module: &[String],
