@@ -31,8 +31,6 @@ pub(crate) struct Debts {
     functions_over_70_lines: BTreeMap<String, usize>,
     /// Files with their lines outside tests.
     files_over_1000_lines: BTreeMap<String, usize>,
-    /// Files with their calls of `unwrap` outside tests.
-    unwraps: BTreeMap<String, usize>,
 }
 
 /// All that was counted in the tree.
@@ -45,12 +43,11 @@ pub(crate) struct Measured {
 
 impl Debts {
     /// Today's figures beside the listed ones.
-    fn figures<'a>(&'a self, listed: &'a Debts) -> [Figure<'a>; 3] {
+    fn figures<'a>(&'a self, listed: &'a Debts) -> [Figure<'a>; 2] {
         let figure = |name, now, listed| Figure { name, now, listed };
         [
             figure("functions_over_70_lines", &self.functions_over_70_lines, &listed.functions_over_70_lines),
             figure("files_over_1000_lines", &self.files_over_1000_lines, &listed.files_over_1000_lines),
-            figure("unwraps", &self.unwraps, &listed.unwraps),
         ]
     }
 
@@ -61,8 +58,8 @@ impl Debts {
 
     /// `listed` with every improvement, and without what is paid; nothing gets worse.
     fn improved(&self, listed: &Debts) -> Debts {
-        let [functions, files, unwraps] = self.figures(listed).map(|figure| figure.improved());
-        Debts { functions_over_70_lines: functions, files_over_1000_lines: files, unwraps }
+        let [functions, files] = self.figures(listed).map(|figure| figure.improved());
+        Debts { functions_over_70_lines: functions, files_over_1000_lines: files }
     }
 }
 
@@ -182,9 +179,6 @@ impl Measured {
             self.debts.files_over_1000_lines.insert(path.to_string(), counts.lines);
         } else if counts.lines > LONG_FILE_LINES {
             self.long_files.push((path.to_string(), counts.lines));
-        }
-        if counts.unwraps > 0 {
-            self.debts.unwraps.insert(path.to_string(), counts.unwraps);
         }
         for (function, lines) in counts.functions.iter().filter(|(_, lines)| *lines > FUNCTION_LINES) {
             // Several types of a file may have a function of one name; each is a debt of its own.

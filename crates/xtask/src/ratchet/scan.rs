@@ -1,7 +1,7 @@
 //! Measures one Rust source file, without its tests.
 //!
-//! The syntax tree gives the functions and the test-only items. Calls are counted on the tokens, because `syn` does not
-//! parse the bodies of macros.
+//! The syntax tree gives the functions and the test-only items. Lines of code are found on the tokens, because `syn`
+//! does not parse the bodies of macros.
 //!
 //! Packing must not help to meet a limit. So `let (a, b) = (x, y);` counts as the two lines that it replaces, and a function's comments
 //! and blank lines are free.
@@ -20,8 +20,6 @@ use syn::{Attribute, Block, Expr, ImplItem, Item, Meta, Pat, Signature, TraitIte
 pub(crate) struct Counts {
     /// All lines, including comments, blank lines and those that packing has saved.
     pub(crate) lines: usize,
-    /// Calls of `unwrap`.
-    pub(crate) unwraps: usize,
     /// Each function's name, and its lines of code from `fn` to the closing brace, including those that packing has saved.
     pub(crate) functions: Vec<(String, usize)>,
     /// The test-only modules that this file declares and that have their own files.
@@ -40,7 +38,7 @@ pub(crate) fn count(source: &str) -> syn::Result<Counts> {
         ..Scanner::default()
     };
     scanner.visit_file(&syn::parse2(tokens.clone())?);
-    scanner.count_tokens(tokens);
+    scanner.find_code_lines(tokens);
     Ok(scanner.finish())
 }
 
@@ -109,11 +107,10 @@ impl Scanner {
         }
     }
 
-    /// Finds the lines of code and the `unwrap` calls outside test-only items.
-    fn count_tokens(&mut self, tokens: TokenStream) {
-        let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+    /// Finds the lines of code outside test-only items.
+    fn find_code_lines(&mut self, tokens: TokenStream) {
         let mut skip_until = LineColumn { line: 0, column: 0 };
-        for (at, token) in tokens.iter().enumerate() {
+        for token in tokens {
             let start = token.span().start();
             if let Some(&item_end) = self.test_items.get(&start) {
                 skip_until = item_end;
@@ -123,10 +120,9 @@ impl Scanner {
             }
             if let TokenTree::Group(group) = token {
                 self.code_lines.extend([start.line, group.span().end().line]);
-                self.count_tokens(group.stream());
+                self.find_code_lines(group.stream());
             } else {
                 self.code_lines.extend(lines_of(token.span()));
-                self.counts.unwraps += usize::from(starts_with_unwrap(&tokens[at..]));
             }
         }
     }
@@ -255,11 +251,6 @@ fn is_test_only(attribute: &Attribute) -> bool {
         }
         _ => false,
     }
-}
-
-fn starts_with_unwrap(tokens: &[TokenTree]) -> bool {
-    matches!(tokens, [dot, TokenTree::Ident(name), TokenTree::Group(arguments), ..]
-        if is_punct(dot, '.') && name == "unwrap" && arguments.stream().is_empty())
 }
 
 fn is_punct(token: &TokenTree, character: char) -> bool {

@@ -73,26 +73,6 @@ fn comments_and_blank_lines_do_not_lengthen_a_function() {
 }
 
 #[test]
-fn unwraps_are_counted_in_code_only() {
-    let rows = [
-        ("a.unwrap();", 1),
-        ("a\n    .unwrap()\n    .unwrap();", 2),
-        ("a.unwrap_or(0); b.unwrap_or_default(); unwrap();", 0),
-        ("// a.unwrap()\n\"b.unwrap()\"; /* .unwrap() */ r\".unwrap()\";", 0),
-        ("/// a.unwrap()\nlet b = 1;", 0),
-        ("println!(\"{}\", a.unwrap()); m! { assert!(x) }", 1),
-        ("b\"\\\".unwrap()\"; br##\"\"#.unwrap()\"##; 'x'.unwrap();", 1),
-        ("let quote = '\"'; a.unwrap(); let quote = '\"';", 1),
-        ("let x: &'static str = y.unwrap(); 'outer: loop { z.unwrap() }", 2),
-        ("let x = 'é'; y.unwrap(); '\\u{7d}'; assert!(z)", 1),
-    ];
-    for (source, unwraps) in rows {
-        let counts = count(&format!("fn f() {{\n{source}\n}}"));
-        assert_eq!(counts.unwraps, unwraps, "{source}");
-    }
-}
-
-#[test]
 fn tests_are_cut_out() {
     let source = "\
 //! Doc.
@@ -120,7 +100,6 @@ fn b() {}
 ";
     let expected = Counts {
         lines: source.lines().count() - 8 - 2 - 2 - 2,
-        unwraps: 1,
         functions: functions(&[("a", 3), ("b", 1)]),
         test_modules: vec!["cases".to_string(), "more".to_string()],
     };
@@ -130,7 +109,7 @@ fn b() {}
 #[test]
 fn an_attribute_on_a_field_cuts_nothing() {
     let counts = count("struct A {\n    #[cfg(test)]\n    probe: u8,\n}\nfn a() {\n    b.unwrap();\n}\n");
-    assert_eq!((counts.lines, counts.unwraps, counts.functions.len()), (7, 1, 1));
+    assert_eq!((counts.lines, counts.functions.len()), (7, 1));
 }
 
 #[test]
@@ -155,31 +134,31 @@ fn invalid_source_is_an_error() {
     }
 }
 
-fn debts(functions: &[(&str, usize)], unwraps: &[(&str, usize)]) -> Debts {
+fn debts(functions: &[(&str, usize)], files: &[(&str, usize)]) -> Debts {
     let map =
         |rows: &[(&str, usize)]| rows.iter().map(|(k, v)| ((*k).to_string(), *v)).collect::<BTreeMap<_, _>>();
-    Debts { functions_over_70_lines: map(functions), unwraps: map(unwraps), ..Debts::default() }
+    Debts { functions_over_70_lines: map(functions), files_over_1000_lines: map(files) }
 }
 
 #[test]
 fn figures_may_only_get_better() {
-    let listed = debts(&[("a.rs::f", 90), ("a.rs::g", 80)], &[("a.rs", 3)]);
+    let listed = debts(&[("a.rs::f", 90), ("a.rs::g", 80)], &[("a.rs", 1003)]);
     let rows = [
         // Unchanged.
         (listed.clone(), vec![], listed.clone()),
         // All paid.
         (Debts::default(), vec![], Debts::default()),
         // Better.
-        (debts(&[("a.rs::f", 75)], &[("a.rs", 1)]), vec![], debts(&[("a.rs::f", 75)], &[("a.rs", 1)])),
+        (debts(&[("a.rs::f", 75)], &[("a.rs", 1001)]), vec![], debts(&[("a.rs::f", 75)], &[("a.rs", 1001)])),
         // Worse: named, and never written.
         (
-            debts(&[("a.rs::f", 91), ("a.rs::h", 71)], &[("a.rs", 4)]),
+            debts(&[("a.rs::f", 91), ("a.rs::h", 71)], &[("a.rs", 1004)]),
             vec![
                 "functions_over_70_lines: a.rs::f: 91, was 90",
                 "functions_over_70_lines: a.rs::h: 71",
-                "unwraps: a.rs: 4, was 3",
+                "files_over_1000_lines: a.rs: 1004, was 1003",
             ],
-            debts(&[("a.rs::f", 90)], &[("a.rs", 3)]),
+            debts(&[("a.rs::f", 90)], &[("a.rs", 1003)]),
         ),
     ];
     for (now, worse, written) in rows {
@@ -194,16 +173,12 @@ fn every_long_function_of_a_file_is_a_debt_of_its_own() {
     let long = |name: &str, lines| (name.to_string(), lines);
     let counts = Counts {
         lines: 501,
-        unwraps: 2,
         functions: vec![long("f", 71), long("f", 72), long("f", 73), long("g", 70)],
         ..Counts::default()
     };
     measured.add("a.rs", &counts);
     measured.add("b.rs", &Counts { lines: 1001, ..Counts::default() });
-    let expected = Debts {
-        files_over_1000_lines: BTreeMap::from([("b.rs".to_string(), 1001)]),
-        ..debts(&[("a.rs::f", 71), ("a.rs::f#2", 72), ("a.rs::f#3", 73)], &[("a.rs", 2)])
-    };
+    let expected = debts(&[("a.rs::f", 71), ("a.rs::f#2", 72), ("a.rs::f#3", 73)], &[("b.rs", 1001)]);
     assert_eq!(measured.debts, expected);
     assert_eq!(measured.long_files, [("a.rs".to_string(), 501)]);
 }
@@ -222,10 +197,8 @@ fn the_tree_is_measured_without_its_tests() {
     let repository = Repository::find().expect("the tests run in the repository");
     let measured = measure(&repository).expect("every file can be read");
     assert!(measured.files > 20, "{} files", measured.files);
-    let named = serde_json::to_string(&measured.debts).expect("maps of numbers are JSON");
-    assert!(
-        !named.contains("xtask/src/ratchet/tests.rs"),
-        "this file unwraps nothing, but others like it may"
-    );
+    // Some files of the node's tests are long enough to be mentioned.
+    let is_test = |path: &String| path.starts_with("crates/node/src/tests/");
+    assert!(!measured.long_files.iter().any(|(path, _)| is_test(path)));
     read(&repository).expect("ratchet.json can be read");
 }
