@@ -213,7 +213,7 @@ impl Controller {
             "cluster|slots" | "cluster|nodes" | "cluster|info" | "cluster|replicas" | "cluster|slaves"
             | "cluster|myshardid" => cluster::remote_groups(cx),
             "keyspace|info" => {
-                let keyspace = cx.catalog().keyspace_named(command.argument(2).unwrap_or_default());
+                let keyspace = cx.catalog().topology().user_keyspace(command.argument(2).unwrap_or_default());
                 keyspace.map(|keyspace| keyspace.groups.clone()).unwrap_or_default()
             }
             "keyspace|refuse" => {
@@ -485,7 +485,7 @@ fn answer(cx: &Services<'_>, board: &Board, command: &Command, statuses: &Status
         "cluster|links" => cluster::links(cx),
         "cluster|count-failure-reports" => {
             let node = cluster::find_node(cx, argument)?;
-            reply::integer(u8::from(node != cx.id() && !cx.is_alive(node)))
+            reply::integer(u8::from(node != cx.id() && !cx.peers().is_alive(node)))
         }
         "cluster|getslotmigrations" => Value::Array(Vec::new()),
         "cluster|migration" => cluster::migration(command)?,

@@ -1,11 +1,24 @@
 //! What the controllers of two nodes send each other. Variants are encoded by position: only append.
 
 use bytes::Bytes;
-use keypact_catalog::{Catalog, Feature, Location, Member, NewEpoch, Options, Swap, System};
+use keypact_catalog::CatalogWriter;
+use keypact_catalog::EntryId;
+use keypact_catalog::Feature;
+use keypact_catalog::Followers;
+use keypact_catalog::Location;
+use keypact_catalog::Member;
+use keypact_catalog::NewEpoch;
+use keypact_catalog::Options;
+use keypact_catalog::Swap;
+use keypact_catalog::System;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
+use keypact_router::replica::StoppedEntry;
 use keypact_shared::api::io::Traffic;
+use keypact_shared::peers::builds::BuildReport;
+use keypact_shared::resources::budgets::LatencyReport;
+use keypact_shared::resources::capacity::spills::ResidencyFigures;
 use keypact_support::repr;
 use keypact_support::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
@@ -105,7 +118,7 @@ pub(crate) enum Message {
     SnapshotHead(crate::membership::former_voter::SnapshotHead),
     /// From a node with [background work](crate::reports::background) to all nodes.
     AskLatency,
-    Latency(keypact_shared::resources::budgets::LatencyReport),
+    Latency(LatencyReport),
     /// [`Message::Join`] for a gateway.
     JoinGateway {
         member: Member,
@@ -122,19 +135,19 @@ pub(crate) enum Message {
     SurveyReplyWithResidency {
         id: u64,
         replicas: Vec<ReplicaStatus>,
-        residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
+        residency: Vec<(u64, ResidencyFigures)>,
     },
     /// [`Message::SurveyReplyWithResidency`] from a node with replicas that have stopped.
     SurveyReplyWithStops {
         id: u64,
         replicas: Vec<ReplicaStatus>,
-        residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
-        stops: Vec<keypact_router::replica::StoppedEntry>,
+        residency: Vec<(u64, ResidencyFigures)>,
+        stops: Vec<StoppedEntry>,
     },
     /// From a [stopped](crate::stops) replica to the members of its group.
     StoppedAt {
         group: u64,
-        entry: keypact_catalog::EntryId,
+        entry: EntryId,
     },
     /// The answer of a member that has applied that entry.
     Applied {
@@ -144,13 +157,13 @@ pub(crate) enum Message {
     /// Between a node whose lease on the catalog is running out and its witnesses.
     Comparison(crate::leases::renewal::Comparison),
     /// From a node with search indexes to all nodes.
-    Builds(keypact_shared::peers::builds::BuildReport),
+    Builds(BuildReport),
     /// [`Message::SurveyReplyWithStops`] if the expiry of a key has stopped a replica. Each entry comes with the number of its key.
     SurveyReplyWithExpiries {
         id: u64,
         replicas: Vec<ReplicaStatus>,
-        residency: Vec<(u64, keypact_shared::resources::capacity::spills::ResidencyFigures)>,
-        stops: Vec<(keypact_router::replica::StoppedEntry, Option<u64>)>,
+        residency: Vec<(u64, ResidencyFigures)>,
+        stops: Vec<(StoppedEntry, Option<u64>)>,
     },
     /// [`Message::StoppedAt`] from a replica that cannot reload. It is answered even if the entry was refused.
     StrandedAt {
@@ -247,12 +260,12 @@ pub(crate) fn send_catalog(
     known_index: u64,
     snapshot: &mut Option<Vec<Bytes>>,
 ) -> u32 {
-    if let Some(entries) = cx.catalog().entries_after(known_index) {
+    if let Some(entries) = cx.catalog().history().after(known_index) {
         Message::Entries { first_index: known_index + 1, entries }.send(cx, to);
         return 1;
     }
     let index = cx.catalog().applied_index();
-    let chunks = snapshot.get_or_insert_with(|| cx.catalog().to_chunks().collect());
+    let chunks = snapshot.get_or_insert_with(|| CatalogWriter::new(cx.catalog()).collect());
     let count = chunks.len() as u32;
     for (chunk, bytes) in (0..).zip(chunks.iter().cloned()) {
         Message::Snapshot { index, chunk, count, bytes }.send(cx, to);
@@ -309,7 +322,7 @@ impl Request {
     /// Time beyond the command timeout. A fence may wait for a lease, and each group of a wide new keyspace must start and elect a leader.
     pub(crate) fn extra_ms(&self) -> u64 {
         if matches!(self, Request::Fence(_)) {
-            return Catalog::TOOL_LEASE_NS / crate::controller::MILLISECOND_NS;
+            return Followers::TOOL_LEASE_NS / crate::controller::MILLISECOND_NS;
         }
         let (Request::Command(words) | Request::ResumeCreate(words)) = self else { return 0 };
         if !words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"create")) {

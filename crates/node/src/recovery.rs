@@ -8,7 +8,15 @@ mod spilling;
 use core::fmt;
 
 use bytes::Bytes;
-use keypact_catalog::{CATALOG, Catalog, Feature, MANIFEST, Member, Roster};
+use keypact_catalog::CATALOG;
+use keypact_catalog::CLUSTER_NODES_MAX;
+use keypact_catalog::Catalog;
+use keypact_catalog::Feature;
+use keypact_catalog::MANIFEST;
+use keypact_catalog::Member;
+use keypact_catalog::NODES_MAX;
+use keypact_catalog::Refusal;
+use keypact_catalog::Roster;
 use keypact_coordination::raft;
 use keypact_data::{Loader, Partition};
 use keypact_log::Kind;
@@ -350,7 +358,7 @@ impl NodeRecovery {
             replica.checkpoints.shrinking.on_stored(stored_bytes);
             groups.insert(replica);
         }
-        for (group, refusal) in self.described.refusals() {
+        for (group, refusal) in Refusal::all(self.described.tables()) {
             if let Some(replica) = groups.get_mut(group) {
                 replica.quarantine.on_refused(refusal, &mut replica.core);
             }
@@ -396,11 +404,7 @@ fn initial_roster(options: &NodeOptions, catalog: &Catalog, mentioned: SortedMap
     let configured = config.members.iter().filter(|member| config.founder || member.node_id() != config.id);
     let mut roster = Roster::of(configured.cloned().collect());
     roster.merge(catalog.roster());
-    let nodes_max = if Feature::Keyspaces.is_in(options.format) {
-        keypact_catalog::CLUSTER_NODES_MAX
-    } else {
-        keypact_catalog::NODES_MAX
-    };
+    let nodes_max = if Feature::Keyspaces.is_in(options.format) { CLUSTER_NODES_MAX } else { NODES_MAX };
     for member in mentioned.into_values().filter(|member| member.node_id() != config.id) {
         if roster.nodes().len() < 2 * nodes_max {
             roster.admit(&member);

@@ -26,7 +26,7 @@ pub(crate) fn node_name(node: NodeId) -> String {
 
 /// The member with this id in Redis's form.
 pub(crate) fn find_node(cx: &Services<'_>, name: &[u8]) -> Result<NodeId, String> {
-    let mut nodes = cx.roster().nodes().iter().map(Member::node_id).chain([cx.id()]);
+    let mut nodes = cx.peers().roster().nodes().iter().map(Member::node_id).chain([cx.id()]);
     let unknown = || format!("Unknown node {}", String::from_utf8_lossy(&name[..name.len().min(128)]));
     nodes.find(|node| node_name(*node).as_bytes() == name).ok_or_else(unknown)
 }
@@ -104,13 +104,19 @@ impl<'a> SlotMap<'a> {
     pub(crate) fn new(cx: &'a Services<'_>, statuses: &Statuses) -> SlotMap<'a> {
         let own = cx.id();
         let is_gateway = cx.options().gateway;
-        let members =
-            cx.options().config.members.iter().filter(|member| member.node_id() == own).chain(
-                cx.roster().nodes().iter().filter(|member| !cx.catalog().is_gateway(member.node_id())),
-            );
+        let members = cx.options().config.members.iter().filter(|member| member.node_id() == own).chain(
+            cx.peers()
+                .roster()
+                .nodes()
+                .iter()
+                .filter(|member| !cx.catalog().topology().is_gateway(member.node_id())),
+        );
         let mut nodes: SortedMap<_, _> = members
             .map(|member| {
-                (member.node_id(), (member, member.node_id() == own || cx.is_reachable(member.node_id())))
+                (
+                    member.node_id(),
+                    (member, member.node_id() == own || cx.peers().is_reachable(member.node_id())),
+                )
             })
             .collect();
         let is_up = |node: &NodeId| nodes.get(node).is_some_and(|(_, is_up)| *is_up);
@@ -167,7 +173,7 @@ impl<'a> SlotMap<'a> {
     pub(crate) fn slots(&self) -> Value {
         let rows = self.ranges.iter().map(|range| {
             let nodes = self.shard(range.primary).filter(|(_, is_up)| *is_up).map(|(member, _)| {
-                let address = self.catalog.own_address(member);
+                let address = self.catalog.locations().own_address(member);
                 let (host, port) = endpoint(&address);
                 Value::Array(vec![
                     text(host),
@@ -185,7 +191,7 @@ impl<'a> SlotMap<'a> {
         let shards = self.nodes.keys().filter(|node| !self.replicas.contains_key(node)).map(|&primary| {
             let slots = self.ranges_of(primary).flat_map(|range| [integer(range.first), integer(range.last)]);
             let nodes = self.shard(primary).map(|(member, is_up)| {
-                let address = self.catalog.own_address(member);
+                let address = self.catalog.locations().own_address(member);
                 let (host, port) = endpoint(&address);
                 let offsets =
                     self.ranges_of(primary).filter_map(|range| range.offsets.get(&member.node_id()));
@@ -207,7 +213,7 @@ impl<'a> SlotMap<'a> {
     fn line(&self, member: &Member, is_up: bool) -> String {
         let node = member.node_id();
         let name = node_name(node);
-        let address = self.catalog.own_address(member);
+        let address = self.catalog.locations().own_address(member);
         let (host, port) = endpoint(&address);
         let (_, bus) = endpoint(&member.peer);
         let myself = if node == self.own { "myself," } else { "" };

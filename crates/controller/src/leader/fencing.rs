@@ -12,11 +12,12 @@
 //!
 //! Nothing else is stored. After a failover the request is repeated, and begins another epoch.
 
-use keypact_catalog::{Catalog, Change, Destination, Feature, LateFence, NewEpoch};
+use keypact_catalog::{Catalog, Change, Destination, Feature, Followers, LateFence, NewEpoch};
 use keypact_data::{Command, entry, relocation};
 use keypact_protocol::GroupId;
 use keypact_resp::Value;
 use keypact_router::Services;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_support::sorted::SortedMap;
 
 use super::admin::{Decision, Goal};
@@ -28,7 +29,7 @@ use crate::commands::reply::integer;
 const PARTITIONS_MAX: usize = 256;
 
 pub(super) fn decide(catalog: &Catalog, epoch: NewEpoch) -> Decision {
-    let goal = match catalog.follower_epoch(epoch.destination) {
+    let goal = match catalog.followers().epoch(epoch.destination) {
         // A follower fences before it writes, so none has written yet.
         0 => Goal::Committed,
         _ => Goal::Fenced(epoch.destination, None),
@@ -38,9 +39,9 @@ pub(super) fn decide(catalog: &Catalog, epoch: NewEpoch) -> Decision {
 
 /// The reply to a complete fence. If it has left partitions for later, that is the first epoch to which the tool may attach.
 pub(super) fn reply(catalog: &Catalog, destination: Destination) -> Value {
-    let mut groups = destination.databases().flat_map(|database| catalog.database_groups(database));
-    match groups.any(|group| catalog.awaits_late_fence(*group)) {
-        true => integer(catalog.follower_epoch(destination)),
+    let mut groups = destination.databases().flat_map(|database| catalog.routes().groups(database));
+    match groups.any(|group| catalog.followers().awaits_late_fence(*group)) {
+        true => integer(catalog.followers().epoch(destination)),
         false => Value::ok(),
     }
 }
@@ -51,12 +52,12 @@ struct Unfenced {
     group: GroupId,
     has_revision: bool,
     call: Option<Call>,
-    retry_ns: u64,
+    retry: Retry,
 }
 
 impl Unfenced {
     fn new(group: GroupId) -> Unfenced {
-        Unfenced { group, has_revision: false, call: None, retry_ns: 0 }
+        Unfenced { group, has_revision: false, call: None, retry: Retry::default() }
     }
 
     /// Whether the group takes no more commands.
@@ -69,12 +70,12 @@ impl Unfenced {
         if let Some(reply) = self.call.and_then(|call| calls.poll(call)) {
             self.call = None;
             match reply {
-                Value::Error(_) => self.retry_ns = cx.now_ns() + RETRY_NS,
+                Value::Error(_) => self.retry = Retry::at(cx.now_ns() + RETRY_NS),
                 _ if self.has_revision => return true,
                 _ => self.has_revision = true,
             }
         }
-        if self.call.is_none() && cx.now_ns() >= self.retry_ns {
+        if self.call.is_none() && self.retry.is_due(cx.now_ns()) {
             let entry = if self.has_revision { barrier() } else { relocation::require_revision(epoch) };
             self.call = Some(calls.submit(cx, self.group, entry));
         }
@@ -103,14 +104,14 @@ impl Fencing {
     /// The new epoch must be applied. A group that enters service later gets only commands that were routed by a later revision.
     pub(super) fn new(cx: &Services<'_>, destination: Destination) -> Fencing {
         let catalog = cx.catalog();
-        let groups = destination.databases().flat_map(|database| catalog.database_groups(database));
+        let groups = destination.databases().flat_map(|database| catalog.routes().groups(database));
         let logged =
             groups.filter(|group| !catalog.group(**group).is_some_and(|group| group.keeps_own_state()));
         Fencing {
             destination,
-            epoch: catalog.follower_epoch(destination),
+            epoch: catalog.followers().epoch(destination),
             index: catalog.applied_index(),
-            leases_end_ns: cx.now_ns() + Catalog::tool_lease_wait_ns(cx.options().config.drift_bound_ppm),
+            leases_end_ns: cx.now_ns() + Followers::tool_lease_wait_ns(cx.options().config.drift_bound_ppm),
             partitions: logged.copied().map(Unfenced::new).collect(),
             deferral: Vec::new(),
         }
@@ -121,7 +122,7 @@ impl Fencing {
         let mut running = 0;
         self.partitions.retain_mut(|partition| {
             let is_done = partition.is_gone(cx.catalog())
-                || cx.catalog().awaits_late_fence(partition.group)
+                || cx.catalog().followers().awaits_late_fence(partition.group)
                 || (running < PARTITIONS_MAX && partition.advance(cx, &mut shared.calls, self.epoch));
             running += usize::from(!is_done);
             !is_done
@@ -129,7 +130,7 @@ impl Fencing {
         if cx.now_ns() >= self.leases_end_ns && !self.partitions.is_empty() {
             self.defer(cx, &mut shared.calls);
         }
-        let mut members = cx.roster().nodes().iter();
+        let mut members = cx.peers().roster().nodes().iter();
         self.partitions.is_empty()
             && (cx.now_ns() >= self.leases_end_ns
                 || members.all(|member| shared.nodes.catalog_index(member.node_id()) >= Some(self.index)))
@@ -152,7 +153,7 @@ pub(super) struct LateFences {
 
 impl LateFences {
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, calls: &mut Calls) {
-        let listed: Vec<LateFence> = cx.catalog().late_fences().collect();
+        let listed: Vec<LateFence> = cx.catalog().followers().late_fences().collect();
         let mut earlier = core::mem::take(&mut self.tasks);
         for fence in listed {
             let id = (fence.group, fence.epoch);

@@ -53,7 +53,12 @@ impl Targets {
         let sources: Vec<_> = descriptors(catalog, &relocation.sources).collect();
         let count = |target| sources.iter().filter(|source| source.may_share_keys(target)).count() as u32;
         Targets {
-            route: Some(catalog.route_over(relocation.keyspace, &relocation.policy, &relocation.targets)),
+            route: Some(Route::new(
+                relocation.keyspace,
+                &relocation.policy,
+                &relocation.targets,
+                catalog.topology(),
+            )),
             sources: descriptors(catalog, &relocation.targets).map(count).collect(),
         }
     }
@@ -226,7 +231,7 @@ impl Copy {
             (Some(_), None) => Some(Err(CopyError::Lost)),
             (Some(history), Some(store)) => {
                 let (status, obsolete) = history.step(store, budget, &mut emit);
-                obsolete.into_iter().for_each(|snapshot| cx.discard(snapshot));
+                obsolete.into_iter().for_each(|snapshot| cx.jobs_mut().discard(snapshot));
                 Some(Ok(status))
             }
         };
@@ -269,7 +274,8 @@ impl Copy {
             && !group.is_moving();
         let own = cx.replica(group.id)?.core.settled_gossip_version().filter(|_| is_final)?;
         // An edge that hands over need not be awaited. A connected one is, so that all its writes are visible from the switch on.
-        let is_awaited = |node| node != cx.id() && (cx.is_alive(node) || !relocation.edges.contains(&node));
+        let is_awaited =
+            |node| node != cx.id() && (cx.peers().is_alive(node) || !relocation.edges.contains(&node));
         let mut others = group.replicas.iter().filter(|placement| is_awaited(placement.node));
         let has_all = others.all(|placement| {
             self.held

@@ -9,11 +9,13 @@
 //! before B's check. The check found no prepare since B's snapshot, and that was taken with none pending.
 
 use bytes::{Bytes, BytesMut};
+use keypact_catalog::Member;
 use keypact_data::backup::put_database;
 use keypact_data::internal::feed::Point;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
+use keypact_shared::peers::inquiry::Retry;
 use keypact_shared::resources::budgets::Work;
 use keypact_support::sorted::{SortedMap, SortedSet};
 
@@ -58,7 +60,7 @@ pub(super) struct Capture {
     /// When the pause, the attempt, the read or the wait for the client ends.
     deadline_ns: u64,
     give_up_ns: u64,
-    renew_ns: u64,
+    renewal: Retry,
     groups: Vec<GroupId>,
     /// The catalog's at the survey.
     swap_revision: u64,
@@ -92,7 +94,7 @@ impl Capture {
             round: Round::default(),
             deadline_ns: now_ns,
             give_up_ns: now_ns + BEGIN_NS,
-            renew_ns: now_ns,
+            renewal: Retry::at(now_ns),
             groups: Vec::new(),
             swap_revision: 0,
             catalog_index: 0,
@@ -122,7 +124,7 @@ impl Capture {
         self.phase = phase;
         self.round.begin(questions);
         if self.hold() != hold {
-            self.renew_ns = 0;
+            self.renewal = Retry::default();
         }
     }
 
@@ -152,12 +154,11 @@ impl Capture {
             (Phase::Check, None) => self.finish_opening(cx),
             _ => {}
         }
-        if now_ns >= self.renew_ns {
-            self.renew_ns = now_ns + SECOND_NS;
+        if self.renewal.poll(now_ns, SECOND_NS) {
             Message::Lease { job: self.job, hold: self.hold() }.broadcast(cx);
         }
         self.round.send_due(cx, self.job);
-        wake_at(cx, self.renew_ns.min(self.deadline_ns));
+        wake_at(cx, self.renewal.due_ns().min(self.deadline_ns));
     }
 
     /// The reply to the client's pending command, once that is due.
@@ -186,13 +187,13 @@ impl Capture {
         self.deadline_ns = cx.now_ns() + ATTEMPT_NS;
         self.has_transactions = self.groups.iter().any(|group| !layout::is_gossip(cx.catalog(), *group));
         (self.parts, self.versions) = Default::default();
-        self.swap_revision = cx.catalog().swap_revision();
+        self.swap_revision = cx.catalog().databases().swap_revision();
         let gossip = self.groups.iter().filter(|group| layout::is_gossip(cx.catalog(), **group));
         let gossip = gossip.filter_map(|group| cx.catalog().group(*group));
         self.skipped = gossip.flat_map(|group| group.replicas.iter().map(|it| (group.id, it.node))).collect();
         let mut questions = to_replicas(cx, &self.groups, &|_| Question::Position);
         // An edge may disconnect at any time, or have weeks of writes to send. It is asked only where no other replica runs.
-        let is_dependable = |node| node == cx.id() || !cx.catalog().is_edge(node);
+        let is_dependable = |node| node == cx.id() || !cx.catalog().locations().is_edge(node);
         let covered: SortedSet<GroupId> =
             questions.keys().filter(|(_, node)| is_dependable(*node)).map(|(group, _)| *group).collect();
         questions.retain(|(group, node), _| is_dependable(*node) || !covered.contains(group));
@@ -216,8 +217,8 @@ impl Capture {
     }
 
     fn finish_opening(&mut self, cx: &Services<'_>) {
-        let is_swapped =
-            cx.catalog().pending_swap().is_some() || cx.catalog().swap_revision() != self.swap_revision;
+        let is_swapped = cx.catalog().databases().pending_swap().is_some()
+            || cx.catalog().databases().swap_revision() != self.swap_revision;
         if is_swapped
             || self.extent.groups(cx.catalog()) != self.groups
             || is_restore_unfinished(cx.catalog())
@@ -250,15 +251,15 @@ impl Capture {
     /// For each member whose gossip writes may be missing: its id, its address, whether it is an edge, and the keyspaces.
     pub(super) fn describe_skipped(&self, cx: &Services<'_>) -> Value {
         let catalog = cx.catalog();
-        let describe = |member: &keypact_catalog::Member| {
+        let describe = |member: &Member| {
             let groups = self.skipped.iter().filter(|(_, node)| *node == member.node_id());
             let names: SortedSet<&String> = groups
                 .filter_map(|(group, _)| Some(&catalog.keyspace(catalog.group(*group)?.keyspace)?.name))
                 .collect();
             let fields = [
                 ("node", Value::Integer(member.id as i64)),
-                ("address", Value::bulk(cx.catalog().own_address(member))),
-                ("edge", Value::Integer(catalog.is_edge(member.node_id()).into())),
+                ("address", Value::bulk(cx.catalog().locations().own_address(member))),
+                ("edge", Value::Integer(catalog.locations().is_edge(member.node_id()).into())),
                 ("keyspaces", Value::Array(names.iter().map(|name| Value::bulk((*name).clone())).collect())),
             ];
             (!names.is_empty())
@@ -283,8 +284,8 @@ impl Capture {
         if self.phase == Phase::Read {
             let has_left =
                 cx.catalog().group(group).is_none_or(|it| it.staying().all(|it| it.node.0 != node));
-            let is_drained = has_left
-                && cx.roster().nodes().iter().any(|it| cx.catalog().topology().is_draining(it.node_id()));
+            let is_draining = |member: &Member| cx.catalog().topology().is_draining(member.node_id());
+            let is_drained = has_left && cx.peers().roster().nodes().iter().any(is_draining);
             let cause = if is_drained { super::DRAINED } else { "is no longer available" };
             let reason = format!("the snapshot of {partition} on node {node} {cause}");
             self.reply = Some(Value::error("TRYAGAIN", reason));

@@ -141,7 +141,7 @@ impl Sources {
                 wake_at(cx, cx.now_ns() + if has_copied { 1 } else { REVIEW_NS });
             }
         }
-        cx.account_gossip_exports(total_bytes);
+        cx.feature_usage().gossip_export_bytes = total_bytes;
     }
 
     /// Takes the pages of a gossip partition that a job has read, and answers the question that has waited for them.
@@ -159,7 +159,7 @@ impl Sources {
 
     fn close(cx: &mut Services<'_>, job: u64, group: GroupId, source: Source) {
         if let Data::Gossip(export) = source.data {
-            cx.discard(export);
+            cx.jobs_mut().discard(export);
         } else {
             if let Some(replica) = cx.replica_mut(group) {
                 replica.core.partition.adjust(move |partition| partition.end_export(job));
@@ -190,13 +190,13 @@ impl Sources {
                 (!is_behind).then_some(Answer::Confirmed)
             }
             Question::Closed { revision } => {
-                let is_current = cx.catalog().table_revision(Table::Backup) >= *revision;
+                let is_current = cx.catalog().tables().revision(Table::Backup) >= *revision;
                 // A keyspace may be in use, and a transaction that began before the marker must not write among the loaded keys.
                 // A transaction that has locked keys may still write them.
                 let has_locks = cx
                     .replica(group)
                     .is_some_and(|it| it.locks.is_recovering() || it.locks.has_key_locks(it.core));
-                let is_idle = cx.catalog().restoring().is_cluster || !has_locks;
+                let is_idle = cx.catalog().routes().restoring().is_cluster || !has_locks;
                 (is_current && cx.catalog().restores(group) && is_idle).then_some(Answer::Confirmed)
             }
             Question::Open { .. } | Question::Check if store.is_some() => self.decide(cx, subject, question),

@@ -1,7 +1,7 @@
 //! Change feeds: the `FEED` commands (`docs/reference/change-feeds.md`, `docs/decisions/0075-change-feeds.md`).
 //!
 //! ```text
-//! at the client's node    task.rs      one call           plan.rs     its logs, from the cursor and the catalog
+//! at the client's node    task/        one call           plan.rs     its logs, from the cursor and the catalog
 //!                         merge.rs     their order        lane.rs     one log          output.rs   the reply
 //!                         questions.rs retries            consumers.rs  named cursors  cursor.rs
 //!                         shared_reads.rs  one read for many blocked consumers
@@ -34,7 +34,7 @@ use consumers::{Save, Survey, User};
 use cursor::Cursor;
 pub(crate) use cursor::cursor_at;
 use holder::Holder;
-use keypact_catalog::{Feature, Table};
+use keypact_catalog::{Feature, Indexes, Table};
 use keypact_data::{Command, describe};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
@@ -130,10 +130,10 @@ fn map<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
 fn info(cx: &Services<'_>, is_latest: bool) -> Value {
     let keyspaces = cx.catalog().topology().user_keyspaces().filter(|it| it.can_be_followed());
     let index_revision =
-        cx.catalog().has_indexes(None).then(|| cx.catalog().table_revision(keypact_catalog::Table::Indexes));
+        Indexes::exist(cx.catalog().tables(), None).then(|| cx.catalog().tables().revision(Table::Indexes));
     let rows = keyspaces.map(|keyspace| {
         let name = ("keyspace", Value::bulk(keyspace.name.clone()));
-        let database = ("database", Value::Integer(cx.catalog().database_of(keyspace).into()));
+        let database = ("database", Value::Integer(cx.catalog().databases().number_of(keyspace).into()));
         let size = ("size", Value::Integer(keyspace.policy.feed_bytes() as i64));
         let id = is_latest.then(|| ("id", Value::Integer(keyspace.id.0.into())));
         let revision =
@@ -151,7 +151,8 @@ fn is_restoring(cx: &Services<'_>, command: &Command) -> bool {
         let keyspaces = selection.and_then(|selection| selection.resolve(cx.catalog()));
         keyspaces.is_ok_and(|keyspaces| keyspaces.iter().any(|keyspace| keyspace.id == id))
     };
-    cx.catalog().restoring().is_cluster || cx.catalog().restoring().keyspace.is_some_and(is_selected)
+    cx.catalog().routes().restoring().is_cluster
+        || cx.catalog().routes().restoring().keyspace.is_some_and(is_selected)
 }
 
 impl Feeds {
@@ -230,7 +231,7 @@ impl Feeds {
             }
             _ => {
                 let key = consumers::key_of(&selection, &consumer_name(argument(3))?);
-                let exists = cx.catalog().record(Table::FeedReaders, &key).is_some();
+                let exists = cx.catalog().tables().get(Table::FeedReaders, &key).is_some();
                 let entry = consumers::forget(cx, &User::of(command), key)?;
                 self.change_catalog(cx, caller, entry, Change::Forget(exists));
                 return Ok(());
@@ -342,8 +343,9 @@ impl Feeds {
     /// A cluster without named consumers has no timer.
     fn schedule_survey(&mut self, cx: &mut Services<'_>, delay_ns: u64) {
         let has_consumers =
-            !self.consumers.is_empty() || cx.catalog().records(Table::FeedReaders).next().is_some();
-        if has_consumers && !core::mem::replace(&mut self.is_survey_due, true) {
+            !self.consumers.is_empty() || cx.catalog().tables().rows(Table::FeedReaders).next().is_some();
+        if has_consumers && !self.is_survey_due {
+            self.is_survey_due = true;
             cx.set_timer(tag::SURVEY, cx.now_ns() + delay_ns);
         }
     }
@@ -396,7 +398,7 @@ impl Feeds {
             }
             Notice::JobDone { output, .. } => {
                 let (id, ran): (u64, Ran) = output.take();
-                let Some(running) = self.tasks.get_mut(&id) else { return cx.discard(ran) };
+                let Some(running) = self.tasks.get_mut(&id) else { return cx.jobs_mut().discard(ran) };
                 running.task.on_merged(cx, ran);
                 self.link.incoming.extend(running.postponed.drain(..));
                 self.active.insert(id);

@@ -90,7 +90,9 @@ impl Library {
             ("engine", Value::bulk("LUA")),
             ("functions", Value::Array(functions.collect())),
         ];
-        fields.extend(with_code.then(|| ("library_code", Value::bulk(self.source.clone()))));
+        if with_code {
+            fields.push(("library_code", Value::bulk(self.source.clone())));
+        }
         map(fields)
     }
 }
@@ -113,11 +115,11 @@ pub(super) struct Functions {
 
 impl Functions {
     pub(super) fn refresh(&mut self, catalog: &Catalog) {
-        let revision = catalog.table_revision(Table::Functions);
+        let revision = catalog.tables().revision(Table::Functions);
         if std::mem::replace(&mut self.revision, revision) == revision {
             return;
         }
-        let records = catalog.records(Table::Functions);
+        let records = catalog.tables().rows(Table::Functions);
         self.libraries = records.filter_map(|(_, record)| postcard::from_bytes(record).ok()).collect();
         self.by_name.clear();
         for (index, library) in self.libraries.iter().enumerate() {
@@ -234,7 +236,9 @@ impl Functions {
         }
         let table = Table::Functions;
         let mut changes = vec![RecordChange::Expect { table, revision: self.revision }];
-        changes.extend((existing == Existing::Flush).then_some(RecordChange::Clear { table }));
+        if existing == Existing::Flush {
+            changes.push(RecordChange::Clear { table });
+        }
         changes.extend(
             added.iter().map(|library| RecordChange::put(table, library.name.as_bytes(), &encode(library))),
         );

@@ -179,7 +179,7 @@ fn lacks_memory(cx: &Services<'_>, database: u8, command: &Command) -> bool {
 
 impl Transaction {
     pub(super) fn new(cx: &Services<'_>) -> Transaction {
-        Transaction { reply_bytes_max: cx.memory_budget().connection_bytes(), ..Transaction::default() }
+        Transaction { reply_bytes_max: cx.memory().budget().connection_bytes(), ..Transaction::default() }
     }
 
     /// The number of commands that the node answers.
@@ -277,7 +277,7 @@ impl Transaction {
     ) -> Result<Value, ErrorReply> {
         // A transaction can repeat such a command, so that its reply is far larger than the data.
         if command.returns_values() && command.spec().place() == Place::Partition {
-            super::mark_version_5(&mut command, cx.catalog(), cx.memory_budget());
+            super::mark_version_5(&mut command, cx.catalog(), cx.memory().budget());
         }
         self.bytes += command.encoded_len();
         self.is_large = super::assembly::is_large(cx, self.bytes);
@@ -407,7 +407,7 @@ fn bind(token: once::Token, sources: &VecDeque<Source>, commands: &[Command]) ->
 
 /// Whether the command may reach other partitions than those of its keys.
 fn leaves_partition(cx: &Services<'_>, database: u8, command: &Command) -> bool {
-    let groups = |database| cx.catalog().database_groups(database).len();
+    let groups = |database| cx.catalog().routes().groups(database).len();
     let spans_database = command.spec().is_keyspace_wide() || command.reads_undeclared_keys();
     let has_other_database =
         || (0..super::DATABASES as u8).any(|other| other != database && groups(other) > 0);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keypact_catalog::{Attachment, CATALOG};
+use keypact_catalog::{Attachment, CATALOG, coordinators};
 use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::transaction::Request;
 use keypact_protocol::{GroupId, NodeId};
@@ -10,7 +10,7 @@ use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_shared::env::notices::{Module, Notice};
 use keypact_shared::errors;
-use keypact_shared::jobs::{Claim, Lane};
+use keypact_shared::jobs::{Claim, Lane, Owner};
 use keypact_support::units::MS;
 
 use super::attempt::Attempt;
@@ -109,7 +109,7 @@ impl Driver {
         Driver {
             id: AttemptId { node: cx.id(), boot_id: cx.boot_id(), driver: number, attempt: 0 },
             caller,
-            attachment: cx.attachment(caller.session).filter(|_| parent_tag.is_none()),
+            attachment: cx.connections().attachment(caller.session).filter(|_| parent_tag.is_none()),
             slot,
             parent_tag,
             request: Arc::new(request),
@@ -204,8 +204,8 @@ impl Driver {
     fn may_miss_keyspace(&self, cx: &Services<'_>) -> bool {
         let is_write = || self.request.commands.iter().any(|(_, command)| command.spec().is_write());
         // An edge may stay offline, so its reads do not wait.
-        cx.catalog().is_creating_keyspace()
-            && cx.catalog_confirmed_ns() < Some(self.arrived_ns)
+        cx.catalog().routes().is_creating_keyspace()
+            && cx.leases().catalog_confirmed_ns() < Some(self.arrived_ns)
             && covers_keyspace(&self.request)
             && (!cx.options().location.is_edge() || is_write())
     }
@@ -221,7 +221,9 @@ impl Driver {
             return Ok(None);
         };
         let mut plan = match plan {
-            _ if cx.catalog().restoring().is_cluster => return Ok(Some(Ending::Aborted(errors::loading()))),
+            _ if cx.catalog().routes().restoring().is_cluster => {
+                return Ok(Some(Ending::Aborted(errors::loading())));
+            }
             _ if self.attachment.is_some_and(|attachment| attachment.is_fenced(cx.catalog())) => {
                 return Ok(Some(Ending::Aborted(errors::fenced())));
             }
@@ -237,7 +239,8 @@ impl Driver {
             }
         };
         if self.attachment.is_some()
-            && let Some(group) = plan.claims.keys().find(|group| cx.catalog().awaits_late_fence(**group))
+            && let Some(group) =
+                plan.claims.keys().find(|group| cx.catalog().followers().awaits_late_fence(**group))
         {
             return Err(*group);
         }
@@ -248,7 +251,7 @@ impl Driver {
             return Ok(None);
         }
         if self.needs_coordinator {
-            let Some(coordinator) = cx.catalog().coordinator_for(plan.claims.keys().copied()) else {
+            let Some(coordinator) = coordinators::group_for(cx.catalog(), plan.claims.keys().copied()) else {
                 common.create_coordinator(cx);
                 return Err(CATALOG);
             };
@@ -378,7 +381,8 @@ impl Driver {
     /// Waits for the switch or the thaw. This node's catalog may be behind, so it also tries again from time to time.
     fn await_fence(&mut self, cx: &mut Services<'_>) {
         self.progress_ns = self.progress_ns.max(cx.now_ns().min(self.arrived_ns + FENCE_PATIENCE_NS));
-        (self.failures, self.fenced_attempt) = (None, self.id.attempt);
+        self.failures = None;
+        self.fenced_attempt = self.id.attempt;
         self.wait(cx, cx.now_ns() + super::TICK_NS);
     }
 
@@ -462,7 +466,7 @@ impl Driver {
                 stats.retries += 1;
                 self.memory = None;
                 self.state = DriverPhase::AwaitingMemory;
-                return cx.await_turn(tag::MEMORY, lane, claim, self.id.driver);
+                return self.await_memory(cx, lane, claim);
             }
             Ending::Conflict | Ending::NoCoordinator => {
                 stats.retries += 1;
@@ -477,6 +481,13 @@ impl Driver {
         }
         *counter += 1;
         cx.reply(self.caller.session, self.caller.seq, reply);
+    }
+
+    /// Queues for memory behind the other transactions. The job's result is this driver's id with the reservation.
+    fn await_memory(&self, cx: &mut Services<'_>, lane: Lane, claim: Claim) {
+        let owner = Owner::Module(Module::Transactions, tag::MEMORY);
+        let driver = self.id.driver;
+        cx.jobs_mut().submit_in_turn(owner, lane, 0, claim, move |reservation| (driver, reservation));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::experiment::{capacity, claim, growth, replicated, scales};
+use super::experiment::{capacities, claim, growth, replicated, scales};
 use super::{Claim, Effort, Finding};
 use crate::testbed::workload::{self, Fault, without};
 use crate::testbed::{Client, Cluster, MS, Result, SECOND, admin};
@@ -16,13 +16,11 @@ pub(super) const SCALES: Claim = claim!(
 
 fn scaling(effort: Effort) -> Result<Finding> {
     const SIZES: [u64; 3] = [2, 4, 7];
-    let rates = |sizes, options, read_share| {
-        effort.sweep(sizes, &|nodes, seed| capacity(replicated(nodes, options, seed)?, read_share))
-    };
-    let reads = rates(&SIZES, "gossip", 1.0)?;
-    let writes = rates(&SIZES, "gossip", 0.0)?;
-    let led_reads = rates(&[2, 7], "raft", 1.0)?;
-    let led_writes = rates(&[2, 7], "raft", 0.0)?;
+
+    let reads = capacities(effort, &SIZES, "gossip", 1.0)?;
+    let writes = capacities(effort, &SIZES, "gossip", 0.0)?;
+    let led_reads = capacities(effort, &[2, 7], "raft", 1.0)?;
+    let led_writes = capacities(effort, &[2, 7], "raft", 0.0)?;
     let because = format!(
         "3.5 times the replicas serve {:.1} times the reads and {:.1} times the writes.",
         growth(&reads),
@@ -51,11 +49,22 @@ pub(super) const NO_MASTER: Claim = claim!(
     no_master
 );
 
-fn availability(replication: &str, only_leader: bool, seed: u64) -> Result<[f64; 1]> {
+/// Which nodes fail, one at a time.
+#[derive(Clone, Copy)]
+enum Victims {
+    EachNode,
+    Leader,
+}
+
+fn availability(replication: &str, victims: Victims, seed: u64) -> Result<[f64; 1]> {
     let mut bed = replicated(5, replication, seed)?;
     let mut worst: f64 = 100.0;
     for fault in [Fault::Crash, Fault::Isolation] {
-        for victim in if only_leader { vec![bed.node_with_role("leader")?] } else { bed.nodes() } {
+        let nodes = match victims {
+            Victims::EachNode => bed.nodes(),
+            Victims::Leader => vec![bed.node_with_role("leader")?],
+        };
+        for victim in nodes {
             let others = without(&bed.nodes(), victim);
             let run = fault.run(&mut bed, victim, workload::probes(&others, 200 * MS), SECOND)?;
             admin::confirm_unreachable(&mut bed, others[0], victim)?;
@@ -68,9 +77,9 @@ fn availability(replication: &str, only_leader: bool, seed: u64) -> Result<[f64;
 }
 
 fn no_master(effort: Effort) -> Result<Finding> {
-    let [alone] = effort.median(&|seed| availability("gossip ACKS 0", false, seed))?;
-    let [copied] = effort.median(&|seed| availability("gossip ACKS 1", false, seed))?;
-    let [led] = effort.median(&|seed| availability("leader-follower", true, seed))?;
+    let [alone] = effort.median(&|seed| availability("gossip ACKS 0", Victims::EachNode, seed))?;
+    let [copied] = effort.median(&|seed| availability("gossip ACKS 1", Victims::EachNode, seed))?;
+    let [led] = effort.median(&|seed| availability("leader-follower", Victims::Leader, seed))?;
     Ok(Finding::new(
         alone.min(copied) >= 99.0,
         format!("Whichever node fails, the others acknowledge {:.0} % of their writes.", alone.min(copied)),

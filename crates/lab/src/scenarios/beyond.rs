@@ -4,13 +4,12 @@
 //! What is promised then: a node that finds damage refuses to start, so perhaps nobody serves in the end; whatever is answered by those that
 //! do serve is right. Damage is told for certain up to the last durable record that a later one confirms; only there do bits turn.
 
-use keypact_checker::ModelKind;
 use keypact_node::Reads;
 use keypact_simulator::{
     FaultKind, FaultSet, Judged, Limits, Random, SECOND_NS, Scenario, Setup, Swarm, Violation, World,
 };
 
-use super::judge::check_history;
+use super::judge::check_key_values;
 use super::node::{FAULTS, draw_disks, draw_setups};
 use crate::node::clients::{NodeClients, NodeWorkload};
 use crate::node::process::NodeProcess;
@@ -25,7 +24,7 @@ pub struct BeyondScenario;
 const DRIFT_MAX_PPM: u32 = 100_000;
 
 /// Bits turn on one disk after the other, and each node is started again soon: in the end a majority may have refused.
-fn rot(swarm: &mut Swarm) {
+fn damage_disks(swarm: &mut Swarm) {
     swarm.faults = FaultSet::of(&[FaultKind::BitRot, FaultKind::Crash]);
     swarm.fault_gap_ns = SECOND_NS / 4;
     swarm.safety_ns = 6 * SECOND_NS;
@@ -52,7 +51,7 @@ impl Scenario for BeyondScenario {
         };
         let mut swarm = Swarm::draw(&limits, random);
         if random.chance(250_000) {
-            rot(&mut swarm);
+            damage_disks(&mut swarm);
         }
         assert!(swarm.beyond, "the fault mix keeps the `beyond` setting of its limits");
         let mut configs = draw_setups(swarm.nodes, 0, random);
@@ -67,8 +66,7 @@ impl Scenario for BeyondScenario {
     }
 
     fn judge(&self, world: &World<NodeProcess, NodeClients, NodeWatch>) -> Result<Judged, Violation> {
-        let kind = ModelKind::Kv;
-        check_history(&world.clients().history()?, &kind, &kind.default_initial())
+        check_key_values(&world.clients().history()?)
     }
 
     fn sometimes(&self) -> &'static [&'static str] {

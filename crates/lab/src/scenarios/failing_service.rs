@@ -3,9 +3,10 @@
 //! It takes one request at a time from a bounded queue. An operation's effect and answer are one record on a simulated disk; the answer
 //! leaves when the record is durable. What it has applied, it lists: who watches can count.
 
-use std::cell::RefCell;
+mod harness;
+mod watch;
+
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
 
 use bytes::Bytes;
 use keypact_protocol::{Context, DecodeError, NodeId, Wire};
@@ -13,11 +14,16 @@ use keypact_recovery::idempotency::{
     Answer, Begun, Config, Fingerprint, Never, Once, Record, Refused, Replayed, Store, Ticket,
 };
 use keypact_simulator::{
-    ClientId, Counters, Disk, DiskWork, Effects, Loss, MILLISECOND_NS, Observer, Process, ProcessInput,
-    Random, StartRefused, Swarm, Violation,
+    ClientId, Counters, Disk, DiskWork, Effects, Loss, MILLISECOND_NS, Process, ProcessInput, Random,
+    StartRefused, Swarm,
 };
 
-/// Services say nothing to each other.
+use super::disk::surviving_records;
+
+pub(super) use harness::{TIMEOUT, draw_swarm, slowest_healthy_ns, wake_clients, wall_ms};
+pub use watch::{EffectWatch, Reached};
+
+/// Services send no messages to each other.
 #[derive(Clone, Debug)]
 pub enum Silence {}
 
@@ -156,7 +162,7 @@ impl ServiceConfig {
 
 /// Records on their way to the disk.
 #[derive(Debug, Default)]
-pub(super) struct Gathered {
+pub(super) struct PendingRecords {
     records: Vec<Record>,
     position: u64,
     bytes: u64,
@@ -164,13 +170,13 @@ pub(super) struct Gathered {
     replaced: Option<Vec<Record>>,
 }
 
-impl Store for Gathered {
+impl Store for PendingRecords {
     type Error = Never;
 
     fn append(&mut self, record: &Record) -> Result<u64, Never> {
         self.records.push(record.clone());
         self.position += 1;
-        self.bytes += 40;
+        self.bytes += RECORD_BYTES;
         Ok(self.position)
     }
 
@@ -180,7 +186,7 @@ impl Store for Gathered {
 
     fn replace(&mut self, records: &mut dyn Iterator<Item = Record>) -> Result<(), Never> {
         let records: Vec<Record> = records.collect();
-        self.bytes = records.len() as u64 * 40;
+        self.bytes = records.len() as u64 * RECORD_BYTES;
         self.replaced = Some(records);
         Ok(())
     }
@@ -199,18 +205,32 @@ pub struct RecordLog {
 
 impl Disk for RecordLog {
     fn crash(&mut self, loss: Loss, random: &mut Random) {
-        let unsynced = self.records.len() - self.synced;
-        let kept = match loss {
-            Loss::Nothing => unsynced,
-            Loss::Unsynced => 0,
-            Loss::Part => random.index(unsynced + 1),
-        };
-        self.records.truncate(self.synced + kept);
+        let kept = surviving_records(self.records.len(), self.synced, loss, random);
+        self.records.truncate(kept);
         self.synced = self.records.len();
     }
 }
 
+/// A client, its operation and its attempt.
 type Waiter = (ClientId, u64, u32);
+
+/// The request that the service is working on.
+#[derive(Clone, Copy, Debug)]
+struct Serving {
+    client: ClientId,
+    ask: Ask,
+    until_ns: u64,
+}
+
+/// A request whose record is not durable yet.
+#[derive(Debug)]
+struct Appended {
+    client: ClientId,
+    ask: Ask,
+    told: Told,
+    /// False if a silent phase withholds the reply.
+    replies: bool,
+}
 
 /// One life of the service.
 #[derive(Debug)]
@@ -220,12 +240,12 @@ pub struct Service {
     random: Random,
     begun_ns: u64,
     calm: bool,
-    once: Once<Gathered, Waiter>,
+    once: Once<PendingRecords, Waiter>,
     queue: VecDeque<(ClientId, Ask)>,
     /// What is being worked on, until when.
-    serving: Option<(ClientId, Ask, u64)>,
+    serving: Option<Serving>,
     /// Appended, by position: whom to answer, what.
-    appended: BTreeMap<u64, (ClientId, Ask, Told, bool)>,
+    appended: BTreeMap<u64, Appended>,
     /// The position up to which a disk job is under way.
     syncing: Option<u64>,
     /// Where this life's positions begin on the disk.
@@ -235,6 +255,8 @@ pub struct Service {
     counts: Counters,
 }
 
+/// The size that each record is taken to have on disk.
+const RECORD_BYTES: u64 = 40;
 /// The disk job's name.
 const SYNC: u64 = 1;
 /// How often waiters are looked after.
@@ -271,7 +293,7 @@ impl Service {
         self.calm |= ask.calm;
         if self.queue.len() >= self.config.queue_max {
             self.counts.add("overloaded", 1);
-            return tell(client, &ask, Told::Overloaded, out);
+            return send_reply(client, &ask, Told::Overloaded, out);
         }
         self.queue.push_back((client, ask));
     }
@@ -280,7 +302,7 @@ impl Service {
     fn work(&mut self, context: Context, out: &mut Effects<Service>) {
         loop {
             match self.serving {
-                Some((client, ask, until_ns)) if until_ns <= context.now_ns => {
+                Some(Serving { client, ask, until_ns }) if until_ns <= context.now_ns => {
                     self.serving = None;
                     self.serve(client, ask, context, out);
                 }
@@ -288,7 +310,8 @@ impl Service {
                 None => {
                     let Some((client, ask)) = self.queue.pop_front() else { return };
                     let factor = if let Mood::Slow(factor) = self.mood(context.now_ns) { factor } else { 1 };
-                    self.serving = Some((client, ask, context.now_ns + self.config.service_ns * factor));
+                    let until_ns = context.now_ns + self.config.service_ns * factor;
+                    self.serving = Some(Serving { client, ask, until_ns });
                 }
             }
         }
@@ -296,47 +319,48 @@ impl Service {
 
     fn serve(&mut self, client: ClientId, ask: Ask, context: Context, out: &mut Effects<Service>) {
         if ask.kind == Kind::Invalid {
-            return tell(client, &ask, Told::Invalid, out);
+            return send_reply(client, &ask, Told::Invalid, out);
         }
-        let mut answers = true;
+        let mut replies = true;
         match self.mood(context.now_ns) {
             Mood::Failing(ppm) if self.random.chance(ppm) => {
                 self.counts.add("failed-by-mood", 1);
-                return tell(client, &ask, Told::Failed, out);
+                return send_reply(client, &ask, Told::Failed, out);
             }
-            Mood::Silent(ppm) => answers = !self.random.chance(ppm),
+            Mood::Silent(ppm) => replies = !self.random.chance(ppm),
             _ => {}
         }
-        self.counts.add("answer-kept-back", u64::from(!answers));
+        self.counts.add("answer-kept-back", u64::from(!replies));
         if ask.open {
             return self.open(client, ask, context);
         }
-        let Some(ticket) = ask.ticket else { return self.run(client, ask, answers) };
+        let Some(ticket) = ask.ticket else { return self.execute(client, ask, replies) };
         if let Ticket::Sequenced { session, .. } = ticket {
             // Of a session that is unknown, the next line tells.
             let _ = self.once.ledger_mut().acknowledge(session, ask.acknowledged);
         }
         let waiter = (client, ask.operation, ask.attempt);
         match self.once.begin(ticket, ask.fingerprint(), waiter, context.wall_ms) {
-            Ok(Begun::New) => self.run(client, ask, answers),
+            Ok(Begun::New) => self.execute(client, ask, replies),
             Ok(Begun::Waits) => {}
             Ok(Begun::Done(answer)) => {
-                if answers {
-                    tell(client, &ask, Told::Done(answer), out);
+                if replies {
+                    send_reply(client, &ask, Told::Done(answer), out);
                 }
             }
-            Err(refused) => tell(client, &ask, Told::Refused(refused), out),
+            Err(refused) => send_reply(client, &ask, Told::Refused(refused), out),
         }
     }
 
     fn open(&mut self, client: ClientId, ask: Ask, context: Context) {
         // Refused if all sessions are busy: the client asks again.
         if let Ok((session, position)) = self.once.open(context.wall_ms) {
-            self.appended.insert(position, (client, ask, Told::Opened(session), true));
+            self.appended
+                .insert(position, Appended { client, ask, told: Told::Opened(session), replies: true });
         }
     }
 
-    fn run(&mut self, client: ClientId, ask: Ask, answers: bool) {
+    fn execute(&mut self, client: ClientId, ask: Ask, replies: bool) {
         let answer = match ask.kind {
             Kind::Nil | Kind::Invalid => None,
             Kind::Empty => Some(Vec::new()),
@@ -346,7 +370,7 @@ impl Service {
         let effect = ask.operation.to_le_bytes().to_vec();
         let position =
             self.once.append(ask.ticket, answer.clone(), effect).expect("the in-memory store cannot fail");
-        self.appended.insert(position, (client, ask, Told::Done(answer), answers));
+        self.appended.insert(position, Appended { client, ask, told: Told::Done(answer), replies });
     }
 
     /// What was appended is durable up to here: it is applied, and answered.
@@ -354,7 +378,7 @@ impl Service {
         let finished = self.once.durable(upto).expect("the in-memory store cannot fail");
         let mut waiting = finished.into_iter();
         while let Some(entry) = self.appended.first_entry().filter(|entry| *entry.key() <= upto) {
-            let (client, ask, told, answers) = entry.remove();
+            let Appended { client, ask, told, replies } = entry.remove();
             if let Told::Done(_) = told {
                 self.effects.push(ask.operation);
                 let finished = waiting.next().expect("each durable operation has a waiting request");
@@ -365,8 +389,8 @@ impl Service {
                     );
                 }
             }
-            if answers {
-                tell(client, &ask, told, out);
+            if replies {
+                send_reply(client, &ask, told, out);
             }
         }
     }
@@ -379,7 +403,7 @@ impl Service {
         let behind = disk.records.len() - disk.synced;
         if self.syncing.is_none() && behind > 0 {
             self.syncing = Some(position);
-            out.disk(SYNC, DiskWork::LogSync { bytes: 40 * behind as u64 });
+            out.disk(SYNC, DiskWork::LogSync { bytes: RECORD_BYTES * behind as u64 });
         }
     }
 
@@ -400,11 +424,11 @@ impl Service {
     }
 }
 
-fn tell(client: ClientId, ask: &Ask, told: Told, out: &mut Effects<Service>) {
+fn send_reply(client: ClientId, ask: &Ask, told: Told, out: &mut Effects<Service>) {
     out.reply(client, Reply { operation: ask.operation, attempt: ask.attempt, told });
 }
 
-fn take_numbers(bytes: &[u8], effects: &mut Vec<u64>) {
+fn decode_numbers(bytes: &[u8], effects: &mut Vec<u64>) {
     for number in bytes.chunks_exact(8) {
         effects.push(u64::from_le_bytes(number.try_into().expect("the slice has eight bytes")));
     }
@@ -426,10 +450,11 @@ impl Process for Service {
         out: &mut Effects<Service>,
     ) -> Result<Service, StartRefused> {
         let mut effects = Vec::new();
-        let store = Gathered { bytes: 40 * disk.records.len() as u64, ..Gathered::default() };
+        let store =
+            PendingRecords { bytes: RECORD_BYTES * disk.records.len() as u64, ..PendingRecords::default() };
         let once = Once::recover(config.ledger, store, disk.records.iter().cloned(), |replayed| {
             let (Replayed::State(bytes) | Replayed::Effect(bytes)) = replayed;
-            take_numbers(bytes, &mut effects);
+            decode_numbers(bytes, &mut effects);
         });
         out.wake_at(context.now_ns + SWEEP_NS);
         Ok(Service {
@@ -478,7 +503,7 @@ impl Process for Service {
         self.compact(disk);
         self.once.ledger().assert_invariants();
         let sweep_ns = context.now_ns + SWEEP_NS;
-        out.wake_at(self.serving.map_or(sweep_ns, |(_, _, until_ns)| until_ns.min(sweep_ns)));
+        out.wake_at(self.serving.map_or(sweep_ns, |serving| serving.until_ns.min(sweep_ns)));
     }
 
     fn fingerprint(&self) -> u64 {
@@ -496,69 +521,5 @@ impl Process for Service {
         counters.add("forgotten", counts.forgotten);
         counters.add("answer-dropped", counts.dropped);
         counters.add("session-dropped", counts.sessions_dropped);
-    }
-}
-
-/// Sees that no operation has its effect twice, whatever was lost.
-#[derive(Debug, Default)]
-pub struct EffectWatch {
-    /// By node: how many of its effects were looked at, and how often each operation is among them.
-    seen: BTreeMap<u64, (usize, BTreeMap<u64, u32>)>,
-}
-
-impl EffectWatch {
-    fn look(&mut self, node: NodeId, service: &Service) -> Result<(), Violation> {
-        let (looked_at, times) = self.seen.entry(node.0).or_default();
-        for operation in &service.effects()[*looked_at..] {
-            let times = times.entry(*operation).or_default();
-            *times += 1;
-            if *times > 1 {
-                let detail = format!("operation {operation} took effect {times} times on {node}");
-                return Err(Violation::new("effect-at-most-once", detail));
-            }
-        }
-        *looked_at = service.effects().len();
-        Ok(())
-    }
-}
-
-impl Observer<Service> for EffectWatch {
-    fn started(
-        &mut self,
-        _now_ns: u64,
-        node: NodeId,
-        process: &Service,
-        _disk: &RecordLog,
-    ) -> Result<(), Violation> {
-        // What this life has recovered is the truth now.
-        self.seen.remove(&node.0);
-        self.look(node, process)
-    }
-
-    fn stepped(
-        &mut self,
-        _now_ns: u64,
-        node: NodeId,
-        process: &Service,
-        _disk: &RecordLog,
-    ) -> Result<(), Violation> {
-        self.look(node, process)
-    }
-}
-
-/// What clients have reached, for the report: clients hold one end, the observer the other.
-#[derive(Clone, Debug, Default)]
-pub struct Reached(Rc<RefCell<Counters>>);
-
-impl Reached {
-    /// One more of these.
-    pub fn add(&self, name: &'static str) {
-        self.0.borrow_mut().add(name, 1);
-    }
-}
-
-impl Observer<Service> for Reached {
-    fn count(&self, counters: &mut Counters) {
-        counters.merge(&self.0.borrow());
     }
 }

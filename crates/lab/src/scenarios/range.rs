@@ -11,6 +11,7 @@ use keypact_partitioning::{Assigned, Map, Member, Slice};
 use keypact_protocol::NodeId;
 use keypact_simulator::{Random, Scenario, Setup};
 
+use super::coverage::concat;
 use super::partitioning::{
     PartitionClients, PartitionWatch, Report, SOMETIMES, Scheme, Shard, Workload, draw_swarm, setup,
 };
@@ -49,8 +50,8 @@ impl Scheme for RangeScheme {
     }
 
     fn splits(&self, map: &Map<RangeKey>, reports: &[Report<RangeKey>]) -> Vec<RangeKey> {
-        let room = SLICES_MAX.saturating_sub(map.parts().len());
-        reports.iter().filter_map(|report| report.split_at.clone()).take(room).collect()
+        let capacity = SLICES_MAX.saturating_sub(map.parts().len());
+        reports.iter().filter_map(|report| report.split_at.clone()).take(capacity).collect()
     }
 
     fn merges(&self, round: u64, map: &Map<RangeKey>) -> Vec<RangeKey> {
@@ -69,11 +70,9 @@ impl Scheme for RangeScheme {
         let members: Vec<Member> =
             self.members.iter().zip(weights).map(|(member, weight)| member.with_weight(*weight)).collect();
         let size = |slice: &Slice<RangeKey>| -> u64 {
-            1 + reports
-                .iter()
-                .filter(|report| slice.contains(&report.low))
-                .map(|report| report.bytes)
-                .sum::<u64>()
+            let inside = reports.iter().filter(|report| slice.contains(&report.low));
+            let bytes: u64 = inside.map(|report| report.bytes).sum();
+            1 + bytes
         };
         let unit =
             |part: &Assigned<RangeKey>| Unit { size: size(&part.slice), replicas: part.replicas.clone() };
@@ -169,19 +168,8 @@ impl Scenario for RangeScenario {
     }
 
     fn sometimes(&self) -> &'static [&'static str] {
-        static ALL: [&str; SOMETIMES.len() + 4] = {
-            let mut all = [""; SOMETIMES.len() + 4];
-            let mut at = 0;
-            while at < SOMETIMES.len() {
-                all[at] = SOMETIMES[at];
-                at += 1;
-            }
-            all[at] = "slice-split";
-            all[at + 1] = "slices-merged";
-            all[at + 2] = "range-answered";
-            all[at + 3] = "range-refused";
-            all
-        };
+        static ALL: [&str; SOMETIMES.len() + 4] =
+            concat(&SOMETIMES, &["slice-split", "slices-merged", "range-answered", "range-refused"]);
         &ALL
     }
 }

@@ -2,8 +2,9 @@
 
 use keypact_catalog::{CATALOG, Feature};
 use keypact_protocol::{Context, GroupId, NodeId};
-use keypact_replica::{PeerProgress, Replica};
+use keypact_replica::{PeerProgress, Replica, StoppedEntry};
 use keypact_shared::env::Shared;
+use keypact_shared::peers::builds::BuildState;
 use keypact_shared::wire::slowness::Symptom;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
@@ -67,10 +68,10 @@ pub struct Observation {
     pub damaged: Vec<String>,
     /// The entries at which its replicas have stopped.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
-    pub stopped: Vec<keypact_replica::StoppedEntry>,
+    pub stopped: Vec<StoppedEntry>,
     /// The groups whose replicas have not built their search indexes, in ascending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
-    pub indexes: Vec<(u64, keypact_shared::peers::builds::BuildState)>,
+    pub indexes: Vec<(u64, BuildState)>,
 }
 
 /// An encoding by position ends before a last field that is empty.
@@ -124,7 +125,7 @@ impl Observer {
             pass.replica(replica);
             pass.import(replica);
         }
-        for (group, _) in shared.catalog.placed_on(node.id(), node.config().incarnation) {
+        for (group, _) in shared.catalog.topology().placed_on(node.id(), node.config().incarnation) {
             pass.report_if(node.plane.groups.get(group.id).is_none(), group.id, node.id(), Fault::Rebuilding);
         }
         if node.options().location.is_edge() {
@@ -136,7 +137,7 @@ impl Observer {
             pass.after.imports.has_suspended_expiry(context.now_ns).then_some(ToolFault::ExpirySuspended),
         );
         tools.retain(|_| shared.catalog.supports(Feature::ToolObservations));
-        let is_data_node = |peer: &NodeId| !shared.catalog.is_gateway(*peer);
+        let is_data_node = |peer: &NodeId| !shared.catalog.topology().is_gateway(*peer);
         let unreachable =
             shared.peers.others().filter(is_data_node).filter(|peer| !shared.peers.is_alive(*peer));
         let relayed = node.members().relayed_peers().into_iter().filter(|(peer, _)| is_data_node(peer));
@@ -171,7 +172,7 @@ impl Pass<'_> {
 
     fn is_isolated(&self) -> bool {
         let nodes = self.shared.peers.roster().nodes().iter().map(|member| member.node_id());
-        let nodes = nodes.filter(|node| self.shared.catalog.counts_for_majority(*node));
+        let nodes = nodes.filter(|node| self.shared.catalog.topology().counts_for_majority(*node));
         2 * nodes.clone().filter(|node| self.is_up(*node)).count() <= nodes.count()
     }
 
@@ -181,7 +182,9 @@ impl Pass<'_> {
     }
 
     fn report_if(&mut self, holds: bool, group: GroupId, node: NodeId, fault: Fault) {
-        self.findings.extend(holds.then_some(Finding { group: group.0, node: node.0, fault }));
+        if holds {
+            self.findings.push(Finding { group: group.0, node: node.0, fault });
+        }
     }
 
     fn replica(&mut self, replica: &Replica) {

@@ -12,7 +12,7 @@
 //! No lease notices a pause in which both clocks stand still. So under `read-index` a command [needs a round trip](CatalogCheck::needs_round_trip)
 //! instead: the catalog must have been confirmed after it arrived. If that still fails a second after the lease's end, the table applies again.
 
-use keypact_catalog::{Feature, PlacementState, ReadPolicy, Reads, Replication, Table};
+use keypact_catalog::{Feature, PlacementState, ReadPolicy, Reads, Replication, Table, index_coverage};
 use keypact_data::{Command, Family, Flags, Place, once};
 use keypact_protocol::{Context, GroupId};
 use keypact_resp::ErrorReply;
@@ -53,26 +53,26 @@ impl CatalogCheck<'_> {
     #[inline]
     #[must_use]
     pub fn passes_all(self, arrived_ns: u64) -> bool {
-        arrived_ns < self.0.shared.catalog_lease.until_ns || self.is_exempt()
+        arrived_ns < self.0.shared.leases.catalog.until_ns || self.is_exempt()
     }
 
     /// From when the node would go on without a lease, if it got no renewal.
     #[must_use]
     pub fn fallback_from_ns(self) -> Option<u64> {
-        let lease = &self.0.shared.catalog_lease;
+        let lease = &self.0.shared.leases.catalog;
         (lease.fallback_until_ns > lease.until_ns).then_some(lease.until_ns)
     }
 
     /// Whether the node's users decide on a command that has arrived by this time, even if it must wait for another reason.
     #[must_use]
     pub fn trusts_users(self, arrived_ns: u64) -> bool {
-        self.passes_all(arrived_ns) || arrived_ns < self.0.shared.catalog_lease.fallback_until_ns
+        self.passes_all(arrived_ns) || arrived_ns < self.0.shared.leases.catalog.fallback_until_ns
     }
 
     /// Whether the node has been without a lease for so long that commands no longer wait for one.
     #[must_use]
     pub fn has_stopped_waiting(self, arrived_ns: u64) -> bool {
-        arrived_ns < self.0.shared.catalog_lease.refusing_until_ns
+        arrived_ns < self.0.shared.leases.catalog.refusing_until_ns
     }
 
     /// Whether the node has not learned how the cluster was founded, which may have been long ago.
@@ -85,8 +85,9 @@ impl CatalogCheck<'_> {
     #[must_use]
     pub fn is_offline_edge(self) -> bool {
         let catalog = &self.0.shared.catalog;
-        let is_source = |node| !catalog.is_edge(node) && self.0.members().is_alive(node);
-        catalog.is_edge(self.0.id()) && !catalog.data_nodes().any(|member| is_source(member.node_id()))
+        let is_source = |node| !catalog.locations().is_edge(node) && self.0.members().is_alive(node);
+        catalog.locations().is_edge(self.0.id())
+            && !catalog.data_nodes().any(|member| is_source(member.node_id()))
     }
 
     /// Whether the commands behind this one would run in the wrong state if it failed.
@@ -114,14 +115,14 @@ impl CatalogCheck<'_> {
     /// pause since the last batch.
     #[must_use]
     pub fn arrival_ns(self, context: Context) -> u64 {
-        context.now_ns + self.0.shared.lease_clock.uncounted_ns(context)
+        context.now_ns + self.0.shared.leases.clock.uncounted_ns(context)
     }
 
     /// Whether any command may [need a round trip](CatalogCheck::needs_round_trip).
     #[inline]
     #[must_use]
     pub fn has_round_trips(self) -> bool {
-        self.0.shared.catalog_lease.has_round_trips
+        self.0.shared.leases.catalog.has_round_trips
     }
 
     /// Whether every command does, so that no login rests on the lease either.
@@ -148,13 +149,13 @@ impl CatalogCheck<'_> {
     /// A round trip has shown that the catalog has every change that was acknowledged before this time.
     #[must_use]
     pub fn confirmed_ns(self) -> Option<u64> {
-        self.0.shared.catalog_confirmed_ns.max(self.0.shared.catalog_lease.compared_ns)
+        self.0.shared.leases.catalog_confirmed_ns().max(self.0.shared.leases.catalog.compared_ns)
     }
 
     /// [`CatalogCheck::trusts_users`] for a command that needs a round trip.
     #[must_use]
     pub fn trusts_users_after_round_trip(self, arrived_ns: u64) -> bool {
-        let lease = &self.0.shared.catalog_lease;
+        let lease = &self.0.shared.leases.catalog;
         self.confirmed_ns() >= Some(arrived_ns)
             || (lease.is_long_over && arrived_ns < lease.fallback_until_ns)
     }
@@ -170,7 +171,7 @@ impl CatalogCheck<'_> {
     ) -> CatalogVerdict {
         if self.confirmed_ns() >= Some(arrived_ns) {
             CatalogVerdict::Run
-        } else if self.0.shared.catalog_lease.is_long_over {
+        } else if self.0.shared.leases.catalog.is_long_over {
             self.judge_without_lease(session, database, command, arrived_ns)
         } else {
             CatalogVerdict::Wait
@@ -185,7 +186,11 @@ impl CatalogCheck<'_> {
         let catalog = &self.0.shared.catalog;
         if let Some(names) = command.named_keyspaces() {
             let has_read_index = |name: &[u8]| {
-                name == b"*" || catalog.keyspace_named(name).is_some_and(|it| catalog.has_read_index(it))
+                name == b"*"
+                    || catalog
+                        .topology()
+                        .user_keyspace(name)
+                        .is_some_and(|it| catalog.topology().has_read_index(it))
             };
             return names.split(|byte| *byte == b',').any(has_read_index);
         }
@@ -193,7 +198,7 @@ impl CatalogCheck<'_> {
         let mut keys = command.keys();
         let mut is_keyless = true;
         for key in keys.by_ref().take(KEYS_MAX) {
-            if catalog.keyspace_of(database, key).is_some_and(|it| catalog.has_read_index(it)) {
+            if catalog.keyspace_of(database, key).is_some_and(|it| catalog.topology().has_read_index(it)) {
                 return true;
             }
             is_keyless = false;
@@ -204,10 +209,13 @@ impl CatalogCheck<'_> {
             || matches!(spec.family(), Family::Scripting | Family::Search);
         let has_unknown_keys = (is_keyless && uses_data) || keys.next().is_some();
         let spans_databases = matches!(spec.name, "flushall" | "swapdb" | "move" | "copy");
-        let is_in_database = |group| catalog.database_groups(database).contains(group);
+        let is_in_database = |group| catalog.routes().groups(database).contains(group);
         spans_databases
             || (has_unknown_keys
-                && catalog.read_index_keyspaces().any(|it| it.groups.first().is_some_and(is_in_database)))
+                && catalog
+                    .topology()
+                    .read_index_keyspaces()
+                    .any(|it| it.groups.first().is_some_and(is_in_database)))
     }
 
     fn judge_without_lease(
@@ -217,7 +225,7 @@ impl CatalogCheck<'_> {
         command: &Command,
         arrived_ns: u64,
     ) -> CatalogVerdict {
-        let lease = &self.0.shared.catalog_lease;
+        let lease = &self.0.shared.leases.catalog;
         let needs_lease = if command.spec().name == "exec" {
             self.0.sessions.unexecuted_commands(session).any(|it| self.needs_lease(session, database, it))
         } else {
@@ -250,14 +258,13 @@ impl CatalogCheck<'_> {
         if spec.family() == Family::Search {
             let name = Gather::index_name(command).filter(|_| Gather::answers(command) && !spec.is_write());
             let Some(index) = name.and_then(|name| shared.indexes.find(database, name)) else { return true };
-            return catalog
-                .groups_of_index(database, index)
+            return index_coverage::groups(catalog, database, index)
                 .is_ok_and(|groups| groups.into_iter().any(is_out_of_reach));
         }
         // A script is named by its digest, so its name never gets another meaning.
         let is_function = matches!(spec.name, "fcall" | "fcall_ro");
         let uses_data = spec.place() == Place::Partition || spec.family() == Family::Scripting;
-        let depends_on_user = uses_data && catalog.table_revision(Table::Users) > 0;
+        let depends_on_user = uses_data && catalog.tables().revision(Table::Users) > 0;
         let implied_key = (is_function && command.keys().next().is_none()).then_some(&b""[..]);
         let keys = command.keys().take(KEYS_MAX).chain(implied_key);
         (is_function || depends_on_user)
@@ -268,7 +275,8 @@ impl CatalogCheck<'_> {
     fn reaches(self, group: GroupId, session: SessionId, command: &Command) -> bool {
         let shared = &self.0.shared;
         let Some(group) = shared.catalog.group(group) else { return false };
-        let is_heard = |node| self.0.members().is_alive(node) && !shared.catalog_lease.silent.contains(&node);
+        let is_heard =
+            |node| self.0.members().is_alive(node) && !shared.leases.catalog.silent.contains(&node);
         let is_stale_read = command.spec().flags.contains(Flags::READONLY)
             && (group.policy.reads == ReadPolicy::Stale || self.0.plane.router.allows_stale_reads(session));
         if is_stale_read || group.policy.replication == Replication::Gossip {
@@ -293,13 +301,13 @@ impl Node {
 fn is_exempt(shared: &Shared) -> bool {
     !shared.catalog.supports(Feature::CatalogLeases)
         || shared.options.location.is_edge()
-        || shared.catalog.is_edge(shared.options.config.id)
+        || shared.catalog.locations().is_edge(shared.options.config.id)
 }
 
 /// The value of [`CatalogCheck::has_round_trips`] for the present catalog. O(keyspaces).
 pub(super) fn has_round_trips(shared: &Shared) -> bool {
     let is_asked_for = shared.options.config.reads == Reads::ReadIndex
-        || shared.catalog.read_index_keyspaces().next().is_some();
+        || shared.catalog.topology().read_index_keyspaces().next().is_some();
     is_asked_for && !is_exempt(shared) && !NodeBug::ReadIndexTrustsCatalogLease.is_planted()
 }
 

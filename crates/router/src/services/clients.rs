@@ -13,6 +13,7 @@ use keypact_shared::wire::Token;
 use keypact_shared::wire::script_messages::Slice;
 
 use super::{Milestone, Routing, Services};
+use crate::connection::table::Connections;
 use crate::router::{Recipient, Router};
 
 /// One client connection.
@@ -70,20 +71,17 @@ impl Client<'_, '_> {
 }
 
 impl<'b> Services<'b> {
+    #[inline]
     pub fn client(&mut self, session: SessionId) -> Client<'_, 'b> {
         Client { session, router: &mut self.plane.router, env: &mut self.env }
     }
 
-    /// The epoch of a follower's connection.
-    pub fn attachment(&self, session: SessionId) -> Option<Attachment> {
-        self.plane.router.attachment(session)
+    #[inline]
+    pub fn connections(&self) -> &Connections {
+        self.plane.router.connections()
     }
 
-    /// Whether a write of the connection may take effect long after its reply.
-    pub fn has_uncertain_write(&self, session: SessionId) -> bool {
-        self.plane.router.has_uncertain_write(session)
-    }
-
+    #[inline]
     pub fn reply(&mut self, session: SessionId, seq: u64, value: Value) {
         match self.module {
             Module::Session => self.env.io.reply(session, seq, value),
@@ -118,26 +116,6 @@ impl<'b> Services<'b> {
             &mut self.plane.groups,
             &mut self.env,
         );
-    }
-
-    /// Whether the router has answered all of the connection's commands.
-    pub fn is_idle(&self, session: SessionId) -> bool {
-        self.plane.router.is_idle(session)
-    }
-
-    /// Whether the router has answered the connection's commands before the milestone.
-    pub fn has_reached(&self, session: SessionId, milestone: Milestone) -> bool {
-        self.plane.router.has_reached(session, milestone)
-    }
-
-    /// Whether no command that this node routed before the swap began is still in flight.
-    pub fn is_drained_for(&self, swap: keypact_catalog::Swap) -> bool {
-        self.plane.router.is_drained_for(swap, self.catalog())
-    }
-
-    /// Whether this node may still have to ask one of these groups for the outcome of a client's write.
-    pub fn may_resend_to(&self, groups: &[GroupId]) -> bool {
-        self.plane.router.may_resend_to(groups)
     }
 
     /// The node that takes the group's writes. Without a local replica it is a guess, which every routed command improves.

@@ -172,6 +172,7 @@ impl Peers {
         self.roster.nodes().iter().map(Member::node_id).filter(|id| *id != self.own)
     }
 
+    /// Whether the peer has sent anything since its connections last closed. It is false for this node itself.
     pub fn is_reachable(&self, id: NodeId) -> bool {
         self.peers.get(&id).is_some_and(|peer| peer.is_reachable)
     }
@@ -234,7 +235,11 @@ impl Peers {
 
     /// Gateways may outnumber the other nodes, and their clocks decide nothing.
     pub fn record_clock(&mut self, id: NodeId, wall_ms: u64, own: Context) {
-        if !self.gateways.contains(&id) && self.clock.witnesses.record(id, Context { wall_ms, ..own }) {
+        if self.gateways.contains(&id) {
+            return;
+        }
+        let is_news = self.clock.witnesses.record(id, Context { wall_ms, ..own });
+        if is_news {
             self.clock.consult_witnesses(own);
         }
     }
@@ -246,7 +251,7 @@ impl Peers {
             return self.clock.advance(own);
         }
         let members = self.roster.nodes().iter().map(Member::node_id);
-        self.clock.witnesses.set_members(members.filter(|id| catalog.counts_for_majority(*id)));
+        self.clock.witnesses.set_members(members.filter(|id| catalog.topology().counts_for_majority(*id)));
         self.clock.run_round(catalog, own);
     }
 
@@ -351,11 +356,16 @@ impl Peers {
     pub fn announce_roster(&mut self, io: &mut dyn NodeIo) -> Vec<NodeId> {
         io.roster_changed(&self.roster);
         self.send_roster(None, None, io);
-        let strangers = self.peers.iter_mut().filter(|(id, _)| self.roster.node(**id).is_none());
-        let removed: Vec<NodeId> = strangers
-            .filter_map(|(id, peer)| core::mem::take(&mut peer.is_reachable).then_some(*id))
-            .collect();
-        removed.iter().for_each(|id| self.send_roster(Some(*id), None, io));
+        let mut removed = Vec::new();
+        for (id, peer) in &mut self.peers {
+            if peer.is_reachable && self.roster.node(*id).is_none() {
+                peer.is_reachable = false;
+                removed.push(*id);
+            }
+        }
+        for id in &removed {
+            self.send_roster(Some(*id), None, io);
+        }
         removed
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The leaders' samples are seconds old, so the sources and nodes are asked. Only what does not answer in time is judged by its sample.
 
-use keypact_catalog::{Blueprint, Eviction, Partitioning, Policy, Purpose, Replication, Span};
+use keypact_catalog::{Blueprint, Eviction, Member, Partitioning, Policy, Purpose, Replication, Span};
 use keypact_data::relocation;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -146,7 +146,7 @@ impl Assessment {
             }
             _ => !matches!(reply, Value::Error(_)),
         });
-        let members = cx.catalog().data_nodes().map(keypact_catalog::Member::node_id);
+        let members = cx.catalog().data_nodes().map(Member::node_id);
         let is_awaited = |node: &NodeId| {
             shared.nodes.is_alive(*node) && shared.headrooms.since(*node, self.began_ns).is_none()
         };
@@ -181,7 +181,8 @@ impl Assessment {
                 || shared.nodes.sample(source.id).map(|each| [each.status.keys, each.status.bytes, 0]);
             let [keys, bytes, items] =
                 self.sizes.get(&source.id).copied().or_else(sampled).unwrap_or_default();
-            (estimate.keys, estimate.bytes) = (estimate.keys + keys, estimate.bytes + bytes);
+            estimate.keys += keys;
+            estimate.bytes += bytes;
             let bytes = converted_bytes([keys, bytes, items], &source.policy, &layout.policy);
             let fed = fed_targets((&source.policy, &source.span), &layout.policy, spans);
             let share = bytes.div_ceil(fed.len().max(1) as u64);
@@ -220,7 +221,8 @@ impl Assessment {
     fn check_maxmemory(&self, cx: &Services<'_>, bytes: u64, notes: &mut Vec<String>) -> Option<String> {
         let Blueprint { purpose, keyspace, layout, .. } = &self.blueprint;
         let limit = layout.policy.max_memory;
-        let current = cx.catalog().keyspace_named(keyspace.as_bytes()).map_or(0, |it| it.policy.max_memory);
+        let current =
+            cx.catalog().topology().user_keyspace(keyspace.as_bytes()).map_or(0, |it| it.policy.max_memory);
         let is_new = match purpose {
             Purpose::Alter => current == 0 || limit < current,
             Purpose::Adopt { .. } | Purpose::Return(_) => true,

@@ -55,7 +55,7 @@ pub(super) struct Admin {
 }
 
 pub(super) fn log_group(catalog: &Catalog) -> Option<GroupId> {
-    catalog.system_groups(System::Topics).first().copied()
+    catalog.topology().system_groups(System::Topics).first().copied()
 }
 
 pub(super) fn topic_name(command: &Command) -> Result<&str, ErrorReply> {
@@ -121,7 +121,7 @@ impl Admin {
             order.ok_or(ErrorReply::err("syntax error; use TOPIC CREATE name ORDER fifo|causal|total"))
         });
         let order = order.transpose()?;
-        let mut nodes = cx.roster().nodes().iter();
+        let mut nodes = cx.peers().roster().nodes().iter();
         if order.is_some()
             && nodes.any(|node| ReplicaId::of_life(node.node_id(), Incarnation(node.incarnation)).is_none())
         {
@@ -192,9 +192,10 @@ impl Admin {
     /// Whether a majority of the nodes, this one included, has reported its revision. Edges, gateways and all but a
     /// service's first core do not count.
     pub(super) fn has_heard_majority(&self, cx: &Services<'_>) -> bool {
-        let counts = |node: NodeId| !may_be_absent(cx, node) && cx.catalog().counts_for_majority(node);
+        let counts =
+            |node: NodeId| !may_be_absent(cx, node) && cx.catalog().topology().counts_for_majority(node);
         let heard = self.states.keys().copied().chain([cx.id()]).filter(|node| counts(*node));
-        let members = cx.roster().nodes().iter().filter(|member| counts(member.node_id()));
+        let members = cx.peers().roster().nodes().iter().filter(|member| counts(member.node_id()));
         2 * heard.count() > members.count() && cx.catalog().is_founded()
     }
 }

@@ -18,7 +18,7 @@ use broadcast::Broadcaster;
 use bytes::Bytes;
 pub(super) use definitions::order_of;
 use delivery::Deliveries;
-use keypact_catalog::Member;
+use keypact_catalog::{Catalog, Member};
 use keypact_data::{Command, describe};
 use keypact_ordering::broadcast::Body;
 use keypact_ordering::clock::ReplicaId;
@@ -467,11 +467,11 @@ fn is_supported(cx: &Services<'_>) -> bool {
 }
 
 fn is_removed(cx: &Services<'_>) -> bool {
-    cx.roster().is_gone(cx.id(), cx.options().config.incarnation)
+    cx.peers().roster().is_gone(cx.id(), cx.options().config.incarnation)
 }
 
 fn is_alive(cx: &Services<'_>, node: NodeId) -> bool {
-    node == cx.id() || cx.is_alive(node)
+    node == cx.id() || cx.peers().is_alive(node)
 }
 
 /// Whether the node takes FIFO and causal messages now. It logs them, so with a full disk it fetches them later, as if it were down.
@@ -479,12 +479,13 @@ fn takes_broadcasts(cx: &Services<'_>, node: NodeId) -> bool {
     node == cx.id() || (is_alive(cx, node) && !cx.has_full_disk(node))
 }
 
-pub fn is_totally_ordered(catalog: &keypact_catalog::Catalog, publish: &Command) -> bool {
+pub fn is_totally_ordered(catalog: &Catalog, publish: &Command) -> bool {
     order_of(catalog, publish) == Some(Order::Total)
 }
 
 fn live_peers(cx: &Services<'_>) -> Vec<NodeId> {
-    cx.roster().nodes().iter().map(Member::node_id).filter(|node| cx.is_alive(*node)).collect()
+    let members = cx.peers().roster().nodes().iter().map(Member::node_id);
+    members.filter(|node| cx.peers().is_alive(*node)).collect()
 }
 
 /// When a command that starts now gives up.

@@ -1,7 +1,7 @@
 //! One blocking command: its attempts, and its registration at the leader.
 
 use keypact_catalog::Feature;
-use keypact_data::Command;
+use keypact_data::{Command, Family};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::{Routing, Services};
@@ -80,7 +80,7 @@ impl Blocked {
             routing,
             phase: Phase::Arriving { since_ns: cx.now_ns() },
             evidence: Evidence::None,
-            began_alone: cx.is_idle(caller.session),
+            began_alone: cx.connections().is_idle(caller.session),
             has_waited: false,
             registered: None,
             is_unknown: false,
@@ -98,7 +98,7 @@ impl Blocked {
                 .all(|key| cx.catalog().resolve(routing.database, key) == Some(group))
         };
         // It also refuses a newer command or option, which a leader of an earlier release could not decode.
-        let is_supported = cx.catalog().version_awaited_by(&blocked.command).is_none();
+        let is_supported = cx.catalog().cluster_version().awaited_by(&blocked.command).is_none();
         // A leader would queue the command during a restore too, and report that the incomplete data has nothing for it.
         let is_served = |group| is_supported && !cx.catalog().restores(group);
         match blocked.target(cx).filter(|(group, _)| is_served(*group)) {
@@ -206,7 +206,7 @@ impl Blocked {
     pub(super) fn is_stranded(&self, cx: &Services<'_>, target: Target) -> bool {
         match target {
             Some((group, _)) => {
-                self.command.spec().family() == keypact_data::Family::Stream
+                self.command.spec().family() == Family::Stream
                     && cx.catalog().group(group).is_some_and(|group| group.keeps_own_state())
             }
             None => self.is_group_read() && self.is_swapped_out(cx),
@@ -218,7 +218,7 @@ impl Blocked {
         let catalog = cx.catalog();
         let keyspace =
             self.registered.and_then(|(group, _)| catalog.keyspace(catalog.group(group)?.keyspace));
-        keyspace.is_some_and(|keyspace| catalog.database_of(keyspace) != self.routing.database)
+        keyspace.is_some_and(|keyspace| catalog.databases().number_of(keyspace) != self.routing.database)
     }
 
     pub(super) fn is_group_read(&self) -> bool {
@@ -242,7 +242,7 @@ impl Blocked {
 }
 
 pub(super) fn is_within_reach(cx: &Services<'_>, node: NodeId) -> bool {
-    node == cx.id() || cx.is_reachable(node)
+    node == cx.id() || cx.peers().is_reachable(node)
 }
 
 pub(super) fn error_code(reply: &Value) -> Option<&str> {

@@ -4,11 +4,14 @@
 //! every pair of features meets, sometimes undisturbed by the rest. All clients use the same few keyspaces, so that an operation hits the
 //! partitions that the workloads are using. The [`stage`] tells them what they may expect, and [`features`] counts the pairs.
 //!
+//! A seed's cluster is a [`plan`] with [`faults`] and [`settings`]. The [`presets`] are fixed choices of those, each with its own clients.
+//!
 //! To add a feature, give it a row in [`features`], write its workload or operation, and add its clients in [`assemble_clients`].
 
 mod clocks;
 mod conditions;
 mod director;
+mod faults;
 mod features;
 mod followers;
 pub(super) mod gateways;
@@ -16,6 +19,9 @@ mod layouts;
 mod open_resets;
 mod operations;
 mod peers;
+pub(super) mod plan;
+pub(crate) mod presets;
+pub(super) mod settings;
 mod snapshot;
 mod stage;
 mod themes;
@@ -40,6 +46,8 @@ use self::followers::{FollowedBackup, Import, Operator, Standby};
 use self::open_resets::ResetWatch;
 use self::operations::{Backups, Changes, DelayedFrames, Probes, Resets, SlowNode, StandingFault, Stops};
 use self::peers::PeerWatch;
+use self::plan::{Plan, add_observer, loses_disks};
+use self::settings::{Setting, side_generator};
 use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::themes::{CueWatch, Theme};
 use self::workloads::{
@@ -51,11 +59,9 @@ use super::caching::{CachedKeyspace, CachingWorkload};
 use super::keyspace::Replication;
 use super::regions::geography::Geography;
 use super::topics::{Settings, TopicWorkload};
-use super::{ClusterProcess, ClusterWatch, DAMAGE, assemble};
+use super::{ClusterProcess, ClusterWatch, DAMAGE};
 use crate::clients::{Driver, Mix, Workload};
-use crate::node::disk::NodeDisk;
-use crate::node::front::{self, FrontModel};
-use crate::node::workers::WorkerModel;
+use crate::node::front;
 
 type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
 type SwarmObserver = (ClusterWatch, (ClockWatch, ((PeerWatch, ResetWatch), (StopWatch, CueWatch))));
@@ -130,12 +136,17 @@ const SLOW_NODE_PPM: u32 = 100_000;
 /// Of the seeds with feeds, these have such small ones that readers depend on the changes on disk. They also alter keyspaces, so
 /// that retired logs are among those.
 const SMALL_FEEDS_PPM: u32 = 350_000;
-/// In these seeds, background work is charged so much more than it takes that a few keys yield to the clients.
-const YIELDING_PPM: u32 = 200_000;
-const YIELDING_COST_FACTOR: u64 = 500;
-const STAGING_PPM: u32 = 120_000;
-/// The share of seeds in which gossip repairs are spooled.
-const SPOOLING_PPM: u32 = 200_000;
+
+/// Short timeouts and small limits.
+const SMALL_LIMITS: [Setting; 7] = [
+    Setting::CheckpointAfterBytes(&[4_000, 40_000]),
+    Setting::MemoryBudgetBytes(&[None, None, None, Some(16_000)]),
+    Setting::QuiesceAfterMs(&[100]),
+    Setting::FewHeartbeats { default_ppm: 100_000, quiesce_after_ms: 100 },
+    Setting::ShortTimeouts,
+    Setting::ShortScanLease,
+    Setting::CommandTimeoutMs(COMMAND_TIMEOUT_MS),
+];
 
 fn draw_focus(has_slow_disks: bool, random: &mut Random) -> Vec<Feature> {
     let mut features = if has_slow_disks { Vec::new() } else { random.pick(&FOCUSES).to_vec() };
@@ -146,9 +157,10 @@ fn draw_focus(has_slow_disks: bool, random: &mut Random) -> Vec<Feature> {
 /// Draws the workloads, the operations, and those faults that the simulator does not inject itself.
 fn draw_features(random: &mut Random) -> Vec<Feature> {
     // A generator of their own leaves the seeds without a follower or a later workload as they are, whatever changes here.
-    let mut own = random.clone().fork();
-    let followers = Feature::FOLLOWERS.iter().copied().filter(|_| own.chance(FOLLOWER_PPM));
-    let mut features: Vec<Feature> = followers.chain([random.pick(Feature::WORKLOADS)]).collect();
+    let mut own = side_generator(random, 1);
+    let mut features: Vec<Feature> =
+        Feature::FOLLOWERS.iter().copied().filter(|_| own.chance(FOLLOWER_PPM)).collect();
+    features.push(random.pick(Feature::WORKLOADS));
     features.extend(Feature::LATER_WORKLOADS.iter().filter(|_| own.chance(LATER_WORKLOAD_PPM)));
     let rare = [
         (Feature::WrongClock, 250_000),
@@ -157,10 +169,16 @@ fn draw_features(random: &mut Random) -> Vec<Feature> {
         (Feature::Edges, 60_000),
     ];
     let common = Feature::WORKLOADS.iter().chain(Feature::OPERATIONS).map(|feature| (*feature, 300_000));
-    features.extend(common.chain(rare).filter(|(_, ppm)| random.chance(*ppm)).map(|(feature, _)| feature));
+    for (feature, ppm) in common.chain(rare) {
+        if random.chance(ppm) {
+            features.push(feature);
+        }
+    }
     let has_geography = features.contains(&Feature::Regions) || features.contains(&Feature::Edges);
-    let is_slow = random.clone().fork().fork().chance(SLOW_NODE_PPM);
-    features.extend((is_slow && !has_geography).then_some(Feature::SlowNode));
+    let is_slow = side_generator(random, 2).chance(SLOW_NODE_PPM);
+    if is_slow && !has_geography {
+        features.push(Feature::SlowNode);
+    }
     for (feature, companion) in COMPANIONS {
         if features.contains(&feature) && random.chance(500_000) {
             features.push(companion);
@@ -169,9 +187,9 @@ fn draw_features(random: &mut Random) -> Vec<Feature> {
     features
 }
 
-/// The faults of scenario `cluster` in a shorter run, and the stage without its keyspaces.
+/// Draws the [broad](faults::BROAD) faults in a shorter run, and the stage without its keyspaces.
 fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) -> (Swarm, Stage) {
-    let (mut swarm, _) = super::draw_faults(random);
+    let mut swarm = faults::BROAD.draw(random).swarm;
     if is_focused {
         swarm = Swarm { liveness_ns: swarm.liveness_ns, ..Swarm::calm(swarm.nodes) };
     }
@@ -179,9 +197,8 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     // TCP loses no request or push from the middle of a connection.
     swarm.faults = swarm.faults.without(FaultSet::of(&[FaultKind::ClientLoss]));
     swarm.client_loss_ppm = 0;
-    if swarm.faults.and(DAMAGE) != FaultSet::NONE && random.chance(500_000) {
-        let further = [FaultKind::Skew, FaultKind::SlowDisk];
-        swarm.faults = FaultSet::of(&swarm.faults.iter().chain(further).collect::<Vec<_>>());
+    if loses_disks(&swarm) && random.chance(500_000) {
+        add_faults(&mut swarm, &[FaultKind::Skew, FaultKind::SlowDisk]);
     }
     if stage.has(Feature::WrongClock) {
         stage.clock_error_ms =
@@ -191,11 +208,12 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     }
     if stage.has(Feature::Regions) || stage.has(Feature::Edges) {
         let geography = stage.geography.insert(Geography::draw(random).within(30 * MILLISECOND_NS));
-        (swarm.nodes, swarm.faults) = (geography.nodes().count(), swarm.faults.without(DAMAGE));
+        swarm.nodes = geography.nodes().count();
+        swarm.faults = swarm.faults.without(DAMAGE);
     } else if is_focused {
         // With five nodes, a partition's majority can be a minority of the catalog.
         swarm.nodes = if stage.has(Feature::Swap) { 5 } else { 3 };
-    } else if swarm.faults.and(DAMAGE) == FaultSet::NONE {
+    } else if !loses_disks(&swarm) {
         let sizes: &[usize] = if stage.has(Feature::Swap) { &[3, 4, 5, 5] } else { &[3, 3, 4, 4, 5] };
         swarm.nodes = if random.chance(30_000) { 9 } else { random.pick(sizes) };
     }
@@ -204,12 +222,11 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     swarm.loss_ppm = swarm.loss_ppm.min(20_000);
     swarm.crash_after_send_ppm /= 5;
     swarm.safety_ns = if is_focused { 7 * SECOND_NS } else { random.between(3 * SECOND_NS, 6 * SECOND_NS) };
-    if [Feature::Backup, Feature::Restore].iter().chain(Feature::FOLLOWERS).any(|feature| stage.has(*feature))
-    {
+    if stage.has_any(&[Feature::Backup, Feature::Restore]) || stage.has_any(Feature::FOLLOWERS) {
         swarm.liveness_ns += ABANDONED_BACKUP_NS;
     }
     stage.nodes = swarm.nodes as u64;
-    stage.loses_disks = swarm.faults.and(DAMAGE) != FaultSet::NONE;
+    stage.loses_disks = loses_disks(&swarm);
     add_clock_faults(&mut swarm, &mut stage, random);
     stage.clocks_jump = swarm.faults.has(FaultKind::Jump);
     // With skew, every clock is off by up to a second in either direction. Otherwise only the skew bound applies.
@@ -220,22 +237,31 @@ fn draw_faults(features: Vec<Feature>, is_focused: bool, random: &mut Random) ->
     if !is_focused {
         stage.replications.push(Replication::Synchronous);
         // Other faults can shorten a chain to the one member whose disk is then damaged.
-        stage.replications.extend((!stage.loses_disks).then_some(Replication::Chain));
+        if !stage.loses_disks {
+            stage.replications.push(Replication::Chain);
+        }
     }
     (swarm, stage)
 }
 
+fn add_faults(swarm: &mut Swarm, added: &[FaultKind]) {
+    let kinds: Vec<FaultKind> = swarm.faults.iter().chain(added.iter().copied()).collect();
+    swarm.faults = FaultSet::of(&kinds);
+}
+
 /// Adds the faults under which the cluster's time matters most. The generator is left as it is.
 fn add_clock_faults(swarm: &mut Swarm, stage: &mut Stage, random: &Random) {
-    let is_drawn = random.clone().fork().chance(600_000);
+    let is_drawn = side_generator(random, 1).chance(600_000);
     if stage.has(Feature::WrongClock) {
         stage.has_outage = is_drawn
             && stage.has(Feature::KeyDeadlines)
             && !stage.loses_disks
             && !stage.has(Feature::SlowNode);
-        swarm.safety_ns += if stage.has_outage { Deadlines::OUTAGE_NS } else { 0 };
+        if stage.has_outage {
+            swarm.safety_ns += Deadlines::OUTAGE_NS;
+        }
     } else if is_drawn && stage.has(Feature::FollowedBackup) {
-        swarm.faults = FaultSet::of(&swarm.faults.iter().chain([FaultKind::Skew]).collect::<Vec<_>>());
+        add_faults(swarm, &[FaultKind::Skew]);
     }
 }
 
@@ -276,11 +302,15 @@ fn draw_stage(theme: Option<&dyn Theme>, random: &mut Random) -> (Swarm, Stage) 
     let (mut swarm, mut stage) = draw_faults(features, is_focused, random);
     stage.variations = variations;
     if !is_focused {
-        stage.features.extend(variations.has_panics.then_some(Feature::Panics));
-        stage.features.extend(variations.has_definitions.then_some(Feature::Definitions));
+        if variations.has_panics {
+            stage.features.push(Feature::Panics);
+        }
+        if variations.has_definitions {
+            stage.features.push(Feature::Definitions);
+        }
         gateways::draw(&mut swarm, &mut stage, random);
     }
-    stage.has_small_feeds = stage.has(Feature::Feeds) && random.clone().fork().chance(SMALL_FEEDS_PPM);
+    stage.has_small_feeds = stage.has(Feature::Feeds) && side_generator(random, 1).chance(SMALL_FEEDS_PPM);
     if stage.has_small_feeds && !stage.has(Feature::Alter) {
         stage.features.push(Feature::Alter);
     }
@@ -303,180 +333,161 @@ fn draw_caching(stage: &Stage, random: &mut Random) -> CachingWorkload {
     let at = stage.pick(|keyspace| keyspace.class != Class::Imported, random).expect("`default` is one");
     let database = stage.keyspaces[at].database;
     let local = stage.keyspaces.iter().filter(|keyspace| keyspace.database == database);
-    let mut keyspaces: Vec<_> = local
-        .map(|each| {
-            CachedKeyspace::existing(
-                &each.prefix,
-                each.class == Class::Linearizable && random.chance(250_000),
-            )
-        })
-        .collect();
+    let mut keyspaces = Vec::new();
+    for keyspace in local {
+        let holds_hashes = keyspace.class == Class::Linearizable && random.chance(250_000);
+        keyspaces.push(CachedKeyspace::existing(&keyspace.prefix, holds_hashes));
+    }
     random.shuffle(&mut keyspaces);
     keyspaces.truncate(2);
     CachingWorkload::new(database, keyspaces, 1, 2)
 }
 
 fn add<W: Workload + 'static>(clients: &mut SwarmClients, workload: Option<W>) {
-    workload.into_iter().for_each(|workload| clients.add(Driver::new(workload).closing_connections()));
+    if let Some(workload) = workload {
+        clients.add(Driver::new(workload).closing_connections());
+    }
 }
 
-/// Adds the clients of each feature that the seed has drawn.
+/// Adds the clients of each feature that the seed has drawn. Their order decides their numbers, and so what every seed does.
 fn assemble_clients(stage: Stage, theme: Option<&dyn Theme>, random: &mut Random) -> SwarmClients {
     keypact_data::containment::injected::allow();
-    let features = stage.features.clone();
-    let loses_disks = stage.loses_disks;
-    let any = |wanted: &[Feature]| wanted.iter().any(|feature| features.contains(feature));
-    let caching = any(&[Feature::Tracking]).then(|| draw_caching(&stage, random));
+    let caching = stage.has(Feature::Tracking).then(|| draw_caching(&stage, random));
     let shared: Shared = Rc::new(RefCell::new(stage));
-    let stage = || Shared::clone(&shared);
-    let mut mix = Mix::new(Driver::new(SwarmDirector::new(&shared, random)).closing_connections());
-    let clients = &mut mix;
-    add(clients, any(Histories::FEATURES).then(|| Histories::new(stage())));
-    add(clients, any(&[Feature::Blocking]).then(|| Queues::of_lists(stage())));
-    add(clients, any(&[Feature::Groups]).then(|| Queues::of_streams(stage())));
-    add(clients, any(&[Feature::Transactions]).then(|| Bank::new(stage())));
-    add(clients, any(Deadlines::FEATURES).then(|| Deadlines::new(stage())));
-    add(clients, any(&[Feature::Eviction]).then(|| Evictions::new(stage())));
-    add(clients, caching);
-    add(clients, any(&[Feature::Feeds]).then(|| Mirrors::new(stage(), random)));
-    let topics = Settings {
+    let director = SwarmDirector::new(&shared, random);
+    let mut clients = Mix::new(Driver::new(director).closing_connections());
+    add_workloads(&mut clients, &shared, caching, random);
+    add_operations(&mut clients, &shared, random);
+    add_continuous_copies(&mut clients, &shared, random);
+    add_later_workloads(&mut clients, &shared, random);
+    match theme {
+        Some(theme) => theme.add_clients(&mut clients, &shared, random),
+        None => add_variations(&mut clients, &shared),
+    }
+    clients
+}
+
+fn draw_topics(stage: &Stage, random: &mut Random) -> TopicWorkload {
+    let settings = Settings {
         clients_per_topic: 4,
         think_max_ns: 400 * MILLISECOND_NS,
         retains_all: false,
-        loses_disks,
+        loses_disks: stage.loses_disks,
     };
-    add(
-        clients,
-        any(&[Feature::Topics]).then(|| TopicWorkload::new(topics, &[random.pick(&DeliveryOrder::ALL)])),
-    );
-    add(clients, any(&[Feature::Users]).then(|| Users::new(stage())));
-    add(clients, any(Changes::FEATURES).then(|| Changes::new(stage())));
-    add(clients, any(Resets::FEATURES).then(|| Resets::new(stage())));
-    add(clients, any(&[Feature::Backup, Feature::Restore]).then(|| Backups::new(stage())));
-    add(clients, any(&[Feature::PlannedStop, Feature::Upgrade]).then(|| Stops::new(stage(), random)));
-    add(clients, any(&[Feature::DelayedFrames]).then(|| DelayedFrames::new(stage())));
+    TopicWorkload::new(settings, &[random.pick(&DeliveryOrder::ALL)])
+}
+
+fn add_workloads(
+    clients: &mut SwarmClients,
+    shared: &Shared,
+    caching: Option<CachingWorkload>,
+    random: &mut Random,
+) {
+    let has = |feature| shared.borrow().has(feature);
+    let has_any = |features| shared.borrow().has_any(features);
+    let stage = || Shared::clone(shared);
+    add(clients, has_any(Histories::FEATURES).then(|| Histories::new(stage())));
+    add(clients, has(Feature::Blocking).then(|| Queues::of_lists(stage())));
+    add(clients, has(Feature::Groups).then(|| Queues::of_streams(stage())));
+    add(clients, has(Feature::Transactions).then(|| Bank::new(stage())));
+    add(clients, has_any(Deadlines::FEATURES).then(|| Deadlines::new(stage())));
+    add(clients, has(Feature::Eviction).then(|| Evictions::new(stage())));
+    add(clients, caching);
+    add(clients, has(Feature::Feeds).then(|| Mirrors::new(stage(), random)));
+    add(clients, has(Feature::Topics).then(|| draw_topics(&shared.borrow(), random)));
+    add(clients, has(Feature::Users).then(|| Users::new(stage())));
+}
+
+fn add_operations(clients: &mut SwarmClients, shared: &Shared, random: &mut Random) {
+    let has = |feature| shared.borrow().has(feature);
+    let has_any = |features| shared.borrow().has_any(features);
+    let stage = || Shared::clone(shared);
+    add(clients, has_any(Changes::FEATURES).then(|| Changes::new(stage())));
+    add(clients, has_any(Resets::FEATURES).then(|| Resets::new(stage())));
+    add(clients, has_any(&[Feature::Backup, Feature::Restore]).then(|| Backups::new(stage())));
+    add(clients, has_any(&[Feature::PlannedStop, Feature::Upgrade]).then(|| Stops::new(stage(), random)));
+    add(clients, has(Feature::DelayedFrames).then(|| DelayedFrames::new(stage())));
     let standing_faults = StandingFault::of_variations(&shared.borrow(), random);
     add(clients, Probes::new(stage(), standing_faults));
-    add(clients, any(&[Feature::SlowNode]).then(|| SlowNode::new(stage())));
-    add_continuous_copies(clients, &shared, random);
-    add(clients, any(&[Feature::Filters]).then(|| Filters::new(stage())));
-    add(clients, any(&[Feature::Announcements]).then(|| Announcements::new(stage())));
-    add(clients, any(&[Feature::Resends]).then(|| Resends::new(stage())));
-    add(clients, any(&[Feature::Quotas]).then(|| Quotas::new(stage())));
-    add(clients, any(&[Feature::Documents]).then(|| Documents::new(stage(), random)));
-    add(clients, (any(&[Feature::Documents]) && !any(&[Feature::Upgrade])).then(|| Revisions::new(stage())));
-    add(
-        clients,
-        (any(&[Feature::Panics]) && !any(&[Feature::Upgrade])).then(|| Panics::new(stage(), random)),
-    );
-    add(clients, any(&[Feature::Users]).then(|| Revocations::new(stage())));
-    add(
-        clients,
-        (any(&[Feature::Definitions]) && !any(&[Feature::Upgrade])).then(|| Definitions::new(stage())),
-    );
-    add(clients, (any(&[Feature::Documents]) && !any(&[Feature::Upgrade])).then(|| Cursors::new(stage())));
-    // An edge takes no lease on the catalog, so it may not know a new index yet.
-    let has_temporaries =
-        shared.borrow().variations.has_temporaries && !any(&[Feature::Upgrade, Feature::Edges]);
-    add(
-        clients,
-        (has_temporaries && theme.is_none() && any(&[Feature::Documents])).then(|| Temporaries::new(stage())),
-    );
-    let has_backlogs =
-        shared.borrow().variations.has_backlogs && theme.is_none() && !any(&[Feature::Upgrade]);
-    add(clients, (has_backlogs && any(&[Feature::Storage])).then(|| Backlogs::new(stage())));
-    if let Some(theme) = theme {
-        theme.add_clients(clients, &shared, random);
+    add(clients, has(Feature::SlowNode).then(|| SlowNode::new(stage())));
+}
+
+fn add_later_workloads(clients: &mut SwarmClients, shared: &Shared, random: &mut Random) {
+    let has = |feature| shared.borrow().has(feature);
+    // Some workloads need the newest cluster version from the start.
+    let has_without_upgrade = |feature| has(feature) && !has(Feature::Upgrade);
+    let stage = || Shared::clone(shared);
+    add(clients, has(Feature::Filters).then(|| Filters::new(stage())));
+    add(clients, has(Feature::Announcements).then(|| Announcements::new(stage())));
+    add(clients, has(Feature::Resends).then(|| Resends::new(stage())));
+    add(clients, has(Feature::Quotas).then(|| Quotas::new(stage())));
+    add(clients, has(Feature::Documents).then(|| Documents::new(stage(), random)));
+    add(clients, has_without_upgrade(Feature::Documents).then(|| Revisions::new(stage())));
+    add(clients, has_without_upgrade(Feature::Panics).then(|| Panics::new(stage(), random)));
+    add(clients, has(Feature::Users).then(|| Revocations::new(stage())));
+    add(clients, has_without_upgrade(Feature::Definitions).then(|| Definitions::new(stage())));
+    add(clients, has_without_upgrade(Feature::Documents).then(|| Cursors::new(stage())));
+}
+
+/// Adds the workloads that join another one in some seeds. They need the newest cluster version from the start.
+fn add_variations(clients: &mut SwarmClients, shared: &Shared) {
+    let has = |feature| shared.borrow().has(feature);
+    if has(Feature::Upgrade) {
+        return;
     }
-    mix
+    let variations = shared.borrow().variations;
+    // An edge takes no lease on the catalog, so it may not know a new index yet.
+    let has_temporaries = variations.has_temporaries && has(Feature::Documents) && !has(Feature::Edges);
+    add(clients, has_temporaries.then(|| Temporaries::new(Shared::clone(shared))));
+    let has_backlogs = variations.has_backlogs && has(Feature::Storage);
+    add(clients, has_backlogs.then(|| Backlogs::new(Shared::clone(shared))));
 }
 
 fn add_continuous_copies(clients: &mut SwarmClients, shared: &Shared, random: &mut Random) {
-    let has = |feature| shared.borrow().features.contains(&feature);
+    let has = |feature| shared.borrow().has(feature);
     let stage = || Shared::clone(shared);
     add(clients, has(Feature::FollowedBackup).then(|| Operator::new(stage(), FollowedBackup::new(), random)));
     add(clients, has(Feature::Standby).then(|| Operator::new(stage(), Standby::new(random), random)));
     add(clients, has(Feature::Import).then(|| Operator::new(stage(), Import::new(random), random)));
 }
 
-/// Gives every machine a front end, one the wrong clock, and now and then one a full disk.
-fn draw_machines(disks: &mut [NodeDisk], clock_error_ms: i64, loses_disks: bool, random: &mut Random) {
-    disks[random.index(disks.len())].clock_error_ms = clock_error_ms;
+/// The settings that a seed's features and variations call for.
+fn settings_of(stage: &Stage) -> Vec<Setting> {
+    let mut settings = Vec::new();
+    if stage.has(Feature::Gateways) {
+        settings.push(Setting::Gateway);
+    }
+    if stage.has(Feature::Upgrade) {
+        settings.push(Setting::OldRelease(stage.variations.released_version));
+    }
+    settings.extend([Setting::Workers, Setting::Relocations, Setting::ClockErrorMs(stage.clock_error_ms)]);
     // A bypassed node leaves fewer copies than a lost disk needs.
-    if !loses_disks && random.chance(150_000) {
-        super::fill_disk(disks, random);
+    if !stage.loses_disks {
+        settings.push(Setting::FullDisk { ppm: 150_000 });
     }
-    let model = FrontModel { expects_full_disk: disks.iter().any(|disk| !disk.full_during_ns.is_empty()) };
-    disks.iter_mut().for_each(|disk| disk.front = Some(model));
+    settings.push(Setting::FrontEnds);
+    settings.extend(SMALL_LIMITS);
+    if stage.variations.spills_buffers {
+        settings.push(Setting::SpilledBuffers);
+    }
+    settings.extend([Setting::FeedDisks, Setting::Yielding]);
+    // A write in parts takes dozens of slow syncs, and its progress extends every deadline.
+    if !stage.variations.has_slow_disks {
+        settings.push(Setting::Staging);
+    }
+    settings.push(Setting::Spooling);
+    if stage.has(Feature::Repairs) {
+        settings.push(Setting::Repairs);
+    }
+    if stage.has(Feature::Storage) && !stage.has(Feature::Upgrade) {
+        settings.push(Setting::Residency);
+    }
+    settings
 }
 
-/// It leaves the generator as it is, so that the other seeds do not depend on it.
-fn draw_yielding<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
-    if random.clone().fork().fork().fork().chance(YIELDING_PPM) {
-        setup
-            .configs
-            .iter_mut()
-            .for_each(|(options, _)| options.background_cost_factor = YIELDING_COST_FACTOR);
-    }
-}
-
-/// In some seeds, leaders log the longer writes in several entries, as they do with large values. The generator is left as it is.
-fn draw_staging<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
-    let mut own = random.clone().fork().fork().fork().fork();
-    if own.chance(STAGING_PPM) {
-        for (options, _) in &mut setup.configs {
-            options.large_value_bytes = 512 << 20;
-            options.staging_above_bytes = own.pick(&[0, 80]);
-            options.entry_part_bytes = own.pick(&[48, 256]);
-        }
-    }
-}
-
-/// In some seeds, makes gossip repairs of a few keys take the path of those that do not fit in memory.
-fn draw_spooling<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &Random) {
-    let mut own = random.clone().fork().fork().fork().fork().fork();
-    if own.chance(SPOOLING_PPM) {
-        for (options, _) in &mut setup.configs {
-            options.spooled_part_bytes = Some(own.pick(&[64, 200]));
-        }
-    }
-}
-
-/// Gives each node its own memory for the values of disk keyspaces, so that the replicas of a partition differ in what they keep there.
-fn draw_residency<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &mut Random) {
-    for (options, _) in &mut setup.configs {
-        options.resident_value_bytes = Some(random.pick(&[0, 0, 0, 16, 200, 1 << 20]));
-        options.checkpoint_chunk_bytes = random.pick(&[512, 4_096, options.checkpoint_chunk_bytes]);
-    }
-}
-
-/// Gives all nodes the same short timeouts and small limits.
-fn draw_settings<C>(
-    setup: &mut Setup<ClusterProcess, C, ClusterWatch>,
-    geography: Option<&Geography>,
-    random: &mut Random,
-) {
-    let checkpoint_after_bytes = random.pick(&[4_000, 40_000]);
-    let memory_budget_bytes = random.pick(&[None, None, None, Some(16_000)]);
-    // Heartbeats are much of a seed's cost, so few seeds have as many as the defaults send.
-    let has_default_timers = random.chance(100_000);
-    for (options, _) in &mut setup.configs {
-        options.config.hold_ms = 800;
-        options.config.forward_timeout_ms = 1_000;
-        options.config.checkpoint_after_bytes = checkpoint_after_bytes;
-        options.memory_budget_bytes = memory_budget_bytes;
-        // An abandoned scan delays the end of a relocation for this long.
-        options.scan_lease_ns = stage::SCAN_LEASE_NS;
-        options.quiesce_after_ms = 100;
-        options.command_timeout_ms = COMMAND_TIMEOUT_MS;
-        if !has_default_timers {
-            options.config.heartbeat_ms = 100;
-            options.quiesce_all_above_groups = 0;
-        }
-        if let Some(geography) = geography {
-            options.location = geography.location(options.config.id).clone();
-        }
-    }
+/// Gives the nodes of a further cluster the same kind of limits as the seed's own.
+fn draw_settings<C>(setup: &mut Setup<ClusterProcess, C, ClusterWatch>, random: &mut Random) {
+    settings::apply(&SMALL_LIMITS, setup, random);
 }
 
 impl Scenario for SwarmScenario {
@@ -492,50 +503,17 @@ impl Scenario for SwarmScenario {
         let theme = themes::draw(random);
         let (swarm, stage) = draw_stage(theme, random);
         let variations = stage.variations;
-        let [has_gateway, has_storage, has_repairs] =
-            [Feature::Gateways, Feature::Storage, Feature::Repairs].map(|feature| stage.has(feature));
-        let geography = stage.geography.clone();
-        let loses_disks = stage.loses_disks;
-        let is_upgrading = stage.has(Feature::Upgrade);
-        let clock_error_ms = stage.clock_error_ms;
-        let mut setup = assemble(swarm, assemble_clients(stage, theme, random));
-        if has_gateway {
-            setup.configs.iter_mut().for_each(|(options, _)| gateways::configure(options));
-            setup.disks.iter_mut().for_each(|disk| disk.admits_gateways = true);
-        }
-        if is_upgrading {
-            let version = variations.released_version;
-            setup.disks.fill_with(|| NodeDisk::released(version, Some(version)));
-            // A node with a corrupt disk stays down, and so prevents the upgrade.
-            let is_possible = !setup.swarm.faults.has(FaultKind::BitRot);
-            setup.disks.iter_mut().for_each(|disk| disk.must_upgrade = is_possible);
-        }
-        WorkerModel::draw(&setup.swarm, random).install(&mut setup.disks);
-        super::draw_relocations(&mut setup, random);
-        draw_machines(&mut setup.disks, clock_error_ms, loses_disks, random);
-        draw_settings(&mut setup, geography.as_ref(), random);
-        for (options, _) in &mut setup.configs {
-            options.resident_buffer_bytes = variations.spills_buffers.then_some(0);
-        }
-        super::draw_feed_disks(&mut setup, random);
-        draw_yielding(&mut setup, random);
-        // A write in parts takes dozens of slow syncs, and its progress extends every deadline.
-        if !variations.has_slow_disks {
-            draw_staging(&mut setup, random);
-        }
-        draw_spooling(&mut setup, random);
-        setup.disks.iter_mut().for_each(|disk| disk.is_repaired = has_repairs);
-        if has_storage && !is_upgrading {
-            draw_residency(&mut setup, random);
-        }
-        let Setup { swarm, configs, disks, clients, observer } = setup;
-        let clocks = ClockWatch::new(Shared::clone(clients.director().stage()), &disks);
-        let peers = PeerWatch(Shared::clone(clients.director().stage()));
-        let resets = ResetWatch::new(Shared::clone(clients.director().stage()));
-        let cues = CueWatch::new(Shared::clone(clients.director().stage()));
-        let stops = StopWatch(Shared::clone(clients.director().stage()));
-        let observer = (observer, (clocks, ((peers, resets), (stops, cues))));
-        let mut setup = Setup { swarm, configs, disks, clients, observer };
+        let plan =
+            Plan { geography: stage.geography.clone(), settings: settings_of(&stage), ..Plan::new(swarm) };
+        let clients = assemble_clients(stage, theme, random);
+        let stage = Shared::clone(clients.director().stage());
+        let setup = plan.assemble(clients, random);
+        let clocks = ClockWatch::new(Shared::clone(&stage), &setup.disks);
+        let peers = PeerWatch(Shared::clone(&stage));
+        let resets = ResetWatch::new(Shared::clone(&stage));
+        let cues = CueWatch::new(Shared::clone(&stage));
+        let stops = StopWatch(stage);
+        let mut setup = add_observer(setup, (clocks, ((peers, resets), (stops, cues))));
         if let Some(theme) = theme {
             theme.configure(&mut setup, random);
         } else if variations.has_slow_disks || variations.ends_with_probes {

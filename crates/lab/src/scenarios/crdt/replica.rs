@@ -12,6 +12,8 @@ use keypact_simulator::{
 };
 
 use super::board::{Action, Board, BoardDelta, Digest};
+use crate::scenarios::coverage::zeroed;
+use crate::scenarios::disk::surviving_records;
 
 /// Settings of one replica.
 #[derive(Clone, Debug)]
@@ -65,7 +67,7 @@ impl Wire for Message {
                 out.extend_from_slice(delta);
             }
             Message::Ask { asker, digest, back } => {
-                out.push(1 + u8::from(*back));
+                out.push(if *back { 2 } else { 1 });
                 out.put_u64_le(asker.0);
                 out.extend_from_slice(digest);
             }
@@ -163,11 +165,7 @@ impl ReplicaDisk {
 
 impl Disk for ReplicaDisk {
     fn crash(&mut self, loss: Loss, random: &mut Random) {
-        let kept = match loss {
-            Loss::Nothing => self.records.len(),
-            Loss::Unsynced => self.synced,
-            Loss::Part => self.synced + random.below((self.records.len() - self.synced + 1) as u64) as usize,
-        };
+        let kept = surviving_records(self.records.len(), self.synced, loss, random);
         self.records.truncate(kept);
         self.synced = kept;
     }
@@ -200,6 +198,14 @@ pub struct Made {
     pub stamp: HybridStamp,
 }
 
+/// One part of a transfer, as in [`Message::Part`].
+struct Part {
+    transfer: u64,
+    index: u32,
+    count: u32,
+    delta: Bytes,
+}
+
 /// Parts that wait for the others.
 #[derive(Debug)]
 struct Transfer {
@@ -207,9 +213,8 @@ struct Transfer {
     parts: BTreeMap<u32, Bytes>,
 }
 
-const COUNTS: usize = 9;
 /// What a replica counts.
-const COUNTED: [&str; COUNTS] = [
+const COUNTED: [&str; 9] = [
     "delta-taught-nothing",
     "superseded-before-it-came",
     "sent-in-parts",
@@ -239,7 +244,7 @@ pub struct Replica {
     transfers_sent: u64,
     /// Its disk is lost, or was, and nobody has told it yet what it lacks.
     lacks_all: bool,
-    counts: [u64; COUNTS],
+    counts: Counters,
 }
 
 #[derive(Debug)]
@@ -285,7 +290,7 @@ impl Replica {
             self.actions += 1;
             let counter = self.board.map.context().max(self.replica);
             let counter = if before == counter { 0 } else { counter };
-            self.counts[8] += u64::from(delta.is_empty());
+            self.counts.add("removed-nothing", u64::from(delta.is_empty()));
             let replica = self.replica;
             let number = self.actions;
             let stamp = self.clock.last();
@@ -310,21 +315,21 @@ impl Replica {
             .collect();
         for stamp in decoded.iter().filter_map(|delta| delta.latest.stamp()) {
             if self.clock.observe(stamp, wall_ms).is_err() {
-                self.counts[4] += 1;
+                self.counts.add("stamp-refused", 1);
                 return;
             }
         }
-        let mut taught = false;
+        let mut changed = false;
         for delta in decoded {
-            taught |= self.board.apply(delta);
+            changed |= self.board.apply(delta);
         }
-        if taught {
+        if changed {
             disk.records.push(Record::Deltas { number: None, deltas: parts, clock: self.clock.last() });
         } else {
-            self.counts[0] += 1;
+            self.counts.add("delta-taught-nothing", 1);
         }
-        let heard_only = self.board.map.context().dot_count() > self.board.map.version().dot_count();
-        self.counts[1] += u64::from(heard_only);
+        let has_unapplied_dots = self.board.map.context().dot_count() > self.board.map.version().dot_count();
+        self.counts.add("superseded-before-it-came", u64::from(has_unapplied_dots));
     }
 
     fn ask(&mut self, peer: NodeId, back: bool, disk: &ReplicaDisk) {
@@ -340,21 +345,21 @@ impl Replica {
             self.transfers_sent += 1;
             let transfer = self.transfers_sent;
             let count = parts.len() as u32;
-            self.counts[2] += u64::from(count > 1);
+            self.counts.add("sent-in-parts", u64::from(count > 1));
             for (index, part) in (0..).zip(parts) {
                 let delta = bytes_of(&part);
                 self.hold(disk, Held::Send(from, Message::Part { asker, transfer, index, count, delta }));
             }
         }
         if back && self.board.digest().lacks(&digest) {
-            self.counts[7] += 1;
+            self.counts.add("asked-back", 1);
             self.ask(from, false, disk);
         }
     }
 
     /// Keeps a part until all of its transfer are there, then applies them: the last one last.
-    fn part(&mut self, from: NodeId, message: (u64, u32, u32, Bytes), wall_ms: u64, disk: &mut ReplicaDisk) {
-        let (number, index, count, delta) = message;
+    fn receive_part(&mut self, from: NodeId, part: Part, wall_ms: u64, disk: &mut ReplicaDisk) {
+        let Part { transfer: number, index, count, delta } = part;
         let transfer =
             self.transfers.entry(from).or_insert_with(|| Transfer { number, parts: BTreeMap::new() });
         if transfer.number != number {
@@ -366,7 +371,7 @@ impl Replica {
         }
         self.lacks_all = false;
         let parts = self.transfers.remove(&from).expect("the completed transfer is in the table").parts;
-        self.counts[3] += u64::from(count > 1);
+        self.counts.add("parts-complete", u64::from(count > 1));
         // In the order of their numbers: the last is applied last.
         self.learn(parts.into_values().collect(), wall_ms, disk);
     }
@@ -374,21 +379,23 @@ impl Replica {
     fn synced(&mut self, disk: &mut ReplicaDisk, out: &mut Effects<Replica>) {
         let upto = self.syncing.take().expect("a sync is in flight");
         disk.synced = upto;
-        let mut waits = Vec::new();
+        let mut still_held = Vec::new();
         for (place, held) in self.held.drain(..) {
             match held {
-                held if place > upto => waits.push((place, held)),
+                held if place > upto => still_held.push((place, held)),
                 Held::Send(to, message) => out.send(to, Traffic::Bulk, message),
                 Held::Reply(client, reply) => out.reply(client, reply),
             }
         }
-        self.held = waits;
+        self.held = still_held;
         // What the snapshot covers is dropped only now that it is durable.
         let snapshot = |record: &Record| matches!(record, Record::Snapshot { .. });
         if let Some(at) = disk.records[..upto].iter().rposition(snapshot).filter(|at| *at > 0) {
             disk.records.drain(..at);
             disk.synced -= at;
-            self.held.iter_mut().for_each(|(place, _)| *place -= at);
+            for (place, _) in &mut self.held {
+                *place -= at;
+            }
         }
     }
 
@@ -419,12 +426,12 @@ impl Process for Replica {
         context: Context,
         out: &mut Effects<Replica>,
     ) -> Result<Replica, StartRefused> {
-        let mut counts = [0; COUNTS];
+        let mut counts = zeroed(&COUNTED);
         let lacks_all = disk.lost;
         if disk.lost {
             // All that was here is gone, and with it how far this identity has counted.
             *disk = ReplicaDisk { incarnation: disk.incarnation + 1, ..ReplicaDisk::default() };
-            counts[5] += 1;
+            counts.add("came-back-with-nothing", 1);
         }
         let replica = disk.replica(id);
         let mut board = Board::default();
@@ -434,12 +441,12 @@ impl Process for Replica {
                 Record::Snapshot { board: bytes, clock, .. } => {
                     board = Board::decode(bytes.clone()).expect("a stored snapshot is well-formed");
                     last = *clock;
-                    counts[6] += 1;
+                    counts.add("snapshot-read", 1);
                 }
                 Record::Deltas { deltas, clock, .. } => {
                     for delta in deltas {
-                        board
-                            .apply(BoardDelta::decode(delta.clone()).expect("a stored delta is well-formed"));
+                        let delta = BoardDelta::decode(delta.clone()).expect("a stored delta is well-formed");
+                        board.apply(delta);
                     }
                     last = *clock;
                 }
@@ -492,7 +499,12 @@ impl Process for Replica {
                     message: Message::Part { asker, transfer, index, count, delta },
                 } => {
                     if asker == self.replica {
-                        self.part(from, (transfer, index, count, delta), context.wall_ms, disk);
+                        self.receive_part(
+                            from,
+                            Part { transfer, index, count, delta },
+                            context.wall_ms,
+                            disk,
+                        );
                     }
                 }
                 ProcessInput::WakeUp => {
@@ -524,8 +536,6 @@ impl Process for Replica {
     }
 
     fn count(&self, counters: &mut Counters) {
-        for (name, count) in COUNTED.iter().zip(self.counts) {
-            counters.add(name, count);
-        }
+        counters.merge(&self.counts);
     }
 }

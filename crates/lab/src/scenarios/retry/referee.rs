@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use keypact_recovery::retry::{BudgetConfig, Failure, GiveUp, Jitter, Policy};
 use keypact_simulator::{SECOND_NS, Violation};
 
-use super::super::failing_service::Reached;
+use crate::scenarios::failing_service::Reached;
+use crate::scenarios::judge::FirstViolation;
 
 /// What is known of one operation.
 #[derive(Debug)]
@@ -19,7 +20,15 @@ struct Known {
     waited_ns: Option<u64>,
 }
 
-/// Holds the clients to their policy.
+/// The totals at a moment when the budget refused a retry.
+#[derive(Clone, Copy, Debug, Default)]
+struct Refusal {
+    first_tries: u64,
+    granted: u64,
+    at_ns: u64,
+}
+
+/// Checks the clients against their policy.
 #[derive(Debug)]
 pub(super) struct Referee {
     policy: Policy,
@@ -29,11 +38,11 @@ pub(super) struct Referee {
     retries: u64,
     /// Retries that clients were granted; some have not begun yet, some never will.
     granted: u64,
-    /// First tries and granted retries when the budget last refused one, and when: from there on what it must hold can be counted.
-    refused: (u64, u64, u64),
+    /// What the budget must hold can be counted from its last refusal on.
+    last_refusal: Refusal,
     /// Since when nothing but failures came, and how many.
     failing: Option<(u64, u32)>,
-    violation: Option<Violation>,
+    violation: FirstViolation,
     reached: Reached,
 }
 
@@ -46,19 +55,15 @@ impl Referee {
             first_tries: 0,
             retries: 0,
             granted: 0,
-            refused: (0, 0, 0),
+            last_refusal: Refusal::default(),
             failing: None,
-            violation: None,
+            violation: FirstViolation::default(),
             reached,
         }
     }
 
-    fn object(&mut self, property: &'static str, detail: String) {
-        self.violation.get_or_insert_with(|| Violation::new(property, detail));
-    }
-
     pub(super) fn verdict(&self) -> Result<(), Violation> {
-        self.violation.clone().map_or(Ok(()), Err)
+        self.violation.verdict()
     }
 
     pub(super) fn begun(&mut self, now_ns: u64, number: u64, token: bool) {
@@ -82,7 +87,7 @@ impl Referee {
         }
         match failure {
             Failure::Permanent => {
-                self.object(
+                self.violation.record(
                     "permanent-is-final",
                     format!("operation {number} was retried after a permanent failure"),
                 );
@@ -91,19 +96,19 @@ impl Referee {
                 let detail = format!(
                     "operation {number} was retried without an idempotency token, although it may have been applied"
                 );
-                self.object("uncertain-needs-a-token", detail);
+                self.violation.record("uncertain-needs-a-token", detail);
             }
             Failure::Uncertain => self.reached.add("retried-uncertain"),
             Failure::NotApplied => {}
         }
         if self.policy.deadline_ns.is_some_and(|deadline_ns| now_ns > begun_ns + deadline_ns) {
-            self.object(
+            self.violation.record(
                 "nothing-after-the-deadline",
                 format!("operation {number} was retried after {} ns, past its deadline", now_ns - begun_ns),
             );
         }
         if attempt > self.policy.retries_max {
-            self.object(
+            self.violation.record(
                 "retries-are-limited",
                 format!("retry {attempt} of operation {number} exceeds the retry limit"),
             );
@@ -134,7 +139,7 @@ impl Referee {
         if !(low..=high).contains(&u128::from(wait_ns)) {
             let detail =
                 format!("retry {attempt} of operation {number} waited {wait_ns} ns, expected {low}..={high}");
-            self.object("waits-by-the-formula", detail);
+            self.violation.record("waits-by-the-formula", detail);
         }
     }
 
@@ -147,7 +152,7 @@ impl Referee {
                 "the retry budget is exceeded: {} first attempts and {} retries after {now_ns} ns",
                 self.first_tries, self.retries
             );
-            self.object("amplification", detail);
+            self.violation.record("amplification", detail);
         }
     }
 
@@ -175,13 +180,13 @@ impl Referee {
             return;
         }
         let Some(budget) = self.budget else {
-            return self.object(
+            return self.violation.record(
                 "budget-refuses",
                 String::from("a retry was refused for lack of budget, but no budget is configured"),
             );
         };
         // Whatever it held at the last refusal: this much went in since then, and this much out.
-        let (first_tries, granted, at_ns) = self.refused;
+        let Refusal { first_tries, granted, at_ns } = self.last_refusal;
         let paid_in = u128::from(self.first_tries - first_tries) * u128::from(budget.ratio_ppm)
             + u128::from(now_ns - at_ns) * u128::from(budget.minimum_per_s) / 1_000;
         let taken_out = u128::from(self.granted - granted) * 1_000_000;
@@ -191,8 +196,8 @@ impl Referee {
             let detail = format!(
                 "the budget refused a retry, although it gained {level} and spent at most {taken_out} millionths of a retry since its last refusal"
             );
-            self.object("budget-grants-what-it-has", detail);
+            self.violation.record("budget-grants-what-it-has", detail);
         }
-        self.refused = (self.first_tries, self.granted, now_ns);
+        self.last_refusal = Refusal { first_tries: self.first_tries, granted: self.granted, at_ns: now_ns };
     }
 }
