@@ -28,6 +28,7 @@ use keypact_shared::wire::{Conditions, Frame, Inquiry, Signal, StreamStatus, Tok
 use keypact_support::table::Table;
 use keypact_support::units::MS;
 
+use crate::router::discard_ending;
 use crate::stream::RETENTION_MARGIN_MS;
 
 const STREAMS_MAX: usize = 65_536;
@@ -95,7 +96,7 @@ impl Sender {
     }
 
     fn redirect(self, place: u64, groups: &Groups, env: &mut Env<'_>) {
-        let view = groups.get(self.key.group).map(|replica| replica.view());
+        let view = groups.get(self.key.group).map(|replica| replica.core.view());
         let leader = view.filter(|view| !view.paused).and_then(|view| view.leader);
         let term = view.filter(|_| leader.is_some()).map(|view| Token { term: view.term, index: 0 });
         self.reply(place, Resolution::Redirect { leader }, term, env);
@@ -146,9 +147,10 @@ impl Stream {
 
     fn refuse(&mut self, groups: &Groups, env: &mut Env<'_>) {
         self.is_refused = true;
-        core::mem::take(&mut self.parked)
-            .into_keys()
-            .for_each(|place| self.sender.redirect(place, groups, env));
+        let parked = core::mem::take(&mut self.parked);
+        for place in parked.into_keys() {
+            self.sender.redirect(place, groups, env);
+        }
     }
 
     /// Reports that a command's outcome is unknown.
@@ -157,6 +159,30 @@ impl Stream {
         if self.is_sequenced {
             self.in_doubt_from = self.in_doubt_from.min(place);
             self.refuse(groups, env);
+        }
+    }
+
+    /// Takes a command of this generation that has not started. It may have overtaken earlier ones, or be a copy of a parked one.
+    #[inline]
+    fn receive(&mut self, id: u64, place: u64, received: Received, groups: &mut Groups, env: &mut Env<'_>) {
+        debug_assert!(place >= self.next_place, "a command starts at most once");
+        let is_beyond_window = place >= self.end_place || place - self.next_place >= PARKED_MAX as u64;
+        if is_beyond_window {
+            // The sender will send it again, so no later command may run before it.
+            self.end_place = self.end_place.min(place);
+            self.parked.split_off(&place);
+            self.sender.redirect(place, groups, env);
+            return;
+        }
+        if place == self.next_place && self.parked.is_empty() {
+            self.start(id, received, groups, env);
+            return;
+        }
+        self.parked.entry(place).or_insert(received);
+        if self.is_refused {
+            self.refuse(groups, env);
+        } else {
+            self.resume(id, groups, env);
         }
     }
 
@@ -170,7 +196,7 @@ impl Stream {
         let freshness = Freshness::of_forwarded(conditions.after);
         let replica = groups.activate(group, env.shared).filter(|_| group != CATALOG && !self.is_refused);
         let mut replica =
-            replica.filter(|replica| !is_write || term.is_none_or(|term| term == replica.view().term));
+            replica.filter(|replica| !is_write || term.is_none_or(|term| term == replica.core.view().term));
         let session = SessionId(self.sender.key.session);
         let candidate = Candidate::new(session, &command, env);
         let admission = replica.as_mut().map(|replica| replica.admit(candidate, freshness, env));
@@ -246,6 +272,10 @@ impl Stream {
         if is_write {
             env.shared.pacing.note_forwarded_write(node);
         }
+        debug_assert!(
+            self.in_flight.back().is_none_or(|last| *last < place),
+            "commands start in the order of their places"
+        );
         self.in_flight.push_back(place);
         replica.execute(ticket, client, command, freshness, env);
     }
@@ -254,10 +284,8 @@ impl Stream {
         while let Some(entry) = self.parked.first_entry().filter(|entry| *entry.key() == self.next_place) {
             if !env.shared.completions.is_empty() {
                 // One of them may refuse this generation.
-                return env
-                    .shared
-                    .resumes
-                    .push_back(Resume::Stream(self.sender.key.group, Origin::Remote(id)));
+                let resume = Resume::Stream(self.sender.key.group, Origin::Remote(id));
+                return env.shared.resumes.push_back(resume);
             }
             let received = entry.remove();
             if !self.start(id, received, groups, env) {
@@ -327,7 +355,7 @@ impl Inbound {
         if command.spec().is_write() {
             let origin = Origin::Remote(id);
             let replica = groups.activate(group, env.shared)?;
-            if conditions.term != Some(replica.view().term)
+            if conditions.term != Some(replica.core.view().term)
                 || !replica.admits_in_burst(origin, session, command, env)
             {
                 return None;
@@ -376,8 +404,9 @@ impl Inbound {
             return sender.reply(place, Resolution::Uncertain, None, env);
         }
         let is_outdated = sender.is_version_1
-            && replica.is_none_or(|replica| !replica.leads() || replica.view().term != term);
-        let term = conditions.and_then(|it| it.term).or_else(|| replica.map(|replica| replica.view().term));
+            && replica.is_none_or(|replica| !replica.core.leads() || replica.core.view().term != term);
+        let term =
+            conditions.and_then(|it| it.term).or_else(|| replica.map(|replica| replica.core.view().term));
         let known = self.ids.get(&sender.key).copied();
         let known = known.map(|id| (id, self.streams.get_mut(&id).expect("each id has a stream")));
         let (id, stream) = match known.filter(|(_, stream)| stream.sender.generation >= generation) {
@@ -394,33 +423,18 @@ impl Inbound {
         stream.is_refused |= is_outdated;
         let received =
             Received { command, conditions: conditions.unwrap_or_default(), at_ns: env.now_ns(), term };
-        if place >= stream.end_place || place - stream.next_place >= PARKED_MAX as u64 {
-            stream.end_place = stream.end_place.min(place);
-            stream.parked.split_off(&place);
-            stream.sender.redirect(place, groups, env);
-        } else if place == stream.next_place && stream.parked.is_empty() {
-            stream.start(id, received, groups, env);
-        } else {
-            stream.parked.entry(place).or_insert(received);
-            if stream.is_refused { stream.refuse(groups, env) } else { stream.resume(id, groups, env) }
-        }
+        stream.receive(id, place, received, groups, env);
     }
 
     /// Creates the stream of a new generation, in place of the sender's earlier one. Returns its id.
     #[cold]
     fn open_stream(&mut self, sender: Sender, env: &mut Env<'_>) -> Result<u64, Resolution> {
-        let process = (sender.key.node, sender.key.boot_id);
-        match self.ids.get(&sender.key) {
-            Some(id) => _ = self.streams.remove(id),
-            None if self
-                .forgotten
-                .iter()
-                .any(|(of, highest)| *of == process && sender.generation <= *highest) =>
-            {
-                return Err(Resolution::Forgotten);
-            }
-            None if self.streams.len() >= STREAMS_MAX => self.forget_idle(u64::MAX, STREAMS_MAX / 2),
-            None => {}
+        if let Some(earlier) = self.ids.get(&sender.key) {
+            self.streams.remove(earlier);
+        } else if self.may_have_forgotten(sender) {
+            return Err(Resolution::Forgotten);
+        } else if self.streams.len() >= STREAMS_MAX {
+            self.forget_idle(u64::MAX, STREAMS_MAX / 2);
         }
         if self.streams.len() >= STREAMS_MAX {
             self.note_forgotten(sender);
@@ -462,7 +476,7 @@ impl Inbound {
         env: &mut Env<'_>,
     ) {
         let Some(stream) = self.streams.get_mut(&id) else {
-            return crate::router::discard_ending(ending, env);
+            return discard_ending(ending, env);
         };
         if stream.in_flight.pop_front_if(|first| *first == place).is_none() {
             let at = stream.in_flight.iter().position(|other| *other == place);
@@ -472,7 +486,7 @@ impl Inbound {
         let resolution = match ending {
             Ending::Uncertain => return stream.doubt(place, groups, env),
             Ending::Reply(_, None) if place > stream.in_doubt_from => {
-                crate::router::discard_ending(ending, env);
+                discard_ending(ending, env);
                 Resolution::Uncertain
             }
             Ending::Reply(value, token) => {
@@ -511,7 +525,8 @@ impl Inbound {
                 || stream.in_flight.binary_search(&place).is_ok()
                 || (place == stream.next_place && stream.parked.contains_key(&place)),
             idle_ns: env.now_ns().saturating_sub(progress_ns),
-            unapplied_from: (replica.leads() && !replica.view().paused).then_some(stream.unapplied_from),
+            unapplied_from: (replica.core.leads() && !replica.core.view().paused)
+                .then_some(stream.unapplied_from),
         };
         env.send(from, Traffic::Control, Frame::Signal(Signal::Status(inquiry, status)));
     }
@@ -585,6 +600,12 @@ impl Inbound {
                 "a parked command has not started, and lies within the stream's window"
             );
         }
+    }
+
+    /// Whether this generation may have run in part before its stream was forgotten.
+    fn may_have_forgotten(&self, sender: Sender) -> bool {
+        let process = (sender.key.node, sender.key.boot_id);
+        self.forgotten.iter().any(|(of, highest)| *of == process && sender.generation <= *highest)
     }
 
     fn note_forgotten(&mut self, sender: Sender) {

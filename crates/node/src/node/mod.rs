@@ -232,7 +232,7 @@ impl Node {
         }
         self.shared.peers.keep_time(&self.shared.catalog, context);
         if self.shared.peers.clock.take_step() {
-            self.plane.groups.schedule_flush(&self.shared, &Replica::leads);
+            self.plane.groups.schedule_flush(&self.shared, &|replica| replica.core.leads());
         }
         let Some(before) = self.last_context.replace(context) else { return };
         let expected_ms = before.wall_ms.saturating_add(context.now_ns.saturating_sub(before.now_ns) / MS);
@@ -513,7 +513,7 @@ fn dispatch(event: Event, plane: &mut DataPlane, env: &mut Env<'_>) {
         Event::CheckpointDeleted(group) => plane.lifecycle.on_checkpoint_deleted(group),
         Event::CheckpointChunkWanted(group) => {
             _ = plane.with_replica(group, env, |replica, env| {
-                replica.checkpoints.write_chunk(&mut replica.core, env)
+                replica.storage.checkpoints.write_chunk(&mut replica.core, env)
             })
         }
         Event::Checkpointed(group) => _ = plane.with_replica(group, env, Replica::on_checkpointed),

@@ -109,6 +109,7 @@ impl Replicas<'_> {
         replica.is_some_and(|replica| {
             replica.core.is_lent()
                 || replica
+                    .core
                     .partition()
                     .is_some_and(|partition| partition.estimates().cost_ns(command) >= LONG_NS)
         })
@@ -118,7 +119,7 @@ impl Replicas<'_> {
     #[must_use]
     pub fn expected_reply_bytes(self, database: u8, command: &Command) -> usize {
         let group = command.keys().next().and_then(|key| self.shared.catalog.resolve(database, key));
-        let partition = group.and_then(|group| self.plane.groups.get(group)?.partition());
+        let partition = group.and_then(|group| self.plane.groups.get(group)?.core.partition());
         let cost_ns = partition.map_or(0, |partition| {
             let estimates = partition.estimates();
             let shared_bytes = estimates.shared_reply_bytes(command);
@@ -133,8 +134,8 @@ impl Replicas<'_> {
     pub fn has_applied_writes_of(self, session: SessionId) -> bool {
         self.plane.router.last_writes(session).all(|(group, write)| {
             let follower =
-                self.plane.groups.get(group).filter(|replica| !replica.leads() && self.is_used(replica));
-            follower.is_none_or(|replica| replica.view().applied >= write.index)
+                self.plane.groups.get(group).filter(|replica| !replica.core.leads() && self.is_used(replica));
+            follower.is_none_or(|replica| replica.core.view().applied >= write.index)
         })
     }
 
@@ -174,7 +175,7 @@ impl Replicas<'_> {
             query_limit_bytes: account.request_bytes_max() as u64,
             ..SearchFigures::default()
         };
-        self.plane.groups.iter().for_each(|replica| replica.searches.add_figures(&mut figures));
+        self.plane.groups.iter().for_each(|replica| replica.executor.searches.add_figures(&mut figures));
         figures
     }
 
@@ -210,8 +211,13 @@ impl Replicas<'_> {
     #[must_use]
     pub fn default_leader(self) -> Option<(u64, NodeId)> {
         let group = self.shared.catalog.topology().default_groups().first().copied().unwrap_or(DEFAULT);
-        match self.plane.groups.get(group).filter(|replica| replica.core.tracks_leader() || replica.leads()) {
-            Some(replica) => Some((replica.view().term, replica.view().leader?)),
+        match self
+            .plane
+            .groups
+            .get(group)
+            .filter(|replica| replica.core.tracks_leader() || replica.core.leads())
+        {
+            Some(replica) => Some((replica.core.view().term, replica.core.view().leader?)),
             None if self.shared.catalog.supports(Feature::Announcements) => None,
             None => Some((0, self.leader_of(group)?)),
         }

@@ -16,12 +16,13 @@ use std::collections::VecDeque;
 
 use holds::Holds;
 use journal::Journal;
-use keypact_catalog::{CATALOG, Roster};
+use keypact_catalog::{CATALOG, DEFAULT, Roster};
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, Incarnation, Lsn, NodeId};
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::resources::capacity::usage::Usage;
 use keypact_shared::timers::TimerKey;
+use keypact_shared::wire::Token;
 use keypact_support::sorted::SortedSet;
 use keypact_support::table::Table;
 use keypact_support::units::MS;
@@ -58,7 +59,7 @@ impl Slot {
         self.activations += 1;
         if self.activations == 1 {
             active.push_back(replica.group());
-            replica.account.follow_budget(&mut replica.core, &replica.searches, shared);
+            replica.account.follow_budget(&mut replica.core, &replica.executor.searches, shared);
         }
         replica.core.clock.refresh(&shared.peers);
         replica
@@ -106,7 +107,8 @@ impl Groups {
 
     pub fn insert(&mut self, replica: Replica) {
         let group = replica.group();
-        assert!(self.ids.insert(group), "a node holds one replica of a group");
+        let is_new = self.ids.insert(group);
+        assert!(is_new, "a node holds one replica of a group");
         let slot = Slot {
             replica,
             activations: 0,
@@ -169,7 +171,7 @@ impl Groups {
     /// Loads the entries of keys that are about to be read into the processor's cache, where this node leads. The misses of all groups overlap.
     #[inline]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = (GroupId, &'k [u8])>) {
-        let led = |group| self.get(group).filter(|replica| replica.leads())?.partition();
+        let led = |group| self.get(group).filter(|replica| replica.core.leads())?.core.partition();
         Partition::look_ahead_across(keys.filter_map(|(group, key)| Some((led(group)?, key))));
     }
 
@@ -186,20 +188,21 @@ impl Groups {
         self.ids()
             .filter_map(|group| self.get(group))
             .filter(|replica| {
-                replica.leads() || (replica.view().leader.is_none() && !replica.core.is_reader())
+                replica.core.leads() || (replica.core.view().leader.is_none() && !replica.core.is_reader())
             })
-            .filter_map(|replica| Some((replica.group(), replica.partition()?)))
+            .filter_map(|replica| Some((replica.group(), replica.core.partition()?)))
     }
 
     /// Members of local Raft groups that are not in the roster, with the incarnation of their directory.
     pub fn removed_members(&self, roster: &Roster) -> Vec<(NodeId, Incarnation)> {
         let mut removed = SortedSet::new();
-        for (group, raft) in self.iter().filter_map(|replica| Some((replica.group(), replica.raft()?))) {
+        for (group, raft) in self.iter().filter_map(|replica| Some((replica.group(), replica.core.raft()?))) {
             for member in raft.membership().members().iter().filter(|member| roster.node(member.id).is_none())
             {
                 // Only in the founding groups is a member's generation its directory's incarnation.
-                removed
-                    .extend((group <= keypact_catalog::DEFAULT).then_some((member.id, member.incarnation)));
+                if group <= DEFAULT {
+                    removed.insert((member.id, member.incarnation));
+                }
                 let last = roster.gone().iter().find(|(id, _)| *id == member.id.0 && group != CATALOG);
                 removed.extend(last.map(|(_, incarnation)| (member.id, Incarnation(*incarnation))));
             }
@@ -283,55 +286,69 @@ impl Groups {
 
     /// Flushes each active replica once, unless it was only read.
     pub fn flush(&mut self, env: &mut Env<'_>) {
+        // A replica that needs another flush joins the queue again, and waits for the next call.
         for _ in 0..self.active.len() {
-            let Some(slot) = self.active.pop_front().and_then(|group| self.slots.get_mut(&group)) else {
-                continue;
-            };
-            let has_input = core::mem::take(&mut slot.has_input);
-            if core::mem::take(&mut slot.activations) == slot.replica.reads.take_direct_count() {
-                continue;
-            }
-            let group = slot.replica.group();
-            if has_input || !slot.replica.flush_protocol_alone(env) {
-                self.flush_count += 1;
-                if slot.replica.flush(env) {
-                    slot.activations = 1;
-                    slot.has_input = true;
-                    self.active.push_back(group);
-                }
-            }
-            let log_bytes = slot.replica.view().log_bytes;
-            if slot.replica.core.last_lsn() > self.durable {
-                self.last_lsn = self.last_lsn.max(slot.replica.core.last_lsn());
-                self.is_compacted &=
-                    log_bytes <= slot.log_bytes && slot.replica.core.adapter.own_state().is_none();
-                self.unsynced_bytes += log_bytes.saturating_sub(slot.log_bytes);
-                if !core::mem::replace(&mut slot.awaits_sync, true) {
-                    self.awaiting_sync.push(group);
-                }
-                if slot.replica.checkpoints.marks.sync_need(&slot.replica.core) == SyncNeed::Lazy {
-                    env.shared.timers.set_no_later(TimerKey::LazySync, env.context.now_ns + LAZY_SYNC_NS);
-                }
-            }
-            slot.log_bytes = log_bytes;
-            let replay_ns = slot.replica.checkpoints.avoidable_replay_ns(&slot.replica.core);
-            self.replay_ns = self.replay_ns + replay_ns - core::mem::replace(&mut slot.replay_ns, replay_ns);
-            recount(&mut self.leading, &mut slot.leads, slot.replica.leads());
-            recount(
-                &mut self.with_long_log,
-                &mut slot.is_log_long,
-                log_bytes > env.config().tail_limit_bytes / 2,
-            );
+            let Some(group) = self.active.pop_front() else { break };
+            self.flush_replica(group, env);
         }
         env.shared.memory.end_flush();
         self.shorten_logs(env);
         self.shorten_replay(env);
     }
 
+    #[inline(always)]
+    fn flush_replica(&mut self, group: GroupId, env: &mut Env<'_>) {
+        // The replica may have been dropped since its input.
+        let Some(slot) = self.slots.get_mut(&group) else { return };
+        let has_input = core::mem::take(&mut slot.has_input);
+        let activations = core::mem::take(&mut slot.activations);
+        let direct_reads = slot.replica.short_path.take_direct_count();
+        if activations == direct_reads {
+            return;
+        }
+        let needs_all_phases = has_input || !slot.replica.flush_protocol_alone(env);
+        if needs_all_phases {
+            self.flush_count += 1;
+            let needs_another = slot.replica.flush(env);
+            if needs_another {
+                slot.activations = 1;
+                slot.has_input = true;
+                self.active.push_back(group);
+            }
+        }
+
+        let core = &slot.replica.core;
+        let checkpoints = &slot.replica.storage.checkpoints;
+        let log_bytes = core.view.log_bytes;
+        if core.last_lsn() > self.durable {
+            self.last_lsn = self.last_lsn.max(core.last_lsn());
+            let has_logged_data = log_bytes > slot.log_bytes || core.adapter.own_state().is_some();
+            self.is_compacted &= !has_logged_data;
+            self.unsynced_bytes += log_bytes.saturating_sub(slot.log_bytes);
+            if !slot.awaits_sync {
+                slot.awaits_sync = true;
+                self.awaiting_sync.push(group);
+            }
+            if checkpoints.marks.sync_need(core) == SyncNeed::Lazy {
+                env.shared.timers.set_no_later(TimerKey::LazySync, env.context.now_ns + LAZY_SYNC_NS);
+            }
+        }
+        slot.log_bytes = log_bytes;
+
+        let replay_ns = checkpoints.avoidable_replay_ns(core);
+        debug_assert!(self.replay_ns >= slot.replay_ns, "the avoidable replay is the sum over the replicas");
+        self.replay_ns = self.replay_ns - slot.replay_ns + replay_ns;
+        slot.replay_ns = replay_ns;
+        let is_log_long = log_bytes > env.config().tail_limit_bytes / 2;
+        recount(&mut self.leading, &mut slot.leads, core.leads());
+        recount(&mut self.with_long_log, &mut slot.is_log_long, is_log_long);
+    }
+
     pub fn on_durable(&mut self, lsn: Lsn, env: &mut Env<'_>) {
         assert!(lsn >= self.durable, "the durable LSN never decreases");
         let previous = core::mem::replace(&mut self.durable, lsn);
-        self.sync_timer.end(core::mem::take(&mut self.unsynced_bytes), env.now_ns());
+        self.sync_timer.end(self.unsynced_bytes, env.now_ns());
+        self.unsynced_bytes = 0;
         // A driver may sync in the middle of a batch, before the flush that would list these.
         let is_unlisted = |slot: &Slot| !slot.awaits_sync && slot.replica.core.last_lsn() > previous;
         let mut groups = core::mem::take(&mut self.awaiting_sync);
@@ -348,7 +365,8 @@ impl Groups {
 
     /// Whether every group with unsynced records agrees to delay the sync.
     pub fn log_may_wait(&self) -> bool {
-        let agrees = |replica: &Replica| replica.checkpoints.marks.sync_need(&replica.core) != SyncNeed::Now;
+        let agrees =
+            |replica: &Replica| replica.storage.checkpoints.marks.sync_need(&replica.core) != SyncNeed::Now;
         !self.awaiting_sync.is_empty()
             && self.sync_due <= self.durable
             && self.unsynced_bytes < LAZY_SYNC_BYTES
@@ -365,7 +383,7 @@ impl Groups {
 
     /// The fewest further writes that would end a delay of the sync.
     pub fn awaited_writes(&self) -> u64 {
-        let rafts = self.awaiting_sync.iter().filter_map(|group| self.get(*group)?.raft());
+        let rafts = self.awaiting_sync.iter().filter_map(|group| self.get(*group)?.core.raft());
         rafts.map(|raft| raft.awaited_entries()).min().unwrap_or(0)
     }
 
@@ -379,10 +397,10 @@ impl Groups {
     }
 
     /// If the local replica has this write on disk, whether it leads. Otherwise the log is synced without the usual delay.
-    pub fn check_synced(&mut self, group: GroupId, token: keypact_shared::wire::Token) -> Option<bool> {
+    pub fn check_synced(&mut self, group: GroupId, token: Token) -> Option<bool> {
         let replica = self.get(group)?;
         if replica.core.has_synced(token) {
-            return Some(replica.leads());
+            return Some(replica.core.leads());
         }
         self.on_lazy_sync_due();
         None
@@ -394,7 +412,12 @@ impl Groups {
             return;
         }
         let pinned = pinned().into_iter().chain(self.journal.oldest_needed_lsn());
-        let needed = self.iter().map(Replica::oldest_needed_lsn).chain(pinned).min().unwrap_or_default();
+        let needed = self
+            .iter()
+            .map(|replica| replica.storage.oldest_needed_lsn(&replica.core))
+            .chain(pinned)
+            .min()
+            .unwrap_or_default();
         if needed > self.dropped_before {
             self.dropped_before = needed;
             env.io.drop_log_before(needed);
@@ -403,7 +426,11 @@ impl Groups {
 
     /// Asks all that still need a record up to `lsn` to release it.
     fn compact_through(&mut self, lsn: Lsn, env: &mut Env<'_>) {
-        self.for_each(env, &|replica| replica.oldest_needed_lsn() <= lsn, &mut Replica::compact);
+        self.for_each(
+            env,
+            &|replica| replica.storage.oldest_needed_lsn(&replica.core) <= lsn,
+            &mut Replica::compact,
+        );
         if self.journal.oldest_needed_lsn().is_some_and(|needed| needed <= lsn) {
             self.journal.release_delivered();
         }
@@ -418,9 +445,10 @@ impl Groups {
             return;
         }
         // Compaction writes records of its own, which must not trigger the next round.
-        if core::mem::replace(&mut self.is_compacted, true) {
+        if self.is_compacted {
             return;
         }
+        self.is_compacted = true;
         self.next_compaction_bytes = next_bytes;
         self.journal.compact(self.durable);
         // With a log shorter than the data, checkpoints would write more than twice as much as the log does.
@@ -430,14 +458,14 @@ impl Groups {
         let middle = Lsn(self.dropped_before.0.midpoint(self.durable.0));
         let is_due = |replica: &&Replica| {
             let is_small = replica.core.checkpoint_bytes() < small_bytes as u64
-                && replica.view().log_bytes < small_bytes / 8;
+                && replica.core.view().log_bytes < small_bytes / 8;
             let is_cheap = replica.group() == CATALOG || is_small;
-            is_cheap || (is_over_limit && replica.oldest_needed_lsn() <= middle)
+            is_cheap || (is_over_limit && replica.storage.oldest_needed_lsn(&replica.core) <= middle)
         };
         let mut due: Vec<(Lsn, GroupId)> = self
             .iter()
             .filter(is_due)
-            .map(|replica| (replica.oldest_needed_lsn(), replica.group()))
+            .map(|replica| (replica.storage.oldest_needed_lsn(&replica.core), replica.group()))
             .collect();
         due.sort_unstable();
         for (_, group) in due {
@@ -448,5 +476,6 @@ impl Groups {
 
 /// Keeps `count` equal to the number of flags that are set.
 fn recount(count: &mut usize, flag: &mut bool, value: bool) {
-    *count = *count + usize::from(value) - usize::from(core::mem::replace(flag, value));
+    *count = *count + usize::from(value) - usize::from(*flag);
+    *flag = value;
 }

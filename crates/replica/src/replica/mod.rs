@@ -14,13 +14,11 @@
 //! | file | job |
 //! |---|---|
 //! | this one | creation, the catalog's changes, timers, and the steps of the protocol |
-//! | `admission.rs`, `direct.rs` | whether a command may start; the short path, which caches that |
-//! | `execute.rs` | the start and end of commands |
+//! | `admission.rs`, `direct.rs` | whether a command may start; the short path, which asks that once in a burst |
+//! | `execute.rs` | the start of commands |
 //! | `apply.rs` | delivered entries, and the return of jobs |
-//! | `storage.rs` | the log on disk, checkpoints and snapshots |
+//! | `storage.rs` | the protocol's requests to the disk, and their results |
 //! | `flush.rs` | the phases at the end of a batch |
-//!
-//! This is the only module that distinguishes between protocols.
 
 pub(crate) mod admission;
 mod apply;
@@ -36,26 +34,25 @@ use std::mem;
 use bytes::Bytes;
 pub(crate) use execute::{draft, is_resent_write};
 use keypact_catalog::{CATALOG, DEFAULT, Feature, GroupDescriptor, Replication, Span};
-use keypact_coordination::raft::{Message, Raft};
+use keypact_coordination::raft::Message;
 use keypact_data::{Partition, entry};
 use keypact_partitioning::Position;
 use keypact_partitioning::range::RangeKey;
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_shared::api::config::NodeConfig;
-use keypact_shared::env::completion::Ending;
 use keypact_shared::env::{Env, Shared};
+use keypact_shared::resources::capacity::spills::ResidencyFigures;
 use keypact_shared::resources::memory::Usage;
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_shared::wire::readers::{ReaderFrame, ReaderMessage};
-use keypact_shared::wire::script_messages::Numbering;
 use keypact_support::unknown_variant;
 
 pub(crate) use crate::changes::change_feed::ChangeFeed;
 use crate::changes::tracking::Tracking;
 use crate::checkpoints::marks::Marks;
-use crate::checkpoints::reload::Reload;
-use crate::checkpoints::snapshots::Snapshots;
-use crate::checkpoints::{Checkpoints, reload};
+use crate::checkpoints::reload;
+use crate::checkpoints::storage::ReplicaStorage;
+use crate::executor::CommandExecutor;
 use crate::health::monitor::Monitor;
 use crate::health::report::ReplicaReport;
 use crate::health::{monitor, quarantine};
@@ -63,19 +60,16 @@ use crate::maintenance;
 use crate::maintenance::Maintenance;
 use crate::memory::eviction::Evictions;
 use crate::memory::{Account, misses, residency};
-use crate::protocols::adapter::{Adapter, Effects, Recovering, Setup, Step, View};
+use crate::protocols::adapter::{Adapter, Effects, Recovering, Setup, Step};
 use crate::protocols::readers::shipping::Shipping;
 use crate::protocols::readers::staleness;
 use crate::protocols::readers::staleness::Staleness;
 use crate::protocols::{chain, gossip, leader_follower, raft, readers};
-use crate::requests::Requests;
 pub(crate) use crate::requests::locks::LockQueue;
 pub(crate) use crate::requests::reads::Freshness;
-use crate::requests::reads::Reads;
 pub(crate) use crate::requests::relocation::Ownership;
+use crate::requests::short_path::ShortPath;
 use crate::requests::waiters::Waiters;
-use crate::scripts::Scripts;
-use crate::searches::Searches;
 
 /// Begins to build the protocol that the group's policy names.
 #[warn(clippy::wildcard_enum_match_arm)]
@@ -124,20 +118,14 @@ pub fn empty_partition(
 /// The layers above call a component directly for whatever does not step the protocol.
 pub struct Replica {
     pub core: Core,
-    pub requests: Requests,
-    pub(crate) reads: Reads,
-    pub searches: Searches,
-    scripts: Scripts,
-    script_messages: Numbering,
+    pub executor: CommandExecutor,
+    pub(crate) short_path: ShortPath,
     pub locks: LockQueue,
     pub waiters: Waiters,
     pub ownership: Ownership,
     pub tracking: Tracking,
     pub change_feed: ChangeFeed,
-    pub checkpoints: Checkpoints,
-    pub snapshots: Snapshots,
-    /// While this is set, the partition is an empty placeholder.
-    reload: Option<Box<Reload>>,
+    pub storage: ReplicaStorage,
     pub quarantine: quarantine::Quarantine,
     pub(crate) account: Account,
     pub evictions: Evictions,
@@ -147,8 +135,6 @@ pub struct Replica {
     shipping: Shipping,
     pub staleness: Staleness,
     pub monitor: Monitor,
-    /// The last [burst](keypact_shared::env::burst) whose writes concerned no component.
-    cleared_burst: u64,
     /// The protocol has had effects that the components have not been flushed for.
     has_effects: bool,
 }
@@ -165,19 +151,14 @@ impl Replica {
     ) -> Replica {
         Replica {
             core: Core::new(group, generation, adapter, partition, marks.recovered_cost_ns(), config),
-            requests: Requests::new(group),
-            reads: Reads::default(),
-            searches: Searches::default(),
-            scripts: Scripts::default(),
-            script_messages: Numbering::default(),
+            executor: CommandExecutor::new(group),
+            short_path: ShortPath::default(),
             locks: LockQueue::default(),
             waiters: Waiters::default(),
             ownership: Ownership::default(),
             tracking: Tracking::default(),
             change_feed: ChangeFeed::default(),
-            checkpoints: Checkpoints::new(marks),
-            snapshots: Snapshots::default(),
-            reload: None,
+            storage: ReplicaStorage::new(marks),
             quarantine: quarantine::Quarantine::default(),
             account: Account::default(),
             evictions: Evictions::new(group),
@@ -187,7 +168,6 @@ impl Replica {
             shipping: Shipping::default(),
             staleness: Staleness::default(),
             monitor: Monitor::default(),
-            cleared_burst: 0,
             has_effects: false,
         }
     }
@@ -197,7 +177,7 @@ impl Replica {
         self.residency.follow_policy(&self.core, self.monitor.operations, env.shared);
         self.evictions.follow_policy(&mut self.core, env.shared);
         self.ownership.follow_relocations(&self.core, env.shared);
-        self.searches.follow_catalog(&mut self.core, &mut self.requests, env);
+        self.executor.searches.follow_catalog(&mut self.core, &mut self.executor.requests, env);
         let catalog = &env.shared.catalog;
         let Some(descriptor) = catalog.group(self.core.group) else { return };
         self.ownership.follow_descriptor(descriptor, &self.core, catalog);
@@ -221,15 +201,10 @@ impl Replica {
         let group = self.core.group;
         env.shared.stopped.remove(&group);
         env.shared.peers.builds.set_local(group, None);
-        self.scripts.cancel_batch(group, env);
+        self.executor.scripts.cancel_batch(group, env);
         self.tracking.stop(&self.core, env);
         self.change_feed.pass_on_all(&mut self.core, env);
-        for id in self.requests.ids() {
-            self.fail(id, Some(Ending::Uncertain), env);
-        }
-        self.reads.abandon_listings(&mut self.requests, env);
-        self.searches.tickets().for_each(|ticket| self.requests.lose_read(ticket, env));
-        self.reads.abandon(&mut self.requests, env);
+        self.executor.abandon(env);
         self.locks.resume_waiters(group, env);
         self.core.partition.resume_waiters(group, env);
         self.ownership.resume_waiters(group, env);
@@ -248,36 +223,15 @@ impl Replica {
         self.core.group
     }
 
-    #[inline]
-    pub fn view(&self) -> View {
-        self.core.view()
-    }
-
-    /// Whether this replica takes writes.
-    #[inline]
-    pub fn leads(&self) -> bool {
-        self.core.leads()
-    }
-
-    pub fn raft(&self) -> Option<&Raft> {
-        self.core.raft()
-    }
-
-    /// Returns `None` also while the partition is lent.
-    #[inline]
-    pub fn partition(&self) -> Option<&Partition> {
-        self.core.partition()
-    }
-
     pub fn report(&self, shared: &Shared, now_ns: u64) -> ReplicaReport {
         self.monitor.report(&self.core, &self.staleness, self.is_working(now_ns), shared, now_ns)
     }
 
-    pub fn residency_figures(&self) -> Option<keypact_shared::resources::capacity::spills::ResidencyFigures> {
+    pub fn residency_figures(&self) -> Option<ResidencyFigures> {
         self.residency.figures(
-            self.searches.occupancy_with(&self.core),
+            self.executor.searches.occupancy_with(&self.core),
             self.monitor.operations,
-            [self.reads.misses, self.misses.tally],
+            [self.executor.reads.misses, self.misses.tally],
         )
     }
 
@@ -288,7 +242,7 @@ impl Replica {
             return None;
         }
         let stalled_ms = self.monitor.stalled_ms(&self.core, self.is_working(now_ns), shared, now_ns);
-        monitor::unready_reason(stalled_ms, &self.core, &self.ownership, &self.snapshots, shared)
+        monitor::unready_reason(stalled_ms, &self.core, &self.ownership, &self.storage.snapshots, shared)
     }
 
     /// Checks what holds between batches, in O(the requests, the waiters and the partition's keys).
@@ -304,9 +258,12 @@ impl Replica {
             core.descriptor.as_ref().is_none_or(|descriptor| descriptor.id == core.group),
             "a replica follows the descriptor of its own group"
         );
-        assert!(self.reload.is_none() || !core.leads(), "a replica without valid data takes no writes");
+        assert!(
+            self.storage.reload.is_none() || !core.leads(),
+            "a replica without valid data takes no writes"
+        );
         core.output.assert_invariants(core.partition.applied_index());
-        self.requests.assert_invariants(self.reads.tickets().chain(self.searches.tickets()));
+        self.executor.assert_invariants();
         self.locks.assert_invariants();
         self.ownership.assert_invariants();
         self.waiters.assert_invariants();
@@ -367,7 +324,7 @@ impl Replica {
         if self.shipping.is_enabled {
             self.shipping.extend_backlog(delivered, &self.core);
         }
-        if self.reload.is_some() {
+        if self.storage.reload.is_some() {
             reload::withdraw_service(&mut self.core);
         }
         if self.core.is_left_behind {
@@ -387,17 +344,22 @@ impl Replica {
     fn execute_effects(&mut self, env: &mut Env<'_>) {
         self.has_effects = true;
         if let Some(meta) = self.core.output.checkpoint.take() {
-            self.checkpoints.request(meta, &mut self.core, &mut self.snapshots, env);
+            self.storage.request_checkpoint(meta, &mut self.core, env);
         }
         self.advance(env);
         if self.core.output.is_empty() {
             return;
         }
         let mut replies = mem::take(&mut self.core.output.replies);
-        replies.drain(..).for_each(|reply| self.on_reply(reply, env));
+        for reply in replies.drain(..) {
+            self.executor.on_reply(reply, &self.quarantine, &mut self.core, &self.ownership, env);
+        }
         self.core.output.replies = replies;
         let mut answers = mem::take(&mut self.core.output.answers);
-        answers.drain(..).for_each(|(id, value)| self.finish(id, self.core.applied_index(), value, env));
+        for (id, value) in answers.drain(..) {
+            let index = self.core.applied_index();
+            self.executor.finish(id, index, value, &mut self.core, &self.ownership, env);
+        }
         self.core.output.answers = answers;
         for request in mem::take(&mut self.core.output.storage) {
             self.on_storage_request(request, env);
@@ -408,14 +370,14 @@ impl Replica {
         match timer {
             ReplicaTimer::Protocol | ReplicaTimer::Adapter => self.step(Step::Timer, env),
             ReplicaTimer::Background => {
-                if let Some(reload) = &mut self.reload {
+                if let Some(reload) = &mut self.storage.reload {
                     reload.retry(&self.core, env);
                 }
-                self.checkpoints.resume(&mut self.core, env);
+                self.storage.checkpoints.resume(&mut self.core, env);
                 if let Some(partition) = self.core.partition_mut()
                     && let Some((id, value)) = maintenance::run_slice(partition, env)
                 {
-                    self.reads.end_listing(id, value, &mut self.requests, env);
+                    self.executor.reads.end_listing(id, value, &mut self.executor.requests, env);
                 }
             }
             // These only cause a flush.
@@ -423,7 +385,11 @@ impl Replica {
             ReplicaTimer::Loan => self.on_loan_overdue(env),
             ReplicaTimer::Expiry => {
                 if self.maintenance.on_expiry_timer(&self.core, env)
-                    && self.maintenance.may_propose(&self.core, &self.requests, self.scripts.is_staging())
+                    && self.maintenance.may_propose(
+                        &self.core,
+                        &self.executor.requests,
+                        self.executor.scripts.is_staging(),
+                    )
                 {
                     env.shared.counters.idle_ticks += 1;
                     self.propose_maintenance(None, env);
@@ -436,7 +402,7 @@ impl Replica {
         // An edge node can be invited before the catalog knows what it is. One that never catches up is never given a vote.
         if env.shared.options.location.is_edge()
             && Feature::Regions.is_in(env.shared.peers.directory_version())
-            && self.raft().is_some_and(|raft| raft.seat().is_none() && raft.last().index == 0)
+            && self.core.raft().is_some_and(|raft| raft.seat().is_none() && raft.last().index == 0)
         {
             return;
         }
@@ -447,8 +413,15 @@ impl Replica {
         match frame.message {
             ReaderMessage::Pull(pull) => self.shipping.on_pull(from, pull, &self.core, env),
             ReaderMessage::Probe(probe) => {
-                let Replica { core, requests, ownership, .. } = self;
-                if let Some(barrier) = staleness::on_probe(from, probe, core, requests, ownership, env) {
+                let barrier = staleness::on_probe(
+                    from,
+                    probe,
+                    &self.core,
+                    &mut self.executor.requests,
+                    &self.ownership,
+                    env,
+                );
+                if let Some(barrier) = barrier {
                     self.step(Step::Request(barrier), env);
                 }
             }
@@ -476,7 +449,8 @@ impl Replica {
     /// Leaves the replica's role to one of `substitutes`, because the disk is full. Call it repeatedly. With `wants_data`, the replica
     /// still tries to catch up.
     pub(crate) fn bypass(&mut self, substitutes: &[NodeId], wants_data: bool, env: &mut Env<'_>) {
-        if !mem::replace(&mut self.core.is_bypassed, true) {
+        if !self.core.is_bypassed {
+            self.core.is_bypassed = true;
             let message = format_args!("continues without this node, whose disk is full");
             env.log_group("disk", self.core.group, message);
             env.shared.routes_changed = true;

@@ -11,6 +11,7 @@ pub(crate) mod origins;
 pub(crate) mod reads;
 pub(crate) mod redundant;
 pub(crate) mod relocation;
+pub(crate) mod short_path;
 pub(crate) mod waiters;
 
 use std::collections::VecDeque;
@@ -25,6 +26,8 @@ use keypact_shared::wire::readers::Probe;
 use keypact_support::table::Table;
 
 use crate::changes::tracking::Client;
+use crate::replica::Core;
+use crate::requests::relocation::Ownership;
 
 pub(crate) type Read = (Ticket, Command);
 
@@ -37,6 +40,16 @@ pub(crate) struct Admitted {
     pub(crate) unlocked_in: Option<u64>,
     /// It was routed by this catalog revision or a later one.
     pub(crate) routed_since: u64,
+}
+
+impl Admitted {
+    /// Whether a prepare or a swap's entry that concerns the read was applied after the read began.
+    #[inline]
+    pub(crate) fn is_outdated(&self, read: &Command, core: &Core, ownership: &Ownership) -> bool {
+        let may_miss_transaction =
+            !self.is_relaxed && core.meets_prepared(read) && self.unlocked_in != Some(core.view.term);
+        may_miss_transaction || self.routed_since < ownership.routed_since(core)
+    }
 }
 
 #[derive(Debug)]
@@ -113,6 +126,7 @@ impl Requests {
     /// [`Requests::begin_write`] for a [`Pending::Write`] that the protocol has accepted.
     #[inline(always)]
     pub(crate) fn push_without_lane(&mut self, write: Pending) {
+        debug_assert!(matches!(write, Pending::Write { .. }), "only a write has no lane");
         self.window.push_back(Some(write));
         self.len += 1;
         self.without_lane += 1;
@@ -127,7 +141,9 @@ impl Requests {
         let Some(Pending::Write { ticket, client, term, .. }) = self.window.pop_front()? else {
             unreachable!("only a write has no lane");
         };
-        (self.first_id, self.len, self.without_lane) = (id.0 + 1, self.len - 1, self.without_lane - 1);
+        self.first_id = id.0 + 1;
+        self.len -= 1;
+        self.without_lane -= 1;
         Some((ticket, client, term))
     }
 
@@ -140,7 +156,8 @@ impl Requests {
 
     #[inline(never)]
     fn add_to_lanes(&mut self) {
-        let first = self.window.len() - core::mem::take(&mut self.without_lane);
+        let first = self.window.len() - self.without_lane;
+        self.without_lane = 0;
         for (id, pending) in (self.first_id + first as u64..).zip(self.window.range(first..)) {
             let Some(Pending::Write { ticket, .. }) = pending else {
                 unreachable!("only a write has no lane")
@@ -164,7 +181,7 @@ impl Requests {
         self.window.get_mut(usize::try_from(id.0.checked_sub(self.first_id)?).ok()?)
     }
 
-    fn get(&self, id: RequestId) -> Option<&Pending> {
+    pub(crate) fn get(&self, id: RequestId) -> Option<&Pending> {
         self.window.get(usize::try_from(id.0.checked_sub(self.first_id)?).ok()?)?.as_ref()
     }
 

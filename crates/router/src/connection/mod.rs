@@ -16,7 +16,7 @@ pub(crate) mod temporary;
 mod unused_database;
 
 use consistency::Wait;
-use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature, Reads, Table};
+use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature, IndexUse, Reads, Table};
 use keypact_data::internal::{Owner, is_read_only_call, transaction_covers_keyspace};
 use keypact_data::{Command, Family, Partition, Place, script, transaction};
 use keypact_protocol::{GroupId, NodeId};
@@ -28,6 +28,7 @@ use keypact_shared::env::notices::{Call, IndexDrop, Module};
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::errors;
 use keypact_shared::ids::SessionId;
+use keypact_shared::jobs::QueryOwner;
 use keypact_shared::wire::Token;
 use keypact_shared::wire::message::ForwardReply;
 use keypact_shared::wire::script_messages::Slice;
@@ -36,8 +37,10 @@ use keypact_support::sorted::SortedSet;
 use queue::{Attempts, Header, Queue, Queued, Recipient, Request};
 use sync_wait::SyncWait;
 
-use crate::fan_out::{FanOut, Progress};
+use crate::fan_out::slot_keys::SlotScan;
+use crate::fan_out::{self, FanOut, Progress};
 use crate::queries::supervision::Supervision;
+use crate::queries::{cursor, without_alias};
 use crate::router::{Input, Milestone, Routing, SWEEP_NS, Scope};
 use crate::stream::Stream;
 
@@ -158,7 +161,7 @@ pub(crate) struct Connection {
     /// What is left of the barrier once it has deleted its keys.
     index_drop: Option<Box<IndexDrop>>,
     /// The barrier keeps its temporary index from expiring.
-    index_use: Option<keypact_catalog::IndexUse>,
+    index_use: Option<IndexUse>,
 }
 
 impl Connection {
@@ -450,28 +453,7 @@ impl Connection {
         };
         let next = &self.queue.unrouted[0];
         let header = next.request.header;
-        let plan = match plan {
-            // The fan-out would include the group that has already executed a later command.
-            Plan::Barrier | Plan::Transaction if next.is_overtaken => Plan::Refuse(errors::repartitioning),
-            Plan::Transaction
-                if FanOut::reads_near_copies(
-                    &next.request,
-                    self.queue.is_read_only,
-                    &scope.env.shared.catalog,
-                ) =>
-            {
-                Plan::Barrier
-            }
-            // A switch rejects all keys alike. So a fence rejected this one and was lifted, and the later command may have the same key.
-            Plan::Group(group)
-                if next.is_overtaken
-                    && next.rejected_by != Some(group)
-                    && is_relocation_target(group, scope.env.shared) =>
-            {
-                Plan::Refuse(errors::repartitioning)
-            }
-            plan => plan,
-        };
+        let plan = revise_plan(plan, next, self.queue.is_read_only, scope.env.shared);
         let must_wait = match plan {
             Plan::Group(group) => next.is_overtaken && next.rejected_by == Some(group),
             Plan::Barrier | Plan::Transaction => {
@@ -509,7 +491,8 @@ impl Connection {
             Plan::Group(group) => self.streams.of(group).push(request, &mut self.queue, scope),
             Plan::Refuse(error) => self.queue.reply(&header, error(), scope.env),
             Plan::Transaction => {
-                self.barrier = Some(Box::new((header, self.hand_to(Module::Transactions, request, scope))));
+                let barrier = self.hand_to(Module::Transactions, request, scope);
+                self.barrier = Some(Box::new((header, barrier)));
             }
             Plan::Barrier => {
                 let index_use = temporary::begin_use(&mut request, scope.env);
@@ -541,13 +524,12 @@ impl Connection {
             return Ok(self.begin_script(command, header.database, scope));
         }
         if command.spec().place() == Place::Partition
-            || crate::fan_out::slot_keys::SlotScan::answers(&command)
+            || SlotScan::answers(&command)
             || Gather::answers(&command)
         {
-            let drops_indexes =
-                crate::fan_out::drops_indexes(&command, header.database, &scope.env.shared.catalog);
+            let drops_indexes = fan_out::drops_indexes(&command, header.database, &scope.env.shared.catalog);
             self.index_drop = drops_indexes.then(|| {
-                let command = crate::queries::without_alias(&command, header.database, scope.env.shared);
+                let command = without_alias(&command, header.database, scope.env.shared);
                 Box::new(IndexDrop {
                     command,
                     revision: scope.env.shared.catalog.tables().revision(Table::Indexes),
@@ -558,8 +540,7 @@ impl Connection {
             return FanOut::new(command, header.database).map(Barrier::FanOut);
         }
         if command.spec().container() == Some("ft.cursor") {
-            return Err(crate::queries::cursor::answer(&command, header.database, scope.env)
-                .unwrap_or_else(Value::Error));
+            return Err(cursor::answer(&command, header.database, scope.env).unwrap_or_else(Value::Error));
         }
         if let Some(module) = module_of(&command) {
             return Ok(self.hand_to(module, Request { header, command }, scope));
@@ -638,10 +619,13 @@ impl Connection {
                 self.barrier = Some(Box::new((header, Barrier::Transaction { has_written })));
             }
             Progress::Page(page) => {
-                let reply = crate::queries::cursor::commit(*page, header.database, scope.env);
+                let reply = cursor::commit(*page, header.database, scope.env);
                 self.end_barrier(reply, scope.env);
             }
-            Progress::Stalled => (self.queue.is_stalled, self.has_stalled) = (true, true),
+            Progress::Stalled => {
+                self.queue.is_stalled = true;
+                self.has_stalled = true;
+            }
             Progress::Contended => self.await_memory(scope),
             Progress::Send(parts) => {
                 if let Some((_, Barrier::FanOut(fan_out))) = self.barrier.as_deref_mut() {
@@ -659,12 +643,8 @@ impl Connection {
                     ..header
                 };
                 for (seq, (group, command)) in (0..).zip(parts) {
-                    let header = Header {
-                        order: self.take_order(),
-                        seq,
-                        is_write: command.spec().is_write(),
-                        ..header
-                    };
+                    let order = self.take_order();
+                    let header = Header { order, seq, is_write: command.spec().is_write(), ..header };
                     self.streams.of(group).push(Request { header, command }, &mut self.queue, scope);
                 }
                 self.supervise_query(scope);
@@ -677,7 +657,7 @@ impl Connection {
         self.queue.end_gathering();
         self.has_stalled = false;
         if self.queue.query.take().is_some() {
-            env.shared.jobs.forget_query(keypact_shared::jobs::QueryOwner::Session(self.queue.session));
+            env.shared.jobs.forget_query(QueryOwner::Session(self.queue.session));
         }
         if let Some(drop) = self.index_drop.take().filter(|_| reply.is_ok()) {
             let Header { seq, database, .. } = header;
@@ -687,7 +667,8 @@ impl Connection {
                 database,
                 drop,
             });
-            return self.barrier = Some(Box::new((header, Barrier::Admin)));
+            self.barrier = Some(Box::new((header, Barrier::Admin)));
+            return;
         }
         self.index_use = None;
         // Time spent behind a blocking command, or behind transactions that make progress, does not count against a deadline.
@@ -698,7 +679,8 @@ impl Connection {
         };
         let is_partial =
             matches!((barrier, &reply), (Barrier::Transaction { has_written: true }, Value::Error(_)));
-        self.queue.reply(&header, if is_partial { crate::fan_out::partly_applied() } else { reply }, env);
+        let reply = if is_partial { fan_out::partly_applied() } else { reply };
+        self.queue.reply(&header, reply, env);
         if restarts_deadlines {
             self.restart_deadlines(env);
         }
@@ -709,8 +691,10 @@ impl Connection {
     }
 
     pub(crate) fn admin_reply(&mut self, seq: u64, value: Value, env: &mut Env<'_>) {
-        if matches!(self.barrier.as_deref(), Some((header, Barrier::Admin | Barrier::Transaction { .. })) if header.seq == seq)
-        {
+        let Some((header, Barrier::Admin | Barrier::Transaction { .. })) = self.barrier.as_deref() else {
+            return;
+        };
+        if header.seq == seq {
             if self.merger.is_running() {
                 self.end_merged(value, env)
             } else {
@@ -761,6 +745,27 @@ impl Connection {
 
     pub(crate) fn on_peer_lost(&mut self, peer: NodeId, scope: &mut Scope<'_, '_>) {
         self.streams.busy().for_each(|stream| stream.on_peer_lost(peer, &mut self.queue, scope));
+    }
+}
+
+/// Adjusts a plan to the connection's mode, and to the later commands that have overtaken this one.
+#[inline]
+fn revise_plan(plan: Plan, next: &Queued, is_read_only: bool, shared: &Shared) -> Plan {
+    match plan {
+        // The fan-out would include the group that has already executed a later command.
+        Plan::Barrier | Plan::Transaction if next.is_overtaken => Plan::Refuse(errors::repartitioning),
+        Plan::Transaction if FanOut::reads_near_copies(&next.request, is_read_only, &shared.catalog) => {
+            Plan::Barrier
+        }
+        // A switch rejects all keys alike. So a fence rejected this one and was lifted, and the later command may have the same key.
+        Plan::Group(group)
+            if next.is_overtaken
+                && next.rejected_by != Some(group)
+                && is_relocation_target(group, shared) =>
+        {
+            Plan::Refuse(errors::repartitioning)
+        }
+        plan => plan,
     }
 }
 
@@ -852,8 +857,7 @@ fn may_stage(command: &Command, database: u8, shared: &Shared) -> bool {
     command.is_revised_restore()
         || (shared.options.allows_large_values(catalog)
             && !group.is_some_and(|group| group.keeps_own_state())
-            && (command.needs_staging(config.command_limit_bytes())
-                || keypact_data::script::is_call(command))
+            && (command.needs_staging(config.command_limit_bytes()) || script::is_call(command))
             && command.keys().all(|key| key.len() <= config.value_limit_bytes))
 }
 
@@ -903,7 +907,7 @@ fn may_miss_keyspace(header: &Header, command: &Command, shared: &Shared) -> boo
 
 /// Whether the command drops the indexes that exist when it begins, and the local catalog may lack one of those.
 fn may_miss_index(header: &Header, command: &Command, shared: &Shared) -> bool {
-    crate::fan_out::drops_indexes(command, header.database, &shared.catalog) && !holds_lease(header, shared)
+    fan_out::drops_indexes(command, header.database, &shared.catalog) && !holds_lease(header, shared)
 }
 
 /// Whether a lease proves that the command's database is empty.

@@ -14,15 +14,15 @@ use keypact_replica::{
 };
 use keypact_shared::api::io::{LogLevel, Traffic};
 use keypact_shared::api::job::JobId;
-use keypact_shared::env::Env;
 use keypact_shared::env::completion::{Completion, Origin, Resume};
 use keypact_shared::env::notices::{Module, Notice};
+use keypact_shared::env::{Env, Shared};
 use keypact_shared::ids::SessionId;
 use keypact_shared::jobs::Output;
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_shared::wire::message::{ForwardReply, PeerMessage, Resolution};
 use keypact_shared::wire::overlay::OverlayFrame;
-use keypact_shared::wire::{Frame, PeerFrame, Signal};
+use keypact_shared::wire::{Frame, PeerFrame, Signal, Token};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
 
@@ -338,19 +338,13 @@ impl DataPlane {
     }
 
     /// The answer to [`Signal::CountCopies`].
-    fn count_copies(
-        &self,
-        session: u64,
-        group: u64,
-        token: keypact_shared::wire::Token,
-        shared: &keypact_shared::env::Shared,
-    ) -> Signal {
+    fn count_copies(&self, session: u64, group: u64, token: Token, shared: &Shared) -> Signal {
         let replica = self.groups.get(GroupId(group));
         match replica.and_then(|replica| count_copies(token, &replica.core, &replica.ownership, shared)) {
             Some(count) => Signal::Copies { session, group, token, count },
             None => Signal::NotLeader {
                 group,
-                leader: replica.and_then(|replica| replica.view().leader).map(|leader| leader.0),
+                leader: replica.and_then(|replica| replica.core.view().leader).map(|leader| leader.0),
             },
         }
     }
@@ -396,9 +390,9 @@ impl DataPlane {
     /// A quiesced group has no timers, so it must be told when a member falls silent, returns or restarts.
     fn wake_quiesced(&mut self, peer: NodeId, only_leaders: bool, env: &mut Env<'_>) {
         let is_affected = |replica: &Replica| {
-            replica.raft().is_some_and(|raft| raft.is_quiesced() || raft.follows_distant_leader())
+            replica.core.raft().is_some_and(|raft| raft.is_quiesced() || raft.follows_distant_leader())
                 && replica.core.involves(peer)
-                && (replica.leads() || !only_leaders)
+                && (replica.core.leads() || !only_leaders)
         };
         self.groups
             .for_each(env, &is_affected, &mut |replica, env| replica.step(Step::Unreachable(peer), env));
@@ -425,7 +419,11 @@ impl DataPlane {
     pub fn on_replica_timer(&mut self, group: GroupId, timer: ReplicaTimer, env: &mut Env<'_>) {
         if timer == ReplicaTimer::Protocol
             && env.shared.options.location.is_edge()
-            && self.groups.get(group).and_then(Replica::raft).is_some_and(|raft| raft.last().index == 0)
+            && self
+                .groups
+                .get(group)
+                .and_then(|replica| replica.core.raft())
+                .is_some_and(|raft| raft.last().index == 0)
             && env.now_ns() < *self.defers_until_ns.get_or_insert(env.now_ns() + EDGE_DEFERS_NS)
         {
             let again_ns = env.now_ns() + env.config().heartbeat_ms * MS;
@@ -433,8 +431,12 @@ impl DataPlane {
         }
         let is_rationed =
             timer == ReplicaTimer::Protocol && group != CATALOG && self.groups.len() >= MANY_GROUPS;
-        let is_leaderless =
-            || self.groups.get(group).and_then(Replica::raft).is_some_and(|raft| raft.leader().is_none());
+        let is_leaderless = || {
+            self.groups
+                .get(group)
+                .and_then(|replica| replica.core.raft())
+                .is_some_and(|raft| raft.leader().is_none())
+        };
         if !is_rationed || !is_leaderless() || env.shared.budgets.may_campaign(group) {
             self.with_replica(group, env, |replica, env| replica.on_timer(timer, env));
         }

@@ -103,7 +103,7 @@ impl Services<'_> {
 
     #[inline]
     pub fn view(&self, group: GroupId) -> Option<View> {
-        self.local(group).map(Replica::view)
+        self.local(group).map(|replica| replica.core.view())
     }
 
     /// Whether this node takes the group's writes.
@@ -122,13 +122,13 @@ impl Services<'_> {
     }
 
     pub fn raft(&self, group: GroupId) -> Option<&Raft> {
-        self.local(group)?.raft()
+        self.local(group)?.core.raft()
     }
 
     /// Returns `None` also while the partition is lent to a job.
     #[inline]
     pub fn partition(&self, group: GroupId) -> Option<&Partition> {
-        self.local(group)?.partition()
+        self.local(group)?.core.partition()
     }
 
     /// The stamp that the group's next entry would get.

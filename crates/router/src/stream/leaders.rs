@@ -35,6 +35,7 @@ impl Target {
             let raft = groups
                 .get(group)
                 .filter(|_| group == DEFAULT && !shared.catalog.supports(Feature::PeerFrames))?
+                .core
                 .raft()?;
             Some(raft.leader_heard_ns() > shared.peers.disconnected_ns(node))
         };
@@ -67,9 +68,9 @@ impl Leaders {
     /// The leader and its term, or a guess and 0.
     pub(crate) fn leader(&self, group: GroupId, groups: &Groups, shared: &Shared) -> Option<(NodeId, u64)> {
         if let Some(replica) =
-            groups.get(group).filter(|replica| replica.core.tracks_leader() || replica.leads())
+            groups.get(group).filter(|replica| replica.core.tracks_leader() || replica.core.leads())
         {
-            let view = replica.view();
+            let view = replica.core.view();
             return view.leader.map(|leader| (leader, view.term));
         }
         let descriptor = shared.catalog.group(group)?;
@@ -90,7 +91,8 @@ impl Leaders {
         groups: &Groups,
         shared: &Shared,
     ) -> Option<(Target, Option<u64>)> {
-        if core::mem::replace(&mut self.burst, shared.burst.number()) != shared.burst.number() {
+        if self.burst != shared.burst.number() {
+            self.burst = shared.burst.number();
             self.targets.clear();
         }
         self.targets.get(&group).copied().or_else(|| self.add_target(group, groups, shared))
@@ -174,9 +176,10 @@ impl Leaders {
             self.guesses
                 .retain(|group, _| !catalog.group(*group).is_some_and(|group| group.keeps_own_state()));
         }
-        if core::mem::replace(&mut self.revision, catalog.revision()) == catalog.revision() {
+        if self.revision == catalog.revision() {
             return;
         }
+        self.revision = catalog.revision();
         self.guesses.retain(|group, (node, _)| {
             catalog.group(*group).is_some_and(|group| group.placement(*node).is_some())
         });

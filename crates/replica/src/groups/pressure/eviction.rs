@@ -15,6 +15,7 @@ use keypact_shared::resources::capacity::limits::Scope;
 use keypact_shared::resources::capacity::usage::Sample;
 use keypact_shared::timers::TimerKey;
 use keypact_shared::wire::capacity::Message;
+use keypact_support::units::MS;
 
 use super::{limits, send};
 use crate::groups::Groups;
@@ -123,29 +124,30 @@ fn survey(scope: Scope, members: &[(GroupId, u64)], groups: &mut Groups, env: &m
     for &(group, bytes) in members {
         let policy = env.shared.eviction_of_group(group);
         let local = groups.get(group).filter(|_| scope == Scope::Node && policy != Eviction::NoEviction);
-        let indexes = local.map(|replica| replica.searches.memory()).unwrap_or_default();
+        let indexes = local.map(|replica| replica.executor.searches.memory()).unwrap_or_default();
         survey.releasing_bytes += indexes.releasing_bytes;
         if policy == Eviction::NoEviction || bytes == 0 {
             continue;
         }
-        let (sample, leader, pending_bytes, is_ready) =
-            if let Some(replica) = groups.get_mut(group).filter(|replica| replica.leads()) {
-                (
-                    replica.evictions.sample(&replica.core, env).clone(),
-                    None,
-                    replica.evictions.evicting_bytes(),
-                    replica.evictions.can_evict(&replica.core, env),
-                )
-            } else if let Some((sample, leader)) = groups.usage.sample(group, now_ns) {
-                (sample.clone(), Some(*leader), groups.usage.requested_bytes(group), true)
-            } else {
-                survey.unknown_bytes = survey.unknown_bytes.saturating_add(bytes);
-                survey.awaits_sample |=
-                    capacity::is_supported(&env.shared.catalog) && groups.usage.awaits_sample(group, now_ns);
-                continue;
-            };
         let index_bytes = indexes.evictable_bytes;
-        let candidate = Candidate { group, policy, bytes, sample, leader, pending_bytes, index_bytes };
+        let is_ready;
+        let candidate = if let Some(replica) = groups.get_mut(group).filter(|replica| replica.core.leads()) {
+            let sample = replica.evictions.sample(&replica.core, env).clone();
+            let pending_bytes = replica.evictions.evicting_bytes();
+            is_ready = replica.evictions.can_evict(&replica.core, env);
+            Candidate { group, policy, bytes, sample, leader: None, pending_bytes, index_bytes }
+        } else if let Some((sample, leader)) = groups.usage.sample(group, now_ns) {
+            let sample = sample.clone();
+            let leader = Some(*leader);
+            let pending_bytes = groups.usage.requested_bytes(group);
+            is_ready = true;
+            Candidate { group, policy, bytes, sample, leader, pending_bytes, index_bytes }
+        } else {
+            survey.unknown_bytes = survey.unknown_bytes.saturating_add(bytes);
+            survey.awaits_sample |=
+                capacity::is_supported(&env.shared.catalog) && groups.usage.awaits_sample(group, now_ns);
+            continue;
+        };
         survey.evictable_bytes =
             survey.evictable_bytes.saturating_add(candidate.freed_by(total(&candidate.sample)));
         if is_ready {
@@ -202,7 +204,7 @@ fn rank(candidates: &[Candidate], now_ns: u64) -> Vec<Ranked> {
     let largest = candidates.iter().map(|candidate| candidate.bytes).max().unwrap_or(0).max(1);
     let mut ranked = Vec::new();
     for (index, Candidate { policy, bytes, sample, .. }) in candidates.iter().enumerate() {
-        let elapsed_ms = now_ns.saturating_sub(sample.at_ns) / keypact_support::units::MS;
+        let elapsed_ms = now_ns.saturating_sub(sample.at_ns) / MS;
         let for_size_ms = (u128::from(AGE_RESOLUTION_MS) * u128::from(*bytes) / u128::from(largest)) as u64;
         // Under LFU the age stands for an access counter, which these corrections would distort.
         let is_lfu = matches!(policy, Eviction::AllKeysLfu | Eviction::VolatileLfu);
