@@ -58,9 +58,9 @@ pub(crate) const REPLICA: Crate = Crate {
         // A replica owns its components, and they work on its core.
         Layer::new(
             "replica",
-            "changes checkpoints health maintenance memory protocols replica requests scripts searches",
+            "changes checkpoints executor health maintenance memory protocols replica requests scripts searches",
         )
-        .with_cycles_of(10),
+        .with_cycles_of(11),
         Layer::new("groups", "groups"),
     ],
     includes_tests: true,
