@@ -1,8 +1,9 @@
 //! Conversions from Lua values to replies and text, by Redis's rules.
 
-use bytes::Bytes;
-use keypact_resp::{ErrorReply, MAX_DEPTH, Value as Reply};
+use bytes::{Bytes, BytesMut};
+use keypact_resp::{ErrorReply, MAX_DEPTH, Value as Reply, Version};
 use mlua::{LuaString, Result, Table, Value};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::limits::Budget;
 
@@ -45,6 +46,13 @@ pub(super) fn to_error(text: &[u8]) -> ErrorReply {
     let error = ErrorReply::new(code.to_owned(), message.to_owned());
     // The router would take these codes for its own and send the script again.
     if matches!(code, "WRONGPARTITION" | "UNCERTAIN") { ErrorReply::err(text) } else { error }
+}
+
+/// Lua orders keys that are tables by their addresses, which differ from run to run. A simulation must repeat its replies exactly.
+fn rank_by_content(key: &Reply) -> u64 {
+    let mut encoded = BytesMut::new();
+    key.encode(Version::Resp3, &mut encoded);
+    xxh3_64(&encoded)
 }
 
 /// Gives the client what a script returned. Tables may share parts or form cycles, so the size is counted.
@@ -121,15 +129,29 @@ impl ToReply<'_> {
             }
             ("map", Value::Table(map)) => {
                 let mut pairs = Vec::new();
-                for pair in map.pairs() {
+                let mut has_table_key = false;
+                for pair in map.pairs::<Value, Value>() {
                     let (key, value) = pair?;
+                    has_table_key |= key.is_table();
                     pairs.push((self.value(&key, depth)?, self.value(&value, depth)?));
+                }
+                if has_table_key {
+                    pairs.sort_by_cached_key(|(key, _)| rank_by_content(key));
                 }
                 Reply::Map(pairs)
             }
             ("set", Value::Table(set)) => {
-                let members = set.pairs::<Value, Value>().map(|pair| self.value(&pair?.0, depth));
-                Reply::Set(members.collect::<Result<_>>()?)
+                let mut members = Vec::new();
+                let mut has_table_key = false;
+                for pair in set.pairs::<Value, Value>() {
+                    let (member, _) = pair?;
+                    has_table_key |= member.is_table();
+                    members.push(self.value(&member, depth)?);
+                }
+                if has_table_key {
+                    members.sort_by_cached_key(rank_by_content);
+                }
+                Reply::Set(members)
             }
             _ => return Ok(None),
         }))

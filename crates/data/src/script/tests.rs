@@ -291,3 +291,18 @@ fn bad_scripts_get_errors() {
         assert_error(&evaluate(&mut Partition::new([1; 16]), &[call(&source)]).replies[0], expected, &source);
     }
 }
+
+#[test]
+fn the_order_of_keys_that_are_tables_does_not_depend_on_their_addresses() {
+    for tag in ["map", "set"] {
+        let reply_for = |range: &str| {
+            let source = format!(
+                "local t = {{}} for i = {range} do t[{{ok = 'k' .. i}}] = i end return {{{tag} = t}}"
+            );
+            evaluate(&mut Partition::new([0; 16]), &[call(&source)]).replies.remove(0)
+        };
+        let ascending = reply_for("1, 20");
+        assert!(matches!(ascending, Value::Map(_) | Value::Set(_)), "{ascending:?}");
+        assert_eq!(ascending, reply_for("20, 1, -1"));
+    }
+}
