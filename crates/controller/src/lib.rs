@@ -5,8 +5,8 @@
 //!
 //! **It may call** [`Services`](keypact_router::Services), and through them propose changes of the catalog.
 //!
-//! **It must never** call a feature, or run for a client's data command, so its speed does not matter. What a new leader must know is in
-//! the catalog, or is reported to it again.
+//! **It must never** call a feature, or run for a client's data command. What a new leader must know is in the catalog, or is reported
+//! to it again.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,7 +1,8 @@
-//! The injected bugs ("plants") of the node, its front end and the followers. A build with the `plant` feature can enable one at a time, to show that the simulator detects it.
+//! The injected bugs ("plants") of the node, its front end and the followers. A build with the `plant` feature can enable one at a
+//! time, to show that the simulator detects it.
 //!
-//! The table is in this crate so that a new row rebuilds only the crates above it. Without the feature, [`NodeBug::is_planted`] is `false`
-//! at compile time and the bugs are not in the binary.
+//! The table is in this crate so that a new row rebuilds only the crates above it. In an optimized build without the feature,
+//! [`NodeBug::is_planted`] is `false` at compile time, and the bugs are not in the binary.
 
 #[cfg(feature = "plant")]
 use core::sync::atomic::{AtomicU32, Ordering};
@@ -146,7 +147,7 @@ bugs! {
 static ACTIVE: AtomicU32 = AtomicU32::new(0);
 
 impl NodeBug {
-    /// Whether this bug is enabled. Always `false` without the `plant` feature.
+    /// Whether this bug is enabled. Without the `plant` feature, only a scripted test can enable one.
     #[must_use]
     #[inline]
     pub fn is_planted(self) -> bool {
