@@ -279,13 +279,15 @@ impl Controller {
 
     /// Acts on the batch's inputs. O(1) if there were none.
     pub fn flush(&mut self, cx: &mut Services<'_>) {
-        if !core::mem::take(&mut self.has_input) && !self.uplink.owes_acknowledgement(cx) {
+        if !self.has_input && !self.uplink.owes_acknowledgement(cx) {
             return;
         }
+        self.has_input = false;
         self.follow_leadership(cx);
         self.uplink.refresh(cx);
         // Timeouts are checked after the batch's messages, which may have been waiting while this node stalled.
-        if core::mem::take(&mut self.is_tick_due) {
+        if self.is_tick_due {
+            self.is_tick_due = false;
             background::tick(cx);
             self.drain.tick();
             self.former_voter.tick(cx, self.catalog_leader());

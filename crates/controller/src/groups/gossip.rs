@@ -69,9 +69,10 @@ impl GossipController {
     fn follow(&mut self, cx: &GroupContext<'_>) {
         let descriptor = cx.descriptor;
         let current = (cx.descriptor.version, self.roster.view().number);
-        if std::mem::replace(&mut self.followed, current) == current && !descriptor.is_moving() {
+        if self.followed == current && !descriptor.is_moving() {
             return;
         }
+        self.followed = current;
         self.absent = joining(descriptor).map(|placement| placement.node).collect();
         self.absent.retain(|node| cx.catalog.locations().is_edge(*node) && !cx.is_alive(*node));
         self.roster.set_acks(descriptor.policy.acks.into());
@@ -94,9 +95,10 @@ impl GossipController {
 
     fn publish(&mut self, cx: &mut GroupContext<'_>) {
         let view = self.roster.view();
-        if std::mem::replace(&mut self.saved, view.number) == view.number {
+        if self.saved == view.number {
             return;
         }
+        self.saved = view.number;
         cx.save(encoded(&|out| self.roster.record().encode(out)));
         let name = |row: &Member| format!("{}{}", row.node.0, if row.draining { " (draining)" } else { "" });
         let members: Vec<String> = view.members.iter().map(name).collect();

@@ -76,6 +76,7 @@ impl Unfenced {
             }
         }
         if self.call.is_none() && self.retry.is_due(cx.now_ns()) {
+            // The barrier comes second. Otherwise a command of an earlier epoch could still be logged behind it.
             let entry = if self.has_revision { barrier() } else { relocation::require_revision(epoch) };
             self.call = Some(calls.submit(cx, self.group, entry));
         }
@@ -139,7 +140,8 @@ impl Fencing {
     fn defer(&mut self, cx: &mut Services<'_>, calls: &mut Calls) {
         if cx.catalog().supports(Feature::LateFences) && !calls.any_running(&mut self.deferral) {
             let groups = self.partitions.iter().map(|partition| partition.group).collect();
-            self.deferral.push(calls.change(cx, Change::LateFences(self.destination, groups)));
+            let call = calls.change(cx, Change::LateFences(self.destination, groups));
+            self.deferral.push(call);
         }
     }
 }
@@ -162,7 +164,8 @@ impl LateFences {
             if !calls.any_running(&mut completion)
                 && (partition.is_gone(cx.catalog()) || partition.advance(cx, calls, fence.epoch))
             {
-                completion.push(calls.propose(cx, &fence.completion()));
+                let call = calls.propose(cx, &fence.completion());
+                completion.push(call);
             }
             self.tasks.insert(id, (partition, completion));
         }

@@ -277,7 +277,8 @@ impl Leader {
         self.shared.board.forget_ended(cx);
         self.mover.follow_catalog(cx);
         self.mover.restore_leaders(cx, &mut self.shared);
-        if !core::mem::take(&mut self.bootstrap).is_empty() {
+        if !self.bootstrap.is_empty() {
+            self.bootstrap = Vec::new();
             self.shared.transfers.cluster_founded(cx);
         }
     }

@@ -68,9 +68,11 @@ impl Mover {
     }
 
     pub(super) fn tick(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
+        // Until the last changes are applied, the catalog would lead to the same decisions again.
         if shared.calls.any_running(&mut self.calls) {
             return;
         }
+        // Repairs are planned from the locations, and moves start from the plan, so each waits for the one before.
         let mut changes = new_locations(cx.catalog(), shared);
         if changes.is_empty() && self.checked_index != cx.catalog().applied_index() {
             changes = repairs(cx.catalog(), shared, cx.id());

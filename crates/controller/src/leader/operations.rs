@@ -75,6 +75,7 @@ impl Operations {
             self.seen.pop_front();
         }
         self.seen.push_back((from, id));
+        // The request is remembered first, so that a duplicate cannot run after its sender was told that nothing was applied.
         if self.running.len() == OPERATIONS_MAX {
             return Message::Rejected { id }.send(cx, from);
         }
@@ -120,6 +121,7 @@ impl Operations {
             while let Some(stage) = operation.next_stage(cx, shared, tasks) {
                 operation.stage = stage;
             }
+            // These follow the steps above, so that a request holds up only those behind it, and only while it has to.
             is_blocked |= operation.is_changing_topology();
             is_swapping |= is_swap;
             let id = operation.id;
@@ -226,6 +228,10 @@ impl Operation {
         match &mut self.stage {
             Stage::Assessing(assessment) => Some(match assessment.advance(cx, shared)? {
                 Verdict::Proceed => {
+                    debug_assert!(
+                        !self.is_assessed,
+                        "a request is assessed once, or it would never leave the queue"
+                    );
                     self.is_assessed = true;
                     cx.set_timer_no_later(RESUME_TIMER, cx.now_ns() + 1);
                     Stage::Queued

@@ -170,7 +170,12 @@ impl Roles {
         if effects.orders.is_empty() {
             return;
         }
+        debug_assert!(
+            self.saving.iter().filter(|saving| saving.groups.contains(&group)).count() <= 1,
+            "a group has at most one state in flight, so its orders wait for the right entry"
+        );
         let saving = self.saving.iter_mut().find(|saving| saving.groups.contains(&group));
+        // An unsaved state is newer than one in flight, and an order must wait for the newest.
         let queue = match (self.unsaved.get_mut(&group), saving) {
             (Some((_, orders)), _) => orders,
             (None, Some(saving)) => &mut saving.orders,
@@ -198,10 +203,12 @@ impl Roles {
         if self.saving.len() < entries_max && !self.unsaved.is_empty() {
             self.save(cx, calls);
         }
+        // Orders that became ready later wait for a confirmation of their own, because this one began before them.
         if let Some((call, orders)) = &mut self.confirming {
             let Some(result) = calls.poll(*call) else { return };
             if !matches!(result, Value::Error(_)) {
-                send(cx, core::mem::take(orders));
+                let confirmed = core::mem::take(orders);
+                send(cx, confirmed);
             }
             self.confirming = None;
         }
@@ -232,9 +239,11 @@ impl Roles {
             states.push(ControllerState { group, leader, state });
             orders.extend(held);
         }
+        debug_assert!(!states.is_empty(), "an entry takes its first state, however large that is");
         let groups = states.iter().map(|state| state.group).collect();
         let entry = Update::Controllers(states).encode();
-        self.saving.push(Saving { call: Some(calls.propose(cx, &entry)), entry, groups, orders });
+        let call = calls.propose(cx, &entry);
+        self.saving.push(Saving { call: Some(call), entry, groups, orders });
     }
 }
 

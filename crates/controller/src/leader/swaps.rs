@@ -101,6 +101,7 @@ impl Swaps {
             task.write_entries(cx, shared);
         }
         let [a, b] = task.swap.databases;
+        // A swap that is complete finishes even after its deadline, since nothing is left to wait for.
         let (step, outcome) = match is_drained && task.groups.is_empty() {
             true => (SwapStep::Finish(task.swap), "are swapped"),
             false if cx.now_ns() < task.cancel_at_ns => return,
@@ -110,7 +111,8 @@ impl Swaps {
             false => (SwapStep::Cancel(task.swap), "are not swapped: a node still has commands in flight"),
         };
         cx.log(LogLevel::Info, "keyspace", None, format!("databases {a} and {b} {outcome}"));
-        task.commit.push(shared.calls.change(cx, Change::Swap(step)));
+        let call = shared.calls.change(cx, Change::Swap(step));
+        task.commit.push(call);
         task.commit_retry = Retry::at(cx.now_ns() + RETRY_NS);
     }
 }
@@ -125,6 +127,10 @@ impl Task {
             }
             cx.catalog().group(*group).is_some() && !reply.is_some_and(|reply| reply.is_ok())
         });
+        debug_assert!(
+            self.groups.iter().skip(CALLS_MAX).all(|(_, call, _)| call.is_none()),
+            "the groups keep their order, so only the first ones have an entry in flight"
+        );
         for (group, call, retry) in self.groups.iter_mut().take(CALLS_MAX) {
             if call.is_none() && retry.is_due(cx.now_ns()) {
                 let entry = fence(self.revision, cx.catalog());

@@ -89,7 +89,8 @@ fn set_range_end(group: &GroupDescriptor, end: Option<&RangeKey>) -> Option<Comm
 impl Splits {
     pub(super) fn advance(&mut self, cx: &mut Services<'_>, shared: &mut Shared) {
         let split = cx.catalog().topology().split();
-        let is_inherited = !core::mem::replace(&mut self.has_advanced, true);
+        let is_inherited = !self.has_advanced;
+        self.has_advanced = true;
         if split != self.split {
             self.follow(cx, shared, split, is_inherited);
         }

@@ -67,7 +67,8 @@ impl Horizon {
         let receiver = raft.leader().or_else(|| raft.durable_hard_state()?.voted_for);
         let (Some(receiver), Some(promise)) = (receiver, raft.promise_before_term()) else { return };
         let term = raft.term();
-        if receiver != cx.id() && self.reported.replace((term, receiver)) != Some((term, receiver)) {
+        if receiver != cx.id() && self.reported != Some((term, receiver)) {
+            self.reported = Some((term, receiver));
             let age_ns = cx.now_ns().saturating_sub(promise.since_ns);
             Message::EarlierPromise { term, age_ns, duration_ns: promise.duration_ns }.send(cx, receiver);
         }

@@ -205,7 +205,8 @@ impl Renewal {
             return;
         }
         let index = cx.catalog().applied_index();
-        if core::mem::replace(&mut self.fetched_index, index) != index {
+        if self.fetched_index != index {
+            self.fetched_index = index;
             self.fetch = Retry::default();
         }
         // Right after a start or a stall, the entries are usually on their way.

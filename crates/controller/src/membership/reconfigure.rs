@@ -28,7 +28,8 @@ impl Reconfiguration {
             return Vec::new();
         }
         let state = (cx.catalog().revision(), cx.is_removed());
-        if core::mem::replace(&mut self.seen, state) != state {
+        if self.seen != state {
+            self.seen = state;
             self.unsettled.extend(cx.groups());
         }
         self.unsettled.extend([CATALOG, DEFAULT]);

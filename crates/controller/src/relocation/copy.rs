@@ -200,6 +200,7 @@ impl Copy {
         targets: &Targets,
         budget: usize,
     ) -> (usize, bool) {
+        // The source takes writes again once the fence is lifted, so the seals no longer end the copy.
         if matches!(self.state, CopyPhase::Sealing(epoch, _) if relocation.fence() != Some(epoch)) {
             self.state = CopyPhase::Running;
         }
@@ -248,6 +249,7 @@ impl Copy {
             // Skipping the keys that stay takes time too.
             return (budget, true);
         }
+        // Only a drained copy seals, because a seal tells its target that it has every write under the fence.
         if let Some((epoch, mark)) = relocation.fence().zip(self.mark(cx, relocation)) {
             self.state = CopyPhase::Sealing(epoch, mark);
             for (position, window) in &mut self.windows {

@@ -89,13 +89,13 @@ impl Handovers {
         let is_due = self.next_report.poll(cx.now_ns(), REPORT_NS);
         for handover in self.owed.values_mut() {
             let keyspace = handover.relocation.keyspace;
-            if !handover.is_merged && merging.insert(keyspace) {
+            if !handover.is_merged && !merging.contains(&keyspace) {
+                merging.insert(keyspace);
                 handover.is_merged = handover.merge(cx).is_some();
                 cx.set_timer_no_later(RESUME_TIMER, cx.now_ns() + MILLISECOND_NS);
             }
-            if seen.insert(keyspace)
-                && let Some(leader) = leader.filter(|_| is_due && handover.has_spread(cx))
-            {
+            let is_oldest = seen.insert(keyspace);
+            if is_oldest && let Some(leader) = leader.filter(|_| is_due && handover.has_spread(cx)) {
                 let attempt = handover.relocation.attempt();
                 let group = handover.relocation.targets[0];
                 Message::Relocating(vec![Report { attempt, group, finding: Finding::HandedOver }])
@@ -109,7 +109,9 @@ impl Handover {
     /// Merges at most one part. `None` until the local targets have everything.
     fn merge(&mut self, cx: &mut Services<'_>) -> Option<()> {
         // Once the switch is stored, the sources take no write even after a restart.
-        matches!(self.relocation.phase, Phase::Switched(at) if cx.persisted_revision() >= at).then_some(())?;
+        if !matches!(self.relocation.phase, Phase::Switched(at) if cx.persisted_revision() >= at) {
+            return None;
+        }
         loop {
             if let Some(merge) = &mut self.merge {
                 merge.targets.retain(|id| {
@@ -149,6 +151,10 @@ impl Handover {
         let mut targets = self.relocation.targets.clone();
         targets.retain(|id| catalog.group(*id).is_some_and(|target| group.may_share_keys(target)));
         targets.iter().for_each(|target| self.targets.entry(*target).or_default().0.merge(&events));
+        debug_assert!(
+            self.merge.is_none(),
+            "the sources are merged one at a time, since a target numbers the parts of one"
+        );
         self.merge = Some(Merge { renaming, snapshot, events, targets, index: 0, cursor: None });
         Some(())
     }

@@ -243,11 +243,13 @@ impl Attempt {
         let mut found: Vec<_> =
             for_leader.filter_map(|(group, finding)| Some((leader?, group, finding))).collect();
         found.retain(|(_, group, finding)| {
-            self.findings.insert(*group, finding.clone()).as_ref() != Some(finding)
+            let reported = self.findings.insert(*group, finding.clone());
+            reported.as_ref() != Some(finding)
         });
         // A sender learns of its own replica directly, so the two kinds of finding never share a group.
         for (sender, group, finding) in held_gossip_sources(cx, relocation) {
-            if self.findings.insert(group, finding.clone()).as_ref() != Some(&finding) {
+            let reported = self.findings.insert(group, finding.clone());
+            if reported.as_ref() != Some(&finding) {
                 found.push((sender, group, finding));
             }
         }

@@ -122,6 +122,10 @@ impl SendWindow {
             let command = self.take_command(max_bytes, size)?;
             self.unconfirmed.push_back(command);
         }
+        debug_assert!(
+            self.format == Format::Logged || self.in_flight == 0,
+            "a gossip target has one command in flight, because it cannot put commands in order"
+        );
         let sent = Sent { number: self.next, is_first: position == 0 };
         self.next += 1;
         self.in_flight += 1;
@@ -130,6 +134,10 @@ impl SendWindow {
 
     fn take_command(&mut self, max_bytes: usize, size: usize) -> Option<Unconfirmed> {
         let waiting = self.unconfirmed.len();
+        debug_assert!(
+            self.next == self.confirmed + waiting as u64,
+            "a new command gets the number after the last unconfirmed one"
+        );
         if waiting > 0 && self.format != Format::Logged {
             return None;
         }
@@ -153,6 +161,7 @@ impl SendWindow {
     /// Returns the bytes that the reply confirms, which include those of all earlier commands.
     pub(super) fn on_reply(&mut self, sent: Sent, reply: &Value, now_ns: u64) -> Result<usize, Broken> {
         self.in_flight = self.in_flight.checked_sub(1).expect("a reply belongs to a command in flight");
+        // A later reply may have confirmed this command already. Then even an error means nothing.
         let Some(position) = sent.number.checked_sub(self.confirmed) else { return Ok(0) };
         if matches!(reply, Value::Error(_)) {
             self.retry = Some(Retry::at(now_ns + RETRY_NS));

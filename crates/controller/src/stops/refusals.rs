@@ -284,7 +284,8 @@ impl Watches {
                 watch.tag = self.tags.allocate();
                 cx.submit(watch.order.group, watch.tag, entry::batch(None, &[]));
             }
-            if !core::mem::replace(&mut watch.is_surveying, true) {
+            if !watch.is_surveying {
+                watch.is_surveying = true;
                 surveys.begin(cx, watch.query.clone(), &[watch.order.group]);
             }
         }

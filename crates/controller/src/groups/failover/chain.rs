@@ -34,7 +34,8 @@ impl ChainController {
 
     fn follow(&mut self, cx: &GroupContext<'_>) {
         self.controller.hold_removals(cx.peers.move_awaits_build(cx.descriptor));
-        if self.version.replace(cx.descriptor.version) != Some(cx.descriptor.version) {
+        if self.version != Some(cx.descriptor.version) {
+            self.version = Some(cx.descriptor.version);
             self.controller.set_target(placements(cx));
         }
     }
@@ -93,6 +94,7 @@ impl GroupController for ChainController {
         self.follow(cx);
         match Frame::<Message>::decode(report) {
             Ok(frame) => {
+                // This precedes the decisions, because saving a new layout clears the adopters.
                 if frame.message().is_some_and(|message| message.epoch == self.controller.layout().epoch) {
                     self.adopters.insert(from);
                 }

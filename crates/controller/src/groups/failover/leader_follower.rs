@@ -79,8 +79,9 @@ impl LeaderFollowerController {
         self.controller.set_sync_time(self.awaited_sync_ms(cx));
         self.controller.hold_removals(cx.peers.move_awaits_build(cx.descriptor));
         let ranking = cx.peers.impairment_revision() + cx.peers.builds.revision();
-        let is_reordered = core::mem::replace(&mut self.ranking, ranking) != ranking;
-        if self.version.replace(*version) != Some(*version) || is_reordered {
+        if self.version != Some(*version) || self.ranking != ranking {
+            self.version = Some(*version);
+            self.ranking = ranking;
             let acks = usize::from(policy.acks);
             let durability = leader_follower_durability(policy.durability);
             let decisions = self.controller.set_target(placements(cx), acks, durability, cx.now_ns);
@@ -106,9 +107,10 @@ impl LeaderFollowerController {
         let current = group.current();
         let config = group.config();
         let state = (current.epoch, self.controller.leader());
-        if core::mem::replace(&mut self.logged, state) == state {
+        if self.logged == state {
             return;
         }
+        self.logged = state;
         let epoch = current.epoch;
         let leader = current.leader.0;
         if group.sealing().is_some() {

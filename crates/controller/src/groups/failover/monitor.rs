@@ -84,7 +84,8 @@ impl Monitor {
     /// Leases that began until `granted_ns` keep their duration.
     fn follow_distances(&mut self, granted_ns: u64, cx: &GroupContext<'_>) {
         let revision = cx.peers.distance_revision();
-        if self.distance_revision.replace(revision) != Some(revision) {
+        if self.distance_revision != Some(revision) {
+            self.distance_revision = Some(revision);
             self.distance_ms = distance_ms(cx);
             self.controller.resize_lease(lease_ns_at(self.distance_ms), granted_ns);
         }
@@ -111,7 +112,8 @@ impl Monitor {
     }
 
     fn resume(&mut self, cx: &mut GroupContext<'_>) {
-        if self.suspended.take().is_some() {
+        if self.suspended.is_some() {
+            self.suspended = None;
             self.controller.restart_timeouts(cx.now_ns);
             self.contacts.clear();
             self.resume_silent_holders(cx);
@@ -195,6 +197,7 @@ impl GroupController for Monitor {
         if self.suspended.is_some_and(|(_, version)| version == cx.descriptor.version && all_are_alive(cx)) {
             return;
         }
+        // The timeouts restart before the tick, which would otherwise take the idle period for a failure.
         self.resume(cx);
         self.resume_silent_holders(cx);
         self.controller.tick(cx);

@@ -60,6 +60,10 @@ impl Round {
             }
             !is_final(job.group, &reply) && cx.catalog().group(job.group).is_some()
         });
+        debug_assert!(
+            self.0.iter().skip(CALLS_MAX).all(|job| job.call.is_none()),
+            "the jobs keep their order, so only the first ones have a command in flight"
+        );
         for job in self.0.iter_mut().take(CALLS_MAX).filter(|job| job.call.is_none()) {
             if job.retry.is_due(now_ns) {
                 job.call = Some(calls.submit(cx, job.group, job.command.clone()));

@@ -137,7 +137,8 @@ impl Task {
             },
         };
         log(cx, relocation, &step);
-        self.stage.commit.push(shared.calls.change(cx, Change::Relocate(step)));
+        let call = shared.calls.change(cx, Change::Relocate(step));
+        self.stage.commit.push(call);
         self.stage.commit_retry = Retry::at(cx.now_ns() + RETRY_NS);
     }
 
@@ -179,6 +180,10 @@ impl Task {
         shared: &mut Shared,
         relocation: &Relocation,
     ) -> Option<Transition> {
+        debug_assert!(
+            self.stage.version == relocation.version,
+            "a transition rests only on what was found out under the current version"
+        );
         match relocation.phase {
             Phase::Preparing => self.prepare(cx, shared, relocation),
             Phase::Copying => self.copy(cx, shared, relocation),
@@ -216,7 +221,8 @@ impl Task {
         if self.stage.noticed_ns.is_none() {
             relocation.targets.iter().for_each(|group| shared.transfers.restore(cx, &shared.nodes, *group));
         }
-        let is_patient = cx.now_ns() < *self.stage.noticed_ns.get_or_insert(cx.now_ns()) + STRAGGLER_NS;
+        let noticed_ns = *self.stage.noticed_ns.get_or_insert(cx.now_ns());
+        let is_patient = cx.now_ns() < noticed_ns + STRAGGLER_NS;
         let is_ready = shared.nodes.have_reached(0, relocation.version)
             && groups(cx.catalog(), &relocation.targets).all(|target| is_settled(shared, target));
         if (is_patient && !is_ready) || self.stage.checks.len() > 0 {
@@ -244,7 +250,8 @@ impl Task {
             stage.edge_missing_ns = None;
             return;
         };
-        let missing_ns = cx.now_ns() - *stage.edge_missing_ns.get_or_insert(cx.now_ns());
+        let since_ns = *stage.edge_missing_ns.get_or_insert(cx.now_ns());
+        let missing_ns = cx.now_ns() - since_ns;
         if missing_ns > SENDER_NS && edges::deferrable_in(catalog, relocation).contains(&edge) {
             stage.must_restart = true;
         } else if missing_ns > EDGE_NS {
@@ -311,7 +318,8 @@ impl Task {
     /// Whether queries would wait after the switch. Only the targets' leaders matter, since the other replicas pass queries on to those.
     #[warn(clippy::wildcard_enum_match_arm)]
     fn awaits_indexes(&mut self, cx: &Services<'_>, shared: &Shared, relocation: &Relocation) -> bool {
-        let waited_ns = cx.now_ns() - *self.stage.caught_up_ns.get_or_insert(cx.now_ns());
+        let caught_up_ns = *self.stage.caught_up_ns.get_or_insert(cx.now_ns());
+        let waited_ns = cx.now_ns() - caught_up_ns;
         groups(cx.catalog(), &relocation.targets).any(|target| {
             match current_leader(&shared.nodes, target).map(|leader| cx.peers().builds.state(target, leader))
             {
@@ -351,6 +359,7 @@ impl Task {
         }
         let is_complete =
             self.stage.opens.len() == 0 && self.stage.evidence.is_complete(cx, &shared.nodes, relocation);
+        // A failure outweighs complete evidence, because a target may have lost a part of its copy.
         if self.stage.must_restart {
             return self.restart(cx, shared, relocation).or(Some(Transition::Thaw));
         }
