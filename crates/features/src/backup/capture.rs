@@ -186,7 +186,8 @@ impl Capture {
         self.groups = self.extent.groups(cx.catalog());
         self.deadline_ns = cx.now_ns() + ATTEMPT_NS;
         self.has_transactions = self.groups.iter().any(|group| !layout::is_gossip(cx.catalog(), *group));
-        (self.parts, self.versions) = Default::default();
+        self.parts = SortedMap::new();
+        self.versions = Versions::default();
         self.swap_revision = cx.catalog().databases().swap_revision();
         let gossip = self.groups.iter().filter(|group| layout::is_gossip(cx.catalog(), **group));
         let gossip = gossip.filter_map(|group| cx.catalog().group(*group));
@@ -217,6 +218,7 @@ impl Capture {
     }
 
     fn finish_opening(&mut self, cx: &Services<'_>) {
+        // The catalog is compared after the last snapshot, so that a change between any two of them is noticed.
         let is_swapped = cx.catalog().databases().pending_swap().is_some()
             || cx.catalog().databases().swap_revision() != self.swap_revision;
         if is_swapped
@@ -352,7 +354,10 @@ impl Capture {
     }
 
     fn on_opened(&mut self, group: GroupId, keys: u64, cut: Option<Cut>) {
-        self.parts.entry(group).and_modify(|part| (part.keys, part.cut) = (keys, cut));
+        if let Some(part) = self.parts.get_mut(&group) {
+            part.keys = keys;
+            part.cut = cut;
+        }
     }
 
     fn announce_database(&mut self) {

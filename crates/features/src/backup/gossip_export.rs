@@ -63,7 +63,8 @@ impl GossipExport {
         let store = cx.replica(group).and_then(|replica| replica.core.adapter.convergent_store());
         let replaced = store.and_then(|store| store.removed_bytes().checked_sub(self.removed_bytes));
         let bytes = replaced.unwrap_or(u64::MAX).clamp(self.old_value_bytes, self.data_bytes);
-        let growth_bytes = (bytes - core::mem::replace(&mut self.old_value_bytes, bytes)) as usize;
+        let growth_bytes = (bytes - self.old_value_bytes) as usize;
+        self.old_value_bytes = bytes;
         if !cx.may_copy_ahead(bytes) {
             return false;
         }
@@ -87,9 +88,10 @@ impl GossipExport {
 
     /// The work of a job that reads the next pages, unless one is running. After a failed read, the node takes no job's result.
     pub(super) fn begin_load(&mut self) -> Option<impl FnOnce() -> VecDeque<Page> + Send + use<>> {
-        if core::mem::replace(&mut self.is_loading, true) {
+        if self.is_loading {
             return None;
         }
+        self.is_loading = true;
         let pages: Vec<_> = self.ahead.drain(..self.ahead.len().min(LOAD_PAGES)).collect();
         let read = |(mut page, block): (Page, Block)| {
             page.bytes = block.read()?;

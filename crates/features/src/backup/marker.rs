@@ -31,9 +31,11 @@ pub fn is_restore_unfinished(catalog: &Catalog) -> bool {
 
 /// Logs the start or the end of a restore, if the catalog no longer has what was `logged` last.
 pub(super) fn log_change(cx: &mut Services<'_>, logged: &mut Restoring) {
-    if core::mem::replace(logged, cx.catalog().routes().restoring()) == cx.catalog().routes().restoring() {
+    let restoring = cx.catalog().routes().restoring();
+    if *logged == restoring {
         return;
     }
+    *logged = restoring;
     let message = match Scope::unfinished(cx.catalog()) {
         Some(Scope::Cluster) => {
             "a restore has started; data commands are refused until it finishes".to_owned()

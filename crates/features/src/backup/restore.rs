@@ -284,6 +284,10 @@ impl Restore {
     }
 
     fn start(&mut self, cx: &Services<'_>, step: Step) {
+        debug_assert!(
+            self.in_flight.is_empty() && self.ready.is_empty() && self.round.awaited().is_none(),
+            "a step starts once the one before is complete in every group"
+        );
         let groups = self.scope.groups(cx.catalog());
         match step {
             Step::Count => groups.into_iter().for_each(|group| self.push(group, keyless(b"DBSIZE"))),
@@ -378,6 +382,7 @@ impl Restore {
                 Some(now_ns + if matches!(step, Step::Replicate) { CATCH_UP_NS } else { STALL_NS });
             self.start(cx, step);
         }
+        // The lease is checked in the turn that sends the commands, since a gossip replica cannot refuse a displaced attempt.
         for (group, at_ns) in self.ready.iter_mut().filter(|_| self.marker.is_some()) {
             if *at_ns > now_ns || !layout::is_gossip(cx.catalog(), *group) {
                 continue;
@@ -392,7 +397,8 @@ impl Restore {
         }
         for (group, _) in self.ready.extract_if(.., |_, at_ns| *at_ns <= now_ns) {
             let tag = tags.allocate();
-            assert!(self.in_flight.insert(tag, group).is_none(), "tags are never reused");
+            let earlier = self.in_flight.insert(tag, group);
+            assert!(earlier.is_none(), "tags are never reused");
             match self.lanes[&group].calls.front().expect("a ready group has a call") {
                 Call::Data(command) => cx.submit(group, tag, command.clone()),
                 Call::Catalog(bytes) | Call::Mark(bytes) => cx.change_catalog(tag, bytes.clone()),
@@ -432,18 +438,16 @@ impl Restore {
             }
             Some(error) => return self.fail(cx, group, error),
         };
-        if is_gossip
-            && !self.groups.is_empty()
-            && core::mem::replace(&mut lane.writer, cx.leader_of(group))
-                .is_some_and(|old| Some(old) != lane.writer)
-        {
-            return self.fail(
-                cx,
-                group,
-                &ErrorReply::err("the replica that was being loaded is unreachable"),
-            );
+        if is_gossip && !self.groups.is_empty() {
+            let earlier_writer = lane.writer;
+            lane.writer = cx.leader_of(group);
+            if earlier_writer.is_some() && earlier_writer != lane.writer {
+                let error = ErrorReply::err("the replica that was being loaded is unreachable");
+                return self.fail(cx, group, &error);
+            }
         }
-        assert!(lane.calls.pop_front().is_some(), "a reply answers the first call of its lane");
+        let answered = lane.calls.pop_front();
+        assert!(answered.is_some(), "a reply answers the first call of its lane");
         if !lane.calls.is_empty() {
             self.ready.insert(group, 0);
         }

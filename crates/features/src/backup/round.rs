@@ -54,7 +54,10 @@ impl Round {
 
     /// Whether this is the first answer to a question of this round.
     pub(super) fn accept(&mut self, from: NodeId, subject: Subject) -> bool {
-        subject.round == self.number && self.unanswered.remove(&(subject.group, from)).is_some()
+        if subject.round != self.number {
+            return false;
+        }
+        self.unanswered.remove(&(subject.group, from)).is_some()
     }
 
     pub(super) fn awaited(&self) -> Option<(GroupId, NodeId)> {

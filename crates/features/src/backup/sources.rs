@@ -98,7 +98,8 @@ impl Sources {
             let (until_ns, catalog, sources, page) = Default::default();
             Lease { until_ns, hold, held_since_ns: now_ns, catalog, sources, page }
         });
-        if core::mem::replace(&mut lease.hold, hold) != hold {
+        if lease.hold != hold {
+            lease.hold = hold;
             lease.held_since_ns = now_ns;
         }
         lease.until_ns = now_ns + LEASE_NS;

@@ -98,7 +98,12 @@ impl Holder {
 
     /// Returns its tag, unless too many wait or it repeats one of them.
     fn wait(&mut self, waiting: Waiting) -> Option<u64> {
-        if self.waiting.len() >= WAITING_MAX || !self.subjects.insert((waiting.from, waiting.ask.subject)) {
+        // The limit comes first, because a subject is recorded only for a question that waits.
+        if self.waiting.len() >= WAITING_MAX {
+            return None;
+        }
+        let is_new = self.subjects.insert((waiting.from, waiting.ask.subject));
+        if !is_new {
             return None;
         }
         Some(self.waiting.begin(waiting))

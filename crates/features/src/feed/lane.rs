@@ -236,7 +236,9 @@ impl Lane {
         }
         self.fetched = self.fetched.max(progress.position);
         while let Some(record) = self.records.pop_front_if(|record| record.start < progress.position) {
-            record.share.inspect(|share| _ = self.shares.remove(&share.id));
+            if let Some(share) = record.share {
+                self.shares.remove(&share.id);
+            }
         }
     }
 }

@@ -212,7 +212,10 @@ impl Merge {
             fences[lane] =
                 fence.filter(|fence| self.plan.lanes[lane].position() < *fence).unwrap_or(u64::MAX);
         }
-        self.plan.lanes.iter_mut().for_each(|lane| (lane.wanted, lane.owes_share) = (None, false));
+        for lane in &mut self.plan.lanes {
+            lane.wanted = None;
+            lane.owes_share = false;
+        }
         (0..count).for_each(|lane| self.enqueue(lane, &mut queue));
         while let Some(Reverse((_, index, position))) = queue.pop() {
             let lane = &self.plan.lanes[index];
@@ -306,6 +309,10 @@ impl Merge {
         let id = head.share.as_ref().map(|share| share.id);
         let others = involved[1..].iter().filter_map(|lane| plan.lanes[*lane].share(id?));
         let records: SmallVec<[&Record; 4]> = [head].into_iter().chain(others).collect();
+        debug_assert!(
+            records.len() == involved.len(),
+            "each involved lane has a share, so the two lists pair up"
+        );
         let own_ms = records.iter().map(|record| record.time_ms).max().unwrap_or(0);
         let earlier_ms = involved.iter().map(|lane| plan.lanes[*lane].progress.time_ms).max().unwrap_or(0);
         let time_ms = match plan.catalog.supports(Feature::ClusterTime) {
@@ -342,7 +349,9 @@ impl Merge {
         for (lane, (start, end)) in involved.iter().zip(extents) {
             let lane = &mut self.plan.lanes[*lane];
             lane.deliver(start, end, time_ms);
-            id.inspect(|id| _ = lane.lookups.remove(id));
+            if let Some(id) = id {
+                lane.lookups.remove(&id);
+            }
         }
         self.steps += 1;
         Ok(())

@@ -319,15 +319,10 @@ impl Feeds {
     }
 
     fn finish_survey(&mut self, cx: &mut Services<'_>, id: u64) {
-        let Some(survey) = self
-            .surveys
-            .get(&id)
-            .is_some_and(Survey::is_complete)
-            .then(|| self.surveys.remove(&id))
-            .flatten()
-        else {
+        if !self.surveys.get(&id).is_some_and(Survey::is_complete) {
             return;
-        };
+        }
+        let survey = self.surveys.remove(&id).expect("it was just found");
         match survey.caller {
             Some(caller) => cx.reply(caller.session, caller.seq, survey.to_value()),
             None => {
@@ -370,8 +365,8 @@ impl Feeds {
             }
             Notice::Start | Notice::CatalogChanged => {
                 self.schedule_survey(cx, 1);
-                if core::mem::replace(&mut self.revision, cx.catalog().revision()) != cx.catalog().revision()
-                {
+                if self.revision != cx.catalog().revision() {
+                    self.revision = cx.catalog().revision();
                     self.active.extend(self.tasks.keys());
                     self.holder.retention.delete_excluded(cx);
                 }

@@ -225,7 +225,8 @@ impl PubSub {
         if query.inquiry.is_complete() {
             return Ok(Started::Answered(query.finish().1));
         }
-        if !std::mem::replace(&mut self.has_timer, true) {
+        if !self.has_timer {
+            self.has_timer = true;
             cx.set_timer(tag::PUBSUB, deadline_ns);
         }
         self.queries.insert(id, query);

@@ -84,8 +84,10 @@ impl Notifications {
 
     pub(crate) fn saved(&mut self, cx: &mut Services<'_>, outcome: &Value) {
         if matches!(outcome, Value::Error(_)) {
-            cx.set_timer(tag::NOTIFICATIONS, cx.now_ns() + RETRY_NS);
-        } else if self.saving.take() == Some(self.classes.bits()) {
+            return cx.set_timer(tag::NOTIFICATIONS, cx.now_ns() + RETRY_NS);
+        }
+        let saved = self.saving.take();
+        if saved == Some(self.classes.bits()) {
             self.catalog_changed(cx);
         } else {
             self.save(cx);
@@ -94,10 +96,13 @@ impl Notifications {
 
     pub(crate) fn catalog_changed(&mut self, cx: &mut Services<'_>) {
         let revision = cx.catalog().tables().revision(Table::Settings);
-        if self.saving.is_none()
-            && std::mem::replace(&mut self.revision, revision) != revision
-            && let Some(classes) =
-                cx.catalog().tables().get(Table::Settings, SETTING).and_then(|text| EventClasses::parse(text))
+        // A revision that arrives during a save stays unseen, so that it is read once the save has ended.
+        if self.saving.is_some() || self.revision == revision {
+            return;
+        }
+        self.revision = revision;
+        if let Some(classes) =
+            cx.catalog().tables().get(Table::Settings, SETTING).and_then(|text| EventClasses::parse(text))
         {
             self.adopt(cx, classes.bits());
         }
@@ -152,9 +157,10 @@ impl Notifications {
     /// Publishes the events that no longer wait for the catalog.
     pub(crate) fn release(&mut self, cx: &mut Services<'_>, pubsub: &PubSub) {
         let revision = cx.catalog().revision();
-        if std::mem::replace(&mut self.released_revision, revision) == revision {
+        if self.released_revision == revision {
             return;
         }
+        self.released_revision = revision;
         let ready: Vec<Batch> = self.unnumbered.extract_if(.., |batch| !batch.awaits(cx.catalog())).collect();
         for batch in ready {
             self.unnumbered_events -= batch.events.len();

@@ -61,7 +61,8 @@ impl Deletion {
             else {
                 return true;
             };
-            if core::mem::replace(&mut self.group, group) != group {
+            if self.group != group {
+                self.group = group;
                 self.start_over(0);
             }
             let gather = self.gather.get_or_insert_with(|| Gather::new(Arc::clone(&self.definition)));

@@ -126,9 +126,10 @@ impl Expiry {
     fn follow_catalog(&mut self, cx: &mut Services<'_>) {
         let (catalog, indexes) = cx.indexes();
         let revision = catalog.tables().revision(Table::Indexes);
-        if core::mem::replace(&mut self.revision, revision) == revision {
+        if self.revision == revision {
             return;
         }
+        self.revision = revision;
         let temporary = indexes.all().filter(|(_, definition)| definition.idle_limit_ns().is_some());
         let rows = temporary.filter_map(|(database, definition)| {
             let name = definition.name();

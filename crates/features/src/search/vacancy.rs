@@ -44,7 +44,8 @@ impl VacancyCheck {
     /// Returns `None` once the check has passed.
     pub(super) fn next_page(&mut self, catalog: &Catalog, database: u8) -> Option<(GroupId, Command)> {
         let group = super::next_group(catalog, database, &self.definition, self.group)?;
-        if core::mem::replace(&mut self.group, group) != group {
+        if self.group != group {
+            self.group = group;
             self.cursor = FIRST_CURSOR;
         }
         let kind: &[u8] = if self.definition.is_on_hashes() { b"hash" } else { b"ReJSON-RL" };

@@ -116,9 +116,10 @@ pub(super) struct Functions {
 impl Functions {
     pub(super) fn refresh(&mut self, catalog: &Catalog) {
         let revision = catalog.tables().revision(Table::Functions);
-        if std::mem::replace(&mut self.revision, revision) == revision {
+        if self.revision == revision {
             return;
         }
+        self.revision = revision;
         let records = catalog.tables().rows(Table::Functions);
         self.libraries = records.filter_map(|(_, record)| postcard::from_bytes(record).ok()).collect();
         self.by_name.clear();

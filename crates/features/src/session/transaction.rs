@@ -110,6 +110,7 @@ impl Draft {
     /// It takes time in proportion to the commands' size.
     pub(super) fn into_entry(self) -> Command {
         let Draft { commands, databases, token, watches, is_across, is_whole, .. } = self;
+        debug_assert!(commands.len() == databases.len(), "each command has its database");
         if is_across {
             let mut request = Request::default();
             request.commands.extend(databases.into_iter().zip(commands));
@@ -117,6 +118,10 @@ impl Draft {
             request.watches = watches;
             return request.to_command();
         }
+        debug_assert!(
+            watches.len() <= 1 && databases.iter().all(|database| *database == databases[0]),
+            "an entry for one partition has at most one watch and one database"
+        );
         let build = match commands.iter().any(script::is_call) {
             true => script::transaction,
             false if is_whole => whole_batch,

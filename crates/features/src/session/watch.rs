@@ -132,13 +132,17 @@ impl Watches {
                 keys: BTreeSet::new(),
                 revision: cx.catalog().revision(),
             });
-            for key in keys.iter().filter(|key| registration.keys.insert(Bytes::copy_from_slice(key))) {
-                watcher.bytes += key.len() + KEY_OVERHEAD_BYTES;
+            for key in &keys {
+                let is_new = registration.keys.insert(Bytes::copy_from_slice(key));
+                if is_new {
+                    watcher.bytes += key.len() + KEY_OVERHEAD_BYTES;
+                }
             }
             let entry = entry::watch(registration.id, registration.id == id, TTL_MS, &keys);
             route(cx, caller, entry, Routing { database, group: None, capture: true });
         }
-        if !std::mem::replace(&mut self.has_timer, true) {
+        if !self.has_timer {
+            self.has_timer = true;
             cx.set_timer(tag::WATCHES, cx.now_ns() + RENEW_NS);
         }
         Ok(Started::Pending)

@@ -229,6 +229,10 @@ impl Attempt {
 
     /// Returns whether there was anything left to send.
     fn send_round(&mut self, cx: &Services<'_>, link: &mut Link) -> bool {
+        debug_assert!(
+            self.parts.values().all(|part| !part.is_awaited),
+            "calls leave only once all earlier ones are answered"
+        );
         for (group, part) in
             self.parts.iter_mut().filter(|(_, part)| part.claim.is_some() || !part.commands.is_empty())
         {
@@ -248,6 +252,10 @@ impl Attempt {
     }
 
     fn next_round(&mut self, cx: &mut Services<'_>, request: &Request) -> Option<Ending> {
+        debug_assert!(
+            self.parts.values().all(|part| part.claim.is_none() && part.commands.is_empty()),
+            "a computation starts once every claim and every step of the round was sent"
+        );
         let token = request.token.clone().filter(|_| !Bug::TokenNotRecorded.is_planted());
         self.reply_bytes = 0;
         let computation = Computation {
@@ -321,6 +329,10 @@ impl Attempt {
     }
 
     pub(super) fn committed(&mut self, cx: &mut Services<'_>) -> Option<Ending> {
+        debug_assert!(
+            self.reply.is_some(),
+            "a commit is reported once, with the reply that its last round computed"
+        );
         self.messages.drain(..).for_each(|message| cx.notify(Module::Session, Notice::Publish(message)));
         self.reply.take().map(Ending::Committed)
     }
@@ -341,7 +353,10 @@ impl Attempt {
                 Response::Aborted if !self.is_committed => return Some(Ending::Failed),
                 // A participant's `Failed` only says that the reservation is gone, as it is once prepared.
                 _ if group != *coordinator => {}
-                Response::Working => (*since_ns, *working_ns) = (cx.now_ns(), cx.now_ns()),
+                Response::Working => {
+                    *since_ns = cx.now_ns();
+                    *working_ns = cx.now_ns();
+                }
                 Response::Committed(positions) => {
                     for (group, position) in self.order.drain(..).zip(positions) {
                         if position.is_some() {
@@ -372,13 +387,19 @@ impl Attempt {
                 self.messages.extend(messages);
             }
             Response::Confirmed => part.is_reserved = false,
-            Response::Refused(Reply(reply)) => (part.is_reserved, self.refusal) = (false, Some(reply)),
+            Response::Refused(Reply(reply)) => {
+                part.is_reserved = false;
+                self.refusal = Some(reply);
+            }
             Response::Repeat(Reply(reply)) => return Some(Ending::Repeated(reply)),
             Response::Conflict => return Some(Ending::Conflict),
             _ => return Some(Ending::Failed),
         }
         self.unchecked_token.retain(|unchecked| *unchecked != group);
-        self.awaited -= usize::from(core::mem::take(&mut part.is_awaited));
+        if part.is_awaited {
+            part.is_awaited = false;
+            self.awaited -= 1;
+        }
         self.check_memory(cx)
     }
 

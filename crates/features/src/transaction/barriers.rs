@@ -66,6 +66,7 @@ impl Barriers {
         witnesses: Vec<KeyspaceId>,
         ending: Ending,
     ) -> Barriers {
+        debug_assert!(!barriers.is_empty(), "there is a barrier, since only a reply to one ends the wait");
         let mut barriers = Barriers { driver, barriers, witnesses, applied_ns: None, ending: Some(ending) };
         barriers.submit(cx);
         barriers
@@ -123,6 +124,10 @@ impl Barriers {
     /// The ending, once all barriers are applied and a later catalog has been checked for the witnesses.
     pub(super) fn poll(&mut self, cx: &mut Services<'_>) -> Option<Ending> {
         let applied_ns = self.applied_ns?;
+        debug_assert!(
+            self.barriers.iter().all(|barrier| barrier.progress == Progress::Applied),
+            "a transaction is acknowledged only behind all its barriers"
+        );
         if !self.witnesses.is_empty() && cx.leases().catalog_confirmed_ns() < Some(applied_ns) {
             cx.confirm_catalog();
             let pause_ns = ((cx.now_ns() - applied_ns) / 4).max(MS);

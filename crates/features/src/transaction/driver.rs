@@ -168,7 +168,8 @@ impl Driver {
 
     pub(super) fn planned(&mut self, cx: &mut Services<'_>, common: &mut Common, planned: Planned) {
         assert!(matches!(self.state, DriverPhase::Planning), "a driver waits for its plan");
-        if !core::mem::replace(&mut self.has_planned, true) {
+        if !self.has_planned {
+            self.has_planned = true;
             self.progress_ns = cx.now_ns();
         }
         self.planned = Some(Box::new(planned));
@@ -216,7 +217,8 @@ impl Driver {
             cx.confirm_catalog();
             return Err(CATALOG);
         }
-        let Some(plan) = planning::obtain(cx, self.id.driver, &self.request, self.planned.take()) else {
+        let planned = self.planned.take();
+        let Some(plan) = planning::obtain(cx, self.id.driver, &self.request, planned) else {
             self.state = DriverPhase::Planning;
             return Ok(None);
         };
@@ -244,6 +246,7 @@ impl Driver {
         {
             return Err(*group);
         }
+        // The new id precedes every call, so that late responses to an earlier attempt match nothing.
         self.id.attempt += 1;
         if !plan.needs_locks {
             self.state =
@@ -408,13 +411,18 @@ impl Driver {
     /// Returns the ending, unless the attempt has more to wait for.
     fn end_attempt(&mut self, cx: &mut Services<'_>, common: &mut Common, ending: Ending) -> Option<Ending> {
         assert!(!self.is_done(), "a transaction is answered once");
-        let attempt = match core::mem::replace(&mut self.state, DriverPhase::Done) {
+        let state = core::mem::replace(&mut self.state, DriverPhase::Done);
+        let attempt = match state {
             DriverPhase::Locked(mut attempt) => {
                 attempt.release(cx, &mut common.link);
                 if let (Ending::Uncertain, Some(marker), false) =
                     (&ending, &mut attempt.marker, self.is_late(cx))
                 {
                     marker.look_up(cx, self.id.driver);
+                    debug_assert!(
+                        attempt.is_committing(),
+                        "only an attempt that asked to commit can be in doubt"
+                    );
                     self.state = DriverPhase::InDoubt(attempt);
                     return None;
                 }
@@ -440,6 +448,7 @@ impl Driver {
 
     fn end(&mut self, cx: &mut Services<'_>, common: &mut Common, ending: Option<Ending>) {
         let Some(mut ending) = ending.and_then(|ending| self.end_attempt(cx, common, ending)) else { return };
+        debug_assert!(self.is_done(), "the attempt is gone before its driver answers or starts another");
         if matches!(ending, Ending::Failed) && self.note_failure(cx) {
             ending = self.time_out(cx);
         }

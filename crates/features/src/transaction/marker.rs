@@ -89,7 +89,8 @@ impl Marker {
 
     /// Logs the look-up, unless one is in flight.
     pub(super) fn look_up(&mut self, cx: &mut Services<'_>, driver: u64) {
-        if !core::mem::replace(&mut self.is_asked, true) {
+        if !self.is_asked {
+            self.is_asked = true;
             cx.submit(
                 self.group,
                 driver << POSITION_BITS,

@@ -108,7 +108,8 @@ pub struct Transactions {
 
 impl Common {
     fn create_coordinator(&mut self, cx: &mut Services<'_>) {
-        if !core::mem::replace(&mut self.is_creating_coordinator, true) {
+        if !self.is_creating_coordinator {
+            self.is_creating_coordinator = true;
             cx.change_catalog(tag::CREATE, System::Transactions.request());
         }
     }
@@ -233,7 +234,8 @@ impl Transactions {
     }
 
     fn keep_ticking(&mut self, cx: &mut Services<'_>) {
-        if !core::mem::replace(&mut self.is_ticking, true) {
+        if !self.is_ticking {
+            self.is_ticking = true;
             cx.set_timer(tag::TICK, cx.now_ns() + TICK_NS);
         }
     }

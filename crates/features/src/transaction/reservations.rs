@@ -172,9 +172,16 @@ pub(super) struct Reservations {
 
 impl Reservations {
     pub(super) fn new(group: GroupId) -> Reservations {
-        let (by_owner, to_lock, to_evaluate, to_confirm, confirming, has_loan, owes_turn) =
-            Default::default();
-        Reservations { group, by_owner, to_lock, to_evaluate, to_confirm, confirming, has_loan, owes_turn }
+        Reservations {
+            group,
+            by_owner: BTreeMap::new(),
+            to_lock: Vec::new(),
+            to_evaluate: VecDeque::new(),
+            to_confirm: Vec::new(),
+            confirming: SortedMap::new(),
+            has_loan: false,
+            owes_turn: false,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -256,7 +263,9 @@ impl Reservations {
 
     fn reserve(&mut self, cx: &mut Services<'_>, link: &mut Link, owner: TransactionId, may_wait: bool) {
         let Some(Reservation { id, locks, .. }) = self.by_owner.get(&owner) else { return };
-        if !cx.activate(self.group).is_some_and(|it| it.locks.reserve(owner, locks, may_wait, it.core)) {
+        let is_reserved =
+            cx.activate(self.group).is_some_and(|it| it.locks.reserve(owner, locks, may_wait, it.core));
+        if !is_reserved {
             link.respond(cx, self.group, *id, Response::Conflict);
             self.by_owner.remove(&owner);
         }
@@ -352,7 +361,8 @@ impl Reservations {
         self.evaluate(cx, link, tags);
         if !self.to_confirm.is_empty() {
             let tag = tags.allocate();
-            self.confirming.insert(tag, core::mem::take(&mut self.to_confirm));
+            let owners = core::mem::take(&mut self.to_confirm);
+            self.confirming.insert(tag, owners);
             cx.read_barrier(self.group, tag);
         }
     }

@@ -87,6 +87,7 @@ impl Start {
         let new = |locks| Trial::new(partition, stamp_ms, locks).at_version(cluster_version);
         let mut trial =
             if tolerates_expiry { new(&[]).preserving(partition, &claim.keys) } else { new(&claim.keys) };
+        // The token comes before the watches and the memory, because a repeat gets its first reply whatever has changed since.
         match &claim.token {
             Some(marker) if marker.is_stream() => trial.add_marker(marker),
             Some(token) if let Some(reply) = trial.check_token(partition, token) => {

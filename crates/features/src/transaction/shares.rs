@@ -179,6 +179,10 @@ impl Shares {
             Some(failure) if entry::is_wrong_partition(&failure) => Ending::Failed,
             Some(failure) => Ending::Aborted(failure),
             None => {
+                debug_assert!(
+                    self.rejected.is_empty() && self.shares.iter().all(|share| share.entry.is_none()),
+                    "a request commits only once every share was submitted and none remains rejected"
+                );
                 let next_reply =
                     |group| self.replies.get_mut(group).and_then(Iterator::next).unwrap_or(Value::Null);
                 self.program.advance(self.order.iter().map(next_reply).collect());

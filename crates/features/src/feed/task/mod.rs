@@ -297,7 +297,8 @@ impl Task {
         let mut is_news = false;
         for log in self.questions.late() {
             let Some(index) = merge.plan.index_of(log) else { continue };
-            is_news |= !core::mem::replace(&mut merge.plan.lanes[index].is_late, true);
+            is_news |= !merge.plan.lanes[index].is_late;
+            merge.plan.lanes[index].is_late = true;
         }
         self.is_dirty |= is_news;
         is_news
@@ -537,7 +538,8 @@ impl Task {
             self.is_dirty = true;
         }
         self.progress_ns = if is_idle { cx.now_ns() } else { self.progress_ns };
-        while core::mem::take(&mut self.is_dirty) {
+        while self.is_dirty {
+            self.is_dirty = false;
             let mut merge = self.merge.take().expect("no job has it");
             let id = self.id;
             merge.parked_consumers = parked_consumers.cloned();

@@ -228,6 +228,10 @@ impl<O: broadcast::Order> Sink<Broadcast<O>> for Effects<'_, '_> {
     }
 
     fn send(&mut self, to: NodeId, message: Body) {
+        debug_assert!(
+            self.gate.sends.back().is_none_or(|(lsn, ..)| *lsn <= self.gate.last_lsn),
+            "messages wait in the order of their records, so those that may leave are a prefix"
+        );
         self.gate.sends.push_back((self.gate.last_lsn, to, message));
     }
 

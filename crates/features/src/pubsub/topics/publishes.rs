@@ -100,7 +100,8 @@ impl Publishes {
         let batch = self.pending.get_mut(id).expect("an unsent batch is pending");
         let channel = publish.argument(1).unwrap_or_default();
         batch.callers.push((caller, census.receivers(&batch.distant, Kind::Channel, channel)));
-        self.bytes[order as usize] += bytes.len() - std::mem::replace(&mut batch.bytes, bytes.len());
+        self.bytes[order as usize] += bytes.len() - batch.bytes;
+        batch.bytes = bytes.len();
     }
 
     pub(super) fn take_batch(&mut self, order: Order) -> Option<(u64, Vec<u8>)> {
@@ -113,7 +114,8 @@ impl Publishes {
 
     pub(super) fn committed(&mut self, id: u64, now_ns: u64) {
         let Some(batch) = self.pending.get_mut(&id) else { return };
-        if !std::mem::replace(&mut batch.is_durable, true) {
+        if !batch.is_durable {
+            batch.is_durable = true;
             batch.inquiry.deadline_ns = now_ns + ANSWER_NS;
         }
         if batch.inquiry.is_complete() {

@@ -102,6 +102,10 @@ impl TotalOrder {
             return;
         };
         if self.position.is_none() {
+            debug_assert!(
+                self.submitter.unconfirmed() == 0,
+                "no batch is submitted before the log is followed, so none is skipped"
+            );
             self.position = Some(last);
             if last > 0 {
                 outputs.push(Output::Gap(Order::Total));

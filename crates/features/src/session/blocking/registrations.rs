@@ -57,7 +57,8 @@ impl Registrations {
 
     pub(super) fn follow_catalog(&mut self, cx: &Services<'_>) {
         let revision = cx.catalog().revision();
-        self.is_outdated |= std::mem::replace(&mut self.revision, revision) != revision;
+        self.is_outdated |= self.revision != revision;
+        self.revision = revision;
     }
 
     pub(super) fn note_refusal(&mut self, group: GroupId) {
@@ -187,7 +188,8 @@ impl Registrations {
         };
         if let (Some(renewals), Some(leader), true) = (renewals, blocked.registered, blocked.has_turns) {
             let (idle, attempting) = renewals.entry(leader).or_default();
-            if is_idle { idle } else { attempting }.push(blocked.ticket);
+            let tickets = if is_idle { idle } else { attempting };
+            tickets.push(blocked.ticket);
         }
         false
     }

@@ -340,7 +340,8 @@ impl Tracking {
                 .or_else(|| cx.catalog().resolve(cx.catalog().databases().default_number(), key))
         };
         for group in command.keys().chain(keyless).filter_map(locate) {
-            if last.replace(group) != Some(group) {
+            if last != Some(group) {
+                last = Some(group);
                 is_covered &= self.subscription.covers(cx, group);
                 client.groups.insert(group);
                 client.databases.insert(database);
