@@ -60,6 +60,16 @@ use crate::disk::Refusal;
 use crate::traffic::Observed;
 use crate::users::Account;
 
+/// Where a client has connected.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Port {
+    /// An address that users configure. It stands for the whole host, whichever core has accepted the connection.
+    Client,
+    /// The port of one core alone, which `CLUSTER` names.
+    Own,
+    Sentinel,
+}
+
 /// What a connection has done since it was accepted.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Totals {
@@ -127,6 +137,7 @@ pub struct Connection {
     pub(crate) number: u64,
     pub(crate) address: SocketAddr,
     pub(crate) local_address: SocketAddr,
+    pub(crate) port: Port,
     pub profile: Profile,
     /// From `CLIENT SETINFO`.
     pub(crate) library_name: Bytes,
@@ -202,6 +213,7 @@ impl Connection {
             number: 0,
             address,
             local_address,
+            port: Port::Client,
             profile: Profile::default(),
             library_name: Bytes::new(),
             library_version: Bytes::new(),

@@ -40,6 +40,7 @@ use crate::commands::redirects::Redirects;
 use crate::commands::shutdown::Stopping;
 use crate::commands::tasks::Tasks;
 use crate::connection::Connection;
+pub use crate::connection::Port;
 use crate::connection::classes::Classes;
 use crate::connection::input::Input;
 use crate::connection::login::resp_limits;
@@ -81,13 +82,6 @@ pub struct Front {
     health: HealthMonitor,
     redirects: Redirects,
     own_writes: OwnWrites,
-}
-
-/// Where a client has connected.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Port {
-    Client,
-    Sentinel,
 }
 
 /// What a batch has done.
@@ -154,6 +148,7 @@ impl Front {
         let input = Input::new(resp_limits(&self.host.node, false));
         let now_ns = self.host.platform.now_ns();
         let mut connection = Connection::new(transport, addresses, input, now_ns);
+        connection.port = port;
         if port == Port::Sentinel {
             connection.profile.sentinel = Some(Box::default());
         }
@@ -162,7 +157,7 @@ impl Front {
         clients.statistics.counters.connections += 1;
         let account = self.access.users_for(clients, id).anonymous();
         self.access.set_account(&mut self.host, id, account);
-        if port == Port::Client {
+        if port != Port::Sentinel {
             self.catalog_guard.connected(&self.host, &self.access, id);
         }
         id

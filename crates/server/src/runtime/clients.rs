@@ -77,7 +77,9 @@ impl Engine {
         clients: TcpListener,
         OptionalPorts { sentinel, shared }: OptionalPorts,
     ) -> io::Result<Vec<AbortHandle>> {
-        let mut tasks = vec![self.spawn("clients", self.clone().accept_clients(clients, Port::Client))];
+        let is_core = self.core.borrow().setup.options.location.core().is_some();
+        let port = if is_core { Port::Own } else { Port::Client };
+        let mut tasks = vec![self.spawn("clients", self.clone().accept_clients(clients, port))];
         tasks
             .extend(shared.map(|address| self.spawn("clients", self.clone().accept_on_shared_port(address))));
         if let Some(listener) = sentinel {

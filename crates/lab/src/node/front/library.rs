@@ -13,6 +13,7 @@ use crate::exemptions::Exemption;
 use crate::node::driver::PUSH;
 
 const CLIENT_TERMINAL: &[u8] = b"a terminal on the client port";
+const OWN_TERMINAL: &[u8] = b"a terminal on the node's own port";
 const SENTINEL_TERMINAL: &[u8] = b"a terminal on the Sentinel port";
 
 /// Wraps the bytes of a real client's command, which may be invalid. The simulator's requests hold only valid commands.
@@ -29,6 +30,7 @@ pub(super) fn is_verbatim(command: &Command) -> bool {
 pub(crate) fn open_terminal(port: Port) -> Command {
     verbatim(match port {
         Port::Client => CLIENT_TERMINAL,
+        Port::Own => OWN_TERMINAL,
         Port::Sentinel => SENTINEL_TERMINAL,
     })
 }
@@ -37,6 +39,7 @@ pub(crate) fn open_terminal(port: Port) -> Command {
 pub(super) fn terminal_port(command: &Command) -> Option<Port> {
     match command.argument(1)? {
         CLIENT_TERMINAL => Some(Port::Client),
+        OWN_TERMINAL => Some(Port::Own),
         SENTINEL_TERMINAL => Some(Port::Sentinel),
         _ => None,
     }
