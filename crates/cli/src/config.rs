@@ -5,6 +5,7 @@ mod keys;
 mod numbers;
 mod overrides;
 mod template;
+mod unix_socket;
 
 use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
@@ -61,6 +62,9 @@ struct File {
     peer: Option<String>,
     #[serde(deserialize_with = "listen_address")]
     http: Option<String>,
+    unixsocket: Option<PathBuf>,
+    #[serde(deserialize_with = "unix_socket::mode")]
+    unixsocketperm: u16,
     #[serde(deserialize_with = "secret")]
     password: Option<String>,
     password_file: Option<PathBuf>,
@@ -244,6 +248,8 @@ fn character_hint(line: &str) -> &'static str {
 
 fn merge(path: &Path, text: &str, overrides: &[Override]) -> Result<(File, toml::Table), Failure> {
     crate::invocation::learn_toml(text);
+    unix_socket::check_notation(text)
+        .map_err(|reason| Failure::cannot(format!("{}: {reason}", path.display())))?;
     let located = |error: toml::de::Error| {
         let (line, column) = place(text, error.span().map_or(0, |span| span.start));
         let message = error.message().lines().collect::<Vec<_>>().join(" ");
@@ -303,6 +309,7 @@ impl File {
         (options.location, options.gateway) = (self.location()?, self.gateway);
         options.tls = self.tls(base)?;
         options.etcd = self.etcd(base)?;
+        options.unix_socket = unix_socket::of(base, self.unixsocket.as_deref(), self.unixsocketperm);
         settings.bind = Bind { resp: self.resp, peer: self.peer, http: self.http, listeners: None };
         settings.node.reads = self.reads.unwrap_or(settings.node.reads);
         options.region_compression = self.region_compression.unwrap_or(options.region_compression);

@@ -83,7 +83,9 @@ impl ClientHandover {
             if NodeBug::HandoverLost.is_planted() && connection.in_flight() == 0 {
                 continue;
             }
-            let ends = (connection.address.ip(), connection.local_address.ip());
+            // A client of the Unix socket may have no route to another node.
+            let Some(client_ip) = connection.address.ip() else { continue };
+            let ends = (client_ip, connection.local_address.ip());
             let (seconds, target) = match addresses.choose(request.endpoint, Library::of(connection), ends) {
                 None => continue,
                 Some(_) if request.endpoint == Endpoint::Configured => (RECONNECT_SECONDS, Value::Null),

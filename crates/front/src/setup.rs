@@ -62,6 +62,9 @@ pub struct ShownOptions {
     pub has_tls: bool,
     pub io_threads: usize,
     pub listen_backlog: i32,
+    /// Empty if there is none.
+    pub unix_socket: String,
+    pub unix_socket_mode: u16,
 }
 
 /// Admits new nodes. That takes the cluster's secret, which the front end does not have.

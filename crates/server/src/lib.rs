@@ -6,6 +6,7 @@
 //! |---|---|---|
 //! | `runtime` | start-up, the event loop and its tasks, jobs | the caller's; `worker` |
 //! | `client` | the clients' sockets | the caller's |
+//! | `unix_socket` | the listener for local clients, and its file | the caller's |
 //! | `peer`, `wire` | handshake, probes, send queues; frames and compression | the caller's; `dns` |
 //! | `io_threads` | optional: reading, parsing, TLS and writing for both | `io` |
 //! | `disk` | recovery, log and checkpoint writing | `log`, `checkpoint` |
@@ -37,6 +38,7 @@ mod shutdown;
 #[cfg(test)]
 mod testing;
 mod tls;
+mod unix_socket;
 mod wire;
 
 pub use error::ServeError;
@@ -55,4 +57,5 @@ pub mod internal {
     pub use crate::runtime::counting::{Activity, CountError, Workload};
     pub use crate::shutdown::StopCause;
     pub use crate::tls::check_certificate;
+    pub use crate::unix_socket::UnixSocket;
 }

@@ -9,6 +9,7 @@ use keypact_node::internal::{Core, JOBS_MAX, check_region_name};
 use keypact_node::{Location, Policy};
 
 use crate::ServeError;
+use crate::unix_socket::UnixSocket;
 
 /// Further settings for [`crate::run_with`]. Start from [`Options::default`].
 #[derive(Clone, Debug)]
@@ -22,6 +23,9 @@ pub struct Options {
     /// For a core of a service: where it listens for clients together with the others, `host:port`.
     #[doc(hidden)]
     pub shared_client_address: Option<String>,
+    /// Where local clients can connect too, always without TLS.
+    #[doc(hidden)]
+    pub unix_socket: Option<UnixSocket>,
     /// Whether what this node sends to other regions is compressed.
     pub region_compression: bool,
     /// For trials on one machine: what arrives from another region is delayed by half of this. At most 1000.
@@ -176,6 +180,7 @@ impl Default for Options {
             location: Location::new("", ""),
             gateway: false,
             shared_client_address: None,
+            unix_socket: None,
             region_compression: true,
             simulated_rtt_ms: 0,
             default_policy: None,

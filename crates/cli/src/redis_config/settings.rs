@@ -51,7 +51,7 @@ const TREATMENTS: &[(&str, Treatment)] = &[
     ("databases", Treatment::Ignored("there are always 16 databases")),
     ("protected-mode", Treatment::Ignored("a node without a password listens only on loopback")),
     ("loadmodule", Treatment::Ignored("modules are not supported")),
-    ("unixsocket*", Treatment::Ignored("Unix sockets are not supported")),
+    ("unixsocket*", Treatment::Manual("set `unixsocket` and `unixsocketperm` on each node")),
     ("tls-*", Treatment::Ignored("TLS has no further settings")),
     ("save dir dbfilename rdb* append* aof-* auto-aof-* no-appendfsync-* stop-writes-on-*",
         Treatment::Ignored("each node keeps its own log and checkpoints")),

@@ -66,8 +66,10 @@ fn condition<'a>(users: &Users, name: &str, value: &'a [u8]) -> Result<Condition
         "user" if users.get(value).is_none() => return refusal("No such user '", "'"),
         "user" => text(|connection, user| connection.profile.user_name() == user),
         "addr" => text(has_address),
-        "laddr" => text(|connection, address| connection.local_address.to_string().as_bytes() == address),
-        "ip" => text(|connection, ip| connection.address.ip().to_string().as_bytes() == ip),
+        "laddr" => text(|connection, address| connection.server_address().to_string().as_bytes() == address),
+        "ip" => {
+            text(|connection, ip| connection.address.ip().is_some_and(|own| own.to_string().as_bytes() == ip))
+        }
         "name" => text(|connection, name| !name.is_empty() && connection.profile.name == name),
         "lib-name" => text(|connection, name| !name.is_empty() && connection.library_name == name),
         "lib-ver" => text(|connection, version| !version.is_empty() && connection.library_version == version),

@@ -143,6 +143,8 @@ impl Config<'_> {
             // Redis counts the main thread.
             ("io-threads", &(self.setup.options.shown.io_threads + 1)),
             ("tcp-backlog", &self.setup.options.shown.listen_backlog),
+            ("unixsocket", &self.setup.options.shown.unix_socket),
+            ("unixsocketperm", &format!("{:o}", self.setup.options.shown.unix_socket_mode)),
             ("proto-max-bulk-len", &self.host.node.replicas().value_limit_bytes()),
             ("client-query-buffer-limit", &self.setup.options.input_bytes),
             ("client-output-buffer-limit", &output_limits),

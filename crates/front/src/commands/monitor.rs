@@ -26,7 +26,7 @@ pub(crate) fn show_to_monitors(world: &mut World, id: SessionId, command: &Comma
         return;
     }
     let connection = world.clients.current(id);
-    let source = format!("{} {}", connection.profile.database, connection.address);
+    let source = format!("{} {}", connection.profile.database, connection.address.for_monitors());
     show(world, Some(id), &source, command);
 }
 

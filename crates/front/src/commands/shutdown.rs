@@ -80,7 +80,7 @@ impl Stopping {
 
     pub(crate) fn start(&mut self, host: &mut Host, tasks: &mut Tasks, caller: Caller, stop: Stop) {
         let clients = &mut host.world.clients;
-        let client = clients.current(caller.0).address;
+        let client = &clients.current(caller.0).address;
         tracing::info!(%client, "SHUTDOWN");
         // The later command decides.
         let superseded = self.pending.replace((caller, stop));

@@ -2,6 +2,7 @@
 
 pub(crate) mod abandonment;
 mod account;
+pub mod address;
 pub(crate) mod classes;
 mod extent;
 pub mod input;
@@ -56,6 +57,7 @@ use self::rounds::Membership;
 use self::shares::Standing;
 use self::transaction::Transaction;
 use self::transport::Transport;
+use crate::connection::address::Address;
 use crate::disk::Refusal;
 use crate::traffic::Observed;
 use crate::users::Account;
@@ -135,7 +137,8 @@ pub struct Connection {
     pub(crate) id: SessionId,
     /// `CLIENT ID`.
     pub(crate) number: u64,
-    pub(crate) address: SocketAddr,
+    pub(crate) address: Address,
+    /// For a client of the Unix socket, this is the TCP address that leads to the same server.
     pub(crate) local_address: SocketAddr,
     pub(crate) port: Port,
     pub profile: Profile,
@@ -202,16 +205,21 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// The server's end of the connection.
+    pub(crate) fn server_address(&self) -> Address {
+        if self.address.is_unix() { self.address.clone() } else { self.local_address.into() }
+    }
+
     pub(super) fn new(
         transport: Box<dyn Transport>,
-        (address, local_address): (SocketAddr, SocketAddr),
+        (address, local_address): (impl Into<Address>, SocketAddr),
         input: Input,
         now_ns: u64,
     ) -> Connection {
         Connection {
             id: SessionId(0),
             number: 0,
-            address,
+            address: address.into(),
             local_address,
             port: Port::Client,
             profile: Profile::default(),

@@ -315,7 +315,7 @@ impl Clients {
             self.statistics.command_logs.record(
                 &loggable_text(request.id, request.text),
                 measures,
-                connection.address,
+                &connection.address,
                 &connection.profile.name,
                 self.platform.wall(),
             );
@@ -347,7 +347,7 @@ impl Clients {
             self.statistics.command_logs.record(
                 text,
                 measures,
-                connection.address,
+                &connection.address,
                 &connection.profile.name,
                 self.platform.wall(),
             );

@@ -41,6 +41,7 @@ use crate::commands::shutdown::Stopping;
 use crate::commands::tasks::Tasks;
 use crate::connection::Connection;
 pub use crate::connection::Port;
+use crate::connection::address::Address;
 use crate::connection::classes::Classes;
 use crate::connection::input::Input;
 use crate::connection::login::resp_limits;
@@ -142,7 +143,7 @@ impl Front {
     pub fn connect(
         &mut self,
         transport: Box<dyn Transport>,
-        addresses: (SocketAddr, SocketAddr),
+        addresses: (impl Into<Address>, SocketAddr),
         port: Port,
     ) -> SessionId {
         let input = Input::new(resp_limits(&self.host.node, false));

@@ -19,6 +19,7 @@ pub(crate) fn flags(host: &Host, connection: &Connection) -> String {
         ('t', tracking.is_some()),
         ('R', profile.is_redirect_broken),
         ('B', tracking.is_some_and(|(options, _)| options.is_broadcast)),
+        ('U', connection.address.is_unix()),
         ('e', profile.no_evict),
         ('T', profile.no_touch),
     ];
@@ -45,7 +46,7 @@ pub(crate) fn describe(host: &Host, connection: &Connection) -> String {
          tot-net-in={} tot-net-out={} tot-cmds={} capa={} in-flight={}\n",
         connection.number,
         connection.address,
-        connection.local_address,
+        connection.server_address(),
         connection.transport.descriptor(),
         String::from_utf8_lossy(&profile.name),
         seconds_since(connection.created_ns),

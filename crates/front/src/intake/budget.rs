@@ -231,7 +231,7 @@ impl Victims {
         while freed_bytes < excess_bytes
             && let Some((held_bytes, id)) = self.0.pop()
         {
-            let client = host.world.clients.current(id).address;
+            let client = &host.world.clients.current(id).address;
             tracing::warn!(%client, held_bytes, "closing a client: the memory budget is exceeded, and it is the largest of those that {reason}");
             host.world.clients.statistics.counters.evicted_clients += 1;
             host.close(id);

@@ -1,13 +1,13 @@
 //! `COMMANDLOG`, and `SLOWLOG` as its log of slow commands. A command's duration runs from its dispatch to its reply, so it includes replication.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use keypact_data::Command;
 use keypact_resp::{ErrorReply, Value};
 
+use crate::connection::address::Address;
 use crate::text::{Reply, SYNTAX, copy, integer, keyword, number, unsupported};
 
 pub const ARGUMENTS_MAX: usize = 32;
@@ -22,7 +22,7 @@ struct Entry {
     measure: u64,
     /// The shortened command in RESP: one allocation, because a slow disk makes every write slow.
     text: BytesMut,
-    address: SocketAddr,
+    address: Address,
     name: Bytes,
 }
 
@@ -106,7 +106,7 @@ impl CommandLogs {
         &mut self,
         text: &[u8],
         measures: Measures,
-        address: SocketAddr,
+        address: &Address,
         name: &Bytes,
         wall: Duration,
     ) {
@@ -116,7 +116,7 @@ impl CommandLogs {
                 unix_seconds: wall.as_secs(),
                 measure,
                 text: shorten(text),
-                address,
+                address: address.clone(),
                 name: name.clone(),
             });
             log.entries.truncate(log.capacity);

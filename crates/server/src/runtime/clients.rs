@@ -2,18 +2,19 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use keypact_front::connection::address::Address;
 use keypact_front::dispatch::Port;
 use keypact_node::SessionId;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, Shutdown};
 use tokio::io::Interest;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
@@ -70,18 +71,36 @@ async fn linger(socket: &TcpStream) -> io::Result<()> {
     }
 }
 
+fn is_full(core: &Core) -> bool {
+    let lingering = core.io().clients.lingering.saturating_sub(LINGERING_FREE);
+    core.front.host.world.clients.len() + lingering >= core.front.setup.max_clients(&core.front.host)
+}
+
+/// Tells a client that the node has too many.
+fn refuse(core: &mut Core, socket: &TcpStream, tls: Option<Session>) -> io::Result<()> {
+    let text = tls.map_or_else(|| TOO_MANY_CLIENTS.to_vec(), |tls| tls.finish(TOO_MANY_CLIENTS));
+    let refusal = Call::Send(socket.as_fd(), &text);
+    core.front.host.world.clients.statistics.counters.rejected_connections += 1;
+    core.io_mut().sockets.make(&mut [refusal]).try_for_each(|result| result.map(drop))
+}
+
 impl Engine {
-    /// Starts the tasks that accept connections on the client port, and on the shared port and the Sentinel port if there are those.
+    /// Starts the tasks that accept connections on the client port, and on each of the optional ones.
     pub(super) fn start_accepting(
         self: &Rc<Self>,
         clients: TcpListener,
-        OptionalPorts { sentinel, shared }: OptionalPorts,
+        OptionalPorts { sentinel, shared, unix }: OptionalPorts,
     ) -> io::Result<Vec<AbortHandle>> {
+        let tcp_address = shared.unwrap_or(clients.local_addr()?);
         let is_core = self.core.borrow().setup.options.location.core().is_some();
         let port = if is_core { Port::Own } else { Port::Client };
         let mut tasks = vec![self.spawn("clients", self.clone().accept_clients(clients, port))];
         tasks
             .extend(shared.map(|address| self.spawn("clients", self.clone().accept_on_shared_port(address))));
+        if let Some(listener) = unix {
+            let task = self.clone().accept_unix_clients(UnixListener::from_std(listener)?, tcp_address);
+            tasks.push(self.spawn("clients", task));
+        }
         if let Some(listener) = sentinel {
             let (core, address) = (&mut *self.core.borrow_mut(), listener.local_addr()?);
             let configured = core.setup.options.sentinel.address.as_deref().unwrap_or_default();
@@ -111,6 +130,34 @@ impl Engine {
                 }
             }
         }
+    }
+
+    async fn accept_unix_clients(self: Rc<Self>, listener: UnixListener, tcp_address: SocketAddr) {
+        loop {
+            match listener.accept().await.and_then(|(socket, _)| socket.into_std()) {
+                Ok(socket) => {
+                    if let Err(error) = self.admit_unix_client(socket.into(), tcp_address) {
+                        tracing::debug!(%error, "cannot set up a connection to the Unix socket");
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a client");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// `tcp_address` is where the same server takes other clients.
+    fn admit_unix_client(self: &Rc<Self>, socket: OwnedFd, tcp_address: SocketAddr) -> io::Result<()> {
+        // From here on, only calls that every stream socket supports are made, so one type serves both kinds.
+        let socket = TcpStream::from_std(socket.into())?;
+        let core = &mut *self.core.borrow_mut();
+        if is_full(core) {
+            return refuse(core, &socket, None);
+        }
+        let address = Address::Unix(core.front.setup.options.shown.unix_socket.as_str().into());
+        self.add_client(core, socket, (address, tcp_address), Port::Client, None)
     }
 
     fn start_handshake(self: &Rc<Self>, tls: Arc<Tls>, socket: TcpStream, address: SocketAddr, port: Port) {
@@ -150,14 +197,8 @@ impl Engine {
         tls: Option<Session>,
     ) -> io::Result<()> {
         let core = &mut *self.core.borrow_mut();
-        let clients = &core.front.host.world.clients;
-        if clients.len() + core.io().clients.lingering.saturating_sub(LINGERING_FREE)
-            >= core.front.setup.max_clients(&core.front.host)
-        {
-            let text = tls.map_or_else(|| TOO_MANY_CLIENTS.to_vec(), |tls| tls.finish(TOO_MANY_CLIENTS));
-            let refusal = Call::Send(socket.as_fd(), &text);
-            core.front.host.world.clients.statistics.counters.rejected_connections += 1;
-            return core.io_mut().sockets.make(&mut [refusal]).try_for_each(|result| result.map(drop));
+        if is_full(core) {
+            return refuse(core, &socket, tls);
         }
         socket.set_nodelay(true)?;
         if core.front.setup.tunables.keepalive_seconds > 0 {
@@ -166,21 +207,21 @@ impl Engine {
                 Duration::from_secs(core.front.setup.tunables.keepalive_seconds),
             )?;
         }
-        let addresses = (canonical(address), canonical(socket.local_addr()?));
+        let addresses = (canonical(address).into(), canonical(socket.local_addr()?));
         self.add_client(core, socket, addresses, port, tls)
     }
 
     /// Serves a client of the same process, whose socket has no address.
     pub(crate) fn add_local_client(self: &Rc<Self>, socket: TcpStream) -> io::Result<()> {
         let address = SocketAddr::from(([127, 0, 0, 1], 0));
-        self.add_client(&mut self.core.borrow_mut(), socket, (address, address), Port::Client, None)
+        self.add_client(&mut self.core.borrow_mut(), socket, (address.into(), address), Port::Client, None)
     }
 
     fn add_client(
         self: &Rc<Self>,
         core: &mut Core,
         socket: TcpStream,
-        addresses: (SocketAddr, SocketAddr),
+        addresses: (Address, SocketAddr),
         port: Port,
         tls: Option<Session>,
     ) -> io::Result<()> {

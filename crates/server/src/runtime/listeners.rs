@@ -2,7 +2,9 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::os::unix::net::UnixListener;
 
+use crate::unix_socket::{SocketFile, UnixSocket};
 use crate::{Identity, Listeners, Options, ServeError, Settings, platform};
 
 const PURPOSES: [&str; 3] = ["clients", "peers", "admin HTTP"];
@@ -12,13 +14,17 @@ pub(super) struct OptionalPorts {
     pub(super) sentinel: Option<TcpListener>,
     /// It is bound only once the core can serve.
     pub(super) shared: Option<SocketAddr>,
+    pub(super) unix: Option<UnixListener>,
 }
 
 impl OptionalPorts {
-    pub(super) fn prepare(options: &Options) -> Result<OptionalPorts, ServeError> {
+    /// Also returns the file of the Unix socket, which must outlive the listener.
+    pub(super) fn prepare(options: &Options) -> Result<(Option<SocketFile>, OptionalPorts), ServeError> {
         let shared = options.shared_client_address.as_deref().map(|name| resolve_for(name, "clients"));
-        let sentinel = options.sentinel.address.as_deref().map(listen_for_sentinel_clients);
-        Ok(OptionalPorts { sentinel: sentinel.transpose()?, shared: shared.transpose()? })
+        let shared = shared.transpose()?;
+        let sentinel = options.sentinel.address.as_deref().map(listen_for_sentinel_clients).transpose()?;
+        let (unix, file) = options.unix_socket.as_ref().map(UnixSocket::listen).transpose()?.unzip();
+        Ok((file, OptionalPorts { sentinel, shared, unix }))
     }
 }
 

@@ -119,7 +119,7 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     let mut node_options = settings.node_options(&identity, &options, folder.version())?;
     node_options.log_ceiling_bytes = log_ceiling_bytes;
     let listeners = listeners::listen(&mut settings, &identity)?;
-    let optional_ports = OptionalPorts::prepare(&options)?;
+    let (socket_file, optional_ports) = OptionalPorts::prepare(&options)?;
     if platform::is_portable() {
         tracing::info!("using the portable platform path: no io_uring, direct I/O or CLOCK_BOOTTIME");
     }
@@ -127,6 +127,7 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     let (served, awaiting_exit) =
         serve(settings, options, opened, identity, tls, (listeners, optional_ports), shutdown)?;
     // In this order, so that whoever has sent `SHUTDOWN` can start the node again at once.
+    drop(socket_file);
     drop(files);
     drop(awaiting_exit);
     Ok(served)

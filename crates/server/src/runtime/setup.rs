@@ -22,6 +22,7 @@ impl Setup {
     /// The part that the front end needs.
     pub(super) fn for_front(self: &Rc<Self>, settings: Settings, io_threads: usize) -> front::Options {
         let Setup { identity, limits, options, tls } = &**self;
+        let unix_socket = options.unix_socket.as_ref();
         front::Options {
             me: identity.me().clone(),
             cluster_id: identity.cluster_id,
@@ -63,6 +64,8 @@ impl Setup {
                 has_tls: tls.is_some(),
                 io_threads,
                 listen_backlog: platform::LISTEN_BACKLOG,
+                unix_socket: unix_socket.map(|it| it.path.display().to_string()).unwrap_or_default(),
+                unix_socket_mode: unix_socket.map_or(0, |it| it.mode),
             },
         }
     }

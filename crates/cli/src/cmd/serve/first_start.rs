@@ -50,6 +50,9 @@ pub(super) fn run(
     }
     config.settings.validate(&identity, &config.options).map_err(|error| failure(&error))?;
     check_default_policy(config)?;
+    if let Some(socket) = &config.options.unix_socket {
+        socket.check().map_err(|error| failure(&error))?;
+    }
     if config.options.gateway {
         super::gateway::default_client_listener(&mut config.settings.bind, &member);
     }
