@@ -125,24 +125,24 @@ fn a_wrong_clock_is_bounded_from_a_leaders_first_entry_on() {
 fn a_wrong_clock_is_bounded_when_leadership_is_handed_over() {
     for (count, skew_ms) in [(3, DAY_MS), (3, -DAY_MS), (5, DAY_MS), (5, -DAY_MS)] {
         let mut cluster = Cluster::new(count, Reads::Lease);
-        let (leader, heir) = cluster.pair();
-        cluster.skews_ms.insert(heir, skew_ms);
-        cluster.crash(heir, false);
-        cluster.start(heir);
-        // An entry tells the new life who leads, and no clock.
+        let (leader, target) = cluster.pair();
+        cluster.skews_ms.insert(target, skew_ms);
+        cluster.crash(target, false);
+        cluster.start(target);
+        // An entry tells the new incarnation who leads, and no clock.
         assert_eq!(cluster.run(leader, 1, "SET k v PX 5000"), "+OK");
         let context = cluster.context();
-        let order = Order::Transfer { group: DEFAULT, to: NodeId(heir) };
+        let order = Order::Transfer { group: DEFAULT, to: NodeId(target) };
         let node = cluster.nodes.get_mut(&leader).expect("it runs");
         let world = cluster.worlds.get_mut(&leader).expect("it has a folder");
         node.operate(&order, context, world).expect("it has caught up");
         cluster.inputs(leader, Vec::new());
         cluster.settle();
-        assert_eq!(cluster.leader(), Some(heir), "{count} nodes");
-        assert!(cluster.raft(heir).commit_index() >= cluster.raft(heir).term_start().expect("it leads"));
-        let stamp_ms = cluster.nodes[&heir].partition().applied_stamp_ms();
+        assert_eq!(cluster.leader(), Some(target), "{count} nodes");
+        assert!(cluster.raft(target).commit_index() >= cluster.raft(target).term_start().expect("it leads"));
+        let stamp_ms = cluster.nodes[&target].partition().applied_stamp_ms();
         assert!(stamp_ms.abs_diff(cluster.wall_ms) <= 500 + 100, "{count} nodes, {skew_ms}: {stamp_ms}");
-        assert_eq!(cluster.run(heir, 2, "GET k"), "v");
+        assert_eq!(cluster.run(target, 2, "GET k"), "v");
     }
 }
 

@@ -47,7 +47,7 @@ impl Observer<Service> for EffectWatch {
         process: &Service,
         _disk: &RecordLog,
     ) -> Result<(), Violation> {
-        // What this life has recovered is the truth now.
+        // What this incarnation has recovered is the truth now.
         self.seen.remove(&node);
         self.observe(node, process)
     }
