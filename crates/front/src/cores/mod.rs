@@ -8,6 +8,7 @@ mod memory;
 pub mod metrics;
 
 use keypact_node::Node;
+use keypact_node::internal::health::ServiceMemory;
 use keypact_node::internal::sorted::SortedMap;
 use keypact_node::internal::{Core, Feature};
 use keypact_protocol::NodeId;
@@ -117,6 +118,14 @@ impl Cores {
     /// The `maxmemory` of the whole service.
     pub(crate) fn maxmemory_bytes(&self) -> u64 {
         self.memory.maxmemory_bytes
+    }
+
+    pub(crate) fn service_memory(&self) -> ServiceMemory {
+        ServiceMemory {
+            maxmemory_bytes: self.memory.maxmemory_bytes,
+            available_bytes: self.memory.limit_bytes,
+            cores: self.count,
+        }
     }
 
     pub(crate) fn set_maxmemory(&mut self, host: &mut Host, bytes: u64) {

@@ -348,6 +348,7 @@ impl Front {
             damaged: driver.scrubs.damaged.first().cloned(),
             context: self.host.platform.context(),
             is_open: self.access.exposure.is_open(),
+            memory: self.cores.service_memory(),
         };
         Sources {
             host: &self.host,

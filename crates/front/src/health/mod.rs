@@ -8,7 +8,7 @@ use keypact_node::Node;
 use keypact_node::internal::Feature;
 use keypact_node::internal::health::Layout;
 use keypact_node::internal::health::{
-    Health, Kind, NodeState, Observation, Observer, Snapshot, awaited_build,
+    Health, Kind, NodeState, Observation, Observer, Overcommit, ServiceMemory, Snapshot, awaited_build,
 };
 use keypact_node::internal::sorted::SortedMap;
 use keypact_protocol::NodeId;
@@ -32,6 +32,7 @@ pub(crate) struct Vitals {
     pub(crate) context: keypact_protocol::Context,
     /// Whether other machines can log in as some user without a password.
     pub(crate) is_open: bool,
+    pub(crate) memory: ServiceMemory,
 }
 
 #[derive(Default)]
@@ -43,6 +44,8 @@ pub(crate) struct HealthMonitor {
     awaits_builds_since_ns: OnceCell<u64>,
     /// The last observation sent, and when.
     sent: Option<(u64, Observation)>,
+    /// What the log last said about the limits on memory.
+    logged_overcommit: Option<Overcommit>,
     /// Each peer's latest observation, and when it arrived.
     peers: SortedMap<u64, (u64, Observation)>,
 }
@@ -99,6 +102,7 @@ impl HealthMonitor {
             is_disk_full: vitals.disk == Level::Full,
             is_open: vitals.is_open,
             damaged: vitals.damaged.iter().cloned().collect(),
+            overcommit: Overcommit::of(node, vitals.memory),
             ..observed
         }
     }
@@ -122,6 +126,7 @@ impl HealthMonitor {
     /// Runs once a second. A healthy node sends a few bytes to each peer every [`REFRESH_NS`].
     pub(super) fn share_observation(&mut self, host: &mut Host, vitals: &Vitals) {
         let own = Observation { slow: Vec::new(), ..self.observe(&host.node, vitals) };
+        self.log_overcommit(own.overcommit);
         let now_ns = host.platform.now_ns();
         self.peers.retain(|id, (at_ns, _)| now_ns < *at_ns + EXPIRY_NS && !own.unreachable.contains(id));
         let is_known =
@@ -130,6 +135,17 @@ impl HealthMonitor {
             broadcast(host, &own);
             self.sent = Some((now_ns, own));
         }
+    }
+
+    fn log_overcommit(&mut self, overcommit: Option<Overcommit>) {
+        if overcommit == self.logged_overcommit {
+            return;
+        }
+        match overcommit {
+            Some(overcommit) => tracing::warn!("this node {overcommit}"),
+            None => tracing::info!("the limits on this node's data fit its memory again"),
+        }
+        self.logged_overcommit = overcommit;
     }
 }
 
@@ -147,7 +163,8 @@ fn broadcast(host: &mut Host, observation: &Observation) {
     let has_later_lists = !observation.slow.is_empty()
         || !observation.damaged.is_empty()
         || !observation.stopped.is_empty()
-        || !observation.indexes.is_empty();
+        || !observation.indexes.is_empty()
+        || observation.overcommit.is_some();
     if has_later_lists && host.node.supports(Feature::Repairs) {
         let named = serde_json::to_string(observation).expect("it has no map");
         host.broadcast(MessageKind::NamedObservation, &named);
@@ -157,6 +174,7 @@ fn broadcast(host: &mut Host, observation: &Observation) {
             damaged: Vec::new(),
             stopped: Vec::new(),
             indexes: Vec::new(),
+            overcommit: None,
             ..observation.clone()
         };
         host.broadcast(MessageKind::Observation, &positional);

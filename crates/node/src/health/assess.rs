@@ -203,6 +203,7 @@ impl Snapshot {
                 format!("is replacing its damaged file {name}; do not stop it meanwhile, and check its disk"),
             )
         }));
+        texts.extend(observation.overcommit.map(|it| (Kind::MemoryOvercommitted, it.to_string())));
         let needs_link = |peer: &u64| !self.layout.edges.iter().any(|edge| *edge == node || edge == peer);
         for peer in observation.unreachable.iter().filter(|peer| self.is_up(**peer) && needs_link(peer)) {
             texts.push((Kind::LinkDown, format!("cannot reach node {peer}; check the network between them")));

@@ -82,6 +82,7 @@ kinds! {
     FileDamaged "file_damaged" Degraded,
     NoPassword "no_password" Warning,
     DiskLow "disk_low" Warning,
+    MemoryOvercommitted "memory_overcommitted" Warning,
     NodeSlow "node_slow" Warning,
     LinkRelayed "link_relayed" Warning,
     TooFewHosts "too_few_hosts" Warning,

@@ -13,6 +13,7 @@ mod imports;
 mod layout;
 mod observe;
 mod offline;
+mod overcommit;
 mod quarantine;
 mod stop;
 #[cfg(test)]
@@ -30,6 +31,7 @@ pub use keypact_shared::peers::builds::BuildState;
 pub use keypact_shared::wire::slowness::Symptom;
 pub use layout::{KeyspaceLayout, Layout, PartitionLayout, Quorum, Site};
 pub use observe::{Fault, Finding, Observation, Observer, is_rebuilding_role};
+pub use overcommit::{Overcommit, ServiceMemory};
 pub use quarantine::stopped_entries;
 pub use stop::Obstacle;
 pub use tools::ToolFault;

@@ -10,6 +10,7 @@ use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::Overcommit;
 use super::imports::{Imports, STATE_KEY};
 use super::tools::{Followers, ToolFault};
 use crate::Node;
@@ -72,6 +73,13 @@ pub struct Observation {
     /// The groups whose replicas have not built their search indexes, in ascending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
     pub indexes: Vec<(u64, BuildState)>,
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "trailing_overcommit")]
+    pub overcommit: Option<Overcommit>,
+}
+
+/// As [`trailing_list`].
+fn trailing_overcommit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Overcommit>, D::Error> {
+    Ok(Option::deserialize(deserializer).unwrap_or_default())
 }
 
 /// An encoding by position ends before a last field that is empty.

@@ -1,6 +1,6 @@
 //! The memory that this process may use: the lowest limit of its cgroup and of that group's ancestors, or else physical memory.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 type Read<'a> = &'a dyn Fn(&Path) -> Option<String>;
 
@@ -30,19 +30,25 @@ fn physical_bytes(read: Read<'_>) -> Option<u64> {
 /// The limit for one line of `/proc/self/cgroup`: `id:controllers:path`, without controllers in version 2.
 fn cgroup_limit(read: Read<'_>, line: &str) -> Option<u64> {
     let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+    let is_version_1 = controllers.split(',').any(|name| name == "memory");
     let (mount, files): (_, &[&str]) = match controllers {
         "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
-        _ if controllers.split(',').any(|name| name == "memory") => {
-            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
-        }
+        _ if is_version_1 => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
         _ => return None,
     };
     // A container may be told the host's path while its own group is mounted as the root, which is the last ancestor.
     let directories =
         Path::new(path.trim_start_matches('/')).ancestors().map(|path| Path::new(mount).join(path));
+    let inherited = is_version_1.then(|| inherited_limit(read, directories.clone())).flatten();
     let files = directories.flat_map(|directory| files.iter().map(move |file| directory.join(file)));
     // "max" means no limit. Version 1 writes a huge number instead.
-    files.filter_map(|file| read(&file)?.trim().parse().ok()).min()
+    files.filter_map(|file| read(&file)?.trim().parse().ok()).chain(inherited).min()
+}
+
+/// Version 1 also reports the limits of ancestors that a container cannot see, such as that of its pod or task.
+fn inherited_limit(read: Read<'_>, mut directories: impl Iterator<Item = PathBuf>) -> Option<u64> {
+    let statistics = directories.find_map(|directory| read(&directory.join("memory.stat")))?;
+    statistics.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.parse().ok())
 }
 
 #[cfg(test)]
@@ -53,7 +59,7 @@ mod tests {
     fn the_lowest_limit_applies() {
         const PHYSICAL: u64 = 8 << 20;
         type Files = &'static [(&'static str, &'static str)];
-        let cases: [(&str, Files, u64); 8] = [
+        let cases: [(&str, Files, u64); 9] = [
             ("", &[], PHYSICAL),
             ("0::/", &[("memory.max", "2000\n")], 2_000),
             ("0::/a/b", &[("a/b/memory.max", "max\n"), ("a/memory.max", "3000\n")], 3_000),
@@ -61,6 +67,11 @@ mod tests {
             ("0::/a", &[("a/memory.max", "max")], PHYSICAL),
             ("5:cpu:/x\n4:memory:/a\n0::/a", &[("memory/a/memory.limit_in_bytes", "4000")], 4_000),
             ("4:blkio,memory:/docker/id", &[("memory/memory.limit_in_bytes", "5000")], 5_000),
+            (
+                "4:memory:/task/id",
+                &[("memory/memory.stat", "rss 1\nhierarchical_memory_limit 6000\n")],
+                6_000,
+            ),
             ("4:memory:/", &[("memory/memory.limit_in_bytes", "9223372036854771712")], PHYSICAL),
         ];
         for (groups, files, expected) in cases {
