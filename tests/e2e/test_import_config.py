@@ -4,6 +4,7 @@ import json
 
 import pytest
 from harness import Connection, keypact
+from ports import free_port
 from reference_servers import REDIS_8, VALKEY, reference_server
 
 PASSWORD = "SECRET-of-the-operator"
@@ -191,3 +192,49 @@ def test_a_file_that_cannot_be_read_changes_nothing(node, tmp_path):
         assert "Usage" in keypact("import", *args, "--port", node.port, check=False).stderr
     for flag in ["--compare", "--follow"]:
         assert "cannot be used with" in node.cli("import", "--config", "redis.conf", flag, check=False).stderr
+
+
+def start_with(node, settings):
+    """Restarts the node with the lines that an import has printed, each where it says that it belongs."""
+    original = node.config.read_text()
+    limits = [line for line in settings if line.endswith("# in [limits]")]
+    others = [line for line in settings if line not in limits]
+    assert node.stop() == 0
+    node.config.write_text(
+        "\n".join([*others, original.replace("\n[limits]\n", "\n".join(["\n[limits]", *limits, ""]))])
+    )
+    node.start().wait_ready()
+    node.config.write_text(original)
+
+
+@pytest.mark.parametrize("value", [-(2**63), -1, 0, 1, 2**15 - 1, 100_000, 2**31 - 1, 2**32 - 1, 2**63 - 1, 2**64 - 1])
+def test_a_node_starts_with_whatever_an_import_prints(node, tmp_path, value):
+    names = """maxmemory maxclients timeout tcp-keepalive slowlog-log-slower-than slowlog-max-len acllog-max-len
+        latency-monitor-threshold tracking-table-max-keys commandlog-request-larger-than commandlog-reply-larger-than
+        commandlog-large-request-max-len commandlog-large-reply-max-len commandlog-of-nothing-max-len maxmemory-policy"""
+    write(tmp_path, {"redis.conf": "".join(f"{name} {value}\n" for name in names.split())})
+    done = node.cli("import", "--config", tmp_path / "redis.conf", "--dry-run", "--json", check=False)
+    settings = json.loads(done.stdout)["node_settings"]
+    assert any("connections" in line for line in settings) == (1 <= value < 2**32)
+    assert any("maxmemory =" in line for line in settings) == (0 <= value < 2**63)
+    start_with(node, settings)
+
+
+def test_a_node_lowers_maxclients_to_what_it_can_take(node, tmp_path):
+    write(tmp_path, {"redis.conf": "maxclients 100000"})
+    settings = json.loads(node.cli("import", "--config", tmp_path / "redis.conf", "--json").stdout)["node_settings"]
+    assert int(node("CONFIG", "GET", "maxclients")[1]) <= 65_535
+    node.prefix = ("prlimit", "--nofile=1024:4096")
+    start_with(node, settings)
+    assert 1024 < int(node("CONFIG", "GET", "maxclients")[1]) < 4096
+    assert "clients=3840 configured=100000" in node.log()
+
+
+def test_a_node_starts_with_the_names_of_any_sentinel(protected, tmp_path):
+    names = ["twice", "twice", "'a b'", "a,b", "''", "x" * 257, *map(str, range(70))]
+    lines = [f"port {free_port()}", *(f"sentinel monitor {name} 127.0.0.1 6379 2" for name in names)]
+    write(tmp_path, {"sentinel.conf": "\n".join(lines)})
+    done = protected.cli("import", "--config", tmp_path / "sentinel.conf", "--json")
+    protected.configure(password=PASSWORD)
+    start_with(protected, json.loads(done.stdout)["node_settings"])
+    assert len(protected("SENTINEL", "MASTERS")) == 64

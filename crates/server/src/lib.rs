@@ -53,6 +53,8 @@ pub use shutdown::Shutdown;
 /// For the `keypact` binary. Outside the compatibility promise.
 #[doc(hidden)]
 pub mod internal {
+    pub use keypact_front::commands::config::parameters::parse_parameter;
+
     pub use crate::platform::listen::listen;
     pub use crate::runtime::counting::{Activity, CountError, Workload};
     pub use crate::shutdown::StopCause;

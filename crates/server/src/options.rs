@@ -142,7 +142,8 @@ impl std::fmt::Debug for SentinelOptions {
 
 impl SentinelOptions {
     /// Events separate their fields by spaces, and `INFO` by commas.
-    fn has_valid_names(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_valid_names(&self) -> bool {
         let is_valid = |(at, name): (usize, &String)| {
             (1..=256).contains(&name.len())
                 && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',')

@@ -4,7 +4,6 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 
 use keypact_data::internal::PLAIN_VALUE_BYTES;
-use keypact_front::connection::registry::CONNECTIONS_MAX;
 use keypact_node::{NodeConfig, NodeOptions};
 use keypact_protocol::NodeId;
 
@@ -52,7 +51,7 @@ pub struct Listeners {
 /// Bounds. Sizes in bytes, times in milliseconds.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Client connections.
+    /// Client connections. The node lowers it to what its open files allow, and to at most 65,535.
     pub connections: usize,
     /// Commands of one connection under way; beyond that it is not read.
     pub in_flight: usize,
@@ -109,7 +108,6 @@ impl Limits {
         let sector = keypact_storage::SECTOR_BYTES as u64;
         let checks = [
             (self.connections > 0, "connections must be at least 1"),
-            (self.connections < CONNECTIONS_MAX, "connections must be under 65536"),
             (self.in_flight > 0, "in_flight must be at least 1"),
             (
                 self.in_flight <= node.session_limit,

@@ -104,7 +104,7 @@ impl TimeoutTable {
 
 table! {
     LimitTable {
-        connections: usize => settings.limits, "Client connections; at most 65535.";
+        connections: usize => settings.limits, "Client connections. A node lowers it to what its open files allow, and to at most 65535.";
         value_limit_bytes: Size => options, "Largest value of a write; at most 512 MiB. Other arguments have at most 16 MiB.";
         in_flight: usize => settings.limits, "Commands of one connection that run at a time. Further commands wait.";
         in_flight_bytes: Size => settings.limits, "Bytes of one connection's running commands.";

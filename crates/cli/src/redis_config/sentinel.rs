@@ -21,14 +21,28 @@ pub(super) fn is_of_a_sentinel(directives: &[Directive]) -> bool {
     directives.iter().any(|directive| monitored(directive).is_some())
 }
 
+/// Leaves out a name that would keep a node from starting.
+fn add_name(names: &mut Vec<String>, name: String) -> (Outcome, &'static str) {
+    let mut options = keypact_server::SentinelOptions::default();
+    options.names = names.iter().cloned().chain([name]).collect();
+    if !options.has_valid_names() {
+        return (
+            Outcome::Ignored,
+            "`sentinel_names` takes 64 different names of 256 bytes, without spaces or commas",
+        );
+    }
+    *names = options.names;
+    (Outcome::Manual, "add the name to `sentinel_names` on each node")
+}
+
 /// Lists the node settings that take the Sentinel's place.
 pub(super) fn list(directives: &[Directive], report: &mut Report) {
     let (mut names, mut others) = (Vec::new(), SortedMap::new());
     for directive in directives {
         if let Some(name) = monitored(directive) {
-            let advice = "add the name to `sentinel_names` on each node";
-            report.add(directive, &format!("sentinel monitor {name}"), Outcome::Manual, advice);
-            names.push(name);
+            let title = format!("sentinel monitor {name}");
+            let (outcome, detail) = add_name(&mut names, name);
+            report.add(directive, &title, outcome, detail);
         } else {
             others.insert(directive.title(), directive);
         }

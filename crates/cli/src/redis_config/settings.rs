@@ -3,7 +3,7 @@
 use keypact_data::{EventClasses, glob};
 use keypact_node::Eviction;
 use keypact_node::internal::sorted::SortedMap;
-use keypact_server::{Parameters, parse_bytes};
+use keypact_server::parse_bytes;
 
 use super::files::Directive;
 use super::report::{Outcome, Report};
@@ -176,9 +176,7 @@ fn set_at_nodes(directive: &Directive, nodes: &mut Nodes, report: &mut Report) -
         return (Outcome::Failed, "the value is not a number".to_owned());
     };
     // A dry run asks no node, and must not recommend a line that would keep one from starting.
-    if !matches!(name, "maxmemory" | "maxclients")
-        && let Err(why) = format!("{name}={number}").parse::<Parameters>()
-    {
+    if let Err(why) = keypact_server::internal::parse_parameter(name, &number) {
         return (Outcome::Failed, why);
     }
     let set = |node: &mut Result<(String, Target), String>| {

@@ -11,7 +11,6 @@ use keypact_node::{Durability, Eviction, Policy, SessionId};
 use keypact_resp::{ErrorReply, Value};
 
 use crate::access::Access;
-use crate::connection::registry::CONNECTIONS_MAX;
 use crate::cores::Cores;
 use crate::host::Host;
 use crate::setup::{Setup, THRESHOLDS};
@@ -44,7 +43,7 @@ const NUMERIC: [Numeric; 14] = [
         |it| it.access.log.capacity as i64, |it, n| it.access.log.capacity = n as usize),
     ("maxmemory", 0, i64::MAX,
         |it| it.cores.maxmemory_bytes() as i64, |it, n| it.cores.set_maxmemory(it.host, n as u64)),
-    ("maxclients", 1, CONNECTIONS_MAX as i64 - 1,
+    ("maxclients", 1, u32::MAX as i64,
         |it| it.setup.max_clients(it.host) as i64, |it, n| it.setup.set_max_clients(it.host, n as usize)),
     ("tracking-table-max-keys", 0, i64::MAX,
         |it| it.host.node.figures().tracking.keys_max as i64, |it, n| it.host.node.set_tracking_keys_max(n as usize)),
