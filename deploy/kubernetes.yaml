@@ -47,7 +47,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: "keypact"}
     spec:
-      # Service links would set KEYPACT_PORT, which Keypact reads.
+      # Service links would add KEYPACT_ variables that are no settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
       securityContext:

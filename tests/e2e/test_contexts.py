@@ -70,6 +70,8 @@ def test_a_context_is_used_only_for_its_own_cluster(secure, node, tmp_path):
     (tmp_path / "password").write_text(f"{SECRET}\n")
     run("context", "set", "prod", "--context", "prod", "--password-file", tmp_path / "password")
     assert reached() == prod
+    (tmp_path / "password").write_text(f"{SECRET} \n")
+    assert "white space around the password" in refusal("keyspace", "list", "--password-file", tmp_path / "password")
 
 
 def test_the_file_of_a_node_gives_the_connection(secure, contexts_file, tmp_path):
@@ -128,3 +130,62 @@ def test_a_node_ignores_the_variables_of_the_commands(secure, make_cluster):
     other.start()
     wait_for(lambda: run("status", "--config", other.config, check=False).returncode == 0, "its own certificate")
     assert "authentication failed" in refusal("keyspace", "list", "--config", other.config, "--user", "default")
+
+
+def test_a_context_is_written_as_a_nodes_file_is(secure, node, contexts_file, tmp_path):
+    contexts_file.parent.mkdir()
+    shutil.copy(secure.directory / "tls/ca.crt", contexts_file.parent)
+    (tmp_path / "password").write_text(f"\ufeff{SECRET}\r\n")
+    lines = [
+        "\ufeffcurrent = 'one'",
+        f"[contexts.one]\nendpoints = '{address(node)}'",
+        f"[contexts.list]\nendpoints = 'redis://{address(node)}/, localhost:{node.port},'",
+        "[contexts.home]\nconfig = '~/node'",
+        f"[contexts.secure]\nendpoints = ['rediss://{address(secure)}']\ntls_ca = 'ca.crt'",
+        "user = 'admin'\npassword_file = '~/password'",
+        "[contexts.broken]\nendpoints = 'db1'",
+    ]
+    contexts_file.write_text("\n".join(lines), newline="\r\n")
+    (tmp_path / "node").symlink_to(node.directory)
+    home = {"HOME": str(tmp_path)}
+    for _ in "as typed", "as saved":
+        assert reached() == reached("--context", "list") == reached("--context", "home", **home) == address(node)
+        assert reached("--context", "secure", **home) == address(secure)
+        run("context", "set", "secure", "--context", "secure", **home)
+        assert "hunter2" not in contexts_file.read_text()
+    assert len(listed()["list"]["endpoints"]) == 2 and listed()["secure"]["has_password"]
+    run("context", "delete", "broken")
+
+
+def test_an_error_in_a_context_names_the_file_the_key_and_the_remedy(node, contexts_file):
+    contexts_file.parent.mkdir()
+    endpoints = f"endpoints = '{address(node)}'"
+    cases = {
+        "endpoints = 7001": '`endpoints` has the wrong kind of value; write `endpoints = "db1:7001',
+        "endpoints = db1:7001": 'write `endpoints = "db1:7001',
+        "endpoints = 'db1'": '`endpoints`: "db1" is not of the form host:port',
+        "endpoints = 'redis://:hunter2@db1:7001'": "`endpoints`: an address cannot contain",
+        "endpoint = 'db1:7001'": "unknown key `endpoint`; write `endpoints =",
+        "host = 'db1'": "unknown key `host`; write `endpoints =",
+        "user = 'admin'": "`endpoints`: the context has no endpoints",
+        "current = 'a'": "unknown key `current`; it belongs above",
+        "config = 'absent.toml'": "`config`: cannot read",
+        "password = hunter2": 'write `password = "..."`',
+        "password = \u201chunter2\u201d": "typographic quotes",
+        "password = ['hunter2']": "`password` has the wrong kind",
+        "tls = 'hunter2'": "write `tls = true`",
+        "hunter2": "[contexts.NAME]",
+        f"{endpoints}\n{endpoints}": "`endpoints` is set twice",
+        f"{endpoints}\npassword_file = 'hunter2'": "`password_file`: cannot read",
+        f"{endpoints}\ncert = 'client.crt'": "both `cert` and `key`",
+        "[contexts.a.b]": "put a NAME with a dot in quotes",
+    }
+    cases = {f"current = 'a'\n[contexts.a]\n{lines}": error for lines, error in cases.items()}
+    cases |= {
+        endpoints: "it belongs below a line [contexts.NAME]",
+        "current = 'b'": '`current`: there is no context "b"',
+    }
+    for text, expected in cases.items():
+        contexts_file.write_text(text)
+        error = refusal("context", "set", "b", "--context", "a") if "[contexts" in text else refusal("status")
+        assert str(contexts_file) in error and expected in error, text

@@ -25,6 +25,7 @@ use crate::config::{self, FILE_NAME as CONFIG, Template};
 use crate::failure::Failure;
 use crate::output::note;
 use crate::regions::{Site, Spread, with_setting};
+use crate::variables::{self, Protection};
 use crate::{cores, owner, ports};
 
 #[cfg(test)]
@@ -164,6 +165,11 @@ impl Founding {
             Some(_) => Ok(()),
             None => keypact_server::check_etcd(&etcd).map_err(Failure::cannot),
         }
+    }
+
+    /// Refuses to create a cluster without the TLS that a stray variable asks for.
+    pub(crate) fn check_variables(&self) -> Result<(), Failure> {
+        if self.tls { Ok(()) } else { variables::allow_without(Protection::Tls) }
     }
 
     pub(crate) fn with_cores(count: u8) -> Founding {

@@ -166,6 +166,11 @@ impl Config {
     }
 }
 
+/// The variables of all settings.
+pub(crate) fn variables() -> impl Iterator<Item = String> {
+    keys::all().map(|key| key.variable())
+}
+
 /// The variables that a supervisor must not pass on to its nodes.
 pub(crate) fn per_node_variables() -> impl Iterator<Item = String> {
     keys::all().filter(keys::Key::is_per_node).map(|key| key.variable())
@@ -213,7 +218,10 @@ pub(crate) fn catalog_from(
 
 /// Names the cause of an error where the parser's message does not.
 fn hint(line: &str, message: &str) -> String {
-    let unknown = message.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
+    if message.starts_with("invalid type: string") && message.ends_with("expected usize") {
+        return "; write a number, without quotes".to_owned();
+    }
+    let unknown = unknown_key(message);
     // A line of redis.conf has no equals sign after the name.
     let directive = line
         .trim()
@@ -234,7 +242,13 @@ fn hint(line: &str, message: &str) -> String {
     }
 }
 
-fn character_hint(line: &str) -> &'static str {
+/// The key that the parser's message calls unknown.
+pub(crate) fn unknown_key(message: &str) -> Option<&str> {
+    message.strip_prefix("unknown field `")?.split('`').next()
+}
+
+/// Names a character in a line of TOML that is easily typed or pasted by mistake.
+pub(crate) fn character_hint(line: &str) -> &'static str {
     if line.contains(['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}']) {
         "; the line has typographic quotes: use straight ones"
     } else if line.contains(['\u{a0}', '\u{200b}', '\u{feff}']) {
@@ -401,7 +415,8 @@ impl File {
     }
 }
 
-fn resolve(base: &Path, path: &Path) -> PathBuf {
+/// A path as written in a file in the directory `base`. It may begin with `~/`.
+pub(crate) fn resolve(base: &Path, path: &Path) -> PathBuf {
     match (path.strip_prefix("~"), std::env::home_dir()) {
         (Ok(rest), Some(home)) => home.join(rest),
         _ => base.join(path),
@@ -477,16 +492,24 @@ fn normalize_address(text: &str) -> Result<String, String> {
     Ok(format!("{host}:{port}"))
 }
 
-/// An array, or one text with commas.
-fn addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+/// The items of an array of addresses, or of one text with commas. They are not checked.
+pub(crate) fn address_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let lists: Result<Vec<String>, _> = match toml::Value::deserialize(deserializer)? {
         toml::Value::String(list) => Ok(vec![list]),
         array => array.try_into(),
     };
     let lists = lists.map_err(|_| de::Error::custom("expected HOST:PORT, or a list of them"))?;
-    let parsed = lists.iter().flat_map(|list| crate::address::split_list(list)).map(crate::address::parse);
-    parsed
-        .map(|address| address.map(|(host, port)| format!("{host}:{port}")).map_err(de::Error::custom))
+    Ok(lists.iter().flat_map(|list| crate::address::split_list(list)).map(str::to_owned).collect())
+}
+
+fn addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    address_list(deserializer)?
+        .iter()
+        .map(|item| {
+            crate::address::parse(item)
+                .map(|(host, port)| format!("{host}:{port}"))
+                .map_err(de::Error::custom)
+        })
         .collect()
 }
 

@@ -1,6 +1,8 @@
 //! How administrative commands reach a cluster: endpoints, credentials and TLS.
 
+mod context_errors;
 mod contexts;
+mod endpoints;
 mod flags;
 mod profile;
 

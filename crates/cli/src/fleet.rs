@@ -175,6 +175,7 @@ impl Fleet {
         let log = open_log(&slot.place.log()).map_err(cannot)?;
         let mut command = Command::new(&self.program);
         config::per_node_variables().for_each(|name| _ = command.env_remove(name));
+        crate::variables::stray_names().for_each(|name| _ = command.env_remove(name));
         command.arg("serve").arg("--config").arg(slot.place.config()).arg("--stop-with-stdin");
         command.stdin(Stdio::piped()).stdout(log.try_clone().map_err(cannot)?).stderr(log).process_group(0);
         let child = command.spawn().map_err(cannot)?;

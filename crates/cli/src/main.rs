@@ -28,6 +28,7 @@ mod regions;
 mod signals;
 mod temporary;
 mod tls;
+mod variables;
 mod version;
 
 use std::process::ExitCode;
@@ -89,7 +90,12 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let result = match invocation::parse::<Arguments>().command {
+    let command = invocation::parse::<Arguments>().command;
+    // The supervisor has already warned for its cores.
+    if !matches!(&command, Command::Serve(serve) if serve.is_core()) {
+        variables::warn_of_strays();
+    }
+    let result = match command {
         Command::Up(up) => up.run(),
         Command::Status(status) => status.run(),
         Command::Context(context) => context.run(),

@@ -16,6 +16,7 @@ use crate::output::{counted, say};
 use crate::ports::{self, HTTP_OFFSET, PEER_OFFSET};
 use crate::random;
 use crate::regions::{self, Spread};
+use crate::variables::{self, Protection};
 
 const AFTER: &str = "\
 Examples:
@@ -75,6 +76,10 @@ impl Init {
         }
         let regions = Spread { names: &self.regions, rtt_ms: 0 };
         let given = config::password_from_environment()?;
+        if given.is_none() {
+            variables::allow_without(Protection::Password)?;
+        }
+        self.founding.check_variables()?;
         let is_generated = given.is_none() && !members.iter().all(is_loopback);
         let generated = is_generated.then(random::password).transpose();
         let password =

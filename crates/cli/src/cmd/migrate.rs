@@ -16,6 +16,7 @@ use crate::connect::{Connect, Credentials};
 use crate::failure::Failure;
 use crate::output::{agreeing, counted, grouped, note, say, say_json};
 use crate::tls::tls_config;
+use crate::variables::{self, Protection};
 use crate::{address, redis_config, signals};
 
 const IMPORT_HELP: &str = "\
@@ -264,6 +265,12 @@ impl Shared {
         };
         let identity = self.redis_cert.as_deref().zip(self.redis_key.as_deref());
         let is_secure = is_secure || self.redis_cacert.is_some() || identity.is_some();
+        if !is_secure {
+            variables::allow_without(Protection::RedisTls)?;
+        }
+        if password.as_ref().is_none_or(String::is_empty) {
+            variables::check_anonymous_redis_login()?;
+        }
         let tls = is_secure.then(|| tls_config(self.redis_cacert.as_deref(), identity)).transpose()?;
         let credentials = Credentials { user: Some(percent_decode(user)), password, tls };
         Ok(Server::new(vec![format!("{host}:{port}")], credentials, database))

@@ -44,6 +44,7 @@ Each setting is also a key of the configuration file and a variable: --hold-ms i
 which overrides the file. Pass secrets as variables or files: other local users can see flags.
 If a variable was exported for commands such as `keypact status`, the file takes precedence.
 A node that other machines can reach needs the cluster's password, such as in KEYPACT_PASSWORD.
+KEYPACT_LOG sets the level of the log: error, warn, info or debug.
 --join and --bootstrap are ignored once the data directory holds a node, so the same command restarts it.
 SIGTERM and Ctrl-C stop it cleanly. Exit codes: 0 stopped; 2 invalid settings, a port or directory in use, or it could not join; 3 a disk \
 failure or damaged data; 70 a bug.";
@@ -79,6 +80,9 @@ impl Serve {
             ));
         }
         let config = self.load()?;
+        if !self.is_core() {
+            crate::variables::check_node(&config)?;
+        }
         owner::require_directory(&config.settings.folder)?;
         let has_cores = config.cores > 1 || !cores::stored(&config.settings.folder).is_empty();
         if config.options.gateway {
@@ -103,6 +107,10 @@ impl Serve {
             (Ok(_), _) => return Ok(()),
         };
         Err(Failure { code, text: String::new() })
+    }
+
+    pub(crate) fn is_core(&self) -> bool {
+        self.core.is_some()
     }
 
     fn supervise(&self, config: &Config) -> Result<String, Failure> {

@@ -19,7 +19,7 @@ use crate::output::{counted, note, say, say_json};
 use crate::ports::{self, NODES_MAX};
 use crate::probe::{Answer, is_stranger};
 use crate::regions::{self, LOCAL_RTT_MS, Site, Spread, node_table};
-use crate::{signals, version};
+use crate::{signals, variables, version};
 use watch::Watch;
 
 mod watch;
@@ -90,6 +90,10 @@ impl Up {
         places.extend(missing);
         places.compact_sort_by_key(|place| place.member.id);
         version::note_if_unoptimized("up");
+        variables::warn_of_per_node_settings();
+        if let Some(config) = places.iter().find_map(|place| config::load(&place.config()).ok()) {
+            variables::check_node(&config)?;
+        }
         let mut fleet = Fleet::new(places, sender)?;
         if self.founding.tls && fleet.asking.tls.is_none() {
             return Err(Failure::cannot(format!(
@@ -180,6 +184,7 @@ impl Up {
             ports::check_free(&members, advice)?;
             ports::check_free(&self.founding.nodes_of(&members)?, advice)?;
             let (reads, policy) = default_keyspace::from_flags(&self.policy, members.len())?;
+            self.founding.check_variables()?;
             self.founding.check_catalog(None)?;
             let plan = Plan {
                 name: "keypact",

@@ -112,6 +112,7 @@ fn mistakes_are_told_with_their_place() {
         ("parameters = \"timeout=-1\"\n", "1:14: timeout: argument must be between 0"),
         ("parameters = \"timeout=1, TIMEOUT=2\"\n", "1:14: timeout is set twice"),
         ("parameters = \"maxmemory=1\"\n", "1:14: maxmemory has a setting of its own"),
+        ("io_threads = '2'\n", "1:14: invalid type: string \"2\", expected usize; write a number, without"),
         ("id = 1\n", " no data directory is set"),
         ("id = 1\nid = 2\n", "2:1: duplicate key"),
     ];

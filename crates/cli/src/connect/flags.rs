@@ -15,11 +15,14 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use super::endpoints::Endpoints;
+use super::profile::read_password;
 use super::{Contexts, Profile};
 use crate::address;
-use crate::config::{ENDPOINTS_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE, read_secret};
+use crate::config::{ENDPOINTS_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE, resolve};
 use crate::failure::Failure;
 use crate::output::note;
+use crate::variables::{self, Protection};
 
 const CONTEXT_VARIABLE: &str = "KEYPACT_CONTEXT";
 const DEFAULT_HOST: &str = "127.0.0.1";
@@ -42,7 +45,7 @@ pub(crate) struct ConnectionFlags {
     #[arg(long, value_parser = address::host, help_heading = HEADING)]
     host: Option<String>,
     /// Nodes to try in order, as host:port,host:port; --host and --port take precedence [env: KEYPACT_ENDPOINTS]
-    #[arg(long, alias = "endpoint", value_name = "LIST", value_parser = endpoints, help_heading = HEADING)]
+    #[arg(long, alias = "endpoint", value_name = "LIST", value_parser = Endpoints::parse, help_heading = HEADING)]
     endpoints: Vec<Endpoints>,
     /// ACL user [default: default] [env: KEYPACT_USER]
     #[arg(long, help_heading = HEADING)]
@@ -85,6 +88,7 @@ impl ConnectionFlags {
     pub(super) fn choose(&self) -> Result<Choice, Failure> {
         let context = self.context_name()?;
         let mut profile = self.merged(context.as_deref())?.completed()?;
+        self.check_variables(&profile, context.is_some())?;
         let mut near = None;
         if context.is_some() || self.node_config.is_some() {
             profile = with_exported_login(profile)?;
@@ -92,6 +96,9 @@ impl ConnectionFlags {
             let (host, port) = self.host_and_port();
             profile.endpoints = vec![format!("{host}:{port}")];
             near = Some((host.to_owned(), port));
+        }
+        if profile.password.is_none() {
+            variables::check_anonymous_login()?;
         }
         if let Some(name) = &context
             && self.context.is_none()
@@ -108,8 +115,24 @@ impl ConnectionFlags {
         if profile.endpoints.is_empty() && profile.config.is_none() {
             return Err(Failure::cannot("name the cluster with --endpoints, --host, --port or --config"));
         }
-        profile.clone().completed()?.credentials()?;
+        let completed = profile.clone().completed()?;
+        self.check_variables(&completed, self.context.is_some())?;
+        if completed.password.is_none() {
+            variables::check_anonymous_login()?;
+        }
+        completed.credentials()?;
         Ok(profile)
+    }
+
+    /// Refuses to go on without the TLS that a stray variable asks for, wherever the right variable would have applied.
+    fn check_variables(&self, profile: &Profile, has_context: bool) -> Result<(), Failure> {
+        if has_context || self.node_config.is_some() {
+            return Ok(());
+        }
+        if profile.endpoints.is_empty() {
+            variables::check_default_address()?;
+        }
+        if profile.uses_tls() { Ok(()) } else { variables::allow_without(Protection::Tls) }
     }
 
     fn has_host_or_port(&self) -> bool {
@@ -126,7 +149,7 @@ impl ConnectionFlags {
             return Ok(self.context.clone());
         }
         match (variable(CONTEXT_VARIABLE)?, variable(ENDPOINTS_VARIABLE)?) {
-            (None, None) => Ok(Contexts::load()?.current),
+            (None, None) => Contexts::load()?.current_name(),
             (Some(name), Some(_)) if !name.is_empty() => Err(Failure::cannot(format!(
                 "both {CONTEXT_VARIABLE} and {ENDPOINTS_VARIABLE} name a cluster: unset one, or pass --context"
             ))),
@@ -144,15 +167,14 @@ impl ConnectionFlags {
             given.password = exported_login()?.password;
         }
         let Some(name) = context else { return Ok(given) };
-        let mut saved = Contexts::load()?.find(name)?;
-        if saved.endpoints.is_empty() && saved.config.is_none() {
-            return Err(Failure::cannot(format!("context {name:?} has no endpoints: set it again")));
-        }
+        let contexts = Contexts::load()?;
+        let mut saved = contexts.usable(name, &given)?;
         if !given.endpoints.is_empty() {
             given.endpoints = self.select(name, &saved.clone().completed()?.endpoints)?;
         }
         if given.user.is_some() && given.user_name() != saved.user_name() {
             saved.password = None;
+            saved.password_file = None;
         }
         Ok(given.or(saved))
     }
@@ -189,13 +211,13 @@ impl ConnectionFlags {
 
     /// What the flags alone say.
     fn given(&self) -> Result<Profile, Failure> {
-        let from_file =
-            read_secret(Path::new(""), "password", &None, &self.password_file).map_err(Failure::cannot)?;
+        let from_file = self.password_file.as_deref().map(read_password).transpose()?.flatten();
         Ok(Profile {
             config: self.node_config.clone(),
             endpoints: self.addresses(),
             user: self.user.clone(),
             password: self.password.clone().or(from_file),
+            password_file: None,
             tls: self.tls || self.endpoints.iter().any(|list| list.needs_tls),
             cacert: self.cacert.clone(),
             cert: self.cert.clone(),
@@ -206,9 +228,8 @@ impl ConnectionFlags {
     /// What the variables say. `--endpoints` replaces its variable entirely, including a `rediss://` in it.
     fn exported(&self) -> Result<Profile, Failure> {
         let list = match variable(ENDPOINTS_VARIABLE)?.filter(|_| self.endpoints.is_empty()) {
-            Some(text) => {
-                endpoints(&text).map_err(|cause| Failure::cannot(format!("{ENDPOINTS_VARIABLE}: {cause}")))?
-            }
+            Some(text) => Endpoints::parse(&text)
+                .map_err(|cause| Failure::cannot(format!("{ENDPOINTS_VARIABLE}: {cause}")))?,
             None => Endpoints::default(),
         };
         let path = |name: &str, flag: &Option<PathBuf>| match env::var_os(name) {
@@ -216,13 +237,14 @@ impl ConnectionFlags {
             Some(path) if path.is_empty() && flag.is_none() => {
                 Err(Failure::cannot(format!("{name} is empty")))
             }
-            path => Ok(path.map(PathBuf::from)),
+            path => Ok(path.map(|path| resolve(Path::new(""), path.as_ref()))),
         };
         Ok(Profile {
             config: None,
             endpoints: list.addresses,
             user: variable(USER_VARIABLE)?,
             password: variable(PASSWORD_VARIABLE)?,
+            password_file: None,
             tls: list.needs_tls,
             cacert: path("KEYPACT_TLS_CA", &self.cacert)?,
             cert: path("KEYPACT_TLS_CERT", &self.cert)?,
@@ -264,21 +286,4 @@ fn variable(name: &str) -> Result<Option<String>, Failure> {
         Err(VarError::NotPresent) => Ok(None),
         Err(VarError::NotUnicode(_)) => Err(Failure::cannot(format!("{name} is not valid UTF-8"))),
     }
-}
-
-#[derive(Clone, Default)]
-struct Endpoints {
-    addresses: Vec<String>,
-    needs_tls: bool,
-}
-
-fn endpoints(text: &str) -> Result<Endpoints, String> {
-    let mut list = Endpoints::default();
-    for item in address::split_list(text) {
-        let secure = item.strip_prefix("rediss://").map(|rest| format!("redis://{rest}"));
-        let (host, port) = address::parse(secure.as_deref().unwrap_or(item))?;
-        list.addresses.push(format!("{host}:{port}"));
-        list.needs_tls |= secure.is_some();
-    }
-    if list.addresses.is_empty() { Err("the list is empty".to_owned()) } else { Ok(list) }
 }

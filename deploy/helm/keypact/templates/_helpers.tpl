@@ -19,7 +19,7 @@
 
 {{/* What all pods of the release have in common. */}}
 {{- define "keypact.podSettings" -}}
-# Service links would set KEYPACT_PORT, which Keypact reads.
+# Service links would add KEYPACT_ variables that are no settings.
 enableServiceLinks: false
 automountServiceAccountToken: false
 securityContext:

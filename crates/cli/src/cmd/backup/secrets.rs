@@ -8,6 +8,7 @@ use crate::config::trim_secret;
 use crate::failure::Failure;
 use crate::input::key_file::KeyFile;
 use crate::output::note;
+use crate::variables;
 
 const HEADING: &str = "Encryption";
 const PASSPHRASE_VARIABLE: &str = "KEYPACT_BACKUP_PASSPHRASE";
@@ -97,6 +98,7 @@ impl EncryptFlags {
     pub(super) fn protection(&self) -> Result<Protection, Failure> {
         if self.recipient.is_empty() && self.recipients_file.is_empty() {
             let Some(passphrase) = Passphrase::read(self.passphrase_file.as_deref())? else {
+                variables::allow_without(variables::Protection::BackupEncryption)?;
                 return Ok(Protection::None);
             };
             if let Some(surprise) = passphrase.surprise() {
