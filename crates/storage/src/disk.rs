@@ -32,6 +32,12 @@ pub trait Disk: Clone + std::fmt::Debug {
     fn page_bytes(&self) -> usize {
         crate::layout::PAGE_BYTES
     }
+    /// The length of a new log's file, from which it grows to the size of a segment: a positive number of
+    /// pages.
+    #[doc(hidden)]
+    fn initial_log_bytes(&self) -> u64 {
+        crate::growth::INITIAL_BYTES
+    }
 }
 
 /// An open file of a [`Disk`]. Offsets and lengths are in bytes.

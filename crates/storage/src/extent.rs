@@ -10,8 +10,8 @@ use crate::small::{read_small, write_small};
 /// The file that stores the [`Extent`]. It exists once the log has been created.
 pub(crate) const MARKER: &str = "log.created";
 
-/// How far the log reached at its last start, clean stop or segment switch. The default value implies no
-/// bound.
+/// How far the log reached at its last start, clean stop, segment switch or growth. The default value
+/// implies no bound.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extent {
     /// The sequence number of the newest segment.

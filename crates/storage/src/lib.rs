@@ -77,7 +77,8 @@
 //! # Log format (little-endian)
 //!
 //! A segment is a file with a header in its first 512 bytes, followed by frames at multiples of 512. Segments
-//! are zero-filled in advance, so that a sync writes no file metadata. A recycled segment gets a new sequence
+//! are zero-filled in advance, so that a sync writes no file metadata. The first file starts short, and
+//! doubles until it has the size of a segment. A recycled segment gets a new sequence
 //! number and salt, which invalidates the checksums of its old contents. Every write is padded to a page
 //! boundary with empty frames, so no later write touches a synced page.
 //!
@@ -108,7 +109,7 @@
 //!
 //! Recovery also reports damage for a bad segment header, a segment missing between others or before records
 //! that are still needed, and a log shorter than `log.created` says. That file records the newest segment,
-//! its length and the durable LSN at each start, clean stop and segment switch.
+//! its length and the durable LSN at each start, clean stop, segment switch and growth of the file.
 //!
 //! One case cannot be decided from the log alone: corruption of the last synced frames, if no frame written
 //! after that sync reached the disk. The log is then truncated as if those frames were torn, and the group's
@@ -140,6 +141,7 @@ mod extent;
 mod feed_files;
 mod file_disk;
 mod folder;
+mod growth;
 mod inventory;
 mod layout;
 #[doc(hidden)]

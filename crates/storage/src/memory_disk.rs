@@ -517,6 +517,11 @@ impl Disk for MemoryDisk {
         name.to_owned()
     }
 
+    /// Simulated logs are short, and should grow several times too.
+    fn initial_log_bytes(&self) -> u64 {
+        16 << 10
+    }
+
     fn page_bytes(&self) -> usize {
         if self.tears_pages { PAGE_BYTES } else { SECTOR_BYTES }
     }

@@ -37,21 +37,28 @@ thread_local! {
 
 /// An aligned buffer for direct writes, in a huge page if possible. The disk then gets one memory range
 /// instead of one per 4 KiB, which matters on virtual disks (`docs/decisions/0021-direct-io-for-the-log.md`).
-struct Staging(MmapMut);
+struct Staging {
+    huge: MmapMut,
+    /// A single page is one range anyway, so a log with only small writes never touches the huge page.
+    single: MmapMut,
+}
 
 impl Staging {
     fn new() -> Option<Staging> {
         // Twice the size always contains an aligned huge page. The rest is never touched.
-        let memory = MmapMut::map_anon(2 * PIECE_BYTES).ok()?;
-        platform::advise_huge_pages(&memory);
-        Some(Staging(memory))
+        let huge = MmapMut::map_anon(2 * PIECE_BYTES).ok()?;
+        platform::advise_huge_pages(&huge);
+        Some(Staging { huge, single: MmapMut::map_anon(PAGE_BYTES).ok()? })
     }
 
     /// An aligned slice of `bytes` bytes, rounded up to whole pages.
     fn pages(&mut self, bytes: usize) -> &mut [u8] {
         assert!(bytes <= PIECE_BYTES, "larger writes are split");
-        let start = self.0.as_ptr().align_offset(PIECE_BYTES);
-        &mut self.0[start..][..bytes.next_multiple_of(PAGE_BYTES)]
+        if bytes <= PAGE_BYTES {
+            return &mut self.single;
+        }
+        let start = self.huge.as_ptr().align_offset(PIECE_BYTES);
+        &mut self.huge[start..][..bytes.next_multiple_of(PAGE_BYTES)]
     }
 }
 

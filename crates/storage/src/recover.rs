@@ -25,6 +25,7 @@ use crate::disk::{Disk, File, read_full};
 use crate::double_write;
 use crate::error::{Damage, StorageError};
 use crate::extent::Extent;
+use crate::growth::Allocation;
 use crate::layout::{FORMAT_VERSION, PAGE_BYTES, SECTOR_BYTES, SegmentHeader, SegmentHeaderError};
 use crate::scan::{End, LaterHeaders, Tail, find_headers, scan_segment};
 use crate::segments::{Spares, fill, promote, segment_name, segment_sequence};
@@ -147,7 +148,7 @@ fn adopt_spares<D: Disk>(disk: &D, names: &[String], limit: usize) -> Result<Spa
     Ok(spares)
 }
 
-/// Creates a log with one zero-filled segment.
+/// Creates a log with one short, zero-filled segment.
 fn create<D: Disk>(disk: D, options: WalOptions, names: &[String]) -> Result<Recovered<D>, StorageError> {
     let mut spares = adopt_spares(&disk, names, options.spares_max)?;
     let spare = spares.new_name();
@@ -156,8 +157,9 @@ fn create<D: Disk>(disk: D, options: WalOptions, names: &[String]) -> Result<Rec
         move |e: io::Error| StorageError::io(operation, name, e)
     };
     let file = disk.create(&spare).map_err(error("create"))?;
-    file.reserve(options.segment_bytes).map_err(error("reserve space for"))?;
-    fill(&file, SECTOR_BYTES as u64, options.segment_bytes).map_err(error("fill"))?;
+    let file_bytes = disk.initial_log_bytes().min(options.segment_bytes);
+    file.reserve(file_bytes).map_err(error("reserve space for"))?;
+    fill(&file, SECTOR_BYTES as u64, file_bytes).map_err(error("fill"))?;
     let (sequence, first) = (1, Lsn::ZERO.next());
     let current = promote(&disk, &spare, file, sequence, options.seed, Lsn::ZERO, first)?;
     let wal = Wal::start(Start {
@@ -410,10 +412,11 @@ fn repair<D: Disk>(
         double_write::begin(&disk, &current.file, sequence, first_page, tail.offset)?;
     }
     fill(&current.file, tail.offset, stale_end).map_err(failed("erase the torn end of", &current.name))?;
+    let allocation = Allocation::of(&current.file).map_err(failed("read the length of", &current.name))?;
     let mut wal = Wal::start(Start {
         disk,
         options,
-        current: Current { file: current.file, sequence, salt, offset: tail.offset },
+        current: Current { file: current.file, sequence, salt, offset: tail.offset, allocation },
         records_end: tail.records_end,
         segments,
         spares,

@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::disk::{Disk, File};
 use crate::error::StorageError;
+use crate::growth::Allocation;
 use crate::layout::{FrameHeader, PAGE_BYTES, SECTOR_BYTES, SegmentHeader};
 use crate::wal::{Current, Wal};
 
@@ -105,7 +106,8 @@ pub(crate) fn promote<D: Disk>(
     file.sync().map_err(error("sync", spare))?;
     disk.rename(spare, &segment_name(sequence)).map_err(error("rename", spare))?;
     disk.sync_directory().map_err(error("sync the directory of", &segment_name(sequence)))?;
-    Ok(Current { file, sequence, salt, offset: page.len() as u64 })
+    let allocation = Allocation::of(&file).map_err(error("read the length of", &segment_name(sequence)))?;
+    Ok(Current { file, sequence, salt, offset: page.len() as u64, allocation })
 }
 
 /// Zero-fills `from..to` and syncs the file. It writes small, uncached pieces, so that the log's syncs never
@@ -125,20 +127,29 @@ impl<D: Disk> Wal<D> {
         StorageError::io(operation, self.disk.describe(name), source)
     }
 
-    /// Does one bounded step of dropping or preparing segments. Returns whether no work is left.
+    /// Does one bounded step of dropping, growing or preparing segments. Returns whether no work is left.
     pub(crate) fn prepare_some(&mut self, budget_bytes: u64) -> Result<bool, StorageError> {
         let droppable = self.droppable();
         if droppable > 0 {
+            // The current segment may become the oldest, in which recovery needs a frame.
+            self.sync_if_dirty()?;
             // Drop a quarter: all of them would stall the log, and one at a time might not keep up.
             (0..droppable.div_ceil(4)).try_for_each(|_| self.drop_oldest())?;
             return Ok(false);
+        }
+        if self.is_growth_due() {
+            let has_room = self.grow_some(budget_bytes.max(1))?;
+            return Ok(!has_room);
+        }
+        if !self.is_fully_grown() {
+            return Ok(true);
         }
         // An old segment may still be dropped and recycled before the next one is needed.
         let has_time = self.segments.len() > 1 && self.spares.names.is_empty() && self.is_half_empty();
         match self.preparation {
             Preparation::None if has_time => Ok(true),
             Preparation::None => {
-                let begun = self.begin_spare();
+                let begun = self.begin_spare(self.options.segment_bytes);
                 self.unless_full(begun)
             }
             Preparation::Filling { filled, .. } if filled < self.options.segment_bytes => {
@@ -154,7 +165,7 @@ impl<D: Disk> Wal<D> {
     pub(crate) fn take_spare(&mut self) -> Result<(String, D::File), StorageError> {
         loop {
             match core::mem::replace(&mut self.preparation, Preparation::None) {
-                Preparation::None => self.begin_spare()?,
+                Preparation::None => self.begin_spare(self.options.segment_bytes)?,
                 Preparation::Filling { name, file, .. } => return Ok((name, file)),
             }
         }
@@ -178,7 +189,8 @@ impl<D: Disk> Wal<D> {
 
     /// Starts preparing the next segment, and allocates its first pages. Returns whether the disk had room.
     pub(crate) fn prepare_first_pages(&mut self) -> Result<bool, StorageError> {
-        let step = self.begin_spare().and_then(|()| self.fill_spare(4 * PAGE_BYTES as u64));
+        let step =
+            self.begin_spare(self.initial_bytes()).and_then(|()| self.fill_spare(4 * PAGE_BYTES as u64));
         Ok(!self.unless_full(step)?)
     }
 
@@ -192,8 +204,8 @@ impl<D: Disk> Wal<D> {
             .map_err(|e| StorageError::io("fill", self.disk.describe(name), e))
     }
 
-    /// Starts preparing a recycled file, or a new one if there is none.
-    fn begin_spare(&mut self) -> Result<(), StorageError> {
+    /// Starts preparing a recycled file, or a new one of `new_bytes` if there is none.
+    fn begin_spare(&mut self, new_bytes: u64) -> Result<(), StorageError> {
         if let Some(name) = self.spares.names.pop() {
             let file = self.disk.open(&name).map_err(|e| self.named_error("open", &name, e))?;
             let filled = file.len().map_err(|e| self.named_error("read the length of", &name, e))?;
@@ -202,7 +214,7 @@ impl<D: Disk> Wal<D> {
         }
         let name = self.spares.new_name();
         let file = self.disk.create(&name).map_err(|e| self.named_error("create", &name, e))?;
-        if let Err(error) = file.reserve(self.options.segment_bytes) {
+        if let Err(error) = file.reserve(new_bytes) {
             // Otherwise the file would later be mistaken for a preallocated spare.
             let _ = self.disk.remove(&name);
             return Err(self.named_error("reserve space for", &name, error));

@@ -18,6 +18,7 @@ use crate::batch::{Batch, seal_frame};
 use crate::disk::{Disk, File};
 use crate::error::StorageError;
 use crate::extent::Extent;
+use crate::growth::Allocation;
 use crate::layout::{FRAME_HEADER_BYTES, FrameHeader, PAGE_BYTES, SECTOR_BYTES, padded};
 use crate::segments::{Preparation, Spares, promote, segment_name};
 
@@ -25,7 +26,7 @@ use crate::segments::{Preparation, Spares, promote, segment_name};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {
     /// The size of a segment in bytes: a multiple of [`SECTOR_BYTES`], and at least 4,096. A larger frame
-    /// gets an oversized segment.
+    /// gets an oversized segment. The first segment's file grows to this size as it is used.
     pub segment_bytes: u64,
     /// The maximum size of a frame in bytes, at least [`SECTOR_BYTES`]. It bounds the data per sync, but a
     /// single record may exceed it.
@@ -81,6 +82,7 @@ pub(crate) struct Current<F> {
     pub(crate) salt: u64,
     /// The offset of the next frame.
     pub(crate) offset: u64,
+    pub(crate) allocation: Allocation,
 }
 
 /// A physical position in the log: a segment's sequence number and a byte offset in it.
@@ -97,6 +99,8 @@ pub struct Wal<D: Disk> {
     pub(crate) segments: VecDeque<Segment>,
     pub(crate) preparation: Preparation<D>,
     pub(crate) spares: Spares,
+    /// See [`Wal::preallocate_fully`].
+    pub(crate) is_preallocating_fully: bool,
     /// Segments before this one are deleted instead of recycled.
     pub(crate) recycled_from: u64,
     pub(crate) written: Lsn,
@@ -144,6 +148,7 @@ impl<D: Disk> Wal<D> {
             segments: start.segments,
             preparation: Preparation::None,
             spares: start.spares,
+            is_preallocating_fully: false,
             recycled_from: 0,
             written: start.last,
             durable: start.last,
@@ -183,9 +188,7 @@ impl<D: Disk> Wal<D> {
     /// Makes all written frames durable, and returns the last durable LSN.
     pub fn sync(&mut self) -> Result<Lsn, StorageError> {
         self.check_alive()?;
-        if self.dirty {
-            self.fail_on_error(Self::sync_current)?;
-        }
+        self.fail_on_error(Self::sync_if_dirty)?;
         Ok(self.durable)
     }
 
@@ -229,18 +232,18 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Does one step of background work, and returns `true` if none is left. It recycles dropped segments, or
-    /// zero-fills up to `budget_bytes` of the next segment so that later syncs write no file metadata. Call
-    /// it when the log is idle, with a budget of about 256 KiB.
+    /// zero-fills up to `budget_bytes` of the growing current segment or of the next one, so that later syncs
+    /// write no file metadata. Call it when the log is idle, with a budget of about 256 KiB.
     pub fn prepare_ahead(&mut self, budget_bytes: u64) -> Result<bool, StorageError> {
         self.check_alive()?;
         self.fail_on_error(|wal| wal.prepare_some(budget_bytes))
     }
 
     /// Like [`Wal::prepare_ahead`], for use between batches; returns `true` if no work is due now.
-    /// Zero-filling halves a busy log's throughput, so it is deferred until the current segment is half full.
-    /// By then the log may have been idle, or a dropped segment, which needs no filling, may be available.
+    /// Zero-filling halves a busy log's throughput, so the next segment waits until the current one is half
+    /// full. By then the log may have been idle, or a dropped segment, which needs no filling, may be available.
     pub fn prepare_while_busy(&mut self, budget_bytes: u64) -> Result<bool, StorageError> {
-        if self.is_half_empty() && self.droppable() == 0 {
+        if self.is_half_empty() && self.droppable() == 0 && !self.is_growth_due() {
             self.check_alive()?;
             return Ok(true);
         }
@@ -318,7 +321,7 @@ impl<D: Disk> Wal<D> {
 
     /// Records how far the log is synced, like `write_extent`, but ignores a full disk. The log can continue
     /// on recycled files, and the earlier record remains a valid lower bound.
-    fn raise_extent(&self) -> Result<(), StorageError> {
+    pub(crate) fn raise_extent(&self) -> Result<(), StorageError> {
         match self.write_extent() {
             Err(StorageError::NoSpace { .. }) => Ok(()),
             other => other,
@@ -377,6 +380,10 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
+    pub(crate) fn sync_if_dirty(&mut self) -> Result<(), StorageError> {
+        if self.dirty { self.sync_current() } else { Ok(()) }
+    }
+
     /// Syncs the current segment and advances the durable positions.
     fn sync_current(&mut self) -> Result<(), StorageError> {
         self.current.file.sync().map_err(|e| self.current_error("sync", e))?;
@@ -394,10 +401,10 @@ impl<D: Disk> Wal<D> {
     /// Switches to the next segment if `bytes` more don't fit. A frame longer than a segment goes to an empty
     /// one, which grows.
     fn ensure_capacity(&mut self, bytes: u64) -> Result<(), StorageError> {
-        if self.is_segment_empty() || self.current.offset + bytes <= self.options.segment_bytes {
-            return Ok(());
+        if !self.is_segment_empty() && self.current.offset + bytes > self.options.segment_bytes {
+            self.switch_segment()?;
         }
-        self.switch_segment()
+        self.grow_for_frame(self.current.offset + bytes)
     }
 
     pub(crate) fn is_segment_empty(&self) -> bool {
@@ -406,9 +413,7 @@ impl<D: Disk> Wal<D> {
 
     pub(crate) fn switch_segment(&mut self) -> Result<(), StorageError> {
         assert!(!self.is_segment_empty(), "only the last segment can be without frames");
-        if self.dirty {
-            self.sync_current()?;
-        }
+        self.sync_if_dirty()?;
         assert_eq!(self.durable, self.written, "the previous segment is durable");
         let (name, file) = self.take_spare()?;
         let sequence = self.current.sequence + 1;
@@ -426,7 +431,7 @@ impl<D: Disk> Wal<D> {
         self.segments.iter().take_while(is_dropped).count()
     }
 
-    fn current_error(&self, operation: &'static str, source: io::Error) -> StorageError {
+    pub(crate) fn current_error(&self, operation: &'static str, source: io::Error) -> StorageError {
         StorageError::io(operation, self.disk.describe(&segment_name(self.current.sequence)), source)
     }
 }

@@ -710,3 +710,21 @@ fn an_unpadded_log_survives_a_power_loss_at_each_step_of_recovery() {
         );
     }
 }
+
+/// With pages of one sector, a new segment has no frame until its first write is synced.
+#[test]
+fn the_last_full_segment_is_dropped_only_once_its_successor_has_a_durable_frame() {
+    let mut machine = Machine::new(small_options());
+    let last = machine.append(1, &[1; 2_500]);
+    machine.commit().expect("no I/O error");
+    machine.drop_before(last.next());
+    machine.wal().note_durable().expect("no I/O error");
+    machine.sync().expect("no I/O error");
+    machine.append(1, &[2; 800]);
+    machine.write().expect("no I/O error");
+    assert_eq!(machine.wal().segment_count(), 2);
+    machine.wal().prepare_ahead(256).expect("no I/O error");
+    assert_eq!(machine.wal().segment_count(), 1);
+    machine.disk.lose_unsynced();
+    machine.restart().expect("a valid log");
+}

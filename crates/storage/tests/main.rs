@@ -1,6 +1,7 @@
 //! All integration tests of this crate, linked as one binary.
 
 mod checkpoints;
+mod growth;
 mod hostile;
 mod log;
 mod lost_files;

@@ -53,6 +53,7 @@ struct Slot {
     purge: Option<PurgeStep>,
     purge_result: Option<Event>,
     is_marker_damaged: bool,
+    is_space_scarce: bool,
     stop: bool,
     ended: Option<Result<(), StorageError>>,
     syncs: Log2,
@@ -85,6 +86,7 @@ pub(crate) struct LogThread {
     under_way: bool,
     /// The same for a step of a purge.
     is_purging: bool,
+    is_preallocating_fully: bool,
 }
 
 impl LogThread {
@@ -117,7 +119,13 @@ impl LogThread {
         };
         let thread =
             std::thread::Builder::new().name("log".to_owned()).spawn(move || writer.run_guarded())?;
-        Ok(LogThread { shared, thread: Some(thread), under_way: false, is_purging: false })
+        Ok(LogThread {
+            shared,
+            thread: Some(thread),
+            under_way: false,
+            is_purging: false,
+            is_preallocating_fully: false,
+        })
     }
 
     /// Everything up to here is on disk.
@@ -171,6 +179,16 @@ impl LogThread {
     /// Has the file that records the log's length written again.
     pub(crate) fn rewrite_marker(&self) {
         self.shared.slot().is_marker_damaged = true;
+        self.shared.work.notify_one();
+    }
+
+    /// See [`Wal::preallocate_fully`]. Only the first call has an effect.
+    pub(crate) fn preallocate_fully(&mut self) {
+        if self.is_preallocating_fully {
+            return;
+        }
+        self.is_preallocating_fully = true;
+        self.shared.slot().is_space_scarce = true;
         self.shared.work.notify_one();
     }
 
@@ -242,6 +260,7 @@ enum Next {
     Write(Batch, Option<Lsn>),
     Purge(PurgeStep),
     RewriteMarker,
+    PreallocateFully,
     Idle,
     Stop,
 }
@@ -280,6 +299,10 @@ impl<D: Disk> Writer<D> {
                 }
                 Next::Purge(step) => self.purge(step)?,
                 Next::RewriteMarker => self.wal.rewrite_extent()?,
+                Next::PreallocateFully => {
+                    self.wal.preallocate_fully();
+                    self.is_ahead = false;
+                }
                 Next::Idle => {
                     self.wal.note_durable()?;
                     self.is_noted = true;
@@ -298,6 +321,9 @@ impl<D: Disk> Writer<D> {
             }
             if std::mem::take(&mut slot.is_marker_damaged) {
                 return Next::RewriteMarker;
+            }
+            if std::mem::take(&mut slot.is_space_scarce) {
+                return Next::PreallocateFully;
             }
             if let Some(batch) = slot.todo.take() {
                 return Next::Write(batch, slot.drop_before.take());
@@ -323,6 +349,7 @@ impl<D: Disk> Writer<D> {
 
     fn write(&mut self, mut batch: Batch) -> Result<(), StorageError> {
         let bytes = batch.len_bytes() as u64;
+        let len_before = self.wal.len_bytes();
         let last = batch.last_lsn().expect("a batch that was submitted has records");
         while !batch.is_written() {
             let began = Instant::now();
@@ -337,7 +364,8 @@ impl<D: Disk> Writer<D> {
         }
         assert_eq!(self.wal.durable(), last, "a batch is durable when it is written and synced");
         self.shared.progress.bytes.store(self.wal.len_bytes(), Ordering::Relaxed);
-        self.written_since_ahead += bytes;
+        // This includes the padding, which is most of what small batches take.
+        self.written_since_ahead += self.wal.len_bytes().saturating_sub(len_before);
         self.is_noted = false;
         self.is_ahead = false;
         let mut slot = self.shared.slot();
@@ -360,7 +388,7 @@ impl<D: Disk> Writer<D> {
         Ok(())
     }
 
-    /// Prepares the next segment: all of it when idle, a piece at a time when busy.
+    /// Prepares space for the next frames: all of it when idle, a piece at a time when busy.
     fn prepare_ahead(&mut self) -> Result<(), StorageError> {
         while !self.is_ahead {
             if !self.is_noted && self.written_since_ahead < self.ahead_every {

@@ -9,6 +9,21 @@ use crate::Limits;
 
 const MIB: u64 = 1 << 20;
 
+/// With less free space than this, the disk could be full before the log has grown.
+const SCARCE_BYTES: u64 = 1 << 30;
+
+/// Whether the logs of `cores` nodes should each take the space of two segments now. They do not take the last of it, which
+/// checkpoints need too.
+pub(crate) fn should_preallocate(
+    usage: DiskUsage,
+    reserve_bytes: u64,
+    segment_bytes: u64,
+    cores: u64,
+) -> bool {
+    let is_scarce = usage.available_bytes < SCARCE_BYTES.max(reserve_bytes.saturating_mul(2));
+    is_scarce && usage.available_bytes / cores >= segment_bytes.saturating_mul(4)
+}
+
 pub(crate) fn measure(directory: &Path) -> io::Result<DiskUsage> {
     let statistics = rustix::fs::statvfs(directory)?;
     if statistics.f_blocks == 0 {

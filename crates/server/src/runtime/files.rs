@@ -9,7 +9,7 @@ use keypact_node::internal::FeedFileEvent;
 use keypact_storage::scrub::{NeededFile, SmallFile};
 
 use super::engine::Engine;
-use crate::disk::space::measure;
+use crate::disk::space::{measure, should_preallocate};
 
 const MIB: u64 = 1 << 20;
 /// The next measurement comes before writes at this rate could reach the reserve, within [`INTERVAL_MS`].
@@ -27,6 +27,11 @@ impl Engine {
             if let Ok(Ok(usage)) = tokio::task::spawn_blocking(move || measure(&directory)).await {
                 let core = &mut *self.core.borrow_mut();
                 core.front.space.update(usage, &mut core.front.host, &core.front.setup, &core.front.cores);
+                let segment_bytes = core.setup.limits.segment_bytes;
+                let cores = core.setup.options.core_count();
+                if should_preallocate(usage, core.front.space.reserve_bytes, segment_bytes, cores) {
+                    core.io_mut().log.thread.preallocate_fully();
+                }
                 wait_ms = usage.available_bytes.saturating_sub(core.front.space.reserve_bytes)
                     / FASTEST_BYTES_PER_MS;
                 if core.io().links.has_work() || !core.front.host.inbox.is_empty() {

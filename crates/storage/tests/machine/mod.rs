@@ -81,6 +81,11 @@ impl Machine {
         Self::on(MemoryDisk::with_torn_pages(), WalOptions { segment_bytes: 32 << 10, ..small_options() })
     }
 
+    /// On such a disk, with a first segment that doubles four times.
+    pub(crate) fn growing() -> Self {
+        Self::on(MemoryDisk::with_torn_pages(), WalOptions { segment_bytes: 256 << 10, ..small_options() })
+    }
+
     pub(crate) fn wal(&mut self) -> &mut Wal<MemoryDisk> {
         self.wal.as_mut().expect("the process runs")
     }
@@ -188,9 +193,10 @@ impl Machine {
 /// crashes at any point, including during recovery. The error describes any mismatch with the model.
 pub(crate) fn random_runs(seed: u64, runs: u32) -> Result<(), String> {
     let mut random = Random(seed);
-    let mut machine = match seed % 2 {
-        0 => Machine::new(WalOptions { seed, ..small_options() }),
-        _ => Machine::paged(),
+    let mut machine = match seed % 4 {
+        0 | 2 => Machine::new(WalOptions { seed, ..small_options() }),
+        1 => Machine::paged(),
+        _ => Machine::growing(),
     };
     machine.faulty = true;
     for run in 0..runs {
