@@ -20,7 +20,7 @@ from ports import free_cluster_port
 os.environ["KEYPACT_CONTEXTS_FILE"] = os.devnull
 os.environ.pop("KEYPACT_CONTEXT", None)
 
-# A new node fills one log segment with zeros. At the default size, the disk would limit the speed of the short tests.
+# With these, short tests reach the end of a log segment. A released binary also fills two with zeros when it starts.
 SHORT_TEST_SEGMENT_BYTES = 4 << 20
 
 # A flag of Linux that the module `mmap` lacks.

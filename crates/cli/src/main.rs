@@ -19,6 +19,7 @@ mod invocation;
 mod load;
 mod output;
 mod owner;
+mod pages;
 mod ports;
 mod private;
 mod probe;
@@ -90,6 +91,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    pages::postpone_huge_pages();
     let command = invocation::parse::<Arguments>().command;
     // The supervisor has already warned for its cores.
     if !matches!(&command, Command::Serve(serve) if serve.is_core()) {

@@ -55,7 +55,8 @@ pub use shutdown::Shutdown;
 pub mod internal {
     pub use keypact_front::commands::config::parameters::parse_parameter;
 
-    pub use crate::platform::listen::listen;
+    pub use crate::platform::is_portable;
+    pub use crate::platform::listen::{check_free, listen};
     pub use crate::runtime::counting::{Activity, CountError, Workload};
     pub use crate::shutdown::StopCause;
     pub use crate::tls::check_certificate;

@@ -140,6 +140,7 @@ impl Serve {
         config.options.release_memory = Some(memory::release);
         config.options.purge_memory = Some(memory::purge);
         config.options.share_memory = Some(memory::share);
+        config.options.on_first_load = Some(crate::pages::use_huge_pages);
         Ok(config)
     }
 
@@ -248,6 +249,7 @@ impl Serve {
         let Some(identity) = self.prepare(&mut config, is_signalled)? else {
             return Ok(Ending::Stopped("stopped before joining a cluster".to_owned()));
         };
+        crate::pages::release_startup_code();
         let served = match keypact_server::run_with(config.settings, config.options, shutdown) {
             Err(error) if error.is_detached() => {
                 tracing::warn!(%error, "joining again");

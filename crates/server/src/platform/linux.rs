@@ -1,6 +1,7 @@
 //! Linux-only calls, except `io_uring`.
 
 use std::io;
+use std::os::fd::AsRawFd;
 
 use keypact_front::platform::ProcessUsage;
 use rustix::time::{ClockId, Timespec, clock_gettime};
@@ -14,6 +15,14 @@ pub(super) fn boot_time() -> Timespec {
 /// Breaks the connection when sent data stays unacknowledged this long.
 pub(super) fn set_user_timeout(stream: &TcpStream, timeout_ms: u64) -> io::Result<()> {
     Ok(rustix::net::sockopt::set_tcp_user_timeout(stream, u32::try_from(timeout_ms).unwrap_or(u32::MAX))?)
+}
+
+#[allow(unsafe_code, reason = "rustix has no safe wrapper for this request")]
+pub(super) fn unacknowledged_bytes(stream: &TcpStream) -> Option<u64> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the descriptor is open, and this request, which sockets call SIOCOUTQ, writes one `int`.
+    let result = unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    u64::try_from(bytes).ok().filter(|_| result == 0)
 }
 
 /// On Linux each thread has its own nice value. Five more give it a third of a normal thread's weight.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::os::fd::OwnedFd;
 
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::net::sockopt::{set_ipv6_v6only, set_socket_reuseaddr, set_socket_reuseport};
@@ -15,7 +16,7 @@ use rustix::net::{AddressFamily, SocketType};
 pub fn listen(address: impl ToSocketAddrs) -> io::Result<TcpListener> {
     let addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
     match addresses[..] {
-        [all] if all.ip() == Ipv6Addr::UNSPECIFIED => Ok(bind(all, false)?),
+        [all] if all.ip() == Ipv6Addr::UNSPECIFIED => start_listening(bind(all, false)?),
         _ => TcpListener::bind(&addresses[..]),
     }
 }
@@ -23,10 +24,30 @@ pub fn listen(address: impl ToSocketAddrs) -> io::Result<TcpListener> {
 /// As [`listen`], on a port that other processes of the same user may listen on too. Linux spreads new connections over them. Other
 /// systems give all to one.
 pub(crate) fn listen_shared(address: SocketAddr) -> io::Result<TcpListener> {
-    Ok(bind(address, true)?)
+    start_listening(bind(address, true)?)
 }
 
-fn bind(address: SocketAddr, is_shared: bool) -> rustix::io::Result<TcpListener> {
+/// Whether [`listen`] would succeed. No client can connect meanwhile, only to be reset.
+///
+/// # Errors
+/// As [`listen`].
+pub fn check_free(address: impl ToSocketAddrs) -> io::Result<()> {
+    let mut error = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
+    for address in address.to_socket_addrs()? {
+        match bind(address, false) {
+            Ok(_) => return Ok(()),
+            Err(refusal) => error = refusal.into(),
+        }
+    }
+    Err(error)
+}
+
+fn start_listening(socket: OwnedFd) -> io::Result<TcpListener> {
+    rustix::net::listen(&socket, super::LISTEN_BACKLOG)?;
+    Ok(socket.into())
+}
+
+fn bind(address: SocketAddr, is_shared: bool) -> rustix::io::Result<OwnedFd> {
     match bind_exactly(address, is_shared) {
         Err(Errno::AFNOSUPPORT | Errno::PROTONOSUPPORT | Errno::ADDRNOTAVAIL)
             if address.ip() == Ipv6Addr::UNSPECIFIED =>
@@ -37,7 +58,7 @@ fn bind(address: SocketAddr, is_shared: bool) -> rustix::io::Result<TcpListener>
     }
 }
 
-fn bind_exactly(address: SocketAddr, is_shared: bool) -> rustix::io::Result<TcpListener> {
+fn bind_exactly(address: SocketAddr, is_shared: bool) -> rustix::io::Result<OwnedFd> {
     let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
     let socket = rustix::net::socket(family, SocketType::STREAM, None)?;
     fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
@@ -49,8 +70,7 @@ fn bind_exactly(address: SocketAddr, is_shared: bool) -> rustix::io::Result<TcpL
         set_ipv6_v6only(&socket, false)?;
     }
     rustix::net::bind(&socket, &address)?;
-    rustix::net::listen(&socket, super::LISTEN_BACKLOG)?;
-    Ok(socket.into())
+    Ok(socket)
 }
 
 /// A dual-stack socket reports an IPv4 address as `::ffff:a.b.c.d`; this gives `a.b.c.d`.

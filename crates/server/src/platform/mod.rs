@@ -28,7 +28,8 @@ use tokio::net::TcpStream;
 pub(crate) const LISTEN_BACKLOG: i32 = 4_096;
 
 /// Whether Linux-only calls are avoided.
-pub(crate) fn is_portable() -> bool {
+#[must_use]
+pub fn is_portable() -> bool {
     static IS_PORTABLE: LazyLock<bool> = LazyLock::new(keypact_storage::is_portable);
     *IS_PORTABLE
 }
@@ -50,6 +51,16 @@ pub(crate) fn lower_thread_priority() {
     {
         tracing::debug!(%error, "cannot lower a thread's priority");
     }
+}
+
+/// How much of a socket's output the other side has yet to acknowledge. `None` where the system does not report it.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has SIOCOUTQ"))]
+pub(crate) fn unacknowledged_bytes(stream: &TcpStream) -> Option<u64> {
+    #[cfg(target_os = "linux")]
+    if !is_portable() {
+        return linux::unacknowledged_bytes(stream);
+    }
+    None
 }
 
 /// Makes a listener non-blocking and lengthens its accept queue, which the standard library leaves at 128.

@@ -11,13 +11,12 @@ use bytes::BytesMut;
 use keypact_front::connection::address::Address;
 use keypact_front::dispatch::Port;
 use keypact_node::SessionId;
-use rustix::io::Errno;
-use rustix::net::{RecvFlags, Shutdown};
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
+use super::linger::linger;
 use super::listeners::OptionalPorts;
 use crate::client::socket::ClientSocket;
 use crate::io_threads::{Decoder, Socket};
@@ -27,9 +26,7 @@ use crate::platform::sockets::Call;
 use crate::runtime::{ACCEPT_PAUSE, Core, Engine, Parts};
 use crate::tls::{Session, Tls};
 
-/// A half-closed connection is closed after this long without input,
-const LINGER_QUIET: Duration = Duration::from_millis(500);
-/// and after this long in any case.
+/// A half-closed connection is closed after this long in any case.
 const LINGER_MAX: Duration = Duration::from_secs(5);
 /// Half-closed connections beyond this number count towards the limit on clients.
 const LINGERING_FREE: usize = 32;
@@ -52,23 +49,8 @@ async fn write_all(socket: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Makes the runtime wait for new input. Read afterwards, or input that is already there goes unnoticed.
-fn clear_readiness(socket: &TcpStream) {
+pub(super) fn clear_readiness(socket: &TcpStream) {
     let _ = socket.try_io(Interest::READABLE, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
-}
-
-/// Half-closes a socket and discards its input. Closing it with unread input would reset it and destroy replies on their way.
-async fn linger(socket: &TcpStream) -> io::Result<()> {
-    rustix::net::shutdown(socket, Shutdown::Write)?;
-    loop {
-        clear_readiness(socket);
-        let received = rustix::net::recv(socket, &mut [0; 64 << 10], RecvFlags::DONTWAIT);
-        match received {
-            Ok((0, _)) => return Ok(()),
-            Ok(_) | Err(Errno::INTR) => tokio::task::yield_now().await,
-            Err(Errno::WOULDBLOCK) => timeout(LINGER_QUIET, socket.readable()).await??,
-            Err(error) => return Err(error.into()),
-        }
-    }
 }
 
 fn is_full(core: &Core) -> bool {
@@ -278,7 +260,8 @@ impl Engine {
             self.spawn("linger", async move {
                 // The socket is closed whatever the result.
                 let _ = timeout(LAST_OUTPUT_TIMEOUT, write_all(&socket, &last_output)).await;
-                let _ = timeout(LINGER_MAX, linger(&socket)).await;
+                let is_stopping = engine.core.borrow().front.stopping.has_begun;
+                let _ = timeout(LINGER_MAX, linger(&socket, is_stopping)).await;
                 engine.core.borrow_mut().io_mut().clients.lingering -= 1;
             });
         }

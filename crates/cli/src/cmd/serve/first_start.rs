@@ -1,10 +1,11 @@
 //! Gives an empty data directory its identity, by creating a cluster or joining one.
 
+use std::io;
 use std::net::{TcpListener, ToSocketAddrs, UdpSocket};
 use std::sync::atomic::AtomicBool;
 
 use keypact_node::{Member, Replication};
-use keypact_server::{Bind, Identity};
+use keypact_server::{Bind, Identity, internal};
 
 use super::failure;
 use super::join::{self, Outcome};
@@ -56,10 +57,15 @@ pub(super) fn run(
     if config.options.gateway {
         super::gateway::default_client_listener(&mut config.settings.bind, &member);
     }
-    let listeners = listen(config, &member)?;
+    let listeners = if config.first_start.join.is_empty() {
+        check_ports(config, &member)?;
+        Vec::new()
+    } else {
+        listen(config, &member)?
+    };
     cluster::private_directory(&directory)?;
-    if !config.first_start.join.is_empty() {
-        match join::run(config, member, &listeners[0], is_stopped)? {
+    if let Some(client_listener) = listeners.first() {
+        match join::run(config, member, client_listener, is_stopped)? {
             Outcome::Admitted(admitted) => identity = *admitted,
             Outcome::AllEmpty => {}
             Outcome::Stopped => return Ok(None),
@@ -149,17 +155,41 @@ pub(super) fn default_listeners(bind: &mut Bind, member: &Member) -> [String; 3]
     )
 }
 
-/// Holds the node's three ports until it has an identity.
+/// Holds the node's ports until it has an identity. The first is the clients'.
 pub(super) fn listen(config: &mut Config, member: &Member) -> Result<Vec<TcpListener>, Failure> {
-    let listen = |address: String| {
-        let is_local = address::parse(&address).is_ok_and(|(host, _)| ports::is_loopback(&host));
-        if !is_local && config.settings.password.is_none() {
-            return Err(Failure::cannot(format!(
-                "{address} can be reached from other machines: set KEYPACT_PASSWORD to the cluster's password"
-            )));
-        }
-        keypact_server::internal::listen(&address)
-            .map_err(|error| Failure::cannot(format!("cannot listen on {address}: {error}")))
-    };
-    default_listeners(&mut config.settings.bind, member).into_iter().map(listen).collect()
+    let addresses = own_addresses(config, member);
+    addresses.iter().map(|address| open_port(config, address, internal::listen)).collect()
+}
+
+/// Checks the ports of a node that joins nobody. The client port takes no connection yet, because it would be reset when the node starts.
+fn check_ports(config: &mut Config, member: &Member) -> Result<(), Failure> {
+    let addresses = own_addresses(config, member);
+    let (client, others) = addresses.split_first().expect("a node has a client port");
+    open_port(config, client, internal::check_free)?;
+    let held: Vec<TcpListener> = others
+        .iter()
+        .map(|address| open_port(config, address, internal::listen))
+        .collect::<Result<_, _>>()?;
+    // It must not clash with the others either.
+    open_port(config, client, internal::check_free)?;
+    drop(held);
+    Ok(())
+}
+
+fn own_addresses(config: &mut Config, member: &Member) -> Vec<String> {
+    default_listeners(&mut config.settings.bind, member).to_vec()
+}
+
+fn open_port<'a, T>(
+    config: &Config,
+    address: &'a str,
+    open: fn(&'a str) -> io::Result<T>,
+) -> Result<T, Failure> {
+    let is_local = address::parse(address).is_ok_and(|(host, _)| ports::is_loopback(&host));
+    if !is_local && config.settings.password.is_none() {
+        return Err(Failure::cannot(format!(
+            "{address} can be reached from other machines: set KEYPACT_PASSWORD to the cluster's password"
+        )));
+    }
+    open(address).map_err(|error| Failure::cannot(format!("cannot listen on {address}: {error}")))
 }

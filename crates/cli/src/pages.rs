@@ -1,0 +1,128 @@
+//! Keeps the resident memory of a little-used process small, on Linux. Every call here is advice, whose refusal only costs memory or speed.
+//!
+//! The allocator asks for huge pages, and spreads its size classes and threads over many of them. Each is resident and zeroed as a whole
+//! at its first use. So the start of the heap has small pages until the node has work.
+
+use std::ops::Range;
+use std::sync::OnceLock;
+use std::{fs, thread};
+
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+/// An idle node's allocations lie within this much of the heap.
+const HEAP_START_BYTES: usize = 32 << 20;
+
+/// The addresses that have small pages for now.
+static HEAP_START: OnceLock<Range<usize>> = OnceLock::new();
+
+#[derive(Clone, Copy)]
+enum Advice {
+    SmallPages,
+    HugePages,
+    /// Replace small pages by huge ones at once.
+    Collapse,
+    /// Only for pages that equal their file's.
+    Unmap,
+}
+
+/// Call it before the process allocates much.
+pub(crate) fn postpone_huge_pages() {
+    let first_block = Box::new(0_u8);
+    let address = std::ptr::from_ref(&*first_block).addr();
+    let start = address - address % HUGE_PAGE_BYTES;
+    advise(HEAP_START.get_or_init(|| start..start + HEAP_START_BYTES), Advice::SmallPages);
+}
+
+/// Gives the start of the heap the huge pages that the rest has.
+pub(crate) fn use_huge_pages() {
+    let Some(heap_start) = HEAP_START.get() else { return };
+    let collapse = move || {
+        advise(heap_start, Advice::HugePages);
+        // A collapse ignores the system's setting.
+        let setting = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+        if setting.is_ok_and(|setting| !setting.contains("[never]")) {
+            // A collapse ends at the first huge page's range that is unused.
+            for start in heap_start.clone().step_by(HUGE_PAGE_BYTES) {
+                advise(&(start..start + HUGE_PAGE_BYTES), Advice::Collapse);
+            }
+        }
+    };
+    // The kernel may have to compact memory first, for which the node must not wait.
+    let _ = thread::Builder::new().name("huge pages".to_owned()).spawn(collapse);
+}
+
+/// Unmaps the code and constants that the process has used so far. Most served only to load it and to read its settings. They stay in
+/// the page cache, from which the others come back.
+pub(crate) fn release_startup_code() {
+    let mappings = fs::read_to_string("/proc/self/smaps").unwrap_or_default();
+    for range in unchanged_file_mappings(&mappings) {
+        advise(&range, Advice::Unmap);
+    }
+}
+
+/// The private, read-only mappings of files in `smaps` of which no page was changed, as relocations and breakpoints do.
+fn unchanged_file_mappings(smaps: &str) -> Vec<Range<usize>> {
+    let mut found = Vec::new();
+    let mut candidate = None;
+    for line in smaps.lines() {
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        match fields[..] {
+            // A changed page is either resident or swapped out.
+            ["Anonymous:" | "Swap:", kib, _] if kib != "0" => candidate = None,
+            ["Swap:", ..] => found.extend(candidate.take()),
+            [name, ..] if name.ends_with(':') => {}
+            [range, "r--p" | "r-xp", _, _, _, path, ..] if path.starts_with('/') => {
+                candidate = parse_range(range);
+            }
+            _ => candidate = None,
+        }
+    }
+    found
+}
+
+fn parse_range(text: &str) -> Option<Range<usize>> {
+    let (start, end) = text.split_once('-')?;
+    Some(usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?)
+}
+
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "madvise has no safe wrapper for memory that the caller has not mapped")]
+fn advise(range: &Range<usize>, advice: Advice) {
+    /// Linux 6.1 has added it, and `libc` does not define it for musl.
+    const MADV_COLLAPSE: libc::c_int = 25;
+    if keypact_server::internal::is_portable() {
+        return;
+    }
+    let advice = match advice {
+        Advice::SmallPages => libc::MADV_NOHUGEPAGE,
+        Advice::HugePages => libc::MADV_HUGEPAGE,
+        Advice::Collapse => MADV_COLLAPSE,
+        Advice::Unmap => libc::MADV_DONTNEED,
+    };
+    // SAFETY: no advice changes what the memory reads as. The size of pages is invisible, and unmapped pages return from their file.
+    unsafe { libc::madvise(std::ptr::without_provenance_mut(range.start), range.len(), advice) };
+}
+
+#[cfg(not(target_os = "linux"))]
+fn advise(_: &Range<usize>, _: Advice) {}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_unchanged_pages_of_files_are_unmapped() {
+        let cases = [
+            ("r-xp 00000000 fe:00 7 /bin/key pact", 0, 0, true),
+            ("r--p 00000000 fe:00 7 /bin/keypact", 0, 0, true),
+            ("r--p 00001000 fe:00 7 /bin/keypact", 4, 0, false),
+            ("r--p 00001000 fe:00 7 /bin/keypact", 0, 4, false),
+            ("rw-p 00001000 fe:00 7 /bin/keypact", 0, 0, false),
+            ("r-xp 00000000 00:00 0 [vdso]", 0, 0, false),
+            ("r--p 00000000 00:00 0", 0, 0, false),
+        ];
+        for (mapping, anonymous, swap, is_unmapped) in cases {
+            let smaps =
+                format!("1000-3000 {mapping}\nRss: 8 kB\nAnonymous: {anonymous} kB\nSwap: {swap} kB\n");
+            let expected: Vec<_> = is_unmapped.then_some(0x1000..0x3000).into_iter().collect();
+            assert_eq!(super::unchanged_file_mappings(&smaps), expected, "{smaps}");
+        }
+    }
+}
