@@ -116,6 +116,7 @@ RUNS = {
         "compare.py synced {keypact} {valkey-server} --json --rounds 3"
         " --only SET,GET:1,GET:16,HSET,LPUSH,ZADD,XADD,EVALSHA:1"
     ),
+    "footprint": Run("footprint.py {keypact} {valkey-server} --json", ""),
     "bullmq": Run("bullmq.py {keypact} {valkey-server} --json --jobs 3000", "redis-benchmark npm"),
     "etcd": Run(
         PEERS + " etcd --keypact {keypact} --json --rounds 3 --seconds 1 --only throughput"

@@ -112,6 +112,16 @@ def one_node(results: Results) -> Rows:
     return [["Work", "Keypact", "Valkey", "Ratio"], *body, jobs]
 
 
+def empty_node(results: Results) -> Rows:
+    rows = [["Figure", "Keypact", "Valkey", "Ratio"]]
+    for record in results.records["footprint"]:
+        name = record["work"][0].upper() + record["work"][1:]
+        # Valkey stores nothing until it stops.
+        compared = ratio(record["ratios"]) if record["ratios"] else ""
+        rows.append([name, figure(record["keypact"]), figure(record["peer"]), compared])
+    return rows
+
+
 def other_systems(results: Results) -> Rows:
     rows = [["Work", "Beside", "Keypact", "Other", "Ratio"]]
     for op, work in ("set", "Writes"), ("get-lease", "Linearizable reads"):
@@ -345,6 +355,7 @@ TABLES = {
     "headlines": Table(headlines, ["replicated", "equal"]),
     "valkey": Table(valkey, ["replicated", "equal"]),
     "one-node": Table(one_node, ["synced", "bullmq"]),
+    "empty-node": Table(empty_node, ["footprint"]),
     "other-systems": Table(other_systems, ["etcd", "transactions", "topics"]),
     "documents": Table(documents, ["documents"]),
     "replication": Table(replication, ["calibration"]),

@@ -48,14 +48,14 @@ def print_header(as_json: bool, main_thread: bool = False) -> None:
 def report(work: str, pairs: Sequence[tuple[float, float]], as_json: bool, **details: Sequence[float | None]) -> None:
     """Each detail has a figure for both sides, and adds a column or the fields `keypact_NAME` and `peer_NAME`."""
     ours, theirs = (statistics.median(side) for side in zip(*pairs, strict=True))
-    ratios = [a / b for a, b in pairs]
+    ratios = [a / b for a, b in pairs if b]
     if as_json:
         fields: dict[str, object] = {"work": work, "keypact": ours, "peer": theirs, "ratios": ratios}
         for name, figures in details.items():
             fields[f"keypact_{name}"], fields[f"peer_{name}"] = figures
         print(json.dumps(fields), flush=True)
     else:
-        spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+        spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})" if ratios else "n/a"
         cells = [" / ".join("n/a" if each is None else f"{each:,.2f}" for each in pair) for pair in details.values()]
         print_row([work, f"{ours:,.0f}", f"{theirs:,.0f}", spread, *cells])
 
