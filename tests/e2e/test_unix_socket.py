@@ -3,12 +3,14 @@
 import socket
 import stat
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 import redis
-from harness import Connection, keypact
+from harness import Connection, keypact, wait_for
 from ports import free_port
+from test_cores import info, make_services  # noqa: F401
 from test_gateways import gateway_of
 from test_tls import start
 
@@ -120,3 +122,24 @@ def test_a_gateway_has_a_socket(make_cluster, path, tmp_path):
         with Local(path) as connection:
             assert connection("SET", "k", "v") == "OK"
     assert cluster.nodes[0]("GET", "k") == b"v"
+
+
+def test_the_socket_leads_to_all_cores(make_services, path):  # noqa: F811
+    [service] = make_services(1, init=["--cores", 2, "--partitions", 4], unixsocket=str(path)).nodes
+    with ExitStack() as stack:
+        connections = {}
+
+        def reaches_both_cores():
+            connection = stack.enter_context(Local(path))
+            assert connection("AUTH", service.password) == "OK"
+            connections[info(connection)["keypact_core"]] = connection
+            return len(connections) == 2
+
+        wait_for(reaches_both_cores, "the socket to reach each core")
+        assert [connections["1"]("SET", key, 1) for key in range(20)] == ["OK"] * 20
+        for connection in connections.values():
+            assert len(connection("KEYS", "*")) == 20
+            assert f"addr={path}:0".encode() in connection("CLIENT", "INFO")
+            assert connection("CONFIG", "GET", "port")[1] == str(service.port).encode()
+    assert service.stop() == 0
+    assert not path.exists()

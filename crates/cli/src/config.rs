@@ -4,13 +4,13 @@ mod access;
 mod keys;
 mod numbers;
 mod overrides;
+pub(crate) mod remembered;
 mod template;
 mod unix_socket;
 
 use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
-use keypact_checker::text;
 pub(crate) use keypact_migrate::server::trim_secret;
 use keypact_node::internal::CORES_MAX;
 use keypact_node::{Eviction, Location, Policy, Reads};
@@ -185,7 +185,7 @@ pub(crate) fn load(path: &Path) -> Result<Config, Failure> {
 pub(crate) fn load_with(path: Option<&Path>, overrides: &[Override]) -> Result<Config, Failure> {
     let Some(path) = path else { return parse(Path::new(""), "", overrides) };
     let path = file_at(path);
-    parse(&path, &text::read(&path).map_err(Failure::cannot)?, overrides)
+    parse(&path, &remembered::read(&path).map_err(Failure::cannot)?, overrides)
 }
 
 /// A node's directory stands for the file in it.
@@ -440,7 +440,8 @@ pub(crate) fn read_secret(
             if crate::invocation::is_no_file(&given, base) {
                 keypact_migrate::secrets::learn(key, &given);
             }
-            let text = text::read(&path).map_err(|error| format!("cannot read the {key} file: {error}"))?;
+            let text =
+                remembered::read(&path).map_err(|error| format!("cannot read the {key} file: {error}"))?;
             let secret = trim_secret(&text);
             if secret.contains('\n') || secret.trim() != secret {
                 let doubt = format!(

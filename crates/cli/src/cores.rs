@@ -71,7 +71,6 @@ pub(crate) fn configure(config: &mut Config, first: &Member, number: u8, count: 
     *id = None;
     // The first core alone answers on the Sentinel port.
     options.sentinel.address = None;
-    options.unix_socket = None;
     options.sentinel.password = None;
     options.sentinel.announced_address = None;
     first_start.advertise = Some(shifted(&first.resp, number)?);

@@ -4,6 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use keypact_server::TlsFiles;
+use keypact_server::internal::SuppliedCertificates;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -28,6 +30,23 @@ pub(crate) fn tls_config(
     ca: Option<&Path>,
     identity: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, Failure> {
+    tls_config_from(ca, identity, &KeyFile::read)
+}
+
+/// With this, a node connects to the client ports of the others. A core uses what its supervisor has read.
+pub(crate) fn node_tls_config(files: &TlsFiles) -> Result<Arc<ClientConfig>, Failure> {
+    let read = |path: &Path| match SuppliedCertificates::content_of(files, path) {
+        Some(content) => Ok(KeyFile(content)),
+        None => KeyFile::read(path),
+    };
+    tls_config_from(Some(&files.ca), Some((&files.cert, &files.key)), &read)
+}
+
+fn tls_config_from(
+    ca: Option<&Path>,
+    identity: Option<(&Path, &Path)>,
+    read: &dyn Fn(&Path) -> Result<KeyFile, Failure>,
+) -> Result<Arc<ClientConfig>, Failure> {
     let ca = ca
         .map(Path::to_owned)
         .or_else(|| std::env::var_os("SSL_CERT_FILE").map(PathBuf::from))
@@ -35,7 +54,7 @@ pub(crate) fn tls_config(
         .ok_or_else(|| Failure::cannot("this system has no trusted certificates: pass a CA file"))?;
     #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds with a C compiler alone")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let (trusted, mut roots) = (certificates(&ca)?, RootCertStore::empty());
+    let (trusted, mut roots) = (certificates(&ca, &read(&ca)?)?, RootCertStore::empty());
     roots.add_parsable_certificates(trusted.iter().cloned());
     let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
         .build()
@@ -48,7 +67,7 @@ pub(crate) fn tls_config(
         .with_custom_certificate_verifier(Arc::new(verifier));
     let Some((cert, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
     // The parser's errors can quote the key.
-    let private = PrivateKeyDer::from_pem_slice(KeyFile::read(key)?.ascii_text().as_bytes())
+    let private = PrivateKeyDer::from_pem_slice(read(key)?.ascii_text().as_bytes())
         .ok()
         .and_then(|private| provider.key_provider.load_private_key(private).ok())
         .ok_or_else(|| {
@@ -57,7 +76,7 @@ pub(crate) fn tls_config(
                 key.display()
             ))
         })?;
-    let certified = CertifiedKey::new(certificates(cert)?, private);
+    let certified = CertifiedKey::new(certificates(cert, &read(cert)?)?, private);
     // Any other error means that rustls cannot parse the certificate, which the server may still accept.
     if certified.keys_match() == Err(InconsistentKeys::KeyMismatch.into()) {
         return Err(Failure::cannot(format!("{} is not the key of {}", key.display(), cert.display())));
@@ -65,8 +84,8 @@ pub(crate) fn tls_config(
     Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))))
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    let pem = KeyFile::read(path)?.ascii_text();
+fn certificates(path: &Path, file: &KeyFile) -> Result<Vec<CertificateDer<'static>>, Failure> {
+    let pem = file.ascii_text();
     let found = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
     let found = found.ok().filter(|found| !found.is_empty());
     found.ok_or_else(|| Failure::cannot(format!("{} contains no PEM certificate", path.display())))

@@ -53,6 +53,16 @@ pub fn router(questions: Questions, console: Router, guard: Guard) -> Router {
         .with_state(questions)
 }
 
+/// What the supervisor of a service answers in place of its first core. It is alive, since it restarts that core, but not ready.
+pub fn standby_router() -> Router {
+    // The client's next request may find the core back.
+    const CLOSE: [(header::HeaderName, &str); 1] = [(header::CONNECTION, "close")];
+    const REASON: &str = "core 1 is not ready: it is starting or does not respond\n";
+    Router::new()
+        .route("/health", get(async || (CLOSE, "alive\n")))
+        .fallback(async || (StatusCode::SERVICE_UNAVAILABLE, CLOSE, REASON))
+}
+
 /// Asks the node; an error if it does not answer in time.
 async fn ask(questions: &Questions) -> Result<Box<Report>, Response> {
     ask_with(questions, None).await

@@ -11,6 +11,7 @@
 //! | `io_threads` | optional: reading, parsing, TLS and writing for both | `io` |
 //! | `disk` | recovery, log and checkpoint writing | `log`, `checkpoint` |
 //! | `http` | the listener for the routes of `keypact-console` | `http` |
+//! | `service` | both ends of the link between a supervisor and its cores | the caller's; `supervisor`, `heartbeat` |
 //! | `join` | admission of nodes with a join token | the caller's |
 //! | `etcd` | the catalog's log and the node's lease in etcd | `etcd` |
 //! | `tls` | certificates, client handshakes, encryption | the caller's; `tls` |
@@ -33,6 +34,7 @@ mod options;
 mod peer;
 mod platform;
 mod runtime;
+mod service;
 mod settings;
 mod shutdown;
 #[cfg(test)]
@@ -58,7 +60,8 @@ pub mod internal {
     pub use crate::platform::is_portable;
     pub use crate::platform::listen::{check_free, listen};
     pub use crate::runtime::counting::{Activity, CountError, Workload};
+    pub use crate::service::{Dispatcher, SettingsFiles, SupervisorLink};
     pub use crate::shutdown::StopCause;
-    pub use crate::tls::check_certificate;
+    pub use crate::tls::{SuppliedCertificates, check_certificate};
     pub use crate::unix_socket::UnixSocket;
 }

@@ -9,6 +9,8 @@ use keypact_node::internal::{Core, JOBS_MAX, check_region_name};
 use keypact_node::{Location, Policy};
 
 use crate::ServeError;
+use crate::service::SupervisorLink;
+use crate::tls::SuppliedCertificates;
 use crate::unix_socket::UnixSocket;
 
 /// Further settings for [`crate::run_with`]. Start from [`Options::default`].
@@ -20,9 +22,13 @@ pub struct Options {
     /// Whether the node joins as a gateway, which holds no data and no vote. [`crate::run_with`] ends with an error that
     /// [`ServeError::is_detached`] once it must join again, with an empty directory.
     pub gateway: bool,
-    /// For a core of a service: where it listens for clients together with the others, `host:port`.
+    /// For a core of a service: where it listens for clients together with the others, `host:port`. With a `supervisor`, that
+    /// listens there instead.
     #[doc(hidden)]
     pub shared_client_address: Option<String>,
+    /// For a core of a service: where its clients come from and its heartbeats go.
+    #[doc(hidden)]
+    pub supervisor: Option<SupervisorLink>,
     /// Where local clients can connect too, always without TLS.
     #[doc(hidden)]
     pub unix_socket: Option<UnixSocket>,
@@ -168,13 +174,16 @@ pub struct TlsFiles {
     pub ca: PathBuf,
     /// Whether the client port requires a certificate. The peer port always does.
     pub client_auth: bool,
+    /// For a core of a service: what the supervisor has read from these files.
+    #[doc(hidden)]
+    pub supplied: Option<SuppliedCertificates>,
 }
 
 impl TlsFiles {
     /// Files for a node that does not ask clients for certificates.
     #[must_use]
     pub fn new(cert: PathBuf, key: PathBuf, ca: PathBuf) -> TlsFiles {
-        TlsFiles { cert, key, ca, client_auth: false }
+        TlsFiles { cert, key, ca, client_auth: false, supplied: None }
     }
 }
 
@@ -184,6 +193,7 @@ impl Default for Options {
             location: Location::new("", ""),
             gateway: false,
             shared_client_address: None,
+            supervisor: None,
             unix_socket: None,
             region_compression: true,
             simulated_rtt_ms: 0,

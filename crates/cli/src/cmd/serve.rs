@@ -21,13 +21,13 @@ use std::time::Duration;
 
 use clap::Args;
 use keypact_node::Member;
-use keypact_server::internal::StopCause;
+use keypact_server::internal::{Dispatcher, StopCause, SupervisorLink};
 use keypact_server::{Identity, ServeError, Shutdown};
 
 use self::core::Slot;
 use self::logger::Logger;
-use self::supervisor::Supervisor;
-use crate::config::{self, Config};
+use self::supervisor::{StopRequests, Supervisor};
+use crate::config::{self, Config, remembered};
 use crate::failure::Failure;
 use crate::output::counted;
 use crate::{cores, owner, signals};
@@ -70,14 +70,20 @@ pub(crate) struct Serve {
     /// Run as this core of a supervisor
     #[arg(long, hide = true, value_name = "NUMBER/COUNT")]
     core: Option<Slot>,
+    #[arg(skip)]
+    supervisor: Option<SupervisorLink>,
 }
 
 impl Serve {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
         if cfg!(feature = "plant") {
             return Err(Failure::cannot(
                 "this binary was built with injected bugs, for `keypact sim --plant` only: it does not serve data",
             ));
+        }
+        remembered::start_with(Vec::new());
+        if self.is_core() {
+            self.supervisor = core::attach()?;
         }
         let config = self.load()?;
         if !self.is_core() {
@@ -93,7 +99,7 @@ impl Serve {
         handle_panics(logger.clone());
         let shutdown = Shutdown::new();
         let result = if has_cores && self.core.is_none() {
-            self.supervise(&config)
+            self.supervise(config)
         } else {
             self.run_node(config, &shutdown, &logger)
         };
@@ -113,8 +119,25 @@ impl Serve {
         self.core.is_some()
     }
 
-    fn supervise(&self, config: &Config) -> Result<String, Failure> {
-        Supervisor::new(&config.settings.folder, config.cores, self.stop_with_stdin)?.run()
+    /// The host's addresses follow from the identity of its first core, so the supervisor gets that before it starts any core.
+    fn supervise(&self, mut config: Config) -> Result<String, Failure> {
+        let requests = StopRequests::watch(self.stop_with_stdin)?;
+        let directory = config.settings.folder.clone();
+        supervisor::await_directories(&directory);
+        let first = match stored_identity(&config) {
+            Ok(None) => first_start::run(&mut config, self.port, requests.any())?,
+            // The other cores can serve while the first one reports or repairs its damage.
+            Err(damage) if damage.code == 3 => {
+                Some(keypact_server::peek_identity(&directory).ok().flatten().ok_or(damage)?)
+            }
+            stored => stored?,
+        };
+        let Some(first) = first else { return Ok("stopped before joining a cluster".to_owned()) };
+        self.configure_node(&mut config, first.me())?;
+        cores::members(first.me(), config.cores)?;
+        let bind = || Dispatcher::bind(&config.settings, &config.options, &first, remembered::all());
+        let dispatcher = supervisor::await_ports(bind).map_err(|error| failure(&error))?;
+        Supervisor::new(&directory, config.cores, dispatcher, requests)?.run()
     }
 
     /// Returns the last line of the log.
@@ -126,10 +149,7 @@ impl Serve {
         let is_signalled = Arc::default();
         // A service manager may signal the cores as well as their supervisor, which alone counts the signals.
         stop_on_signals(shutdown, Arc::clone(&is_signalled), self.core.is_none().then(|| logger.clone()))?;
-        if self.core.is_some() {
-            // The supervisor was killed, and its successor is about to need the ports and the directory.
-            watch_stdin(|| process::exit(1))?;
-        } else if self.stop_with_stdin {
+        if self.stop_with_stdin && self.core.is_none() {
             stop_with_stdin(shutdown)?;
         }
         self.serve(config, shutdown, &is_signalled)
@@ -141,6 +161,9 @@ impl Serve {
         config.options.purge_memory = Some(memory::purge);
         config.options.share_memory = Some(memory::share);
         config.options.on_first_load = Some(crate::pages::use_huge_pages);
+        if let Some(supervisor) = &self.supervisor {
+            supervisor.apply_to(&mut config.options);
+        }
         Ok(config)
     }
 
@@ -159,6 +182,8 @@ impl Serve {
             match self.serve_once(config, shutdown, is_signalled)? {
                 Ending::Stopped(line) => return Ok(line),
                 Ending::Detached => {
+                    // The cluster may have another join token by now.
+                    remembered::start_with(Vec::new());
                     config = self.load()?;
                     // It has joined before, so its cluster is only unreachable, however long that lasts.
                     (config.options.gateway, config.first_start.join_timeout_ms) = (true, u64::MAX);
@@ -235,8 +260,6 @@ impl Serve {
             first_start::default_listeners(&mut config.settings.bind, first);
         }
         let Some(Slot { number, count }) = self.core else { return Ok(()) };
-        // Each core checks the ports of all, so that the first one refuses too many.
-        cores::members(first, count)?;
         cores::configure(config, first, number, count)
     }
 

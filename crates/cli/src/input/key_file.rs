@@ -22,7 +22,7 @@ pub(crate) fn decode_utf16(bytes: &[u8]) -> Option<String> {
 }
 
 /// A file's contents. It is read once, since it may be a pipe.
-pub(crate) struct KeyFile(pub(super) Vec<u8>);
+pub(crate) struct KeyFile(pub(crate) Vec<u8>);
 
 impl KeyFile {
     pub(crate) fn read(path: &Path) -> Result<KeyFile, Failure> {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use axum::serve::Listener;
 use keypact_console::serve::{Accept, Pending, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -23,6 +23,8 @@ pub(super) struct Bounded {
     handshakes: JoinSet<Option<Connection>>,
     permits: Arc<Semaphore>,
     idle_timeout: Duration,
+    /// Without this, it always accepts.
+    is_accepting: Option<watch::Receiver<bool>>,
 }
 
 impl Bounded {
@@ -38,16 +40,22 @@ impl Bounded {
             handshakes: JoinSet::new(),
             permits: Arc::new(Semaphore::new(connections)),
             idle_timeout,
+            is_accepting: None,
         }
+    }
+
+    /// Leaves new connections to another process while the value is false. Those that it has accepted are still served.
+    pub(super) fn only_while(self, is_accepting: watch::Receiver<bool>) -> Bounded {
+        Bounded { is_accepting: Some(is_accepting), ..self }
     }
 
     async fn next_connection(&mut self) -> Connection {
         loop {
             let next = async {
                 let permit = self.permits.clone().acquire_owned().await.expect("it is never closed");
-                (permit, Listener::accept(&mut self.listener).await)
+                (permit, accept(&mut self.listener, self.is_accepting.as_mut()).await)
             };
-            let (_permit, (socket, _)) = tokio::select! {
+            let (_permit, socket) = tokio::select! {
                 accepted = next => accepted,
                 Some(finished) = self.handshakes.join_next() => match finished {
                     Ok(Some(established)) => return established,
@@ -59,6 +67,19 @@ impl Bounded {
             let Some(tls) = &self.tls else { return ready(Box::new(socket)) };
             let handshake = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls.configs().http).accept(socket));
             self.handshakes.spawn(async move { Some(ready(Box::new(handshake.await.ok()?.ok()?))) });
+        }
+    }
+}
+
+async fn accept(listener: &mut TcpListener, is_accepting: Option<&mut watch::Receiver<bool>>) -> TcpStream {
+    let Some(is_accepting) = is_accepting else { return Listener::accept(listener).await.0 };
+    loop {
+        let may_accept = *is_accepting.borrow_and_update();
+        tokio::select! {
+            biased;
+            Ok(()) = is_accepting.changed() => {}
+            (socket, _) = Listener::accept(listener), if may_accept => return socket,
+            else => std::future::pending().await,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Serves the routes of `keypact-console` on a thread and runtime of their own.
 
 mod listener;
+pub(crate) mod standby;
 
 use std::io;
 use std::net::{IpAddr, TcpListener};

@@ -95,22 +95,23 @@ impl Engine {
     }
 
     pub(super) async fn accept_clients(self: Rc<Self>, listener: TcpListener, port: Port) {
-        let tls = self.core.borrow().setup.tls.clone();
         loop {
             match listener.accept().await {
-                Ok((socket, address)) if let Some(tls) = &tls => {
-                    self.start_handshake(tls.clone(), socket, address, port)
-                }
-                Ok((socket, address)) => {
-                    if let Err(error) = self.admit_client(socket, address, port, None) {
-                        tracing::debug!(client = %address, %error, "cannot set up a client connection");
-                    }
-                }
+                Ok((socket, address)) => self.take_client(socket, address, port),
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a client");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
+        }
+    }
+
+    pub(super) fn take_client(self: &Rc<Self>, socket: TcpStream, address: SocketAddr, port: Port) {
+        let tls = self.core.borrow().setup.tls.clone();
+        if let Some(tls) = tls {
+            self.start_handshake(tls, socket, address, port);
+        } else if let Err(error) = self.admit_client(socket, address, port, None) {
+            tracing::debug!(client = %address, %error, "cannot set up a client connection");
         }
     }
 
@@ -131,7 +132,11 @@ impl Engine {
     }
 
     /// `tcp_address` is where the same server takes other clients.
-    fn admit_unix_client(self: &Rc<Self>, socket: OwnedFd, tcp_address: SocketAddr) -> io::Result<()> {
+    pub(super) fn admit_unix_client(
+        self: &Rc<Self>,
+        socket: OwnedFd,
+        tcp_address: SocketAddr,
+    ) -> io::Result<()> {
         // From here on, only calls that every stream socket supports are made, so one type serves both kinds.
         let socket = TcpStream::from_std(socket.into())?;
         let core = &mut *self.core.borrow_mut();

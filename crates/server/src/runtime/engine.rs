@@ -323,6 +323,9 @@ impl Engine {
             () = self.retirement(), if is_surplus => StopCause::Retirement,
         };
         shutdown.record_cause(cause);
+        if let (StopCause::Client, Some(supervisor)) = (cause, &self.core.borrow().setup.options.supervisor) {
+            supervisor.announce_shutdown();
+        }
         let mut stop = PlannedStop::begin(&mut self.core.borrow_mut().front);
         while !stop.advance(&mut self.core.borrow_mut().front) {
             if !stop.accepts_clients() {

@@ -4,6 +4,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::unix::net::UnixListener;
 
+use crate::service::SupervisorLink;
 use crate::unix_socket::{SocketFile, UnixSocket};
 use crate::{Identity, Listeners, Options, ServeError, Settings, platform};
 
@@ -12,7 +13,7 @@ const PURPOSES: [&str; 3] = ["clients", "peers", "admin HTTP"];
 /// The ports that only some nodes have.
 pub(super) struct OptionalPorts {
     pub(super) sentinel: Option<TcpListener>,
-    /// It is bound only once the core can serve.
+    /// The host's address. A core takes clients from there only once it can serve them.
     pub(super) shared: Option<SocketAddr>,
     pub(super) unix: Option<UnixListener>,
 }
@@ -23,15 +24,21 @@ impl OptionalPorts {
         let shared = options.shared_client_address.as_deref().map(|name| resolve_for(name, "clients"));
         let shared = shared.transpose()?;
         let sentinel = options.sentinel.address.as_deref().map(listen_for_sentinel_clients).transpose()?;
-        let (unix, file) = options.unix_socket.as_ref().map(UnixSocket::listen).transpose()?.unzip();
+        // The supervisor holds the socket of a host with several cores.
+        let own_socket = options.unix_socket.as_ref().filter(|_| options.location.core().is_none());
+        let (unix, file) = own_socket.map(UnixSocket::listen).transpose()?.unzip();
         Ok((file, OptionalPorts { sentinel, shared, unix }))
     }
 }
 
-pub(super) fn listen(settings: &mut Settings, identity: &Identity) -> Result<Listeners, ServeError> {
+pub(super) fn listen(
+    settings: &mut Settings,
+    options: &Options,
+    identity: &Identity,
+) -> Result<Listeners, ServeError> {
     let listeners = match settings.bind.listeners.take() {
         Some(listeners) => listeners,
-        None => bind_all(settings, identity)?,
+        None => bind_all(settings, options, identity)?,
     };
     for (listener, use_for) in [&listeners.resp, &listeners.peer, &listeners.http].into_iter().zip(PURPOSES) {
         let address = platform::prepare_listener(listener).and_then(|()| listener.local_addr());
@@ -47,7 +54,12 @@ pub(super) fn listen(settings: &mut Settings, identity: &Identity) -> Result<Lis
 
 /// The Sentinel port gives no access to data, so it needs no password wherever it listens.
 fn listen_for_sentinel_clients(name: &str) -> Result<TcpListener, ServeError> {
-    listen_besides(resolve_for(name, "Sentinel clients")?, "Sentinel clients", platform::listen::listen)
+    listen_at(name, "Sentinel clients")
+}
+
+/// A non-blocking listener on a port that no other socket can share.
+pub(crate) fn listen_at(name: &str, use_for: &'static str) -> Result<TcpListener, ServeError> {
+    listen_besides(resolve_for(name, use_for)?, use_for, platform::listen::listen)
 }
 
 /// The core's own client port has the same host, so it has been checked for a password.
@@ -73,7 +85,7 @@ fn listen_besides(
     Ok(listener)
 }
 
-fn bind_all(settings: &Settings, identity: &Identity) -> Result<Listeners, ServeError> {
+fn bind_all(settings: &Settings, options: &Options, identity: &Identity) -> Result<Listeners, ServeError> {
     let (bind, me) = (&settings.bind, identity.me());
     let names = [(&bind.resp, &me.resp), (&bind.peer, &me.peer), (&bind.http, &me.http)]
         .map(|(configured, advertised)| configured.as_ref().unwrap_or(advertised));
@@ -98,7 +110,11 @@ fn bind_all(settings: &Settings, identity: &Identity) -> Result<Listeners, Serve
             source,
         })
     };
-    Ok(Listeners { resp: bind(0)?, peer: bind(1)?, http: bind(2)? })
+    let bind_http = || match options.supervisor.as_ref().and_then(SupervisorLink::admin_listener) {
+        Some(listener) => listener.map_err(super::system("take the admin port from the supervisor")),
+        None => bind(2),
+    };
+    Ok(Listeners { resp: bind(0)?, peer: bind(1)?, http: bind_http()? })
 }
 
 /// Prefers IPv4: `localhost` often resolves to `::1` first, while clients default to `127.0.0.1`.

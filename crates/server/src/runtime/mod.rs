@@ -13,7 +13,7 @@ mod io;
 mod linger;
 mod link_reader;
 mod links;
-mod listeners;
+pub(crate) mod listeners;
 mod log_writer;
 pub(crate) mod purging;
 mod setup;
@@ -120,7 +120,7 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
         .map_err(system("set up TLS"))?;
     let mut node_options = settings.node_options(&identity, &options, folder.version())?;
     node_options.log_ceiling_bytes = log_ceiling_bytes;
-    let listeners = listeners::listen(&mut settings, &identity)?;
+    let listeners = listeners::listen(&mut settings, &options, &identity)?;
     let (socket_file, optional_ports) = OptionalPorts::prepare(&options)?;
     if platform::is_portable() {
         tracing::info!("using the portable platform path: no io_uring, direct I/O or CLOCK_BOOTTIME");
@@ -135,7 +135,7 @@ pub fn run_with(mut settings: Settings, options: Options, shutdown: &Shutdown) -
     Ok(served)
 }
 
-fn system(operation: &'static str) -> impl Fn(std::io::Error) -> ServeError {
+pub(crate) fn system(operation: &'static str) -> impl Fn(std::io::Error) -> ServeError {
     move |source| ServeError::System { operation, source }
 }
 
@@ -240,6 +240,7 @@ fn serve(
         let peer = TcpListener::from_std(listeners.peer).map_err(system("watch the peer socket"))?;
         engine.core.borrow_mut().front.step_inbox();
         engine.start_event_loop(news);
+        engine.start_heartbeats();
         engine.spawn("space", engine.clone().watch_space(directory));
         engine.spawn("first load", engine.clone().await_first_load());
         engine.spawn("defragmentation", engine.clone().defragment());

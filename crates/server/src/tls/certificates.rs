@@ -32,10 +32,11 @@ pub(crate) struct Configs {
     pub(crate) dialler: Arc<ClientConfig>,
     /// When the first certificate of the node's chain expires, in Unix seconds.
     pub(crate) expiry: u64,
+    pub(crate) contents: Arc<Contents>,
 }
 
 /// The contents of the certificate, key and CA files.
-type Contents = [Vec<u8>; 3];
+pub(crate) type Contents = [Vec<u8>; 3];
 
 pub(super) struct Loader {
     files: TlsFiles,
@@ -51,7 +52,9 @@ pub(super) struct Loader {
 
 impl Loader {
     pub(super) fn new(files: &TlsFiles, identity: &Identity) -> Result<(Loader, Configs), String> {
-        Loader::at_address(files, &identity.me().peer, identity.members.len() > 1)
+        // A restarted core must take what its siblings still use, even if that has expired.
+        let is_strict = identity.members.len() > 1 && files.supplied.is_none();
+        Loader::at_address(files, &identity.me().peer, is_strict)
     }
 
     fn at_address(files: &TlsFiles, peer: &str, is_strict: bool) -> Result<(Loader, Configs), String> {
@@ -67,7 +70,10 @@ impl Loader {
         let contents = read_all(&self.files);
         if contents != self.seen.0 {
             self.seen = (contents, false);
-            return None;
+            // A supervisor has already waited for that.
+            if self.files.supplied.is_none() {
+                return None;
+            }
         }
         if std::mem::replace(&mut self.seen.1, true) {
             return None;
@@ -88,7 +94,9 @@ impl Loader {
     }
 
     fn load(&mut self) -> Result<Configs, String> {
-        let ([cert, key, ca], files) = (self.seen.0.as_ref()?, &self.files);
+        let contents = Arc::new(self.seen.0.clone()?);
+        let [cert, key, ca] = &*contents;
+        let files = &self.files;
         #[allow(
             deprecated,
             reason = "ring has no post-quantum key exchange, but builds with a C compiler alone"
@@ -135,7 +143,7 @@ impl Loader {
         // A resumed session would skip the check of an expired certificate.
         dialler.resumption = Resumption::disabled();
         let [clients, http, peers] = [self.files.client_auth, false, true].map(server);
-        Ok(Configs { clients, http, peers, dialler: Arc::new(dialler), expiry: self.expiry })
+        Ok(Configs { clients, http, peers, dialler: Arc::new(dialler), expiry: self.expiry, contents })
     }
 
     /// Verifies the node's own chain as a peer with the same CA file would.
@@ -203,6 +211,9 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
 }
 
 fn read_all(files: &TlsFiles) -> Result<Contents, String> {
+    if let Some(supplied) = &files.supplied {
+        return Ok(supplied.contents());
+    }
     let read = |path: &Path| -> io::Result<Vec<u8>> {
         let (metadata, mut bytes) = (path.metadata()?, Vec::new());
         if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {

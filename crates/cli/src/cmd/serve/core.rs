@@ -5,10 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keypact_server::Identity;
+use keypact_server::internal::SupervisorLink;
 use keypact_server::join::Token;
 
 use super::join;
-use crate::config::Config;
+use super::supervisor::adopt_supervisor_name;
+use crate::config::{Config, remembered};
 use crate::failure::Failure;
 use crate::probe::{Answer, Asking};
 
@@ -20,7 +22,7 @@ pub(super) const EXIT_RETIRED: u8 = 11;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Which core of how many this process is. The count is the supervisor's, since the file may have changed after its start.
+/// Which core of how many this process is.
 #[derive(Clone, Copy)]
 pub(super) struct Slot {
     pub(super) number: u8,
@@ -35,6 +37,23 @@ impl FromStr for Slot {
         let slot = |(number, count)| Some(Slot { number: parse(number)?, count: parse(count)? });
         text.split_once('/').and_then(slot).ok_or("expected NUMBER/COUNT")
     }
+}
+
+/// Takes the service's settings from the supervisor. This process ends with it, because its successor needs the ports and the directory.
+pub(super) fn attach() -> Result<Option<SupervisorLink>, Failure> {
+    adopt_supervisor_name();
+    // This also ends a process that is suspended. It fails only for an invalid signal.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
+    let on_close: fn() = || std::process::exit(1);
+    let attached = SupervisorLink::attach(on_close)
+        .map_err(|error| Failure::cannot(format!("cannot get the settings from the supervisor: {error}")))?;
+    let Some((link, files)) = attached else {
+        super::watch_stdin(on_close)?;
+        return Ok(None);
+    };
+    remembered::start_with(files);
+    Ok(Some(link))
 }
 
 /// Waits until the first core has created or joined the cluster. Returns `None` if this process was stopped first.

@@ -51,7 +51,9 @@ pub(super) fn run(
     }
     config.settings.validate(&identity, &config.options).map_err(|error| failure(&error))?;
     check_default_policy(config)?;
-    if let Some(socket) = &config.options.unix_socket {
+    if let Some(socket) =
+        config.options.unix_socket.as_ref().filter(|_| config.options.location.core().is_none())
+    {
         socket.check().map_err(|error| failure(&error))?;
     }
     if config.options.gateway {
@@ -177,7 +179,12 @@ fn check_ports(config: &mut Config, member: &Member) -> Result<(), Failure> {
 }
 
 fn own_addresses(config: &mut Config, member: &Member) -> Vec<String> {
-    default_listeners(&mut config.settings.bind, member).to_vec()
+    let mut addresses = default_listeners(&mut config.settings.bind, member).to_vec();
+    if config.options.supervisor.is_some() {
+        // The admin port of the first core is held by its supervisor.
+        addresses.pop();
+    }
+    addresses
 }
 
 fn open_port<'a, T>(

@@ -20,7 +20,7 @@ use crate::config::{Config, FirstStart};
 use crate::connect::Credentials;
 use crate::failure::Failure;
 use crate::probe::Asking;
-use crate::tls::tls_config;
+use crate::tls::node_tls_config;
 
 const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), answer: Duration::from_secs(3) };
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -98,12 +98,7 @@ fn check_offer(configured_id: Option<u64>, offer: &Member) -> Result<(), Failure
 
 /// With these, this node reaches the client ports of the others.
 fn credentials(config: &Config) -> Result<Credentials, Failure> {
-    let tls = config
-        .options
-        .tls
-        .as_ref()
-        .map(|files| tls_config(Some(&files.ca), Some((&files.cert, &files.key))))
-        .transpose()?;
+    let tls = config.options.tls.as_ref().map(node_tls_config).transpose()?;
     Ok(Credentials { tls, ..Credentials::default() })
 }
 

@@ -1,0 +1,183 @@
+//! A core's end of the connection to its supervisor.
+
+use std::ffi::OsString;
+use std::io::{self, Read};
+use std::net::TcpListener;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
+
+use rustix::fs::{FileType, fstat};
+use rustix::net::SendFlags;
+use serde::de::DeserializeOwned;
+
+use super::{HEARTBEAT_INTERVAL, SHUTDOWN, SettingsFiles, Stage, Startup, passing};
+use crate::Options;
+use crate::tls::SuppliedCertificates;
+
+/// What a core has from its supervisor. It outlasts the runs of the node in this process.
+#[derive(Clone, Debug)]
+pub struct SupervisorLink(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    stream: UnixStream,
+    queue: OwnedFd,
+    /// The host's admin port, which only the first core gets.
+    admin: Option<TcpListener>,
+    certificates: Option<SuppliedCertificates>,
+    /// Heartbeats are sent under this lock, so that none overtakes a change.
+    activity: Mutex<Activity>,
+}
+
+#[derive(Default, Debug)]
+struct Activity {
+    is_in_event_loop: bool,
+    takes_clients: bool,
+}
+
+impl Activity {
+    fn stage(&self) -> Stage {
+        match (self.is_in_event_loop, self.takes_clients) {
+            (false, _) => Stage::OutsideEventLoop,
+            (true, false) => Stage::Running,
+            (true, true) => Stage::TakingClients,
+        }
+    }
+}
+
+impl SupervisorLink {
+    /// Receives the settings on standard input, and starts the heartbeats. `on_close` is called once the supervisor has ended.
+    ///
+    /// Returns `None` under the supervisor of an earlier release, which may start this executable after an upgrade of the package.
+    ///
+    /// # Errors
+    /// The system's, or the supervisor has ended.
+    pub fn attach(on_close: fn()) -> io::Result<Option<(SupervisorLink, SettingsFiles)>> {
+        let input = io::stdin().as_fd().try_clone_to_owned()?;
+        if FileType::from_raw_mode(fstat(&input)?.st_mode) != FileType::Socket {
+            return Ok(None);
+        }
+        let stream = UnixStream::from(input);
+        let mut descriptors = passing::receive(&stream)?.1.into_iter();
+        let queue = descriptors.next().ok_or_else(|| io::Error::other("it has sent no queue of clients"))?;
+        let admin = descriptors.next().map(TcpListener::from);
+        let Startup { files, certificates } = read_message(&stream)?;
+        let certificates = certificates.map(SuppliedCertificates::new);
+        let shared = Shared { stream, queue, admin, certificates, activity: Mutex::default() };
+        let link = SupervisorLink(Arc::new(shared));
+
+        let reader = link.clone();
+        thread::Builder::new().name("supervisor".to_owned()).spawn(move || {
+            reader.follow_certificates();
+            on_close();
+        })?;
+        let sender = link.clone();
+        thread::Builder::new()
+            .name("heartbeat".to_owned())
+            .spawn(move || sender.beat_outside_event_loop())?;
+        let files = files.into_iter().map(|(path, text)| (OsString::from_vec(path).into(), text));
+        Ok(Some((link, files.collect())))
+    }
+
+    /// Makes a node with these options take its clients and its certificates from the supervisor.
+    pub fn apply_to(&self, options: &mut Options) {
+        options.supervisor = Some(self.clone());
+        if let Some(files) = &mut options.tls {
+            files.supplied = self.0.certificates.clone();
+        }
+    }
+
+    pub(crate) fn admin_listener(&self) -> Option<io::Result<TcpListener>> {
+        self.0.admin.as_ref().map(TcpListener::try_clone)
+    }
+
+    pub(crate) fn queue(&self) -> io::Result<OwnedFd> {
+        self.0.queue.try_clone()
+    }
+
+    /// Until the result is dropped, only [`SupervisorLink::beat`] sends heartbeats.
+    pub(crate) fn enter_event_loop(&self) -> Announcement {
+        Announcement::new(self, |activity| &mut activity.is_in_event_loop)
+    }
+
+    /// Until the result is dropped, the supervisor passes clients to this core.
+    pub(crate) fn ask_for_clients(&self) -> Announcement {
+        Announcement::new(self, |activity| &mut activity.takes_clients)
+    }
+
+    pub(crate) fn beat(&self) {
+        self.send(&self.activity());
+    }
+
+    /// Lets the supervisor close the host's ports now, and not only after this process has ended.
+    pub(crate) fn announce_shutdown(&self) {
+        self.send_byte(SHUTDOWN);
+    }
+
+    fn activity(&self) -> MutexGuard<'_, Activity> {
+        self.0.activity.lock().expect("nothing panics with this lock")
+    }
+
+    fn send(&self, activity: &Activity) {
+        self.send_byte(activity.stage() as u8);
+    }
+
+    fn send_byte(&self, byte: u8) {
+        // It fails only while the supervisor is paused, or after its end.
+        let _ = rustix::net::send(&self.0.stream, &[byte], SendFlags::DONTWAIT);
+    }
+
+    fn beat_outside_event_loop(&self) {
+        loop {
+            thread::sleep(HEARTBEAT_INTERVAL);
+            let activity = self.activity();
+            if !activity.is_in_event_loop {
+                self.send(&activity);
+            }
+        }
+    }
+
+    /// Returns once the supervisor has ended.
+    fn follow_certificates(&self) {
+        while let Ok(contents) = read_message(&self.0.stream) {
+            self.0.certificates.as_ref().expect("only a service with TLS renews").replace(contents);
+        }
+    }
+}
+
+/// Keeps one flag of the core's activity set. The supervisor learns of both changes at once.
+pub(crate) struct Announcement {
+    link: SupervisorLink,
+    flag: fn(&mut Activity) -> &mut bool,
+}
+
+impl Announcement {
+    fn new(link: &SupervisorLink, flag: fn(&mut Activity) -> &mut bool) -> Announcement {
+        let announcement = Announcement { link: link.clone(), flag };
+        announcement.set(true);
+        announcement
+    }
+
+    fn set(&self, value: bool) {
+        let mut activity = self.link.activity();
+        *(self.flag)(&mut activity) = value;
+        self.link.send(&activity);
+    }
+}
+
+impl Drop for Announcement {
+    fn drop(&mut self) {
+        self.set(false);
+    }
+}
+
+fn read_message<T: DeserializeOwned>(mut stream: &UnixStream) -> io::Result<T> {
+    let mut length = [0; size_of::<usize>()];
+    stream.read_exact(&mut length)?;
+    let mut message = vec![0; usize::from_ne_bytes(length)];
+    stream.read_exact(&mut message)?;
+    postcard::from_bytes(&message).map_err(|error| io::Error::other(error.to_string()))
+}
