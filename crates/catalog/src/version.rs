@@ -224,6 +224,10 @@ features! {
     CompactAggregates = 6,
     /// Servers tell each other's consoles who holds their memory accounts.
     AccountReports = 6,
+    /// Calls of scripts that may select other databases, and their redirects.
+    SelectingScripts = 6,
+    /// Nodes ask each other's replicas how often and how recently a key was used.
+    AccessSurveys = 6,
 }
 
 impl Feature {

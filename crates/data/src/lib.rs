@@ -78,9 +78,11 @@ pub mod internal {
     pub use crate::case::fold_case;
     pub use crate::command::cost::{CostClass, cost_class};
     pub use crate::command::large::{has_sole_key, takes_large_values};
+    pub use crate::commands::keys::object::AccessFigure;
     pub use crate::demand::{Changes, Demand, Supplier, Supply, Wanted};
     pub use crate::entry::refusals::{stated_bytes, stated_bytes_of};
     pub use crate::entry::script::{Program, is_read_only_call, program, transaction_covers_keyspace};
+    pub use crate::entry::selecting::{Location, Redirect, SelectingCall};
     pub use crate::entry::transaction::staged::{STAGED_BYTES_MAX, Staging};
     pub use crate::entry::whole::whole_batch;
     pub use crate::key_log::{ChangedKeys, Extent, KeyLog};
@@ -92,6 +94,7 @@ pub mod internal {
     pub use crate::rdb::file::{FileEncoder, LibrarySource};
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};
     pub use crate::script::overlap::{Footprint, LogEnd};
+    pub use crate::script::source::Selects;
     pub use crate::sort::CompactSort;
     pub use crate::store::eviction::Cohort;
     pub use crate::table::across::Across;

@@ -606,7 +606,8 @@ impl Store {
         self.garbage.add_buffers(old.feed.buffers());
         self.garbage.append(old.garbage);
         old.local.observe_time(self.local.access_ms.get());
-        self.local = Local { all_ready: old.local.tracks_ready, ..old.local };
+        self.local =
+            Local { all_ready: old.local.tracks_ready, loaded_ms: self.local.loaded_ms, ..old.local };
         self.local.changed_keys.widen(Extent::Unknown);
     }
 

@@ -24,6 +24,7 @@ use keypact_shared::env::{Env, Shared};
 use keypact_shared::ids::SessionId;
 use keypact_shared::jobs::{Jobs, Output};
 use keypact_shared::timers::TimerKey;
+use keypact_shared::wire::accesses::SurveyId;
 use keypact_shared::wire::message::{ForwardReply, Resolution};
 use keypact_shared::wire::script_messages::Slice;
 use keypact_shared::wire::{Inquiry, StreamStatus, Token};
@@ -95,6 +96,11 @@ pub struct Routing {
 
 /// An input to one connection, other than a command or its completion.
 pub(crate) enum Input {
+    AccessFigures {
+        from: NodeId,
+        survey: SurveyId,
+        figures: Vec<Option<i64>>,
+    },
     /// Start what can start of the stream for this group.
     ResumeStream(GroupId),
     Resume,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Bytes that are serialized in one piece.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Blob(pub Bytes);
 
 impl Serialize for Blob {

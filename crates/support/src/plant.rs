@@ -140,6 +140,7 @@ bugs! {
     (RefusalSplitsTransaction, "refusal-splits-transaction", "swarm", "a transaction applies its other commands although a full disk or a memory limit has refused its script"),
     (ReservationLeaks, "reservation-leaks", "swarm", "the memory of a job that was undone never returns to the account"),
     (WaiterKeepsReservation, "waiter-keeps-reservation", "swarm", "a job that was undone keeps its memory while it waits for more"),
+    (RedirectKeepsDatabase, "redirect-keeps-database", "swarm", "a script that has selected another database is sent to the connection's own again, and runs there"),
 }
 
 /// The enabled bug's discriminant plus 1, or 0 if none is enabled.

@@ -1,7 +1,7 @@
 //! Commands on keys of any type.
 
 mod dump;
-mod object;
+pub(crate) mod object;
 mod sort;
 
 use super::*;
@@ -9,12 +9,18 @@ use crate::convergent::commands::{keys as gossip_keys, scratch};
 
 const SORT_KEYS: Keys = (1, 1, 1, Movable::Store(2));
 const SORT_PATTERNS: &str = "`BY` and `GET` patterns need a keyspace with one partition, and must begin with its prefix. `ALPHA` compares bytes.";
-const OTHER_DATABASE: ErrorReply = ErrorReply::fixed("UNSUPPORTED", "a script cannot reach another database");
+const OTHER_DATABASE: ErrorReply = ErrorReply::fixed(
+    "UNSUPPORTED",
+    "a script cannot reach another database with this command; use DUMP, SELECT and RESTORE",
+);
 const NO_SWAP: ErrorReply = ErrorReply::fixed(
     "UNSUPPORTED",
     "SWAPDB is not available in a script, or at a node that is not upgraded",
 );
-const LOCAL_ACCESSES: &str = "Counts only the accesses that the answering replica has seen.";
+const REPLICA_ACCESSES: &str =
+    "Each replica counts its own accesses, and [the hottest one decides](../operate/monitoring.md#hotkeys).";
+const GOSSIP_ACCESSES: &str =
+    "The same as in other keyspaces, but reads count only if the keyspace has an `EVICTION` policy.";
 
 /// `DBSIZE` leaves out at most this many keys that have expired but are not yet removed.
 const MAX_EXPIRED_COUNTED: usize = 65_536;
@@ -129,10 +135,10 @@ pub(crate) const ROWS: &[Spec] = &[
         .differs("Always 1."),
     row!(238 "object|idletime" 3, Flags::READONLY, SECOND META, Generic "2.2.3" "O(1)",
         "Returns the seconds since a key was used.", "key", &[VARIES], Read(object::idletime), CONSTANT)
-        .differs(LOCAL_ACCESSES).ignoring_values(),
+        .differs(REPLICA_ACCESSES).ignoring_values().gossip(gossip_keys::access_figure, Work::Named).gossip_differs(GOSSIP_ACCESSES),
     row!(239 "object|freq" 3, Flags::READONLY, SECOND META, Generic "4.0.0" "O(1)",
         "Returns a key's logarithmic access counter.", "key", &[VARIES], Read(object::freq), CONSTANT)
-        .differs(LOCAL_ACCESSES).ignoring_values(),
+        .differs(REPLICA_ACCESSES).ignoring_values().gossip(gossip_keys::access_figure, Work::Named),
     row!(240 "object|help" 2, ALWAYS, NONE &[], Generic "6.2.0" "O(1)",
         "Lists the subcommands of OBJECT.", "", &[], Node),
     row!(241 "memory" -2, Flags::CONTAINER, NONE &[], Server "4.0.0" "as its subcommands",

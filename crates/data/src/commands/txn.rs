@@ -24,7 +24,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Shows an unfinished transaction and its keys, or this node's counters.", "[id]", &[VARIES], Node),
     row!(771 "txn|help" 2, ALWAYS, NONE &[], Cluster "0.1.0" "O(1)",
         "Lists the subcommands of TXN.", "", &[], Node),
-    internal(REQUEST, "entry-transaction", 4, INSPECT, NONE, Node, Cost::Node),
+    internal(REQUEST, "entry-transaction", -4, INSPECT, NONE, Node, Cost::Node),
     internal(RECORDS, "entry-transaction-records", -2, Flags::WRITE, NONE, Mutate(state::apply_records),
         Data(TREE_WRITE, entries::transaction_records)),
     internal(EXPORT_KEY, "entry-export-key", 2, Flags::READONLY, ONE, Read(steps::read_export),

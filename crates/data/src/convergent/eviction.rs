@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
+use keypact_resp::Value;
+
 use super::edit::{Edit, SWEEP_ITEMS};
 use super::item::{Item, Section};
 use super::items::{Entry, ITEM_OVERHEAD, Items};
 use super::{Delta, Origin, Store};
-use crate::EvictionPolicy;
+use crate::commands::keys::object::AccessFigure;
 use crate::events::Class;
 use crate::store::eviction::{self, COHORT_SAMPLES, Cohort, SAMPLES_PER_VICTIM};
+use crate::{Command, EvictionPolicy};
 
 /// Choosing this many takes about as long as deleting them.
 const VICTIMS_MAX: usize = 128;
@@ -147,6 +150,16 @@ impl Store {
     /// Sets the policy and the time with which the following merges record their accesses.
     pub fn set_merge_clock(&mut self, policy: EvictionPolicy, now_ms: u64) {
         self.merge_clock = (policy, now_ms);
+    }
+
+    /// This replica's reply to `OBJECT IDLETIME` or `OBJECT FREQ`; null for any other command.
+    pub fn access_figure(&self, command: &Command, policy: EvictionPolicy, now_ms: u64) -> Value {
+        let key = command.argument(2).filter(|key| self.items.kind_at(key, now_ms).is_some());
+        let access = key.and_then(|key| self.items.access(key, policy, now_ms));
+        match AccessFigure::asked_by(command).zip(access) {
+            Some((figure, access)) => figure.of(access, policy, now_ms).unwrap_or_else(Value::Error),
+            None => Value::Null,
+        }
     }
 
     /// Estimates what the policy could evict, best candidates first.

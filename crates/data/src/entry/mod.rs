@@ -9,6 +9,7 @@ pub(crate) mod refusals;
 pub mod relocation;
 pub(crate) mod restore;
 pub(crate) mod script;
+pub(crate) mod selecting;
 pub(crate) mod sequence;
 pub(crate) mod skipped;
 pub(crate) mod staged;

@@ -5,17 +5,19 @@
 //! numkeys key... "multi"   watch  command...                          a transaction; watch is empty or 16 bytes
 //! ```
 //!
-//! In a transaction, only the first call with a given digest needs the source. The others may leave it empty.
+//! In a transaction, only the first call with a given digest needs the source. The others may leave it empty. A script that may call
+//! `SELECT` has a [third form](super::selecting), which [`Request::parse`] does not accept.
 
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use keypact_resp::{Arguments, ErrorReply, Span};
 
+use super::selecting::SelectingCall;
 use crate::integer::{integer, integer_or_error};
 use crate::{Command, CommandId};
 
-const SCRIPT_CALL: CommandId = CommandId(639);
+pub(super) const SCRIPT_CALL: CommandId = CommandId(639);
 /// The most that [`restore_sources`] adds to a transaction.
 const MAX_RESTORED_BYTES: usize = 32 << 20;
 
@@ -45,7 +47,8 @@ pub fn program(command: &Command) -> Option<Program> {
     Some(match (command.argument(mode)?, command.argument(mode + 4)) {
         (b"multi", _) => Program::Transaction,
         (_, Some([])) => Program::Script,
-        (_, name) => Program::Function(Bytes::copy_from_slice(name?)),
+        (_, Some(name)) => Program::Function(Bytes::copy_from_slice(name)),
+        (_, None) => return program(&SelectingCall::parse(command)?.call),
     })
 }
 
@@ -60,7 +63,10 @@ pub(crate) fn target(command: &Command) -> Option<(&Digest, &[u8], bool)> {
 
 /// Whether the command is the call of an `EVAL_RO`, `EVALSHA_RO` or `FCALL_RO`.
 pub fn is_read_only_call(command: &Command) -> bool {
-    target(command).is_some_and(|(_, _, is_read_only)| is_read_only)
+    match target(command) {
+        Some((_, _, is_read_only)) => is_read_only,
+        None => SelectingCall::parse(command).is_some_and(|selecting| is_read_only_call(&selecting.call)),
+    }
 }
 
 /// The source and the user of a call, which do not distinguish it from another. Empty for other commands.
@@ -208,7 +214,7 @@ pub(crate) fn restore_sources<'a>(commands: impl Iterator<Item = &'a mut Command
     Some(())
 }
 
-fn build<'a>(
+pub(super) fn build<'a>(
     keys: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
     header: &[&[u8]],
     rest: impl ExactSizeIterator<Item = &'a [u8]> + Clone,

@@ -303,6 +303,7 @@ fn head(mut bytes: Bytes, feed_area: Option<&SpillArea>) -> Result<LoadPhase, Lo
     let mut store = Store::new(hash_key, limits);
     feed_area.into_iter().for_each(|area| store.feed.move_to(area));
     store.local.observe_time(applied_stamp_ms);
+    store.local.loaded_ms = applied_stamp_ms;
     Ok(LoadPhase::Entries { meta, store, expected, hash_sum: 0 })
 }
 

@@ -8,6 +8,7 @@ use keypact_resp::Value;
 
 use super::Partition;
 use crate::command::context::View;
+use crate::commands::keys::object::AccessFigure;
 use crate::events::Class;
 use crate::values::Kind;
 use crate::{Command, EventClasses, EvictionPolicy, KeyEvent, entry};
@@ -107,6 +108,17 @@ impl Partition {
         let set = view.collection(command.argument(1)?, Kind::Set).ok()?;
         let all_exist = command.arguments().iter().skip(2).all(|member| set.field(member).is_some());
         (all_exist && view.owns(command)).then_some(Value::Integer(0))
+    }
+
+    /// The number with which this replica would answer `OBJECT FREQ` or `OBJECT IDLETIME`, for comparing it with other replicas'.
+    /// An idle time that only tells when the replica was loaded is left out.
+    #[doc(hidden)]
+    pub fn access_figure(&self, command: &Command, wall_ms: u64) -> Option<i64> {
+        let figure = AccessFigure::asked_by(command)?;
+        let Value::Integer(number) = self.read(wall_ms, command) else { return None };
+        let local = &self.store.local;
+        let loaded_seconds = (local.access_ms.get() / 1000).saturating_sub(local.loaded_ms / 1000);
+        (figure == AccessFigure::Frequency || number.unsigned_abs() < loaded_seconds).then_some(number)
     }
 
     /// Whether a split or a relocation's fence is in progress, during which commands on the whole keyspace get `WRONGPARTITION`.

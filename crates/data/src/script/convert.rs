@@ -44,8 +44,12 @@ pub(super) fn to_error(text: &[u8]) -> ErrorReply {
     let text = String::from_utf8_lossy(text).replace(['\r', '\n'], " ");
     let (code, message) = text.split_once(' ').unwrap_or((&text, ""));
     let error = ErrorReply::new(code.to_owned(), message.to_owned());
-    // The router would take these codes for its own and send the script again.
-    if matches!(code, "WRONGPARTITION" | "UNCERTAIN") { ErrorReply::err(text) } else { error }
+    // The client's node would take these codes for its own and send the script again.
+    if matches!(code, "WRONGPARTITION" | "UNCERTAIN" | crate::entry::selecting::REDIRECT_CODE) {
+        ErrorReply::err(text)
+    } else {
+        error
+    }
 }
 
 /// Lua orders keys that are tables by their addresses, which differ from run to run. A simulation must repeat its replies exactly.

@@ -9,6 +9,7 @@ use keypact_resp::{ErrorReply, Value, binary};
 use super::host::{Attempt, Called, Environment, Host, OUT_OF_MEMORY};
 use super::limits::{Allowance, Budget, Exceeded, KillSwitch, Limits};
 use super::overlap::{self, Footprint, LogEnd};
+use super::segment;
 use super::source::Library;
 use super::vm::Vm;
 use crate::account::meter;
@@ -16,6 +17,7 @@ use crate::acl::{Denial, Origin};
 use crate::command::refusal;
 use crate::containment::{Panic, contain};
 use crate::entry::script::{Call, Digest, Request, is_call, target};
+use crate::entry::selecting::Redirect;
 use crate::entry::{self, once};
 use crate::key_log::KeyLog;
 use crate::partition::evaluation::{Savepoint, evaluate_alone};
@@ -284,6 +286,11 @@ impl Engine {
             core::mem::take(&mut self.is_request_over_limit) && self.allowance.postpones && !is_final;
         self.has_timed_out |= is_postponed;
         if host.partition.effects_bytes() <= max_bytes && !is_postponed {
+            if Redirect::is_in(&reply) {
+                // The request will run again elsewhere, and its commands count there.
+                host.called.truncate(called);
+                host.denials.truncate(denials);
+            }
             return Some(reply);
         }
         host.partition.roll_back_to(savepoint);
@@ -394,9 +401,10 @@ impl Engine {
         host.max_effects_bytes = earlier_bytes.saturating_add(write_bytes);
         host.tally = Default::default();
         host.refusal = None;
-        let result = self.limited(|vm| match Request::parse(request).ok_or(MALFORMED)? {
-            Request::Call(call) => run_script(vm, host, &call),
-            Request::Transaction { watch, commands } => run_transaction(vm, host, watch, &commands),
+        let result = self.limited(|vm| match Request::parse(request) {
+            Some(Request::Call(call)) => run_script(vm, host, &call),
+            Some(Request::Transaction { watch, commands }) => run_transaction(vm, host, watch, &commands),
+            None => segment::run(vm, host, request, run_script),
         });
         let too_large = (host.partition.effects_bytes() > host.max_effects_bytes).then(|| {
             let limit = format!("write limit of {} KiB", write_bytes >> 10);
@@ -409,6 +417,8 @@ impl Engine {
         self.budget.disarm().or(violation).or(too_large).map_or(result, Err).inspect_err(|_| {
             host.partition.roll_back_to(savepoint);
             host.messages.truncate(messages);
+            // A panic has skipped its end.
+            host.segment = None;
         })
     }
 
@@ -480,9 +490,14 @@ fn run_transaction(
     let mut sources = BTreeMap::new();
     for command in commands {
         replies.push(if is_call(command) {
-            let Some(Request::Call(call)) = Request::parse(command) else { return Err(MALFORMED) };
-            let source = *sources.entry(call.digest).or_insert(call.source);
-            vm.call(&Call { source, ..call }, host).unwrap_or_else(Value::Error)
+            match Request::parse(command) {
+                Some(Request::Call(call)) => {
+                    let source = *sources.entry(call.digest).or_insert(call.source);
+                    vm.call(&Call { source, ..call }, host).unwrap_or_else(Value::Error)
+                }
+                Some(Request::Transaction { .. }) => return Err(MALFORMED),
+                None => run_queued_segment(vm, host, command)?,
+            }
         } else {
             host.evaluate_queued(command)
         });
@@ -494,6 +509,16 @@ fn run_transaction(
         }
     }
     Ok(Value::Array(replies))
+}
+
+/// An error ends the transaction at once, because its later commands would not see what the script does elsewhere.
+#[cold]
+fn run_queued_segment(vm: &mut Vm, host: &mut Host<'_>, command: &Command) -> Result<Value, ErrorReply> {
+    let result = segment::run(vm, host, command, |vm, host, call| vm.call(call, host));
+    match &host.violation {
+        Some(violation) => Err(violation.clone()),
+        None => Ok(result.unwrap_or_else(Value::Error)),
+    }
 }
 
 /// Adds the records that still fit, if the batch needs an entry anyway.

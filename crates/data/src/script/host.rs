@@ -4,6 +4,7 @@ use keypact_resp::{Arguments, ErrorReply, Value};
 
 use super::limits::{Budget, Capacity, Exceeded};
 use super::overlap::{LogEnd, keeps_to_its_keys};
+use super::segment::{SELECT_VERSION, Segment};
 use super::source::ScriptFlags;
 use super::wait::{WAIT_VERSION, wait};
 use crate::account::meter::{self, Part};
@@ -13,6 +14,7 @@ use crate::command::context::{REPLY_COPIES, counted_bytes};
 use crate::command::refusal;
 use crate::command::revision::{HEADROOM_VERSION, REVISED_VERSION};
 use crate::entry::script::Call;
+use crate::entry::selecting::OTHER_PARTITION;
 use crate::key_log::KeyLog;
 use crate::usage::{Declared, ScriptUsage};
 use crate::{Command, CommandId, Flags, Partition, Place, entry};
@@ -27,9 +29,13 @@ const NEEDS_UPGRADE: ErrorReply = ErrorReply::fixed(
     "UNSUPPORTED",
     "this command needs a later cluster version, which starts once every node is upgraded and connected",
 );
-const OTHER_PARTITION: ErrorReply = ErrorReply::fixed(
+const SELECT_NEEDS_UPGRADE: ErrorReply = ErrorReply::fixed(
     "CROSSSLOT",
-    "Script attempted to access keys outside its partition (use {tags} and one database); none of its writes were applied",
+    "Script attempted to access another database, which it can once every node is upgraded; none of its writes were applied",
+);
+const UNFORESEEN_SELECT: ErrorReply = ErrorReply::fixed(
+    "CROSSSLOT",
+    "Script attempted to access another database, for which its source must have the string 'SELECT'; none of its writes were applied",
 );
 
 /// The arguments that one batch keeps for `MONITOR`.
@@ -181,15 +187,20 @@ pub(super) struct Host<'a> {
     pub(super) violation: Option<ErrorReply>,
     /// A full disk or `maxmemory` has refused one of its commands. As in Redis, a script can catch that.
     pub(super) refusal: Option<ErrorReply>,
+    /// Set while a script runs that may leave the partition.
+    pub(super) segment: Option<Box<Segment>>,
 }
 
 /// The state of one running script.
 pub(super) struct Caller<'a> {
     declared: Declared<'a>,
     restrictions: Option<Box<Restrictions>>,
-    database: u8,
+    /// The selected database.
+    pub(super) database: u8,
+    /// The database whose data commands run in this partition.
+    pub(super) partition_database: Option<u8>,
     may_write: bool,
-    may_grow: bool,
+    pub(super) may_grow: bool,
 }
 
 impl<'a> Host<'a> {
@@ -218,6 +229,7 @@ impl<'a> Host<'a> {
             has_left_keys: false,
             violation: None,
             refusal: None,
+            segment: None,
         }
     }
 
@@ -268,10 +280,32 @@ impl<'a> Host<'a> {
         };
         let restrictions = (!call.user.is_empty()).then(|| Box::new(Restrictions::decode(call.user)));
         let declared = Declared::new(call.keys);
-        Ok(Caller { declared, restrictions, database: self.environment.database(), may_write, may_grow })
+        let database = self.segment.as_ref().map_or_else(|| self.environment.database(), |it| it.selected);
+        Ok(Caller {
+            declared,
+            restrictions,
+            database,
+            partition_database: Some(database),
+            may_write,
+            may_grow,
+        })
     }
 
+    #[inline]
     pub(super) fn call(
+        &mut self,
+        arguments: Option<Arguments>,
+        resp3: bool,
+        caller: &mut Caller<'_>,
+    ) -> Result<Value, ErrorReply> {
+        match self.segment {
+            None => self.execute(arguments, resp3, caller),
+            Some(_) => Ok(self.call_in_segment(arguments, resp3, caller)),
+        }
+    }
+
+    /// An error means that the command was refused before it ran.
+    pub(super) fn execute(
         &mut self,
         arguments: Option<Arguments>,
         resp3: bool,
@@ -307,13 +341,17 @@ impl<'a> Host<'a> {
             return Ok(Value::Null);
         }
         let reply = match spec.place() {
-            Place::Partition if caller.database == self.environment.database() => {
+            Place::Partition if caller.partition_database == Some(caller.database) => {
                 if self.partition.changed_keys().is_enabled() && spec.flags.contains(Flags::READONLY) {
                     command.keys().for_each(|key| self.reads.record(key));
                 }
                 self.evaluate(&command, false)
             }
-            Place::Partition => self.violation.insert(OTHER_PARTITION).clone().into(),
+            Place::Partition if self.segment.is_some() => {
+                self.suspend(&command, caller.database);
+                return Ok(Value::Null);
+            }
+            Place::Partition => self.refuse_database(),
             Place::Node => self.answer(command, caller)?,
         };
         let has_failed = matches!(reply, Value::Error(_));
@@ -326,6 +364,14 @@ impl<'a> Host<'a> {
             usage,
         });
         Ok(reply)
+    }
+
+    /// Refuses a command for another database, in a script that the client's node has sent as an ordinary call.
+    #[cold]
+    fn refuse_database(&mut self) -> Value {
+        let is_supported = self.environment.cluster_version() >= SELECT_VERSION;
+        let error = if is_supported { UNFORESEEN_SELECT } else { SELECT_NEEDS_UPGRADE };
+        self.violation.insert(error).clone().into()
     }
 
     /// Marks a command with the latest behaviour that all nodes support.

@@ -163,6 +163,8 @@ pub(super) enum Exceeded {
     Killed = 4,
     /// A command was refused for resources, or the account lacks memory for anything but the heap.
     Resources = 5,
+    /// Its [segment](super::segment) has ended. This is no failure.
+    Suspended = 6,
 }
 
 /// States of [`Budget::kill_switch`].
@@ -375,6 +377,13 @@ impl Budget {
             self.exceeded.store(limit as u8, Relaxed);
         }
         mlua::Error::runtime("script limit exceeded")
+    }
+
+    /// Lets the request go on after one of its scripts was [suspended](Exceeded::Suspended).
+    pub(super) fn end_suspension(&self) {
+        if self.exceeded.load(Relaxed) == Exceeded::Suspended as u8 {
+            self.exceeded.store(0, Relaxed);
+        }
     }
 
     pub(super) fn arm(&self) {

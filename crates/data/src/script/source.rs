@@ -4,6 +4,8 @@ use bytes::Bytes;
 use keypact_resp::ErrorReply;
 use sha1::{Digest as _, Sha1};
 
+use crate::Command;
+use crate::arguments::is;
 use crate::entry::script::Digest;
 
 /// The digest by which `EVALSHA` names this text.
@@ -90,6 +92,51 @@ pub(super) fn parse_script(source: &[u8]) -> Result<(Option<ScriptFlags>, &[u8])
 /// Whether a script's `#!` line has the flag `no-writes`.
 pub fn declares_no_writes(source: &[u8]) -> bool {
     matches!(parse_script(source), Ok((Some(flags), _)) if flags.no_writes())
+}
+
+/// Whether a script or library may call `SELECT`, as far as its text shows. The client's node must know that before the script runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Selects {
+    /// It names all of its commands, and none is `SELECT`.
+    Never,
+    /// It computes the name of a command, which may be one of its arguments.
+    IfAsked,
+    /// It has the string `SELECT`.
+    Possibly,
+}
+
+impl Selects {
+    /// O(length).
+    pub fn of(source: &[u8]) -> Selects {
+        let is_quoted_name = |text: &[u8]| {
+            matches!((text[0], text[7]), (b'"', b'"') | (b'\'', b'\'') | (b'[', b']'))
+                && text[1..7].eq_ignore_ascii_case(b"select")
+        };
+        if source.windows(8).any(is_quoted_name) {
+            return Selects::Possibly;
+        }
+        let calls = source.windows(4).enumerate().filter(|(_, word)| *word == b"call");
+        let mut rests = calls.map(|(at, _)| &source[at + 4..]);
+        if rests.all(names_command) { Selects::Never } else { Selects::IfAsked }
+    }
+
+    /// Whether this `EVAL`, `FCALL` or variant may call `SELECT`.
+    pub fn in_call(self, invocation: &Command) -> bool {
+        match self {
+            Selects::Never => false,
+            Selects::IfAsked => invocation.arguments().iter().skip(3).any(|word| is(word, "select")),
+            Selects::Possibly => true,
+        }
+    }
+}
+
+/// Whether the text after the word `call` begins with a string, or shows that `call` was only a part of a word.
+fn names_command(rest: &[u8]) -> bool {
+    if rest.first().is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_') {
+        return true;
+    }
+    let arguments = rest.trim_ascii_start().strip_prefix(b"(");
+    arguments.is_some_and(|text| matches!(text.trim_ascii_start().first(), Some(b'"' | b'\'')))
 }
 
 /// A library's name and its code.

@@ -139,6 +139,20 @@ fn a_call_sees_nothing_of_the_call_before() {
 }
 
 #[test]
+fn a_source_shows_whether_it_may_select() {
+    use super::source::Selects;
+    for (source, expected) in [
+        ("return redis.call ( 'GET', select(1, KEYS[1])) -- selected by its caller", Selects::Never),
+        ("return redis.pcall(\"Select\", 1)", Selects::Possibly),
+        ("local name = [[SELECT]]", Selects::Possibly),
+        ("return redis.call(unpack(ARGV))", Selects::IfAsked),
+        ("local run = redis.call; return run(ARGV[1], ARGV[2])", Selects::IfAsked),
+    ] {
+        assert_eq!(Selects::of(source.as_bytes()), expected, "{source}");
+    }
+}
+
+#[test]
 fn a_script_that_exceeds_a_limit_leaves_nothing() {
     let shared = "local t = {} for i = 1, 15 do t = {t, t, t, t, t, t} end";
     for (source, expected) in [

@@ -87,6 +87,8 @@ pub(crate) struct Local {
     pub(super) sampling: Counter,
     /// The latest time of any read or write.
     pub(crate) access_ms: Counter,
+    /// The time of the snapshot that the store was loaded from. Its keys count as accessed then.
+    pub(crate) loaded_ms: u64,
     /// 1 during a read of a client with `CLIENT NO-TOUCH`.
     pub(crate) no_touch: Counter,
     /// Bytes in the reply being built.

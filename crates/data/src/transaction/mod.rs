@@ -9,6 +9,7 @@
 //! | [`Record`], [`records_entry`] | the two-phase commit records in a partition's log |
 
 mod program;
+mod segments;
 mod statement;
 #[cfg(test)]
 mod tests;

@@ -111,8 +111,21 @@ impl Program {
         let expected = self.follow_ups + self.running.iter().map(|(_, count)| count).sum::<usize>();
         assert!(replies.len() == expected, "each step has one reply");
         let (mut replies, mut steps) = (replies.into_iter().skip(self.follow_ups), Vec::new());
-        for (statement, count) in self.running.drain(..) {
+        for (mut statement, count) in self.running.drain(..) {
             let reply = statement.finish(replies.by_ref().take(count).collect(), &mut steps);
+            let progress = match statement.segments_mut() {
+                Some(segments) => segments.advance(reply),
+                None => Ok(Some(reply)),
+            };
+            let reply = match progress {
+                Ok(Some(reply)) => reply,
+                // Such a statement is the last of its round, so it also comes before all that remain.
+                Ok(None) => {
+                    self.remaining.push_front(statement);
+                    continue;
+                }
+                Err(error) => self.refusal.get_or_insert(error).clone().into(),
+            };
             // Only the last statement of a round adds steps.
             if statement.is_repetition {
                 let bytes: usize = steps.iter().map(|(_, step)| step.encoded_len()).sum();
@@ -128,7 +141,7 @@ impl Program {
         self.follow_ups = steps.len();
         while let Some(mut statement) = self.remaining.pop_front() {
             statement.is_repetition =
-                !self.is_single && statement.has_follow_ups() && self.copies.note_keys(statement.command());
+                !self.is_single && statement.copies_values() && self.copies.note_keys(statement.command());
             if meter::limits() == Limits::Metered {
                 meter::require(COPIES * self.copies.repeated_bytes());
             } else if statement.is_repetition && self.copies.exceed(self.headroom_bytes) {
@@ -151,7 +164,7 @@ impl Program {
         self.running.iter().any(|(statement, _)| statement.computes() || statement.has_follow_ups())
     }
 
-    /// The first refusal for resources among the replies. The caller must then abort the transaction, and reply with that error.
+    /// The first refusal for resources among the replies, or a script's excess of its limits. The caller must then abort the transaction, and reply with that error.
     #[doc(hidden)]
     pub fn refusal(&self) -> Option<&ErrorReply> {
         self.refusal.as_ref()

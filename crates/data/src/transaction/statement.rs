@@ -7,10 +7,12 @@ use keypact_protocol::GroupId;
 use keypact_resp::{ErrorReply, Value};
 
 use super::program::{Layout, Step};
+use super::segments::Segments;
 use crate::account::meter;
 use crate::arguments::argument;
 use crate::commands::blocking;
 use crate::commands::reply::{ScoreFormat, array};
+use crate::entry::selecting::SelectingCall;
 use crate::entry::transaction::locks::{mode_of, needs_partition};
 use crate::entry::transaction::steps::{export, probe, put};
 use crate::integer::database_index;
@@ -60,6 +62,8 @@ enum Method {
     ByKey,
     /// The values are copied to the client's node, which computes the result.
     Gather,
+    /// A script that may call `SELECT`. It needs locks even in one partition, because it can still refuse the whole transaction.
+    Segments(Box<Segments>),
 }
 
 #[derive(Clone, Debug)]
@@ -125,6 +129,10 @@ impl Statement {
         let first = keys.first().map_or_else(|| layout.group_of(database, b""), |(_, group)| *group);
         let mut statement =
             Statement { command: command.clone(), keys, method: Method::Whole(first), is_repetition: false };
+        if let Some(call) = SelectingCall::parse(command) {
+            statement.method = Method::Segments(Box::new(Segments::new(call, layout)));
+            return Ok(statement);
+        }
         if command.spec().is_keyspace_wide() {
             match layout.groups(Some(database).filter(|_| name != "flushall")) {
                 groups if groups.len() <= 1 => {}
@@ -256,6 +264,7 @@ impl Statement {
                 each(*group, None, grows)
             }
             Method::Everywhere(groups) => groups.iter().for_each(|group| each(*group, None, grows)),
+            Method::Segments(segments) => segments.groups.iter().for_each(|group| each(*group, None, grows)),
             _ => {}
         }
     }
@@ -284,6 +293,16 @@ impl Statement {
         matches!(self.method, Method::Gather)
     }
 
+    /// The state of a script that may need further rounds.
+    pub(super) fn segments_mut(&mut self) -> Option<&mut Segments> {
+        if let Method::Segments(segments) = &mut self.method { Some(segments) } else { None }
+    }
+
+    /// Whether it may send values from one partition to another.
+    pub(super) fn copies_values(&self) -> bool {
+        self.has_follow_ups() && !matches!(self.method, Method::Segments(_))
+    }
+
     pub(super) fn has_follow_ups(&self) -> bool {
         !self.is_independent() && self.command.spec().is_write()
     }
@@ -293,6 +312,7 @@ impl Statement {
         let exported = |nth| (self.group(nth), export(self.key(nth)));
         match self.method {
             Method::Invalid(_) => {}
+            Method::Segments(ref segments) => steps.push(segments.step()),
             Method::Whole(group) => steps.push((group, self.command.clone())),
             Method::Everywhere(ref groups) => {
                 steps.extend(groups.iter().map(|group| (*group, self.command.clone())))
@@ -336,7 +356,7 @@ impl Statement {
     pub(super) fn finish(&self, mut replies: Vec<Value>, steps: &mut Vec<Step>) -> Value {
         match (&self.method, first_error(&replies)) {
             (Method::Invalid(error), _) => error.clone().into(),
-            (Method::Whole(_), _) => replies.swap_remove(0),
+            (Method::Whole(_) | Method::Segments(_), _) => replies.swap_remove(0),
             (Method::MoveElement | Method::MoveElements(_), _) if replies[0].is_null() => {
                 replies.swap_remove(0)
             }

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use keypact_data::internal::COMPILE_NS_PER_BYTE;
+use keypact_data::internal::{COMPILE_NS_PER_BYTE, Selects};
 use keypact_data::script::{self, Digest, Engine};
 use keypact_resp::ErrorReply;
 use keypact_router::Services;
@@ -24,7 +24,7 @@ type Compiled = (Engine, Digest, Vec<u8>, Result<(), ErrorReply>);
 
 #[derive(Default)]
 pub(super) struct Compiler {
-    sources: SortedMap<Digest, Vec<u8>>,
+    sources: SortedMap<Digest, (Vec<u8>, Selects)>,
     order: VecDeque<Digest>,
     bytes: usize,
     flush_mark: Option<Bytes>,
@@ -42,7 +42,11 @@ impl Compiler {
     }
 
     pub(super) fn source(&self, digest: &[u8]) -> Option<&[u8]> {
-        self.sources.get(digest).map(Vec::as_slice)
+        self.find(digest).map(|(source, _)| source)
+    }
+
+    pub(super) fn find(&self, digest: &[u8]) -> Option<(&[u8], Selects)> {
+        self.sources.get(digest).map(|(source, selects)| (&source[..], *selects))
     }
 
     /// Empties the cache if the mark of the last `SCRIPT FLUSH` has changed.
@@ -87,7 +91,7 @@ impl Compiler {
         let (engine, digest, source, result): Compiled = output.take();
         cx.return_engine(engine);
         match result {
-            Ok(()) => self.insert(digest, source),
+            Ok(()) => _ = self.insert(digest, source),
             Err(error) => self.rejected = Some((digest, error)),
         }
         self.compiling.remove(&digest).unwrap_or_default()
@@ -98,33 +102,39 @@ impl Compiler {
     }
 
     /// Compiles a script, unless it is known, and keeps it.
-    pub(super) fn cache(&mut self, cx: &mut Services<'_>, source: &[u8]) -> Result<Digest, ErrorReply> {
+    pub(super) fn cache(
+        &mut self,
+        cx: &mut Services<'_>,
+        source: &[u8],
+    ) -> Result<(Digest, Selects), ErrorReply> {
         let digest = self.digest(source);
         if let Some(error) = self.rejection(&digest) {
             return Err(error.clone());
         }
-        if !self.sources.contains_key(&digest) {
-            let mut engine = cx.borrow_engine();
-            let result = engine.load_script(&digest, source);
-            cx.return_engine(engine);
-            result?;
-            self.insert(digest, source.to_vec());
+        if let Some((_, selects)) = self.sources.get(&digest) {
+            return Ok((digest, *selects));
         }
-        Ok(digest)
+        let mut engine = cx.borrow_engine();
+        let result = engine.load_script(&digest, source);
+        cx.return_engine(engine);
+        result?;
+        Ok((digest, self.insert(digest, source.to_vec())))
     }
 
-    fn insert(&mut self, digest: Digest, source: Vec<u8>) {
-        if self.sources.contains_key(&digest) {
-            return;
+    fn insert(&mut self, digest: Digest, source: Vec<u8>) -> Selects {
+        if let Some((_, selects)) = self.sources.get(&digest) {
+            return *selects;
         }
+        let selects = Selects::of(&source);
         self.bytes += source.len();
-        self.sources.insert(digest, source);
+        self.sources.insert(digest, (source, selects));
         self.order.push_back(digest);
         while (self.bytes > MAX_CACHED_BYTES || self.order.len() > MAX_CACHED_SCRIPTS)
             && let Some(oldest) = self.order.pop_front()
         {
-            self.bytes -= self.sources.remove(&oldest).map_or(0, |source| source.len());
+            self.bytes -= self.sources.remove(&oldest).map_or(0, |(source, _)| source.len());
         }
         assert!(self.order.len() == self.sources.len(), "each cached script has one place in the order");
+        selects
     }
 }

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use keypact_catalog::{Catalog, Feature, RecordChange, Table};
+use keypact_data::internal::Selects;
 use keypact_data::script::{self, Digest, Engine};
 use keypact_data::{Command, glob, rdb};
 use keypact_resp::{ErrorReply, Value};
@@ -10,7 +11,7 @@ use keypact_shared::wire::value::memory_bytes;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
-use super::scripts::{Change, is_flush_mode};
+use super::scripts::{Change, Code, is_flush_mode};
 
 /// A dump of cluster version 2 is this, the libraries, and the digest of both.
 const DUMP_MAGIC: &[u8] = b"KPFN1";
@@ -109,8 +110,8 @@ enum Existing {
 pub(super) struct Functions {
     revision: u64,
     libraries: Vec<Library>,
-    /// From a function's lower-case name to its library's digest and index.
-    by_name: SortedMap<Vec<u8>, (Digest, usize)>,
+    /// From a function's lower-case name to its library's digest and index, and whether that library may call `SELECT`.
+    by_name: SortedMap<Vec<u8>, (Digest, usize, Selects)>,
 }
 
 impl Functions {
@@ -125,14 +126,15 @@ impl Functions {
         self.by_name.clear();
         for (index, library) in self.libraries.iter().enumerate() {
             let digest = script::digest(&library.source);
+            let selects = Selects::of(&library.source);
             for function in &library.functions {
-                self.by_name.insert(function.name.as_bytes().to_ascii_lowercase(), (digest, index));
+                self.by_name.insert(function.name.as_bytes().to_ascii_lowercase(), (digest, index, selects));
             }
         }
     }
 
     pub(super) fn is_read_only(&self, name: &[u8]) -> bool {
-        let Some(&(_, library)) = self.by_name.get(&name.to_ascii_lowercase()) else { return false };
+        let Some(&(_, library, _)) = self.by_name.get(&name.to_ascii_lowercase()) else { return false };
         self.libraries[library].functions.iter().any(|function| {
             function.name.as_bytes().eq_ignore_ascii_case(name)
                 && function.flags.iter().any(|flag| flag == "no-writes")
@@ -144,9 +146,9 @@ impl Functions {
         (self.libraries.len(), self.by_name.len())
     }
 
-    pub(super) fn find(&self, function: &[u8]) -> Option<(Digest, &[u8])> {
-        let &(digest, index) = self.by_name.get(&function.to_ascii_lowercase())?;
-        Some((digest, &self.libraries[index].source))
+    pub(super) fn find(&self, function: &[u8]) -> Option<Code<'_>> {
+        let &(digest, index, selects) = self.by_name.get(&function.to_ascii_lowercase())?;
+        Some(Code { digest, source: &self.libraries[index].source, selects })
     }
 
     /// The reply to `FUNCTION STATS`, given the name and age of a running function.

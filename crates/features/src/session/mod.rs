@@ -17,6 +17,7 @@ mod once;
 mod publications;
 mod reply_limit;
 mod scripts;
+mod selecting;
 pub(crate) mod tracking;
 pub(crate) mod transaction;
 mod watch;
@@ -40,7 +41,8 @@ use keypact_shared::resources::memory::Budget;
 use keypact_shared::wire::session::Message;
 use kills::Kills;
 use publications::{Publication, Publications, is_publish};
-use scripts::Scripts;
+use scripts::{Code, Resolved, Scripts};
+use selecting::Selecting;
 use tracking::Tracking;
 pub(crate) use tracking::{TrackingOptions, TrackingStats};
 use transaction::{Execution, Transaction, discarded_because_of};
@@ -64,6 +66,7 @@ struct Client {
     database: u8,
     transaction: Option<Transaction>,
     execution: Option<Execution>,
+    selecting: Option<Box<Selecting>>,
     /// The front end takes this when it has the reply to `EXEC`.
     remainder: Remainder,
     backlog: Backlog,
@@ -165,7 +168,10 @@ impl Sessions {
             && let Some(database) = self.plain_database(session)
         {
             return match self.scripts.resolve(cx, &command) {
-                Ok(call) => cx.execute(session, seq, call, Routing { database, ..Routing::default() }),
+                Ok(Resolved { may_select: true, .. }) => self.enqueue(cx, Caller { session, seq }, command),
+                Ok(call) => {
+                    cx.execute(session, seq, call.command, Routing { database, ..Routing::default() })
+                }
                 Err(error) => cx.reply(session, seq, error.into()),
             };
         }
@@ -304,22 +310,15 @@ impl Sessions {
         }
         match spec.family() {
             Family::Transactions if spec.name == "once" => {
-                let entry = once::resolve(cx, &mut self.scripts, &command)?;
-                Ok(route(cx, caller, entry, routing))
+                let (token, inner) = once::resolve(cx, &mut self.scripts, &command)?;
+                if inner.may_select {
+                    return Ok(self.start_selecting_call(cx, caller, inner.command, Some(token), routing));
+                }
+                Ok(route(cx, caller, keypact_data::once::wrap(&token, &inner.command), routing))
             }
             Family::PubSub => self.pubsub.command(cx, caller, &command),
-            Family::Scripting
-                if scripts::is_invocation(&command) && assembly::is_large(cx, command.buffer_bytes()) =>
-            {
-                let (digest, source) = self.scripts.source(cx, &command)?;
-                let source = source.to_vec();
-                let bytes = command.buffer_bytes();
-                let build = move || Ok(Call::new(&command, &digest, &source)?.to_command());
-                Ok(assembly::start(cx, caller, routing, bytes, build))
-            }
             Family::Scripting if scripts::is_invocation(&command) => {
-                let call = self.scripts.resolve(cx, &command)?;
-                Ok(route(cx, caller, call, routing))
+                self.invoke(cx, caller, command, routing)
             }
             Family::Scripting if matches!(spec.name, "script|kill" | "function|kill") => {
                 self.kills.begin(cx, caller, spec.name == "function|kill");
@@ -334,6 +333,31 @@ impl Sessions {
             Family::Scripting => self.scripts.command(cx, caller, command),
             _ => self.blocking.command(cx, caller, command, routing),
         }
+    }
+
+    /// Starts an `EVAL`, an `FCALL` or a variant.
+    #[inline]
+    fn invoke(
+        &mut self,
+        cx: &mut Services<'_>,
+        caller: Caller,
+        command: Command,
+        routing: Routing,
+    ) -> Result<Started, ErrorReply> {
+        let code = self.scripts.code(cx, &command)?;
+        let may_select = code.may_select(&command, cx.catalog());
+        let Code { digest, source, .. } = code;
+        let bytes = command.buffer_bytes();
+        if assembly::is_large(cx, bytes) && !may_select {
+            let source = source.to_vec();
+            let build = move || Ok(Call::new(&command, &digest, &source)?.to_command());
+            return Ok(assembly::start(cx, caller, routing, bytes, build));
+        }
+        let call = Call::new(&command, &digest, source)?.to_command();
+        if may_select {
+            return Ok(self.start_selecting_call(cx, caller, call, None, routing));
+        }
+        Ok(route(cx, caller, call, routing))
     }
 
     fn exec(&mut self, cx: &mut Services<'_>, caller: Caller) -> Result<Started, ErrorReply> {
@@ -361,7 +385,7 @@ impl Sessions {
         let watches = self.watches.of(caller.session, cx.catalog());
         let is_large = transaction.is_large;
         let plan = transaction.plan(cx, &mut self.scripts, client.database, watches);
-        let plan = match plan {
+        let mut plan = match plan {
             Ok(plan) => plan,
             Err(reply) => {
                 self.watches.release(cx, caller.session);
@@ -371,6 +395,12 @@ impl Sessions {
         // In such a transaction, nobody reports which keys a script reads.
         if tracks_script && plan.is_across(cx) {
             self.tracking.flush_cache(cx, caller.session);
+        }
+        if let Some((mut draft, routing)) = plan.entry.take_if(|(draft, _)| !draft.selecting.is_empty()) {
+            // A publication has not waited for the connection's earlier commands. A transaction across partitions does.
+            draft.is_across |= is_publication;
+            client.execution = plan.execution;
+            return Ok(self.start_selecting(cx, caller, draft, routing));
         }
         if !plan.entry.as_ref().is_some_and(|(draft, _)| draft.is_across) {
             self.watches.consumed(caller.session);
@@ -434,7 +464,11 @@ impl Sessions {
     }
 
     fn complete(&mut self, cx: &mut Services<'_>, completions: impl IntoIterator<Item = Completion>) {
-        for (caller, value) in completions {
+        for (caller, mut value) in completions {
+            if self.clients.get(&caller.session).is_some_and(|client| client.selecting.is_some()) {
+                let Some(reply) = self.follow_redirect(cx, caller, value) else { continue };
+                value = reply;
+            }
             let Some(client) = self.clients.get_mut(&caller.session) else { continue };
             if let Some(value) = client.publications.replied(cx, &mut self.pubsub, caller, value)
                 && let Some(value) = self.continue_exec(cx, caller, value)

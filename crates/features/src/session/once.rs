@@ -5,7 +5,7 @@ use keypact_data::once::{self, Token};
 use keypact_resp::ErrorReply;
 use keypact_router::Services;
 
-use super::scripts::{self, Scripts};
+use super::scripts::{self, Resolved, Scripts};
 
 const NO_COMMAND: ErrorReply =
     ErrorReply::fixed("ERR", "ONCE needs a command, unless it is the first command of a transaction");
@@ -17,16 +17,17 @@ pub(super) fn parse(cx: &Services<'_>, command: &Command) -> Result<(Token, Opti
     Ok((token.with_table_limit(cx.memory().token_table_bytes(cx.options())), inner))
 }
 
-/// The entry for a `ONCE` outside a transaction.
+/// The bound token and the command of a `ONCE` outside a transaction.
 pub(super) fn resolve(
     cx: &mut Services<'_>,
     scripts: &mut Scripts,
     command: &Command,
-) -> Result<Command, ErrorReply> {
+) -> Result<(Token, Resolved), ErrorReply> {
     let (token, inner) = parse(cx, command)?;
-    let mut inner = inner.ok_or(NO_COMMAND)?;
-    if scripts::is_invocation(&inner) {
-        inner = scripts.resolve(cx, &inner)?;
-    }
-    Ok(once::wrap(&token.bind(std::slice::from_ref(&inner)), &inner))
+    let inner = inner.ok_or(NO_COMMAND)?;
+    let resolved = match scripts::is_invocation(&inner) {
+        true => scripts.resolve(cx, &inner)?,
+        false => Resolved { command: inner, may_select: false },
+    };
+    Ok((token.bind(std::slice::from_ref(&resolved.command)), resolved))
 }

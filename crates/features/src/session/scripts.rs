@@ -1,5 +1,8 @@
 //! Script sources at the client's node. `SCRIPT LOAD` and `FUNCTION` change the catalog; `EVAL` fills a local cache.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
 use bytes::Bytes;
 use keypact_catalog::Attachment;
 use keypact_catalog::Catalog;
@@ -9,7 +12,7 @@ use keypact_catalog::Feature;
 use keypact_catalog::RecordChange;
 use keypact_catalog::Table;
 use keypact_catalog::Update;
-use keypact_data::internal::{COMPILE_NS_PER_BYTE, Program};
+use keypact_data::internal::{COMPILE_NS_PER_BYTE, Program, Selects};
 use keypact_data::script::{self, Call, Digest, Engine};
 use keypact_data::{Command, Family, once};
 use keypact_resp::{ErrorReply, Value};
@@ -40,6 +43,30 @@ pub(super) fn lacks_memory(cx: &Services<'_>) -> bool {
     default.iter().any(|group| cx.is_out_of_memory(*group))
 }
 
+/// A script or a library.
+pub(super) struct Code<'a> {
+    pub(super) digest: Digest,
+    pub(super) source: &'a [u8],
+    pub(super) selects: Selects,
+}
+
+impl Code<'_> {
+    /// Whether this invocation must run as a [selecting](super::selecting) call.
+    #[inline]
+    pub(super) fn may_select(&self, invocation: &Command, catalog: &Catalog) -> bool {
+        self.selects != Selects::Never
+            && self.selects.in_call(invocation)
+            && catalog.supports(Feature::SelectingScripts)
+    }
+}
+
+/// A command that a partition can run.
+pub(super) struct Resolved {
+    pub(super) command: Command,
+    /// It is the call of a script that may call `SELECT`.
+    pub(super) may_select: bool,
+}
+
 /// What a subcommand changes in the catalog, and its reply once that is done.
 pub(super) type Change = (Vec<RecordChange>, Value);
 
@@ -63,6 +90,8 @@ pub(super) struct Scripts {
     tags_drawn: u64,
     /// The revision of the stored scripts, and when this node first saw it.
     stored: (u64, u64),
+    /// The stored scripts that were called at that revision. The sources share the catalog's memory.
+    called: BTreeMap<Digest, (Bytes, Selects)>,
 }
 
 impl Scripts {
@@ -107,6 +136,7 @@ impl Scripts {
         let revision = cx.catalog().tables().revision(Table::Scripts);
         if revision != self.stored.0 {
             self.stored = (revision, cx.now_ns());
+            self.called.clear();
         }
     }
 
@@ -123,7 +153,7 @@ impl Scripts {
 
     /// Compiles a script and keeps it on this node.
     pub(super) fn cache(&mut self, cx: &mut Services<'_>, source: &[u8]) -> Result<Digest, ErrorReply> {
-        self.compiler.cache(cx, source)
+        self.compiler.cache(cx, source).map(|(digest, _)| digest)
     }
 
     pub(super) fn find<'a>(&'a self, catalog: &'a Catalog, name: &[u8]) -> Option<(Digest, &'a [u8])> {
@@ -152,26 +182,45 @@ impl Scripts {
         &mut self,
         cx: &mut Services<'_>,
         command: &Command,
-    ) -> Result<Command, ErrorReply> {
-        let (digest, source) = self.source(cx, command)?;
-        Ok(Call::new(command, &digest, source)?.to_command())
+    ) -> Result<Resolved, ErrorReply> {
+        let code = self.code(cx, command)?;
+        let call = Call::new(command, &code.digest, code.source)?.to_command();
+        Ok(Resolved { command: call, may_select: code.may_select(command, cx.catalog()) })
     }
 
     /// The script or library that an invocation names.
-    pub(super) fn source<'a>(
+    pub(super) fn code<'a>(
         &'a mut self,
-        cx: &'a mut Services<'_>,
+        cx: &mut Services<'_>,
         command: &'a Command,
-    ) -> Result<(Digest, &'a [u8]), ErrorReply> {
+    ) -> Result<Code<'a>, ErrorReply> {
         require_upgrade(cx)?;
         let first = command.argument(1).unwrap_or_default();
         match command.spec().name {
             "eval" | "eval_ro" => {
-                Ok((script::key_count(command).and_then(|_| self.cache(cx, first))?, first))
+                script::key_count(command)?;
+                let (digest, selects) = self.compiler.cache(cx, first)?;
+                Ok(Code { digest, source: first, selects })
             }
-            "evalsha" | "evalsha_ro" => self.find(cx.catalog(), first).ok_or(NO_SCRIPT),
+            "evalsha" | "evalsha_ro" => self.code_by_digest(cx.catalog(), first).ok_or(NO_SCRIPT),
             _ => self.functions.find(first).ok_or(ErrorReply::err("Function not found")),
         }
+    }
+
+    fn code_by_digest(&mut self, catalog: &Catalog, name: &[u8]) -> Option<Code<'_>> {
+        let mut digest = Digest::try_from(name).ok()?;
+        digest.make_ascii_lowercase();
+        if let Some((source, selects)) = self.compiler.find(&digest) {
+            return Some(Code { digest, source, selects });
+        }
+        let (source, selects) = match self.called.entry(digest) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => {
+                let source = catalog.tables().get(Table::Scripts, &digest)?;
+                unknown.insert((source.clone(), Selects::of(source)))
+            }
+        };
+        Some(Code { digest, source, selects: *selects })
     }
 
     /// A subcommand of `SCRIPT` or `FUNCTION`.

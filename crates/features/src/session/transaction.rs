@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use keypact_catalog::Feature;
-use keypact_data::internal::whole_batch;
+use keypact_data::internal::{SelectingCall, whole_batch};
 use keypact_data::script::{self, Call, Digest};
 use keypact_data::transaction::{Request, Watch, names_database};
 use keypact_data::{Command, Flags, Place, entry, once};
@@ -17,7 +17,7 @@ use keypact_support::sorted::SortedSet;
 use super::front_end::{AbortReason, FrontStep, Remainder, Turn};
 use super::publications::{is_publish, is_silent};
 use super::reply_limit::{ReplyLimit, has_effect};
-use super::scripts::{self, Scripts};
+use super::scripts::{self, Resolved, Scripts};
 use super::selected_database;
 
 /// Largest transaction, the sources of its scripts included.
@@ -78,16 +78,21 @@ pub(super) struct Plan {
 }
 
 /// The contents of a transaction's entry.
+#[derive(Clone, Default)]
 pub(super) struct Draft {
-    commands: Vec<Command>,
-    databases: Vec<u8>,
-    token: Option<once::Token>,
-    watches: Vec<Watch>,
+    pub(super) commands: Vec<Command>,
+    pub(super) databases: Vec<u8>,
+    pub(super) token: Option<once::Token>,
+    pub(super) watches: Vec<Watch>,
+    /// The scripts among the commands that may call `SELECT`, in order.
+    pub(super) selecting: Vec<SelectingCall>,
+    /// It is one such script outside `MULTI`, so its reply is no array.
+    pub(super) is_single: bool,
     /// Whether it is known to span partitions. Otherwise the router may still find that it does.
     pub(super) is_across: bool,
     pub(super) bytes: usize,
     /// Whether every replica can refuse the entry as a whole.
-    is_whole: bool,
+    pub(super) is_whole: bool,
 }
 
 impl Plan {
@@ -109,13 +114,19 @@ impl Draft {
 
     /// It takes time in proportion to the commands' size.
     pub(super) fn into_entry(self) -> Command {
-        let Draft { commands, databases, token, watches, is_across, is_whole, .. } = self;
+        let Draft {
+            mut commands, databases, token, watches, selecting, is_single, is_across, is_whole, ..
+        } = self;
+        for call in selecting {
+            commands[call.position() as usize] = call.to_command();
+        }
         debug_assert!(commands.len() == databases.len(), "each command has its database");
         if is_across {
             let mut request = Request::default();
             request.commands.extend(databases.into_iter().zip(commands));
             request.token = token;
             request.watches = watches;
+            request.is_single = is_single;
             return request.to_command();
         }
         debug_assert!(
@@ -127,7 +138,8 @@ impl Draft {
             false if is_whole => whole_batch,
             false => entry::batch,
         };
-        let entry = build(watches.first().map(|watch| watch.id), &commands);
+        let only = commands.pop_if(|_| is_single);
+        let entry = only.unwrap_or_else(|| build(watches.first().map(|watch| watch.id), &commands));
         token.map(|token| once::wrap(&token, &entry)).unwrap_or(entry)
     }
 }
@@ -153,16 +165,20 @@ impl CarriedScripts {
         cx: &mut Services<'_>,
         scripts: &mut Scripts,
         command: Command,
-    ) -> Result<Command, ErrorReply> {
+    ) -> Result<Resolved, ErrorReply> {
         if !scripts::is_invocation(&command) {
-            return Ok(command);
+            return Ok(Resolved { command, may_select: false });
         }
-        let (digest, source) = scripts.source(cx, &command)?;
-        let is_carried = self.digests.contains(&digest);
-        let call = Call::new(&command, &digest, if is_carried { &[] } else { source })?;
-        self.digests.insert(digest);
-        self.omitted_bytes += if is_carried { source.len() } else { 0 };
-        Ok(call.to_command())
+        let code = scripts.code(cx, &command)?;
+        // Such a call may run in any partition, so it shares its source with no other.
+        let may_select = code.may_select(&command, cx.catalog());
+        let is_carried = !may_select && self.digests.contains(&code.digest);
+        let call = Call::new(&command, &code.digest, if is_carried { &[] } else { code.source })?;
+        if !may_select {
+            self.digests.insert(code.digest);
+        }
+        self.omitted_bytes += if is_carried { code.source.len() } else { 0 };
+        Ok(Resolved { command: call.to_command(), may_select })
     }
 }
 
@@ -347,6 +363,7 @@ impl Transaction {
         let mut sources = VecDeque::with_capacity(self.len());
         let mut commands = Vec::with_capacity(self.len());
         let mut databases = Vec::with_capacity(self.len());
+        let mut selecting = Vec::new();
         let mut bytes = 0;
         if self.token.is_some() {
             sources.push_back(Source::Known(Value::ok()));
@@ -362,7 +379,10 @@ impl Transaction {
             }
             is_across |= leaves_partition(cx, selected, &command);
             match carried.resolve(cx, scripts, command) {
-                Ok(command) => {
+                Ok(Resolved { command, may_select }) => {
+                    if may_select {
+                        selecting.push(SelectingCall::new(command.clone(), commands.len() as u32, selected));
+                    }
                     bytes += command.encoded_len();
                     commands.push(command);
                     databases.push(selected);
@@ -387,11 +407,21 @@ impl Transaction {
         if bytes > bytes_max && (is_across || spans_partitions(cx, databases[0], &commands)) {
             return Err(too_large(bytes_max).into());
         }
-        let capture = is_across || sources.len() > commands.len();
+        let capture = is_across || sources.len() > commands.len() || !selecting.is_empty();
         let database = databases.first().copied().or(watches.first().map(|watch| watch.database));
         let entry = database.map(|database| {
             let is_whole = cx.catalog().supports(Feature::MeteredRequests);
-            let draft = Draft { commands, databases, token, watches, is_across, bytes, is_whole };
+            let draft = Draft {
+                commands,
+                databases,
+                token,
+                watches,
+                selecting,
+                is_single: false,
+                is_across,
+                bytes,
+                is_whole,
+            };
             let group = draft.watched_group(cx, database);
             (draft, Routing { database, group, capture })
         });

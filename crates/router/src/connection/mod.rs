@@ -1,5 +1,6 @@
 //! Assigns a connection's commands to groups, in order.
 
+pub(crate) mod accesses;
 pub(crate) mod consistency;
 mod epochs;
 mod invariants;
@@ -17,7 +18,7 @@ mod unused_database;
 
 use consistency::Wait;
 use keypact_catalog::{CATALOG, Catalog, DEFAULT, Feature, IndexUse, Reads, Table};
-use keypact_data::internal::{Owner, is_read_only_call, transaction_covers_keyspace};
+use keypact_data::internal::{AccessFigure, Owner, is_read_only_call, transaction_covers_keyspace};
 use keypact_data::{Command, Family, Partition, Place, script, transaction};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
@@ -63,6 +64,8 @@ fn module_of(command: &Command) -> Option<Module> {
 #[derive(Clone, Copy)]
 enum Plan {
     Group(GroupId),
+    /// The group's replicas must report their accesses to its key first.
+    Survey(GroupId),
     /// A job must look at its keys first.
     ManyKeys,
     /// It runs alone: a fan-out, or a command of the node itself.
@@ -158,6 +161,7 @@ pub(crate) struct Connection {
     /// The barrier has had to wait, so its further jobs only repeat work.
     has_stalled: bool,
     merger: merging::Merger,
+    survey: Option<Box<accesses::Survey>>,
     /// What is left of the barrier once it has deleted its keys.
     index_drop: Option<Box<IndexDrop>>,
     /// The barrier keeps its temporary index from expiring.
@@ -176,6 +180,7 @@ impl Connection {
             key_plan: None,
             has_stalled: false,
             merger: merging::Merger::default(),
+            survey: None,
             index_drop: None,
             index_use: None,
         }
@@ -399,6 +404,10 @@ impl Connection {
             }
             Input::ResumeStream(group) => self.streams.of(group).dispatch(queue, scope),
             Input::Resume => self.advance(scope),
+            Input::AccessFigures { from, survey, figures } => {
+                self.survey.iter_mut().for_each(|running| running.record(from, survey, &figures));
+                self.advance(scope);
+            }
             Input::Synced { from, group, token, leads } => {
                 if let Some((_, Barrier::SyncWait(wait))) = self.barrier.as_deref_mut() {
                     wait.record(from, group, token, leads);
@@ -449,6 +458,7 @@ impl Connection {
         let Some(next) = self.queue.unrouted.front() else { return false };
         let plan = match plan(&next.request, next.pinned_to, scope.env.shared) {
             Plan::ManyKeys => self.plan_many_keys(scope).unwrap_or(Plan::ManyKeys),
+            Plan::Survey(group) if self.advance_survey(scope) => Plan::Group(group),
             plan => plan,
         };
         let next = &self.queue.unrouted[0];
@@ -471,7 +481,7 @@ impl Connection {
                 scope.env.shared.calls.push_back(Call::ConfirmCatalog);
                 true
             }
-            Plan::Hold | Plan::ManyKeys => true,
+            Plan::Hold | Plan::ManyKeys | Plan::Survey(_) => true,
             Plan::NoDatabase | Plan::Refuse(_) => false,
         };
         let Some(next) = self.queue.unrouted.pop_front_if(|_| !must_wait) else { return false };
@@ -504,7 +514,7 @@ impl Connection {
                     Err(reply) => self.queue.reply(&header, reply, scope.env),
                 }
             }
-            Plan::NoDatabase | Plan::Unconfirmed | Plan::Hold | Plan::ManyKeys => {
+            Plan::NoDatabase | Plan::Unconfirmed | Plan::Hold | Plan::ManyKeys | Plan::Survey(_) => {
                 let reply = Partition::new([0; 16]).read(scope.env.context.wall_ms, &request.command);
                 self.queue.reply(&header, reply, scope.env);
             }
@@ -784,11 +794,8 @@ fn plan(request: &Request, pinned_to: Option<GroupId>, shared: &Shared) -> Plan 
 }
 
 #[inline]
-fn plan_by_catalog(
-    Request { header, command }: &Request,
-    pinned_to: Option<GroupId>,
-    shared: &Shared,
-) -> Plan {
+fn plan_by_catalog(request: &Request, pinned_to: Option<GroupId>, shared: &Shared) -> Plan {
+    let Request { header, command } = request;
     let spec = command.spec();
     let catalog = &shared.catalog;
     let is_unconfirmed = || shared.leases.catalog_confirmed_ns() < Some(header.arrived_ns);
@@ -840,6 +847,11 @@ fn plan_by_catalog(
     if is_ahead || FanOut::is_needed(command, header.database, shared) {
         let is_in_doubt = is_ahead || may_miss_index(header, command, shared);
         return if is_in_doubt && is_unconfirmed() { Plan::Unconfirmed } else { Plan::Barrier };
+    }
+    if AccessFigure::asked_by(command).is_some()
+        && let Some(group) = accesses::group_to_survey(request, shared)
+    {
+        return Plan::Survey(group);
     }
     match catalog.routes().sole_group(header.database) {
         Some(group) => Plan::Group(pinned_to.unwrap_or(group)),

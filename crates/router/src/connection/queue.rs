@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use keypact_catalog::{Attachment, Catalog, ReadPolicy};
+use keypact_data::internal::AccessFigure;
 use keypact_data::internal::account::refusal::TOO_LARGE;
 use keypact_data::internal::account::{Purpose, Reservation};
 use keypact_data::internal::sequence::{self, CarriedReads};
@@ -30,6 +31,8 @@ pub(crate) enum Recipient {
     Client,
     /// The client of a script, whose reply may carry messages.
     ScriptClient,
+    /// The client of a command whose [survey](super::accesses) has ended.
+    SurveyClient,
     /// The session module, on behalf of the client.
     Session,
     /// A module that submitted the command itself; `seq` is its tag.
@@ -44,7 +47,10 @@ impl Recipient {
     /// Whether the command came from the client.
     #[inline]
     pub(crate) fn is_client(self) -> bool {
-        matches!(self, Recipient::Client | Recipient::ScriptClient | Recipient::Session)
+        matches!(
+            self,
+            Recipient::Client | Recipient::ScriptClient | Recipient::SurveyClient | Recipient::Session
+        )
     }
 }
 
@@ -162,6 +168,8 @@ pub(crate) struct Queue {
     pub(crate) milestones: Milestones,
     /// By their order.
     pub(crate) publishing: BTreeMap<u64, Publishing>,
+    /// By the order of its command, the hottest figure that a survey has found.
+    pub(crate) surveyed: BTreeMap<u64, (AccessFigure, i64)>,
     pub(crate) is_read_only: bool,
     /// `SESSION SET` was used.
     pub(crate) has_session: bool,
@@ -189,6 +197,7 @@ impl Queue {
             is_stalled: false,
             milestones: Milestones::default(),
             publishing: BTreeMap::new(),
+            surveyed: BTreeMap::new(),
             is_read_only: false,
             has_session: false,
             attachment: None,
@@ -225,6 +234,7 @@ impl Queue {
         self.has_uncertain_write |= errors::has_code(&value, "UNCERTAIN");
         match header.recipient {
             Recipient::Client | Recipient::ScriptClient => env.io.reply(session, seq, value),
+            Recipient::SurveyClient => self.reply_with_survey(header, value, env),
             Recipient::Session => env.notify(Module::Session, Notice::ClientReply { session, seq, value }),
             Recipient::Module(module) => env.notify(module, Notice::Reply { tag: seq, value }),
             Recipient::FanOut => self.add_part(seq, value, env),
@@ -234,6 +244,15 @@ impl Queue {
         if header.recipient.is_client() {
             self.pass_milestones(header, env);
         }
+    }
+
+    #[cold]
+    fn reply_with_survey(&mut self, header: &Header, mut value: Value, env: &mut Env<'_>) {
+        let surveyed = self.surveyed.remove(&header.order);
+        if let (Value::Integer(number), Some((figure, hottest))) = (&mut value, surveyed) {
+            *number = figure.hotter(*number, hottest);
+        }
+        env.io.reply(self.session, header.seq, value);
     }
 
     #[inline(never)]

@@ -24,7 +24,7 @@ pub(super) fn must_wait(Request { header, command }: &Request, plan: Plan, swap:
             command.spec().owner() == Some(Owner::Transactions)
         }
         Plan::Barrier => is_swapped || header.is_write,
-        Plan::Group(_) | Plan::NoDatabase | Plan::Unconfirmed => is_swapped,
+        Plan::Group(_) | Plan::Survey(_) | Plan::NoDatabase | Plan::Unconfirmed => is_swapped,
         Plan::Hold | Plan::Refuse(_) => false,
     }
 }

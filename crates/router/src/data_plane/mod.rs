@@ -22,10 +22,11 @@ use keypact_shared::jobs::Output;
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_shared::wire::message::{ForwardReply, PeerMessage, Resolution};
 use keypact_shared::wire::overlay::OverlayFrame;
-use keypact_shared::wire::{Frame, PeerFrame, Signal, Token};
+use keypact_shared::wire::{Frame, PeerFrame, Signal, Token, accesses};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
 
+use crate::connection::accesses::local_figures;
 use crate::inbound::Inbound;
 use crate::router::{Input, Router};
 
@@ -168,6 +169,7 @@ impl DataPlane {
             Frame::Overlay(OverlayFrame::PathChanged) => self.on_frames_lost(from, env),
             Frame::Driver(_) | Frame::Overlay(_) | Frame::Timed(..) => {}
             Frame::Capacity(message) => receive_capacity(from, message, &mut self.groups, env),
+            Frame::Accesses(message) => self.receive_accesses(from, message, env),
             Frame::Part(part) => env.with_large_frames(|frames, link| frames.receive_part(from, part, link)),
             Frame::EncodedBatch(batch) => self.receive_batch(from, batch.into_frames(), env),
             Frame::Batch(frames) => self.receive_batch(from, frames, env),
@@ -333,6 +335,20 @@ impl DataPlane {
             }
             Signal::NotLeader { group, leader } => {
                 self.router.redirected(GroupId(group), from, leader.map(NodeId), env.shared)
+            }
+        }
+    }
+
+    #[cold]
+    fn receive_accesses(&mut self, from: NodeId, message: accesses::Message, env: &mut Env<'_>) {
+        match message {
+            accesses::Message::Ask(survey, questions) => {
+                let answer = accesses::Message::Figures(survey, local_figures(&questions, &self.groups, env));
+                env.send(from, Traffic::Control, Frame::Accesses(answer));
+            }
+            accesses::Message::Figures(survey, figures) => {
+                let input = Input::AccessFigures { from, survey, figures };
+                self.router.step(SessionId(survey.session), input, &mut self.groups, env);
             }
         }
     }

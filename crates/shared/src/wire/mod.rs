@@ -3,6 +3,7 @@
 //! The first byte is the kind. Kinds 0 to 4 are the messages of cluster version 1 (`message.rs`). Version 1 ignores bytes after a
 //! roster, so that is where a node advertises its versions. All other kinds are sent only from cluster version 2 on.
 
+pub mod accesses;
 pub mod batch;
 pub mod capacity;
 pub mod forwarding;
@@ -40,6 +41,7 @@ const BATCH: u8 = 21;
 const FORWARD_IN_TERM: u8 = 22;
 /// A [`Timestamp`], followed by a frame of any other kind.
 const TIMED: u8 = 23;
+const ACCESSES: u8 = 28;
 
 /// Why a group's commands are waiting.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -229,6 +231,7 @@ pub enum Frame {
     Driver(Bytes),
     Overlay(overlay::OverlayFrame),
     Capacity(capacity::Message),
+    Accesses(accesses::Message),
     /// A batch as it is sent, and as it is decoded.
     EncodedBatch(batch::EncodedBatch),
     Batch(Vec<PeerFrame>),
@@ -315,6 +318,7 @@ impl Wire for PeerFrame {
             }
             Frame::Signal(signal) => encode_head(&(SIGNAL, signal), out),
             Frame::Capacity(message) => encode_head(&(CAPACITY, message), out),
+            Frame::Accesses(message) => encode_head(&(ACCESSES, message), out),
             Frame::Replica { group, bytes } => {
                 out.push(REPLICA);
                 out.extend_from_slice(&group.0.to_le_bytes());
@@ -381,6 +385,7 @@ impl Wire for PeerFrame {
             },
             SIGNAL => Frame::Signal(take_head(&mut bytes)?),
             CAPACITY => Frame::Capacity(take_head(&mut bytes)?),
+            ACCESSES => Frame::Accesses(take_head(&mut bytes)?),
             REPLICA => Frame::Replica { group: GroupId(take_u64(&mut bytes)?), bytes },
             MODULE => Frame::Module { module: take_head(&mut bytes)?, bytes },
             FORWARD | FORWARD_IN_TERM => forwarding::decode_command_frame(kind, bytes)?,

@@ -44,6 +44,11 @@ pub(crate) fn kind(call: &mut Call<'_, '_>) -> Reply {
     Ok(Value::Simple(call.edit.items().kind(call.argument(1)).map_or("none", Section::type_name)))
 }
 
+/// `OBJECT IDLETIME` and `OBJECT FREQ`.
+pub(crate) fn access_figure(call: &mut Call<'_, '_>) -> Reply {
+    Ok(call.edit.store().access_figure(call.command, call.edit.origin.settings.eviction, call.now_ms()))
+}
+
 pub(crate) fn expire(call: &mut Call<'_, '_>, clock: Clock) -> Reply {
     let conditions = Conditions::parse(call.command.arguments())?;
     let number = integer_or_error(call.argument(2))?;

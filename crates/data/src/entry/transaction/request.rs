@@ -10,6 +10,8 @@ use crate::{Command, CommandId};
 
 const COPY: CommandId = CommandId(232);
 const MOVE: CommandId = CommandId(244);
+/// Ends the carrier of a request that is one command.
+const SINGLE: &[u8] = b"single";
 
 /// Whether it is a `MOVE`, or a `COPY` with `DB`, with or without a token. No partition can execute those.
 #[inline(always)]
@@ -67,10 +69,12 @@ impl Request {
             watch.keys.iter().for_each(|key| packed::push(&mut keys, (key, &[])));
             packed::push(&mut watches, (&[&[watch.database][..], &watch.id.to_be_bytes()].concat(), &keys));
         }
-        Command::internal(
-            REQUEST,
-            &[&self.token.as_ref().map(Token::to_bytes).unwrap_or_default(), &commands, &watches],
-        )
+        let token = self.token.as_ref().map(Token::to_bytes).unwrap_or_default();
+        let mut parts = vec![&token[..], &commands, &watches];
+        if self.is_single {
+            parts.push(SINGLE);
+        }
+        Command::internal(REQUEST, &parts)
     }
 
     /// Whether [`Request::to_command`] made the command.
@@ -122,7 +126,7 @@ impl Request {
             commands: commands.collect::<Option<_>>()?,
             watches: watches.collect::<Option<_>>()?,
             token: Token::from_bytes(carrier.argument(1)?),
-            is_single: false,
+            is_single: carrier.argument(4) == Some(SINGLE),
         })
     }
 

@@ -16,6 +16,7 @@ mod table;
 
 use bytes::Bytes;
 use keypact_catalog::Feature;
+use keypact_data::internal::Location;
 use keypact_data::{Command, Flags, blocking, once};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::{ErrorReply, Value};
@@ -321,6 +322,28 @@ impl Tracking {
             }
         }
         has_script && !is_broadcast
+    }
+
+    /// Called before a script runs again in other partitions. `sole_location` is set if the request is that script, in one partition.
+    pub(super) fn observe_redirect(
+        &mut self,
+        cx: &mut Services<'_>,
+        session: SessionId,
+        sole_location: Option<&Location>,
+    ) {
+        let Some(client) = self.clients.get_mut(&session).filter(|client| client.tracks_scripts) else {
+            return;
+        };
+        let Some(Location { database, key }) = sole_location else {
+            // In a transaction across partitions, nobody reports which keys a script reads.
+            return self.flush_cache(cx, session);
+        };
+        let group = cx.catalog().resolve(*database, key.as_deref().unwrap_or_default());
+        client.groups.extend(group);
+        client.databases.insert(*database);
+        if !group.is_some_and(|group| self.subscription.covers(cx, group)) {
+            self.flush_cache(cx, session);
+        }
     }
 
     fn record(&mut self, cx: &mut Services<'_>, session: SessionId, database: u8, command: &Command) {

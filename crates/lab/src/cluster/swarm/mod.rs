@@ -52,8 +52,8 @@ use self::stage::{Class, IMPORTED_DATABASE, Keyspace, Shared, Stage};
 use self::themes::{CueWatch, Theme};
 use self::workloads::{
     Announcements, Backlogs, Bank, COMMAND_TIMEOUT_MS, Cursors, Deadlines, Definitions, Documents, Evictions,
-    Filters, Histories, Mirrors, Panics, Queues, Quotas, Resends, Revisions, Revocations, StopWatch,
-    Temporaries, Users,
+    Filters, Histories, Mirrors, Panics, Queues, Quotas, Resends, Revisions, Revocations, Selections,
+    StopWatch, Temporaries, Users,
 };
 use super::caching::{CachedKeyspace, CachingWorkload};
 use super::keyspace::Replication;
@@ -89,6 +89,7 @@ const CHECKED: &[&str] = &[
     "cursor-read-to-end",
     "queue-drained",
     "backlog-checked",
+    "selected-database-checked",
     "mirror-compared",
     "cached-value-confirmed",
     "cache-size-checked",
@@ -441,6 +442,7 @@ fn add_variations(clients: &mut SwarmClients, shared: &Shared) {
     add(clients, has_temporaries.then(|| Temporaries::new(Shared::clone(shared))));
     let has_backlogs = variations.has_backlogs && has(Feature::Storage);
     add(clients, has_backlogs.then(|| Backlogs::new(Shared::clone(shared))));
+    add(clients, Selections::new(Shared::clone(shared)).filter(|_| variations.has_selections));
 }
 
 fn add_continuous_copies(clients: &mut SwarmClients, shared: &Shared, random: &mut Random) {

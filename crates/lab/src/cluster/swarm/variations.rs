@@ -22,6 +22,8 @@ pub(super) struct Variations {
     pub(super) has_temporaries: bool,
     /// Disk keyspaces get collections that leave memory in runs of pages.
     pub(super) has_backlogs: bool,
+    /// If the seed has several databases, scripts select them.
+    pub(super) has_selections: bool,
 }
 
 impl Variations {
@@ -39,6 +41,7 @@ impl Variations {
             strains_search: chance(1021, 500_000),
             has_temporaries: chance(139, 700_000),
             has_backlogs: chance(79, 400_000),
+            has_selections: chance(162, 500_000),
         }
     }
 }

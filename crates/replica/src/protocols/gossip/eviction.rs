@@ -6,8 +6,9 @@
 use core::ops::ControlFlow;
 
 use keypact_data::internal::Cohort;
-use keypact_data::{EvictionPolicy, Statistics};
+use keypact_data::{Command, EvictionPolicy, Statistics};
 use keypact_protocol::{Context, GroupId};
+use keypact_resp::Value;
 use keypact_shared::env::Env;
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
@@ -60,6 +61,17 @@ pub(crate) enum Progress {
 impl GossipAdapter {
     pub(crate) fn set_eviction_policy(&mut self, policy: EvictionPolicy) {
         self.settings.eviction = policy;
+    }
+
+    /// The number with which this replica would answer `OBJECT FREQ` or `OBJECT IDLETIME`.
+    pub(crate) fn access_figure(&self, command: &Command, wall_ms: u64) -> Option<i64> {
+        if self.is_being_replaced() {
+            return None;
+        }
+        match self.store().access_figure(command, self.settings.eviction, wall_ms) {
+            Value::Integer(number) => Some(number),
+            _ => None,
+        }
     }
 
     pub(crate) fn eviction_cohorts(&self, wall_ms: u64) -> Vec<Cohort> {

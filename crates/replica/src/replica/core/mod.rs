@@ -348,6 +348,15 @@ impl Core {
         self.adapter.gossip().is_some_and(|gossip| gossip.is_being_replaced())
     }
 
+    /// This replica's figure for an `OBJECT FREQ` or `OBJECT IDLETIME`. It has none while a job has its data.
+    pub fn access_figure(&self, command: &Command, own: Context) -> Option<i64> {
+        let wall_ms = self.context(own).wall_ms;
+        match self.adapter.gossip() {
+            Some(gossip) => gossip.access_figure(command, wall_ms),
+            None => self.partition()?.access_figure(command, wall_ms),
+        }
+    }
+
     /// Reads a string key in any kind of replica, without a trace in statistics or access times.
     pub fn peek_string(&self, key: &[u8]) -> Option<Cow<'_, [u8]>> {
         match self.adapter.convergent_store() {

@@ -17,6 +17,7 @@ mod quotas;
 mod resends;
 mod revisions;
 mod revocations;
+mod selections;
 mod temporaries;
 mod users;
 
@@ -37,5 +38,6 @@ pub(super) use self::quotas::Quotas;
 pub(super) use self::resends::{COMMAND_TIMEOUT_MS, Resends};
 pub(super) use self::revisions::Revisions;
 pub(super) use self::revocations::Revocations;
+pub(super) use self::selections::Selections;
 pub(super) use self::temporaries::Temporaries;
 pub(super) use self::users::Users;

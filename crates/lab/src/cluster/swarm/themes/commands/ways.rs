@@ -18,8 +18,8 @@ const LIBRARY: &str = "#!lua name=commands
 local function run(keys, words) redis.setresp(3) return redis.pcall(unpack(words)) end
 redis.register_function('fcall', run)
 redis.register_function{function_name = 'fcall_ro', callback = run, flags = {'no-writes'}}";
-/// After the command, it uses a key of another partition.
-const STRAYING_SCRIPT: &str = "redis.pcall(unpack(ARGV));redis.call('SELECT',0);redis.call('GET','x');redis.call('SELECT',1);redis.call('GET','x')";
+/// After the command, it uses a key of another partition. The client's node cannot foresee its `SELECT`, so it must be refused.
+const STRAYING_SCRIPT: &str = "redis.pcall(unpack(ARGV));redis.call('SEL'..'ECT',0);redis.call('GET','x');redis.call('SEL'..'ECT',1);redis.call('GET','x')";
 
 /// The commands that store the code and the users. A key's name ends with its role and its position, which the users' patterns match.
 pub(super) fn definitions() -> Vec<String> {
