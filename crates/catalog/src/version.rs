@@ -228,6 +228,8 @@ features! {
     SelectingScripts = 6,
     /// Nodes ask each other's replicas how often and how recently a key was used.
     AccessSurveys = 6,
+    /// The new members of a leader-follower group are learners, which its saved state and its assignments list.
+    Learners = 6,
 }
 
 impl Feature {

@@ -157,6 +157,8 @@ pub(crate) enum Signal {
     Stopping,
     /// Chain member to controller: its successor, `node`, does not answer.
     Suspect { node: u64 },
+    /// Controller to replica: the same as `Configure`, for an epoch in which some of the members are learners.
+    ConfigureLearners { leader: u64, after: (u64, u64), members: Vec<u64>, acks: usize, learners: Vec<u64> },
 }
 
 /// The kinds of [`Frame`].
@@ -199,7 +201,8 @@ impl<M> Frame<M> {
     /// Whether this is a management signal that a controller sends.
     #[must_use]
     pub fn is_controller_signal(&self) -> bool {
-        matches!(self.0, Content::Signal { signal: Signal::Configure { .. } | Signal::Drain { .. }, .. })
+        let Content::Signal { signal, .. } = &self.0 else { return false };
+        matches!(signal, Signal::Configure { .. } | Signal::ConfigureLearners { .. } | Signal::Drain { .. })
     }
 }
 

@@ -83,6 +83,8 @@ pub struct Controller {
     plan: Option<Plan>,
     drain_until_ns: u64,
     holds_removals: bool,
+    /// Whether new members begin as learners.
+    adds_learners: bool,
     counters: ControllerCounters,
 }
 
@@ -109,6 +111,7 @@ impl Controller {
             plan: None,
             drain_until_ns: 0,
             holds_removals: false,
+            adds_learners: false,
             counters: ControllerCounters::default(),
         }
     }
@@ -141,6 +144,13 @@ impl Controller {
         self.holds_removals = holds;
     }
 
+    /// From now on, new members count for no quorum until they replace the leaving ones. Every member and every later controller must be
+    /// able to decode that.
+    #[doc(hidden)]
+    pub fn add_members_as_learners(&mut self) {
+        self.adds_learners = true;
+    }
+
     /// The durable state.
     #[must_use]
     pub fn succession(&self) -> &Succession {
@@ -171,6 +181,7 @@ impl Controller {
         self.target.as_ref().is_some_and(|target| target.acks == config.acks)
             && self.staying().count() == config.members.len()
             && self.staying().all(|node| config.members.contains(&node))
+            && self.group.learners.is_empty()
             && !self.synced.is_empty()
             && self.joiners_are_synced()
     }
@@ -194,7 +205,8 @@ impl Controller {
             if sealing.heard() == 0 {
                 return Err(FailoverError::NoCandidate);
             }
-            (self.forced, self.plan) = (true, to.map(|to| self.transfer_plan(to)));
+            let voter = to.filter(|to| !self.group.is_learner(*to));
+            (self.forced, self.plan) = (true, voter.map(|to| self.transfer_plan(to)));
             self.choose(now_ns, &mut out);
         } else if to != self.leader() {
             let successor = self.candidates().find(|node| to.is_none_or(|to| to == *node));
@@ -381,9 +393,17 @@ impl Controller {
         self.replicas().iter().filter(|replica| replica.stays()).map(|replica| replica.node)
     }
 
+    /// The voters that should lead, in order of preference. Those that are leaving still serve while their replacements are learners.
+    fn successors(&self) -> impl Iterator<Item = NodeId> {
+        let has_learners = !self.group.learners.is_empty();
+        let leaving = self.replicas().iter().filter(move |replica| has_learners && !replica.stays());
+        let replicas = self.staying().chain(leaving.map(|replica| replica.node));
+        replicas.filter(|node| !self.group.is_learner(*node))
+    }
+
     /// Followers that can take over without delay.
     fn candidates(&self) -> impl Iterator<Item = NodeId> {
-        self.staying().filter(|node| self.synced.contains(node) && Some(*node) != self.leader())
+        self.successors().filter(|node| self.synced.contains(node) && Some(*node) != self.leader())
     }
 
     fn joiners_are_synced(&self) -> bool {
@@ -460,18 +480,26 @@ impl Controller {
         }
         let members = config.members.iter().map(|member| member.0).collect();
         let after = (after.index, after.term);
-        out.signal(member, epoch, Signal::Configure { leader: leader.0, after, members, acks: config.acks });
+        let learners: Vec<u64> = self.group.learners.iter().map(|learner| learner.0).collect();
+        let signal = if learners.is_empty() {
+            Signal::Configure { leader: leader.0, after, members, acks: config.acks }
+        } else {
+            Signal::ConfigureLearners { leader: leader.0, after, members, acks: config.acks, learners }
+        };
+        out.signal(member, epoch, signal);
     }
 
     fn transfer_plan(&self, leader: NodeId) -> Plan {
-        Plan { leader, members: self.group.config.members.clone(), acks: self.due_acks() }
+        let members = self.group.config.members.clone();
+        Plan { leader, members, learners: self.group.learners.clone(), acks: self.due_acks() }
     }
 
     /// The desired `acks`, except that writes are not made to wait for replicas that are still joining.
     fn due_acks(&self) -> usize {
         let config = &self.group.config;
-        let established =
-            |replica: &&Placement| replica.phase != Phase::Joining && config.members.contains(&replica.node);
+        let established = |replica: &&Placement| {
+            replica.phase != Phase::Joining && self.group.voters().any(|voter| voter == replica.node)
+        };
         let followers = self.replicas().iter().filter(established).count().saturating_sub(1);
         self.target.as_ref().map_or(config.acks, |target| target.acks.min(followers.max(config.acks)))
     }
@@ -482,22 +510,30 @@ impl Controller {
         self.due_acks() != self.group.config.acks && (self.leader().is_some() || self.plan.is_some())
     }
 
-    /// Adding members and changing `acks` come first. Removing members waits until enough replicas have caught up.
+    /// Adding members and changing `acks` come first. Promoting learners and removing members wait until enough replicas have caught up.
     fn next_plan(&self) -> Option<Plan> {
         let (target, config, leader) = (self.target.as_ref()?, &self.group.config, self.leader()?);
         let missing = self.staying().filter(|node| !config.members.contains(node));
         let members: Vec<NodeId> = config.members.iter().copied().chain(missing).take(MEMBERS_MAX).collect();
         if members.len() > config.members.len() || self.due_acks() != config.acks {
-            return Some(Plan { leader, members, acks: self.due_acks() });
+            let added = members[config.members.len()..].iter().filter(|_| self.adds_learners);
+            let learners = self.group.learners.iter().chain(added).copied().collect();
+            return Some(Plan { leader, members, learners, acks: self.due_acks() });
         }
         let members: Vec<NodeId> = self.staying().filter(|node| config.members.contains(node)).collect();
-        let differs = members.len() < config.members.len() || target.acks > config.acks;
+        let has_learners = !self.group.learners.is_empty();
+        let differs = members.len() < config.members.len() || target.acks > config.acks || has_learners;
         let copies = members.iter().filter(|node| self.synced.contains(node)).count();
-        if !differs || copies <= target.acks || !self.joiners_are_synced() || self.holds_removals {
+        // A group that cannot commit without its learners has no reason to keep its voters.
+        let needs_learners = has_learners
+            && self.group.voters().filter(|node| self.synced.contains(node)).count() <= config.acks;
+        let is_held = self.holds_removals && !needs_learners;
+        if !differs || copies <= target.acks || !self.joiners_are_synced() || is_held {
             return None;
         }
-        let leader = if members.contains(&leader) { leader } else { self.candidates().next()? };
-        Some(Plan { leader, members, acks: target.acks })
+        let successor = members.iter().copied().find(|node| self.synced.contains(node));
+        let leader = if members.contains(&leader) { leader } else { successor? };
+        Some(Plan { leader, members, learners: Vec::new(), acks: target.acks })
     }
 
     fn reconfigure(&mut self, now_ns: u64, out: &mut Decisions) {
@@ -549,15 +585,19 @@ impl Controller {
         if sealing.heard() == config.members.len() {
             return true;
         }
-        let joins = |node| {
-            self.replicas().iter().any(|replica| replica.node == node && replica.phase == Phase::Joining)
+        let joins = |Report { node, last, .. }: Report| {
+            // A joining voter that has entries was promoted, so it had caught up.
+            let was_promoted = self.adds_learners && !self.group.is_learner(node) && last.index > 0;
+            let is_joining = |replica: &Placement| replica.node == node && replica.phase == Phase::Joining;
+            self.replicas().iter().any(is_joining) && !was_promoted
         };
         let overdue = waited_ns > STALE_WAIT_LEASES * self.lease.duration_ns + self.order_delay_ns();
         let eligible = |report: &Report| {
             let recent = report.intact && report.last.term == current.epoch;
-            (recent && had_time) || (overdue && !joins(report.node) && self.group.has_its_storage(report))
+            (recent && had_time) || (overdue && !joins(*report) && self.group.has_its_storage(report))
         };
-        let quorum = config.acks == 0 || sealing.heard() >= config.members.len() - config.acks;
+        let sealed_voters = self.group.voters().filter(|voter| sealing.has(*voter)).count();
+        let quorum = config.acks == 0 || sealed_voters >= self.group.seals_needed();
         quorum && sealing.reports.iter().any(eligible)
     }
 
@@ -571,7 +611,12 @@ impl Controller {
             .iter()
             .any(|report| report.node == old_leader && self.group.has_its_storage(report));
         let waited_ns = now_ns.saturating_sub(self.since_ns);
-        let awaits_successor = self.plan.as_ref().is_some_and(|plan| !sealing.has(plan.leader))
+        let ready_plan = self.plan.as_ref().filter(|plan| self.group.is_ready_for(plan));
+        let awaits_reports = |plan: &Plan| match ready_plan {
+            Some(_) => !sealing.has(plan.leader),
+            None => plan.members.iter().any(|node| !sealing.has(*node)),
+        };
+        let awaits_successor = self.plan.as_ref().is_some_and(awaits_reports)
             && waited_ns < self.lease.duration_ns / 2 + self.order_delay_ns();
         if awaits_successor || (!silenced && now_ns < self.lease_over_ns) {
             return;
@@ -579,15 +624,16 @@ impl Controller {
         let choice = if self.accepts_loss(sealing, waited_ns) { Choice::Forced } else { Choice::Safe };
         let heard = sealing.reports.iter().map(|report| report.node).collect();
         // Without a plan, the placement order breaks ties, which keeps leaders spread.
-        let fallback = self.staying().find(|node| sealing.has(*node)).map(|node| self.transfer_plan(node));
-        let Ok(chosen) = self.group.choose_planned(choice, self.plan.as_ref().or(fallback.as_ref())) else {
+        let fallback = self.successors().find(|node| sealing.has(*node)).map(|node| self.transfer_plan(node));
+        let was_ready = ready_plan.is_some();
+        let Ok(chosen) = self.group.choose_planned(choice, ready_plan.or(fallback.as_ref())) else {
             self.counters.waited_for_members += 1;
             return;
         };
         self.counters.promotions += 1;
         self.counters.forced += u64::from(chosen.forced);
         self.counters.leases_waited_out += u64::from(!silenced);
-        if self.plan.take().is_some_and(|plan| plan.leader != chosen.leader) {
+        if self.plan.take().is_some_and(|plan| !was_ready || plan.leader != chosen.leader) {
             self.next_change_ns = now_ns + 2 * (self.lease.duration_ns + self.order_delay_ns());
         }
         (self.known, self.granted_ns, self.since_ns, self.forced) = (heard, now_ns, now_ns, false);

@@ -33,6 +33,8 @@ pub(super) struct Leader {
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: NodeId,
+    /// Whether its acknowledgements count.
+    is_voter: bool,
     /// The highest index that the follower has acknowledged as matching the leader's log.
     matched: u64,
     /// The index of the next entry to send.
@@ -134,14 +136,14 @@ impl Leader {
             && self.epoch_start.is_some_and(|start| commit >= start)
     }
 
-    /// The highest index that at least `acks` followers have acknowledged; `u64::MAX` if `acks` is 0.
+    /// The highest index that at least `acks` voting followers have acknowledged; `u64::MAX` if `acks` is 0.
     fn acknowledged(&self, acks: usize) -> u64 {
         if acks == 0 {
             return u64::MAX;
         }
         let mut matched = [0; super::MEMBERS_MAX];
         for (slot, peer) in matched.iter_mut().zip(&self.peers) {
-            *slot = peer.matched;
+            *slot = if peer.is_voter { peer.matched } else { 0 };
         }
         let matched = &mut matched[..self.peers.len()];
         assert!(acks <= matched.len(), "acks does not exceed the number of followers");
@@ -195,6 +197,7 @@ impl LeaderFollower {
         leader.peers = others
             .map(|id| Peer {
                 id: *id,
+                is_voter: !self.learners.contains(id),
                 matched: 0,
                 next: start,
                 probing: true,
@@ -505,7 +508,8 @@ impl LeaderFollower {
         self.leading.iter().flat_map(|leader| &leader.peers)
     }
 
-    /// The leader and the followers that keep up with it and answered within `silence_ns`. Empty until the epoch's first entry is committed.
+    /// The leader and the followers that keep up with it and answered within `silence_ns`. Empty until the epoch's first entry is
+    /// committed, unless there are learners: too few voters may be left to commit it, and only a promotion can then help.
     pub(super) fn synced_members(&self, now_ns: u64, silence_ns: u64) -> impl Iterator<Item = NodeId> {
         let start = self.epoch_start().unwrap_or(u64::MAX);
         let needed =
@@ -518,7 +522,7 @@ impl LeaderFollower {
         };
         let members =
             core::iter::once(self.config.id).chain(self.peers().filter(keeps_up).map(|peer| peer.id));
-        members.filter(move |_| self.commit >= start)
+        members.filter(move |_| self.commit >= start || !self.learners.is_empty())
     }
 
     /// Whether this member leads, and everything is committed and on every follower that answered within `silence_ns`.
@@ -558,9 +562,8 @@ impl LeaderFollower {
 
     /// Whether this member leads, and fewer followers answered within `silence_ns` than a commit needs.
     pub(super) fn lacks_followers(&self, now_ns: u64, silence_ns: u64) -> bool {
-        self.leads()
-            && self.peers().filter(|peer| now_ns < peer.last_contact_ns + silence_ns).count()
-                < self.config.acks
+        let can_acknowledge = |peer: &&Peer| peer.is_voter && now_ns < peer.last_contact_ns + silence_ns;
+        self.leads() && self.peers().filter(can_acknowledge).count() < self.config.acks
     }
 
     /// Sends each follower its pending entries within the flow-control limits, or starts a snapshot if they

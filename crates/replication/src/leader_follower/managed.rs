@@ -229,6 +229,13 @@ impl Managed {
         &self.member
     }
 
+    /// The members that count for no commit and no failover in this epoch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn learners(&self) -> &[NodeId] {
+        &self.member.learners
+    }
+
     /// For the tail's memory controls. Its entries must not be changed.
     #[doc(hidden)]
     pub fn tail_mut(&mut self) -> &mut keypact_log::Tail {
@@ -374,16 +381,21 @@ impl Managed {
 
     fn on_signal(&mut self, epoch: u64, signal: Signal, context: Context, out: &mut impl Sink<Self>) {
         match signal {
-            Signal::Configure { leader, after: (index, term), members, acks }
+            Signal::Configure { leader, after, members, acks } => {
+                let signal = Signal::ConfigureLearners { leader, after, members, acks, learners: Vec::new() };
+                self.on_signal(epoch, signal, context, out);
+            }
+            Signal::ConfigureLearners { leader, after: (index, term), members, acks, learners }
                 if epoch >= self.member.epoch() =>
             {
                 let (leader, members) = (NodeId(leader), members.into_iter().map(NodeId).collect());
                 let config = Config { members, acks, leader, ..self.member.config.clone() };
-                if config.validate().is_err() {
+                if config.validate().is_err() || learners.contains(&leader.0) {
                     return self.member.counters.refused_contradictions += 1;
                 }
                 if epoch != self.configured_epoch {
                     (self.member.config, self.configured_epoch, self.drain) = (config, epoch, None);
+                    self.member.learners = learners.into_iter().map(NodeId).collect();
                 }
                 let message =
                     Message { epoch, body: Body::Assign { leader, after: Position { index, term } } };
@@ -488,8 +500,12 @@ impl Managed {
         self.drain.take_if(|drain| now_ns >= drain.until_ns);
         let Some(drain) = self.drain.as_mut().filter(|drain| !drain.reported) else { return };
         let last_index = self.member.tail.last().index;
-        let lags =
-            self.member.matched().any(|(node, index)| Some(node) == drain.successor && index < last_index);
+        // Learners are promoted only if enough of the next voters have the whole log.
+        let may_promote = !self.member.learners.is_empty();
+        let is_awaited = |node: NodeId| {
+            Some(node) == drain.successor || (may_promote && self.reported_synced.contains(&node.0))
+        };
+        let lags = self.member.matched().any(|(node, index)| is_awaited(node) && index < last_index);
         if self.member.delivered == last_index && !lags {
             drain.reported = true;
             self.report(Signal::Drained, out);

@@ -49,7 +49,8 @@
 //! `config`, `message` and `record` define the data. This file dispatches inputs to `leader`, `follower` and
 //! `snapshot`; `session` and `epochs` implement session reads. `recovery` rebuilds a member and `status`
 //! exposes its state. `succession` is the catalog's state and `stored` its encoding. `controller` and
-//! `managed` add failure detection, membership changes and relaxed [`Durability`].
+//! `managed` add failure detection, membership changes and relaxed [`Durability`], and `voters`
+//! says which members count while the membership changes.
 
 mod config;
 mod controller;
@@ -66,11 +67,13 @@ mod snapshot;
 mod status;
 mod stored;
 mod succession;
+mod voters;
 
 #[cfg(test)]
 mod tests;
 
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use keypact_log::{Entry, Position, Tail};
@@ -96,6 +99,8 @@ pub use record::{HardState, Record};
 pub use recovery::Recovering;
 pub use status::Counters;
 pub use succession::{Blocked, Choice, Extent, Leadership, Loss, Sealing, Succession, SuccessionConfig};
+#[doc(hidden)]
+pub use voters::survivors_needed;
 
 /// The node ID that stands for the catalog as a sender or recipient. No member may use it.
 pub const CATALOG: NodeId = NodeId(0);
@@ -117,6 +122,8 @@ pub enum Timer {
 #[derive(Debug)]
 pub struct LeaderFollower {
     config: Config,
+    /// The members whose acknowledgements do not count. Only a [`Managed`] replica has any.
+    learners: Vec<NodeId>,
     distance: Distance,
     durability: Durability,
     hard: HardState,

@@ -163,6 +163,7 @@ impl Recover<LeaderFollower> for Recovering {
         }
         assert!(hard.epoch >= last.term, "no entry is from a future epoch");
         LeaderFollower {
+            learners: alloc::vec::Vec::new(),
             hard,
             tail: self.tail,
             disk: Disk { durable: self.last, last_append: self.last, hard: self.last, drop_after: None },

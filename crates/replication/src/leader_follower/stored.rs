@@ -98,6 +98,13 @@ fn take_loss(stored: StoredLoss) -> Result<Loss, DecodeError> {
     Ok(Loss { member: NodeId(member), epoch, after, extent, answered, withdrawn })
 }
 
+/// The floor and the learners.
+fn take_suffixes(bytes: &[u8]) -> postcard::Result<((u64, u64), Vec<NodeId>)> {
+    let (floor, rest) = if bytes.is_empty() { ((0, 0), bytes) } else { postcard::take_from_bytes(bytes)? };
+    let learners: Vec<u64> = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest)? };
+    Ok((floor, learners.into_iter().map(NodeId).collect()))
+}
+
 impl Wire for Succession {
     fn encode(&self, out: &mut Vec<u8>) {
         self.assert_invariants();
@@ -116,24 +123,25 @@ impl Wire for Succession {
         };
         let buffer = core::mem::take(out);
         *out = postcard::to_extend(&stored, buffer).expect("a vector can grow");
-        // An optional suffix, so that records of groups that were never reconfigured keep their format.
-        if self.floor != Position::default() {
+        // Optional suffixes, so that records of groups that were never reconfigured keep their format.
+        if self.floor != Position::default() || !self.learners.is_empty() {
             *out = postcard::to_extend(&pair(self.floor), core::mem::take(out)).expect("a vector can grow");
+        }
+        if !self.learners.is_empty() {
+            let learners: Vec<u64> = self.learners.iter().map(|learner| learner.0).collect();
+            *out = postcard::to_extend(&learners, core::mem::take(out)).expect("a vector can grow");
         }
     }
 
     fn decode(bytes: Bytes) -> Result<Succession, DecodeError> {
         let malformed = |_| DecodeError::new("a stored succession");
         let (stored, suffix): (Stored, _) = postcard::take_from_bytes(&bytes).map_err(malformed)?;
-        let floor = if suffix.is_empty() {
-            Position::default()
-        } else {
-            position(postcard::from_bytes(suffix).map_err(malformed)?)
-        };
+        let (floor, learners) = take_suffixes(suffix).map_err(malformed)?;
         let members: Vec<NodeId> = stored.members.into_iter().map(NodeId).collect();
         let (acks, (epoch, leader)) = (stored.acks as usize, stored.first);
         let (history_max, losses_max) = (stored.limits.0 as usize, stored.limits.1 as usize);
-        let bounded = (1..=MEMBERS_MAX).contains(&members.len()) && acks < members.len();
+        let bounded = (1..=MEMBERS_MAX).contains(&members.len())
+            && acks < members.iter().filter(|member| !learners.contains(member)).count();
         let fits = stored.history.len() <= history_max
             && stored.losses.len() <= losses_max
             && stored.replaced.len() <= REPLACED_MAX;
@@ -168,7 +176,8 @@ impl Wire for Succession {
             replaced,
             losses,
             losses_forgotten,
-            floor,
+            floor: position(floor),
+            learners,
             volatile_logs: false,
         };
         group.assert_invariants();

@@ -102,6 +102,8 @@ pub(super) struct Plan {
     /// Wins among equally advanced members. The configuration changes only if this member is promoted.
     pub(super) leader: NodeId,
     pub(super) members: Vec<NodeId>,
+    /// Those of the members that do not vote.
+    pub(super) learners: Vec<NodeId>,
     pub(super) acks: usize,
 }
 
@@ -240,7 +242,7 @@ pub enum Blocked {
         /// The number of sealed members, not counting those that may have lost entries with a disk or a
         /// restart.
         sealed: usize,
-        /// The number needed: members − `acks`.
+        /// The number needed: members − `acks`, without those that are still joining.
         needed: usize,
     },
     /// Enough members are sealed, but none can safely lead: the candidates lack required entries, or have
@@ -285,6 +287,8 @@ pub struct Succession {
     /// Where the log ended when members were last removed or `acks` was raised. Earlier writes may have fewer copies than the configuration
     /// promises, so a safe promotion needs a log at least this advanced.
     pub(super) floor: Position,
+    /// The members that [count for no quorum](super::voters). The leader is never one of them.
+    pub(super) learners: Vec<NodeId>,
     /// Members acknowledge before they sync, so a restart may shorten a log. The controller sets it; it is not saved.
     pub(super) volatile_logs: bool,
 }
@@ -308,6 +312,7 @@ impl Succession {
             losses: Vec::new(),
             losses_forgotten: 0,
             floor: Position::default(),
+            learners: Vec::new(),
             volatile_logs: false,
         }
     }
@@ -525,11 +530,11 @@ impl Succession {
         if planted(Plant::PromotesUnsealed) {
             return Ok(self.promote_unsealed());
         }
-        let needed = self.config.members.len() - self.config.acks;
+        let needed = self.seals_needed();
         let complete: Vec<NodeId> = sealing
             .reports
             .iter()
-            .filter(|report| self.is_complete(report))
+            .filter(|report| self.is_complete(report) && !self.is_learner(report.node))
             .map(|report| report.node)
             .collect();
         let sealed = complete.len();
@@ -537,13 +542,20 @@ impl Succession {
         let enough = sealed >= needed || complete.contains(&self.current().leader);
         let claims: Vec<(Report, Position)> =
             sealing.reports.iter().map(|report| (*report, self.claim(report.last))).collect();
-        let floor = claims.iter().map(|(_, claim)| order(claim)).fold(order(&self.floor), Ord::max);
         let planned = |node| plan.is_some_and(|plan| plan.leader == node);
-        let complete = claims.iter().filter(|(report, claim)| report.visible <= claim.index);
-        let best = complete.max_by_key(|(report, claim)| {
-            (order(claim), planned(report.node), core::cmp::Reverse(report.node))
-        });
+        let may_lead =
+            |(report, _): &&(Report, Position)| !self.is_learner(report.node) || planned(report.node);
+        let ends = claims.iter().filter(may_lead).map(|(_, claim)| order(claim));
+        let floor = ends.fold(order(&self.floor), Ord::max);
+        let complete = || claims.iter().filter(|(report, claim)| report.visible <= claim.index);
+        let rank = |(report, claim): &&(Report, Position)| {
+            let node = report.node;
+            (order(claim), planned(node), !self.is_learner(node), core::cmp::Reverse(node))
+        };
+        let best = complete().filter(may_lead).max_by_key(rank);
         let safe = enough && best.is_some_and(|(_, claim)| order(claim) == floor);
+        // Where writes may be lost, a learner's log is as good as any.
+        let best = if safe { best } else { complete().max_by_key(rank) };
         let chosen = match (choice, best) {
             (_, Some((report, claim))) if safe || choice == Choice::Forced => (report.node, *claim),
             (Choice::Forced, None) if !sealing.reports.is_empty() => {
@@ -563,21 +575,22 @@ impl Succession {
         if let Some(plan) = plan.filter(|plan| plan.leader == new.leader) {
             self.reconfigure(plan, new.after);
         }
+        self.learners.retain(|learner| *learner != new.leader);
         Ok(new)
     }
 
     fn reconfigure(&mut self, plan: &Plan, after: Position) {
         assert!(plan.members.contains(&plan.leader), "the leader is a member");
         assert!(
-            plan.acks < plan.members.len() && plan.members.len() <= MEMBERS_MAX,
+            plan.acks + plan.learners.len() < plan.members.len() && plan.members.len() <= MEMBERS_MAX,
             "the configuration is valid"
         );
-        if plan.acks > self.config.acks || self.config.members.iter().any(|node| !plan.members.contains(node))
-        {
+        if plan.acks > self.config.acks || self.voters().any(|node| !plan.is_voter(node)) {
             self.floor = after;
         }
         self.replaced.retain(|replaced| plan.members.contains(&replaced.node));
         (self.config.members, self.config.acks) = (plan.members.clone(), plan.acks);
+        self.learners.clone_from(&plan.learners);
     }
 
     /// Injected bug: promotes the next member in the list, whatever its log holds.
@@ -628,7 +641,7 @@ impl Succession {
 
     /// Where a log that ends at `last` would end if its member led: without the suffix that was reported
     /// lost.
-    fn claim(&self, last: Position) -> Position {
+    pub(super) fn claim(&self, last: Position) -> Position {
         let mut kept = last;
         for loss in self.losses.iter().filter(|loss| !loss.withdrawn) {
             let Extent::Known { last: lost, .. } = &loss.extent else { continue };
@@ -725,7 +738,7 @@ impl Succession {
 }
 
 /// A sort key that orders logs by how advanced they are: by last epoch, then by last index.
-fn order(last: &Position) -> (u64, u64) {
+pub(super) fn order(last: &Position) -> (u64, u64) {
     (last.term, last.index)
 }
 

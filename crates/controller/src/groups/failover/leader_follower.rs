@@ -1,12 +1,13 @@
 //! The [`GroupController`] of a leader-follower group.
 
 use bytes::Bytes;
-use keypact_catalog::GroupDescriptor;
+use keypact_catalog::{Feature, GroupDescriptor};
 use keypact_protocol::{DecodeError, NodeId, Wire};
 use keypact_replication::control::{Decisions, FailoverError, Frame, Lease};
 use keypact_replication::leader_follower::{Controller, Message, Succession, SuccessionConfig};
 use keypact_resp::Value;
 use keypact_router::replica::{LISTED_BYTES_MAX, leader_follower_durability};
+use keypact_support::plant::NodeBug;
 
 use super::monitor::Leasing;
 use super::{Transfer, all_stay, distance_ms, encoded, losses, node_list, nodes, placements, send_orders};
@@ -77,6 +78,9 @@ impl LeaderFollowerController {
     fn follow(&mut self, cx: &mut GroupContext<'_>) {
         let GroupDescriptor { version, policy, .. } = cx.descriptor;
         self.controller.set_sync_time(self.awaited_sync_ms(cx));
+        if cx.catalog.supports(Feature::Learners) && !NodeBug::JoinersVote.is_planted() {
+            self.controller.add_members_as_learners();
+        }
         self.controller.hold_removals(cx.peers.move_awaits_build(cx.descriptor));
         let ranking = cx.peers.impairment_revision() + cx.peers.builds.revision();
         if self.version != Some(*version) || self.ranking != ranking {
@@ -116,7 +120,12 @@ impl LeaderFollowerController {
         if group.sealing().is_some() {
             return cx.log(format!("epoch {epoch} of node {leader} ends; collecting log positions"));
         }
-        let members = node_list(config.members.iter().copied());
+        let mut members = node_list(group.voters());
+        let is_learner = |node: &NodeId| group.voters().all(|voter| voter != *node);
+        let learners = node_list(config.members.iter().copied().filter(is_learner));
+        if !learners.is_empty() {
+            members += &format!("; learners {learners}");
+        }
         let warning =
             if current.forced { "; acknowledged writes may be lost, see KEYSPACE LOSSES" } else { "" };
         cx.log(format!(

@@ -131,7 +131,9 @@ impl LeaderFollowerAdapter {
 impl Adapter for LeaderFollowerAdapter {
     fn follow_sync_times(&mut self, delays: &Delays) {
         let config = self.member().config();
-        let sync_ms = delays.sync_ms(config.members.iter().copied(), config.acks + 1);
+        let learners = self.host.protocol().learners();
+        let voters = config.members.iter().copied().filter(|node| !learners.contains(node));
+        let sync_ms = delays.sync_ms(voters, config.acks + 1);
         self.host.protocol_mut().set_sync_time(sync_ms);
     }
 
@@ -187,7 +189,9 @@ impl Adapter for LeaderFollowerAdapter {
     }
 
     fn peers(&self) -> Vec<PeerProgress> {
-        self.member().matched().map(|(node, matched)| PeerProgress { node, voter: true, matched }).collect()
+        let learners = self.host.protocol().learners();
+        let progress = |(node, matched)| PeerProgress { node, voter: !learners.contains(&node), matched };
+        self.member().matched().map(progress).collect()
     }
 
     fn can_read_now(&self, level: ReadLevel, now_ns: u64) -> bool {

@@ -14,6 +14,7 @@ use super::{
 
 mod controller;
 mod laws;
+mod learners;
 mod rebuild;
 mod succession;
 
