@@ -62,10 +62,25 @@ impl Locations {
         self.0.iter().filter_map(row).collect()
     }
 
+    pub fn service_of(&self, node: NodeId) -> Service<'_> {
+        Service::of(node, self.get(node))
+    }
+
+    /// Whether these are two cores of one service.
+    pub fn are_siblings(&self, a: NodeId, b: NodeId) -> bool {
+        a != b && self.service_of(a) == self.service_of(b)
+    }
+
     /// The number of services that these members belong to.
     pub fn count_services<'a>(&self, members: impl Iterator<Item = &'a Member>) -> usize {
-        let service = |node: NodeId| Service::of(node, self.get(node));
-        members.map(|member| service(member.node_id())).collect::<SortedSet<_>>().len()
+        members.map(|member| self.service_of(member.node_id())).collect::<SortedSet<_>>().len()
+    }
+
+    /// How many copies these nodes add to the one on `holder`. The cores of a service fail together, so they are one copy.
+    pub fn count_further_copies(&self, holder: NodeId, nodes: impl Iterator<Item = NodeId>) -> usize {
+        let mut services: SortedSet<_> = nodes.map(|node| self.service_of(node)).collect();
+        services.remove(&self.service_of(holder));
+        services.len()
     }
 
     /// The client address that reaches this member and no other.

@@ -7,6 +7,7 @@ use keypact_catalog::{CATALOG, DEFAULT, Feature, GroupDescriptor, PlacementState
 use keypact_coordination::raft::{Body, Change, ChangeRefusal, Member, Membership, Role, Seat};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
 use keypact_router::Services;
+use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 
 #[derive(Debug, Default)]
@@ -139,13 +140,18 @@ fn voters_where(membership: &Membership, holds: impl Fn(&Member) -> bool) -> Vec
 
 /// The ways to take a step, in the order in which they are tried. `replaced` are the voters that are to leave.
 ///
-/// A group with the most voters takes a promotion only together with a removal. That also comes first if both nodes are on one host,
+/// A group with the most voters takes a promotion only together with a removal. That is the only way if both nodes are on one host,
 /// which would otherwise have a vote too many until the removal.
 fn alone_or_swapped(cx: &Services<'_>, step: Change, replaced: &[NodeId]) -> Vec<Change> {
     let (Some(promoted), Some(first)) = (step.promoted().next(), replaced.first()) else { return vec![step] };
-    let hosts = cx.catalog().hosts();
-    match replaced.iter().find(|old| hosts.are_together(**old, promoted) && cx.catalog().votes_by_hosts()) {
-        Some(neighbour) => vec![step.clone().remove(*neighbour), step],
+    let catalog = cx.catalog();
+    let hosts = catalog.hosts();
+    // Services fail apart even where all of them are on one machine.
+    let sibling = replaced.iter().find(|old| catalog.locations().are_siblings(**old, promoted));
+    let on_same_host =
+        replaced.iter().find(|old| hosts.are_together(**old, promoted) && catalog.votes_by_hosts());
+    match sibling.or(on_same_host).filter(|_| !NodeBug::SiblingsBothVote.is_planted()) {
+        Some(neighbour) => vec![step.remove(*neighbour)],
         None => vec![step.clone(), step.remove(*first)],
     }
 }

@@ -179,7 +179,11 @@ pub fn count_copies(token: Token, core: &Core, ownership: &Ownership, shared: &S
     let index = token.index.max(ownership.filled_index().min(core.view.commit));
     let has_copy =
         |peer: &&PeerProgress| peer.matched >= index && shared.peers.is_alive(peer.node) && !is_lost;
-    core.leads().then(|| core.adapter.peers().iter().filter(has_copy).count() as u64)
+    core.leads().then(|| {
+        let peers = core.adapter.peers();
+        let holders = peers.iter().filter(has_copy).map(|peer| peer.node);
+        shared.catalog.locations().count_further_copies(core.node, holders) as u64
+    })
 }
 
 pub fn replica_status(core: &Core, shared: &Shared) -> GroupStatus {

@@ -163,6 +163,8 @@ pub struct Gossip<L: Replicated> {
     streams: Streams<L>,
     progress: Progress,
     relay: Relay,
+    /// See [`Gossip::set_failure_domains`].
+    domains: BTreeMap<NodeId, NodeId>,
     /// The ID of the latest outgoing transfer.
     transfers_begun: u64,
     /// The first version that a serving member reported. A joining replica serves once it has all of it.

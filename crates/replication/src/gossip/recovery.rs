@@ -181,6 +181,7 @@ fn blank<L: Replicated>(config: Config, seed: u64) -> Gossip<L> {
         streams: Streams::default(),
         progress: Progress::default(),
         relay: Relay::default(),
+        domains: alloc::collections::BTreeMap::new(),
         // A restarted replica must not reuse its transfer IDs.
         transfers_begun: seed >> 16,
         target: None,

@@ -1,5 +1,6 @@
 //! Local writes: executed, logged, pushed to a few peers, and acknowledged.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -230,6 +231,25 @@ impl<L: Replicated> Gossip<L> {
         self.release(0, out);
     }
 
+    /// Names the members that fail together. Each pair has a member and the one that stands for its domain, and any other member is a
+    /// domain by itself. A domain acknowledges a write once, and the writer's own does not.
+    #[doc(hidden)]
+    pub fn set_failure_domains(&mut self, domains: impl IntoIterator<Item = (NodeId, NodeId)>) {
+        self.domains = domains.into_iter().collect();
+    }
+
+    /// The number of other failure domains that these replicas are in.
+    fn count_copies(&self, confirmed: &[ReplicaId]) -> usize {
+        if self.domains.is_empty() {
+            return confirmed.len();
+        }
+        let domain_of = |node: NodeId| self.domains.get(&node).copied().unwrap_or(node);
+        let mut domains: BTreeSet<NodeId> =
+            confirmed.iter().map(|replica| domain_of(replica.life().0)).collect();
+        domains.remove(&domain_of(self.config.id));
+        domains.len()
+    }
+
     /// After a view change, drops the acknowledgements of replicas that lost their disks or left the view.
     pub(super) fn keep_confirmations_of_members(&mut self) {
         for wait in self.held.iter_mut().filter_map(|held| held.wait.as_mut()) {
@@ -250,7 +270,7 @@ impl<L: Replicated> Gossip<L> {
         while let Some(front) = self.held.front() {
             let acks = self.config.acks;
             let (done, late) = front.wait.as_ref().map_or((true, false), |wait| {
-                let enough = wait.events.is_empty() || wait.confirmed.len() >= acks;
+                let enough = wait.events.is_empty() || self.count_copies(&wait.confirmed) >= acks;
                 (enough, wait.until_ns.saturating_add(self.ack_delay_ns) <= now_ns)
             });
             if !done && !late {
@@ -303,8 +323,9 @@ impl<L: Replicated> Gossip<L> {
         if self.config.acks == 0 {
             return 0;
         }
-        // Draining members do not acknowledge.
-        self.config.acks + self.view.members.iter().filter(|row| row.draining).count() + SPARE_PEERS
+        // Draining members do not acknowledge, and the members of one domain count once.
+        let draining = self.view.members.iter().filter(|row| row.draining).count();
+        self.config.acks + draining + self.domains.len() + SPARE_PEERS
     }
 
     /// Pushes the local writes since the last flush along the links, or else to a few random peers.

@@ -24,13 +24,13 @@ struct Write {
     group: GroupId,
     token: Token,
     synced: SortedSet<NodeId>,
-    /// Whether one of them was the leader.
-    is_at_leader: bool,
+    /// The one of them that was the leader.
+    leader: Option<NodeId>,
 }
 
 impl From<(GroupId, Token)> for Write {
     fn from((group, token): (GroupId, Token)) -> Write {
-        Write { group, token, synced: SortedSet::new(), is_at_leader: false }
+        Write { group, token, synced: SortedSet::new(), leader: None }
     }
 }
 
@@ -111,8 +111,7 @@ impl SyncWait {
     pub(crate) fn record(&mut self, from: NodeId, group: GroupId, token: Token, leads: bool) {
         if let Some(write) = self.writes.iter_mut().find(|write| (write.group, write.token) == (group, token))
         {
-            write.synced.insert(from);
-            write.is_at_leader |= leads;
+            write.record(from, leads);
         }
     }
 
@@ -129,8 +128,16 @@ impl SyncWait {
             self.writes.retain_mut(|write| write.ask(session, scope));
         }
         let counted = self.writes.iter().map(|write| {
-            let leader = i64::from(write.is_at_leader);
-            (leader, write.synced.len() as i64 - leader)
+            let shared = &*scope.env.shared;
+            // The leader's sibling is no further copy, even before the leader has answered.
+            let presumed = || {
+                let (node, _) = scope.common.leaders.leader(write.group, scope.groups, shared)?;
+                (!write.synced.contains(&node)).then_some(node)
+            };
+            let leader = write.leader.or_else(presumed).unwrap_or_default();
+            let copies =
+                shared.catalog.locations().count_further_copies(leader, write.synced.iter().copied());
+            (i64::from(write.leader.is_some()), copies as i64)
         });
         let disks = counted.chain(self.fixed).reduce(lowest);
         if disks.is_none_or(|disks| lowest(disks, self.wanted) == self.wanted) || now_ns >= self.deadline_ns {
@@ -143,21 +150,27 @@ impl SyncWait {
 }
 
 impl Write {
+    fn record(&mut self, node: NodeId, leads: bool) {
+        self.synced.insert(node);
+        if leads {
+            self.leader = Some(node);
+        }
+    }
+
     /// Returns whether the group still exists.
     fn ask(&mut self, session: SessionId, scope: &mut Scope<'_, '_>) -> bool {
         let Some(group) = scope.env.shared.catalog.group(self.group) else { return false };
         // Until the leader has answered, any of them may have become it.
         let nodes = group.replicas.iter().map(|placement| placement.node);
         let nodes: Vec<NodeId> =
-            nodes.filter(|node| !self.is_at_leader || !self.synced.contains(node)).collect();
+            nodes.filter(|node| self.leader.is_none() || !self.synced.contains(node)).collect();
         for node in nodes {
             if node != scope.env.id() {
                 let question =
                     Signal::AskSynced { session: session.0, group: self.group.0, token: self.token };
                 scope.env.send(node, Traffic::Control, Frame::Signal(question));
             } else if let Some(leads) = scope.groups.check_synced(self.group, self.token) {
-                self.synced.insert(node);
-                self.is_at_leader |= leads;
+                self.record(node, leads);
             }
         }
         true

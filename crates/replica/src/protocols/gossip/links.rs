@@ -1,6 +1,7 @@
 //! Tells the protocol where the members are, and which of them can be reached.
 
 use keypact_catalog::Feature;
+use keypact_protocol::NodeId;
 use keypact_replication::gossip::{Link, Member};
 use keypact_shared::wire::capacity::DiskSpace;
 use keypact_support::sorted::CompactSort;
@@ -15,7 +16,28 @@ const REFRESH_NS: u64 = 50 * MS;
 const UNKNOWN_ROUND_TRIP_NS: u64 = 400 * MS;
 
 impl GossipAdapter {
+    /// During a move, two cores of a service can be members. They fail together, so they acknowledge as one.
+    fn follow_services(&mut self, fx: &Effects<'_>) {
+        let protocol = self.host.protocol();
+        let current = (protocol.view().number, fx.shared.catalog.revision());
+        if core::mem::replace(&mut self.services_as_of, current) == current {
+            return;
+        }
+        let locations = fx.shared.catalog.locations();
+        let members = || protocol.view().members.iter().map(|row| row.node);
+        let cores = members().filter(|node| locations.core_of(*node).is_some());
+        let with_first_sibling = |core: NodeId| {
+            let sibling = members().find(|other| locations.are_siblings(core, *other))?;
+            Some((core, sibling.min(core)))
+        };
+        let domains: Vec<(NodeId, NodeId)> = cores.filter_map(with_first_sibling).collect();
+        let own = protocol.config().id;
+        self.peers.set_siblings(members().filter(|node| locations.are_siblings(own, *node)).collect());
+        self.host.protocol_mut().set_failure_domains(domains);
+    }
+
     pub(super) fn follow_links(&mut self, fx: &Effects<'_>) {
+        self.follow_services(fx);
         let protocol = self.host.protocol();
         let shared = &*fx.shared;
         let view = protocol.view();

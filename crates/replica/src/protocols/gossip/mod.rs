@@ -72,6 +72,8 @@ pub struct GossipAdapter {
     promises: promises::Promises,
     /// The view and the interval of time in which the links were last described.
     links_period: (u64, u64),
+    /// The view and the catalog's revision by which the members were last grouped into services.
+    services_as_of: (u64, u64),
     replies: Replies,
     waits_for_sync: bool,
     /// The node's log is synced up to here.
@@ -112,6 +114,7 @@ impl GossipAdapter {
             peers: Peers::new(protocol.config().id),
             promises: promises::Promises::default(),
             links_period: (0, 0),
+            services_as_of: (0, 0),
             replies: Replies::default(),
             waits_for_sync: true,
             durable,

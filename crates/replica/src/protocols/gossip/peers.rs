@@ -42,11 +42,13 @@ pub(super) struct Peers {
     known: SortedMap<NodeId, Peer>,
     /// The members that are edges, and whether each is absent. The others are the *core*.
     edges: SortedMap<NodeId, bool>,
+    /// The members that belong to this node's service.
+    siblings: Vec<NodeId>,
 }
 
 impl Peers {
     pub(super) fn new(me: NodeId) -> Peers {
-        Peers { me, started_ns: 0, known: SortedMap::new(), edges: SortedMap::new() }
+        Peers { me, started_ns: 0, known: SortedMap::new(), edges: SortedMap::new(), siblings: Vec::new() }
     }
 
     pub(super) fn start(&mut self, now_ns: u64) {
@@ -64,6 +66,10 @@ impl Peers {
             .filter(|link| link.is_edge)
             .map(|link| (link.node, has_started && !link.is_up))
             .collect();
+    }
+
+    pub(super) fn set_siblings(&mut self, siblings: Vec<NodeId>) {
+        self.siblings = siblings;
     }
 
     /// The other members, without absent edges.
@@ -180,11 +186,14 @@ impl Peers {
         self.known.get(&node).map_or(0, |peer| peer.synced_ms)
     }
 
-    /// A peer to take commands while this replica joins or leaves.
+    /// A peer to take commands while this replica joins or leaves. A sibling needs no other host.
     pub(super) fn substitute(&self, view: &View, now_ns: u64) -> Option<NodeId> {
         let is_live = |peer: &Peer| peer.serving && now_ns.saturating_sub(peer.heard_ns) < SILENCE_NS;
         let candidates = self.others(view).filter(|row| !row.draining).map(|row| row.node);
-        candidates.min_by_key(|node| (!self.known.get(node).is_some_and(is_live), self.edges.get(node)))
+        candidates.min_by_key(|node| {
+            let is_silent = !self.known.get(node).is_some_and(is_live);
+            (is_silent, !self.siblings.contains(node), self.edges.get(node))
+        })
     }
 
     /// Whether every other member has reported, in this view, that it has no copy either. An absent edge's merges later.
