@@ -47,8 +47,20 @@ impl Target {
 /// No group has a leader before this term.
 const FIRST_TERM: u64 = 1;
 
-/// Whether it is the edge node of another site, and the round trip to its region in milliseconds.
-type Distance = (bool, u32);
+/// How far another node is. The fields are in the order of their weight.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Distance {
+    /// It is no core of this node's service. A sibling's replica counts as a local one.
+    pub(crate) is_remote: bool,
+    /// It is the edge node of another site.
+    is_foreign_edge: bool,
+    /// To its region.
+    round_trip_ms: u32,
+}
+
+impl Distance {
+    const UNKNOWN: Distance = Distance { is_remote: true, is_foreign_edge: false, round_trip_ms: u32::MAX };
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Leaders {
@@ -57,7 +69,7 @@ pub(crate) struct Leaders {
     /// The term that the last redirect for a group named.
     terms: Table<GroupId, u64>,
     revision: u64,
-    /// From this node to each member; empty in a cluster without regions.
+    /// From this node to each member; empty if there are no regions, and this node has no siblings.
     distances: Table<NodeId, Distance>,
     /// The results of [`Leaders::target_in_burst`] for the burst with the number `burst`.
     targets: Table<GroupId, (Target, Option<u64>)>,
@@ -134,10 +146,10 @@ impl Leaders {
     }
 
     pub(crate) fn distance(&self, node: NodeId) -> Distance {
-        self.distances.get(&node).copied().unwrap_or((false, u32::MAX))
+        self.distances.get(&node).copied().unwrap_or(Distance::UNKNOWN)
     }
 
-    /// The nearest live peer that has the data; `None` in a cluster without regions.
+    /// The nearest live peer that has the data; `None` if no peer is nearer than another.
     #[inline]
     pub(crate) fn nearest<'a>(
         &self,
@@ -184,14 +196,17 @@ impl Leaders {
             catalog.group(*group).is_some_and(|group| group.placement(*node).is_some())
         });
         self.terms.retain(|group, _| catalog.group(*group).is_some());
+        let own_id = shared.options.config.id;
         let distance = |node: NodeId| {
             let region = catalog.locations().region_of(node);
-            (
-                catalog.locations().is_edge(node) && region != own,
-                catalog.distances().round_trip_ms(own, region).unwrap_or(u32::MAX),
-            )
+            Distance {
+                is_remote: !catalog.locations().are_siblings(node, own_id),
+                is_foreign_edge: catalog.locations().is_edge(node) && region != own,
+                round_trip_ms: catalog.distances().round_trip_ms(own, region).unwrap_or(u32::MAX),
+            }
         };
-        let members = if catalog.locations().has_regions() { catalog.nodes() } else { &[] };
+        let is_core = catalog.locations().core_of(own_id).is_some();
+        let members = if catalog.locations().has_regions() || is_core { catalog.nodes() } else { &[] };
         self.distances =
             members.iter().map(|member| (member.node_id(), distance(member.node_id()))).collect();
     }

@@ -20,7 +20,7 @@ pub(super) fn would_refuse_query(tail: NodeId, group: GroupId, request: &Request
 }
 
 impl Stream {
-    /// The replica that is nearer than the leader, for a read that any replica may answer.
+    /// The replica that is on a sibling or nearer than the leader, for a read that any replica may answer.
     #[inline]
     pub(super) fn nearest_copy(
         &self,
@@ -33,22 +33,27 @@ impl Stream {
         let shared = &*scope.env.shared;
         let leaders = &scope.common.leaders;
         let is_stale = queue.allows_stale_reads(group.policy.reads);
-        // If the local replica is too stale, others of its kind probably are.
         if !(is_stale || group.policy.reads == ReadPolicy::Any)
             || header.is_write
             || header.needs_leader
             || matches!(header.recipient, Recipient::Module(_))
             || group.policy.replication == Replication::Gossip
-            || group.copies().any(|copy| copy.node == scope.env.id())
         {
             return None;
         }
         let nearest = leaders
             .nearest(group.replicas.iter().chain(group.readers.iter().filter(|_| is_stale)), shared)?;
+        let distance = leaders.distance(nearest);
+        // Like a local replica, a sibling answers by itself even if it leads, and so needs no other host.
+        if !distance.is_remote {
+            return Some(nearest);
+        }
+        // If the local replica is too stale, others of its kind probably are.
+        if group.copies().any(|copy| copy.node == scope.env.id()) {
+            return None;
+        }
         let leader = leaders.leader(group.id, scope.groups, shared);
-        leader
-            .is_none_or(|(leader, _)| leaders.distance(nearest) < leaders.distance(leader))
-            .then_some(nearest)
+        leader.is_none_or(|(leader, _)| distance < leaders.distance(leader)).then_some(nearest)
     }
 
     /// `nearest`, or else a chain's `tail`, or else the leader. A read behind commands at the leader follows them there.
