@@ -32,8 +32,11 @@ mod reports;
 mod stops;
 mod uplink;
 
+pub use keypact_replication::leader_follower::survivors_needed;
+
 pub use crate::commands::traffic;
 pub use crate::controller::Controller;
+pub use crate::groups::failover::voters::saved_voters;
 pub use crate::membership::join::JoinProgress;
 pub use crate::membership::members::{Order, OrderRefusal};
 pub use crate::placement::target_nodes;

@@ -119,6 +119,7 @@ fn reported_partition(id: u64, group: &Group, replication: &str) -> PartitionLay
         active,
         joining,
         leaving: nodes(&["leaving"]),
+        voters: Vec::new(),
         edges: Vec::new(),
         crowded: None,
     }
@@ -140,6 +141,7 @@ fn described_keyspace(info: &Json) -> Option<KeyspaceLayout> {
             active,
             joining,
             leaving: nodes("leaving"),
+            voters: Vec::new(),
             edges: Vec::new(),
             crowded: None,
         })

@@ -73,7 +73,7 @@ impl Snapshot {
         self.nodes.get(&node).is_some_and(|state| !matches!(state, NodeState::Down(_)))
     }
 
-    fn has(&self, partition: &PartitionLayout, node: u64, fault: Fault) -> bool {
+    pub(super) fn has(&self, partition: &PartitionLayout, node: u64, fault: Fault) -> bool {
         self.faults.contains(&(partition.group, node, fault))
     }
 

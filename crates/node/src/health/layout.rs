@@ -4,8 +4,9 @@ use keypact_catalog::{
     CATALOG, Catalog, CoreRow, DEFAULT, Feature, GroupDescriptor, Hosts, KeyspaceDescriptor, KeyspaceState,
     Location, MAJORITY_HOSTS, Placement, PlacementState, Replication, partition_name,
 };
-use keypact_controller::{target_nodes, unmet_placements};
+use keypact_controller::{saved_voters, survivors_needed, target_nodes, unmet_placements};
 use keypact_protocol::NodeId;
+use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 use keypact_support::unknown_variant;
 use keypact_support::wording::counted;
@@ -56,6 +57,16 @@ impl Quorum {
             Quorum::Chain | Quorum::External => 1,
         }
     }
+
+    /// How many of its voters a partition needs to replace any leader, and to take writes again.
+    pub(crate) fn survivors(self, voters: usize) -> usize {
+        match self {
+            Quorum::Leased(size) if !NodeBug::StopIgnoresFailover.is_planted() => {
+                survivors_needed(voters, size.saturating_sub(1))
+            }
+            _ => self.size(voters),
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -69,6 +80,9 @@ pub struct PartitionLayout {
     pub joining: Vec<u64>,
     /// Nodes whose replicas serve until the joining ones have caught up.
     pub leaving: Vec<u64>,
+    /// During a move, the nodes that a failover would count. Empty if only the group itself knows them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub voters: Vec<u64>,
     /// Edge nodes that have a gossip replica or a reader besides those.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub edges: Vec<u64>,
@@ -214,9 +228,9 @@ impl Layout {
             let crowded = CrowdedHost::among_voters(&hosts, &voters).filter(|_| quorum != Quorum::External);
             let active: Vec<u64> = voters.iter().map(|id| id.0).collect();
             let wanted = if quorum == Quorum::External { 0 } else { active.len() };
-            let [joining, leaving, edges] = Default::default();
+            let [joining, leaving, voters, edges] = Default::default();
             let partition =
-                PartitionLayout { group, quorum, wanted, active, joining, leaving, edges, crowded };
+                PartitionLayout { group, quorum, wanted, active, joining, leaving, voters, edges, crowded };
             KeyspaceLayout {
                 name: name.to_owned(),
                 replicas: 0,
@@ -247,7 +261,9 @@ impl Layout {
                 name: keyspace.name.clone(),
                 replicas: replicas(&[]),
                 partitions: groups
-                    .map(|group| partition(group, wanted, &edges, crowded_host(catalog, &hosts, group)))
+                    .map(|group| {
+                        partition(catalog, group, wanted, &edges, crowded_host(catalog, &hosts, group))
+                    })
                     .collect(),
                 unmet: unmet.get(&keyspace.id).cloned(),
                 max_staleness_ms: keyspace.policy.max_staleness_ms(),
@@ -298,6 +314,7 @@ fn crowded_host(catalog: &Catalog, hosts: &Hosts<'_>, group: &GroupDescriptor) -
 }
 
 fn partition(
+    catalog: &Catalog,
     group: &GroupDescriptor,
     replicas: usize,
     edges: &[u64],
@@ -311,6 +328,7 @@ fn partition(
     };
     let staying = group.staying().filter(counts).count();
     let others = group.replicas.iter().filter(|placement| !counts(placement)).chain(&group.readers);
+    let voters = if group.is_moving() { saved_voters(catalog, group) } else { None };
     PartitionLayout {
         group: group.id.0,
         quorum: Quorum::of(group.policy.replication.name(), group.policy.acks.into(), staying),
@@ -318,6 +336,7 @@ fn partition(
         active: nodes(PlacementState::Active),
         joining: nodes(PlacementState::Joining),
         leaving: nodes(PlacementState::Leaving),
+        voters: voters.into_iter().flatten().map(|node| node.0).collect(),
         edges: others.map(|copy| copy.node.0).filter(|node| edges.contains(node)).collect(),
         crowded,
     }

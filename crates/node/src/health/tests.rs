@@ -22,6 +22,7 @@ fn cluster(quorum: Quorum) -> Cluster {
             active,
             joining: Vec::new(),
             leaving: Vec::new(),
+            voters: Vec::new(),
             edges: Vec::new(),
             crowded: None,
         }],
@@ -94,6 +95,11 @@ impl Cluster {
         self
     }
 
+    fn voting(mut self, voters: &[u64]) -> Cluster {
+        self.layout.keyspaces[1].partitions[0].voters = voters.to_vec();
+        self
+    }
+
     /// Each name is `REGION/ZONE`.
     fn located(mut self, names: [&str; 5]) -> Cluster {
         let site = |(node, name): (u64, &str)| {
@@ -161,6 +167,35 @@ fn each_state_of_a_partition_has_its_conditions_and_decides_whether_node_1_can_s
         let obstacles = snapshot.obstacles_to_stopping(&[1]);
         assert_eq!(obstacles.iter().all(|obstacle| obstacle.keyspace != "k"), can_stop, "row {row}");
         assert!(obstacles.iter().all(|obstacle| !obstacle.permanent), "row {row}");
+    }
+}
+
+#[test]
+fn nodes_can_stop_only_if_a_failover_would_succeed_before_and_after_a_move() {
+    let leased = |acks: usize| cluster(Quorum::Leased(acks + 1));
+    let wide = |acks| leased(acks).placed(5, &[1, 2, 3, 4, 5], &[], &[]);
+    let moving = |quorum| cluster(quorum).placed(3, &[1, 2], &[4], &[3]);
+    let rows: [(Cluster, &[u64], bool); 12] = [
+        (wide(1), &[1], true),
+        // The two could have the only copies of a write.
+        (wide(1), &[1, 2], false),
+        (wide(2), &[1, 2], true),
+        (wide(0), &[1, 2], true),
+        (leased(1).placed(3, &[1], &[4, 5], &[2, 3]).voting(&[1, 2, 3]), &[2, 4], true),
+        // The joiners of an older release vote.
+        (leased(1).placed(3, &[1], &[4, 5], &[2, 3]), &[2, 4], false),
+        // A joiner that is down matters once it has replaced the leaving replica.
+        (moving(Quorum::Leased(2)).voting(&[1, 2, 3]).down(&[4]), &[1], true),
+        (moving(Quorum::Leased(2)).voting(&[1, 2, 4]).down(&[4]), &[1], false),
+        (moving(RAFT).down(&[4]), &[1], false),
+        (moving(Quorum::Chain).voting(&[1]).down(&[4]), &[1, 2], false),
+        // The move may end before the nodes stop.
+        (moving(RAFT), &[1, 4], false),
+        (moving(Quorum::Leaderless(2)), &[1, 4], false),
+    ];
+    for (row, (cluster, stopped, can_stop)) in rows.into_iter().enumerate() {
+        let obstacles = cluster.snapshot().obstacles_to_stopping(stopped);
+        assert_eq!(obstacles.iter().all(|obstacle| obstacle.keyspace != "k"), can_stop, "row {row}");
     }
 }
 

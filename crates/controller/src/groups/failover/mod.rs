@@ -4,6 +4,7 @@ mod chain;
 mod leader_follower;
 mod losses;
 mod monitor;
+pub(crate) mod voters;
 
 use core::cmp::Reverse;
 
