@@ -95,6 +95,13 @@ impl NodeDisk {
         }
     }
 
+    /// The machine runs a release that ends at this cluster version, and is never upgraded.
+    pub(crate) fn keep_release(&mut self, version: u32) {
+        self.format = version;
+        self.old_version = version;
+        self.starts_before_upgrade = u32::MAX;
+    }
+
     /// Counts a start, and adjusts the options to this directory's version and incarnation, and to the machine's workers.
     pub(crate) fn boot(&mut self, options: &mut keypact_node::NodeOptions) {
         options.format = self.format;

@@ -2,6 +2,7 @@
 
 mod control;
 mod cores;
+mod host_loss;
 mod hosts;
 
 use keypact_catalog::{CATALOG, Catalog, CatalogCommand, Keyspace, Reads};

@@ -15,6 +15,7 @@ mod faults;
 mod features;
 mod followers;
 pub(super) mod gateways;
+mod health;
 mod layouts;
 mod open_resets;
 mod operations;
@@ -43,6 +44,7 @@ use self::director::SwarmDirector;
 pub use self::features::PAIR_PREFIX;
 use self::features::{CLOCK_FAULTS, Feature};
 use self::followers::{FollowedBackup, Import, Operator, Standby};
+use self::health::HealthWatch;
 use self::open_resets::ResetWatch;
 use self::operations::{Backups, Changes, DelayedFrames, Probes, Resets, SlowNode, StandingFault, Stops};
 use self::peers::PeerWatch;
@@ -64,7 +66,8 @@ use crate::clients::{Driver, Mix, Workload};
 use crate::node::front;
 
 type SwarmClients = Mix<SwarmDirector, ClusterProcess>;
-type SwarmObserver = (ClusterWatch, (ClockWatch, ((PeerWatch, ResetWatch), (StopWatch, CueWatch))));
+type SwarmObserver =
+    (ClusterWatch, (ClockWatch, ((PeerWatch, ResetWatch), (StopWatch, (CueWatch, HealthWatch)))));
 type SwarmSetup = Setup<ClusterProcess, SwarmClients, SwarmObserver>;
 type SwarmWorld = World<ClusterProcess, SwarmClients, SwarmObserver>;
 
@@ -514,8 +517,9 @@ impl Scenario for SwarmScenario {
         let peers = PeerWatch(Shared::clone(&stage));
         let resets = ResetWatch::new(Shared::clone(&stage));
         let cues = CueWatch::new(Shared::clone(&stage));
+        let health = HealthWatch::new(Shared::clone(&stage));
         let stops = StopWatch(stage);
-        let mut setup = add_observer(setup, (clocks, ((peers, resets), (stops, cues))));
+        let mut setup = add_observer(setup, (clocks, ((peers, resets), (stops, (cues, health)))));
         if let Some(theme) = theme {
             theme.configure(&mut setup, random);
         } else if variations.has_slow_disks || variations.ends_with_probes {

@@ -22,6 +22,7 @@ use keypact_simulator::{Counters, MILLISECOND_NS, Random, Violation};
 
 use super::conditions::Conditions;
 use super::features::Feature;
+use super::health::Reports;
 use super::operations::Backup;
 use super::themes::Cue;
 use super::variations::Variations;
@@ -172,6 +173,10 @@ pub(super) struct Stage {
     pub(super) focus: usize,
     /// What has changed in the nodes so far, if the seed has clients that aim at it.
     pub(super) cues: Option<Vec<Cue>>,
+    /// What the nodes say about their health, if the seed asks `can-stop`.
+    pub(super) reports: Option<Reports>,
+    /// Whether all nodes keep running the latest release.
+    pub(super) stays_released: bool,
     /// No operation begins once the faults have ended, and the final checks wait for those that are running.
     pub(super) have_faults_ended: bool,
     pub(super) running_operations: u32,

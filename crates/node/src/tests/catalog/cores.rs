@@ -26,18 +26,22 @@ fn location(service: u64, number: u8, count: u8) -> Location {
     Location::new("", &format!("db{service}")).with_core(Some(core))
 }
 
-fn settle(cluster: &mut Cluster) {
+pub(super) fn settle(cluster: &mut Cluster) {
     for _ in 0..2 {
         cluster.advance(2_000);
         until_quiet(cluster);
     }
 }
 
+pub(super) fn with_one_core_each(services: u64) -> Cluster {
+    Cluster::current(services, |options| {
+        options.location = Location::new("", &format!("db{}", options.config.id.0));
+    })
+}
+
 /// Services of one core, with keys in six partitions of each kind.
 fn with_keys(services: u64) -> Cluster {
-    let mut cluster = Cluster::current(services, |options| {
-        options.location = Location::new("", &format!("db{}", options.config.id.0));
-    });
+    let mut cluster = with_one_core_each(services);
     for (name, options) in KEYSPACES {
         let acks = if name == "follower" && services == 1 { "ACKS 0" } else { "" };
         ok(
@@ -106,7 +110,7 @@ fn join(cluster: &mut Cluster, service: u64, number: u8, count: u8) -> u64 {
     member.id
 }
 
-fn raise(cluster: &mut Cluster, service: u64, count: u8) -> Vec<u64> {
+pub(super) fn raise(cluster: &mut Cluster, service: u64, count: u8) -> Vec<u64> {
     restart_with(cluster, service, location(service, 1, count));
     cluster.until(|cluster| cluster.nodes[&1].catalog().locations().core_of(NodeId(service)).is_some());
     let nodes = [service]
@@ -131,7 +135,7 @@ fn lanes(cluster: &Cluster, keyspace: &str, replicas: usize) -> Vec<usize> {
     counts.into_values().collect()
 }
 
-fn snapshot(cluster: &Cluster) -> Snapshot {
+pub(super) fn snapshot(cluster: &Cluster) -> Snapshot {
     let states = cluster.nodes.keys().map(|id| (*id, NodeState::Unobserved));
     Snapshot::new(Layout::of(&cluster.nodes[&1]), states.collect())
 }

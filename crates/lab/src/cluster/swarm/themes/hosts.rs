@@ -30,7 +30,7 @@ fn cluster_of(nodes: u64) -> &'static str {
 }
 
 /// The nodes on this host, and the others.
-fn divide(cluster: &str, host: u8) -> (Vec<NodeId>, Vec<NodeId>) {
+pub(super) fn divide(cluster: &str, host: u8) -> (Vec<NodeId>, Vec<NodeId>) {
     let nodes = (1..=cluster.len() as u64).map(NodeId);
     nodes.partition(|node| cluster.as_bytes()[node.0 as usize - 1] == host)
 }

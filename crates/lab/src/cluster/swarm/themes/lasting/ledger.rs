@@ -13,6 +13,8 @@ use crate::cluster::transactions::workload::multi;
 
 /// These use Raft, a chain, and leader-follower with `ACKS 1`.
 const LINEARIZABLE: [&str; 3] = ["default", "s1", "s2"];
+/// Leader-follower with `ACKS 0`.
+const ASYNCHRONOUS: &str = "s3";
 const GOSSIP: &str = "s4";
 
 /// A property, a command in which `@` stands for a keyspace's prefix, and the allowed replies.
@@ -102,6 +104,27 @@ pub(in crate::cluster::swarm::themes) fn changes() -> Vec<Check> {
 
 pub(in crate::cluster::swarm::themes) fn linearizable_reads() -> Vec<Check> {
     expand(&READS, &LINEARIZABLE)
+}
+
+/// Keys on both sides of any split point, and enough of them for each of two hash partitions.
+fn tagged_keys(keyspace: &str, tag: &str) -> impl Iterator<Item = String> {
+    (0..4).map(move |number| format!("{keyspace}:k{number}-{tag}"))
+}
+
+/// Writes to every keyspace, and needs every partition and the coordinator.
+pub(in crate::cluster::swarm::themes) fn tagged_writes(tag: &str) -> Vec<Check> {
+    let keyspaces = LINEARIZABLE.into_iter().chain([ASYNCHRONOUS, GOSSIP]);
+    let keys = keyspaces.flat_map(|keyspace| tagged_keys(keyspace, tag));
+    let mut checks: Vec<Check> = keys.map(|key| Check::succeeds(format!("SET {key} x"))).collect();
+    checks.push(Check::succeeds("MSET default:k0-across x s1:k0-across x s2:k0-across x"));
+    checks.push(Check::succeeds("DBSIZE"));
+    checks
+}
+
+/// Finds those of the [`tagged_writes`] that no failure may lose.
+pub(in crate::cluster::swarm::themes) fn tagged_reads(tag: &str) -> Vec<Check> {
+    let keys = LINEARIZABLE.into_iter().flat_map(|keyspace| tagged_keys(keyspace, tag));
+    keys.map(|key| Check::new("write-is-kept", format!("EXISTS {key}"), &[1])).collect()
 }
 
 pub(super) fn reads() -> Vec<Check> {

@@ -17,6 +17,8 @@ type Client<'a> = clients::Client<'a, ()>;
 /// How long a step may be repeated. A node that has counted as slow stays out of its chains for 10 s, and the next time for 20 s.
 const PATIENCE_NS: u64 = 40 * SECOND_NS;
 const RETRY_NS: u64 = 200 * MILLISECOND_NS;
+/// The pause between two looks at the nodes' reports. A step of a move can be over within a few of them.
+const POLL_NS: u64 = 10 * MILLISECOND_NS;
 const TIMEOUT_NS: u64 = 5 * SECOND_NS;
 /// Stands for a null reply among the allowed integers.
 pub(super) const NULL: i64 = i64::MIN;
@@ -88,6 +90,12 @@ pub(in crate::cluster::swarm::themes) enum Step {
     AwaitRedundancy(NodeId),
     /// The same, until each partition also has all replicas in one lane. The function gives a node's lane.
     AwaitLanes(NodeId, fn(NodeId) -> u64),
+    /// Waits until a replica is being replaced, but for no longer than this.
+    AwaitMove(u64),
+    /// Waits until `can-stop` allows the service that consists of these nodes to stop, and crashes them.
+    StopOnceAllowed(Vec<NodeId>),
+    /// Crashes them if `can-stop` allows that now.
+    StopIfAllowed(Vec<NodeId>),
     /// Begins an outage of this length.
     Begin(Outage, Vec<NodeId>, u64),
     EndOutages,
@@ -104,12 +112,14 @@ pub(in crate::cluster::swarm::themes) struct Script {
     began_ns: Option<u64>,
     /// The clients of [`Step::Send`].
     unawaited: Vec<usize>,
+    /// Why `can-stop` refuses, while the script waits for it.
+    refusal: Option<String>,
 }
 
 impl Script {
     pub(in crate::cluster::swarm::themes) fn new(stage: Shared, steps: Vec<Step>) -> Script {
         stage.borrow_mut().running_operations += 1;
-        Script { stage, steps: steps.into(), began_ns: None, unawaited: Vec::new() }
+        Script { stage, steps: steps.into(), began_ns: None, unawaited: Vec::new(), refusal: None }
     }
 
     /// Ends the current step, and wakes the client of the next one.
@@ -127,6 +137,31 @@ impl Script {
         let began_ns = client.now_ns + pause_ns.max(1);
         self.began_ns = Some(began_ns);
         client.wake(role as usize, began_ns);
+    }
+
+    /// Whether the current step must look at the nodes' reports again.
+    fn awaits_reports(&mut self, now_ns: u64) -> bool {
+        let waited_ns = now_ns - self.began_ns.unwrap_or(now_ns).min(now_ns);
+        let stage = self.stage.borrow();
+        let Some(reports) = &stage.reports else { return false };
+        self.refusal = None;
+        match &self.steps[0] {
+            Step::AwaitMove(limit_ns) => !reports.has_moves() && waited_ns < *limit_ns,
+            Step::StopOnceAllowed(nodes) => {
+                self.refusal = reports.obstacle_to_stopping(nodes[0]).map(|obstacle| obstacle.message);
+                self.refusal.is_some()
+            }
+            _ => false,
+        }
+    }
+
+    fn stop_if_allowed(stage: &Shared, nodes: &[NodeId], client: &mut Client<'_>) {
+        let stage = &mut *stage.borrow_mut();
+        let reports = stage.reports.as_ref().expect("a script that asks can-stop has the reports");
+        if reports.obstacle_to_stopping(nodes[0]).is_none() {
+            stage.counters.add("stop-allowed-during-move", reports.has_moves().into());
+            client.controls.outage_at(client.now_ns, Outage::Down, nodes.to_vec(), Outage::ENDLESS_NS);
+        }
     }
 
     /// Returns why the current step must be repeated, if it must.
@@ -189,6 +224,9 @@ impl Workload for Script {
             return;
         }
         self.began_ns.get_or_insert(client.now_ns);
+        if self.awaits_reports(client.now_ns) {
+            return client.wake(client.index, client.now_ns + POLL_NS);
+        }
         match &mut self.steps[0] {
             Step::Call(_, node, checks) => {
                 let commands: Vec<&str> = checks.iter().map(|check| &*check.command).collect();
@@ -208,6 +246,10 @@ impl Workload for Script {
             }
             Step::Begin(outage, nodes, length_ns) => {
                 client.controls.outage_at(client.now_ns, *outage, nodes.clone(), *length_ns);
+            }
+            Step::AwaitMove(_) => {}
+            Step::StopOnceAllowed(nodes) | Step::StopIfAllowed(nodes) => {
+                Script::stop_if_allowed(&self.stage, nodes, client);
             }
             Step::EndOutages => client.controls.end_outages(),
             Step::HoldOthers => client.hold_others(),
@@ -236,6 +278,6 @@ impl Workload for Script {
     }
 
     fn unfinished(&self) -> Option<String> {
-        None
+        self.refusal.as_ref().map(|refusal| format!("can-stop still refuses: {refusal}"))
     }
 }
