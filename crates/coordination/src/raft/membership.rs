@@ -217,7 +217,9 @@ impl Change {
 }
 
 /// The size of a majority of `count` voters.
-fn majority(count: usize) -> usize {
+#[doc(hidden)]
+#[must_use]
+pub fn majority(count: usize) -> usize {
     if planted(Plant::QuorumOffByOne) { (count / 2).max(1) } else { count / 2 + 1 }
 }
 

@@ -96,6 +96,8 @@ pub use config::{Config, ConfigError, MEMBERS_MAX};
 pub use distance::{Distances, Promise};
 pub use divergence::Divergence;
 pub use invariants::{RaftInvariants, Violation};
+#[doc(hidden)]
+pub use membership::majority;
 pub use membership::{Change, ChangeRefusal, LEARNERS_MAX, Member, Membership, Seat};
 pub use message::{AppendOutcome, Body, CHUNK_BYTES_MAX, META_BYTES_MAX, Message, SnapshotOutcome};
 pub use record::{HardState, Record};

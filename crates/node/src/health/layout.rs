@@ -5,6 +5,7 @@ use keypact_catalog::{
     Location, MAJORITY_HOSTS, Placement, PlacementState, Replication, partition_name,
 };
 use keypact_controller::{saved_voters, survivors_needed, target_nodes, unmet_placements};
+use keypact_coordination::raft::majority;
 use keypact_protocol::NodeId;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
@@ -52,7 +53,7 @@ impl Quorum {
 
     pub(crate) fn size(self, members: usize) -> usize {
         match self {
-            Quorum::Majority => members / 2 + 1,
+            Quorum::Majority => majority(members),
             Quorum::Leased(size) | Quorum::Leaderless(size) => size,
             Quorum::Chain | Quorum::External => 1,
         }
