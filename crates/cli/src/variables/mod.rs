@@ -27,7 +27,8 @@ const OTHER_SERVERS_PASSWORD: &str = "KEYPACT_REDIS_PASSWORD";
 const PASSWORD_FILE_VARIABLE: &str = "KEYPACT_PASSWORD_FILE";
 
 static STRAYS: LazyLock<Vec<Stray>> = LazyLock::new(|| {
-    let vocabulary = Vocabulary::new();
+    let command = env::args_os().nth(1).unwrap_or_default();
+    let vocabulary = Vocabulary::new(&command.to_string_lossy());
     let mut strays: Vec<Stray> = env::vars_os()
         .filter_map(|(name, value)| Stray::of(&name.to_string_lossy(), &value.to_string_lossy(), &vocabulary))
         .collect();

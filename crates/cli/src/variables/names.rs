@@ -79,24 +79,28 @@ pub(super) fn suggestion(stem: &str) -> String {
 struct Definitions {
     /// The stems of all variables that a flag reads or a help text names.
     stems: SortedSet<String>,
-    flags: SortedSet<String>,
+    /// Each flag, after the name of the top-level command that has it.
+    flags: SortedSet<(String, String)>,
 }
 
 impl Definitions {
     fn of_command_line() -> Definitions {
         let mut definitions = Definitions::default();
-        definitions.add_command(&crate::command_line());
+        for command in crate::command_line().get_subcommands() {
+            definitions.add_command(command.get_name(), command);
+        }
         definitions
     }
 
-    fn add_command(&mut self, command: &clap::Command) {
+    fn add_command(&mut self, top_level: &str, command: &clap::Command) {
         command.get_after_help().iter().for_each(|help| self.add_variables_in(&help.to_string()));
         for argument in command.get_arguments() {
             argument.get_env().iter().for_each(|name| self.add_variables_in(&name.to_string_lossy()));
             argument.get_help().iter().for_each(|help| self.add_variables_in(&help.to_string()));
-            self.flags.extend(argument.get_long().filter(|_| !argument.is_hide_set()).map(str::to_owned));
+            let flag = argument.get_long().filter(|_| !argument.is_hide_set());
+            self.flags.extend(flag.map(|flag| (top_level.to_owned(), flag.to_owned())));
         }
-        command.get_subcommands().for_each(|inner| self.add_command(inner));
+        command.get_subcommands().for_each(|inner| self.add_command(top_level, inner));
     }
 
     fn add_variables_in(&mut self, text: &str) {
@@ -108,15 +112,18 @@ impl Definitions {
 
 /// The variables that Keypact reads: one for each setting of a node, and those that the command line defines or documents.
 pub(super) struct Vocabulary {
-    /// Their stems.
+    /// The command that runs. Only its flags are suggested.
+    command: String,
+    /// The stems of the settings.
     settings: LazyCell<Vec<String>>,
     /// Most environments hold only settings, and a start should not pay for a second walk over all commands.
     definitions: LazyCell<Definitions>,
 }
 
 impl Vocabulary {
-    pub(super) fn new() -> Vocabulary {
+    pub(super) fn new(command: &str) -> Vocabulary {
         Vocabulary {
+            command: command.to_owned(),
             settings: LazyCell::new(|| {
                 config::variables().map(|name| name.replacen(PREFIX, "", 1)).collect()
             }),
@@ -143,7 +150,7 @@ impl Vocabulary {
     /// What may have been meant by a name that is no mere misspelling. `usual` is the stem that its meaning suggests.
     pub(super) fn advise(&self, name: &Name, usual: Option<&str>) -> Option<String> {
         let flag = name.stem.to_ascii_lowercase().replace('_', "-");
-        if self.definitions.flags.contains(&flag) {
+        if self.definitions.flags.contains(&(self.command.clone(), flag.clone())) {
             return Some(format!("did you mean the flag --{flag}?"));
         }
         let for_redis = || self.counterpart(&name.stem);
@@ -165,8 +172,10 @@ impl Vocabulary {
         let includes =
             |whole: &str, part: &str| part.split('_').all(|word| whole.split('_').any(|it| it == word));
         let shares_words = |stem: &str| includes(stem, given) || includes(given, stem);
-        let candidates =
-            self.stems().filter(|stem| shares_words(stem) || jaro_winkler(given, stem) >= SIMILARITY_MIN);
+        let is_similar = |stem: &str| {
+            (given.len() > 4 && stem.contains(given)) || jaro_winkler(given, stem) >= SIMILARITY_MIN
+        };
+        let candidates = self.stems().filter(|stem| shares_words(stem) || is_similar(stem));
         candidates.min_by_key(|stem| (!shares_words(stem), osa_distance(given, stem)))
     }
 }

@@ -19,6 +19,7 @@ fn a_wrong_name_gets_the_nearest_right_one() {
     let rows = [
         ("KEYPACT_MAX_MEMORY", "KEYPACT_MAXMEMORY?"),
         ("KEYPACT_MAXMEM", "KEYPACT_MAXMEMORY?"),
+        ("KEYPACT_MEMORY", "KEYPACT_MAXMEMORY?"),
         ("keypact_maxmemory", "KEYPACT_MAXMEMORY?"),
         ("KEYPACT_HOLD-MS", "KEYPACT_HOLD_MS?"),
         ("KEYPACT__ZONE", "KEYPACT_ZONE?"),
@@ -39,7 +40,7 @@ fn a_wrong_name_gets_the_nearest_right_one() {
         ("KEYPACT_SLOWLOG_MAX_LEN", "slowlog-max-len=VALUE\"`"),
         ("KEYPACT_QUUX", "variable KEYPACT_QUUX"),
     ];
-    let vocabulary = Vocabulary::new();
+    let vocabulary = Vocabulary::new("serve");
     for (assignment, ending) in rows {
         let warning = judge(assignment, &vocabulary).expect(assignment).warning();
         assert!(warning.ends_with(ending), "{assignment}: {warning}");
@@ -78,7 +79,7 @@ fn a_name_shows_which_protection_was_meant() {
         ),
         (None, "KEYPACT_ENDPOINT=db1:7001 KEYPACT_MAX_MEMORY KEYPACT_PATH KEYPACT_VERSION KEYPACT_"),
     ];
-    let vocabulary = Vocabulary::new();
+    let vocabulary = Vocabulary::new("serve");
     for (protection, assignments) in rows {
         for assignment in assignments.split(' ') {
             assert_eq!(
@@ -98,7 +99,7 @@ fn the_variables_of_other_programs_get_no_warning() {
         KEYPACT_PORT_7001_TCP KEYPACT_PORT_7001_TCP_ADDR KEYPACT_TLS_PORT=tcp://10.0.0.1:7001 KEYPACT_AUTH_SERVICE_HOST \
         KEYPACT_TLS_PORT_53_UDP_PROTO KEYPACT_ENV_KEYPACT_PASSWORD KEYPACT_1_NAME=/web/keypact_1 \
         KEYPAIR_PASSWORD KEYPAD_LAYOUT keypact_version KEYPACT PASSWORD REDIS_PASSWORD";
-    let vocabulary = Vocabulary::new();
+    let vocabulary = Vocabulary::new("serve");
     for assignment in assignments.split_ascii_whitespace() {
         assert!(judge(assignment, &vocabulary).is_none(), "{assignment}");
     }
@@ -106,7 +107,7 @@ fn the_variables_of_other_programs_get_no_warning() {
 
 #[test]
 fn a_value_that_has_slipped_into_the_name_is_not_shown() {
-    let warning = judge("KEYPACT_PASSWORD: aHVudGVyMg==", &Vocabulary::new()).unwrap().warning();
+    let warning = judge("KEYPACT_PASSWORD: aHVudGVyMg==", &Vocabulary::new("serve")).unwrap().warning();
     assert!(warning.contains("\"KEYPACT_PASSWORD:\"") && !warning.contains("aHV"), "{warning}");
 }
 
@@ -128,7 +129,7 @@ fn what_the_product_reads_and_its_tools_set_gets_no_warning() {
     let names: Vec<String> =
         places.split_ascii_whitespace().flat_map(|it| variables_in(&root.join(it))).collect();
     assert!(names.len() > 50, "only {} names were found", names.len());
-    let vocabulary = Vocabulary::new();
+    let vocabulary = Vocabulary::new("serve");
     for name in names {
         assert!(judge(&name, &vocabulary).is_none(), "{name}");
     }

@@ -12,6 +12,7 @@ use super::{
 };
 
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(clippy::large_enum_variant, reason = "there is one for each node, and most are observed")]
 pub enum NodeState {
     /// With the error of the attempt to ask it, if there was one.
     Down(Option<String>),
