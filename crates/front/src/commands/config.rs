@@ -105,6 +105,13 @@ enum Change {
     Nothing,
 }
 
+impl Change {
+    /// Whether the catalog keeps it for all nodes. The cores must not keep it too, or a restart would bring an outdated value back.
+    fn is_cluster_wide(&self) -> bool {
+        matches!(self, Change::Notifications(_) | Change::Eviction(_))
+    }
+}
+
 fn sets(command: &Command, parameter: &str) -> bool {
     command.arguments().iter().step_by(2).any(|name| name.eq_ignore_ascii_case(parameter.as_bytes()))
 }
@@ -248,6 +255,7 @@ impl Config<'_> {
             match change {
                 Change::Nothing => continue,
                 Change::Eviction(command) => delegated = Some(command),
+                change if change.is_cluster_wide() => self.apply(change)?,
                 change => {
                     self.apply(change)?;
                     self.cores.record_parameter(self.host, &name, value);
@@ -260,7 +268,12 @@ impl Config<'_> {
 
     /// Takes an assignment that another core of the service has made.
     pub(crate) fn adopt(&mut self, name: &str, value: &str) {
-        let applied = parse(name, value).and_then(|change| self.apply(change).map_err(|it| it.to_string()));
+        let applied = match parse(name, value) {
+            // A core of an earlier release passes these on too.
+            Ok(change) if change.is_cluster_wide() => Ok(()),
+            Ok(change) => self.apply(change).map_err(|error| error.to_string()),
+            Err(reason) => Err(reason),
+        };
         if let Err(reason) = applied {
             tracing::warn!(parameter = name, reason, "cannot follow another core's CONFIG SET");
         }
