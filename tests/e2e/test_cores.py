@@ -124,7 +124,8 @@ def test_the_cores_of_a_host_act_as_one_server(make_services, visit):  # noqa: F
         assert two("CONFIG", "SET", "timeout", 1000, "maxmemory", "120mb") == "OK"
         for connection in one, three:
             assert connection("CONFIG", "GET", "timeout", "maxmemory")[1::2] == [b"125829120", b"1000"]
-        shares = [int(info(connection)["maxmemory"]) for connection in (one, two, three)]
+        assert [int(info(connection)["maxmemory"]) for connection in (one, two, three)] == [120 << 20] * 3
+        shares = [int(core_info(service, number)["maxmemory"]) for number in (1, 2, 3)]
         assert all(39 << 20 < share < 41 << 20 for share in shares), shares
 
         assert three("CLIENT", "SETNAME", "victim") == "OK"

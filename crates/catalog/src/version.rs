@@ -230,6 +230,8 @@ features! {
     AccessSurveys = 6,
     /// The new members of a leader-follower group are learners, which its saved state and its assignments list.
     Learners = 6,
+    /// The cores of a service share their counters, and answer a client's server commands together.
+    HostFigures = 6,
 }
 
 impl Feature {

@@ -18,7 +18,7 @@
 //! | `commands` | `CLIENT`, `CONFIG`, `ACL`, `SAVE` and the other server commands |
 //! | `intake` | reading and writing within a batch's budget, and the memory of all clients |
 //! | `access`, `health`, `sentinel`, `handover`, `profile` | permissions; readiness and disk space; discovery; moving clients; gathering profiles |
-//! | `cores` | what the cores of one service share: memory, parameters, readiness and metrics |
+//! | `cores` | what the cores of one service share: memory, parameters, readiness and figures |
 //! | `setup`, `host` | the settings; the node together with its clients and its driver |
 //! | `connection` | each connection's input, output and order of replies, and the registry of them all |
 //! | `statistics`, `traffic`, `users` | counters and slow logs; this node's traffic profile; accounts |

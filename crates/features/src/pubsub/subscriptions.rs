@@ -52,6 +52,11 @@ impl Subscriptions {
         self.by_name.each_ref().map(Index::len)
     }
 
+    /// The names of what [`Subscriptions::counts`] counts.
+    pub(crate) fn all_names(&self) -> [impl Iterator<Item = &[u8]>; 3] {
+        KINDS.map(|kind| self.names(kind))
+    }
+
     /// A connection's subscriptions, each with whether it is a pattern.
     pub(crate) fn names_of(&self, session: SessionId) -> impl Iterator<Item = (&[u8], bool)> {
         let kinds = self

@@ -75,6 +75,10 @@ impl Sessions {
         self.pubsub.subscriptions().names_of(session)
     }
 
+    pub fn subscribed_names(&self) -> [impl Iterator<Item = &[u8]>; 3] {
+        self.pubsub.subscriptions().all_names()
+    }
+
     pub fn publish_locally(
         &self,
         cx: &mut Services<'_>,

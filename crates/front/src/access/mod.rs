@@ -4,13 +4,12 @@
 
 pub mod exposure;
 pub(crate) mod full_disk;
-mod log;
+pub(crate) mod log;
 pub mod login;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use keypact_data::acl::{Caller, DISK_FULL, Denial, Reason};
 use keypact_data::{Command, Family, Flags, Place, once};
 use keypact_node::internal::{CatalogCheck, CatalogVerdict};
@@ -186,8 +185,12 @@ impl Access {
             counters.denied_databases += 1;
         }
         let Some(connection) = host.world.clients.get(id) else { return };
-        let username = Bytes::copy_from_slice(connection.profile.user_name());
-        let event = Event { reason: denial.reason.name(), context, object: denial.object.into(), username };
+        let event = Event {
+            reason: denial.reason.name().into(),
+            context: context.into(),
+            object: denial.object,
+            username: connection.profile.user_name().to_vec(),
+        };
         self.log_event(host, id, event);
     }
 
@@ -199,9 +202,13 @@ impl Access {
         name: &[u8],
     ) {
         host.world.clients.statistics.counters.failed_logins += 1;
-        let username = Bytes::copy_from_slice(&name[..name.len().min(LOGGED_NAME_BYTES)]);
-        let object = Bytes::copy_from_slice(command.argument(0).unwrap_or_default());
-        self.log_event(host, id, Event { reason: "auth", context: "toplevel", object, username });
+        let username = name[..name.len().min(LOGGED_NAME_BYTES)].to_vec();
+        let object = command.argument(0).unwrap_or_default().to_vec();
+        self.log_event(
+            host,
+            id,
+            Event { reason: "auth".into(), context: "toplevel".into(), object, username },
+        );
     }
 
     fn log_event(&mut self, host: &mut Host, id: SessionId, event: Event) {

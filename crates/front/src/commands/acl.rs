@@ -8,6 +8,7 @@ use keypact_resp::{ErrorReply, Value};
 
 use super::Outcome;
 use crate::access::Access;
+use crate::access::log::Log;
 use crate::connection::registry::Clients;
 use crate::host::Host;
 use crate::platform::Platform;
@@ -58,17 +59,7 @@ pub(crate) fn execute(
         ("dryrun", _) => {
             dry_run(&host.node, users, host.world.clients.current(id).profile.database, command)?
         }
-        ("log", 3) if first.eq_ignore_ascii_case(b"reset") => {
-            access.log.clear();
-            Value::ok()
-        }
-        ("log", 2 | 3) => {
-            let count = match command.argument(2) {
-                Some(text) => number(text).ok_or(NOT_AN_INTEGER)?,
-                None => LOG_ENTRIES_DEFAULT,
-            };
-            access.log.newest(count.try_into().unwrap_or(0), host.context.now_ns)
-        }
+        ("log", 2 | 3) => execute_log(&mut access.log, command, host.context.now_ns)?,
         ("save", _) => Value::ok(),
         ("load", _) => Value::error(
             "ERR",
@@ -83,6 +74,19 @@ pub(crate) fn execute(
         }
     };
     Ok(Outcome::Reply(reply))
+}
+
+/// `ACL LOG [count | RESET]`
+pub(crate) fn execute_log(log: &mut Log, command: &Command, now_ns: u64) -> Reply {
+    let count = match command.argument(2) {
+        Some(word) if word.eq_ignore_ascii_case(b"reset") => {
+            log.clear();
+            return Ok(Value::ok());
+        }
+        Some(text) => number(text).ok_or(NOT_AN_INTEGER)?,
+        None => LOG_ENTRIES_DEFAULT,
+    };
+    Ok(log.newest(count.try_into().unwrap_or(0), now_ns))
 }
 
 /// Replaces passwords by their hashes, so that they never leave the client's connection.

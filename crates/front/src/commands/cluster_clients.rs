@@ -26,7 +26,7 @@ const SILENCE_ROUND_TRIPS: u64 = 4;
 /// Lines in one message, which keeps it below 1 MiB even with the longest names.
 const PART_LINES: usize = 64;
 /// The longest command that is sent to other nodes.
-const COMMAND_BYTES_MAX: usize = 1 << 20;
+pub(super) const COMMAND_BYTES_MAX: usize = 1 << 20;
 
 /// Variants are encoded by position: only append.
 #[derive(Serialize, Deserialize)]
@@ -70,7 +70,7 @@ pub(crate) struct Executed {
 }
 
 /// Turns the sum of the tallies into the reply.
-pub(super) type Finish = fn(Tally) -> Reply;
+pub(crate) type Finish = fn(Tally) -> Reply;
 
 struct Query {
     caller: Caller,
@@ -211,7 +211,7 @@ pub(crate) fn task(users: &Users, command: &Command, audience: Audience) -> Resu
 }
 
 impl Tally {
-    fn add(&mut self, other: Tally) {
+    pub(crate) fn add(&mut self, other: Tally) {
         self.count += other.count;
         self.lines.extend(other.lines);
     }

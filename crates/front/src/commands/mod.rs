@@ -6,6 +6,8 @@ mod client_filter;
 pub(crate) mod clients;
 pub(crate) mod cluster_clients;
 pub mod config;
+pub(crate) mod cursors;
+pub(crate) mod host_wide;
 pub(crate) mod monitor;
 pub(crate) mod operator;
 pub(crate) mod redirects;

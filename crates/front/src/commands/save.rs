@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use keypact_data::Command;
 use keypact_node::internal::{Save, SaveProgress};
+use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
 use super::Outcome;
@@ -17,21 +18,29 @@ const IN_PROGRESS: ErrorReply = ErrorReply::fixed("ERR", "Background save alread
 
 /// What `INFO` reports about saves, or about rewrites of the log.
 #[derive(Default)]
-struct Record {
+pub(crate) struct Record {
     /// When the one in progress began.
-    began_ns: Option<u64>,
-    count: u64,
-    has_failed: bool,
-    last_seconds: Option<u64>,
+    pub(crate) began_ns: Option<u64>,
+    pub(crate) count: u64,
+    pub(crate) has_failed: bool,
+    pub(crate) last_seconds: Option<u64>,
+}
+
+/// Who waits in `SAVE`.
+pub(crate) enum Waiter {
+    Client(Caller),
+    /// A core of this service, possibly this one, and the id of its survey.
+    Core(NodeId, u64),
 }
 
 pub(crate) struct Saves {
     /// With the time of its last progress.
     running: Option<(Save, u64)>,
-    /// The clients that wait in `SAVE`.
-    callers: Vec<Caller>,
-    saves: Record,
-    rewrites: Record,
+    callers: Vec<Waiter>,
+    /// The replies for each [`Waiter::Core`] whose save has ended.
+    pub(crate) replies_to_cores: Vec<(NodeId, u64, Value)>,
+    pub(crate) saves: Record,
+    pub(crate) rewrites: Record,
     /// Unix time.
     pub(crate) last_saved_seconds: u64,
 }
@@ -51,18 +60,6 @@ impl Record {
         self.last_seconds = Some((now_ns - began_ns) / 1_000_000_000);
         true
     }
-
-    /// In progress, status, last duration, current duration, count.
-    fn figures(&self, now_ns: u64) -> [String; 5] {
-        let seconds = |seconds: Option<u64>| seconds.map_or("-1".to_owned(), |seconds| seconds.to_string());
-        [
-            u8::from(self.began_ns.is_some()).to_string(),
-            if self.has_failed { "err" } else { "ok" }.to_owned(),
-            seconds(self.last_seconds),
-            seconds(self.began_ns.map(|began_ns| (now_ns - began_ns) / 1_000_000_000)),
-            self.count.to_string(),
-        ]
-    }
 }
 
 impl Saves {
@@ -70,6 +67,7 @@ impl Saves {
         Saves {
             running: None,
             callers: Vec::new(),
+            replies_to_cores: Vec::new(),
             saves: Record::default(),
             rewrites: Record::default(),
             last_saved_seconds: wall.as_secs(),
@@ -78,17 +76,6 @@ impl Saves {
 
     pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
-    }
-
-    /// Fields of `INFO persistence`.
-    pub(crate) fn fields(&self, now_ns: u64) -> impl Iterator<Item = (&'static str, String)> {
-        #[rustfmt::skip]
-        let names = [
-            "rdb_bgsave_in_progress", "rdb_last_bgsave_status", "rdb_last_bgsave_time_sec", "rdb_current_bgsave_time_sec",
-            "rdb_saves", "aof_rewrite_in_progress", "aof_last_bgrewrite_status", "aof_last_rewrite_time_sec",
-            "aof_current_rewrite_time_sec", "aof_rewrites",
-        ];
-        names.into_iter().zip(self.saves.figures(now_ns).into_iter().chain(self.rewrites.figures(now_ns)))
     }
 
     /// Starts over if one is running, so that the result has all data as of now.
@@ -111,8 +98,8 @@ impl Saves {
         }
     }
 
-    pub(crate) fn start_for(&mut self, host: &mut Host, caller: Caller) {
-        self.callers.push(caller);
+    pub(crate) fn start_for(&mut self, host: &mut Host, waiter: Waiter) {
+        self.callers.push(waiter);
         self.begin_save(host);
     }
 
@@ -174,12 +161,15 @@ impl Saves {
         if was_saving && has_succeeded {
             self.last_saved_seconds = host.platform.wall().as_secs();
         }
-        for (id, seq) in self.callers.drain(..) {
+        for waiter in self.callers.drain(..) {
             let reply = match failure {
                 Some(reason) => Value::error("ERR", format!("the save failed: {reason}")),
                 None => Value::ok(),
             };
-            host.world.clients.reply(id, seq, reply);
+            match waiter {
+                Waiter::Client((id, seq)) => host.world.clients.reply(id, seq, reply),
+                Waiter::Core(core, survey) => self.replies_to_cores.push((core, survey, reply)),
+            }
         }
         Some(has_succeeded)
     }

@@ -6,6 +6,7 @@ use keypact_data::Command;
 use keypact_node::SessionId;
 
 use super::cluster_clients::{Audience, Queries};
+use super::host_wide::{HostCommands, Topic};
 use super::redirects;
 use super::save::Saves;
 use super::shutdown::{Stop, Stopping};
@@ -26,6 +27,8 @@ pub(crate) enum Task {
     Clients(Command, Audience),
     /// A command that has succeeded here, and that the other cores of the service repeat.
     Repeat(Command),
+    /// A command whose reply covers all cores of the service. Its arguments have not been checked yet.
+    HostWide(Command, Topic),
     Redirect(Box<redirects::Request>),
     Profile(Box<profile::Query>),
 }
@@ -33,6 +36,7 @@ pub(crate) enum Task {
 pub struct Tasks {
     pub(crate) saves: Saves,
     pub(crate) queries: Queries,
+    pub(crate) host_commands: HostCommands,
     pub profiles: profile::Gathering,
 }
 
@@ -48,21 +52,27 @@ impl Tasks {
         Tasks {
             saves: Saves::new(wall),
             queries: Queries::default(),
+            host_commands: HostCommands::default(),
             profiles: profile::Gathering::default(),
         }
     }
 
-    /// Continues the tasks if that is due, and answers those that have finished. Runs once a batch.
+    /// Continues the tasks if that is due, and answers those that have finished. Runs once a batch, and returns whether it was due.
     #[inline]
-    pub(crate) fn poll(&mut self, host: &mut Host, stopping: &mut Stopping) {
-        if host.poll_timer.wake_at_ns() <= host.context.now_ns {
+    pub(crate) fn poll(&mut self, host: &mut Host, stopping: &mut Stopping) -> bool {
+        let is_due = host.poll_timer.wake_at_ns() <= host.context.now_ns;
+        if is_due {
             if let Some(has_saved) = self.saves.poll(host) {
                 stopping.on_saved(&mut host.world.clients, has_saved);
             }
             self.queries.poll(host);
             profile::poll(host, &mut self.profiles);
-            let is_busy = self.saves.is_running() || !self.queries.is_empty() || !self.profiles.is_empty();
+            let is_busy = self.saves.is_running()
+                || !self.queries.is_empty()
+                || !self.profiles.is_empty()
+                || !self.host_commands.is_empty();
             host.poll_timer.0 = is_busy.then_some(host.context.now_ns + POLL_NS);
         }
+        is_due
     }
 }

@@ -53,7 +53,7 @@ pub struct Clients {
     pub(crate) redirected: Vec<(SessionId, i64, Option<Vec<Bytes>>)>,
     /// Large replies that will not be sent, for a worker to free.
     pub(crate) garbage: Garbage,
-    pub(crate) monitors: Vec<SessionId>,
+    pub(crate) monitors: Vec<Monitor>,
     pub(crate) pause: Option<Pause>,
     /// The connections whose held command waits for a lease on the catalog, and since when.
     pub(crate) awaiting_catalog: SortedMap<SessionId, u64>,
@@ -73,6 +73,14 @@ pub struct Clients {
     pub(crate) observed: Option<Box<Observed>>,
     pub(crate) ticket: Option<Ticket>,
     pub(crate) scheduler: Scheduler,
+}
+
+/// Who is shown the commands of this node's clients.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Monitor {
+    Client(SessionId),
+    /// Another core of the service, for its clients that monitor the host.
+    Core(NodeId),
 }
 
 /// What the statistics need to know about a command that has been answered. The fields are those of its request.
@@ -198,7 +206,7 @@ impl Clients {
         let connection = self.table.get_mut(index_of(id))?.take_if(|connection| connection.id == id)?;
         self.in_flight_bytes -= connection.in_flight_bytes();
         self.usage.replace(&connection.usage, &Usage::default());
-        self.monitors.retain(|monitor| *monitor != id);
+        self.monitors.retain(|monitor| *monitor != Monitor::Client(id));
         self.free.push(index_of(id));
         Some(connection)
     }

@@ -21,11 +21,14 @@ pub(super) struct MemoryDivision {
 
 impl MemoryDivision {
     /// Gives the node its share of both limits. `siblings` has the pinned memory of the other cores that have reported.
+    ///
+    /// Until `maxmemory` is known, none applies. `CONFIG SET` may have raised it, and a restarted core would evict down to the old one.
     pub(super) fn apply(
         &mut self,
         node: &mut Node,
         siblings: impl ExactSizeIterator<Item = u64>,
         count: u64,
+        is_maxmemory_known: bool,
     ) {
         let mut maxmemory_bytes = self.maxmemory_bytes;
         let mut limit_bytes = self.limit_bytes;
@@ -35,7 +38,8 @@ impl MemoryDivision {
             let own = node.pinned_memory();
             let all = siblings.fold(own, u64::saturating_add);
             let data_limit_bytes = self.limit_bytes / 8 * DATA_EIGHTHS;
-            maxmemory_bytes = share(self.maxmemory_bytes, own, all, cores);
+            maxmemory_bytes =
+                if is_maxmemory_known { share(self.maxmemory_bytes, own, all, cores) } else { 0 };
             limit_bytes = share(data_limit_bytes, own, all, cores).div_ceil(DATA_EIGHTHS) * 8;
             let least = [self.maxmemory_bytes, data_limit_bytes].into_iter().filter(|bytes| *bytes > 0).min();
             self.step_bytes = least.map(|bytes| (bytes / STEPS).max(STEP_BYTES_MIN));

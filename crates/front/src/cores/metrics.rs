@@ -1,9 +1,10 @@
 //! The metrics of all cores of a service, for one scrape of its admin port. Each series gets the label `core`.
 
-use keypact_node::internal::sorted::{SortedMap, SortedSet};
+use keypact_node::internal::sorted::SortedMap;
 use keypact_protocol::NodeId;
 
-use super::{Message, own_core, send_to_siblings};
+use super::survey::Surveys;
+use super::{Message, live_siblings, own_core};
 use crate::host::Host;
 
 /// A sibling that has not answered after this long is left out, at the next tick.
@@ -12,16 +13,9 @@ const PATIENCE_NS: u64 = 500_000_000;
 /// The OpenMetrics texts of the other cores, by their numbers.
 pub type Texts = SortedMap<u8, String>;
 
-struct Scrape {
-    answer: Box<dyn FnOnce(Texts)>,
-    texts: Texts,
-    awaited: SortedSet<NodeId>,
-    deadline_ns: u64,
-}
-
-/// The scrapes that wait for siblings. The admin port's limit on connections bounds their number.
+/// The scrapes that wait for siblings.
 #[derive(Default)]
-pub struct Scrapes(SortedMap<u64, Scrape>);
+pub struct Scrapes(Surveys<Box<dyn FnOnce(Texts)>>);
 
 /// Whether this node's admin port answers for a whole service.
 pub fn covers_service(host: &Host) -> bool {
@@ -31,33 +25,22 @@ pub fn covers_service(host: &Host) -> bool {
 impl Scrapes {
     /// Asks the live siblings for their metrics. A batch must follow.
     pub fn start(&mut self, host: &mut Host, answer: Box<dyn FnOnce(Texts)>) {
-        // It is random, so that an answer to an earlier process matches nothing.
-        let id = host.platform.random_number();
-        let awaited = send_to_siblings(host, &Message::AskMetrics { id }).into_iter().collect();
-        let deadline_ns = host.platform.now_ns() + PATIENCE_NS;
-        self.0.insert(id, Scrape { answer, texts: Texts::new(), awaited, deadline_ns });
+        let siblings = live_siblings(host);
+        self.0.start(host, siblings, |id| Message::AskMetrics { id }, PATIENCE_NS, answer);
         self.finish(host);
     }
 
-    pub(crate) fn receive(&mut self, host: &Host, from: NodeId, id: u64, text: String) {
-        let Some(scrape) = self.0.get_mut(&id) else { return };
-        let was_awaited = scrape.awaited.remove(&from);
-        if !was_awaited {
-            return;
-        }
-        if let Some(core) = host.node.members().core_of(from) {
-            scrape.texts.insert(core.number, text);
-        }
+    pub(crate) fn receive(&mut self, host: &Host, from: NodeId, id: u64, text: &str) {
+        self.0.receive(from, id, text.as_bytes(), true);
         self.finish(host);
     }
 
     /// Answers the scrapes that wait for no sibling any more.
     pub(super) fn finish(&mut self, host: &Host) {
-        let now_ns = host.platform.now_ns();
-        let is_done =
-            |_: &u64, scrape: &mut Scrape| scrape.awaited.is_empty() || now_ns >= scrape.deadline_ns;
-        for (_, scrape) in self.0.extract_if(.., is_done) {
-            (scrape.answer)(scrape.texts);
+        let members = host.node.members();
+        let numbered = |(core, text)| Some((members.core_of(core)?.number, String::from_utf8(text).ok()?));
+        for (_, survey) in self.0.take_finished(host) {
+            (survey.waiter)(survey.answers.into_iter().filter_map(numbered).collect());
         }
     }
 }

@@ -3,9 +3,15 @@
 //! Each core sends its state to its *siblings* once a second, and whenever its data has grown or shrunk by a step. From the same
 //! figures they all compute their shares of the memory. The state also has the assignments of `CONFIG SET`, so a core that restarts
 //! gets them back. A node without the setting `cores` has no siblings, and keeps all of the memory.
+//!
+//! For a command that covers the host, a core asks its siblings in a `survey`. The `ledger` keeps the counters of all cores
+//! (`docs/decisions/0157-figures-of-a-host.md`).
 
+pub(crate) mod ledger;
 mod memory;
 pub mod metrics;
+pub(crate) mod sheet;
+pub(crate) mod survey;
 
 use keypact_node::Node;
 use keypact_node::internal::health::ServiceMemory;
@@ -14,10 +20,15 @@ use keypact_node::internal::{Core, Feature};
 use keypact_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
+use self::ledger::{Consequences, Entry, HostFigures, Ledger, Run};
 use self::memory::MemoryDivision;
 use self::metrics::Scrapes;
+use self::sheet::Sheet;
 use crate::host::Host;
 use crate::host::messages::MessageKind;
+
+/// A core that has just started waits this long for its siblings' parameters, before it enforces the `maxmemory` of its settings.
+const PARAMETERS_WAIT_NS: u64 = 5_000_000_000;
 
 /// Variants are encoded by position: only append. All take the same connection, and so keep their order.
 #[derive(Serialize, Deserialize)]
@@ -34,6 +45,33 @@ pub(crate) enum Message {
         id: u64,
         text: String,
     },
+    /// This and the following ones need [`Feature::HostFigures`].
+    Figures(Entry),
+    /// The receiver is to contribute its part to the reply to this command.
+    Ask {
+        id: u64,
+        words: Vec<Vec<u8>>,
+        /// Present if the receiver's node is to run the command.
+        visitor: Option<Visitor>,
+    },
+    Answer {
+        id: u64,
+        piece: Vec<u8>,
+        is_last: bool,
+    },
+    /// Whether a client of the sender monitors the host.
+    Monitoring(bool),
+    /// A line for those clients.
+    Monitored(Vec<u8>),
+}
+
+/// A client for which another core runs a command.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Visitor {
+    pub(crate) database: u8,
+    pub(crate) is_resp3: bool,
+    /// The name of its user, unless that may do everything.
+    pub(crate) restricted_user: Option<Vec<u8>>,
 }
 
 /// What a core tells its siblings about itself.
@@ -62,6 +100,8 @@ pub struct Cores {
     /// The service's setting `cores`.
     count: u64,
     memory: MemoryDivision,
+    started_ns: u64,
+    ledger: Ledger,
     pub scrapes: Scrapes,
 }
 
@@ -69,14 +109,20 @@ fn own_core(node: &Node) -> Option<&Core> {
     node.options().location.core()
 }
 
-/// Sends a message to the live siblings, and returns them.
-fn send_to_siblings(host: &mut Host, message: &Message) -> Vec<NodeId> {
+/// Whether this node is a core that may share its figures, and ask its siblings for theirs.
+pub(crate) fn shares_figures(node: &Node) -> bool {
+    own_core(node).is_some() && node.supports(Feature::HostFigures)
+}
+
+pub(crate) fn live_siblings(host: &Host) -> Vec<NodeId> {
     let members = host.node.members();
-    let siblings: Vec<NodeId> = members.siblings().filter(|node| members.is_alive(*node)).collect();
-    for &sibling in &siblings {
+    members.siblings().filter(|node| members.is_alive(*node)).collect()
+}
+
+pub(crate) fn send_to_siblings(host: &mut Host, message: &Message) {
+    for sibling in live_siblings(host) {
         host.send(sibling, MessageKind::Cores, message);
     }
-    siblings
 }
 
 /// Passes a client's `SHUTDOWN` on, so that all cores stop at the same time.
@@ -89,6 +135,12 @@ impl Cores {
     pub(crate) fn new(host: &mut Host, maxmemory_bytes: u64) -> Cores {
         let count = own_core(&host.node).map_or(1, |core| core.count.into());
         let limit_bytes = host.node.options().memory_limit_bytes.saturating_mul(count);
+        let started_ns = host.platform.now_ns();
+        // A node without siblings draws no random numbers for this.
+        let (process, run_id) = match own_core(&host.node) {
+            Some(_) => (host.platform.random_number(), host.platform.random_hex(40)),
+            None => (0, String::new()),
+        };
         let mut cores = Cores {
             own: CoreReport {
                 pinned_bytes: 0,
@@ -99,6 +151,8 @@ impl Cores {
             siblings: SortedMap::new(),
             count,
             memory: MemoryDivision { maxmemory_bytes, limit_bytes, step_bytes: None },
+            started_ns,
+            ledger: Ledger::new(host.node.id(), process, Run { started_ns, id: run_id }),
             scrapes: Scrapes::default(),
         };
         // A core that holds more than an equal share must not evict for that.
@@ -128,6 +182,11 @@ impl Cores {
         }
     }
 
+    /// The memory of the machine or the container; 0 if it is unknown.
+    pub(crate) fn memory_limit_bytes(&self) -> u64 {
+        self.memory.limit_bytes
+    }
+
     pub(crate) fn set_maxmemory(&mut self, host: &mut Host, bytes: u64) {
         self.memory.maxmemory_bytes = bytes;
         self.divide_memory(host);
@@ -141,7 +200,51 @@ impl Cores {
 
     fn divide_memory(&mut self, host: &mut Host) {
         let siblings = self.siblings.values().map(|state| state.pinned_bytes);
-        self.memory.apply(&mut host.node, siblings, self.count);
+        let is_maxmemory_known = !self.awaits_parameters(host);
+        self.memory.apply(&mut host.node, siblings, self.count, is_maxmemory_known);
+    }
+
+    /// Whether a sibling may yet report a `CONFIG SET` that came before this process started.
+    fn awaits_parameters(&self, host: &Host) -> bool {
+        self.count > 1
+            && (self.siblings.is_empty() || !self.knows_siblings(host))
+            && host.platform.now_ns() < self.started_ns + PARAMETERS_WAIT_NS
+            && host.node.members().siblings().next().is_some()
+    }
+
+    /// Takes this core's present figures, and reports them to one sibling or to all.
+    pub(crate) fn share_figures(&mut self, host: &mut Host, sheet: Sheet, only_to: Option<NodeId>) {
+        let report = Message::Figures(self.ledger.record(sheet));
+        match only_to {
+            Some(sibling) => host.send(sibling, MessageKind::Cores, &report),
+            None => send_to_siblings(host, &report),
+        }
+    }
+
+    pub(crate) fn receive_figures(&mut self, host: &mut Host, from: NodeId, entry: Entry) -> Consequences {
+        let mut consequences = self.ledger.receive(from, entry);
+        if let Some(reply) = consequences.reply.take() {
+            host.send(from, MessageKind::Cores, &Message::Figures(reply));
+        }
+        consequences
+    }
+
+    /// Counts the resets of the host's statistics.
+    pub(crate) fn period(&self) -> u64 {
+        self.ledger.period()
+    }
+
+    /// `CONFIG RESETSTAT`. The siblings follow with this core's next report.
+    pub(crate) fn begin_period(&mut self) {
+        self.ledger.advance(self.period() + 1);
+    }
+
+    /// The host's figures for a client that has asked in `period`. No core shows lower counters afterwards.
+    pub(crate) fn show_figures(&mut self, host: &mut Host, period: u64) -> HostFigures {
+        let members = host.node.members();
+        let (figures, shown) = self.ledger.show(period, |core| members.is_alive(core));
+        send_to_siblings(host, &Message::Figures(shown));
+        figures
     }
 
     /// Runs once a batch. It reports a large change at once, or several cores could all fill the same free memory.

@@ -16,13 +16,14 @@ use super::plain::{self, Started};
 use super::transaction::{self, Steps};
 use crate::access::full_disk::knows_of_full_disk;
 use crate::access::login::UNDECIDED;
-use crate::commands::Outcome;
 use crate::commands::monitor::show_to_monitors;
+use crate::commands::{Outcome, cursors};
 use crate::connection::classes::{Class, is_paused, refusal};
 use crate::connection::output::{self, reply_bytes};
 use crate::connection::pause::Pause;
 use crate::connection::profile::Profile;
 use crate::connection::rdb_transfer::RdbTransfer;
+use crate::connection::registry::Monitor;
 use crate::connection::requests::{FollowUp, resp_text};
 use crate::connection::{Connection, Phase, shares};
 use crate::host::Host;
@@ -353,7 +354,7 @@ impl Front {
         self.host.world.clients.statistics.count_call(spec.id);
         self.host.world.clients.observe(id, &command);
         if !self.host.world.clients.monitors.is_empty() {
-            show_to_monitors(&mut self.host.world, id, &command);
+            show_to_monitors(&mut self.host, id, &command);
         }
         let follow_up = match class {
             _ if is_on_sentinel_port => return self.serve(id, &command),
@@ -362,6 +363,9 @@ impl Front {
             _ if is_in_transaction => return transaction::dispatch(self, id, command, class),
             Class::Immediate | Class::Server => return self.serve(id, &command),
             Class::Sync => return self.transfer_rdb(id, command),
+            Class::Data if cursors::owner(&self.host, id, &command).is_some() => {
+                return self.serve(id, &command);
+            }
             Class::Data if is_long_read => Some(FollowUp::None),
             Class::Fast | Class::Data | Class::NamedReader | Class::Exec | Class::Discard | Class::Watch => {
                 None
@@ -440,7 +444,7 @@ impl Front {
     }
 
     fn reset(&mut self, id: SessionId, command: Command) {
-        self.host.world.clients.monitors.retain(|monitor| *monitor != id);
+        self.host.world.clients.monitors.retain(|monitor| *monitor != Monitor::Client(id));
         let connection = self.host.world.clients.current(id);
         connection.profile = Profile::default();
         connection.transaction = None;
@@ -490,6 +494,11 @@ impl Front {
                     connection.transaction = None;
                     let remainder = self.host.node.take_exec_remainder(id);
                     value = remainder.run(value, &mut Steps::new(self, id));
+                    let Some(reply) = self.tasks.host_commands.complete_exec((id, seq), value) else {
+                        self.host.world.clients.current(id).awaited = Some((seq, FollowUp::None));
+                        continue;
+                    };
+                    value = reply;
                 }
                 FollowUp::RdbTransfer => {
                     let World { clients, driver, .. } = &mut self.host.world;

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The methods of `Front` only decide which component runs next: here for a batch, in `commands.rs` for a client's command, and in
-//! `routing.rs` for a server command or a peer's message.
+//! `routing.rs` for a server command or a peer's message. `siblings.rs` does so for whatever involves the other cores of a service.
 //!
 //! A batch has five phases:
 //!
@@ -19,8 +19,10 @@
 
 mod catalog;
 mod commands;
+mod parts;
 mod plain;
 mod routing;
+mod siblings;
 pub mod stop;
 mod transaction;
 
@@ -113,6 +115,7 @@ impl Front {
             driver,
             events: Vec::new(),
             subscriber_output_bytes: options.subscriber_output_bytes,
+            visitor_replies: Vec::new(),
         };
         let mut host = Host::new(node, world);
         let cores = Cores::new(&mut host, options.maxmemory_bytes);
@@ -188,7 +191,10 @@ impl Front {
         self.host.world.clients.profiler.follow_claims(&self.host.node);
         let held_before = self.rounds.held_count();
         self.dispatch_clients(readable);
-        self.tasks.poll(&mut self.host, &mut self.stopping);
+        let has_polled = self.tasks.poll(&mut self.host, &mut self.stopping);
+        if has_polled {
+            self.finish_host_commands();
+        }
         self.flush_node()?;
         self.rounds.end_batch(&mut self.host.world.clients);
         self.own_writes.poll(&mut self.host);
@@ -224,12 +230,13 @@ impl Front {
         if has_new_work {
             self.host.node.end_batch(self.host.context, &mut self.host.world);
         }
-        let Host { node, world, inbox, .. } = &mut self.host;
-        if let Some(reason) = node.fatal() {
+        let host = &mut self.host;
+        if let Some(reason) = host.node.fatal() {
             return Err(reason.to_owned());
         }
-        let called = node.take_all_script_commands(!world.clients.monitors.is_empty());
-        report_script_commands(world, called);
+        let called = host.node.take_all_script_commands(!host.world.clients.monitors.is_empty());
+        report_script_commands(host, called);
+        let Host { node, world, inbox, .. } = host;
         world.driver.after_flush(node, inbox);
         if !world.events.is_empty() {
             self.monitoring.record_events(&mut self.host);
@@ -313,6 +320,7 @@ impl Front {
 
     /// Takes a sample, and tells the peers of this node's health and tenants. The driver calls it once a second, and a batch must follow.
     pub fn tick(&mut self) {
+        self.report_to_siblings();
         let requests = sampler::requests(&mut self.host);
         let sources = self.sources();
         let reading = Reading::of(&sources, requests);

@@ -13,11 +13,12 @@ use postcard::from_bytes;
 use super::Front;
 use crate::commands::cluster_clients::{self, Asked, Audience, Executed, Request, Tally};
 use crate::commands::config::Config;
+use crate::commands::host_wide::{self, Destination, Topic};
+use crate::commands::save::Waiter;
 use crate::commands::tasks::{Caller, Task};
 use crate::commands::{
     Outcome, acl, auth, clients, execute_profile, monitor, operator, ping, reset_statistics, time, tracking,
 };
-use crate::cores;
 use crate::figures::report::Report;
 use crate::figures::{info, memory, status};
 use crate::host::messages::MessageKind;
@@ -51,6 +52,14 @@ fn repeat_at_siblings(host: &Host, command: &Command) -> Outcome {
 impl Front {
     /// Runs a command that the server answers.
     pub(crate) fn execute(&mut self, id: SessionId, command: &Command) -> Outcome {
+        match Topic::of_client(&self.host, &self.setup, id, command) {
+            Some(topic) => Outcome::Later(Task::HostWide(command.clone(), topic)),
+            None => self.execute_at_core(id, command),
+        }
+    }
+
+    /// Runs it without asking the other cores for their parts.
+    pub(super) fn execute_at_core(&mut self, id: SessionId, command: &Command) -> Outcome {
         self.try_execute(id, command).unwrap_or_else(|error| Outcome::Reply(error.into()))
     }
 
@@ -100,7 +109,11 @@ impl Front {
             ("bgrewriteaof", _) => tasks.saves.bgrewriteaof(host),
             ("lastsave", _) => Ok(integer(tasks.saves.last_saved_seconds)),
             ("memory", subcommand) => memory::execute(host, &setup.options, subcommand, command),
-            ("client", "pause" | "unpause") | ("config", "resetstat") => {
+            ("config", "resetstat") => {
+                self.reset_host_statistics();
+                return Ok(repeat_at_siblings(&self.host, command));
+            }
+            ("client", "pause" | "unpause") => {
                 run_repeated(host, command)?;
                 return Ok(repeat_at_siblings(host, command));
             }
@@ -110,7 +123,7 @@ impl Front {
                 Some(command) => return Ok(Outcome::Delegate(command)),
                 None => return Ok(repeat_at_siblings(host, command)),
             },
-            ("info", _) => Ok(verbatim(info::info(&self.sources(), id, command))),
+            ("info", _) => Ok(verbatim(info::info(&self.sources(), id, command, None))),
             ("role", _) => Ok(info::role(&self.sources(), id)),
             ("module", _) => Ok(info::module_list()),
             ("time", _) => Ok(time(host.node.members().time(host.platform.context()))),
@@ -144,7 +157,7 @@ impl Front {
         }
     }
 
-    fn execute_on_own_clients(&mut self, id: SessionId, command: &Command) -> Reply {
+    pub(super) fn execute_on_own_clients(&mut self, id: SessionId, command: &Command) -> Reply {
         let (request, finish) = Request::parse(&self.access.users, command)?;
         let Executed { tally, closes_caller } = self.run_client_request(&request, Some(id));
         if closes_caller {
@@ -153,7 +166,11 @@ impl Front {
         finish(tally)
     }
 
-    fn run_client_request(&mut self, request: &Request<'_>, caller: Option<SessionId>) -> Executed {
+    pub(super) fn run_client_request(
+        &mut self,
+        request: &Request<'_>,
+        caller: Option<SessionId>,
+    ) -> Executed {
         let result = request.run(&mut self.host, caller);
         if matches!(request, Request::Kill(_)) {
             // The node learns of it at once, so that a blocked victim takes nothing from the caller's next command.
@@ -166,7 +183,12 @@ impl Front {
     pub(crate) fn start_task(&mut self, task: Task, caller: Caller) {
         let Front { host, tasks, .. } = self;
         match task {
-            Task::Save => tasks.saves.start_for(host, caller),
+            Task::Save => tasks.saves.start_for(host, Waiter::Client(caller)),
+            Task::HostWide(command, topic) => {
+                if let Err(error) = self.start_host_command(command, topic, Destination::Reply(caller)) {
+                    self.host.world.clients.reply(caller.0, caller.1, error.into());
+                }
+            }
             Task::Shutdown(stop) => self.stopping.start(host, tasks, caller, stop),
             Task::Redirect(request) => self.redirects.start(host, caller, *request),
             Task::Repeat(command) => {
@@ -186,9 +208,15 @@ impl Front {
         self.host.poll_timer.poll_soon();
     }
 
-    /// `EXEC` cannot wait, so the reply covers only this node.
+    /// Only a command that covers the host makes `EXEC` wait. The reply to any other covers only this node.
     pub(crate) fn run_task_in_transaction(&mut self, task: Task, id: SessionId) -> Value {
         match task {
+            Task::HostWide(command, topic) => {
+                match self.start_host_command(command, topic, Destination::Step(id)) {
+                    Ok(survey) => host_wide::placeholder(survey),
+                    Err(error) => error.into(),
+                }
+            }
             Task::Clients(command, audience) => {
                 if audience == Audience::Siblings && command.spec().name != "client|list" {
                     self.tell_siblings(&command);
@@ -243,26 +271,6 @@ impl Front {
             MessageKind::Cores => self.receive_from_sibling(from, from_bytes(body)?),
         }
         Ok(())
-    }
-
-    fn receive_from_sibling(&mut self, from: NodeId, message: cores::Message) {
-        let Front { host, setup, access, cores, stopping, .. } = self;
-        if !host.node.members().share_service(from, host.node.id()) {
-            return;
-        }
-        match message {
-            cores::Message::State(state) => {
-                for (name, value) in cores.receive(host, from, state) {
-                    Config { host, setup, access, cores }.adopt(&name, &value);
-                }
-            }
-            cores::Message::Stop { skips_checkpoints } => stopping.follow_sibling(skips_checkpoints),
-            cores::Message::AskMetrics { id } => {
-                let text = Box::new(Report::of(&self.sources())).encode();
-                self.host.send(from, MessageKind::Cores, &cores::Message::Metrics { id, text });
-            }
-            cores::Message::Metrics { id, text } => cores.scrapes.receive(host, from, id, text),
-        }
     }
 
     /// Runs a command that a client has sent to another node.

@@ -7,6 +7,7 @@ use keypact_resp::{ErrorReply, Value};
 
 use super::Front;
 use super::commands::{database_of, finish_select, refresh_subscribed};
+use crate::commands::host_wide::Topic;
 use crate::commands::{Outcome, is_allowed_in_transaction};
 use crate::connection::classes::Class;
 use crate::connection::requests::FollowUp;
@@ -67,13 +68,18 @@ fn measure_report(front: &mut Front, id: SessionId, command: &Command) {
     if !front.host.node.open_transaction(id).is_some_and(|open| open.asks_for_trial(command)) {
         return;
     }
-    let reply = match front.execute(id, command) {
+    let reply = match front.execute_at_core(id, command) {
         Outcome::Reply(value) => value,
         Outcome::Later(task) => front.run_task_in_transaction(task, id),
         Outcome::Delegate(_) => unreachable!("the front end answers its reports itself"),
     };
-    if let Some(open) = front.host.node.open_transaction(id) {
-        open.expect_reply(command, &reply);
+    // Each of the other cores may add as much.
+    let covers_host = Topic::of_client(&front.host, &front.setup, id, command).is_some();
+    let parts = if covers_host { front.cores.count() } else { 1 };
+    for _ in 0..parts {
+        if let Some(open) = front.host.node.open_transaction(id) {
+            open.expect_reply(command, &reply);
+        }
     }
 }
 

@@ -6,8 +6,10 @@ use keypact_resp::Value;
 
 use super::listings::{self, MODULE_VERSION, MODULES};
 use super::readings::Readings;
-use super::row::{InfoText, Row};
-use super::{Sources, table};
+use super::row::{InfoText, Row, Scope};
+use super::{Sources, sections};
+use crate::cores::ledger::HostFigures;
+use crate::cores::sheet::{Key, Merge, Sheet};
 use crate::text::integer;
 
 struct Section {
@@ -17,28 +19,28 @@ struct Section {
 }
 
 const SECTIONS: [Section; 16] = [
-    Section { title: "Server", is_default: true, rows: table::SERVER },
-    Section { title: "Clients", is_default: true, rows: table::CLIENTS },
-    Section { title: "Memory", is_default: true, rows: table::MEMORY },
-    Section { title: "Persistence", is_default: true, rows: table::PERSISTENCE },
-    Section { title: "Stats", is_default: true, rows: table::STATS },
-    Section { title: "Replication", is_default: true, rows: table::REPLICATION },
-    Section { title: "CPU", is_default: true, rows: table::CPU },
+    Section { title: "Server", is_default: true, rows: sections::SERVER },
+    Section { title: "Clients", is_default: true, rows: sections::CLIENTS },
+    Section { title: "Memory", is_default: true, rows: sections::MEMORY },
+    Section { title: "Persistence", is_default: true, rows: sections::PERSISTENCE },
+    Section { title: "Stats", is_default: true, rows: sections::STATS },
+    Section { title: "Replication", is_default: true, rows: sections::REPLICATION },
+    Section { title: "CPU", is_default: true, rows: sections::CPU },
     Section { title: "Modules", is_default: true, rows: &[Row::Listing(listings::modules)] },
     Section { title: "Commandstats", is_default: false, rows: &[Row::Listing(listings::command_stats)] },
     Section { title: "Errorstats", is_default: true, rows: &[Row::Listing(listings::error_stats)] },
     Section { title: "Latencystats", is_default: false, rows: &[Row::Listing(listings::latency_stats)] },
-    Section { title: "Cluster", is_default: true, rows: table::CLUSTER },
+    Section { title: "Cluster", is_default: true, rows: sections::CLUSTER },
     Section { title: "Keyspace", is_default: true, rows: &[Row::Listing(listings::keyspace)] },
-    Section { title: "Keypact", is_default: true, rows: table::KEYPACT },
-    Section { title: "Feeds", is_default: true, rows: table::FEEDS },
-    Section { title: "Search", is_default: true, rows: table::SEARCH },
+    Section { title: "Keypact", is_default: true, rows: sections::KEYPACT },
+    Section { title: "Feeds", is_default: true, rows: sections::FEEDS },
+    Section { title: "Search", is_default: true, rows: sections::SEARCH },
 ];
 
 /// The Sentinel port shows nothing about the data or the other clients. Only it has the section `Sentinel`, because some clients take
 /// any server with that section for a Sentinel, and ask it for another address.
 const SENTINEL_SECTIONS: [Section; 2] = [
-    Section { title: "Server", is_default: true, rows: table::SERVER },
+    Section { title: "Server", is_default: true, rows: sections::SERVER },
     Section { title: "Sentinel", is_default: true, rows: &[Row::Listing(listings::sentinel)] },
 ];
 
@@ -55,21 +57,52 @@ pub(super) fn shows_keyspace(command: &Command) -> bool {
     shows(command, "Keyspace", true)
 }
 
-pub(crate) fn info(sources: &Sources<'_>, caller: SessionId, command: &Command) -> String {
-    let readings = Readings::new(sources, Some(caller));
+/// With `host_figures`, the reply covers all cores of this node's service.
+pub(crate) fn info(
+    sources: &Sources<'_>,
+    caller: SessionId,
+    command: &Command,
+    host_figures: Option<&HostFigures>,
+) -> String {
+    let mut readings = Readings::new(sources, Some(caller));
+    readings.host_figures = host_figures;
     let sections = if readings.is_for_sentinel() { &SENTINEL_SECTIONS[..] } else { &SECTIONS };
-    let mut info = InfoText { text: String::new() };
+    let mut info = InfoText { text: String::new(), scope: host_figures.map_or(Scope::Node, Scope::Host) };
     for section in sections.iter().filter(|section| shows(command, section.title, section.is_default)) {
         let separator = if info.text.is_empty() { "" } else { "\r\n" };
         info.text.extend([separator, "# ", section.title, "\r\n"]);
         for row in section.rows {
-            match row {
-                Row::Field { name, read } => info.put_value(name, read.value(&readings)),
-                Row::Listing(write) => write(&readings, &mut info),
-            }
+            write_row(row, &readings, &mut info);
         }
     }
     info.text
+}
+
+fn write_row(row: &Row, readings: &Readings<'_>, info: &mut InfoText<'_>) {
+    match row {
+        Row::Field { name, merge, read } => info.put_merged(name, *merge, read.value(readings)),
+        Row::Listing(write) | Row::MergedListing(write) => write(readings, info),
+    }
+}
+
+/// This core's contribution to the `INFO` of its host.
+pub(crate) fn sheet(sources: &Sources<'_>) -> Sheet {
+    let readings = Readings::new(sources, None);
+    let mut sheet = Sheet::default();
+    let mut info = InfoText { text: String::new(), scope: Scope::Recorded(&mut sheet) };
+    let is_merged = |row: &&Row| !matches!(row, Row::Listing(_) | Row::Field { merge: Merge::Same, .. });
+    for row in SECTIONS.iter().flat_map(|section| section.rows).filter(is_merged) {
+        write_row(row, &readings, &mut info);
+    }
+    for (spec, counts) in readings.clients.statistics.commands() {
+        for (measure, number) in counts.measures() {
+            sheet.counters.add(Key::Command(spec.id.0, measure), number);
+        }
+    }
+    for (code, count) in &readings.counters.errors {
+        sheet.counters.add(Key::Error(code.clone()), *count);
+    }
+    sheet
 }
 
 pub(crate) fn role(sources: &Sources<'_>, caller: SessionId) -> Value {

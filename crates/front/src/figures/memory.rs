@@ -27,10 +27,10 @@ pub struct MemoryFigures {
     pub(super) node: MemoryReport,
     /// The cgroup's limit or physical memory; 0 if unknown.
     pub(super) limit_bytes: u64,
-    logs: Share,
+    pub(super) logs: Share,
     snapshots: Share,
     clients: Share,
-    peers: Share,
+    pub(super) peers: Share,
     feeds: Share,
     /// Its budget is the limit for one request.
     queries: Share,
@@ -125,8 +125,7 @@ impl MemoryUses {
 
 pub(crate) fn execute(host: &Host, options: &Options, subcommand: &str, command: &Command) -> Reply {
     match subcommand {
-        "stats" => Ok(stats(host)),
-        "doctor" => Ok(verbatim(diagnosis(host))),
+        "stats" | "doctor" => Ok(Summary::of(host).reply(subcommand)),
         "purge" => {
             if let Some(release) = options.release_memory {
                 release();
@@ -138,48 +137,105 @@ pub(crate) fn execute(host: &Host, options: &Options, subcommand: &str, command:
     }
 }
 
-/// Redis's names for what has a counterpart, then the budget.
-fn stats(host: &Host) -> Value {
-    let figures = MemoryFigures::of(host);
-    let data = host.node.used_memory();
-    let MemoryFigures { logs, clients, peers, .. } = figures;
-    let overhead = figures.used_bytes();
-    let total = data + overhead;
-    let peak = host.world.clients.statistics.counters.peak_memory_bytes.max(data) + overhead;
-    let replicas = host.node.replica_reports(host.context);
-    let counted = replicas.iter().filter(|replica| replica.copy.is_none() && replica.database < DATABASES);
-    let keys: u64 = counted.map(|replica| replica.keys).sum();
-    let ratio = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
-    let mut fields = vec![
-        ("peak.allocated", integer(peak)),
-        ("total.allocated", integer(total)),
-        ("replication.backlog", integer(logs.used_bytes)),
-        ("clients.slaves", integer(0)),
-        ("clients.normal", integer(clients.used_bytes)),
-        ("cluster.links", integer(peers.used_bytes)),
-        ("overhead.total", integer(overhead)),
-        ("keys.count", integer(keys)),
-        ("keys.bytes-per-key", integer(data.checked_div(keys).unwrap_or(0))),
-        ("dataset.bytes", integer(data)),
-        ("dataset.percentage", Value::Double(100.0 * ratio(data, total))),
-        ("peak.percentage", Value::Double(100.0 * ratio(total, peak))),
-    ];
-    if let Some(usage) = host.platform.usage() {
-        fields.push(("fragmentation", Value::Double(ratio(usage.resident_bytes, total))));
-        fields.push(("fragmentation.bytes", integer(usage.resident_bytes.saturating_sub(total))));
-    }
-    fields.extend([
-        ("budget.bytes", integer(figures.node.budget.total)),
-        ("limit.bytes", integer(figures.limit_bytes)),
-    ]);
-    Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
+/// What `MEMORY STATS` and `MEMORY DOCTOR` report, for one node or for several cores. Sizes are in bytes.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    data: u64,
+    peak_data: u64,
+    overhead: u64,
+    logs: u64,
+    clients: u64,
+    peers: u64,
+    keys: u64,
+    /// 0 if the system does not report it.
+    resident: u64,
+    budget: u64,
+    limit: u64,
+    findings: Vec<String>,
 }
 
-fn diagnosis(host: &Host) -> String {
-    let figures = MemoryFigures::of(host);
+impl Summary {
+    pub(crate) fn of(host: &Host) -> Summary {
+        let figures = MemoryFigures::of(host);
+        let data = host.node.used_memory();
+        let resident = host.platform.usage().map_or(0, |usage| usage.resident_bytes);
+        let replicas = host.node.replica_reports(host.context);
+        let counted =
+            replicas.iter().filter(|replica| replica.copy.is_none() && replica.database < DATABASES);
+        Summary {
+            data,
+            peak_data: host.world.clients.statistics.counters.peak_memory_bytes.max(data),
+            overhead: figures.used_bytes(),
+            logs: figures.logs.used_bytes,
+            clients: figures.clients.used_bytes,
+            peers: figures.peers.used_bytes,
+            keys: counted.map(|replica| replica.keys).sum(),
+            resident,
+            budget: figures.node.budget.total,
+            limit: figures.limit_bytes,
+            findings: diagnose(host, &figures, resident),
+        }
+    }
+
+    /// Adds the summary of the core with this number.
+    pub(crate) fn add(&mut self, core: u8, other: Summary) {
+        self.data += other.data;
+        self.peak_data += other.peak_data;
+        self.overhead += other.overhead;
+        self.logs += other.logs;
+        self.clients += other.clients;
+        self.peers += other.peers;
+        self.keys += other.keys;
+        self.resident += other.resident;
+        self.budget += other.budget;
+        self.limit += other.limit;
+        self.findings.extend(other.findings.iter().map(|finding| format!("Core {core}: {finding}")));
+    }
+
+    pub(crate) fn reply(&self, subcommand: &str) -> Value {
+        if subcommand == "stats" { self.stats() } else { verbatim(self.diagnosis()) }
+    }
+
+    /// Redis's names for what has a counterpart, then the budget.
+    fn stats(&self) -> Value {
+        let total = self.data + self.overhead;
+        let peak = self.peak_data + self.overhead;
+        let ratio = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
+        let mut fields = vec![
+            ("peak.allocated", integer(peak)),
+            ("total.allocated", integer(total)),
+            ("replication.backlog", integer(self.logs)),
+            ("clients.slaves", integer(0)),
+            ("clients.normal", integer(self.clients)),
+            ("cluster.links", integer(self.peers)),
+            ("overhead.total", integer(self.overhead)),
+            ("keys.count", integer(self.keys)),
+            ("keys.bytes-per-key", integer(self.data.checked_div(self.keys).unwrap_or(0))),
+            ("dataset.bytes", integer(self.data)),
+            ("dataset.percentage", Value::Double(100.0 * ratio(self.data, total))),
+            ("peak.percentage", Value::Double(100.0 * ratio(total, peak))),
+        ];
+        if self.resident > 0 {
+            fields.push(("fragmentation", Value::Double(ratio(self.resident, total))));
+            fields.push(("fragmentation.bytes", integer(self.resident.saturating_sub(total))));
+        }
+        fields.extend([("budget.bytes", integer(self.budget)), ("limit.bytes", integer(self.limit))]);
+        Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
+    }
+
+    fn diagnosis(&self) -> String {
+        if self.findings.is_empty() {
+            return "No memory problems were found on this node.\n".to_owned();
+        }
+        let lines: String = self.findings.iter().map(|finding| format!(" * {finding}\n")).collect();
+        format!("Memory problems on this node:\n\n{lines}")
+    }
+}
+
+/// The problems of this node's memory, a sentence or two for each.
+fn diagnose(host: &Host, figures: &MemoryFigures, resident: u64) -> Vec<String> {
     let data = host.node.used_memory();
     let maxmemory = host.node.options().maxmemory_bytes;
-    let resident = host.platform.usage().map_or(0, |usage| usage.resident_bytes);
     let total = data + figures.used_bytes();
     let is_near = |bytes: u64, limit: u64| limit > 0 && bytes >= limit / 10 * 9;
     let mut findings = Vec::new();
@@ -214,9 +270,5 @@ fn diagnosis(host: &Host) -> String {
              deleted; MEMORY PURGE returns the pages that are wholly free."
         ));
     }
-    if findings.is_empty() {
-        return "No memory problems were found on this node.\n".to_owned();
-    }
-    let lines: String = findings.iter().map(|finding| format!(" * {finding}\n")).collect();
-    format!("Memory problems on this node:\n\n{lines}")
+    findings
 }

@@ -1,4 +1,4 @@
-//! The figures behind `INFO`, the metrics, the console and the status. To add one, add a row to `table.rs`.
+//! The figures behind `INFO`, the metrics, the console and the status. To add one, add a row to `table.rs` or `sections.rs`.
 
 pub mod feeds;
 pub(crate) mod info;
@@ -8,6 +8,7 @@ pub(crate) mod own_writes;
 pub(crate) mod readings;
 pub mod report;
 mod row;
+mod sections;
 mod series;
 pub mod status;
 mod table;

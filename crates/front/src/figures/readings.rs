@@ -3,6 +3,7 @@
 use std::cell::LazyCell;
 
 use keypact_data::Statistics;
+use keypact_data::table::Spec;
 use keypact_node::internal::health::Health;
 use keypact_node::internal::sorted::SortedMap;
 use keypact_node::internal::{AccountFigures, NodeFigures, ResidencyFigures, ResidencyReport, SearchFigures};
@@ -14,11 +15,13 @@ use super::memory::{MemoryFigures, MemoryUses};
 use super::status::FullStatus;
 use crate::connection::classes::is_server_command;
 use crate::connection::registry::Clients;
+use crate::cores::ledger::HostFigures;
+use crate::cores::sheet::Merge;
 use crate::host::Host;
 use crate::host::driver_figures::DriverFigures;
 use crate::platform::ProcessUsage;
-use crate::statistics::Counters;
 use crate::statistics::histogram::Log2;
+use crate::statistics::{CommandCounts, Counters};
 
 /// Gathered on first use, so that a reader pays only for what it shows.
 type Lazy<'a, T> = LazyCell<T, Box<dyn FnOnce() -> T + 'a>>;
@@ -30,6 +33,8 @@ fn lazy<'a, T>(gather: impl FnOnce() -> T + 'a) -> Lazy<'a, T> {
 pub(crate) struct Readings<'a> {
     /// The connection that sent `INFO`.
     pub(crate) caller: Option<SessionId>,
+    /// Present if that `INFO` covers all cores of the service.
+    pub(super) host_figures: Option<&'a HostFigures>,
     pub(crate) sources: &'a Sources<'a>,
     pub(crate) host: &'a Host,
     pub(crate) node: &'a Node,
@@ -59,6 +64,7 @@ impl<'a> Readings<'a> {
         let clients = &host.world.clients;
         Readings {
             caller,
+            host_figures: None,
             sources,
             host,
             node,
@@ -89,7 +95,44 @@ impl<'a> Readings<'a> {
     }
 
     pub(crate) fn uptime_seconds(&self) -> u64 {
-        self.host.platform.now_ns().saturating_sub(self.sources.setup.started_ns) / 1_000_000_000
+        let started_ns = self.host_figures.map_or(self.sources.setup.started_ns, |it| it.run.started_ns);
+        self.host.platform.now_ns().saturating_sub(started_ns) / 1_000_000_000
+    }
+
+    pub(super) fn run_id(&self) -> &str {
+        self.host_figures.map_or(&self.sources.setup.run_id, |it| &it.run.id)
+    }
+
+    /// The process to signal in order to stop what the reply describes.
+    pub(super) fn process_id(&self) -> u32 {
+        if self.host_figures.is_some() { self.driver.parent_process_id } else { self.driver.process_id }
+    }
+
+    pub(super) fn maxmemory_bytes(&self) -> u64 {
+        match self.host_figures {
+            Some(_) => self.sources.cores.maxmemory_bytes(),
+            None => self.node.options().maxmemory_bytes,
+        }
+    }
+
+    pub(super) fn memory_limit_bytes(&self) -> u64 {
+        match self.host_figures {
+            Some(_) => self.sources.cores.memory_limit_bytes(),
+            None => self.node.options().memory_limit_bytes,
+        }
+    }
+
+    /// What the reply shows for a merged field whose value at this node is `own`. Other figures are derived from it.
+    pub(super) fn shown(&self, field: &str, own: u64) -> u64 {
+        self.host_figures.map_or(own, |figures| figures.get(field, Merge::Sum))
+    }
+
+    /// The commands that were used.
+    pub(super) fn commands(&self) -> Vec<(&'static Spec, CommandCounts)> {
+        match self.host_figures {
+            Some(figures) => figures.totals.commands(),
+            None => self.clients.statistics.commands().map(|(spec, counts)| (spec, counts.clone())).collect(),
+        }
     }
 
     /// The sum over the local partitions.
@@ -114,9 +157,26 @@ impl<'a> Readings<'a> {
         self.node.counted_memory().max(self.node.used_memory())
     }
 
-    pub(super) fn fragmentation(&self) -> Option<f64> {
-        let accounted = self.node.used_memory() + self.tail_bytes() + self.buffers.total_bytes as u64;
-        self.usage.map(|usage| usage.resident_bytes as f64 / accounted.max(1) as f64)
+    pub(super) fn peak_bytes(&self) -> u64 {
+        self.counters.peak_memory_bytes.max(self.used_bytes())
+    }
+
+    /// The resident memory that the reply shows, and how much of it the data, the logs and the clients account for.
+    pub(super) fn resident_and_accounted(&self) -> Option<(u64, u64)> {
+        let resident = self.shown("used_memory_rss", (*self.usage)?.resident_bytes);
+        let accounted = self.shown("used_memory_dataset", self.node.used_memory())
+            + self.shown("log_tail_bytes", self.tail_bytes())
+            + self.shown("mem_clients_normal", self.buffers.total_bytes as u64);
+        Some((resident, accounted))
+    }
+
+    pub(super) fn storage_hit_rate(&self) -> f64 {
+        let own = self.total_residency();
+        let hits = self.shown("storage_hits", own.hits);
+        match hits + self.shown("storage_misses", own.misses) {
+            0 => 1.0,
+            all => hits as f64 / all as f64,
+        }
     }
 
     pub(crate) fn memory_uses(&self) -> MemoryUses {

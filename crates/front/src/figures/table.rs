@@ -1,21 +1,14 @@
-//! The table of figures. Figures about data describe this node's replicas, and what is not measured is left out.
+//! The table of metrics. Figures about data describe this node's replicas, and what is not measured is left out.
 //!
-//! [`METRICS`] is in the order of `/metrics`, and a row there names its `INFO` field if it has one. The sections of `INFO` follow.
-//! They give those rows their places, and add the figures that are not metrics.
+//! [`METRICS`] is in the order of `/metrics`, and a row there names its `INFO` field if it has one. `sections.rs` gives those fields
+//! their places, and adds the figures that are not metrics.
 
 use keypact_data::containment::contained_count;
-use keypact_data::describe::REDIS_VERSION;
-use sha2::{Digest, Sha256};
 
-use super::listings;
-use super::row::Row::{self, Listing};
-use super::row::{Metric, Value, counter, field, gauge, histogram};
-use super::series::{
-    self, by, by_change, by_disk_keyspace, by_group, by_keyspace, by_purpose, by_reader, own_role,
-};
-use crate::commands::config;
+use super::row::{Metric, Value, counter, gauge, histogram};
+use super::series::{self, by, by_change, by_disk_keyspace, by_group, by_keyspace, by_purpose, by_reader};
+use crate::cores::sheet::Merge::{Maximum, Same};
 use crate::disk::Level;
-use crate::text::hex;
 
 #[rustfmt::skip]
 pub(super) const METRICS: &[Metric] = &[
@@ -37,8 +30,8 @@ pub(super) const METRICS: &[Metric] = &[
     gauge("clock_ahead_seconds", "How far this node's wall clock is ahead of the cluster's time",
         &|r| r.node.clock_ahead_ms(r.host.platform.context()) as f64 / 1e3),
     gauge("time_confirmed", "1 once this node knows the cluster's time", &|r| r.node.members().is_time_confirmed()),
-    gauge("ready", "1 if /ready succeeds", &|r| r.full.not_ready.is_none()).info("ready"),
-    gauge("cluster_version", "The cluster version in effect", &|r| r.node.cluster_version()).info("cluster_version"),
+    gauge("ready", "1 if /ready succeeds", &|r| r.full.not_ready.is_none()).info("ready").merged(Same),
+    gauge("cluster_version", "The cluster version in effect", &|r| r.node.cluster_version()).info("cluster_version").merged(Same),
     gauge("resident_bytes", "Resident memory of the process",
         &|r| r.usage.map(|usage| Value::Bytes(usage.resident_bytes))).info("used_memory_rss"),
     counter("cpu_seconds", "CPU time of the process", &|r| r.usage.map(|usage| usage.user_seconds + usage.system_seconds)),
@@ -80,7 +73,7 @@ pub(super) const METRICS: &[Metric] = &[
 
     // Changes of keyspaces
     gauge("changes_running", "Changes of keyspaces in the cluster, splits and merges included",
-        &|r| r.full.changes.len()).info("keyspace_changes"),
+        &|r| r.full.changes.len()).info("keyspace_changes").merged(Same),
     gauge("changes_blocked", "Those that wait for a node that is down",
         &|r| r.full.changes.iter().filter(|change| change.obstacle.is_some()).count()),
     gauge("change_memory_bytes", "Memory of their second copies here",
@@ -130,16 +123,16 @@ pub(super) const METRICS: &[Metric] = &[
     gauge("search_index_bytes", "Memory of the local replicas' search indexes",
         &|r| r.search.bytes).info("search_used_memory_indexes"),
     gauge("search_indexes_building", "Those of them that are being built",
-        &|r| r.search.building).info("search_indexes_building"),
+        &|r| r.search.building).info("search_indexes_building").merged(Maximum),
     gauge("search_unscanned_keys", "Keys that those builds have yet to visit", &|r| r.search.unscanned_keys),
     gauge("search_waiting_queries", "Parts of queries that wait for an index", &|r| r.search.waiting_queries),
     gauge("search_indexing_failures", "Documents that the local indexes leave out because of an error",
         &|r| r.search.failures).info("search_indexing_failures"),
-    gauge("search_indexes", "Search indexes in the cluster", &|r| r.search.defined).info("search_number_of_indexes"),
+    gauge("search_indexes", "Search indexes in the cluster", &|r| r.search.defined).info("search_number_of_indexes").merged(Same),
     gauge("search_query_bytes", "Memory that queries and their cursors hold",
         &|r| r.search.query_bytes).info("search_used_memory_queries"),
     gauge("search_query_limit_bytes", "Memory that one query may hold",
-        &|r| r.search.query_limit_bytes).info("search_query_memory_limit"),
+        &|r| r.search.query_limit_bytes).info("search_query_memory_limit").merged(Maximum),
 
     // Transactions
     counter("transactions_committed", "Cross-partition transactions committed", &|r| r.transactions.committed),
@@ -187,7 +180,7 @@ pub(super) const METRICS: &[Metric] = &[
 
     // Memory
     gauge("memory_limit_bytes", "The cgroup's memory limit or physical memory, 0 if unknown",
-        &|r| Value::Bytes(r.node.options().memory_limit_bytes)).info("memory_limit"),
+        &|r| Value::Bytes(r.memory_limit_bytes())).info("memory_limit").merged(Same),
     gauge("memory_budget_bytes", "Memory that the node may use besides its data",
         &|r| Value::Bytes(r.memory.node.budget.total)).info("memory_budget"),
     gauge("memory_used_bytes", "The memory of the process, by what it holds", &|r| by("use", r.memory_uses().by_name())),
@@ -196,9 +189,9 @@ pub(super) const METRICS: &[Metric] = &[
     gauge("memory_share_used_bytes", "Memory in use for each share",
         &|r| by("share", r.memory.shares().map(|share| (share.name, share.used_bytes)))),
     gauge("memory_pacing", "1 while writes wait to keep the logs or feeds within their share",
-        &|r| r.memory.node.is_pacing).info("memory_budget_pacing"),
+        &|r| r.memory.node.is_pacing).info("memory_budget_pacing").merged(Maximum),
     gauge("memory_account_request_limit_bytes", "Memory that one request may take when it is alone",
-        &|r| Value::Bytes(r.account.request_limit_bytes)).info("memory_account_request_limit"),
+        &|r| Value::Bytes(r.account.request_limit_bytes)).info("memory_account_request_limit").merged(Maximum),
     gauge("memory_account_capacity_bytes", "Memory that all requests may take together now",
         &|r| Value::Bytes(r.account.capacity_bytes)).info("memory_account_capacity"),
     gauge("memory_account_used_bytes", "Memory that requests hold",
@@ -210,7 +203,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge("memory_account_wanted_bytes", "Memory that they wait for",
         &|r| by_purpose(r, |it| it.wanted_bytes)).info("memory_account_wanted"),
     gauge("memory_account_longest_wait_seconds", "The longest of their waits so far",
-        &|r| Value::Nanoseconds(r.account.longest_wait_ms * 1_000_000)).info("memory_account_longest_wait_usec"),
+        &|r| Value::Nanoseconds(r.account.longest_wait_ms * 1_000_000)).info("memory_account_longest_wait_usec").merged(Maximum),
     counter("memory_account_waits", "Times that a request waited for memory", &|r| r.account.waits).info("memory_account_waits"),
     counter("memory_account_retries", "Times that a request was undone because others held the memory",
         &|r| r.account.retries).info("memory_account_retries"),
@@ -225,9 +218,9 @@ pub(super) const METRICS: &[Metric] = &[
 
     // Threads
     gauge("longest_turn_seconds", "The main thread's longest time between two polls for I/O",
-        &|r| Value::Nanoseconds(r.driver.longest_turn.wall_ns)).info("longest_turn_usec"),
+        &|r| Value::Nanoseconds(r.driver.longest_turn.wall_ns)).info("longest_turn_usec").merged(Maximum),
     gauge("longest_turn_cpu_seconds", "The most CPU time that it used between two polls",
-        &|r| Value::Nanoseconds(r.driver.longest_turn.cpu_ns)).info("longest_turn_cpu_usec"),
+        &|r| Value::Nanoseconds(r.driver.longest_turn.cpu_ns)).info("longest_turn_cpu_usec").merged(Maximum),
     gauge("background_allowance_percent", "Share of one thread's time that background work may use; 100 while nothing limits it",
         &|r| r.figures.background.allowance_percent),
     counter("background_pauses", "Times that background work waited for its allowance", &|r| r.figures.background.pauses),
@@ -244,14 +237,14 @@ pub(super) const METRICS: &[Metric] = &[
     gauge("disk_low", "1 if less than twice the reserve is free", &|r| r.sources.space.level >= Level::Low),
     gauge("disk_full", "1 if this node's disk is below its reserve", &|r| r.sources.space.level == Level::Full),
     gauge("log_durable_lsn", "Log sequence number up to which the log is on disk",
-        &|r| r.driver.durable_lsn).info("log_durable_lsn"),
+        &|r| r.driver.durable_lsn).info("log_durable_lsn").merged(Same),
     gauge("log_bytes", "Bytes of log segments that hold records", &|r| r.driver.log.bytes).info("aof_current_size"),
     histogram("log_batch_bytes", "Bytes per write to the log", &|r| Value::histogram(&r.driver.log.batch_bytes, 1.0)),
     histogram("log_sync_seconds", "Write and sync of a frame of the log",
         &|r| Value::histogram(&r.driver.log.sync_us, 1e-6)).info("log_syncs"),
 
     // Regions and peers
-    gauge("edge", "1 if this is an edge node", &|r| r.node.options().location.is_edge()).info("edge"),
+    gauge("edge", "1 if this is an edge node", &|r| r.node.options().location.is_edge()).info("edge").merged(Same),
     gauge("gateway", "1 if this is a gateway", &|r| r.full.gateways.iter().any(|it| it.id == r.node.id().0)),
     gauge("live_gateways", "Gateways that this node reaches, including itself",
         &|r| r.full.gateways.iter().filter(|gateway| gateway.alive).count()),
@@ -261,7 +254,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge("peer_round_trip_seconds", "Estimated round trip to each live peer", &series::round_trips),
     gauge("reader_staleness_seconds", "How old the data of each local reader may be; +Inf if that is not known",
         &series::staleness),
-    gauge("peers_connected", "Peers to which both connections are up", &|r| r.driver.connected_peers).info("connected_peers"),
+    gauge("peers_connected", "Peers to which both connections are up", &|r| r.driver.connected_peers).info("connected_peers").merged(Same),
     gauge("peers_relayed", "Peers that are reached only through other nodes", &|r| r.node.members().relayed_peers().len()),
     counter("peer_messages_sent", "Messages sent to peers", &|r| r.driver.links.messages_out),
     counter("peer_sent_bytes", "Bytes sent to peers", &|r| r.driver.links.bytes_out).info("peer_bytes_sent"),
@@ -273,213 +266,3 @@ pub(super) const METRICS: &[Metric] = &[
     counter("peer_messages_dropped", "Messages to peers not sent, by reason", &series::dropped_messages),
     counter("peer_cuts", "Peer connections rejected, by reason", &|r| by("reason", r.driver.links.cuts.clone())),
 ];
-
-#[rustfmt::skip]
-pub(super) const SERVER: &[Row] = &[
-    field("redis_version", &|_| REDIS_VERSION),
-    // What a Redis built from a release archive reports.
-    field("redis_git_sha1", &|_| "00000000"),
-    field("redis_git_dirty", &|_| false),
-    field("keypact_version", &|_| env!("CARGO_PKG_VERSION")),
-    // A hash, since a peer's handshake uses the id itself.
-    field("keypact_cluster_id", &|r| hex(&Sha256::digest(r.sources.setup.options.cluster_id)[..16])),
-    // For tools whose user may not run `CONFIG GET`.
-    field("keypact_value_limit_bytes", &|r| r.node.replicas().value_limit_bytes()),
-    field("redis_mode", &|r| if r.is_for_sentinel() { "sentinel" } else { "standalone" }),
-    field("os", &|_| std::env::consts::OS),
-    field("arch_bits", &|_| usize::BITS),
-    field("process_id", &|r| r.driver.process_id),
-    field("keypact_core", &|r| r.node.options().location.core().map(|core| core.number.to_string())),
-    field("keypact_cores", &|r| r.node.options().location.core().map(|core| core.count.to_string())),
-    field("run_id", &|r| r.sources.setup.run_id.to_string()),
-    field("tcp_port", &|r| r.caller.and_then(|id| r.clients.get(id)).map_or(0, |it| it.local_address.port())),
-    field("server_time_usec", &|r| r.host.platform.wall().as_micros().to_string()),
-    field("uptime_in_seconds", &|r| r.uptime_seconds()),
-    field("uptime_in_days", &|r| r.uptime_seconds() / 86_400),
-    field("io_threads", &|r| r.sources.setup.options.shown.io_threads),
-    field("io_threads_active", &|r| r.sources.setup.options.shown.io_threads > 0),
-];
-
-#[rustfmt::skip]
-pub(super) const CLIENTS: &[Row] = &[
-    shared("connected_clients"),
-    field("maxclients", &|r| r.sources.setup.max_clients(r.host)),
-    field("client_recent_max_input_buffer", &|r| r.buffers.largest_input_bytes),
-    field("client_recent_max_output_buffer", &|r| r.buffers.largest_output_bytes),
-    field("blocked_clients", &|r| r.sessions.blocked_clients + r.clients.iter().filter(|it| r.clients.is_paused(it)).count()),
-    shared("tracking_clients"),
-    field("watching_clients", &|r| r.sessions.watching_clients),
-    field("total_watched_keys", &|r| r.sessions.watched_keys),
-    field("pubsub_clients", &|r| r.clients.iter().filter(|it| it.profile.is_subscribed).count()),
-];
-
-pub(super) const MEMORY: &[Row] = &[
-    field("used_memory", &|r| Value::Bytes(r.used_bytes())),
-    field("used_memory_peak", &|r| Value::Bytes(r.counters.peak_memory_bytes.max(r.used_bytes()))),
-    shared("used_memory_rss"),
-    field("mem_fragmentation_ratio", &|r| r.fragmentation().map(|ratio| format!("{ratio:.2}"))),
-    field("used_memory_dataset", &|r| r.node.used_memory()),
-    field("active_defrag_running", &|r| r.driver.is_defragmenting),
-    field("active_defrag_passes", &|r| r.driver.defragmentation_passes),
-    shared("storage_resident_bytes"),
-    shared("storage_stored_bytes"),
-    shared("storage_cold_keys"),
-    shared("storage_file_bytes"),
-    shared("storage_cache_bytes"),
-    shared("storage_hits"),
-    shared("storage_misses"),
-    field("storage_hit_rate", &|r| format!("{:.4}", r.total_residency().hit_rate().unwrap_or(1.0))),
-    field("storage_miss_latency_us", &|r| r.total_residency().miss_latency_us().unwrap_or(0)),
-    field("maxmemory", &|r| Value::Bytes(r.node.options().maxmemory_bytes)),
-    field("maxmemory_policy", &|r| r.caller.map(|id| config::eviction(r.host, id).to_string())),
-    field("mem_not_counted_for_evict", &|r| r.used_bytes() - r.node.counted_memory()),
-    field("mem_clients_normal", &|r| r.buffers.total_bytes),
-    field("number_of_cached_scripts", &|r| r.sessions.cached_scripts),
-    field("number_of_functions", &|r| r.sessions.functions),
-    field("number_of_libraries", &|r| r.sessions.libraries),
-    shared("once_tokens"),
-    shared("once_bytes"),
-    field("log_tail_bytes", &|r| r.tail_bytes()),
-    shared("memory_limit"),
-    shared("memory_budget"),
-    field("memory_budget_used", &|r| Value::Bytes(r.memory.used_bytes())),
-    Listing(listings::memory_shares),
-    shared("memory_budget_pacing"),
-    Listing(listings::memory_uses),
-    shared("memory_account_request_limit"),
-    shared("memory_account_capacity"),
-    shared("memory_account_used"),
-    Listing(listings::account_purposes),
-    shared("memory_account_waiting"),
-    shared("memory_account_wanted"),
-    shared("memory_account_longest_wait_usec"),
-    shared("memory_account_waits"),
-    shared("memory_account_retries"),
-    shared("memory_account_refusals"),
-    Listing(listings::account_requests),
-    shared("memory_cursors"),
-];
-
-pub(super) const PERSISTENCE: &[Row] = &[
-    // A node answers only after recovery, always writes its log, and stops when a write fails.
-    field("loading", &|_| false),
-    field("async_loading", &|_| false),
-    field("rdb_changes_since_last_save", &|r| r.total(|it| it.changes)),
-    field("rdb_last_save_time", &|r| r.sources.saves.last_saved_seconds),
-    Listing(listings::saves),
-    field("aof_rewrite_scheduled", &|_| false),
-    field("aof_enabled", &|_| true),
-    field("aof_last_write_status", &|_| "ok"),
-    shared("aof_current_size"),
-    shared("checkpoints"),
-];
-
-#[rustfmt::skip]
-pub(super) const STATS: &[Row] = &[
-    shared("total_connections_received"),
-    field("total_commands_processed", &|r| r.counters.commands),
-    field("instantaneous_ops_per_sec", &|r| r.clients.statistics.rates.commands.round()),
-    shared("total_net_input_bytes"),
-    shared("total_net_output_bytes"),
-    field("instantaneous_input_kbps", &|r| format!("{:.2}", r.clients.statistics.rates.input_bytes / 1024.0)),
-    field("instantaneous_output_kbps", &|r| format!("{:.2}", r.clients.statistics.rates.output_bytes / 1024.0)),
-    shared("rejected_connections"),
-    shared("evicted_clients"),
-    shared("keyspace_hits"),
-    shared("keyspace_misses"),
-    shared("expired_keys"),
-    shared("evicted_keys"),
-    shared("expired_subkeys"),
-    field("pubsub_channels", &|r| r.sessions.pubsub_channels),
-    field("pubsub_patterns", &|r| r.sessions.pubsub_patterns),
-    field("pubsubshard_channels", &|r| r.sessions.pubsub_shard_channels),
-    shared("tracking_total_keys"),
-    field("tracking_total_items", &|r| r.figures.tracking.items),
-    field("tracking_total_prefixes", &|r| r.figures.tracking.prefixes),
-    shared("tracking_total_flushes"),
-    field("io_threaded_reads_processed", &|r| r.counters.threaded_reads),
-    field("total_error_replies", &|r| r.counters.error_replies),
-    field("client_query_buffer_limit_disconnections", &|r| r.counters.input_limit_disconnections),
-    field("client_output_buffer_limit_disconnections", &|r| r.counters.output_limit_disconnections),
-    shared("acl_access_denied_auth"),
-    field("acl_access_denied_cmd",
-        &|r| r.counters.denied_commands - r.counters.denied_keys - r.counters.denied_channels - r.counters.denied_databases),
-    field("acl_access_denied_key", &|r| r.counters.denied_keys),
-    field("acl_access_denied_channel", &|r| r.counters.denied_channels),
-    field("acl_access_denied_db", &|r| r.counters.denied_databases),
-    shared("eventloop_cycles"),
-    field("eventloop_duration_sum", &|r| r.counters.batch_us.sum()),
-    shared("log_syncs"),
-    shared("peer_bytes_sent"),
-    shared("peer_bytes_received"),
-    shared("longest_turn_usec"),
-    shared("longest_turn_cpu_usec"),
-    shared("jobs_running"),
-    shared("jobs_waiting"),
-    shared("jobs_started"),
-];
-
-pub(super) const REPLICATION: &[Row] = &[
-    Listing(listings::replication),
-    field("master_repl_offset", &|r| r.offset()),
-    field("keypact_role", &|r| own_role(&r.status).unwrap_or("follower")),
-];
-
-pub(super) const CPU: &[Row] = &[
-    field("used_cpu_sys", &|r| r.usage.map(|usage| format!("{:.6}", usage.system_seconds))),
-    field("used_cpu_user", &|r| r.usage.map(|usage| format!("{:.6}", usage.user_seconds))),
-];
-
-pub(super) const CLUSTER: &[Row] = &[
-    // Some cluster clients refuse a server that says 0, and some plain clients one that says 1.
-    field("cluster_enabled", &|r| r.node.options().local_scans),
-];
-
-pub(super) const KEYPACT: &[Row] = &[
-    field("cluster", &|r| r.full.status.cluster.escape_debug().to_string()),
-    shared("cluster_version"),
-    field("node", &|r| r.node.id().0),
-    field("region", &|r| r.node.options().location.region().to_owned()),
-    shared("edge"),
-    field("gateway", &|r| r.node.options().gateway),
-    field("members", &|r| r.full.status.nodes.len()),
-    shared("connected_peers"),
-    shared("ready"),
-    field("platform", &|r| if r.driver.is_portable { "portable" } else { "linux" }),
-    shared("log_durable_lsn"),
-    Listing(listings::groups),
-    shared("keyspace_changes"),
-    Listing(listings::changes),
-];
-
-pub(super) const FEEDS: &[Row] = &[
-    field("feed_bytes", &|r| Value::Bytes(r.feeds.bytes.values().sum())),
-    Listing(listings::feeds),
-    shared("feed_disk_bytes"),
-    shared("feed_disk_read_bytes"),
-    field("feed_readers", &|r| r.feeds.readers.len()),
-    Listing(listings::feed_readers),
-];
-
-pub(super) const SEARCH: &[Row] = &[
-    shared("search_number_of_indexes"),
-    shared("search_used_memory_indexes"),
-    shared("search_indexes_building"),
-    shared("search_used_memory_queries"),
-    shared("search_query_memory_limit"),
-    shared("search_indexing_failures"),
-];
-
-/// The metric that has this `INFO` field. A constant that names an unknown field does not compile.
-const fn shared(field: &'static str) -> Row {
-    let mut index = 0;
-    while index < METRICS.len() {
-        match METRICS[index].info_field {
-            Some(name) if name.eq_ignore_ascii_case(field) => {
-                return Row::Field { name, read: METRICS[index].read };
-            }
-            _ => index += 1,
-        }
-    }
-    panic!("no metric has this INFO field")
-}

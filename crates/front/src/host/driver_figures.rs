@@ -5,6 +5,8 @@ use crate::statistics::histogram::Log2;
 #[derive(Clone, Debug, Default)]
 pub struct DriverFigures {
     pub process_id: u32,
+    /// For a core, this is its supervisor.
+    pub parent_process_id: u32,
     /// Whether Linux-only calls are avoided.
     pub is_portable: bool,
     pub log: LogFigures,

@@ -14,6 +14,8 @@ const EARLY_SEND_CLIENTS: usize = 32;
 
 /// Marks the sessions that the driver opens at the node by itself, as the console does. It gets their replies.
 pub const DRIVER_SESSION_BIT: u64 = 1 << 63;
+/// Marks those in which the front end runs a command for a client of another core.
+pub(crate) const VISITOR_SESSION_BITS: u64 = DRIVER_SESSION_BIT | 1 << 62;
 
 pub struct World {
     pub clients: Clients,
@@ -21,6 +23,8 @@ pub struct World {
     /// What the node has logged since the last batch, for the console.
     pub(crate) events: Vec<LogEvent>,
     pub(crate) subscriber_output_bytes: usize,
+    /// The node's replies in sessions with [`VISITOR_SESSION_BITS`], each with the number of its command.
+    pub(crate) visitor_replies: Vec<(SessionId, u64, Value)>,
 }
 
 impl World {
@@ -38,6 +42,15 @@ impl World {
         }
     }
 
+    #[cold]
+    fn reply_without_connection(&mut self, session: SessionId, seq: u64, value: Value) {
+        if session.0 & VISITOR_SESSION_BITS == VISITOR_SESSION_BITS {
+            self.visitor_replies.push((session, seq, value));
+        } else {
+            self.driver.reply(session, seq, value);
+        }
+    }
+
     pub(crate) fn push_to_client(&mut self, id: SessionId, value: Value) {
         self.clients.push(id, value, self.subscriber_output_bytes);
     }
@@ -48,7 +61,7 @@ impl World {
 impl NodeIo for World {
     fn reply(&mut self, session: SessionId, seq: u64, value: Value) {
         if session.0 & DRIVER_SESSION_BIT != 0 {
-            return self.driver.reply(session, seq, value);
+            return self.reply_without_connection(session, seq, value);
         }
         self.send_early(session);
         self.clients.reply(session, seq, value);

@@ -1,11 +1,14 @@
 //! `COMMANDLOG`, and `SLOWLOG` as its log of slow commands. A command's duration runs from its dispatch to its reply, so it includes replication.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use keypact_data::Command;
+use keypact_node::internal::sorted::CompactSort;
 use keypact_resp::{ErrorReply, Value};
+use serde::{Deserialize, Serialize};
 
 use crate::connection::address::Address;
 use crate::text::{Reply, SYNTAX, copy, integer, keyword, number, unsupported};
@@ -16,8 +19,7 @@ pub const ARGUMENT_BYTES_MAX: usize = 128;
 const SHOWN_DEFAULT: i64 = 10;
 
 struct Entry {
-    id: u64,
-    unix_seconds: u64,
+    unix_us: u64,
     /// Microseconds or bytes.
     measure: u64,
     /// The shortened command in RESP: one allocation, because a slow disk makes every write slow.
@@ -112,8 +114,7 @@ impl CommandLogs {
     ) {
         for (log, measure) in self.0.iter_mut().zip(measures).filter(|(log, measure)| log.wants(*measure)) {
             log.entries.push_front(Entry {
-                id: log.next_id,
-                unix_seconds: wall.as_secs(),
+                unix_us: wall.as_micros() as u64,
                 measure,
                 text: shorten(text),
                 address: address.clone(),
@@ -125,6 +126,65 @@ impl CommandLogs {
     }
 
     pub(crate) fn execute(&mut self, subcommand: &str, command: &Command) -> Reply {
+        let request = Request::parse(subcommand, command)?;
+        let excerpt = self.take_excerpt(request);
+        Ok(request.reply(vec![excerpt]))
+    }
+
+    /// Copies what the reply to a request needs. A reset takes effect here.
+    pub(crate) fn take_excerpt(&mut self, request: Request) -> Excerpt {
+        let log = &mut self.0[request.log];
+        log.entries.truncate(log.capacity);
+        let count = match request.action {
+            Action::Get(count) => count,
+            Action::Length => 0,
+            Action::Reset => {
+                log.entries = VecDeque::new();
+                0
+            }
+        };
+        let newest = log.entries.iter().take(count).map(Entry::copy).collect();
+        Excerpt { logged: log.next_id, length: log.entries.len(), capacity: log.capacity, newest }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Action {
+    /// At most this many entries.
+    Get(usize),
+    Length,
+    Reset,
+}
+
+/// A valid `SLOWLOG` or `COMMANDLOG`.
+#[derive(Clone, Copy)]
+pub(crate) struct Request {
+    log: usize,
+    action: Action,
+}
+
+/// The part of one node's log that a [`Request`] needs.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Excerpt {
+    /// The number of entries that the log has ever had.
+    logged: u64,
+    length: usize,
+    capacity: usize,
+    /// Newest first.
+    newest: Vec<CopiedEntry>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct CopiedEntry {
+    unix_us: u64,
+    measure: u64,
+    text: Vec<u8>,
+    address: String,
+    name: Vec<u8>,
+}
+
+impl Request {
+    pub(crate) fn parse(subcommand: &str, command: &Command) -> Result<Request, ErrorReply> {
         let is_slow_log = command.spec().container() == Some("slowlog");
         let length = command.arguments().len();
         if is_slow_log && length > 3 {
@@ -141,20 +201,34 @@ impl CommandLogs {
         let index = if is_slow_log { Some(SLOW) } else { NAMES.iter().position(|known| *known == name) };
         let unknown =
             ErrorReply::fixed("ERR", "type should be one of the following: slow, large-request, large-reply");
-        let log = &mut self.0[index.ok_or(unknown)?];
-        log.entries.truncate(log.capacity);
-        match subcommand {
-            "len" => Ok(integer(log.entries.len() as u64)),
-            "reset" => {
-                log.entries = VecDeque::new();
-                Ok(Value::ok())
-            }
-            "get" => {
-                let entries = log.entries.iter().take(usize::try_from(count).unwrap_or(usize::MAX));
-                Ok(Value::Array(entries.map(Entry::to_value).collect()))
-            }
-            _ => Err(unsupported(command)),
+        let log = index.ok_or(unknown)?;
+        let action = match subcommand {
+            "get" => Action::Get(usize::try_from(count).unwrap_or(usize::MAX)),
+            "len" => Action::Length,
+            "reset" => Action::Reset,
+            _ => return Err(unsupported(command)),
+        };
+        Ok(Request { log, action })
+    }
+
+    /// The reply of one log that has received the entries of all of these.
+    pub(crate) fn reply(self, excerpts: Vec<Excerpt>) -> Value {
+        let capacity = excerpts.iter().map(|excerpt| excerpt.capacity).max().unwrap_or(0);
+        let length = excerpts.iter().map(|excerpt| excerpt.length).sum::<usize>().min(capacity);
+        let count = match self.action {
+            Action::Get(count) => count.min(length),
+            Action::Length => return integer(length as u64),
+            Action::Reset => return Value::ok(),
+        };
+        let logged: u64 = excerpts.iter().map(|excerpt| excerpt.logged).sum();
+        let is_merged = excerpts.len() > 1;
+        let mut entries: Vec<CopiedEntry> = excerpts.into_iter().flat_map(|excerpt| excerpt.newest).collect();
+        if is_merged {
+            entries.compact_sort_by_key(|entry| Reverse(entry.unix_us));
         }
+        // An entry's id is the number of entries before it.
+        let numbered = entries.into_iter().take(count).zip((0..logged).rev());
+        Value::Array(numbered.map(|(entry, id)| entry.into_value(id)).collect())
     }
 }
 
@@ -166,14 +240,26 @@ impl Log {
 }
 
 impl Entry {
-    fn to_value(&self) -> Value {
+    fn copy(&self) -> CopiedEntry {
+        CopiedEntry {
+            unix_us: self.unix_us,
+            measure: self.measure,
+            text: self.text.to_vec(),
+            address: self.address.to_string(),
+            name: self.name.to_vec(),
+        }
+    }
+}
+
+impl CopiedEntry {
+    fn into_value(self, id: u64) -> Value {
         Value::Array(vec![
-            integer(self.id),
-            integer(self.unix_seconds),
+            integer(id),
+            integer(self.unix_us / 1_000_000),
             integer(self.measure),
             Value::Array(split(&self.text).1.map(copy).collect()),
-            Value::bulk(self.address.to_string()),
-            Value::Bulk(self.name.clone()),
+            Value::bulk(self.address),
+            Value::bulk(self.name),
         ])
     }
 }

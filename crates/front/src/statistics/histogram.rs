@@ -26,6 +26,16 @@ impl Log2 {
         self.sum = self.sum.saturating_add(other.sum);
     }
 
+    /// The number of values in each bucket, by its index.
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (u8, u64)> {
+        (0..).zip(self.counts)
+    }
+
+    /// Adds values to a bucket, but not to the sum.
+    pub(crate) fn add_to_bucket(&mut self, bucket: u8, count: u64) {
+        self.counts[usize::from(bucket).min(BUCKETS - 1)] += count;
+    }
+
     /// What was recorded since an earlier copy.
     pub(crate) fn since(&self, before: &Log2) -> Log2 {
         let counts = std::array::from_fn(|bucket| self.counts[bucket].saturating_sub(before.counts[bucket]));

@@ -4,10 +4,12 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use keypact_data::Command;
-use keypact_node::internal::sorted::SortedMap;
+use keypact_data::table::Spec;
+use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use keypact_resp::{ErrorReply, Value};
+use serde::{Deserialize, Serialize};
 
-use super::Statistics;
+use super::{CommandCounts, Statistics};
 use crate::platform::Platform;
 use crate::text::{Reply, integer, keyword, unsupported, verbatim};
 
@@ -17,28 +19,33 @@ const SAMPLES: usize = 160;
 const BAR_WIDTH: u64 = 40;
 
 /// The highest latency of an event within one second.
+#[derive(Clone, Copy, Serialize, Deserialize)]
 struct Spike {
     unix_seconds: u64,
     ms: u64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Series {
     /// Oldest first.
     samples: VecDeque<Spike>,
     highest_ms: u64,
 }
 
+/// The spikes of each event, by its name.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Events(SortedMap<String, Series>);
+
 pub(crate) struct Spikes {
     platform: Rc<dyn Platform>,
     /// 0 turns the monitor off.
     pub(crate) threshold_ms: u64,
-    events: SortedMap<&'static str, Series>,
+    pub(crate) events: Events,
 }
 
 impl Spikes {
     pub(super) fn new(platform: Rc<dyn Platform>) -> Spikes {
-        Spikes { platform, threshold_ms: 0, events: SortedMap::new() }
+        Spikes { platform, threshold_ms: 0, events: Events::default() }
     }
 
     #[inline]
@@ -51,17 +58,26 @@ impl Spikes {
     #[cold]
     fn record(&mut self, event: &'static str, elapsed_ms: u64) {
         let spike = Spike { unix_seconds: self.platform.wall().as_secs(), ms: elapsed_ms };
-        self.events.entry(event).or_default().add(spike);
+        self.events.0.entry(event.to_owned()).or_default().add(spike);
+    }
+
+    /// A monitor with the same threshold, and the spikes of several cores.
+    pub(crate) fn merged(&self, cores: impl Iterator<Item = Events>) -> Spikes {
+        let mut events = Events::default();
+        for (event, series) in cores.flat_map(|events| events.0) {
+            events.0.entry(event).or_default().merge(series);
+        }
+        Spikes { platform: self.platform.clone(), threshold_ms: self.threshold_ms, events }
     }
 
     fn summary(&self) -> String {
-        if self.events.is_empty() {
+        if self.events.0.is_empty() {
             return match self.threshold_ms {
                 0 => "Latency monitoring is off. Turn it on with CONFIG SET latency-monitor-threshold <milliseconds>.\n".to_owned(),
                 ms => format!("No latency spike of {ms} ms or more was observed.\n"),
             };
         }
-        self.events.iter().map(|(event, series)| series.headline(event)).collect()
+        self.events.0.iter().map(|(event, series)| series.headline(event)).collect()
     }
 }
 
@@ -80,11 +96,22 @@ impl Series {
         }
     }
 
+    fn merge(&mut self, other: Series) {
+        let mut samples: Vec<Spike> = self.samples.drain(..).chain(other.samples).collect();
+        samples.compact_sort_by_key(|spike| spike.unix_seconds);
+        samples.into_iter().for_each(|spike| self.add(spike));
+        self.highest_ms = self.highest_ms.max(other.highest_ms);
+    }
+
     /// Its part of the reply to `LATENCY LATEST`.
-    fn latest_row(&self, event: &'static str) -> Option<Value> {
+    fn latest_row(&self, event: &str) -> Option<Value> {
         let last = self.samples.back()?;
-        let row =
-            vec![Value::bulk(event), integer(last.unix_seconds), integer(last.ms), integer(self.highest_ms)];
+        let row = vec![
+            Value::bulk(event.to_owned()),
+            integer(last.unix_seconds),
+            integer(last.ms),
+            integer(self.highest_ms),
+        ];
         Some(Value::Array(row))
     }
 
@@ -105,12 +132,22 @@ impl Series {
     }
 }
 
+/// Whether the command names this event or command, or names none.
+fn is_named(command: &Command, name: &str) -> bool {
+    let mut names = command.arguments().iter().skip(2);
+    names.len() == 0 || names.any(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+}
+
 pub(crate) fn execute(statistics: &mut Statistics, subcommand: &str, command: &Command) -> Reply {
-    let events = &mut statistics.spikes.events;
+    match subcommand {
+        "histogram" => Ok(histograms(statistics.commands(), command)),
+        _ => execute_on_spikes(&mut statistics.spikes, subcommand, command),
+    }
+}
+
+pub(crate) fn execute_on_spikes(spikes: &mut Spikes, subcommand: &str, command: &Command) -> Reply {
+    let events = &mut spikes.events.0;
     let event = keyword(command, 2);
-    let names = || command.arguments().iter().skip(2);
-    let is_named =
-        |name: &str| names().len() == 0 || names().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     Ok(match subcommand {
         "latest" => {
             let rows = events.iter().filter_map(|(event, series)| series.latest_row(event));
@@ -123,21 +160,25 @@ pub(crate) fn execute(statistics: &mut Statistics, subcommand: &str, command: &C
         }
         "reset" => {
             let before = events.len();
-            events.retain(|event, _| !is_named(event));
+            events.retain(|event, _| !is_named(command, event));
             integer((before - events.len()) as u64)
         }
         "graph" => match events.get(event.as_str()) {
-            Some(series) => verbatim(series.graph(&event, statistics.spikes.platform.wall().as_secs())),
+            Some(series) => verbatim(series.graph(&event, spikes.platform.wall().as_secs())),
             None => return Err(ErrorReply::err(format!("No samples available for event '{event}'"))),
         },
-        "doctor" => verbatim(statistics.spikes.summary()),
-        "histogram" => histograms(statistics, &is_named),
+        "doctor" => verbatim(spikes.summary()),
         _ => return Err(unsupported(command)),
     })
 }
 
-fn histograms(statistics: &Statistics, is_named: &dyn Fn(&str) -> bool) -> Value {
-    let wanted = statistics.commands().filter(|(spec, counts)| {
+/// `LATENCY HISTOGRAM`
+pub(crate) fn histograms<'a>(
+    commands: impl Iterator<Item = (&'static Spec, &'a CommandCounts)>,
+    command: &Command,
+) -> Value {
+    let is_named = |name: &str| is_named(command, name);
+    let wanted = commands.filter(|(spec, counts)| {
         counts.latency_us.count() > 0 && (is_named(spec.name) || spec.container().is_some_and(is_named))
     });
     let rows = wanted.map(|(spec, counts)| {

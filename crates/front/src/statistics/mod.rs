@@ -9,6 +9,7 @@ use std::rc::Rc;
 use keypact_data::table::{self, CommandId, Spec};
 use keypact_node::internal::sorted::SortedMap;
 use keypact_resp::Value;
+use serde::{Deserialize, Serialize};
 
 use self::command_log::CommandLogs;
 use self::histogram::Log2;
@@ -47,13 +48,47 @@ pub struct Counters {
     pub(super) peak_memory_bytes: u64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct CommandCounts {
     pub(super) calls: u64,
     pub(super) rejected: u64,
     pub(super) failed: u64,
     pub(super) nanoseconds: u64,
     pub(super) latency_us: Log2,
+}
+
+/// One number of [`CommandCounts`]. Variants are encoded by position: only append.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum Measure {
+    Calls,
+    Rejected,
+    Failed,
+    Nanoseconds,
+    /// The calls in this bucket of the histogram.
+    Latency(u8),
+}
+
+impl CommandCounts {
+    pub(crate) fn measures(&self) -> impl Iterator<Item = (Measure, u64)> {
+        let counts = [
+            (Measure::Calls, self.calls),
+            (Measure::Rejected, self.rejected),
+            (Measure::Failed, self.failed),
+            (Measure::Nanoseconds, self.nanoseconds),
+        ];
+        let buckets = self.latency_us.counts().map(|(bucket, count)| (Measure::Latency(bucket), count));
+        counts.into_iter().chain(buckets)
+    }
+
+    pub(crate) fn add(&mut self, measure: Measure, number: u64) {
+        match measure {
+            Measure::Calls => self.calls += number,
+            Measure::Rejected => self.rejected += number,
+            Measure::Failed => self.failed += number,
+            Measure::Nanoseconds => self.nanoseconds += number,
+            Measure::Latency(bucket) => self.latency_us.add_to_bucket(bucket, number),
+        }
+    }
 }
 
 /// The clients' traffic, as totals or as rates.

@@ -33,6 +33,12 @@ impl Node {
         self.sessions.subscriptions_of(session)
     }
 
+    /// The channels, the patterns and the shard channels that have a subscriber at this node.
+    #[doc(hidden)]
+    pub fn subscribed_names(&self) -> [impl Iterator<Item = &[u8]>; 3] {
+        self.sessions.subscribed_names()
+    }
+
     /// A connection's transaction. The caller must not have submitted the command that ends it. O(log connections).
     #[doc(hidden)]
     #[inline]

@@ -138,6 +138,7 @@ impl Driver for Io {
         let findings = self.scrubber.findings();
         DriverFigures {
             process_id: std::process::id(),
+            parent_process_id: std::os::unix::process::parent_id(),
             is_portable: platform::is_portable(),
             log: self.log.thread.figures(),
             durable_lsn: self.log.thread.durable().0,

@@ -63,6 +63,12 @@ fn id_in(command: &Command) -> Result<u64, ErrorReply> {
     id.ok_or(ErrorReply::fixed("Bad", "cursor ID"))
 }
 
+/// Whether a cursor with this id was opened at that node.
+#[must_use]
+pub fn is_cursor_of(node: NodeId, id: u64) -> bool {
+    id / ID_MARK == 1 && id & NODE_MASK == node.0 & NODE_MASK
+}
+
 fn not_found(id: u64, reason: &str) -> ErrorReply {
     ErrorReply::new("Cursor", format!("not found, id: {id}{reason}"))
 }

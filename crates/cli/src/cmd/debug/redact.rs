@@ -23,7 +23,8 @@ const SECRET_WORDS: &str = "auth pass secret token user";
 /// The lines of `INFO` whose values are more than figures.
 const TEXT_INFO: &str = "aof_last_bgrewrite_status aof_last_write_status cluster keypact_cluster_id keypact_role \
     keypact_version master0 master_host master_link_status maxmemory_policy module os platform \
-    rdb_last_bgsave_status redis_mode redis_version region role run_id";
+    paused_actions rdb_last_bgsave_status redis_mode redis_version region role run_id \
+    availability_zone used_memory_dataset_perc used_memory_peak_perc";
 /// The labels of metrics. A `code` is one of a fixed list, unlike those in `INFO`, which scripts can make up.
 const LABELS: &str = "code command group keyspace keyspaces kind le node_id partition peer peer_region purpose reader \
     reason role severity share use";
