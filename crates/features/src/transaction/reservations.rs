@@ -10,6 +10,7 @@ use keypact_coordination::two_phase_commit::{Lock, Mode, TransactionId, Work};
 use keypact_data::internal::account::{self, Purpose};
 use keypact_data::internal::spill::Needs;
 use keypact_data::internal::{STAGED_BYTES_MAX, Staging};
+use keypact_data::script::Called;
 use keypact_data::transaction::{Trial, partition_lock, token_lock};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Bug, GroupId, NodeId};
@@ -34,6 +35,8 @@ const EXCUSED_TICKS_MAX: u32 = 600;
 /// Among many keys, one may expire during every attempt. From this attempt on that is tolerated, and exclusive locks hide it.
 const TOLERANT_ATTEMPT: u16 = 3;
 const RESERVATIONS_MAX: usize = 16_384;
+/// A reservation keeps its scripts' commands from further rounds until it has this many.
+const CALLED_MAX: usize = 65_536;
 /// The space in an entry for a record's header, its marker and its list of writers.
 const RECORD_OVERHEAD_BYTES: usize = 1024 + 8 * super::PARTITIONS_MAX;
 
@@ -54,6 +57,8 @@ struct Reservation {
     spent_ns: u64,
     /// Its scripts, while a job runs them.
     scripts: Option<RunId>,
+    /// The commands that its scripts have run. They count once it is prepared or confirmed.
+    called: Vec<Called>,
     /// The load of the values on disk that its next round needs.
     load: Option<u64>,
     owes_response: bool,
@@ -128,7 +133,12 @@ impl Reservation {
         group: GroupId,
         round: Evaluated,
     ) -> Result<Response, Response> {
-        let Evaluated { trial, operations, replies, messages } = round;
+        let Evaluated { trial, operations, replies, messages, mut called } = round;
+        if self.called.len() < CALLED_MAX {
+            self.called.append(&mut called);
+        } else {
+            cx.record_tentative_calls(&mut called);
+        }
         let writes = trial.bytes() > 0;
         let config = &cx.options().config;
         if writes && cx.is_backpressured(group) {
@@ -248,6 +258,7 @@ impl Reservations {
             commands,
             spent_ns: 0,
             scripts: None,
+            called: Vec::new(),
             load: None,
             owes_response: true,
             idle_ticks: 0,
@@ -377,9 +388,16 @@ impl Reservations {
     /// A read barrier ended. If it passed, this node still led after the drivers held all their locks.
     pub(super) fn confirmed(&mut self, cx: &mut Services<'_>, link: &mut Link, tag: u64, has_passed: bool) {
         for owner in self.confirming.remove(&tag).unwrap_or_default() {
-            let Some(Reservation { id, trial, .. }) = self.by_owner.remove(&owner) else { continue };
+            let Some(Reservation { id, trial, mut called, .. }) = self.by_owner.remove(&owner) else {
+                continue;
+            };
             let is_held =
                 has_passed && trial.is_some_and(|trial| trial.is_valid(cx.group_wall_ms(self.group)));
+            if is_held {
+                cx.interpreters_mut().record_called(&mut called);
+            } else {
+                cx.record_tentative_calls(&mut called);
+            }
             link.respond(cx, self.group, id, if is_held { Response::Confirmed } else { Response::Failed });
             self.unlock(cx, owner);
         }
@@ -388,14 +406,16 @@ impl Reservations {
     /// Turns a reservation into work to prepare, and the operations to stage before that. Its locks stay until the caller calls [`Reservations::unlock`].
     pub(super) fn take_work(
         &mut self,
-        cx: &Services<'_>,
+        cx: &mut Services<'_>,
         id: AttemptId,
     ) -> Option<(Work, Option<StagedWrites>)> {
         let owner = id.owner();
         if !self.by_owner.get(&owner)?.trial.as_ref()?.is_valid(cx.group_wall_ms(self.group)) {
             return None;
         }
-        let Reservation { trial, operations, memory, locks, .. } = self.by_owner.remove(&owner)?;
+        let Reservation { trial, operations, memory, locks, mut called, .. } =
+            self.by_owner.remove(&owner)?;
+        cx.interpreters_mut().record_called(&mut called);
         let staged = operations.map(|operations| {
             // The trial is dropped, and only its encoded writes remain.
             memory.iter().for_each(|memory| memory.set(operations.len()));
@@ -420,7 +440,8 @@ impl Reservations {
     }
 
     fn end(&mut self, cx: &mut Services<'_>, owner: TransactionId) {
-        if let Some(reservation) = self.by_owner.remove(&owner) {
+        if let Some(mut reservation) = self.by_owner.remove(&owner) {
+            cx.record_tentative_calls(&mut reservation.called);
             reservation.kill_scripts(cx);
             self.unlock(cx, owner);
         }

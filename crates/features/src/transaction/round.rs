@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keypact_data::containment::{Panic, contain};
 use keypact_data::internal::account::{meter, refusal};
-use keypact_data::script::{self, Evaluation};
+use keypact_data::script::{self, Called, Evaluation};
 use keypact_data::transaction::Trial;
 use keypact_data::{Command, Partition, entry};
 use keypact_protocol::Bug;
@@ -49,6 +49,8 @@ pub(super) struct Evaluated {
     pub(super) replies: Replies,
     /// What scripts published.
     pub(super) messages: Vec<Command>,
+    /// The commands that they ran.
+    pub(super) called: Vec<Called>,
 }
 
 /// The estimated time for executing the commands, undoing them, and copying them into the trial.
@@ -184,7 +186,10 @@ impl Round {
         };
         trial.close(partition, evaluation.entry.take());
         let messages = core::mem::take(&mut evaluation.messages);
-        (Ran::Ended(Evaluated::new(trial, replies, messages, self.encoding)), evaluation)
+        let result = Evaluated::new(trial, replies, messages, self.encoding);
+        let result =
+            result.map(|round| Evaluated { called: core::mem::take(&mut evaluation.called), ..round });
+        (Ran::Ended(result), evaluation)
     }
 }
 
@@ -202,6 +207,6 @@ impl Evaluated {
         }
         let replies = if encoding.replies { Replies::encode(&replies) } else { Replies::Decoded(replies) };
         let operations = (trial.bytes() > encoding.operations_over_bytes).then(|| trial.to_operations());
-        Ok(Evaluated { trial, operations, replies, messages })
+        Ok(Evaluated { trial, operations, replies, messages, called: Vec::new() })
     }
 }

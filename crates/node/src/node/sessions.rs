@@ -97,7 +97,8 @@ impl Node {
         self.sessions.is_read_only_script(self.catalog(), command)
     }
 
-    /// The commands that committed scripts ran on this node since the last call, for statistics and `MONITOR`.
+    /// The commands that committed scripts ran on this node since the last call, for statistics and `MONITOR`. In a transaction
+    /// across partitions, they count once their partition prepares.
     /// Collection starts with the first call, and includes arguments while `is_monitored`.
     pub fn take_script_commands(&mut self, is_monitored: bool) -> Vec<Called> {
         let mut called = self.take_all_script_commands(is_monitored);
@@ -105,7 +106,7 @@ impl Node {
         called
     }
 
-    /// Also the commands of scripts in transactions across partitions, which may not have committed.
+    /// Also the commands of scripts in transactions across partitions that did not get as far as that.
     #[doc(hidden)]
     pub fn take_all_script_commands(&mut self, is_monitored: bool) -> Vec<Called> {
         self.shared.interpreters.take_called(is_monitored)

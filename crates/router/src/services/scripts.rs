@@ -1,6 +1,6 @@
 //! The node's interpreters.
 
-use keypact_data::script::{Engine, Evaluation};
+use keypact_data::script::{Called, Engine, Evaluation};
 use keypact_protocol::GroupId;
 use keypact_replica::borrow_runner;
 use keypact_shared::interpreters::{Interpreters, Runner};
@@ -47,7 +47,12 @@ impl Services<'_> {
 
     pub fn return_runner(&mut self, runner: Runner, evaluation: &mut Evaluation) {
         self.env.return_runner(runner, evaluation);
-        evaluation.called.iter_mut().for_each(|call| call.usage.is_tentative = true);
-        self.env.shared.interpreters.record_called(&mut evaluation.called);
+        self.record_tentative_calls(&mut evaluation.called);
+    }
+
+    /// Takes commands of scripts that only the traffic profile counts, because their transaction may be retried or aborted.
+    pub fn record_tentative_calls(&mut self, called: &mut Vec<Called>) {
+        called.iter_mut().for_each(|call| call.usage.is_tentative = true);
+        self.env.shared.interpreters.record_called(called);
     }
 }
