@@ -70,8 +70,9 @@ impl Loader {
         let contents = read_all(&self.files);
         if contents != self.seen.0 {
             self.seen = (contents, false);
-            // A supervisor has already waited for that.
-            if self.files.supplied.is_none() {
+            // A supervisor has already waited for all of the files.
+            let may_be_incomplete = self.files.supplied.is_none();
+            if may_be_incomplete {
                 return None;
             }
         }
