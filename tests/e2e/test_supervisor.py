@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 from harness import BINARY, Connection, is_running, keypact, wait_for
 from ports import HTTP_OFFSET, is_free
-from test_cores import STRIDE, ask_core, core_info, info
+from test_cores import PORT, STRIDE, ask_core, core_info, info
+from test_self_repair import damage_log
 from test_tls import Secure, https, start
 
 
@@ -136,7 +137,7 @@ def test_a_hung_core_is_restarted_and_cannot_block_a_stop(make_service):
             return not service.running
 
         wait_for(has_ended, "the service to stop", 90)
-    assert service.process.returncode == 0
+    assert service.process.returncode == 0 and "is killed core=2" in service.log()
 
 
 @pytest.mark.long
@@ -180,6 +181,25 @@ def test_a_restarted_core_has_the_settings_and_the_executable_of_its_service(mak
     process = Path(f"/proc/{process_of(service, number)}")
     assert (process / "comm").read_text() == "keypact\n"
     assert b"the-old-password" not in (process / "cmdline").read_bytes() + (process / "environ").read_bytes()
+
+
+@pytest.mark.long
+def test_a_first_core_that_repairs_itself_keeps_the_settings_of_its_service(make_cluster, network):
+    cluster = make_cluster(3, network=network, port=PORT, init=["--cores", 2, "--partitions", 2], start=False)
+    damaged = cluster.nodes[-1]
+    damaged.configure(rejoin_if_damaged=True)
+    cluster.start()
+    wait_for(lambda: damaged.cli("status", "--check", check=False).returncode == 0, "a healthy cluster", 60)
+    for value in "acknowledged", "later":
+        assert [damaged("SET", f"{value}-{number}", value) for number in range(20)] == ["OK"] * 20
+    wait_for(lambda: any(b"later" in path.read_bytes() for path in damaged.data.glob("wal-*")), "the later writes")
+    os.kill(process_of(damaged, 1), signal.SIGSTOP)
+    path = damage_log(damaged, b"acknowledged")
+    damaged.configure(password="another password", rejoin_if_damaged=False)
+    crash(damaged, 1)
+    wait_for(lambda: list(damaged.data.glob(f"damaged-*/{path.name}")), "the files to be set aside", 90)
+    damaged.wait_ready()
+    assert ask_core(damaged, 1, "GET", "acknowledged-7") == b"acknowledged"
 
 
 def test_all_cores_have_the_certificate_that_was_accepted_last(make_service):
