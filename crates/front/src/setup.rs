@@ -1,5 +1,7 @@
 //! What a front end was started with. `CONFIG SET` can change a part of it.
 
+pub mod stand_in;
+
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -7,6 +9,7 @@ use keypact_data::internal::FileFormat;
 use keypact_node::Member;
 use keypact_resp::{ErrorReply, Value};
 
+use self::stand_in::StandInParameters;
 use crate::connection::limits::Limits;
 use crate::host::Host;
 use crate::platform::Platform;
@@ -65,6 +68,7 @@ pub struct ShownOptions {
     /// Empty if there is none.
     pub unix_socket: String,
     pub unix_socket_mode: u16,
+    pub stand_in: Option<StandInParameters>,
 }
 
 /// Admits new nodes. That takes the cluster's secret, which the front end does not have.

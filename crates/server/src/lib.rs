@@ -7,6 +7,7 @@
 //! | `runtime` | start-up, the event loop and its tasks, jobs | the caller's; `worker` |
 //! | `client` | the clients' sockets | the caller's |
 //! | `unix_socket` | the listener for local clients, and its file | the caller's |
+//! | `stand_in` | what a node in place of `redis-server` shares with its program | the caller's |
 //! | `peer`, `wire` | handshake, probes, send queues; frames and compression | the caller's; `dns` |
 //! | `io_threads` | optional: reading, parsing, TLS and writing for both | `io` |
 //! | `disk` | recovery, log and checkpoint writing | `log`, `checkpoint` |
@@ -37,6 +38,7 @@ mod runtime;
 mod service;
 mod settings;
 mod shutdown;
+mod stand_in;
 #[cfg(test)]
 mod testing;
 mod tls;
@@ -58,10 +60,11 @@ pub mod internal {
     pub use keypact_front::commands::config::parameters::parse_parameter;
 
     pub use crate::platform::is_portable;
-    pub use crate::platform::listen::{check_free, listen};
+    pub use crate::platform::listen::{check_free, listen, listen_in_one_family};
     pub use crate::runtime::counting::{Activity, CountError, Workload};
     pub use crate::service::{Dispatcher, SettingsFiles, SupervisorLink};
     pub use crate::shutdown::StopCause;
+    pub use crate::stand_in::{ClientListener, StandIn};
     pub use crate::tls::{SuppliedCertificates, check_certificate};
     pub use crate::unix_socket::UnixSocket;
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use keypact_front::commands::config::parameters::parse_parameters;
 use keypact_node::internal::{Core, JOBS_MAX, check_region_name};
@@ -10,6 +11,7 @@ use keypact_node::{Location, Policy};
 
 use crate::ServeError;
 use crate::service::SupervisorLink;
+use crate::stand_in::StandIn;
 use crate::tls::SuppliedCertificates;
 use crate::unix_socket::UnixSocket;
 
@@ -32,6 +34,9 @@ pub struct Options {
     /// Where local clients can connect too, always without TLS.
     #[doc(hidden)]
     pub unix_socket: Option<UnixSocket>,
+    /// Makes the node take the place of a `redis-server`.
+    #[doc(hidden)]
+    pub stand_in: Option<Arc<StandIn>>,
     /// Whether what this node sends to other regions is compressed.
     pub region_compression: bool,
     /// For trials on one machine: what arrives from another region is delayed by half of this. At most 1000.
@@ -195,6 +200,7 @@ impl Default for Options {
             shared_client_address: None,
             supervisor: None,
             unix_socket: None,
+            stand_in: None,
             region_compression: true,
             simulated_rtt_ms: 0,
             default_policy: None,

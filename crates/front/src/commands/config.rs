@@ -102,6 +102,8 @@ enum Change {
     Notifications(String),
     /// The `KEYSPACE ALTER` that sets the eviction policy.
     Eviction(Command),
+    /// With the parameter's name.
+    StandIn(String, String),
     Nothing,
 }
 
@@ -178,6 +180,7 @@ impl Config<'_> {
             all.insert((*name).to_owned(), value.to_string());
             all.insert(name.replace("listpack", "ziplist"), value.to_string());
         }
+        all.extend(self.setup.options.shown.stand_in.iter().flat_map(|it| it.values().clone()));
         all
     }
 
@@ -243,7 +246,7 @@ impl Config<'_> {
                 Some(_) if name == EVICTION => {
                     parse_eviction(self.host, id, &value).map_err(|why| failed(&why))?
                 }
-                Some(_) => parse(&name, &value).map_err(|why| failed(&why))?,
+                Some(_) => self.parse_change(&name, &value).map_err(|why| failed(&why))?,
             };
             let earlier = changes.insert(name, (change, value.to_string()));
             if earlier.is_some() {
@@ -264,6 +267,13 @@ impl Config<'_> {
             tracing::info!(parameter = name, "CONFIG SET");
         }
         Ok(delegated)
+    }
+
+    fn parse_change(&self, name: &str, value: &str) -> Result<Change, String> {
+        match self.setup.options.shown.stand_in.as_ref().and_then(|it| it.check(name, value)) {
+            Some(checked) => Ok(Change::StandIn(name.to_owned(), checked?)),
+            None => parse(name, value),
+        }
     }
 
     /// Takes an assignment that another core of the service has made.
@@ -291,6 +301,11 @@ impl Config<'_> {
             Change::ClusterClients(is_on) => self.setup.options.cluster_clients = is_on,
             Change::Notifications(classes) => {
                 self.host.node.set_notifications(&classes, self.host.context, &mut self.host.world)?
+            }
+            Change::StandIn(name, value) => {
+                if let Some(parameters) = &mut self.setup.options.shown.stand_in {
+                    parameters.set(name, value);
+                }
             }
             Change::Eviction(_) | Change::Nothing => {}
         }

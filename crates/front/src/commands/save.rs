@@ -1,4 +1,6 @@
 //! `SAVE`, `BGSAVE` and `BGREWRITEAOF`. Each writes checkpoints of this node's replicas, which also shortens its log.
+//!
+//! A save also waits for the RDB file that the driver may write.
 
 use std::time::Duration;
 
@@ -86,6 +88,7 @@ impl Saves {
 
     pub(super) fn begin_save(&mut self, host: &mut Host) {
         self.saves.begin(host.context.now_ns);
+        host.world.driver.begin_dump();
         self.restart(host);
     }
 
@@ -146,11 +149,12 @@ impl Saves {
                 return None;
             }
             SaveProgress::Waiting if now_ns < *progress_ns + STALL_NS => return None,
-            SaveProgress::Waiting => Some("a replica did not begin its checkpoint"),
-            SaveProgress::DiskFull => Some("the disk is full"),
+            SaveProgress::Waiting => Some("a replica did not begin its checkpoint".to_owned()),
+            SaveProgress::DiskFull => Some("the disk is full".to_owned()),
+            SaveProgress::Done if self.saves.began_ns.is_some() => host.world.driver.dump_result()?.err(),
             SaveProgress::Done => None,
         };
-        match failure {
+        match &failure {
             Some(reason) => tracing::warn!("the requested save failed: {reason}"),
             None => tracing::info!("the requested save is complete"),
         }
@@ -162,7 +166,7 @@ impl Saves {
             self.last_saved_seconds = host.platform.wall().as_secs();
         }
         for waiter in self.callers.drain(..) {
-            let reply = match failure {
+            let reply = match &failure {
                 Some(reason) => Value::error("ERR", format!("the save failed: {reason}")),
                 None => Value::ok(),
             };

@@ -20,6 +20,15 @@ const CHECKPOINTS_NS: u64 = 10_000 * MS;
 /// How often that wait is logged.
 const PROGRESS_NS: u64 = 1_000 * MS;
 
+impl Front {
+    /// Whether `SHUTDOWN NOSAVE` has stopped the node, and no client has changed its persistence before.
+    pub fn declines_save(&self) -> bool {
+        let is_unchanged =
+            self.setup.options.shown.stand_in.as_ref().is_none_or(|it| !it.has_changed_persistence());
+        self.stopping.skips_checkpoints && is_unchanged
+    }
+}
+
 /// The stages in their order. Each ends when its work is done, or at its deadline.
 enum Stage {
     HandingOver(ClientHandover),

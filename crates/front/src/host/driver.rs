@@ -72,6 +72,14 @@ pub trait Driver: NodeIo + Workers + Any {
 
     /// `CONFIG RESETSTAT`.
     fn reset_figures(&mut self);
+
+    /// Starts to write an RDB file of the present data, if the driver writes one for each save.
+    fn begin_dump(&mut self) {}
+
+    /// How the latest of those has ended. `None` while it is being written.
+    fn dump_result(&self) -> Option<Result<(), String>> {
+        Some(Ok(()))
+    }
 }
 
 impl dyn Driver {

@@ -63,9 +63,11 @@ pub(crate) fn obstacle(listeners: &Listeners, options: &Options) -> Option<&'sta
     let [resp, http] =
         [&listeners.resp, &listeners.http].map(|socket| socket.local_addr().map(|address| address.ip()));
     let is_within = |resp: IpAddr, http: IpAddr| resp == http || resp.is_unspecified() || http.is_loopback();
-    match (resp, http) {
+    let stand_in_addresses = options.stand_in.iter().flat_map(|stand_in| &stand_in.addresses);
+    let mut client_hosts = resp.into_iter().chain(stand_in_addresses.map(|address| address.ip()));
+    match http {
         _ if options.tls.as_ref().is_some_and(|tls| tls.client_auth) => Some(NEEDS_CERTIFICATE),
-        (Ok(resp), Ok(http)) if is_within(resp, http) => None,
+        Ok(http) if client_hosts.any(|resp| is_within(resp, http)) => None,
         _ => Some(REACHES_FURTHER),
     }
 }

@@ -73,6 +73,23 @@ fn bind_exactly(address: SocketAddr, is_shared: bool) -> rustix::io::Result<Owne
     Ok(socket)
 }
 
+/// As [`TcpListener::bind`], but an IPv6 socket never takes IPv4 clients, so that `0.0.0.0` and `[::]` can have the same port.
+///
+/// # Errors
+/// The system's.
+pub fn listen_in_one_family(address: SocketAddr) -> io::Result<TcpListener> {
+    if address.is_ipv4() {
+        return TcpListener::bind(address);
+    }
+    let socket = rustix::net::socket(AddressFamily::INET6, SocketType::STREAM, None)?;
+    fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
+    set_socket_reuseaddr(&socket, true)?;
+    set_ipv6_v6only(&socket, true)?;
+    rustix::net::bind(&socket, &address)?;
+    rustix::net::listen(&socket, super::LISTEN_BACKLOG)?;
+    Ok(socket.into())
+}
+
 /// A dual-stack socket reports an IPv4 address as `::ffff:a.b.c.d`; this gives `a.b.c.d`.
 pub(crate) fn canonical(mut address: SocketAddr) -> SocketAddr {
     address.set_ip(address.ip().to_canonical());

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use keypact_front::connection::address::Address;
 use keypact_front::dispatch::Port;
+use keypact_front::setup::stand_in::PROTECTED_MODE_REFUSAL;
 use keypact_node::SessionId;
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
@@ -58,6 +59,13 @@ fn is_full(core: &Core) -> bool {
     core.front.host.world.clients.len() + lingering >= core.front.setup.max_clients(&core.front.host)
 }
 
+/// Redis's protected mode: while the default user needs no password, only clients of this host are served.
+fn is_protected_from(core: &Core, client: SocketAddr) -> bool {
+    core.front.setup.options.shown.stand_in.as_ref().is_some_and(|parameters| parameters.is_protected())
+        && !canonical(client).ip().is_loopback()
+        && core.front.access.users.anonymous().is_some()
+}
+
 /// Tells a client that the node has too many.
 fn refuse(core: &mut Core, socket: &TcpStream, tls: Option<Session>) -> io::Result<()> {
     let text = tls.map_or_else(|| TOO_MANY_CLIENTS.to_vec(), |tls| tls.finish(TOO_MANY_CLIENTS));
@@ -73,10 +81,15 @@ impl Engine {
         clients: TcpListener,
         OptionalPorts { sentinel, shared, unix }: OptionalPorts,
     ) -> io::Result<Vec<AbortHandle>> {
-        let tcp_address = shared.unwrap_or(clients.local_addr()?);
+        let stand_in = self.core.borrow().setup.options.stand_in.clone();
+        let stand_in_address = stand_in.as_ref().and_then(|it| it.addresses.first().copied());
+        let tcp_address = shared.or(stand_in_address).unwrap_or(clients.local_addr()?);
         let is_core = self.core.borrow().setup.options.location.core().is_some();
         let port = if is_core { Port::Own } else { Port::Client };
-        let mut tasks = vec![self.spawn("clients", self.clone().accept_clients(clients, port))];
+        let mut tasks = match &stand_in {
+            Some(stand_in) => self.start_standing_in(stand_in, clients)?,
+            None => vec![self.spawn("clients", self.clone().accept_clients(clients, port))],
+        };
         tasks
             .extend(shared.map(|address| self.spawn("clients", self.clone().accept_on_shared_port(address))));
         if let Some(listener) = unix {
@@ -95,9 +108,19 @@ impl Engine {
     }
 
     pub(super) async fn accept_clients(self: Rc<Self>, listener: TcpListener, port: Port) {
+        let tls = self.core.borrow().setup.tls.clone();
+        self.accept_with(listener, port, tls).await;
+    }
+
+    pub(super) async fn accept_with(
+        self: Rc<Self>,
+        listener: TcpListener,
+        port: Port,
+        tls: Option<Arc<Tls>>,
+    ) {
         loop {
             match listener.accept().await {
-                Ok((socket, address)) => self.take_client(socket, address, port),
+                Ok((socket, address)) => self.take_client_with(socket, address, port, tls.clone()),
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a client");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -108,6 +131,16 @@ impl Engine {
 
     pub(super) fn take_client(self: &Rc<Self>, socket: TcpStream, address: SocketAddr, port: Port) {
         let tls = self.core.borrow().setup.tls.clone();
+        self.take_client_with(socket, address, port, tls);
+    }
+
+    fn take_client_with(
+        self: &Rc<Self>,
+        socket: TcpStream,
+        address: SocketAddr,
+        port: Port,
+        tls: Option<Arc<Tls>>,
+    ) {
         if let Some(tls) = tls {
             self.start_handshake(tls, socket, address, port);
         } else if let Err(error) = self.admit_client(socket, address, port, None) {
@@ -116,6 +149,7 @@ impl Engine {
     }
 
     async fn accept_unix_clients(self: Rc<Self>, listener: UnixListener, tcp_address: SocketAddr) {
+        self.opening().await;
         loop {
             match listener.accept().await.and_then(|(socket, _)| socket.into_std()) {
                 Ok(socket) => {
@@ -186,6 +220,14 @@ impl Engine {
         let core = &mut *self.core.borrow_mut();
         if is_full(core) {
             return refuse(core, &socket, tls);
+        }
+        if is_protected_from(core, address) {
+            let text = format!("-{PROTECTED_MODE_REFUSAL}\r\n").into_bytes();
+            let refusal = tls.map_or_else(|| text.clone(), |tls| tls.finish(&text));
+            core.front.host.world.clients.statistics.counters.rejected_connections += 1;
+            core.io_mut().clients.to_linger.push((Rc::new(socket), refusal));
+            self.touch();
+            return Ok(());
         }
         socket.set_nodelay(true)?;
         if core.front.setup.tunables.keepalive_seconds > 0 {

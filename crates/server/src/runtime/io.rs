@@ -30,6 +30,7 @@ use crate::io_threads::IoThreads;
 use crate::peer::link::Links;
 use crate::platform::sockets::Sockets;
 use crate::platform::{self, descriptors};
+use crate::stand_in::StandIn;
 use crate::tls::Tls;
 
 pub(crate) struct Io {
@@ -57,6 +58,7 @@ pub(crate) struct Io {
     pub(crate) etcd: Option<crate::etcd::Requests>,
     pub(super) stored: crate::disk::stored::Stored,
     pub(crate) has_new_roster: bool,
+    pub(super) stand_in: Option<Arc<StandIn>>,
     /// It is dropped last, because a client of `SHUTDOWN` takes its closing for the end of the node.
     pub(crate) clients: ClientSockets,
 }
@@ -156,6 +158,16 @@ impl Driver for Io {
             defragmentation_passes: self.defragmenter.passes,
             certificate_expiry: self.tls.as_ref().map(|tls| tls.configs().expiry),
         }
+    }
+
+    fn begin_dump(&mut self) {
+        if let Some(stand_in) = &self.stand_in {
+            stand_in.want_dump();
+        }
+    }
+
+    fn dump_result(&self) -> Option<Result<(), String>> {
+        self.stand_in.as_ref().map_or(Some(Ok(())), |stand_in| stand_in.dump_result())
     }
 
     fn reset_figures(&mut self) {

@@ -18,6 +18,7 @@ mod log_writer;
 pub(crate) mod purging;
 mod setup;
 mod shared_port;
+mod stand_in;
 pub(crate) mod turns;
 mod workers;
 
@@ -197,6 +198,7 @@ fn assemble(
         etcd: None,
         stored,
         has_new_roster: false,
+        stand_in: setup.options.stand_in.clone(),
     };
     let system: Rc<dyn Platform> = Rc::new(platform::System);
     let mut front = Front::new(node, Box::new(io), &system, options);
@@ -220,7 +222,11 @@ fn serve(
     let _saver = opened.witness.spawn_saver().map_err(system("start the witness thread"))?;
     let (questions, http_questions) = mpsc::channel(keypact_console::probes::QUESTIONS);
     let (console, console_sender, console_requests) = keypact_console::routes::routes();
-    log_addresses(&listeners);
+    let has_peers = options.stand_in.is_none();
+    let serves_http = options.stand_in.as_ref().is_none_or(|stand_in| stand_in.serves_http);
+    if has_peers {
+        log_addresses(&listeners);
+    }
     let Assembled { mut core, credentials, news, checkpoint_answers, feed_answers, job_results } =
         assemble(settings, options, opened, identity, tls.clone())?;
     if let Some(purge) = core.setup.options.purge_memory {
@@ -232,12 +238,15 @@ fn serve(
     core.front.access.exposure = Exposure::new(addresses, &core.front.access.users);
     let users = UserSource { last_known: core.io().users.subscribe(), node: console_sender };
     let obstacle = http::obstacle(&listeners, &core.setup.options);
-    let http = http::spawn(listeners.http, questions, console, users, obstacle, tls, http_shutdown.clone());
-    let http = http.map_err(system("start the admin HTTP server"))?;
+    let http = Some(listeners.http).filter(|_| serves_http).map(|listener| {
+        http::spawn(listener, questions, console, users, obstacle, tls, http_shutdown.clone())
+    });
+    let http = http.transpose().map_err(system("start the admin HTTP server"))?;
     let engine = Engine::new(core, credentials);
     let result = runtime.block_on(async {
         let resp = TcpListener::from_std(listeners.resp).map_err(system("watch the client socket"))?;
-        let peer = TcpListener::from_std(listeners.peer).map_err(system("watch the peer socket"))?;
+        let peer = Some(listeners.peer).filter(|_| has_peers).map(TcpListener::from_std);
+        let peer = peer.transpose().map_err(system("watch the peer socket"))?;
         engine.core.borrow_mut().front.step_inbox();
         engine.start_event_loop(news);
         engine.start_heartbeats();
@@ -253,7 +262,9 @@ fn serve(
         let acceptors =
             engine.start_accepting(resp, optional_ports).map_err(system("watch the Sentinel socket"))?;
         engine.start_etcd().map_err(system("start the etcd thread"))?;
-        engine.start_links(peer);
+        if let Some(peer) = peer {
+            engine.start_links(peer);
+        }
         engine.touch();
         turns::reset();
         tokio::select! {
@@ -264,7 +275,7 @@ fn serve(
     http_shutdown.stop();
     drop(runtime);
     // A panic of that thread has been printed.
-    let _ = http.join();
+    let _ = http.map(std::thread::JoinHandle::join);
     conclude(engine, result)
 }
 
@@ -301,12 +312,17 @@ fn spawn_disk_threads(
 fn finish(core: Core) -> Result<(Served, Vec<OwnedFd>), ServeError> {
     let clients = &core.front.host.world.clients;
     let served = Served { connections: clients.accepted, commands: clients.statistics.lifetime_commands };
+    let declines_save = core.front.declines_save();
     let driver: Box<dyn std::any::Any> = core.front.host.world.driver;
     let io = driver.downcast::<Io>().expect("the server is the driver");
     io.log.finish(&core.witness)?;
     // The node releases its files before the threads that delete them end.
     drop(core.front.host.node);
-    Ok((served, io.clients.awaiting_exit))
+    let mut awaiting_exit = io.clients.awaiting_exit;
+    if let Some(stand_in) = &io.stand_in {
+        stand_in.record_stop(declines_save, std::mem::take(&mut awaiting_exit));
+    }
+    Ok((served, awaiting_exit))
 }
 
 fn build_runtime() -> std::io::Result<LocalRuntime> {

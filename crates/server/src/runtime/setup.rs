@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use keypact_front::host::Host;
 use keypact_front::setup as front;
+use keypact_front::setup::stand_in::StandInParameters;
 use keypact_resp::{ErrorReply, Value};
 
 use crate::join::{self, Token};
@@ -28,7 +29,8 @@ impl Setup {
             cluster_id: identity.cluster_id,
             password: settings.password,
             operator_password: identity.operator_password(),
-            joining: Some(self.clone()),
+            // A node in place of `redis-server` has no port for peers.
+            joining: options.stand_in.is_none().then(|| self.clone() as Rc<dyn front::Joining>),
             limits: keypact_front::connection::limits::Limits {
                 in_flight: limits.in_flight,
                 in_flight_bytes: limits.in_flight_bytes,
@@ -66,6 +68,10 @@ impl Setup {
                 listen_backlog: platform::LISTEN_BACKLOG,
                 unix_socket: unix_socket.map(|it| it.path.display().to_string()).unwrap_or_default(),
                 unix_socket_mode: unix_socket.map_or(0, |it| it.mode),
+                stand_in: options
+                    .stand_in
+                    .as_ref()
+                    .map(|it| StandInParameters::new(it.parameters.clone(), it.is_persistent)),
             },
         }
     }

@@ -117,7 +117,7 @@ const FRONT: Crate = Crate {
 const SERVER: Crate = Crate {
     name: "server",
     layers: &[
-        Layer::new("base", "error identity options platform shutdown testing wire"),
+        Layer::new("base", "error identity options platform shutdown stand_in testing wire"),
         Layer::new("resources", "client disk etcd http io_threads join peer settings tls"),
         Layer::new("runtime", "internal offline runtime"),
     ],
