@@ -19,8 +19,7 @@ use serde::{Deserialize, Deserializer, de};
 
 pub(crate) use self::access::Access;
 use self::numbers::{LimitTable, Milliseconds, Size, TimeoutTable};
-pub(crate) use self::overrides::Flags;
-use self::overrides::Override;
+pub(crate) use self::overrides::{Flags, Override};
 pub(crate) use self::template::Template;
 use crate::failure::Failure;
 use crate::output::note;

@@ -1,7 +1,6 @@
 //! Parses the command line, after it has told [`secrets`] of those in the arguments and the environment.
 
 use std::env;
-use std::ffi::OsString;
 use std::path::Path;
 
 use clap::Parser;
@@ -63,7 +62,7 @@ fn words(arguments: &[String]) -> Vec<Word<'_>> {
 /// Exits after a usage error, or after the help.
 pub(crate) fn parse<T: Parser>() -> T {
     learn_environment();
-    let given: Vec<OsString> = env::args_os().collect();
+    let given = crate::cmd::serve::redis_server::command_line();
     let texts: Vec<String> = given.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let words = words(&texts);
     for word in &words {

@@ -6,6 +6,7 @@ mod gateway;
 mod join;
 mod logger;
 mod memory;
+pub(crate) mod redis_server;
 mod rejoin;
 mod supervisor;
 
@@ -157,10 +158,7 @@ impl Serve {
 
     fn load(&self) -> Result<Config, Failure> {
         let mut config = config::load_with(self.config.as_deref(), &self.settings.with_environment()?)?;
-        config.options.release_memory = Some(memory::release);
-        config.options.purge_memory = Some(memory::purge);
-        config.options.share_memory = Some(memory::share);
-        config.options.on_first_load = Some(crate::pages::use_huge_pages);
+        memory::attach(&mut config.options);
         if let Some(supervisor) = &self.supervisor {
             supervisor.apply_to(&mut config.options);
         }

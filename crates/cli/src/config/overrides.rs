@@ -12,7 +12,7 @@ use crate::failure::Failure;
 pub(crate) struct Override {
     key: Key,
     /// The flag or variable, for error messages.
-    pub(super) source: String,
+    pub(crate) source: String,
     text: String,
 }
 
@@ -123,6 +123,16 @@ impl Override {
 
     pub(super) fn new(key: Key, source: String, text: String) -> Override {
         Override { key, source, text }
+    }
+
+    /// `None` if no setting has this name.
+    pub(crate) fn named(name: &str, source: &str, text: String) -> Option<Override> {
+        let key = keys::all().find(|key| key.name == name)?;
+        Some(Override::new(key, source.to_owned(), text))
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
+        self.key.name
     }
 
     fn value(&self) -> Value {

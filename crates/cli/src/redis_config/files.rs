@@ -1,19 +1,21 @@
 //! Reads a `redis.conf`, the files that it includes, and an ACL file. No error repeats a line, which may hold a password.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use keypact_data::glob;
 use keypact_node::internal::sorted::CompactSort;
 use keypact_resp::internal::split_inline;
+use serde::{Deserialize, Serialize};
 
 use crate::input::key_file::decode_utf16;
 
 const FILE_BYTES_MAX: u64 = 32 << 20;
 const FILES_MAX: usize = 1_000;
 
-/// One line of a file.
+/// One line of a file, or one flag.
+#[derive(Serialize, Deserialize)]
 pub(super) struct Directive {
     /// In lower case.
     pub(super) name: String,
@@ -52,19 +54,12 @@ pub(super) fn last<'a>(directives: &'a [Directive], name: &str) -> Option<&'a Di
 pub(super) fn read(config: Option<&Path>, acl: Option<&Path>) -> Result<Vec<Directive>, String> {
     let mut reader = Reader::default();
     config.map_or(Ok(()), |path| reader.config(path))?;
-    match (acl, last(&reader.directives, "aclfile").filter(|named| !named.value().is_empty())) {
-        (Some(path), _) => reader.acl(path)?,
-        (None, Some(named)) => {
-            let (place, path) = (named.place(), reader.resolve(named));
-            reader.acl(&path).map_err(|error| format!("{place}: {error}; name the ACL file with --acl"))?;
-        }
-        (None, None) => {}
-    }
-    Ok(reader.directives)
+    let advice = if acl.is_none() { "; name the ACL file with --acl" } else { "" };
+    reader.finish(acl).map_err(|error| format!("{error}{advice}"))
 }
 
 #[derive(Default)]
-struct Reader {
+pub(super) struct Reader {
     directives: Vec<Directive>,
     /// The files whose `include` is being followed.
     open: Vec<PathBuf>,
@@ -72,7 +67,25 @@ struct Reader {
 }
 
 impl Reader {
-    fn config(&mut self, path: &Path) -> Result<(), String> {
+    /// Adds the users of `acl`, or else those of the `aclfile`.
+    pub(super) fn finish(mut self, acl: Option<&Path>) -> Result<Vec<Directive>, String> {
+        match (acl, last(&self.directives, "aclfile").filter(|named| !named.value().is_empty())) {
+            (Some(path), _) => self.acl(path)?,
+            (None, Some(named)) => {
+                let (place, path) = (named.place(), self.resolve(named));
+                self.acl(&path).map_err(|error| format!("{place}: {error}"))?;
+            }
+            (None, None) => {}
+        }
+        Ok(self.directives)
+    }
+
+    pub(super) fn standard_input(&mut self) -> Result<(), String> {
+        let name = Path::new("standard input");
+        self.add_lines(&text_of(Ok(io::stdin()), name)?, name)
+    }
+
+    pub(super) fn config(&mut self, path: &Path) -> Result<(), String> {
         let (text, identity) = (contents(path)?, path.canonicalize().unwrap_or_else(|_| path.to_owned()));
         self.files += 1;
         if self.open.contains(&identity) {
@@ -81,19 +94,28 @@ impl Reader {
             return Err(format!("more than {FILES_MAX} files are included"));
         }
         self.open.push(identity);
-        for (line, text) in lines(&text) {
+        self.add_lines(&text, path)?;
+        self.open.pop();
+        Ok(())
+    }
+
+    fn add_lines(&mut self, text: &[u8], path: &Path) -> Result<(), String> {
+        for (line, text) in lines(text) {
             let words =
                 split_inline(text).map_err(|_| format!("{}:{line}: unbalanced quotes", path.display()))?;
-            let directive = directive(words.iter().flat_map(|words| words.iter()), path, line);
-            if directive.name != "include" {
-                self.directives.push(directive);
-                continue;
-            }
-            for included in expand(&self.resolve(&directive)) {
-                self.config(&included).map_err(|error| format!("{}: {error}", directive.place()))?;
-            }
+            self.add(directive(words.iter().flat_map(|words| words.iter()), path, line))?;
         }
-        self.open.pop();
+        Ok(())
+    }
+
+    pub(super) fn add(&mut self, directive: Directive) -> Result<(), String> {
+        if directive.name != "include" {
+            self.directives.push(directive);
+            return Ok(());
+        }
+        for included in expand(&self.resolve(&directive)) {
+            self.config(&included).map_err(|error| format!("{}: {error}", directive.place()))?;
+        }
         Ok(())
     }
 
@@ -122,8 +144,12 @@ impl Reader {
 }
 
 fn contents(path: &Path) -> Result<Vec<u8>, String> {
+    text_of(File::open(path), path)
+}
+
+fn text_of(opened: io::Result<impl Read>, path: &Path) -> Result<Vec<u8>, String> {
     let mut text = Vec::new();
-    File::open(path)
+    opened
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text))
         .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let is_too_large = text.len() as u64 > FILE_BYTES_MAX;
@@ -155,7 +181,11 @@ fn split_at_carriage_returns(text: &[u8]) -> Vec<&[u8]> {
     }
 }
 
-fn directive<'a>(mut words: impl Iterator<Item = &'a [u8]>, file: &Path, line: usize) -> Directive {
+pub(super) fn directive<'a>(
+    mut words: impl Iterator<Item = &'a [u8]>,
+    file: &Path,
+    line: usize,
+) -> Directive {
     let name = String::from_utf8_lossy(words.next().unwrap_or_default()).to_ascii_lowercase();
     Directive { name, arguments: words.map(<[u8]>::to_vec).collect(), file: file.to_owned(), line }
 }

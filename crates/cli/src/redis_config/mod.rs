@@ -2,11 +2,17 @@
 //!
 //! All files are read before anything changes. Settings come first and the operator's own user last, so that an import that stops
 //! early can be repeated with the same credentials.
+//!
+//! `keypact redis-server` applies the same translation to its own node, through [`Startup`].
 
+mod arguments;
 mod files;
+mod names;
+mod refusals;
 mod report;
 mod sentinel;
 mod settings;
+mod startup;
 mod users;
 
 use std::path::PathBuf;
@@ -17,8 +23,11 @@ use keypact_client::{Connection, Value};
 
 use crate::connect::Connect;
 use crate::failure::Failure;
+pub(crate) use arguments::Directives;
 use report::Report;
 pub(crate) use settings::counterpart;
+pub(crate) use startup::{Persistence, Startup};
+pub(crate) use users::is_initial_user;
 
 const HEADING: &str = "Settings and users, instead of keys";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -12,13 +12,18 @@ use crate::connect::Connect;
 use crate::failure::Failure;
 
 #[derive(Clone, Copy)]
-enum Treatment {
+pub(super) enum Treatment {
     /// `CONFIG SET` at one node stores it for the cluster.
     Cluster,
     /// `CONFIG SET` at every node.
     EachNode,
     /// Left to `users`.
     Users,
+    /// A setting of the node takes the same value.
+    Setting {
+        key: &'static str,
+        advice: &'static str,
+    },
     Manual(&'static str),
     Ignored(&'static str),
 }
@@ -31,19 +36,20 @@ const TREATMENTS: &[(&str, Treatment)] = &[
       acllog-max-len tracking-table-max-keys commandlog-*-than commandlog-*-max-len", Treatment::EachNode),
     ("user requirepass aclfile acl-pubsub-default", Treatment::Users),
     ("bind port tls-port", Treatment::Manual("set `resp` and `advertise` on each node")),
-    ("tls-cert-file", Treatment::Manual("set `tls_cert` on each node, to a certificate for its host")),
-    ("tls-key-file", Treatment::Manual("set `tls_key` on each node")),
-    ("tls-ca-cert-file tls-ca-cert-dir", Treatment::Manual("set `tls_ca` on each node")),
+    ("tls-cert-file", Treatment::Setting { key: "tls_cert", advice: "set `tls_cert` on each node, to a certificate for its host" }),
+    ("tls-key-file", Treatment::Setting { key: "tls_key", advice: "set `tls_key` on each node" }),
+    ("tls-ca-cert-file", Treatment::Setting { key: "tls_ca", advice: "set `tls_ca` on each node" }),
+    ("tls-ca-cert-dir", Treatment::Manual("set `tls_ca` on each node")),
     ("tls-auth-clients", Treatment::Manual("set `tls_client_auth` on each node")),
     ("loglevel", Treatment::Manual("set the variable KEYPACT_LOG")),
-    ("client-query-buffer-limit", Treatment::Manual("set `input_bytes` on each node")),
+    ("client-query-buffer-limit", Treatment::Setting { key: "input_bytes", advice: "set `input_bytes` on each node" }),
     ("client-output-buffer-limit", Treatment::Manual("set `output_bytes` and `subscriber_output_bytes` on each node")),
-    ("proto-max-bulk-len", Treatment::Manual("set `value_limit_bytes` on each node; at most 512 MiB")),
+    ("proto-max-bulk-len", Treatment::Setting { key: "value_limit_bytes", advice: "set `value_limit_bytes` on each node; at most 512 MiB" }),
     ("rename-command", Treatment::Manual("the command keeps its name and stays available; forbid it with an ACL rule")),
     ("cluster-enabled", Treatment::Manual("set `local_scans` for Redis Cluster clients, or `standalone` to refuse CLUSTER")),
     ("*-announce-ip *-announce-port cluster-announce-hostname", Treatment::Manual("set `advertise` on each node")),
     ("io-threads", Treatment::Manual("set `io_threads` on each node to one less, or leave it automatic")),
-    ("availability-zone", Treatment::Manual("set `zone` on each node")),
+    ("availability-zone", Treatment::Setting { key: "zone", advice: "set `zone` on each node" }),
     ("shutdown-timeout", Treatment::Manual("set `drain_ms` on each node")),
     ("appendfsync", Treatment::Manual("every write is synced, unless its keyspace has another DURABILITY")),
     ("min-replicas-* min-slaves-*", Treatment::Manual("choose the keyspace's REPLICATION and ACKS")),
@@ -51,6 +57,8 @@ const TREATMENTS: &[(&str, Treatment)] = &[
     ("databases", Treatment::Ignored("there are always 16 databases")),
     ("protected-mode", Treatment::Ignored("a node without a password listens only on loopback")),
     ("loadmodule", Treatment::Ignored("modules are not supported")),
+    ("unixsocket", Treatment::Setting { key: "unixsocket", advice: "set `unixsocket` on each node" }),
+    ("unixsocketperm", Treatment::Setting { key: "unixsocketperm", advice: "set `unixsocketperm` on each node" }),
     ("unixsocket*", Treatment::Manual("set `unixsocket` and `unixsocketperm` on each node")),
     ("tls-*", Treatment::Ignored("TLS has no further settings")),
     ("save dir dbfilename rdb* append* aof-* auto-aof-* no-appendfsync-* stop-writes-on-*",
@@ -61,7 +69,7 @@ const TREATMENTS: &[(&str, Treatment)] = &[
       *hz io-threads* maxmemory-* lfu-*", Treatment::Ignored("tunes Redis's implementation")),
 ];
 
-fn treatment(name: &str) -> Option<Treatment> {
+pub(super) fn treatment(name: &str) -> Option<Treatment> {
     let matches = |patterns: &str| {
         patterns.split_ascii_whitespace().any(|pattern| glob::matches(pattern.as_bytes(), name.as_bytes()))
     };
@@ -84,13 +92,13 @@ pub(crate) fn counterpart(written: &str) -> Option<String> {
         // These patterns are wide enough to match a misspelled key of Keypact, such as `tls_crt`.
         (_, Treatment::Ignored(_)) if written.contains('_') => return None,
         (_, Treatment::Ignored(reason)) => return Some(format!("remove it ({reason})")),
-        (_, Treatment::Manual(advice)) => advice,
+        (_, Treatment::Manual(advice) | Treatment::Setting { advice, .. }) => advice,
     };
     Some(advice.to_owned())
 }
 
 /// Directives with the same title replace each other, as aliases do. Each renamed command needs its own ACL rule, so it gets its own line.
-fn title(directive: &Directive) -> String {
+pub(super) fn title(directive: &Directive) -> String {
     match directive.arguments.first().filter(|_| directive.name == "rename-command") {
         Some(command) => format!("rename-command {}", command.to_ascii_lowercase().escape_ascii()),
         None => match directive.title() {
@@ -122,7 +130,9 @@ pub(super) fn carry_over(
                 nodes.get_or_insert_with(|| open_nodes(connect, target.is_dry_run)),
                 report,
             ),
-            Some(Treatment::Manual(advice)) => (Outcome::Manual, advice.to_owned()),
+            Some(Treatment::Manual(advice) | Treatment::Setting { advice, .. }) => {
+                (Outcome::Manual, advice.to_owned())
+            }
             Some(Treatment::Ignored(reason)) => (Outcome::Ignored, reason.to_owned()),
             None => (Outcome::Ignored, "Keypact has no such setting".to_owned()),
         };
@@ -169,16 +179,22 @@ fn open_nodes(connect: &Connect, is_dry_run: bool) -> Nodes {
     open().unwrap_or_else(|failure| vec![Err(failure.text)])
 }
 
-fn set_at_nodes(directive: &Directive, nodes: &mut Nodes, report: &mut Report) -> (Outcome, String) {
+/// The value of a directive for each node, without its unit.
+pub(super) fn number_of(directive: &Directive) -> Result<String, String> {
     let (name, value) = (directive.name.as_str(), directive.value());
     let number = if name == "maxmemory" { parse_bytes(&value).map(i128::from) } else { value.parse().ok() };
-    let Some(number) = number.map(|number: i128| number.to_string()) else {
-        return (Outcome::Failed, "the value is not a number".to_owned());
-    };
+    let number = number.map(|number: i128| number.to_string()).ok_or("the value is not a number")?;
     // A dry run asks no node, and must not recommend a line that would keep one from starting.
-    if let Err(why) = keypact_server::internal::parse_parameter(name, &number) {
-        return (Outcome::Failed, why);
-    }
+    keypact_server::internal::parse_parameter(name, &number)?;
+    Ok(number)
+}
+
+fn set_at_nodes(directive: &Directive, nodes: &mut Nodes, report: &mut Report) -> (Outcome, String) {
+    let (name, value) = (directive.name.as_str(), directive.value());
+    let number = match number_of(directive) {
+        Ok(number) => number,
+        Err(why) => return (Outcome::Failed, why),
+    };
     let set = |node: &mut Result<(String, Target), String>| {
         let (address, target) = node.as_mut().map_err(|error| error.clone())?;
         let reply = target.change(&[b"CONFIG", b"SET", name.as_bytes(), number.as_bytes()]);

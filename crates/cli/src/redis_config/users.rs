@@ -79,6 +79,31 @@ pub(super) fn definitions(directives: &[Directive]) -> Result<Vec<Definition<'_>
     Ok(by_name.into_values().collect())
 }
 
+/// The arguments of the `ACL SETUSER` that makes `default` what it is in a new node.
+const INITIAL_DEFAULT: [&str; 8] = ["default", "reset", "on", "nopass", "configpass", "~*", "&*", "+@all"];
+
+/// The arguments of an `ACL SETUSER` for each user that a server starts with, whatever it has stored. The first is `default`.
+pub(super) fn at_start(directives: &[Directive]) -> Result<Vec<Vec<Vec<u8>>>, String> {
+    let mut users = vec![INITIAL_DEFAULT.map(Vec::from).to_vec()];
+    for definition in definitions(directives)? {
+        let place = definition.directive.place();
+        definition.user().map_err(|problem| format!("{place}: {}: {problem}", definition.title()))?;
+        // An empty `requirepass` must not cancel the password of the node's own settings.
+        let is_empty = definition.directive.name == "requirepass" && definition.directive.value().is_empty();
+        match definition.name {
+            DEFAULT_USER if is_empty => {}
+            DEFAULT_USER => users[0].extend(definition.rules),
+            name => users.push([vec![name.to_vec()], definition.rules].concat()),
+        }
+    }
+    Ok(users)
+}
+
+/// Whether a new node has this user of [`at_start`] already.
+pub(crate) fn is_initial_user(user: &[Vec<u8>]) -> bool {
+    user == INITIAL_DEFAULT.map(Vec::from)
+}
+
 impl Definition<'_> {
     fn title(&self) -> String {
         match self.directive.name.as_str() {

@@ -12,7 +12,7 @@ use keypact_migrate::secrets::conceal;
 use tracing_subscriber::EnvFilter;
 
 /// The variable that sets the log level.
-const LEVEL_VARIABLE: &str = "KEYPACT_LOG";
+pub(super) const LEVEL_VARIABLE: &str = "KEYPACT_LOG";
 /// Lines that may wait. Further lines are dropped and counted.
 const QUEUE_LINES: usize = 8_192;
 /// How long an ending process waits for its last lines to be written.
@@ -35,11 +35,9 @@ pub(super) struct Logger {
 impl Logger {
     /// Starts the thread and routes `tracing` to it. The cores of a service write to one destination, so their lines name them.
     pub(super) fn install(core: Option<u8>) -> io::Result<Logger> {
-        let (lines, queue) = sync_channel(QUEUE_LINES);
-        let prefix = core.map_or_else(String::new, |number| format!("core {number}: ")).into();
-        let logger = Logger { lines, counts: Arc::default(), prefix };
-        let (counts, writer) = (logger.counts.clone(), logger.clone());
-        std::thread::Builder::new().name("stderr".to_owned()).spawn(move || write_lines(&queue, &counts))?;
+        let prefix = core.map_or_else(String::new, |number| format!("core {number}: "));
+        let logger = Logger::start(prefix, Box::new(io::stderr()))?;
+        let writer = logger.clone();
         let level = std::env::var(LEVEL_VARIABLE).unwrap_or_default();
         let filter = parse_filter(level.trim());
         let is_understood = filter.is_some();
@@ -58,7 +56,17 @@ impl Logger {
         Ok(logger)
     }
 
-    fn enqueue(&self, line: &[u8]) {
+    /// Only starts the thread.
+    pub(super) fn start(prefix: String, mut destination: Box<dyn Write + Send>) -> io::Result<Logger> {
+        let (lines, queue) = sync_channel(QUEUE_LINES);
+        let logger = Logger { lines, counts: Arc::default(), prefix: prefix.into() };
+        let counts = logger.counts.clone();
+        let write = move || write_lines(&queue, &counts, &mut destination);
+        std::thread::Builder::new().name("stderr".to_owned()).spawn(write)?;
+        Ok(logger)
+    }
+
+    pub(super) fn enqueue(&self, line: &[u8]) {
         let text = String::from_utf8_lossy(line);
         let line = [self.prefix.as_bytes(), conceal(Stream::Error, &text).as_bytes()].concat();
         self.counts.waiting.fetch_add(1, Ordering::Relaxed);
@@ -79,7 +87,7 @@ impl Logger {
 }
 
 /// A mistyped level would be read as a module name and silence the log.
-fn parse_filter(text: &str) -> Option<EnvFilter> {
+pub(super) fn parse_filter(text: &str) -> Option<EnvFilter> {
     let text = if text.is_empty() { "info" } else { text };
     let is_level = text.parse::<tracing::level_filters::LevelFilter>().is_ok();
     EnvFilter::try_new(text).ok().filter(|_| is_level || text.contains('=') || text.contains("keypact"))
@@ -96,7 +104,7 @@ impl Write for Logger {
     }
 }
 
-fn write_lines(queue: &Receiver<Vec<u8>>, counts: &Counts) {
+fn write_lines(queue: &Receiver<Vec<u8>>, counts: &Counts, destination: &mut dyn Write) {
     for mut line in queue {
         let dropped = counts.dropped.swap(0, Ordering::Relaxed);
         if dropped > 0 {
@@ -109,7 +117,7 @@ fn write_lines(queue: &Receiver<Vec<u8>>, counts: &Counts) {
                 .bytes(),
             );
         }
-        if io::stderr().write_all(&line).is_err() {
+        if destination.write_all(&line).is_err() {
             counts.dropped.fetch_add(dropped + 1, Ordering::Relaxed);
         }
         counts.waiting.fetch_sub(1, Ordering::Relaxed);

@@ -55,16 +55,24 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
+/// Lets a node tell the allocator of its needs.
+pub(super) fn attach(options: &mut keypact_server::Options) {
+    options.release_memory = Some(release);
+    options.purge_memory = Some(purge);
+    options.share_memory = Some(share);
+    options.on_first_load = Some(crate::pages::use_huge_pages);
+}
+
 /// Returns free pages to the system. mimalloc does that by itself only while the program allocates, so an idle node would keep them.
 #[allow(unsafe_code, reason = "mimalloc has no safe wrapper for this call")]
-pub(super) fn release() {
+fn release() {
     // SAFETY: it has no preconditions, and touches only memory that is free.
     unsafe { libmimalloc_sys::mi_collect(false) }
 }
 
 /// Also returns the pages that were freed a moment ago, by any thread.
 #[allow(unsafe_code, reason = "mimalloc has no safe wrapper for this call")]
-pub(super) fn purge() {
+fn purge() {
     // SAFETY: as for `release`.
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
@@ -72,7 +80,7 @@ pub(super) fn purge() {
 /// Leaves the pages in which this thread frees blocks to all threads. Otherwise, a job on another worker could not use the gaps that
 /// one job has left between the elements of its reply.
 #[allow(unsafe_code, reason = "libmimalloc-sys does not declare this public function of mimalloc")]
-pub(super) fn share() {
+fn share() {
     // SAFETY: this is the signature in `mimalloc.h`, and the function has no preconditions.
     unsafe extern "C" {
         safe fn mi_thread_set_in_threadpool();
