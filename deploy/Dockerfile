@@ -5,13 +5,17 @@ COPY . .
 RUN cargo build --locked --profile dist -p keypact-cli --no-default-features
 
 FROM debian:bookworm-slim
+# Health checks call redis-cli.
+RUN apt-get update && apt-get install --yes --no-install-recommends redis-tools && rm -r /var/lib/apt/lists
 RUN useradd --uid 10001 --user-group keypact && install -d -o keypact -g keypact /data
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /src/target/dist/keypact /usr/local/bin/
+COPY --from=build /src/deploy/entrypoint.sh /usr/local/bin/keypact-entrypoint
+RUN cd /usr/local/bin && ln -s keypact redis-server && ln -s keypact valkey-server && ln -s /usr/bin/redis-cli valkey-cli
 USER 10001:10001
 VOLUME /data
 WORKDIR /data
-# Clients, peers, admin HTTP.
-EXPOSE 7001 7101 7201
-ENTRYPOINT ["keypact"]
-CMD ["serve", "--dir", "/data/node"]
+# The clients of a single server; then the clients, peers and admin HTTP of a cluster's node.
+EXPOSE 6379 7001 7101 7201
+ENTRYPOINT ["keypact-entrypoint"]
+CMD []

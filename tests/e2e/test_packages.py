@@ -136,6 +136,10 @@ def check_units(system, prefix):
 
 def check_installed_files(system, prefix, zsh_functions):
     assert filecmp.cmp(system.path(f"{prefix}/bin/keypact"), BINARY, shallow=False)
+    for name in ("redis-server", "valkey-server"):
+        assert "keypact" in system.run(f"{prefix}/libexec/keypact/{name}", "--version")
+    # The gate has installed Redis.
+    assert "keypact" not in system.run("redis-server", "--version")
     share = system.path(f"{prefix}/share")
     completions = {
         "bash": "bash-completion/completions/keypact",
@@ -311,6 +315,44 @@ def test_the_image_runs_from_its_own_root(packages, scratch, network):
         with serving(default_command, 7001, env["KEYPACT_PASSWORD"]) as node:
             assert node("SET", "key", "value") == "OK"
             image.run(*pod["lifecycle"]["preStop"]["exec"]["command"], env=env, **process)
+
+
+def test_the_image_stands_in_for_that_of_redis(packages, scratch, network):
+    (root := scratch / "root").mkdir()
+    config = unpack_image(package(packages, ".oci.tar"), root)
+    network.add(1)
+    other_host = [*network.enter(1), "redis-cli", "-h", "192.0.2.5"]
+    process = {"user": config["User"].split(":"), "cwd": config["WorkingDir"]}
+    with container(root, dict(variable.split("=", 1) for variable in config["Env"])) as image:
+
+        def started(*words, password=None, **env):
+            return serving(image.command(*config["Entrypoint"], *words, env=env, **process), 6379, password)
+
+        with started(*config["Cmd"]) as node:
+            assert node("SET", "key", "kept") == "OK"
+            assert image.run("redis-cli", "ping", **process) == "PONG\n"
+            assert "--requirepass" in run(*other_host, "GET", "key")
+        assert (root / "data/dump.keypact/node").is_dir()
+        with started(KEYPACT_PROTECTED_MODE="no"):
+            assert run(*other_host, "GET", "key") == "kept\n"
+
+        (root / "etc/redis.conf").write_text("requirepass x\n")
+        commands = [
+            "redis-server --appendonly yes --requirepass x",
+            "--requirepass x",
+            "/etc/redis.conf",
+            "sh -c 'exec valkey-server /etc/redis.conf'",
+        ]
+        for command in commands:
+            with started(*shlex.split(command), password="x"):
+                assert run(*other_host, "-a", "x", "GET", "key") == "kept\n"
+                assert "NOAUTH" in run(*other_host, "GET", "key")
+
+        # A node that has a directory needs no settings for its first start any more.
+        with serving(image.command(*config["Entrypoint"], env={"KEYPACT_BOOTSTRAP": "true"}, **process), 7001) as node:
+            assert node("SET", "key", "of the cluster") == "OK"
+        with serving(image.command(*config["Entrypoint"], **process), 7001) as node:
+            assert node("GET", "key") == b"of the cluster"
 
 
 def test_missing_tools_and_another_program_are_refused(tmp_path):

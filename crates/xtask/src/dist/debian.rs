@@ -1,5 +1,7 @@
 //! The Debian package. Its maintainer scripts are in `deploy/debian`.
 
+use std::path::PathBuf;
+
 use super::prefix::Prefix;
 use super::tree::{DATA, EXECUTABLE, Tree, at, files};
 use super::{Job, SUMMARY, VERSION};
@@ -13,7 +15,7 @@ pub(super) fn build(job: &Job) -> Result<String, Failure> {
     Prefix { path: "/usr", zsh_functions: "share/zsh/vendor-completions" }.fill(job, &tree, "usr")?;
     tree.copy("usr/share/doc/keypact/copyright", DATA, &job.source("LICENSE"))?;
     // For `dpkg --verify`. dpkg records the checksum of the settings itself.
-    let contents = files(tree.root())?;
+    let contents = regular_files(&tree)?;
     let sums = job.tool("md5sum").directory(tree.root()).arguments(&contents).output()?;
     // The file will hold secrets. systemd reads it as root.
     tree.copy(SETTINGS, 0o600, &job.source("deploy/keypact.env"))?;
@@ -32,9 +34,14 @@ pub(super) fn build(job: &Job) -> Result<String, Failure> {
     Ok(name)
 }
 
+/// A link has no checksum and no size of its own.
+fn regular_files(tree: &Tree) -> Result<Vec<PathBuf>, Failure> {
+    Ok(files(tree.root())?.into_iter().filter(|file| !tree.path(file).is_symlink()).collect())
+}
+
 fn control(job: &Job, tree: &Tree) -> Result<String, Failure> {
     let mut size_kib = 0;
-    for path in files(tree.root())?.iter().map(|file| tree.path(file)) {
+    for path in regular_files(tree)?.iter().map(|file| tree.path(file)) {
         size_kib += path.metadata().map_err(at(&path))?.len().div_ceil(1024);
     }
     Ok(format!(

@@ -1,6 +1,6 @@
 //! The container image: an OCI image layout in a tar file, with the `manifest.json` that Docker's own format adds.
 //!
-//! Its one layer has the binary, BusyBox, and the libraries and certificates of this machine's Debian packages. It runs as the image
+//! Its one layer has the binary, BusyBox, `redis-cli`, and the libraries and certificates of this machine's Debian packages. It runs as the image
 //! of `deploy/Dockerfile` does.
 
 use std::path::Path;
@@ -14,7 +14,10 @@ use crate::process::{Failure, read_file, write_file};
 /// The public authorities. The system's bundle may also have private ones.
 pub(super) const AUTHORITIES: &str = "/usr/share/ca-certificates/mozilla";
 /// The packages from which the image has files.
-const DEBIAN_PACKAGES: [&str; 5] = ["busybox", "ca-certificates", "libc6", "libgcc-s1", "libstdc++6"];
+const DEBIAN_PACKAGES: &str = "busybox ca-certificates libatomic1 libc6 libcap2 libgcc-s1 libgcrypt20 libgpg-error0 libjemalloc2 \
+    liblz4-1 liblzf1 liblzma5 libssl3 libstdc++6 libsystemd0 libzstd1 redis-tools";
+/// Debian's, whichever one the path has. Health checks call it.
+pub(super) const REDIS_CLI: &str = "/usr/bin/redis-cli";
 /// The user and group that the Helm chart names.
 const USER: u32 = 10001;
 const MEDIA_TYPE: &str = "application/vnd.oci.image";
@@ -70,11 +73,11 @@ fn config(job: &Job, layer_hash: &str) -> Result<Value, Failure> {
         "config": {
             "User": format!("{USER}:{USER}"),
             "Env": ["PATH=/usr/local/bin:/bin"],
-            "Entrypoint": ["keypact"],
-            "Cmd": ["serve", "--dir", "/data/node"],
+            "Entrypoint": ["keypact-entrypoint"],
+            "Cmd": [],
             "WorkingDir": "/data",
             "Volumes": {"/data": {}},
-            "ExposedPorts": {"7001/tcp": {}, "7101/tcp": {}, "7201/tcp": {}},
+            "ExposedPorts": {"6379/tcp": {}, "7001/tcp": {}, "7101/tcp": {}, "7201/tcp": {}},
             "Labels": {
                 "org.opencontainers.image.title": "Keypact",
                 "org.opencontainers.image.description": SUMMARY,
@@ -104,6 +107,13 @@ fn add_json(job: &Job, layout: &Tree, kind: &str, document: &Value) -> Result<(V
 fn file_system(job: &Job) -> Result<Tree, Failure> {
     let root = job.tree("image")?;
     add_program(job, &root, "usr/local/bin/keypact", &job.binary)?;
+    root.copy("usr/local/bin/keypact-entrypoint", EXECUTABLE, &job.source("deploy/entrypoint.sh"))?;
+    add_program(job, &root, "usr/local/bin/redis-cli", Path::new(REDIS_CLI))?;
+    for (name, target) in
+        [("redis-server", "keypact"), ("valkey-server", "keypact"), ("valkey-cli", "redis-cli")]
+    {
+        root.link(&format!("usr/local/bin/{name}"), target)?;
+    }
     let busybox = find_program("busybox").ok_or_else(|| Failure::found("busybox is missing"))?;
     add_program(job, &root, "bin/busybox", &busybox)?;
     for applet in job.tool("busybox").argument("--list").output()?.lines().filter(|name| *name != "busybox") {
@@ -144,7 +154,7 @@ fn add_provenance(job: &Job, root: &Tree) -> Result<(), Failure> {
     root.copy("etc/os-release", DATA, Path::new("/etc/os-release"))?;
     root.copy_directory("usr/share/common-licenses", Path::new("/usr/share/common-licenses"))?;
     let native = job.platform.architecture.debian;
-    for package in DEBIAN_PACKAGES {
+    for package in DEBIAN_PACKAGES.split_whitespace() {
         let copyright = format!("usr/share/doc/{package}/copyright");
         root.copy(&copyright, DATA, &Path::new("/").join(&copyright))?;
         // A library may be installed for several architectures.

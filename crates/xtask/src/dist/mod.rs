@@ -188,6 +188,8 @@ fn check_tools() -> Result<(), Failure> {
     let missing = TOOLS.into_iter().filter(|(program, _)| find_program(program).is_none());
     let certificates = (image::AUTHORITIES, "ca-certificates");
     let missing = missing.chain((!Path::new(image::AUTHORITIES).is_dir()).then_some(certificates));
+    let client = (image::REDIS_CLI, "redis-tools");
+    let missing = missing.chain((!Path::new(image::REDIS_CLI).is_file()).then_some(client));
     none_found(
         missing.map(|(name, package)| format!("{name} is missing: apt-get install {package}")).collect(),
     )

@@ -18,6 +18,10 @@ impl Prefix {
     /// Adds the files to the directory `base` of `tree`.
     pub(super) fn fill(&self, job: &Job, tree: &Tree, base: &str) -> Result<(), Failure> {
         tree.copy(format!("{base}/bin/keypact"), EXECUTABLE, &job.binary)?;
+        // No path has this directory unless its user adds it, so the links shadow no installed Redis.
+        for name in ["redis-server", "valkey-server"] {
+            tree.link(&format!("{base}/libexec/keypact/{name}"), "../../bin/keypact")?;
+        }
         let completions = [
             ("bash", "share/bash-completion/completions", "keypact"),
             ("fish", "share/fish/vendor_completions.d", "keypact.fish"),
