@@ -133,8 +133,8 @@ pub(super) static SUBJECTS: &[Subject] = &[
         name: "applications",
         about: "real applications, the examples, the console and the benchmarks",
         parts: 3,
-        units: "e2e/test_apps e2e/test_examples e2e/test_console e2e/test_figures e2e/test_lab",
-        paths: "tests/apps examples crates/console benches/figure",
+        units: "e2e/test_apps e2e/test_redis_fixtures e2e/test_examples e2e/test_console e2e/test_figures e2e/test_lab",
+        paths: "tests/apps tests/redis_fixtures examples crates/console benches/figure",
     },
     Subject {
         name: "features",
