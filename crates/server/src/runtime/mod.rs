@@ -224,9 +224,7 @@ fn serve(
     let (console, console_sender, console_requests) = keypact_console::routes::routes();
     let has_peers = options.stand_in.is_none();
     let serves_http = options.stand_in.as_ref().is_none_or(|stand_in| stand_in.serves_http);
-    if has_peers {
-        log_addresses(&listeners);
-    }
+    log_addresses(&listeners, &options);
     let Assembled { mut core, credentials, news, checkpoint_answers, feed_answers, job_results } =
         assemble(settings, options, opened, identity, tls.clone())?;
     if let Some(purge) = core.setup.options.purge_memory {
@@ -334,7 +332,11 @@ fn build_runtime() -> std::io::Result<LocalRuntime> {
         .build_local(LocalOptions::default())
 }
 
-fn log_addresses(Listeners { resp, peer, http }: &Listeners) {
+fn log_addresses(Listeners { resp, peer, http }: &Listeners, options: &Options) {
+    // Its clients use other ports, which its program logs.
+    if options.stand_in.is_some() {
+        return;
+    }
     let [clients_at, peers_at, http_at] = [resp, peer, http].map(|listener| {
         listener.local_addr().map_or_else(|error| error.to_string(), |address| address.to_string())
     });

@@ -14,14 +14,23 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// Replaces the store's RDB file with the node's data. After an error, the previous file is unchanged.
 pub(super) fn write(connection: UnixStream, operator_password: &str, store: &Store) -> io::Result<()> {
-    let temporary = PathBuf::from(format!("temp-{}.rdb", std::process::id()));
+    let temporary = temporary_path();
     let result =
         receive(connection, operator_password, &temporary).and_then(|()| store.adopt_dump(&temporary));
     if result.is_err() {
-        // It may not have been created.
-        let _ = fs::remove_file(&temporary);
+        remove_unfinished();
     }
     result
+}
+
+fn temporary_path() -> PathBuf {
+    format!("temp-{}.rdb", std::process::id()).into()
+}
+
+/// Removes what a failed or interrupted save has written.
+pub(super) fn remove_unfinished() {
+    // Usually there is no such file.
+    let _ = fs::remove_file(temporary_path());
 }
 
 fn receive(mut connection: UnixStream, operator_password: &str, path: &Path) -> io::Result<()> {

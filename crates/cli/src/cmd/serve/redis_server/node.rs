@@ -54,6 +54,7 @@ pub(super) fn run(startup: Startup, log: &Log, launcher: &Launcher) -> Result<()
         launcher.report_ready();
     });
     server.store.close(server.stand_in.declines_save());
+    dump::remove_unfinished();
     drop(pid_file);
     result?;
     match server.problem.get() {
