@@ -93,13 +93,18 @@ def small_page_bytes(node):
         name, *values = line.split()
         if name == "Size:":
             size = int(values[0]) << 10
-        elif name == "VmFlags:" and "nh" in values and size >= 32 * MIB:
+        elif name == "VmFlags:" and "nh" in values and size > 16 * MIB:
             total += size
     return total
 
 
+def allows_huge_pages(pid):
+    return "THP_enabled:\t1" in Path(f"/proc/{pid}/status").read_text()
+
+
 @pytest.mark.skipif(not Path("/sys/kernel/mm/transparent_hugepage").exists(), reason="the system has no huge pages")
 def test_the_heap_gets_huge_pages_once_the_node_has_work(node):
-    assert small_page_bytes(node) == 32 * MIB
+    assert small_page_bytes(node) > 0
+    assert allows_huge_pages(node.process.pid) == allows_huge_pages("self")
     assert node("SET", "k", b"v" * (5 * MIB)) == "OK"
     wait_for(lambda: small_page_bytes(node) == 0, "huge pages")

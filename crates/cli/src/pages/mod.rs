@@ -3,6 +3,9 @@
 //! The allocator asks for huge pages, and spreads its size classes and threads over many of them. Each is resident and zeroed as a whole
 //! at its first use. So the start of the heap has small pages until the node has work.
 
+#[cfg(target_os = "linux")]
+mod before_main;
+
 use std::ops::Range;
 use std::sync::OnceLock;
 use std::{fs, thread};
@@ -24,12 +27,15 @@ enum Advice {
     Unmap,
 }
 
-/// Call it before the process allocates much.
+/// Call it first in `main`. It gives the start of the heap small pages, and allows huge ones elsewhere.
 pub(crate) fn postpone_huge_pages() {
-    let first_block = Box::new(0_u8);
+    let first_block = std::hint::black_box(Box::new(0_u8));
     let address = std::ptr::from_ref(&*first_block).addr();
-    let start = address - address % HUGE_PAGE_BYTES;
+    // The allocator's own tables lie in front of that block.
+    let start = (address - address % HUGE_PAGE_BYTES).saturating_sub(HUGE_PAGE_BYTES);
     advise(HEAP_START.get_or_init(|| start..start + HEAP_START_BYTES), Advice::SmallPages);
+    #[cfg(target_os = "linux")]
+    before_main::allow_huge_pages();
 }
 
 /// Gives the start of the heap the huge pages that the rest has.
