@@ -20,6 +20,8 @@ POLL_SECONDS = 0.001
 START_SECONDS = 30
 # Long enough for the work that follows a start, such as the first checkpoint.
 IDLE_SECONDS = 2
+# Valkey acts on a signal at its next tick, so the rounds spread their stops over one.
+TICK_SECONDS = 0.1
 
 # Each figure by its name and unit.
 Figures = dict[str, float]
@@ -49,7 +51,7 @@ def milliseconds_since(began: float) -> float:
     return 1000 * (time.perf_counter() - began)
 
 
-def use_and_stop(child: subprocess.Popen[bytes], began: float, port: int, directory: Path) -> Figures:
+def use_and_stop(child: subprocess.Popen[bytes], began: float, port: int, directory: Path, phase: float) -> Figures:
     """The connection stays open during the stop, as that of a client's pool does."""
     figures: Figures = {}
     with connect(port, child) as connection:
@@ -57,7 +59,7 @@ def use_and_stop(child: subprocess.Popen[bytes], began: float, port: int, direct
         figures["first `PONG`, ms"] = milliseconds_since(began)
         expect(connection, "SET key value", "+OK")
         figures["first `SET`, ms"] = milliseconds_since(began)
-        time.sleep(IDLE_SECONDS)
+        time.sleep(IDLE_SECONDS + phase * TICK_SECONDS)
         resident_bytes = Server(port, child.pid).resident_bytes()
         stored_bytes = disk_bytes(directory)
         stop_began = time.perf_counter()
@@ -70,12 +72,12 @@ def use_and_stop(child: subprocess.Popen[bytes], began: float, port: int, direct
     return figures
 
 
-def measure(command: Sequence[str], port: int) -> Figures:
+def measure(command: Sequence[str], port: int, phase: float) -> Figures:
     with tempfile.TemporaryDirectory() as directory:
         began = time.perf_counter()
         with subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as child:
             try:
-                return use_and_stop(child, began, port, Path(directory))
+                return use_and_stop(child, began, port, Path(directory), phase)
             finally:
                 child.kill()
 
@@ -92,7 +94,8 @@ def main() -> None:
     port = ["--port", str(options.port)]
     mode = ["redis-server"] if options.stand_in else ["serve", "--bootstrap", "--dir", "data"]
     commands = [options.keypact, *mode, *port], [options.peer, *port]
-    rounds = [[measure(command, options.port) for command in commands] for _ in range(options.rounds)]
+    phases = [number / options.rounds for number in range(options.rounds)]
+    rounds = [[measure(command, options.port, phase) for command in commands] for phase in phases]
     if not options.json:
         titles = ["Figure", "Keypact", "Peer", "Ratio"]
         print_row(titles)
