@@ -109,13 +109,8 @@ impl Front {
             ("bgrewriteaof", _) => tasks.saves.bgrewriteaof(host),
             ("lastsave", _) => Ok(integer(tasks.saves.last_saved_seconds)),
             ("memory", subcommand) => memory::execute(host, &setup.options, subcommand, command),
-            ("config", "resetstat") => {
-                self.reset_host_statistics();
-                return Ok(repeat_at_siblings(&self.host, command));
-            }
-            ("client", "pause" | "unpause") => {
-                run_repeated(host, command)?;
-                return Ok(repeat_at_siblings(host, command));
+            ("client", "pause" | "unpause") | ("config", "resetstat") => {
+                return self.execute_repeated(command);
             }
             ("client", subcommand) => clients::execute(host, id, subcommand, command),
             ("config", "get") => Ok(Config { host, setup, access, cores }.get(id, command)),
@@ -138,6 +133,15 @@ impl Front {
             _ => Err(unsupported(command)),
         };
         reply.map(Outcome::Reply)
+    }
+
+    /// Runs a command that the other cores then repeat.
+    fn execute_repeated(&mut self, command: &Command) -> Result<Outcome, ErrorReply> {
+        match command.spec().name {
+            "config|resetstat" => self.reset_host_statistics(),
+            _ => run_repeated(&mut self.host, command)?,
+        }
+        Ok(repeat_at_siblings(&self.host, command))
     }
 
     fn execute_shutdown(&mut self, command: &Command) -> Result<Outcome, ErrorReply> {
