@@ -133,6 +133,7 @@ bugs! {
     (LanesIgnored, "lanes-ignored", "swarm", "partitions that were placed before a service had all its cores stay on the first ones"),
     (JoinersVote, "joiners-vote", "swarm", "the new replicas of a leader-follower group count for commits and failovers while the old ones still do"),
     (SiblingsBothVote, "siblings-both-vote", "swarm", "a Raft replica gets its vote before the one that it replaces on the same host loses its own"),
+    (SiblingAcknowledges, "sibling-acknowledges", "swarm", "a gossip write counts the acknowledgement of another core of its own service"),
     (StopIgnoresFailover, "stop-ignores-failover", "swarm", "`can-stop` asks only whether enough replicas remain for a commit, and not for a failover"),
     (FlushDropsNewIndex, "flush-drops-new-index", "swarm", "a flush drops an index that was created after it began"),
     (LeasesMissPause, "leases-miss-pause", "swarm", "leases run only by the monotonic clock, although the wall clock shows that the machine was paused"),

@@ -146,6 +146,8 @@ pub(super) struct Stage {
     /// By index, the replications with which keyspaces are created, unless they are left to chance.
     pub(super) first_replications: BTreeMap<usize, Replication>,
     pub(super) loses_disks: bool,
+    /// Whether gossip keyspaces have `ACKS 1` although no disk is lost.
+    pub(super) has_gossip_acks: bool,
     /// Whether each link keeps the order of its frames, as TCP does.
     pub(super) are_links_ordered: bool,
     /// Whether all wall clocks show the true time.
@@ -402,7 +404,7 @@ impl Stage {
         self.keyspaces[at].is_ranged = is_ranged;
         let mut options = format!(
             "REPLICATION {} PARTITIONING {layout}",
-            replication.draw_options(self.loses_disks, random)
+            replication.draw_options(self.loses_disks || self.has_gossip_acks, random)
         );
         if self.has(Feature::Feeds) && self.keyspaces[at].class != Class::Convergent {
             options += &format!(" {}", self.feed_option());

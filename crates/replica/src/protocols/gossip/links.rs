@@ -4,6 +4,7 @@ use keypact_catalog::Feature;
 use keypact_protocol::NodeId;
 use keypact_replication::gossip::{Link, Member};
 use keypact_shared::wire::capacity::DiskSpace;
+use keypact_support::plant::NodeBug;
 use keypact_support::sorted::CompactSort;
 use keypact_support::units::MS;
 
@@ -25,7 +26,8 @@ impl GossipAdapter {
         }
         let locations = fx.shared.catalog.locations();
         let members = || protocol.view().members.iter().map(|row| row.node);
-        let cores = members().filter(|node| locations.core_of(*node).is_some());
+        let is_core = |node: &NodeId| locations.core_of(*node).is_some();
+        let cores = members().filter(|node| is_core(node) && !NodeBug::SiblingAcknowledges.is_planted());
         let with_first_sibling = |core: NodeId| {
             let sibling = members().find(|other| locations.are_siblings(core, *other))?;
             Some((core, sibling.min(core)))

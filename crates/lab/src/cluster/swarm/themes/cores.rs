@@ -10,6 +10,7 @@
 //! | `replicas-keep-lanes` | without a rebalance, each partition ends up on cores with the same number |
 //! | `served-despite-lasting-fault` | every partition serves without a service that has failed during a move, or was allowed to stop |
 //! | `write-is-kept` | the others have the writes that were acknowledged during the move |
+//! | `sibling-is-no-copy` | a service that is cut off during a move acknowledges no write that needs a second copy |
 
 use keypact_node::Location;
 use keypact_node::internal::Core;
@@ -71,6 +72,7 @@ struct Change<'a> {
     /// Distinguishes its keys from those of the other changes.
     number: usize,
     command: String,
+    has_gossip_acks: bool,
 }
 
 impl Change<'_> {
@@ -87,7 +89,8 @@ impl Change<'_> {
     fn with_failure(&self, random: &mut Random) -> Vec<Step> {
         let (lost, others) = divide(self.services, random.pick(b"abc"));
         let asked = random.pick(&others);
-        let outage = random.pick(&[Outage::Down, Outage::Down, Outage::Suspended, Outage::CutOff]);
+        let outage =
+            random.pick(&[Outage::Down, Outage::Down, Outage::Suspended, Outage::CutOff, Outage::CutOff]);
         let tag = format!("change-{}", self.number);
         let mut steps = self.begin(random);
         if random.chance(500_000) {
@@ -95,8 +98,12 @@ impl Change<'_> {
         } else {
             steps.insert(0, Step::Call(Role::Operator, asked, ledger::tagged_writes(&tag)));
         }
+        steps.push(Step::Begin(outage, lost.clone(), Outage::ENDLESS_NS));
+        if outage == Outage::CutOff {
+            let writes = ledger::lone_writes(&tag, self.has_gossip_acks);
+            steps.push(Step::Call(Role::Operator, random.pick(&lost), writes));
+        }
         steps.extend([
-            Step::Begin(outage, lost, Outage::ENDLESS_NS),
             Step::Call(Role::Operator, asked, ledger::tagged_reads(&tag)),
             Step::Call(Role::Operator, asked, ledger::tagged_writes(&tag)),
             Step::EndOutages,
@@ -129,8 +136,9 @@ impl Change<'_> {
 }
 
 /// The catalog drains the surplus cores of a lower setting in the same way. Draining the first lane also moves the catalog's votes.
-fn change_cores(services: &str, is_released: bool, random: &mut Random) -> Vec<Step> {
-    let nodes = services.len() as u64;
+fn change_cores(stage: &Stage, random: &mut Random) -> Vec<Step> {
+    let nodes = stage.nodes;
+    let services = &SERVICES[..nodes as usize];
     let drained = random.between(1, lane(NodeId(nodes)));
     let ids: Vec<String> =
         (1..=nodes).filter(|id| lane(NodeId(*id)) == drained).map(|id| id.to_string()).collect();
@@ -138,8 +146,8 @@ fn change_cores(services: &str, is_released: bool, random: &mut Random) -> Vec<S
     let commands = [drain.clone(), drain + " CANCEL", "KEYSPACE REBALANCE".to_owned()];
     let mut steps = Vec::new();
     for (number, command) in commands.into_iter().enumerate() {
-        let change = Change { services, number, command };
-        if is_released || random.chance(400_000) {
+        let change = Change { services, number, command, has_gossip_acks: stage.has_gossip_acks };
+        if stage.stays_released || random.chance(400_000) {
             steps.extend(change.with_rolling_stops(random));
         } else {
             steps.extend(change.with_failure(random));
@@ -160,6 +168,7 @@ impl Theme for Cores {
         swarm.liveness_ns += 100 * SECOND_NS;
         stage.reports = Some(Reports::default());
         stage.stays_released = random.chance(RELEASED_PPM);
+        stage.has_gossip_acks = random.chance(600_000);
     }
 
     fn add_clients(&self, clients: &mut SwarmClients, stage: &Shared, random: &mut Random) {
@@ -176,7 +185,7 @@ impl Theme for Cores {
         steps.extend(lose(&SERVICES[..nodes as usize], service, random));
         steps.push(Step::AwaitLanes(first, lane));
         steps.extend(lose_two_cores());
-        steps.extend(change_cores(&SERVICES[..nodes as usize], stage.borrow().stays_released, random));
+        steps.extend(change_cores(&stage.borrow(), random));
         add(clients, Some(Script::new(Shared::clone(stage), steps)));
     }
 

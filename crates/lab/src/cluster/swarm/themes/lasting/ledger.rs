@@ -121,6 +121,13 @@ pub(in crate::cluster::swarm::themes) fn tagged_writes(tag: &str) -> Vec<Check> 
     checks
 }
 
+/// Writes that need a second copy, for a host that is cut off.
+pub(in crate::cluster::swarm::themes) fn lone_writes(tag: &str, has_gossip_acks: bool) -> Vec<Check> {
+    let keyspaces = ["default", "s2"].into_iter().chain(has_gossip_acks.then_some(GOSSIP));
+    let keys = keyspaces.flat_map(|keyspace| tagged_keys(keyspace, tag));
+    keys.map(|key| Check::fails("sibling-is-no-copy", format!("SET {key}-alone x"))).collect()
+}
+
 /// Finds those of the [`tagged_writes`] that no failure may lose.
 pub(in crate::cluster::swarm::themes) fn tagged_reads(tag: &str) -> Vec<Check> {
     let keys = LINEARIZABLE.into_iter().flat_map(|keyspace| tagged_keys(keyspace, tag));

@@ -34,6 +34,8 @@ pub(in crate::cluster::swarm::themes) struct Check {
     is_eventual: bool,
     /// Whether the node may fail to serve it.
     is_optional: bool,
+    /// Whether it must not be acknowledged.
+    must_fail: bool,
 }
 
 impl Check {
@@ -42,11 +44,16 @@ impl Check {
         command: impl Into<String>,
         allowed: &'static [i64],
     ) -> Check {
-        Check { property, command: command.into(), allowed, is_eventual: false, is_optional: false }
+        let command = command.into();
+        Check { property, command, allowed, is_eventual: false, is_optional: false, must_fail: false }
     }
 
     pub(in crate::cluster::swarm::themes) fn succeeds(command: impl Into<String>) -> Check {
         Check::new("served-despite-lasting-fault", command, &[])
+    }
+
+    pub(super) fn fails(property: &'static str, command: String) -> Check {
+        Check { must_fail: true, ..Check::new(property, command, &[]) }
     }
 
     pub(super) fn eventual(self, is_eventual: bool) -> Check {
@@ -59,6 +66,7 @@ impl Check {
 
     fn accepts(&self, reply: &Value) -> bool {
         match items(reply).and_then(<[Value]>::last).unwrap_or(reply) {
+            other if self.must_fail => matches!(other, Value::Error(_)),
             Value::Error(_) => Exemption::Refused.applies(self.is_optional && is_unavailable(reply)),
             _ if self.allowed.is_empty() => true,
             Value::Integer(number) => self.allowed.contains(number),
