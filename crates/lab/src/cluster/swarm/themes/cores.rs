@@ -144,7 +144,13 @@ fn change_cores(stage: &Stage, random: &mut Random) -> Vec<Step> {
         (1..=nodes).filter(|id| lane(NodeId(*id)) == drained).map(|id| id.to_string()).collect();
     let drain = format!("KEYSPACE DRAIN {}", ids.join(" "));
     let commands = [drain.clone(), drain + " CANCEL", "KEYSPACE REBALANCE".to_owned()];
-    let mut steps = Vec::new();
+    // Each service then leads a partition in each lane, so whichever fails is the worst one for some move. `DBSIZE` needs them all.
+    let create = |replication: &str| {
+        let command =
+            format!("KEYSPACE CREATE wide-{replication} REPLICATION {replication} PARTITIONS {nodes}");
+        Step::Order(vec![NodeId(1)], command)
+    };
+    let mut steps = vec![create("raft"), create("leader-follower"), Step::AwaitLanes(NodeId(1), lane)];
     for (number, command) in commands.into_iter().enumerate() {
         let change = Change { services, number, command, has_gossip_acks: stage.has_gossip_acks };
         if stage.stays_released || random.chance(400_000) {
