@@ -26,13 +26,15 @@ def moving_partition(service):
 
 @pytest.mark.long
 def test_the_leaders_host_fails_while_cores_are_raised(make_services):  # noqa: F811
+    # At this rate each copy takes 20 s, and the host fails as soon as it has begun.
     services = make_services(3, move_bytes_per_second="1mb").nodes
     first = services[0]
     create(first, **KEYSPACES)
-    for number in range(200):
-        assert call(services, "SET", f"lf:{number}", os.urandom(50_000)) == "OK"
-    assert call(services, "SAVE") == "OK"
+    for number in range(400):
+        assert call(services, "SET", f"lf:{number}", os.urandom(100_000)) == "OK"
     for service in services:
+        # Only the transfer of a checkpoint is throttled.
+        assert service("SAVE") == "OK"
         set_cores(service, 2)
     wait_for(lambda: any("learners" in service.log() for service in services), "the new replicas to be added", 90)
     partition = wait_for(lambda: moving_partition(first), "a partition on both lanes")
@@ -46,7 +48,12 @@ def test_the_leaders_host_fails_while_cores_are_raised(make_services):  # noqa: 
         wait_for(lambda key=key: call(others, "GET", key) == b"before", key, 60)
         assert call(others, "SET", key, "after") == "OK"
     assert others[0].cli("node", "can-stop", others[0].id, check=False).returncode == 1
-    lost.start().wait_ready()
+    assert [service.stop() for service in others] == [0, 0]
+    for service in services:
+        service.configure(move_bytes_per_second="64mb")
+        service.start()
+    for service in services:
+        service.wait_ready()
     wait_for(lambda: lanes(first, "lf") == [[1] * 3, [2] * 3], "the move to end", 120)
     wait_until_safe(first)
     query(first, "verify")
