@@ -47,6 +47,8 @@ pub(super) struct Schedule {
     lease_ms: u64,
     drift_bound_ppm: u64,
     checkpoint_after_bytes: usize,
+    /// Whether the new members of a leader-follower group begin as learners, as they do from cluster version 6 on.
+    adds_learners: bool,
 }
 
 impl Schedule {
@@ -68,6 +70,7 @@ impl Schedule {
             lease_ms: random.pick(&[200, 400]),
             drift_bound_ppm: drift_bound_ppm(swarm.drift_max_ppm),
             checkpoint_after_bytes: random.pick(&[2_000, 100_000]),
+            adds_learners: random.chance(750_000),
         }
     }
 
@@ -202,7 +205,12 @@ impl Steered for leader_follower::Controller {
         let Step { members, acks } = schedule.steps[0].clone();
         let group =
             saved.map_or_else(|| Ok(Succession::new(SuccessionConfig::new(members, acks))), Wire::decode);
-        Self::new(group.expect("the controller's saved state is well-formed"), schedule.lease(), now_ns)
+        let group = group.expect("the controller's saved state is well-formed");
+        let mut controller = Self::new(group, schedule.lease(), now_ns);
+        if schedule.adds_learners {
+            controller.add_members_as_learners();
+        }
+        controller
     }
 
     fn save(&self, out: &mut Vec<u8>) {
