@@ -316,7 +316,7 @@ fn a_loss_stays_reported_when_its_leader_is_removed_and_added_again() {
         let last = position(group.current().after.index + 1, group.current().epoch);
         let epoch = group.begin_sealing();
         group.sealed(B, epoch, last, 0);
-        let plan = super::super::succession::Plan { leader: B, members, acks: 0 };
+        let plan = super::super::succession::Plan { leader: B, members, learners: Vec::new(), acks: 0 };
         group.choose_planned(Choice::Safe, Some(&plan)).unwrap();
     }
     assert!(group.register_first(A, 2));
