@@ -232,6 +232,8 @@ features! {
     Learners = 6,
     /// The cores of a service share their counters, and answer a client's server commands together.
     HostFigures = 6,
+    /// The table of the slots that nodes list at their own ports, and servers that tell each other how many keys they have.
+    Shares = 6,
 }
 
 impl Feature {

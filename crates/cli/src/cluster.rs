@@ -135,6 +135,10 @@ pub(crate) struct Founding {
     /// Use this many cores on each host of a new cluster, with one node on each [default: 1]
     #[arg(long, value_name = "N", value_parser = config::parse_cores)]
     pub(crate) cores: Option<u8>,
+    /// Send Redis Cluster clients to a second port, 300 above each client port, so that they list each key once [default: on with
+    /// --cores, and on loopback with `up` or several partitions]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) own_ports: Option<bool>,
     #[command(flatten)]
     catalog: config::Flags<false>,
 }
@@ -214,7 +218,7 @@ pub(crate) fn form_with(
             identity.use_etcd();
         }
         let node = forming.join(folder_name(identity.node));
-        write_node(&node, &identity, plan, &keys, founding.cores)?;
+        write_node(&node, &identity, plan, &keys, founding)?;
         certificates::issue_for_node(directory, &node, &[&identity.me().resp])?;
     }
     let failed = |error| Failure::cannot(format!("cannot write {}: {error}", directory.display()));
@@ -236,7 +240,7 @@ fn write_node(
     identity: &Identity,
     plan: &Plan<'_>,
     keys: &[(&str, &str)],
-    cores: Option<u8>,
+    founding: &Founding,
 ) -> Result<(), Failure> {
     let data = directory.join("data");
     private_directory(&data)?;
@@ -254,7 +258,10 @@ fn write_node(
     let mut keys = keys.to_vec();
     keys.extend(advertise_setting(identity.me()).map(|address| ("advertise", address)));
     let mut text = plan.regions.configure(index, &template.text_with(&keys));
-    if let Some(count) = cores {
+    if let Some(is_on) = founding.own_ports {
+        text = with_setting(&text, "own_ports", is_on.into());
+    }
+    if let Some(count) = founding.cores {
         text = with_setting(&text, "cores", i64::from(count).into());
     }
     write_private(&directory.join(CONFIG), &text)

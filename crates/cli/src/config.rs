@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use keypact_migrate::server::trim_secret;
 use keypact_node::internal::CORES_MAX;
+use keypact_node::internal::OwnPort;
 use keypact_node::{Eviction, Location, Policy, Reads};
 use keypact_server::{Bind, Options, Settings, TlsFiles};
 use serde::{Deserialize, Deserializer, de};
@@ -90,6 +91,7 @@ struct File {
     #[serde(deserialize_with = "cores")]
     cores: Option<u8>,
     io_threads: Option<usize>,
+    own_ports: Option<bool>,
     local_scans: bool,
     standalone: bool,
     replica_roles: bool,
@@ -374,7 +376,13 @@ impl File {
         if self.edge && self.region.is_empty() {
             return Err("edge needs a region, which names the site");
         }
-        Ok(Location::new(&self.zone, &self.host).with_region(&self.region).with_edge(self.edge))
+        let own_port = match self.own_ports {
+            None => OwnPort::Unset,
+            Some(false) => OwnPort::Refused,
+            Some(true) => OwnPort::Wanted,
+        };
+        let location = Location::new(&self.zone, &self.host).with_region(&self.region).with_edge(self.edge);
+        Ok(location.with_own_port(own_port))
     }
 
     fn tls(&self, base: &Path) -> Result<Option<TlsFiles>, String> {

@@ -12,9 +12,9 @@ use keypact_node::internal::NodeBug;
 use keypact_node::internal::sorted::SortedMap;
 use keypact_resp::{Value, Version};
 
-use crate::connection::Connection;
 use crate::connection::library::Library;
 use crate::connection::profile::{Endpoint, HandoverRequest};
+use crate::connection::{Connection, Port};
 use crate::host::Host;
 use crate::sentinel::{Sentinel, endpoint};
 use crate::setup::Options;
@@ -125,7 +125,10 @@ impl ClientHandover {
             || profile.is_monitor
             || profile.database != request.database
             || host.node.tracking(connection.id).is_some();
+        // A cluster client that moved would scan one node's share twice, and another never.
+        let lists_share = connection.port == Port::Own && host.node.uses_own_ports();
         profile.version == Version::Resp3
+            && !lists_share
             && (Library::of(connection) != Library::NodeRedis || (self.includes_node_redis && !has_state))
     }
 }

@@ -289,7 +289,7 @@ impl Peer {
             };
             databases = self.info("keyspace")?.lines().filter_map(row).collect();
         }
-        // A node's `INFO` counts only its own replicas.
+        // The `INFO` of an earlier release counts only the node's own replicas.
         let is_counted = |database: &u64| is_keypact && only.is_none_or(|only| only == *database);
         for database in (0..KEYPACT_DATABASES).filter(is_counted) {
             databases.remove(&database);

@@ -57,8 +57,8 @@ pub use recovery::{NodeRecovery, StartError};
 #[doc(hidden)]
 pub mod internal {
     pub use keypact_catalog::{
-        CORE_PORT_STRIDE, CORES_MAX, Claims, Core, CoreRow, Feature, GroupLayout, RelocationState, Storage,
-        check_region_name, core_address, option_table,
+        CORE_PORT_STRIDE, CORES_MAX, Claims, Core, CoreRow, Feature, GroupLayout, OwnPort, RelocationState,
+        Share, Storage, check_region_name, core_address, option_table,
     };
     pub use keypact_controller::ChangeStatus;
     pub use keypact_features::{
@@ -83,6 +83,7 @@ pub mod internal {
     pub use crate::node::account::{AccountFigures, AccountRequest, PurposeFigures};
     pub use crate::node::catalog_check::{CatalogCheck, CatalogVerdict};
     pub use crate::node::indexes::IndexName;
+    pub use crate::node::listings::ServedPartition;
     pub use crate::node::members::Members;
     pub use crate::node::operations::{Save, SaveProgress};
     pub use crate::node::replicas::Replicas;

@@ -295,6 +295,19 @@ impl Router {
         self.connections.get(&session).is_none_or(Connection::is_plain)
     }
 
+    pub fn mark_own_port(&mut self, session: SessionId) {
+        self.connections
+            .by_session
+            .entry(session)
+            .or_insert_with(|| Connection::new(session))
+            .mark_own_port();
+    }
+
+    /// Whether the connection has sent `SESSION SET LATEST`.
+    pub fn reads_latest(&self, session: SessionId) -> bool {
+        self.connections.get(&session).is_some_and(Connection::reads_latest)
+    }
+
     pub fn allows_stale_reads(&self, session: SessionId) -> bool {
         self.connections.get(&session).is_some_and(Connection::allows_stale_reads)
     }

@@ -135,6 +135,8 @@ bugs! {
     (SiblingsBothVote, "siblings-both-vote", "swarm", "a Raft replica gets its vote before the one that it replaces on the same host loses its own"),
     (SiblingAcknowledges, "sibling-acknowledges", "swarm", "a gossip write counts the acknowledgement of another core of its own service"),
     (StopIgnoresFailover, "stop-ignores-failover", "swarm", "`can-stop` asks only whether enough replicas remain for a commit, and not for a failover"),
+    (AbsentShareUnlisted, "absent-share-unlisted", "swarm", "CLUSTER names only own ports although the holder of a share is missing, so a scan of all primaries omits its keys"),
+    (InfoCountsOwnReplicas, "info-counts-own-replicas", "swarm", "INFO keyspace leaves out the partitions that other nodes lead"),
     (FlushDropsNewIndex, "flush-drops-new-index", "swarm", "a flush drops an index that was created after it began"),
     (LeasesMissPause, "leases-miss-pause", "swarm", "leases run only by the monotonic clock, although the wall clock shows that the machine was paused"),
     (ReadIndexTrustsCatalogLease, "read-index-trusts-catalog-lease", "swarm", "under `read-index`, users and definitions still rest on the lease on the catalog"),

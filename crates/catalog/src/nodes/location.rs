@@ -16,6 +16,47 @@ pub struct Location {
     region: String,
     is_edge: bool,
     core: Option<Core>,
+    own_port: OwnPort,
+}
+
+/// A node's setting `own_ports`, and what has become of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum OwnPort {
+    /// The node does as the cluster does.
+    #[default]
+    Unset,
+    /// The setting is off.
+    Refused,
+    /// The setting is on, which turns it on for the cluster.
+    Wanted,
+    /// A node with one core listens there.
+    Open,
+}
+
+impl OwnPort {
+    /// Whether the node is for own ports, by its setting or because it follows the cluster.
+    #[must_use]
+    pub fn is_wanted(self) -> bool {
+        matches!(self, OwnPort::Wanted | OwnPort::Open)
+    }
+
+    /// What follows the other fields of a stored [`Location`].
+    fn suffix(self) -> &'static str {
+        match self {
+            OwnPort::Unset => "",
+            OwnPort::Refused => "\n\0port=refused",
+            OwnPort::Wanted => "\n\0port=wanted",
+            OwnPort::Open => "\n\0port=open",
+        }
+    }
+
+    fn split_off(text: &str) -> (&str, OwnPort) {
+        let split = |state: OwnPort| Some((text.strip_suffix(state.suffix())?, state));
+        [OwnPort::Refused, OwnPort::Wanted, OwnPort::Open]
+            .into_iter()
+            .find_map(split)
+            .unwrap_or((text, OwnPort::Unset))
+    }
 }
 
 fn label(text: &str) -> String {
@@ -53,6 +94,20 @@ impl Location {
     #[must_use]
     pub fn core(&self) -> Option<&Core> {
         self.core.as_ref()
+    }
+
+    /// The same location with another state of the node's own port.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_own_port(self, own_port: OwnPort) -> Location {
+        Location { own_port, ..self }
+    }
+
+    /// The state of the node's own port.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn own_port(&self) -> OwnPort {
+        self.own_port
     }
 
     /// The zone; empty if none was given.
@@ -93,23 +148,32 @@ const EDGE_MARKER: &str = "\n\0edge=";
 const CORE_MARKER: &str = "\n\0core=";
 
 impl From<Location> for Stored {
-    fn from(Location { zone, mut host, region, is_edge, core }: Location) -> Stored {
+    fn from(Location { zone, mut host, region, is_edge, core, own_port }: Location) -> Stored {
         if is_edge || !region.is_empty() {
             host.extend([if is_edge { EDGE_MARKER } else { REGION_MARKER }, &region]);
         }
         if let Some(core) = core {
             host.extend([CORE_MARKER, &core.encode()]);
         }
+        host.push_str(own_port.suffix());
         Stored { zone, host }
     }
 }
 
 impl From<Stored> for Location {
     fn from(Stored { zone, host }: Stored) -> Location {
-        let (host, core) = host.rsplit_once(CORE_MARKER).unwrap_or((&host, ""));
+        let (host, own_port) = OwnPort::split_off(&host);
+        let (host, core) = host.rsplit_once(CORE_MARKER).unwrap_or((host, ""));
         let core = Core::decode(core);
         let edge = host.split_once(EDGE_MARKER);
         let (host, region) = edge.or_else(|| host.split_once(REGION_MARKER)).unwrap_or((host, ""));
-        Location { zone, host: host.to_owned(), region: region.to_owned(), is_edge: edge.is_some(), core }
+        Location {
+            zone,
+            host: host.to_owned(),
+            region: region.to_owned(),
+            is_edge: edge.is_some(),
+            core,
+            own_port,
+        }
     }
 }

@@ -4,8 +4,8 @@ use keypact_protocol::NodeId;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
-use super::cores::{Core, CoreRow, Service};
-use super::location::Location;
+use super::cores::{Core, CoreRow, Service, core_address};
+use super::location::{Location, OwnPort};
 use super::roster::{Member, Roster};
 use crate::keyspaces::descriptor::GroupDescriptor;
 
@@ -86,6 +86,20 @@ impl Locations {
     /// The client address that reaches this member and no other.
     pub fn own_address(&self, member: &Member) -> String {
         self.core_of(member.node_id()).and_then(Core::own_address).unwrap_or_else(|| member.resp.clone())
+    }
+
+    /// The address that users configure for this member's host. It lists all keys.
+    pub fn configured_address<'a>(&'a self, member: &'a Member) -> &'a str {
+        self.core_of(member.node_id()).map_or(&member.resp, |core| &core.shared_address)
+    }
+
+    /// The address of this member's own port, if it has one. It lists only the member's share of the keys.
+    pub fn listing_address(&self, member: &Member) -> Option<String> {
+        let location = self.get(member.node_id())?;
+        match location.core() {
+            Some(core) => core.own_address(),
+            None => core_address(&member.resp, 1).filter(|_| location.own_port() == OwnPort::Open),
+        }
     }
 
     /// Whether a member is a core that its service no longer has. O(nodes) for a core.

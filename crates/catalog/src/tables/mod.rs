@@ -5,6 +5,7 @@ pub(crate) mod fences;
 pub(crate) mod followers;
 pub(crate) mod refusals;
 pub(crate) mod restoring;
+pub(crate) mod shares;
 
 use std::sync::Arc;
 
@@ -41,6 +42,8 @@ pub enum Table {
     Refusals,
     /// By database, the registered run of the follower that writes to it, and the epoch.
     Followers,
+    /// The hash slots that each node lists at its own port.
+    Shares,
 }
 
 impl Table {

@@ -66,7 +66,7 @@ fn parse_name(text: &str) -> Result<String, String> {
 }
 
 impl Init {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
         let members = members(&self.nodes)?;
         if self.regions.len() > 1 && self.regions.len() != members.len() {
             return Err(Failure::cannot(format!(
@@ -74,7 +74,6 @@ impl Init {
                 counted(members.len(), "node")
             )));
         }
-        let regions = Spread { names: &self.regions, rtt_ms: 0 };
         let given = config::password_from_environment()?;
         if given.is_none() {
             variables::allow_without(Protection::Password)?;
@@ -85,10 +84,12 @@ impl Init {
         let password =
             given.or(generated.map_err(|error| Failure::cannot(format!("no random bytes: {error}")))?);
         let (reads, policy) = default_keyspace::from_flags(&self.policy, members.len())?;
+        let has_primaries = members.len() > 1 && policy.as_ref().is_some_and(|policy| policy.partitions > 1);
+        self.default_own_ports(&members, has_primaries);
         let plan = Plan {
             name: &self.name,
             members: &members,
-            regions,
+            regions: Spread { names: &self.regions, rtt_ms: 0 },
             reads,
             policy,
             password: password.as_deref(),
@@ -131,13 +132,33 @@ impl Init {
                 "Between the hosts, open the client ports and those {PEER_OFFSET} (peers) and {HTTP_OFFSET} (admin HTTP) above."
             ));
         }
-        if let Some(count @ 2..) = self.founding.cores {
-            let last = CORE_PORT_STRIDE * u16::from(count) + HTTP_OFFSET;
-            say(format!(
-                "The {count} cores of a host also use every hundredth port up to {last} above its client port."
-            ));
-        }
+        self.say_further_ports(has_primaries);
         Ok(())
+    }
+
+    /// Only on loopback, because between hosts a firewall or a container may pass only the ports that earlier releases used.
+    fn default_own_ports(&mut self, members: &[Member], has_primaries: bool) {
+        if has_primaries && members.iter().all(is_loopback) {
+            self.founding.own_ports.get_or_insert(true);
+        }
+    }
+
+    fn say_further_ports(&self, has_primaries: bool) {
+        match (self.founding.cores, self.founding.own_ports) {
+            (Some(count @ 2..), _) => {
+                let last = CORE_PORT_STRIDE * u16::from(count) + HTTP_OFFSET;
+                say(format!(
+                    "The {count} cores of a host also use every hundredth port up to {last} above its client port."
+                ));
+            }
+            (_, Some(true)) => {
+                say(format!("Redis Cluster clients also use the port {CORE_PORT_STRIDE} above."))
+            }
+            (_, None) if has_primaries => say(format!(
+                "For Redis Cluster clients to list each key once, open the port {CORE_PORT_STRIDE} above too, and set own_ports = true."
+            )),
+            _ => {}
+        }
     }
 }
 

@@ -78,7 +78,9 @@ pub(crate) struct Up {
 }
 
 impl Up {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
+        // No firewall is in the way on loopback, and a node opens its own port only once `default` has several partitions.
+        self.founding.own_ports.get_or_insert(true);
         let (sender, events) = channel();
         let signals = sender.clone();
         signals::watch(move |name| {

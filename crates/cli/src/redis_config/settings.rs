@@ -46,7 +46,7 @@ const TREATMENTS: &[(&str, Treatment)] = &[
     ("client-output-buffer-limit", Treatment::Manual("set `output_bytes` and `subscriber_output_bytes` on each node")),
     ("proto-max-bulk-len", Treatment::Setting { key: "value_limit_bytes", advice: "set `value_limit_bytes` on each node; at most 512 MiB" }),
     ("rename-command", Treatment::Manual("the command keeps its name and stays available; forbid it with an ACL rule")),
-    ("cluster-enabled", Treatment::Manual("set `local_scans` for Redis Cluster clients, or `standalone` to refuse CLUSTER")),
+    ("cluster-enabled", Treatment::Manual("set `own_ports` for Redis Cluster clients, or `standalone` to refuse CLUSTER")),
     ("*-announce-ip *-announce-port cluster-announce-hostname", Treatment::Manual("set `advertise` on each node")),
     ("io-threads", Treatment::Manual("set `io_threads` on each node to one less, or leave it automatic")),
     ("availability-zone", Treatment::Setting { key: "zone", advice: "set `zone` on each node" }),

@@ -3,6 +3,8 @@
 //! In Redis a node is either a primary or a replica. Here a node that leads any partition is shown as a primary, and each other node as a
 //! replica of one primary. Every node serves every key, so a stale map costs a hop and never an error.
 //!
+//! In a cluster with own ports, [`addresses`] decides at which of its two addresses a node is shown.
+//!
 //! A gateway shows only itself, with all slots, so that its clients stay with it. Other nodes show no gateway.
 
 use std::fmt::Write;
@@ -13,8 +15,9 @@ use keypact_partitioning::hash::SLOTS;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
-use keypact_support::sorted::SortedMap;
+use keypact_support::sorted::{CompactSort, SortedMap};
 
+use super::addresses;
 use super::reply::{integer, map, text};
 use crate::controller::MILLISECOND_NS;
 use crate::reports::survey::Statuses;
@@ -79,6 +82,7 @@ pub(crate) fn remote_groups(cx: &Services<'_>) -> Vec<GroupId> {
         .collect()
 }
 
+#[derive(Clone)]
 struct SlotRange {
     first: usize,
     last: usize,
@@ -90,14 +94,15 @@ struct SlotRange {
 }
 
 pub(crate) struct SlotMap<'a> {
+    /// This node, or the sibling that is shown at their host's address.
     own: NodeId,
-    catalog: &'a Catalog,
     epoch: u64,
     ranges: Vec<SlotRange>,
     /// Each node, and whether it is reachable.
     nodes: SortedMap<NodeId, (&'a Member, bool)>,
     /// For each node that is shown as a replica, its primary.
     replicas: SortedMap<NodeId, NodeId>,
+    addresses: SortedMap<NodeId, String>,
 }
 
 impl<'a> SlotMap<'a> {
@@ -157,7 +162,75 @@ impl<'a> SlotMap<'a> {
         nodes.retain(|node, _| !is_gateway || *node == own);
         replicas
             .retain(|node, _| nodes.contains_key(node) && ranges.iter().all(|range| range.primary != *node));
-        SlotMap { own, catalog: cx.catalog(), epoch: cx.catalog().revision(), ranges, nodes, replicas }
+        SlotMap { own, epoch: cx.catalog().revision(), ranges, nodes, replicas, addresses: SortedMap::new() }
+            .with_addresses(cx)
+    }
+
+    fn with_addresses(mut self, cx: &Services<'_>) -> SlotMap<'a> {
+        let catalog = cx.catalog();
+        let options = cx.options();
+        let uses_own_ports = catalog.tables().has_own_ports() || options.location.own_port().is_wanted();
+        if uses_own_ports && !options.gateway && !options.local_scans {
+            self.name_idle_holders(catalog);
+            self.choose_addresses(catalog);
+        } else {
+            let address =
+                |(member, _): &(&Member, bool)| (member.node_id(), catalog.locations().own_address(member));
+            self.addresses = self.nodes.values().map(address).collect();
+        }
+        self
+    }
+
+    fn is_primary(&self, node: NodeId) -> bool {
+        self.ranges_of(node).next().is_some()
+    }
+
+    /// Gives one slot to each running holder of a share that leads nothing, because clients scan only the nodes that have slots.
+    /// A single primary needs no help, since it is shown at an address that lists all keys.
+    fn name_idle_holders(&mut self, catalog: &Catalog) {
+        if self.ranges.iter().all(|range| range.primary == self.ranges[0].primary) {
+            return;
+        }
+        let shares = catalog.tables().shares();
+        for holder in shares.holders() {
+            let Some(&(member, is_up)) = self.nodes.get(&holder) else { continue };
+            if !is_up || self.is_primary(holder) || catalog.locations().listing_address(member).is_none() {
+                continue;
+            }
+            let wanted = usize::from(shares.of(holder).first_slot().unwrap_or(0));
+            let has_spare_slot = |range: &SlotRange| range.last >= wanted && range.last > range.first;
+            let Some(at) = self.ranges.iter().position(has_spare_slot) else { continue };
+            let donor = &mut self.ranges[at];
+            let slot = SlotRange { last: donor.first, primary: holder, ..donor.clone() };
+            donor.first += 1;
+            self.ranges.insert(at, slot);
+            self.replicas.remove(&holder);
+        }
+    }
+
+    /// Every node without slots becomes a replica, because some clients would scan it as a primary.
+    fn choose_addresses(&mut self, catalog: &Catalog) {
+        let members = self.nodes.values().map(|(member, _)| *member);
+        let (primaries, mut others): (Vec<&Member>, Vec<&Member>) =
+            members.partition(|member| self.is_primary(member.node_id()));
+        others.compact_sort_by_key(|member| {
+            (member.node_id() != self.own, !self.nodes[&member.node_id()].1, member.id)
+        });
+        self.addresses = addresses::choose(catalog, &primaries, &others);
+        for member in others {
+            self.replicas.entry(member.node_id()).or_insert(self.ranges[0].primary);
+        }
+        if let Some((own, _)) = self.nodes.get(&self.own).filter(|_| !self.addresses.contains_key(&self.own))
+        {
+            let host = catalog.locations().configured_address(own);
+            let sibling = self.addresses.iter().find(|(_, address)| *address == host);
+            self.own = sibling.map_or(self.own, |(node, _)| *node);
+        }
+        self.nodes.retain(|node, _| self.addresses.contains_key(node));
+    }
+
+    fn endpoint_of(&self, member: &Member) -> (&str, u16) {
+        endpoint(&self.addresses[&member.node_id()])
     }
 
     /// A primary, then its replicas.
@@ -173,8 +246,7 @@ impl<'a> SlotMap<'a> {
     pub(crate) fn slots(&self) -> Value {
         let rows = self.ranges.iter().map(|range| {
             let nodes = self.shard(range.primary).filter(|(_, is_up)| *is_up).map(|(member, _)| {
-                let address = self.catalog.locations().own_address(member);
-                let (host, port) = endpoint(&address);
+                let (host, port) = self.endpoint_of(member);
                 Value::Array(vec![
                     text(host),
                     integer(port),
@@ -191,8 +263,7 @@ impl<'a> SlotMap<'a> {
         let shards = self.nodes.keys().filter(|node| !self.replicas.contains_key(node)).map(|&primary| {
             let slots = self.ranges_of(primary).flat_map(|range| [integer(range.first), integer(range.last)]);
             let nodes = self.shard(primary).map(|(member, is_up)| {
-                let address = self.catalog.locations().own_address(member);
-                let (host, port) = endpoint(&address);
+                let (host, port) = self.endpoint_of(member);
                 let offsets =
                     self.ranges_of(primary).filter_map(|range| range.offsets.get(&member.node_id()));
                 map(vec![
@@ -213,8 +284,7 @@ impl<'a> SlotMap<'a> {
     fn line(&self, member: &Member, is_up: bool) -> String {
         let node = member.node_id();
         let name = node_name(node);
-        let address = self.catalog.locations().own_address(member);
-        let (host, port) = endpoint(&address);
+        let (host, port) = self.endpoint_of(member);
         let (_, bus) = endpoint(&member.peer);
         let myself = if node == self.own { "myself," } else { "" };
         let (role, primary) =

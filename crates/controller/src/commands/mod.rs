@@ -1,5 +1,6 @@
 //! The administrative commands, as the node of the client runs them.
 
+mod addresses;
 pub(crate) mod cluster;
 pub(crate) mod contract;
 pub(crate) mod followers;

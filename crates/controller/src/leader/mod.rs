@@ -19,6 +19,7 @@ mod operations;
 mod ranges;
 mod relocations;
 mod roles;
+mod shares;
 mod subscribers;
 mod swaps;
 mod transfers;
@@ -130,6 +131,7 @@ pub(crate) struct Leader {
     distances: distances::Distances,
     gateways: gateways::Gateways,
     surplus_cores: cores::SurplusCores,
+    shares: shares::ShareAssignment,
     operations: Operations,
 }
 
@@ -163,6 +165,7 @@ impl Leader {
             distances: distances::Distances::default(),
             gateways: gateways::Gateways::default(),
             surplus_cores: cores::SurplusCores::default(),
+            shares: shares::ShareAssignment::default(),
             operations: Operations::default(),
         }
     }
@@ -237,6 +240,7 @@ impl Leader {
         self.distances.tick(cx, nodes, calls);
         self.gateways.tick(cx, calls);
         self.surplus_cores.tick(cx, nodes, calls);
+        self.shares.tick(cx, calls);
         roles.tick(cx, calls, inherited_until_ns);
         transfers.tick(cx, nodes, roles, *keeps_default_leader);
         // A plan made now could overwrite one that an operator's request is committing.
@@ -280,6 +284,7 @@ impl Leader {
         if !self.bootstrap.is_empty() {
             self.bootstrap = Vec::new();
             self.shared.transfers.cluster_founded(cx);
+            self.shares.cluster_founded(cx);
         }
     }
 

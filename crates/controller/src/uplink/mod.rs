@@ -4,7 +4,7 @@ pub(crate) mod requests;
 
 use bytes::Bytes;
 use keypact_catalog::{
-    CATALOG, Catalog, Feature, GroupDescriptor, Location, Partitioning, Phase, Replication, Span,
+    CATALOG, Catalog, Feature, GroupDescriptor, Location, OwnPort, Partitioning, Phase, Replication, Span,
 };
 use keypact_data::Partition;
 use keypact_protocol::{GroupId, NodeId};
@@ -188,15 +188,17 @@ impl Uplink {
     }
 }
 
-/// Without the region and the core, until every member can store them.
+/// Without the region, the core and the own port, until every member can store them.
 fn reported_location(cx: &Services<'_>) -> Location {
     let location = &cx.options().location;
     let version =
         if cx.catalog().is_founded() { cx.catalog().version() } else { cx.peers().directory_version() };
-    if Feature::Cores.is_in(version) {
+    if Feature::Shares.is_in(version) {
         location.clone()
+    } else if Feature::Cores.is_in(version) {
+        location.clone().with_own_port(OwnPort::Unset)
     } else if Feature::Regions.is_in(version) {
-        location.clone().with_core(None)
+        location.clone().with_own_port(OwnPort::Unset).with_core(None)
     } else {
         Location::new(location.zone(), location.host())
     }

@@ -67,7 +67,7 @@ use crate::users::Account;
 pub enum Port {
     /// An address that users configure. It stands for the whole host, whichever core has accepted the connection.
     Client,
-    /// The port of one core alone, which `CLUSTER` names.
+    /// The port of one node or core alone, which `CLUSTER` names.
     Own,
     Sentinel,
 }

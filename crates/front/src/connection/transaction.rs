@@ -24,7 +24,7 @@ pub(crate) struct Transaction {
     bytes: usize,
     /// The memory to reserve for the large replies of its commands.
     pub(crate) reply_bytes: usize,
-    pub(super) has_writes: bool,
+    pub(crate) has_writes: bool,
     /// The strictest that the disks of the queued commands' partitions called for.
     pub(super) refusal: Refusal,
     /// `MULTI` itself failed. Clients send a whole transaction at once, so its commands must not run one by one.

@@ -247,15 +247,14 @@ impl Front {
                 && plain::is_plain(&self.host, id))
     }
 
-    /// Whether a server command waits for an election or for a replica. A client that has left is answered at once, so that its
+    /// Whether a server command waits for an election or for the counts of keys. A client that has left waits for no election, so that its
     /// connection can close.
     fn awaits_cluster(&mut self, id: SessionId, command: &Command) -> bool {
         let connection = self.host.world.clients.current(id);
         let is_idle = connection.in_flight() == 0;
-        !connection.is_at_eof
-            && connection.transaction.is_none()
-            && (self.sentinel.must_wait(&mut self.host, command, self.stopping.has_begun)
-                || (is_idle && self.own_writes.must_wait(&self.host, id, command)))
+        let may_await_election = !connection.is_at_eof && connection.transaction.is_none();
+        (may_await_election && self.sentinel.must_wait(&mut self.host, command, self.stopping.has_begun))
+            || (is_idle && self.census.must_wait(&self.host, id, command))
     }
 
     /// Keeps or refuses a command that has not passed the check of the catalog.

@@ -53,7 +53,7 @@ use crate::connection::transport::Transport;
 use crate::connection::work::WorkResult;
 use crate::cores::Cores;
 use crate::figures::Sources;
-use crate::figures::own_writes::OwnWrites;
+use crate::figures::census::Census;
 use crate::health::space::Space;
 use crate::health::{HealthMonitor, Vitals};
 use crate::host::Host;
@@ -84,7 +84,7 @@ pub struct Front {
     rounds: Rounds,
     health: HealthMonitor,
     redirects: Redirects,
-    own_writes: OwnWrites,
+    census: Census,
 }
 
 /// What a batch has done.
@@ -134,7 +134,7 @@ impl Front {
             rounds: Rounds::default(),
             health: HealthMonitor::default(),
             redirects: Redirects::default(),
-            own_writes: OwnWrites::default(),
+            census: Census::default(),
             setup: Setup::new(options, &**platform),
         };
         let Front { host, setup, access, cores, .. } = &mut front;
@@ -161,6 +161,9 @@ impl Front {
         clients.statistics.counters.connections += 1;
         let account = self.access.users_for(clients, id).anonymous();
         self.access.set_account(&mut self.host, id, account);
+        if port == Port::Own {
+            self.host.node.mark_own_port(id);
+        }
         if port != Port::Sentinel {
             self.catalog_guard.connected(&self.host, &self.access, id);
         }
@@ -197,7 +200,7 @@ impl Front {
         }
         self.flush_node()?;
         self.rounds.end_batch(&mut self.host.world.clients);
-        self.own_writes.poll(&mut self.host);
+        self.census.poll(&mut self.host);
         self.cores.follow_memory(&mut self.host);
 
         let log_may_wait = self.host.node.log_may_wait();
@@ -365,6 +368,7 @@ impl Front {
             health: &self.health,
             saves: &self.tasks.saves,
             cores: &self.cores,
+            census: &self.census,
             space: self.space,
             vitals,
             driver,

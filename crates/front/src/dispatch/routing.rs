@@ -272,6 +272,7 @@ impl Front {
                 profile::receive(host, &mut self.tasks.profiles, from, from_bytes(body)?)
             }
             MessageKind::Clients => self.receive_client_request(from, from_bytes(body)?),
+            MessageKind::Census => self.census.receive(host, from, from_bytes(body)?),
             MessageKind::Cores => self.receive_from_sibling(from, from_bytes(body)?),
         }
         Ok(())

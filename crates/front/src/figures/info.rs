@@ -31,7 +31,7 @@ const SECTIONS: [Section; 16] = [
     Section { title: "Errorstats", is_default: true, rows: &[Row::Listing(listings::error_stats)] },
     Section { title: "Latencystats", is_default: false, rows: &[Row::Listing(listings::latency_stats)] },
     Section { title: "Cluster", is_default: true, rows: sections::CLUSTER },
-    Section { title: "Keyspace", is_default: true, rows: &[Row::Listing(listings::keyspace)] },
+    Section { title: "Keyspace", is_default: true, rows: &[Row::Listing(super::key_counts::keyspace)] },
     Section { title: "Keypact", is_default: true, rows: sections::KEYPACT },
     Section { title: "Feeds", is_default: true, rows: sections::FEEDS },
     Section { title: "Search", is_default: true, rows: sections::SEARCH },

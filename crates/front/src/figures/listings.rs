@@ -176,34 +176,6 @@ pub(super) fn latency_stats(r: &Readings<'_>, info: &mut InfoText<'_>) {
     }
 }
 
-#[derive(Default)]
-struct Database {
-    keys: u64,
-    expires: u64,
-    ttl_sum_ms: u128,
-    expiring_hashes: u64,
-}
-
-pub(super) fn keyspace(r: &Readings<'_>, info: &mut InfoText<'_>) {
-    let mut databases: SortedMap<u8, Database> = SortedMap::new();
-    let replicas = r.node.replica_reports(r.host.context).into_iter();
-    for replica in replicas.filter(|replica| replica.keys > 0 && replica.copy.is_none()) {
-        let figures = r.partitions.get(&replica.group).copied().unwrap_or_default();
-        let database = databases.entry(replica.database).or_default();
-        database.keys += replica.keys;
-        database.expires += replica.expires;
-        database.ttl_sum_ms += u128::from(replica.expires) * u128::from(figures.average_ttl_ms);
-        database.expiring_hashes += figures.expiring_hashes;
-    }
-    for (number, &Database { keys, expires, ttl_sum_ms, expiring_hashes }) in
-        databases.range(..super::DATABASES)
-    {
-        let average = ttl_sum_ms / u128::from(expires.max(1));
-        let line = format!("keys={keys},expires={expires},avg_ttl={average},subexpiry={expiring_hashes}");
-        info.put(&format!("db{number}"), &line);
-    }
-}
-
 pub(super) fn feeds(r: &Readings<'_>, info: &mut InfoText<'_>) {
     let mut feeds = SortedMap::new();
     for (keyspace, bytes) in &r.feeds.bytes {

@@ -1,10 +1,11 @@
 //! The figures behind `INFO`, the metrics, the console and the status. To add one, add a row to `table.rs` or `sections.rs`.
 
+pub(crate) mod census;
 pub mod feeds;
 pub(crate) mod info;
+mod key_counts;
 mod listings;
 pub mod memory;
-pub(crate) mod own_writes;
 pub(crate) mod readings;
 pub mod report;
 mod row;
@@ -30,6 +31,7 @@ pub struct Sources<'a> {
     pub(crate) health: &'a HealthMonitor,
     pub(crate) saves: &'a Saves,
     pub(crate) cores: &'a Cores,
+    pub(crate) census: &'a census::Census,
     pub(crate) space: Space,
     pub(crate) vitals: Vitals,
     pub(crate) driver: DriverFigures,

@@ -190,7 +190,7 @@ pub(super) const CPU: &[Row] = &[
 
 pub(super) const CLUSTER: &[Row] = &[
     // Some cluster clients refuse a server that says 0, and some plain clients one that says 1.
-    field("cluster_enabled", Same, &|r| r.node.options().local_scans),
+    field("cluster_enabled", Same, &super::key_counts::lists_part),
 ];
 
 /// It describes one node, also at the address of a host.

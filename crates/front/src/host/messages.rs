@@ -36,6 +36,8 @@ pub(crate) enum MessageKind {
     HistoryWithMemory,
     /// Between the cores of one service.
     Cores,
+    /// The numbers of keys, for `INFO`.
+    Census,
 }
 
 impl MessageKind {
@@ -50,6 +52,7 @@ impl MessageKind {
             Self::Claims => Traffic::Control,
             // The bulk connection may be busy with the very snapshot that the observation is about.
             Self::Observation | Self::NamedObservation if bytes <= CONTROL_BYTES_MAX => Traffic::Control,
+            Self::Census if bytes <= CONTROL_BYTES_MAX => Traffic::Control,
             _ => Traffic::Bulk,
         }
     }

@@ -9,6 +9,7 @@ pub(crate) mod indexes;
 mod inspect;
 mod invariants;
 mod leases;
+pub(crate) mod listings;
 pub(crate) mod members;
 pub(crate) mod operations;
 pub(crate) mod replicas;

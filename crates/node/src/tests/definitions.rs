@@ -90,13 +90,15 @@ fn rule_for(table: Table) -> Rule {
             change: &["SWAPDB 1 2"],
             probe: "GET k",
         }]),
-        // Partitions fence restores and followers in their logs. Feeds and joins confirm the catalog for each request. Only nodes use the others.
+        // Partitions fence restores and followers in their logs. Feeds, joins and the listings of a share confirm the catalog for each request.
+        // Only nodes use the others.
         Table::Backup
         | Table::Followers
         | Table::FeedReaders
         | Table::Joins
         | Table::Distances
-        | Table::Refusals => Rule::Internal,
+        | Table::Refusals
+        | Table::Shares => Rule::Internal,
     }
 }
 

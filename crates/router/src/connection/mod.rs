@@ -9,6 +9,7 @@ pub(crate) mod milestones;
 mod offload;
 mod queries;
 pub(crate) mod queue;
+mod shares;
 mod stray_writes;
 mod swaps;
 pub(crate) mod sync_wait;
@@ -457,6 +458,7 @@ impl Connection {
     fn route_next(&mut self, scope: &mut Scope<'_, '_>) -> bool {
         let Some(next) = self.queue.unrouted.front() else { return false };
         let plan = match plan(&next.request, next.pinned_to, scope.env.shared) {
+            Plan::Barrier if self.doubts_share(&next.request, scope.env.shared) => Plan::Unconfirmed,
             Plan::ManyKeys => self.plan_many_keys(scope).unwrap_or(Plan::ManyKeys),
             Plan::Survey(group) if self.advance_survey(scope) => Plan::Group(group),
             plan => plan,
@@ -547,7 +549,8 @@ impl Connection {
             });
             let is_query = Gather::answers(&command) && !header.is_write;
             self.queue.query = is_query.then(|| Box::new(Supervision::new(self.queue.session, scope.env)));
-            return FanOut::new(command, header.database).map(Barrier::FanOut);
+            let share = self.share_for(&command, scope.env.shared);
+            return FanOut::new(command, header.database, share).map(Barrier::FanOut);
         }
         if command.spec().container() == Some("ft.cursor") {
             return Err(cursor::answer(&command, header.database, scope.env).unwrap_or_else(Value::Error));
@@ -737,6 +740,9 @@ impl Connection {
         {
             let error = match plan(&queued.request, queued.pinned_to, scope.env.shared) {
                 Plan::Hold | Plan::NoDatabase | Plan::Unconfirmed => {
+                    errors::no_leader(scope.env.shared, CATALOG)
+                }
+                _ if self.doubts_share(&queued.request, scope.env.shared) => {
                     errors::no_leader(scope.env.shared, CATALOG)
                 }
                 _ if queued.rejected_by.is_some() => errors::repartitioning(),

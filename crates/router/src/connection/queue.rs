@@ -177,6 +177,8 @@ pub(crate) struct Queue {
     pub(crate) attachment: Option<Attachment>,
     /// `SESSION SET LATEST` was used, and no `READONLY` since.
     pub(crate) reads_latest: bool,
+    /// The client has connected to this node's own port.
+    pub(crate) is_at_own_port: bool,
     /// A write was answered with `UNCERTAIN`, so it may take effect at any later time.
     pub(crate) has_uncertain_write: bool,
     /// When a command of the connection last showed progress. The deadlines of unrouted commands count from then.
@@ -202,6 +204,7 @@ impl Queue {
             has_session: false,
             attachment: None,
             reads_latest: false,
+            is_at_own_port: false,
             has_uncertain_write: false,
             progress_ns: 0,
         }

@@ -2,11 +2,15 @@
 
 pub(crate) mod pattern;
 pub(crate) mod scan_cursor;
+pub(crate) mod share;
 pub(crate) mod slot_keys;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
-use keypact_catalog::{Catalog, DATABASES, DEFAULT, Indexes, KeyspaceState, Partitioning, ReadPolicy, Span};
+use keypact_catalog::{
+    Catalog, DATABASES, DEFAULT, Indexes, KeyspaceState, Partitioning, ReadPolicy, Share, Span,
+};
 use keypact_data::{CURSOR_BITS, Command, Flags, KeyRangeQuery, Partition, entry};
 use keypact_protocol::{Bug, GroupId};
 use keypact_resp::{Bulks, Value, encode_bulk};
@@ -18,6 +22,7 @@ use keypact_shared::wire::resp_value::elements;
 use keypact_shared::wire::value;
 use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
+use share::ShareCount;
 use slot_keys::SlotScan;
 
 use crate::connection::queue::Request;
@@ -38,6 +43,8 @@ const NS_PER_KEY: u64 = 150;
 pub(crate) struct Round {
     /// The groups that a command without keys covers.
     groups: Vec<GroupId>,
+    /// The slots of each of them, if the command covers only a share.
+    slots: Vec<Range<u16>>,
     is_late: bool,
     now_ns: u64,
 }
@@ -56,6 +63,8 @@ pub(crate) enum Progress {
 enum Kind {
     /// `DBSIZE`, `KEYS`, `RANDOMKEY`, `FLUSHDB`, `FLUSHALL`: the same command to every group.
     Broadcast,
+    /// `DBSIZE` of a share.
+    Count(ShareCount),
     Scan {
         start: u64,
         group: GroupId,
@@ -82,6 +91,8 @@ pub(crate) struct FanOut {
     command: Command,
     database: u8,
     kind: Kind,
+    /// The slots that a listing covers, unless it covers all.
+    share: Option<Share>,
     items: Vec<Value>,
     /// A part has changed data, or may have.
     has_written: bool,
@@ -112,7 +123,9 @@ impl FanOut {
         if !command.spec().flags.contains(Flags::KEYSPACE) {
             return false;
         }
-        let sole = shared.catalog.routes().sole_group(database).filter(|_| !shared.options.local_scans);
+        let may_be_partial = shared.options.local_scans
+            || (share::is_listing(command) && shared.catalog.tables().has_shares());
+        let sole = shared.catalog.routes().sole_group(database).filter(|_| !may_be_partial);
         match command.spec().name {
             _ if drops_indexes(command, database, &shared.catalog) => true,
             "dbsize" | "keys" | "randomkey" | "flushdb" => sole.is_none(),
@@ -158,8 +171,9 @@ impl FanOut {
             && command.keys().all(is_stale)
     }
 
-    pub(crate) fn new(command: Command, database: u8) -> Result<FanOut, Value> {
+    pub(crate) fn new(command: Command, database: u8, share: Option<Share>) -> Result<FanOut, Value> {
         let kind = match command.spec().name {
+            "dbsize" if share.is_some() => Kind::Count(ShareCount::default()),
             "scan" => {
                 // An empty partition checks the syntax.
                 if let error @ Value::Error(_) = Partition::new([0; 16]).read(0, &command) {
@@ -179,13 +193,20 @@ impl FanOut {
             }
             _ => Kind::Broadcast,
         };
-        Ok(FanOut { command, database, kind, items: Vec::new(), has_written: false, is_atomic: false })
+        Ok(FanOut { command, database, kind, share, items: Vec::new(), has_written: false, is_atomic: false })
     }
 
     pub(crate) fn round(&self, arrived_ns: u64, scope: &Scope<'_, '_>) -> Round {
-        let needs_groups = matches!(self.kind, Kind::Broadcast | Kind::Scan { .. } | Kind::Slots(_));
-        let groups = if needs_groups { self.groups(scope) } else { Vec::new() };
-        Round { groups, is_late: scope.is_past_deadline(arrived_ns), now_ns: scope.env.now_ns() }
+        let needs_groups =
+            matches!(self.kind, Kind::Broadcast | Kind::Count(_) | Kind::Scan { .. } | Kind::Slots(_));
+        let mut groups = if needs_groups { self.groups(scope) } else { Vec::new() };
+        let mut slots = Vec::new();
+        if let Some(share) = &self.share {
+            let slots_of = |group: &GroupId| share::slots_of(*group, &scope.env.shared.catalog);
+            groups.retain(|group| share.overlaps(&slots_of(group)));
+            slots.extend(groups.iter().map(slots_of));
+        }
+        Round { groups, slots, is_late: scope.is_past_deadline(arrived_ns), now_ns: scope.env.now_ns() }
     }
 
     /// The estimated time of [`FanOut::advance`], which is only a lower bound if it is long.
@@ -233,6 +254,11 @@ impl FanOut {
             Kind::KeyByKey { .. } => self.advance_keys(replies, catalog),
             _ if is_outdated => Progress::Stalled,
             Kind::Broadcast => self.advance_broadcast(replies, round),
+            Kind::Count(count) => {
+                let share = self.share.as_ref().expect("only a share is counted this way");
+                let partitions = round.groups.iter().copied().zip(round.slots.iter().cloned()).collect();
+                count.advance((&self.command, share), replies, partitions)
+            }
             Kind::Scan { .. } => self.advance_scan(replies, &round.groups),
             Kind::Range { .. } => self.advance_range(replies, catalog),
             Kind::Query(query) => query
@@ -342,9 +368,19 @@ impl FanOut {
         }
         Progress::Done(match self.command.spec().name {
             "dbsize" => Value::Integer(replies.iter().map(integer).sum()),
+            "keys" if let Some(share) = &self.share => concatenate(
+                replies.into_iter().map(|keys| Value::Array(share::select(share, keys))).collect(),
+            ),
             "keys" => concatenate(replies),
             "randomkey" => {
                 replies.retain(|reply| !reply.is_null());
+                // A key of another share is better than none, which would claim that this one is empty.
+                let is_own = |key: &Value| {
+                    self.share.as_ref().zip(key.as_bytes()).is_some_and(|(share, key)| share.contains(key))
+                };
+                if replies.iter().any(is_own) {
+                    replies.retain(is_own);
+                }
                 let draw = round.now_ns.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
                 (draw as usize).checked_rem(replies.len()).map_or(Value::Null, |at| replies.swap_remove(at))
             }
@@ -362,7 +398,10 @@ impl FanOut {
                 .next()
                 .and_then(|cursor| number(cursor.as_bytes()?))
                 .filter(|next| *next < 1 << CURSOR_BITS);
-            self.items.extend(fields.flat_map(elements));
+            match &self.share {
+                Some(share) => self.items.extend(fields.flat_map(|keys| share::select(share, keys))),
+                None => self.items.extend(fields.flat_map(elements)),
+            }
             *position = next.unwrap_or(0);
             group.0 += u64::from(*position == 0);
             *rounds += 1;

@@ -86,10 +86,14 @@ impl Engine {
         let tcp_address = shared.or(stand_in_address).unwrap_or(clients.local_addr()?);
         let is_core = self.core.borrow().setup.options.location.core().is_some();
         let port = if is_core { Port::Own } else { Port::Client };
+        let address = clients.local_addr()?;
         let mut tasks = match &stand_in {
             Some(stand_in) => self.start_standing_in(stand_in, clients)?,
             None => vec![self.spawn("clients", self.clone().accept_clients(clients, port))],
         };
+        if self.may_open_own_port() {
+            tasks.push(self.spawn("clients", self.clone().accept_on_own_port(address)));
+        }
         tasks
             .extend(shared.map(|address| self.spawn("clients", self.clone().accept_on_shared_port(address))));
         if let Some(listener) = unix {

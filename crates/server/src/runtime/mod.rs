@@ -15,6 +15,7 @@ mod link_reader;
 mod links;
 pub(crate) mod listeners;
 mod log_writer;
+mod own_port;
 pub(crate) mod purging;
 mod setup;
 mod shared_port;

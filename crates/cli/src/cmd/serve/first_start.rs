@@ -4,6 +4,7 @@ use std::io;
 use std::net::{TcpListener, ToSocketAddrs, UdpSocket};
 use std::sync::atomic::AtomicBool;
 
+use keypact_node::internal::OwnPort;
 use keypact_node::{Member, Replication};
 use keypact_server::{Bind, Identity, internal};
 
@@ -74,6 +75,7 @@ pub(super) fn run(
         }
     }
     keypact_server::init(&directory, &identity).map_err(|error| failure(&error))?;
+    default_own_ports(config, &identity);
     let Identity { cluster, node, incarnation, joins, .. } = &identity;
     tracing::info!(
         cluster,
@@ -84,6 +86,15 @@ pub(super) fn run(
         if *joins { "joined" } else { "created" }
     );
     Ok(Some(identity))
+}
+
+/// Turns the own ports on for a new cluster on loopback, where no firewall can hide them from clients. The catalog remembers that.
+fn default_own_ports(config: &mut Config, identity: &Identity) {
+    let location = &mut config.options.location;
+    let is_local = address::parse(&identity.me().resp).is_ok_and(|(host, _)| ports::is_loopback(&host));
+    if !identity.joins && is_local && location.own_port() == OwnPort::Unset {
+        *location = location.clone().with_own_port(OwnPort::Wanted);
+    }
 }
 
 /// The cluster starts with one node, which would silently turn the default of one acknowledgement into none.
