@@ -12,7 +12,7 @@ use keypact_resp::Value;
 use keypact_simulator::{Counters, Random};
 
 use super::FrontModel;
-use super::library::{Handover, Library, Mode, is_verbatim, terminal_port};
+use super::library::{Handover, Library, Mode, greets_own_port, is_verbatim, terminal_port};
 use super::socket::{Socket, SocketState, Stream};
 use crate::node::driver::RESET;
 use crate::node::process::NodeRequest;
@@ -83,13 +83,14 @@ impl Connections {
         let mut stream = Stream::new(self.random.fork());
         let mut library = Library::new(self.model.expects_full_disk);
         if !is_verbatim(first) {
-            let wants_handover = self.random.chance(HANDOVER_PPM);
+            let wants_handover = self.random.chance(HANDOVER_PPM) && !greets_own_port(first);
             library.greet(wants_handover, &mut stream.requests);
         }
         let stream = Rc::new(RefCell::new(stream));
         let client = SocketAddr::from(([192, 0, 2, 2], 50_000));
         let local = SocketAddr::from(([192, 0, 2, 1], 7_001));
-        let port = terminal_port(first).unwrap_or(Port::Client);
+        let port =
+            if greets_own_port(first) { Port::Own } else { terminal_port(first).unwrap_or(Port::Client) };
         let id = front.connect(Box::new(Socket(stream.clone())), (client, local), port);
         self.open.insert(name, Connection { id, stream, library });
     }

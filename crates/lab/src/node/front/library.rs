@@ -16,6 +16,13 @@ const CLIENT_TERMINAL: &[u8] = b"a terminal on the client port";
 const OWN_TERMINAL: &[u8] = b"a terminal on the node's own port";
 const SENTINEL_TERMINAL: &[u8] = b"a terminal on the Sentinel port";
 
+/// A connection is at the node's own port if its first command is `PING` with this argument.
+pub(crate) const OWN_PORT_GREETING: &str = "own-port";
+
+pub(super) fn greets_own_port(command: &Command) -> bool {
+    command.spec().name == "ping" && command.argument(1) == Some(OWN_PORT_GREETING.as_bytes())
+}
+
 /// Wraps the bytes of a real client's command, which may be invalid. The simulator's requests hold only valid commands.
 pub(crate) fn verbatim(bytes: &[u8]) -> Command {
     Command::from_parts(&[b"ECHO", bytes]).expect("it has its argument")

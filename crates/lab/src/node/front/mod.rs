@@ -22,7 +22,7 @@ use keypact_resp::Value;
 use keypact_simulator::{ClientId, Counters, MICROSECOND_NS, Random, SECOND_NS};
 
 use self::connections::Connections;
-pub(crate) use self::library::{open_terminal, verbatim};
+pub(crate) use self::library::{OWN_PORT_GREETING, open_terminal, verbatim};
 use self::platform::{Machine, draw_options};
 use super::driver::{Engine, World, limit_tracking, session_of};
 use super::process::NodeRequest;
