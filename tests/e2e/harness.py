@@ -216,12 +216,15 @@ class Node:
     def start(self, stderr=None):
         """Starts the process without waiting for it to serve."""
         assert not self.running
+        self.process = self.spawn(["--config", self.config], stderr)
+        return self
+
+    def spawn(self, flags, stderr=None):
         with self.log_path.open("ab") as log:
-            command = [*self.prefix, self.binary, "serve", "--config", self.config]
-            self.process = subprocess.Popen(
+            command = [*self.prefix, self.binary, "serve", *flags]
+            return subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=stderr or log, env=os.environ | self.env
             )
-        return self
 
     @property
     def running(self):
@@ -317,6 +320,9 @@ class Node:
 class Cluster:
     """Nodes made by `keypact init`, on loopback or in the namespaces of a `network.Network`."""
 
+    # `topologies.py` replaces it.
+    node_type = Node
+
     def __init__(self, directory, size=3, *, binary=BINARY, env=None, init=(), network=None, port=None, **settings):
         """In a network, all nodes can have the same `port`."""
         first = port or free_port(size + 2)
@@ -324,7 +330,10 @@ class Cluster:
         addresses = [f"{network.add(n) if network else '127.0.0.1'}:{port or first + n - 1}" for n in ids]
         keypact("init", "--nodes", ",".join(addresses), "--out", directory, *init, binary=binary)
         self.directory = directory
-        self.nodes = [Node(directory / f"node-{n}", binary, env, network.enter(n) if network else ()) for n in ids]
+        self.nodes = []
+        for n in ids:
+            prefix = network.enter(n) if network else ()
+            self.nodes.append(self.node_type(directory / f"node-{n}", binary, env, prefix))
         for node in self.nodes:
             node.configure(**settings)
 

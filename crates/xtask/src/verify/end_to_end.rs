@@ -13,6 +13,9 @@ const LONG_TESTS: [&str; 3] = ["--quiet", "-m", "long"];
 /// A long run divides the files of short tests into this many units, so that an interruption loses little.
 const BATCHES: usize = 4;
 
+/// The servers of `tests/e2e/topologies.py`, on which a long run repeats the tests that concern clients.
+const TOPOLOGIES: [&str; 2] = ["cores", "gateway"];
+
 /// The tests of one unit of a long run.
 #[derive(Clone)]
 pub(super) enum Selection {
@@ -52,7 +55,8 @@ impl Selection {
     }
 }
 
-/// The gate runs all short tests as one unit. A long run repeats them on the release build, and with I/O threads, and adds the long tests.
+/// The gate runs all short tests as one unit. A long run repeats them on the release build, with I/O threads and on other topologies,
+/// and adds the long tests.
 pub(super) fn units(context: &Context) -> Result<Vec<Unit>, Failure> {
     if !context.long {
         return Ok(vec![Unit::new("e2e", short_tests)]);
@@ -63,6 +67,7 @@ pub(super) fn units(context: &Context) -> Result<Vec<Unit>, Failure> {
         units.push(unit(format!("e2e/release-build/{name}"), batch.clone(), None));
         units.push(unit(format!("e2e/io-threads/{name}"), batch, Some("2")));
     }
+    units.extend(TOPOLOGIES.map(topology_unit));
     for (name, test) in Selection::long(context, suite)? {
         units.push(unit(format!("e2e/{name}"), test, None));
     }
@@ -83,6 +88,15 @@ fn unit(name: String, selection: Selection, io_threads: Option<&'static str>) ->
         })
     };
     Unit::new(name, check).depending_on(Inputs::Server).long_only_if(true)
+}
+
+fn topology_unit(topology: &'static str) -> Unit {
+    let check = move |context: &Context| {
+        let pytest = context.pytest(context.current_suite()?, &[])?.arguments(SHORT_TESTS);
+        // The summary also says why each skipped test cannot apply.
+        run(pytest.arguments(["tests/e2e", "--topology", topology, "-rsfE"]))
+    };
+    Unit::new(format!("e2e/clients/{topology}"), check).depending_on(Inputs::Server).long_only_if(true)
 }
 
 /// Returns pytest's last line, which counts the tests.

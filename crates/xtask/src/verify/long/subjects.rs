@@ -116,6 +116,13 @@ pub(super) static SUBJECTS: &[Subject] = &[
         paths: "crates/controller/src crates/front/src/cores crates/front/src/sentinel crates/etcd",
     },
     Subject {
+        name: "clients",
+        about: "the short tests that concern clients, on hosts with two cores and through gateways",
+        parts: 1,
+        units: "e2e/clients/",
+        paths: "crates/front/src crates/cli/src/cmd/serve tests/e2e/topolog",
+    },
+    Subject {
         name: "search",
         about: "documents, indexes and vectors at scale",
         parts: 1,
