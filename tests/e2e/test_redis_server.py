@@ -177,6 +177,15 @@ def test_protected_mode_refuses_other_hosts_until_there_is_a_password(servers, n
     assert ping(servers.start(*NO_SAVE, "--protected-mode", "no", "--bind", "127.0.0.1")) == ""
 
 
+def test_an_open_server_is_refused_if_a_variable_shows_that_a_password_was_meant(servers, network):
+    env = {"REDIS_PASSWORD": "hidden"}
+    output = servers.refusal(*NO_SAVE, "--protected-mode", "no", env=env)
+    assert "REDIS_PASSWORD is set" in output and "hidden" not in output
+    assert servers.files() == []
+    assert servers.start(*NO_SAVE, env=env)("PING") == "PONG"
+    assert "NOAUTH" in servers.start(*NO_SAVE, "--protected-mode", "no", "--requirepass", "hidden", env=env)("PING")
+
+
 def test_a_restart_applies_the_configuration_again(servers):
     ada = ["--user", "ada", "on", ">lovelace", "~*", "+get"]
     server = servers.start("--requirepass", "old", *ada, "--notify-keyspace-events", "KEA")

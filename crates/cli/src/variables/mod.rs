@@ -19,7 +19,8 @@ use crate::config::{self, Config, PASSWORD_VARIABLE};
 use crate::failure::Failure;
 use crate::output::note;
 
-/// How the images of Redis and Valkey take a password. Applications read the same variables, so they stop no command.
+/// How the images of Redis and Valkey take a password. Applications read the same variables, so they stop only a server
+/// that would be open to other hosts.
 const IMAGE_PASSWORDS: [&str; 4] =
     ["REDIS_PASSWORD", "REDIS_PASSWORD_FILE", "VALKEY_PASSWORD", "VALKEY_PASSWORD_FILE"];
 /// The password of the other server in an import or export.
@@ -119,6 +120,11 @@ pub(crate) fn check_node(config: &Config) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The name of a variable that would give a password to an image of Redis or Valkey, if one is set.
+pub(crate) fn image_password() -> Option<&'static str> {
+    IMAGE_PASSWORDS.into_iter().find(|name| is_set(name))
+}
+
 /// Warns of the settings that a local cluster takes only from its flags and files.
 pub(crate) fn warn_of_per_node_settings() {
     // By itself, the authority is only for commands.
@@ -155,9 +161,13 @@ pub(crate) fn check_anonymous_redis_login() -> Result<(), Failure> {
 
 /// For a variable that is right for another command or program, so that a shell may well export it.
 fn warn_if_set(name: &str, reason: &str) {
-    if env::var_os(name).is_some_and(|value| !value.is_empty()) {
+    if is_set(name) {
         note(format!("warning: ignoring {name}: {reason}"));
     }
+}
+
+fn is_set(name: &str) -> bool {
+    env::var_os(name).is_some_and(|value| !value.is_empty())
 }
 
 /// An empty path counts as unset, which templates rely on. It may also be a substitution that has failed.

@@ -38,10 +38,11 @@ pub(super) fn run(startup: Startup, log: &Log, launcher: &Launcher) -> Result<()
     if listeners.is_empty() && unix_socket.is_none() {
         return Err(Failure::wrong("Configured to not listen anywhere, exiting."));
     }
+    let exposure = is_exposed(&startup, &config, &listeners).then(|| check_exposure(&startup)).transpose()?;
     let store = Store::open(&startup.persistence, &server_name(&startup, unix_socket.as_deref()))?;
     let mut warnings = [startup.warnings(), store.warnings.clone()].concat();
     let pid_file = startup.pid_file.clone().map(PidFile::create).transpose();
-    warnings.extend(exposure_warning(&startup, &config, &listeners));
+    warnings.extend(exposure);
     warnings.extend(pid_file.as_ref().err().cloned());
 
     let notices = ready_lines(&startup, &listeners, unix_socket.as_deref());
@@ -153,18 +154,27 @@ fn load_config(startup: &Startup) -> Result<Config, Failure> {
     Ok(config)
 }
 
-/// For a server that other hosts can reach, and that has no password.
-fn exposure_warning(startup: &Startup, config: &Config, listeners: &[ClientListener]) -> Option<String> {
+/// Whether other hosts can reach the server, and it has no password.
+fn is_exposed(startup: &Startup, config: &Config, listeners: &[ClientListener]) -> bool {
     let mut addresses = listeners.iter().flat_map(|listener| listener.socket.local_addr());
     let is_reachable = addresses.any(|address| !address.ip().is_loopback());
-    let is_open = config.settings.password.is_none() && is_initial_user(&startup.users[0]);
-    let consequence = match startup.is_protected {
-        true => {
-            "clients of other hosts and containers are refused; set --requirepass, or --protected-mode no"
-        }
-        false => "anyone who can reach this server can use it",
-    };
-    (is_reachable && is_open).then(|| format!("there is no password, so {consequence}"))
+    is_reachable && config.settings.password.is_none() && is_initial_user(&startup.users[0])
+}
+
+/// Returns the warning for an exposed server, or refuses one that was evidently meant to have a password.
+fn check_exposure(startup: &Startup) -> Result<String, Failure> {
+    if startup.is_protected {
+        let advice = "set --requirepass, or --protected-mode no";
+        return Ok(format!(
+            "there is no password, so clients of other hosts and containers are refused; {advice}"
+        ));
+    }
+    match variables::image_password() {
+        Some(name) => Err(Failure::wrong(format!(
+            "{name} is set, but it is not read, so anyone could use this server; pass the password with --requirepass"
+        ))),
+        None => Ok("there is no password, so anyone who can reach this server can use it".to_owned()),
+    }
 }
 
 fn main_port(startup: &Startup) -> Option<u16> {
