@@ -410,18 +410,10 @@ impl Transaction {
         let capture = is_across || sources.len() > commands.len() || !selecting.is_empty();
         let database = databases.first().copied().or(watches.first().map(|watch| watch.database));
         let entry = database.map(|database| {
-            let is_whole = cx.catalog().supports(Feature::MeteredRequests);
-            let draft = Draft {
-                commands,
-                databases,
-                token,
-                watches,
-                selecting,
-                is_single: false,
-                is_across,
-                bytes,
-                is_whole,
-            };
+            let mut draft = Draft { commands, databases, token, watches, selecting, ..Draft::default() };
+            draft.is_across = is_across;
+            draft.bytes = bytes;
+            draft.is_whole = cx.catalog().supports(Feature::MeteredRequests);
             let group = draft.watched_group(cx, database);
             (draft, Routing { database, group, capture })
         });

@@ -133,7 +133,8 @@ impl Reservation {
         group: GroupId,
         round: Evaluated,
     ) -> Result<Response, Response> {
-        let Evaluated { trial, operations, replies, messages, mut called } = round;
+        let Evaluated { trial, operations, replies, messages, called } = round;
+        let mut called = called.into_vec();
         if self.called.len() < CALLED_MAX {
             self.called.append(&mut called);
         } else {

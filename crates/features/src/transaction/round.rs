@@ -50,7 +50,7 @@ pub(super) struct Evaluated {
     /// What scripts published.
     pub(super) messages: Vec<Command>,
     /// The commands that they ran.
-    pub(super) called: Vec<Called>,
+    pub(super) called: Box<[Called]>,
 }
 
 /// The estimated time for executing the commands, undoing them, and copying them into the trial.
@@ -188,7 +188,7 @@ impl Round {
         let messages = core::mem::take(&mut evaluation.messages);
         let result = Evaluated::new(trial, replies, messages, self.encoding);
         let result =
-            result.map(|round| Evaluated { called: core::mem::take(&mut evaluation.called), ..round });
+            result.map(|round| Evaluated { called: core::mem::take(&mut evaluation.called).into(), ..round });
         (Ran::Ended(result), evaluation)
     }
 }
@@ -207,6 +207,6 @@ impl Evaluated {
         }
         let replies = if encoding.replies { Replies::encode(&replies) } else { Replies::Decoded(replies) };
         let operations = (trial.bytes() > encoding.operations_over_bytes).then(|| trial.to_operations());
-        Ok(Evaluated { trial, operations, replies, messages, called: Vec::new() })
+        Ok(Evaluated { trial, operations, replies, messages, called: Box::default() })
     }
 }
