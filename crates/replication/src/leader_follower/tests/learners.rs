@@ -80,7 +80,10 @@ fn one_epoch_replaces_the_voters_and_survives_its_leader() {
         // Node 4 fails before it has sent an entry of its own.
         controller.tick(1_100 * MS);
         seal(&mut controller, 2, &[(5, 10), (6, 10)], 1_100);
-        controller.tick(7_000 * MS);
+        if acks == 0 {
+            // An asynchronous failover first waits for a member that has an entry of the last epoch.
+            controller.tick(7_000 * MS);
+        }
         assert_eq!(controller.leader(), Some(NodeId(5)), "acks {acks}");
     }
 }
