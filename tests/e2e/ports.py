@@ -12,9 +12,10 @@ from collections import deque
 from itertools import cycle
 from pathlib import Path
 
-PEER_OFFSET, HTTP_OFFSET = 100, 200
-BLOCK_SIZE = 300
-BLOCKS = [*range(8_000, 11_900, BLOCK_SIZE), *range(61_000, 65_500, BLOCK_SIZE)]
+PEER_OFFSET, HTTP_OFFSET, OWN_OFFSET = 100, 200, 300
+OFFSETS = (0, PEER_OFFSET, HTTP_OFFSET, OWN_OFFSET)
+BLOCK_SIZE = 400
+BLOCKS = [*range(8_000, 12_000, BLOCK_SIZE), *range(61_000, 65_400, BLOCK_SIZE)]
 
 
 def is_free(port):
@@ -29,7 +30,7 @@ def is_free(port):
 
 
 class Allocator:
-    """Hands out the client ports of one block after another, each with its peer and HTTP port."""
+    """Hands out the client ports of one block after another, each with its peer, HTTP and own port."""
 
     def __init__(self, lock_directory):
         self.lock_directory, self.blocks = lock_directory, cycle(BLOCKS)
@@ -40,7 +41,7 @@ class Allocator:
         for _ in BLOCKS:
             while len(self.unused) >= count:
                 ports, self.unused = self.unused[:count], self.unused[count:]
-                if all(is_free(port + offset) for port in ports for offset in (0, PEER_OFFSET, HTTP_OFFSET)):
+                if all(is_free(port + offset) for port in ports for offset in OFFSETS):
                     return ports[0]
             self.try_next_block()
         raise AssertionError("no free ports")
@@ -64,7 +65,7 @@ ALLOCATOR = Allocator(Path(tempfile.gettempdir()))
 
 
 def free_port(count=1):
-    """The first of `count` consecutive client ports that no other test uses, with their peer and HTTP ports."""
+    """The first of `count` consecutive client ports that no other test uses, with the further ports of a node."""
     return ALLOCATOR.take(count)
 
 

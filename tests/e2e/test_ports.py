@@ -2,12 +2,12 @@
 
 import socket
 
-from ports import BLOCKS, HTTP_OFFSET, PEER_OFFSET, Allocator
+from ports import BLOCKS, HTTP_OFFSET, OFFSETS, Allocator
 
 
 def take(allocator, count):
     first = allocator.take(count)
-    return {first + n + offset for n in range(count) for offset in (0, PEER_OFFSET, HTTP_OFFSET)}
+    return {first + n + offset for n in range(count) for offset in OFFSETS}
 
 
 def test_ports_that_are_not_bound_yet_are_not_given_out_again(network, tmp_path):

@@ -36,7 +36,7 @@ METRIC_SECTIONS = {
 # A code is the first argument of an error's constructor, or a constant that is passed there.
 ERROR_CODE = re.compile(r'\b(?:Value::error|ErrorReply::(?:new|fixed))\(\s*(?:"([A-Z]+)"|([A-Z_]+)\s*,)')
 # Partitions answer these to the node's own router, script runner and controller.
-INTERNAL_CODES = {"WRONGPARTITION", "STALE", "RESTART"}
+INTERNAL_CODES = {"WRONGPARTITION", "STALE", "RESTART", "SCRIPTMOVED"}
 
 
 def check_generated(name: str, expected: str) -> None:
