@@ -6,6 +6,10 @@ use super::tree::{DATA, EXECUTABLE, Tree, files};
 use super::{Job, LICENSE_FILES};
 use crate::process::{Failure, Task, read_file};
 
+const PROGRAM: &str = "bin/keypact";
+/// No path has this directory unless its user adds it, so the links in it shadow no installed Redis.
+const LINK_DIRECTORY: &str = "libexec/keypact";
+
 /// Where the files will be installed.
 pub(super) struct Prefix {
     /// Its absolute path.
@@ -17,10 +21,10 @@ pub(super) struct Prefix {
 impl Prefix {
     /// Adds the files to the directory `base` of `tree`.
     pub(super) fn fill(&self, job: &Job, tree: &Tree, base: &str) -> Result<(), Failure> {
-        tree.copy(format!("{base}/bin/keypact"), EXECUTABLE, &job.binary)?;
-        // No path has this directory unless its user adds it, so the links shadow no installed Redis.
+        tree.copy(format!("{base}/{PROGRAM}"), EXECUTABLE, &job.binary)?;
+        let up_to_base = "../".repeat(LINK_DIRECTORY.split('/').count());
         for name in ["redis-server", "valkey-server"] {
-            tree.link(&format!("{base}/libexec/keypact/{name}"), "../../bin/keypact")?;
+            tree.link(&format!("{base}/{LINK_DIRECTORY}/{name}"), &format!("{up_to_base}{PROGRAM}"))?;
         }
         let completions = [
             ("bash", "share/bash-completion/completions", "keypact"),
