@@ -67,14 +67,16 @@ def listed(node, addresses):
     return sorted(keys)
 
 
-def assert_divided(node, addresses):
+def assert_divided(node, addresses, is_aligned=True):
+    """Unless the shares are aligned with the partitions, `RANDOMKEY` may pick a key of another share."""
     assert listed(node, addresses) == KEYS
     for address in addresses:
         with connect(node, address) as connection:
             size = connection("DBSIZE")
             keys = sorted(scan(connection))
             assert (size, sorted(connection("KEYS", "*"))) == (len(keys), keys)
-            assert connection("RANDOMKEY") in keys
+            picked = {connection("RANDOMKEY") for _ in range(20)}
+            assert picked & set(keys) and picked <= set(keys if is_aligned else KEYS)
             assert b"cluster_enabled:1" in connection("INFO") and 0 in databases(connection)
 
 
@@ -101,7 +103,7 @@ def test_a_cluster_client_lists_each_key_once_whatever_becomes_of_the_partitions
     wait_for(lambda: first("KEYSPACE", "CREATE", "cart", "ADOPT") == "OK", "the second change")
     wait_for(lambda: first("KEYSPACE", "MOVES") == [], "the end of the changes")
     assert sorted(before + listed(first, addresses[1:])) == KEYS, "keys keep their share between two primaries"
-    assert_divided(first, own_ports(first, 3))
+    assert_divided(first, own_ports(first, 3), is_aligned=False)
 
 
 def test_maps_from_before_and_during_an_outage_stay_complete(make_hosts):
