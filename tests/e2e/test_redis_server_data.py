@@ -139,6 +139,11 @@ def test_a_damaged_file_stops_every_start(servers):
         assert servers.files() == ["dump.rdb"]
 
 
+def test_an_empty_append_only_file_of_redis_6_holds_no_keys(servers):
+    (servers.directory / "appendonly.aof").touch()
+    assert servers.start("--appendonly", "yes")("DBSIZE") == 0
+
+
 def test_an_unused_append_only_file_is_reported(servers):
     with real_redis(servers, "--save", "", "--appendonly", "yes") as redis:
         assert redis("SET", "key", "value") == "OK"

@@ -62,18 +62,24 @@ fn single(path: &Path) -> io::Result<Option<RedisFile>> {
 fn append_only(persistence: &Persistence) -> io::Result<Option<RedisFile>> {
     let Persistence { append_directory, append_name, .. } = persistence;
     let entries = match fs::read_dir(append_directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return single(append_name),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return old_append_only(append_name),
         entries => entries.map_err(about(append_directory))?.collect::<io::Result<Vec<_>>>()?,
     };
     let prefix = [append_name.as_os_str().as_encoded_bytes(), b"."].concat();
     let own = entries.iter().filter(|entry| entry.file_name().as_encoded_bytes().starts_with(&prefix));
     let mut parts: Vec<PathBuf> = own.map(fs::DirEntry::path).collect();
     if parts.is_empty() {
-        return single(append_name);
+        return old_append_only(append_name);
     }
     parts.compact_sort();
     let manifest = append_directory.join(append_name).with_added_extension("manifest");
     Ok(Some(RedisFile { path: manifest, fingerprint: fingerprint(&parts)? }))
+}
+
+/// Before version 7, Redis has one file, which is empty until the first write. The importer would refuse that.
+fn old_append_only(path: &Path) -> io::Result<Option<RedisFile>> {
+    let is_empty = fs::metadata(path).is_ok_and(|file| file.len() == 0);
+    if is_empty { Ok(None) } else { single(path) }
 }
 
 /// It depends only on the contents, so it survives a copy of the directory.
