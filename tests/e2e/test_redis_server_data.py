@@ -65,6 +65,14 @@ def test_data_survives_a_kill_and_a_change_of_port(servers, flags):
     assert servers.start(*flags)("GET", "key") == b"kept"
 
 
+def test_data_is_kept_if_redis_would_save_it_at_a_signal(servers):
+    flags = (*NO_SAVE, "--shutdown-on-sigterm", "save", "now")
+    server = servers.start(*flags)
+    assert server("SET", "key", "kept") == "OK"
+    server.stop()
+    assert servers.start(*flags)("GET", "key") == b"kept"
+
+
 def test_nosave_discards_only_what_redis_would_not_have_written(servers):
     server = servers.start()
     assert server("SET", "key", "value") == "OK"

@@ -21,6 +21,7 @@ use crate::config::Override;
 const OWN_PREFIX: &str = "keypact-";
 const BAD_DIRECTIVE: &str = "Bad directive or wrong number of arguments";
 const DEFAULT_SAVE_POINTS: [u64; 6] = [3_600, 1, 300, 100, 60, 10_000];
+const SIGNAL_DIRECTIVES: [&str; 2] = ["shutdown-on-sigint", "shutdown-on-sigterm"];
 const DATABASES: u32 = 16;
 const CONNECTIONS_MAX: u64 = 65_535;
 const VALUE_BYTES_MAX: u64 = 512 << 20;
@@ -34,12 +35,14 @@ pub(crate) struct Persistence {
     pub(crate) is_append_only: bool,
     /// Pairs of seconds and changes.
     save_points: Vec<u64>,
+    /// Whether Redis would save at a signal even without save points.
+    saves_at_signal: bool,
 }
 
 impl Persistence {
     /// Whether Redis would keep data without being asked for a save.
     pub(crate) fn is_on(&self) -> bool {
-        self.is_append_only || !self.save_points.is_empty()
+        self.is_append_only || self.saves_at_signal || !self.save_points.is_empty()
     }
 
     /// How long after its start Redis may first have written data by itself.
@@ -105,6 +108,8 @@ impl Startup {
                 startup.parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
             startup.settings.extend(Override::named("parameters", "the configuration", pairs.join(",")));
         }
+        startup.persistence.saves_at_signal =
+            SIGNAL_DIRECTIVES.into_iter().filter_map(|name| last(directives, name)).any(asks_for_save);
         startup.users = users::at_start(directives)?;
         startup.has_acl_file = last(directives, "aclfile").is_some_and(|file| !file.value().is_empty());
         startup.password = last(directives, "requirepass").map(Directive::value).filter(|it| !it.is_empty());
@@ -129,6 +134,7 @@ impl Startup {
                 append_name: "appendonly.aof".into(),
                 is_append_only: false,
                 save_points: DEFAULT_SAVE_POINTS.to_vec(),
+                saves_at_signal: false,
             },
             settings: Vec::new(),
             notifications: String::new(),
@@ -169,6 +175,7 @@ impl Startup {
             "appendonly" => persistence.is_append_only = switch(directive)?,
             "save" => persistence.save_points = save_points(directive, &persistence.save_points)?,
             "databases" if positive(directive)? == DATABASES => {}
+            name if SIGNAL_DIRECTIVES.contains(&name) && asks_for_save(directive) => {}
             // `complete_tls` reads it.
             "tls-auth-clients" => {}
             _ => return self.translate(directive),
@@ -261,7 +268,7 @@ impl Startup {
 
     /// What `CONFIG GET` reports of the directives that describe the process. Call it in the working directory.
     pub(crate) fn shown(&self) -> BTreeMap<String, String> {
-        let Persistence { dump_name, append_directory, append_name, is_append_only, save_points } =
+        let Persistence { dump_name, append_directory, append_name, is_append_only, save_points, .. } =
             &self.persistence;
         let word = |is_on: bool| if is_on { "yes" } else { "no" }.to_owned();
         let text = |path: &PathBuf| path.display().to_string();
@@ -304,6 +311,10 @@ fn choice<T: Copy>(directive: &Directive, choices: &[(&str, T)]) -> Result<T, St
         let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
         format!("argument must be one of: {}", words.join(", "))
     })
+}
+
+fn asks_for_save(directive: &Directive) -> bool {
+    directive.value().split_whitespace().any(|word| word.eq_ignore_ascii_case("save"))
 }
 
 fn switch(directive: &Directive) -> Result<bool, String> {
