@@ -184,6 +184,18 @@ def test_logs_monitors_and_saves_cover_the_host(make_services, at_each_core):  #
     assert two("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "no") == 2
 
 
+def test_save_fails_while_a_core_is_down(make_services, at_each_core):  # noqa: F811
+    [service] = make_services(1, init=["--cores", 2, "--partitions", 2]).nodes
+    one, _ = at_each_core(service, 2)
+    process = int(core_info(service, 2)["process_id"])
+    os.kill(process, signal.SIGSTOP)
+    # The first ends when the core is known to be down, so the second begins without it.
+    replies = [one("SAVE"), one("SAVE")]
+    os.kill(process, signal.SIGCONT)
+    assert replies == ["ERR the save failed: a core has stopped responding"] * 2
+    wait_for(lambda: one("SAVE") == "OK", "a save of both cores")
+
+
 def test_a_cursor_is_read_through_any_core_with_the_rights_of_its_reader(make_services, at_each_core):  # noqa: F811
     [service] = make_services(1, init=["--cores", 2, "--partitions", 2]).nodes
     one, two = at_each_core(service, 2)

@@ -225,12 +225,14 @@ impl Front {
     }
 
     fn conclude(&mut self, survey: Survey<Pending>) -> Reply {
+        // A core that was already down has not been asked.
+        let lacks_core = self.host.node.members().siblings().any(|core| !survey.answers.contains_key(&core));
         let Pending { command, topic, destination, period } = survey.waiter;
         let id = destination.session();
         match topic {
             Topic::Figures => Ok(self.report_host_figures(id, &command, period)),
             Topic::Monitor => Ok(monitor::start(&mut self.host.world.clients, id)),
-            Topic::Save if survey.is_incomplete => Err(SAVE_INCOMPLETE),
+            Topic::Save if survey.is_incomplete || lacks_core => Err(SAVE_INCOMPLETE),
             _ => {
                 let parts = Parts::decode(&self.host, survey.answers);
                 parts.reply(&self.host, &self.access.users, topic, &command)
