@@ -151,6 +151,14 @@ def test_concurrent_scripts_keep_two_databases_equal_across_a_restart(cluster):
     assert cluster.start().nodes[0]("EVAL_RO", READ_ALL, 1, "n", 0, 1) == [b"45", b"45"]
 
 
+def test_a_key_does_not_expire_while_its_script_is_in_another_database(node):
+    script = """redis.call('set', 'brief', 1, 'px', 1)
+        for i = 1, 30 do redis.call('select', 1) redis.call('get', 'n') redis.call('select', 0) redis.call('get', 'n') end
+        return redis.call('del', 'brief')"""
+    # An unrelated entry in the partition's log moves its time on, so one call may see the key expire.
+    assert any(node("EVAL", script, 0) == 1 for _ in range(30))
+
+
 def test_once_repeats_the_first_reply(node):
     with node.connect() as client:
         for _ in range(2):

@@ -48,6 +48,8 @@ struct Reservation {
     locks: Vec<Lock>,
     /// `None` before the first round, and while a job has it.
     trial: Option<Trial>,
+    /// The time of the first round, which is the trial's.
+    started_ms: Option<u64>,
     /// The trial's writes, if they must be staged.
     operations: Option<Bytes>,
     /// The memory of those two, if they are large.
@@ -110,11 +112,14 @@ impl Reservation {
             None => Start::Later(self.trial.take().expect("a round follows the response to the last")),
         };
         let ownership = cx.replica(group).ok_or(Response::Failed)?.ownership;
+        let stamp_ms = cx.group_wall_ms(group);
+        let started_ms = *self.started_ms.get_or_insert(stamp_ms);
         Ok(Round {
             start,
             is_fenced: self.commands.iter().any(|command| ownership.is_fenced(command)),
             commands: core::mem::take(&mut self.commands),
-            stamp_ms: cx.group_wall_ms(group),
+            stamp_ms,
+            started_ms,
             seed,
             encoding: Encoding {
                 replies: self.id.node != cx.id(),
@@ -254,6 +259,7 @@ impl Reservations {
             claim: Some(claim),
             locks,
             trial: None,
+            started_ms: None,
             operations: None,
             memory: None,
             commands,

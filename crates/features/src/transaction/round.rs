@@ -26,6 +26,8 @@ pub(super) struct Round {
     pub(super) start: Start,
     pub(super) commands: Vec<Command>,
     pub(super) stamp_ms: u64,
+    /// The time of the first round. Scripts run at that time, as the trial's other commands do.
+    pub(super) started_ms: u64,
     pub(super) seed: u64,
     /// One of the commands uses a prefix that another keyspace has claimed.
     pub(super) is_fenced: bool,
@@ -176,6 +178,7 @@ impl Round {
             }
         };
         trial.open(partition);
+        runner.set_time(self.started_ms);
         let mut evaluation = runner.evaluate(partition, self.seed, &mut core::iter::once(call));
         if partition.is_in_doubt() {
             return (Ran::Ended(Err(met_bug())), evaluation);

@@ -94,6 +94,11 @@ impl Runner {
         self.scope.log_end = Some(end);
     }
 
+    /// Has scripts run at `stamp_ms`, or at the time of the partition's last entry if that is later.
+    pub fn set_time(&mut self, stamp_ms: u64) {
+        self.stamp_ms = stamp_ms;
+    }
+
     /// For an empty partition in place of a database that has no keyspace.
     pub fn in_unused_database(mut self, database: u8) -> Runner {
         self.scope.database = database;
