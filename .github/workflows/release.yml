@@ -42,7 +42,7 @@ jobs:
           apt-get upgrade --yes
           apt-get install --yes --no-install-recommends \
             adduser binutils busybox ca-certificates dpkg-dev iproute2 openssl prometheus python3-venv \
-            redis-tools systemd zip
+            redis-server redis-tools systemd zip
           rustup component add llvm-tools
 
       - name: Build and test the packages

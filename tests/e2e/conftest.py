@@ -160,6 +160,12 @@ def limited_node(make_cluster, memory_limit):
 
 
 @pytest.fixture
+def port_for_cores(network):
+    """The ports of cores lie outside the blocks of `ports.py`, so the test gets a loopback interface of its own."""
+    return 7001
+
+
+@pytest.fixture
 def network():
     """For `make_cluster(network=network)`."""
     network = Network()

@@ -29,7 +29,7 @@ OWN_CLUSTER = {
 }
 # These commands neither use a cluster nor let the user choose the size of one, apart from simulated ones.
 NO_CLUSTER = ["sim", "lab compare", "lab claims", "lab cap", "lab calibrate", "check", "completions", "man"]
-NO_CLUSTER += ["bench", "changes", "context set", "context use", "context list", "context delete"]
+NO_CLUSTER += ["bench", "changes", "context set", "context use", "context list", "context delete", "redis-server"]
 
 
 @pytest.fixture(scope="module")

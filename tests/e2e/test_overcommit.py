@@ -14,8 +14,8 @@ def warnings(node):
 
 
 @pytest.mark.parametrize("cores", [1, 2])
-def test_maxmemory_is_compared_with_the_container(make_cluster, memory_limit, cores):
-    (node,) = make_cluster(1, start=False, init=["--cores", cores], maxmemory="1gb").nodes
+def test_maxmemory_is_compared_with_the_container(make_cluster, memory_limit, port_for_cores, cores):
+    (node,) = make_cluster(1, start=False, port=port_for_cores, init=["--cores", cores], maxmemory="1gb").nodes
     limit_bytes = documented_bytes(128 * MIB) + (cores - 1) * 256 * MIB
     limit = memory_limit(node, limit_bytes)
     node.start().wait_ready()

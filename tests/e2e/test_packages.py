@@ -138,7 +138,7 @@ def check_installed_files(system, prefix, zsh_functions):
     assert filecmp.cmp(system.path(f"{prefix}/bin/keypact"), BINARY, shallow=False)
     for name in ("redis-server", "valkey-server"):
         assert "keypact" in system.run(f"{prefix}/libexec/keypact/{name}", "--version")
-    # The gate has installed Redis.
+    # The links must not shadow the Redis of this machine.
     assert "keypact" not in system.run("redis-server", "--version")
     share = system.path(f"{prefix}/share")
     completions = {

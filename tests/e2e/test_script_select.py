@@ -133,8 +133,8 @@ def test_a_gateway_answers_as_valkey_does(make_cluster, tmp_path):
         assert_story_matches(gateway.wait_ready(), tmp_path)
 
 
-def test_two_cores_answer_as_valkey_does(make_cluster, tmp_path):
-    assert_story_matches(make_cluster(1, cores=2).nodes[0], tmp_path)
+def test_two_cores_answer_as_valkey_does(make_cluster, port_for_cores, tmp_path):
+    assert_story_matches(make_cluster(1, port=port_for_cores, cores=2).nodes[0], tmp_path)
 
 
 def test_concurrent_scripts_keep_two_databases_equal_across_a_restart(cluster):

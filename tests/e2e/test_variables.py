@@ -41,9 +41,9 @@ def test_every_command_warns_once_and_keeps_its_output(node):
         json.loads(done.stdout)
 
 
-def test_a_service_warns_once_for_all_of_its_cores(make_cluster):
+def test_a_service_warns_once_for_all_of_its_cores(make_cluster, port_for_cores):
     env = {"KEYPACT_PASWORD": VALUE, "KEYPACT_PASSWORD": "sesame"} | SERVICE_LINKS
-    (node,) = make_cluster(1, start=False, init=["--cores", 2], env=env).nodes
+    (node,) = make_cluster(1, start=False, port=port_for_cores, init=["--cores", 2], env=env).nodes
     node.password = "sesame"
     log = node.start().wait_ready().log()
     assert log.count("unknown variable") == log.count("KEYPACT_PASWORD") == 1 and VALUE not in log
