@@ -297,6 +297,7 @@ fn draw_keyspaces(stage: &Stage, random: &mut Random) -> Vec<Keyspace> {
 fn draw_stage(theme: Option<&dyn Theme>, random: &mut Random) -> (Swarm, Stage) {
     let mut variations = variations::Variations::draw(random);
     variations.has_slow_disks &= theme.is_none();
+    variations.has_selections &= theme.is_none();
     let is_focused = random.chance(FOCUSED_PPM) || variations.has_slow_disks || theme.is_some();
     let features = match theme {
         Some(theme) => theme.draw_features(random),
