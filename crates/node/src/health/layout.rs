@@ -7,7 +7,6 @@ use keypact_catalog::{
 use keypact_controller::{saved_voters, survivors_needed, target_nodes, unmet_placements};
 use keypact_coordination::raft::majority;
 use keypact_protocol::NodeId;
-use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedSet;
 use keypact_support::unknown_variant;
 use keypact_support::wording::counted;
@@ -62,9 +61,7 @@ impl Quorum {
     /// How many of its voters a partition needs to replace any leader, and to take writes again.
     pub(crate) fn survivors(self, voters: usize) -> usize {
         match self {
-            Quorum::Leased(size) if !NodeBug::StopIgnoresFailover.is_planted() => {
-                survivors_needed(voters, size.saturating_sub(1))
-            }
+            Quorum::Leased(size) => survivors_needed(voters, size.saturating_sub(1)),
             _ => self.size(voters),
         }
     }
