@@ -5,6 +5,7 @@ and the node's port is that of the gateway. `topology_exceptions.py` lists the t
 """
 
 import re
+from fnmatch import fnmatchcase
 
 import ports
 import pytest
@@ -63,6 +64,11 @@ class BehindGateway(Node):
         wait_for(self.is_known, f"{self.member} to connect to its gateway")
         return self
 
+    def connect(self, timeout=30):
+        if self.process is None and self.member.running:
+            self.wait_ready()
+        return super().connect(timeout)
+
     def start_gateway(self):
         self.own_config.write_text(re.sub(r"(?m)^id = .*\n", "", self.config.read_text()))
         token = self.member.cli("node", "token").stdout.strip()
@@ -108,10 +114,10 @@ def pytest_ignore_collect(collection_path, config):
 
 
 def pytest_collection_modifyitems(config, items):
+    rows = [(reason, patterns.split()) for name, reason, patterns in EXCEPTIONS if name == config.getoption("topology")]
     for item in items:
-        for topologies, reason, names in EXCEPTIONS:
-            is_listed = f"{item.path.name}::{item.originalname}" in names
-            if is_listed and config.getoption("topology") in topologies:
+        for reason, patterns in rows:
+            if any(fnmatchcase(f"{item.path.name}::{item.name}", pattern) for pattern in patterns):
                 item.add_marker(pytest.mark.skip(reason=reason))
 
 
