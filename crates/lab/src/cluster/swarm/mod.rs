@@ -297,7 +297,8 @@ fn draw_keyspaces(stage: &Stage, random: &mut Random) -> Vec<Keyspace> {
 fn draw_stage(theme: Option<&dyn Theme>, random: &mut Random) -> (Swarm, Stage) {
     let mut variations = variations::Variations::draw(random);
     variations.has_slow_disks &= theme.is_none();
-    variations.has_selections &= theme.is_none();
+    // A script in two databases locks their partitions. On slow disks that takes seconds, for which the probes' bounds do not allow.
+    variations.has_selections &= theme.is_none() && !variations.has_slow_disks;
     let is_focused = random.chance(FOCUSED_PPM) || variations.has_slow_disks || theme.is_some();
     let features = match theme {
         Some(theme) => theme.draw_features(random),
