@@ -281,7 +281,7 @@ def test_secrets_are_never_shown_or_stored(make_cluster):
         shown += slow + str([client("ACL", "LOG"), client("CONFIG", "GET", "*"), client("INFO", "everything")])
     assert node.stop() == 0
     assert not re.search(f"{SECRET}|{HASH}", shown + node.log())
-    stored = b"".join(path.read_bytes() for path in node.data.iterdir())
+    stored = b"".join(path.read_bytes() for path in node.data.rglob("*") if path.is_file())
     assert HASH.encode() in stored and SECRET.encode() not in stored
 
 

@@ -4,12 +4,13 @@ With `cores`, each node of `make_cluster` is a host with two cores. With `gatewa
 and the node's port is that of the gateway. `topology_exceptions.py` lists the tests that cannot apply, with reasons.
 """
 
+import json
 import re
 from fnmatch import fnmatchcase
 
 import ports
 import pytest
-from harness import Cluster, Node, wait_for
+from harness import Cluster, Connection, Node, wait_for
 from network import Network
 from topology_exceptions import EXCEPTIONS
 
@@ -22,12 +23,34 @@ CLIENT_FILES = """
 
 # The ports of two cores lie within this distance above those of their host.
 HOST_PORTS = 900
+SECOND_CORE_OFFSET = 600
 
 
 class TwoCores(Node):
     def __init__(self, *args):
         super().__init__(*args)
         self.configure(cores=2)
+
+    def status(self):
+        """That of the first core, with the groups of both. Tests know a host by its first core's id, so leaders get that."""
+        status = self.status_at(self.port + ports.OWN_OFFSET)
+        status["groups"] += self.status_at(self.port + SECOND_CORE_OFFSET)["groups"]
+        hosts = hosts_of_cores(status["nodes"])
+        for group in status["groups"]:
+            group["leader"] = hosts.get(group["leader"])
+        return status
+
+    def status_at(self, port):
+        with Connection(self.host, port) as connection:
+            if self.password:
+                assert connection("AUTH", self.password) == "OK"
+            return json.loads(connection("KEYPACT", "STATUS"))
+
+
+def hosts_of_cores(nodes):
+    """For each core's id, that of its host's first core."""
+    ids = {int(node["peer"].rpartition(":")[2]): node["id"] for node in nodes}
+    return {core: ids.get(port - SECOND_CORE_OFFSET, core) for port, core in ids.items()}
 
 
 class BehindGateway(Node):

@@ -5,6 +5,35 @@ Each row has the topology, the reason, and patterns for the tests' ids, in which
 
 EXCEPTIONS = [
     (
+        "cores",
+        "It expects one node for each host: in ids, in CLUSTER, in a count or in a metric, which has the label `core`.",
+        """
+        test_acl.py::test_a_new_node_serves_no_data_before_it_knows_the_users
+        test_acl.py::test_a_transaction_that_spans_the_join_applies_nothing
+        test_admin_commands.py::test_client_commands_cover_the_cluster_by_a_setting
+        test_admin_commands.py::test_saves_and_waitaof_with_every_replication_and_a_node_down
+        test_cluster_commands.py::test_nodes_are_described
+        test_cluster_commands.py::test_replies_equal_those_of_a_redis_cluster
+        test_once.py::test_tokens_survive_a_split_a_move_and_a_restart
+        test_server_commands.py::test_statistics_count_what_happened
+        test_topics.py::test_topics_are_created_listed_and_dropped
+        test_tracking.py::test_the_table_is_bounded_and_reported
+        """,
+    ),
+    (
+        "cores",
+        "With `local_scans`, each core lists what it leads, so a client must ask at the cores' own ports.",
+        "test_cluster_commands.py::test_slots_are_counted_over_pages_and_partitions*True*",
+    ),
+    (
+        "cores",
+        "It expects a push before the reply to the next PING, but one from another core can come just after it.",
+        """
+        test_tracking.py::test_replies_and_messages_are_the_controls*broken?redirect*
+        test_tracking.py::test_replies_and_messages_are_the_controls*flush*
+        """,
+    ),
+    (
         "gateway",
         "It reads a figure or a log of the node that holds the data, and a gateway reports only its own.",
         """
