@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use keypact_server::TlsFiles;
-use keypact_server::internal::SuppliedCertificates;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -35,7 +34,7 @@ pub(crate) fn tls_config(
 
 /// With this, a node connects to the client ports of the others. A core uses what its supervisor has read.
 pub(crate) fn node_tls_config(files: &TlsFiles) -> Result<Arc<ClientConfig>, Failure> {
-    let read = |path: &Path| match SuppliedCertificates::content_of(files, path) {
+    let read = |path: &Path| match files.supplied_content(path) {
         Some(content) => Ok(KeyFile(content)),
         None => KeyFile::read(path),
     };

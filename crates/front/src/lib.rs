@@ -29,6 +29,8 @@
 #[doc(hidden)]
 pub mod access;
 #[doc(hidden)]
+pub mod address;
+#[doc(hidden)]
 pub mod commands;
 #[doc(hidden)]
 pub mod connection;

@@ -13,6 +13,7 @@
 //! | `disk` | recovery, log and checkpoint writing | `log`, `checkpoint` |
 //! | `http` | the listener for the routes of `keypact-console` | `http` |
 //! | `service` | both ends of the link between a supervisor and its cores | the caller's; `supervisor`, `heartbeat` |
+//! | `dispatcher` | the supervisor's listeners, whose clients it passes to the cores | the caller's |
 //! | `join` | admission of nodes with a join token | the caller's |
 //! | `etcd` | the catalog's log and the node's lease in etcd | `etcd` |
 //! | `tls` | certificates, client handshakes, encryption | the caller's; `tls` |
@@ -24,6 +25,7 @@
 
 mod client;
 mod disk;
+mod dispatcher;
 mod error;
 mod etcd;
 mod http;
@@ -59,12 +61,13 @@ pub use shutdown::Shutdown;
 pub mod internal {
     pub use keypact_front::commands::config::parameters::parse_parameter;
 
+    pub use crate::dispatcher::Dispatcher;
     pub use crate::platform::is_portable;
     pub use crate::platform::listen::{check_free, listen, listen_in_one_family};
     pub use crate::runtime::counting::{Activity, CountError, Workload};
-    pub use crate::service::{Dispatcher, SettingsFiles, SupervisorLink};
+    pub use crate::service::{SettingsFiles, SupervisorLink, SuppliedCertificates};
     pub use crate::shutdown::StopCause;
     pub use crate::stand_in::{ClientListener, StandIn};
-    pub use crate::tls::{SuppliedCertificates, check_certificate};
+    pub use crate::tls::check_certificate;
     pub use crate::unix_socket::UnixSocket;
 }

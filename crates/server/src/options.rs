@@ -1,7 +1,7 @@
 //! Settings beyond [`crate::Settings`].
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -10,9 +10,8 @@ use keypact_node::internal::{Core, JOBS_MAX, check_region_name};
 use keypact_node::{Location, Policy};
 
 use crate::ServeError;
-use crate::service::SupervisorLink;
+use crate::service::{SupervisorLink, SuppliedCertificates};
 use crate::stand_in::StandIn;
-use crate::tls::SuppliedCertificates;
 use crate::unix_socket::UnixSocket;
 
 /// Further settings for [`crate::run_with`]. Start from [`Options::default`].
@@ -185,6 +184,15 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
+    /// The content for one of the three paths, if a supervisor has supplied them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn supplied_content(&self, path: &Path) -> Option<Vec<u8>> {
+        let contents = self.supplied.as_ref()?.contents();
+        let mut named = [&self.cert, &self.key, &self.ca].into_iter().zip(contents);
+        named.find(|(name, _)| *name == path).map(|(_, content)| content)
+    }
+
     /// Files for a node that does not ask clients for certificates.
     #[must_use]
     pub fn new(cert: PathBuf, key: PathBuf, ca: PathBuf) -> TlsFiles {
@@ -243,6 +251,15 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Makes the node take its clients and its certificates from the supervisor.
+    #[doc(hidden)]
+    pub fn set_supervisor(&mut self, link: &SupervisorLink) {
+        self.supervisor = Some(link.clone());
+        if let Some(files) = &mut self.tls {
+            files.supplied = link.certificates();
+        }
+    }
+
     /// How many nodes share the service's threads, memory and disk.
     pub(crate) fn core_count(&self) -> u64 {
         self.location.core().map_or(1, |core| core.count.into())

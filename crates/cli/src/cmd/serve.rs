@@ -160,7 +160,7 @@ impl Serve {
         let mut config = config::load_with(self.config.as_deref(), &self.settings.with_environment()?)?;
         memory::attach(&mut config.options);
         if let Some(supervisor) = &self.supervisor {
-            supervisor.apply_to(&mut config.options);
+            config.options.set_supervisor(supervisor);
         }
         Ok(config)
     }

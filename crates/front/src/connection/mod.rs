@@ -2,7 +2,6 @@
 
 pub(crate) mod abandonment;
 mod account;
-pub mod address;
 pub(crate) mod classes;
 mod extent;
 pub mod input;
@@ -57,7 +56,7 @@ use self::rounds::Membership;
 use self::shares::Standing;
 use self::transaction::Transaction;
 use self::transport::Transport;
-use crate::connection::address::Address;
+use crate::address::Address;
 use crate::disk::Refusal;
 use crate::traffic::Observed;
 use crate::users::Account;

@@ -36,6 +36,7 @@ use keypact_protocol::Lsn;
 
 use self::catalog::CatalogGuard;
 use crate::access::Access;
+use crate::address::Address;
 use crate::commands::config::Config;
 use crate::commands::monitor::report_script_commands;
 use crate::commands::redirects::Redirects;
@@ -43,7 +44,6 @@ use crate::commands::shutdown::Stopping;
 use crate::commands::tasks::Tasks;
 use crate::connection::Connection;
 pub use crate::connection::Port;
-use crate::connection::address::Address;
 use crate::connection::classes::Classes;
 use crate::connection::input::Input;
 use crate::connection::login::resp_limits;

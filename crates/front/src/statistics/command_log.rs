@@ -10,7 +10,7 @@ use keypact_node::internal::sorted::CompactSort;
 use keypact_resp::{ErrorReply, Value};
 use serde::{Deserialize, Serialize};
 
-use crate::connection::address::Address;
+use crate::address::Address;
 use crate::text::{Reply, SYNTAX, copy, integer, keyword, number, unsupported};
 
 pub const ARGUMENTS_MAX: usize = 32;

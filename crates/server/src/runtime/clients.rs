@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use keypact_front::connection::address::Address;
+use keypact_front::address::Address;
 use keypact_front::dispatch::Port;
 use keypact_front::setup::stand_in::PROTECTED_MODE_REFUSAL;
 use keypact_node::SessionId;

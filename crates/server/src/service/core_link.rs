@@ -15,7 +15,7 @@ use super::{Accepted, SHUTDOWN, Stage, Startup, passing};
 /// A core that has sent no heartbeat for this long gets no clients.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-pub(super) struct CoreLink {
+pub(crate) struct CoreLink {
     /// The queue of accepted sockets. It outlasts the core's processes.
     queue_input: UnixDatagram,
     /// The supervisor keeps this end too, so that it can take back what a hung or dead core has left.
@@ -29,7 +29,7 @@ pub(super) struct CoreLink {
 }
 
 impl CoreLink {
-    pub(super) fn new() -> io::Result<CoreLink> {
+    pub(crate) fn new() -> io::Result<CoreLink> {
         let (queue_input, queue_output) = UnixDatagram::pair()?;
         queue_input.set_nonblocking(true)?;
         queue_output.set_nonblocking(true)?;
@@ -45,7 +45,7 @@ impl CoreLink {
     }
 
     /// Returns the standard input for a new process of the core.
-    pub(super) fn connect(&mut self, startup: &Startup, admin: Option<&TcpListener>) -> io::Result<OwnedFd> {
+    pub(crate) fn connect(&mut self, startup: &Startup, admin: Option<&TcpListener>) -> io::Result<OwnedFd> {
         self.disconnect();
         let (ours, theirs) = UnixStream::pair()?;
         ours.set_nonblocking(true)?;
@@ -64,7 +64,7 @@ impl CoreLink {
         self.stage = Stage::OutsideEventLoop;
     }
 
-    pub(super) fn send(&mut self, message: &impl Serialize) {
+    pub(crate) fn send(&mut self, message: &impl Serialize) {
         if self.stream.is_some() {
             let bytes = postcard::to_allocvec(message).expect("a vector takes any message");
             self.unsent.extend_from_slice(&bytes.len().to_ne_bytes());
@@ -73,13 +73,13 @@ impl CoreLink {
     }
 
     /// What [`CoreLink::exchange`] waits for.
-    pub(super) fn interest(&self) -> Option<PollFd<'_>> {
+    pub(crate) fn interest(&self) -> Option<PollFd<'_>> {
         let flags = if self.unsent.is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT };
         Some(PollFd::new(self.stream.as_ref()?, flags))
     }
 
     /// Reads the heartbeats, and writes what the socket takes. `elapsed` is the time since the last call.
-    pub(super) fn exchange(&mut self, elapsed: Duration) {
+    pub(crate) fn exchange(&mut self, elapsed: Duration) {
         self.silence += elapsed;
         let is_broken = |result: io::Result<()>| {
             result.is_err_and(|error| !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted))
@@ -114,29 +114,29 @@ impl CoreLink {
         Ok(())
     }
 
-    pub(super) fn silence(&self) -> Duration {
+    pub(crate) fn silence(&self) -> Duration {
         self.silence
     }
 
-    pub(super) fn has_shutdown(&self) -> bool {
+    pub(crate) fn has_shutdown(&self) -> bool {
         self.has_shutdown
     }
 
-    pub(super) fn is_in_event_loop(&self) -> bool {
+    pub(crate) fn is_in_event_loop(&self) -> bool {
         self.stage != Stage::OutsideEventLoop
     }
 
-    pub(super) fn takes_clients(&self) -> bool {
+    pub(crate) fn takes_clients(&self) -> bool {
         self.stage == Stage::TakingClients && self.silence < SILENCE_MAX
     }
 
     /// Returns whether the core takes clients, and its queue had room for this one.
-    pub(super) fn offer(&self, client: &Accepted) -> bool {
+    pub(crate) fn offer(&self, client: &Accepted) -> bool {
         self.takes_clients() && client.enqueue(&self.queue_input).is_ok()
     }
 
     /// A client that was passed to this core, if the core is no longer going to take it.
-    pub(super) fn take_back(&self) -> Option<Accepted> {
+    pub(crate) fn take_back(&self) -> Option<Accepted> {
         if self.takes_clients() { None } else { Accepted::dequeue(&self.queue_output).ok() }
     }
 }

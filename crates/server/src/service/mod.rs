@@ -8,8 +8,8 @@
 //! ```
 //! Both ends are the same executable, so the messages have no version.
 
+mod certificates;
 mod core_link;
-mod dispatcher;
 mod passing;
 mod supervisor_link;
 
@@ -18,10 +18,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::dispatcher::Dispatcher;
+pub(crate) use self::certificates::Contents;
+pub use self::certificates::SuppliedCertificates;
+pub(crate) use self::core_link::CoreLink;
 pub(crate) use self::passing::Accepted;
 pub use self::supervisor_link::SupervisorLink;
-use crate::tls::Contents;
 
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -50,8 +51,8 @@ impl Stage {
 
 /// The supervisor's first message to a core. Each later one is the [`Contents`] of renewed certificates.
 #[derive(Serialize, Deserialize)]
-struct Startup {
+pub(crate) struct Startup {
     /// The paths are bytes, because they need not be UTF-8.
-    files: Vec<(Vec<u8>, String)>,
-    certificates: Option<Contents>,
+    pub(crate) files: Vec<(Vec<u8>, String)>,
+    pub(crate) certificates: Option<Contents>,
 }

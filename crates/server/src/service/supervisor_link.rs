@@ -13,9 +13,7 @@ use rustix::fs::{FileType, fstat};
 use rustix::net::SendFlags;
 use serde::de::DeserializeOwned;
 
-use super::{HEARTBEAT_INTERVAL, SHUTDOWN, SettingsFiles, Stage, Startup, passing};
-use crate::Options;
-use crate::tls::SuppliedCertificates;
+use super::{HEARTBEAT_INTERVAL, SHUTDOWN, SettingsFiles, Stage, Startup, SuppliedCertificates, passing};
 
 /// What a core has from its supervisor. It outlasts the runs of the node in this process.
 #[derive(Clone, Debug)]
@@ -82,12 +80,8 @@ impl SupervisorLink {
         Ok(Some((link, files.collect())))
     }
 
-    /// Makes a node with these options take its clients and its certificates from the supervisor.
-    pub fn apply_to(&self, options: &mut Options) {
-        options.supervisor = Some(self.clone());
-        if let Some(files) = &mut options.tls {
-            files.supplied = self.0.certificates.clone();
-        }
+    pub(crate) fn certificates(&self) -> Option<SuppliedCertificates> {
+        self.0.certificates.clone()
     }
 
     pub(crate) fn admin_listener(&self) -> Option<io::Result<TcpListener>> {

@@ -16,6 +16,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
+use crate::service::Contents;
 use crate::{Identity, TlsFiles};
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -34,9 +35,6 @@ pub(crate) struct Configs {
     pub(crate) expiry: u64,
     pub(crate) contents: Arc<Contents>,
 }
-
-/// The contents of the certificate, key and CA files.
-pub(crate) type Contents = [Vec<u8>; 3];
 
 pub(super) struct Loader {
     files: TlsFiles,

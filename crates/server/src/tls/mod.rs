@@ -5,7 +5,6 @@
 
 mod certificates;
 mod session;
-mod supplied;
 
 use std::io;
 use std::sync::Arc;
@@ -19,9 +18,8 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 pub use certificates::check_certificate;
-pub(crate) use certificates::{Configs, Contents, server_name};
+pub(crate) use certificates::{Configs, server_name};
 pub(crate) use session::Session;
-pub use supplied::SuppliedCertificates;
 
 use self::certificates::Loader;
 use crate::{Identity, Shutdown, TlsFiles};

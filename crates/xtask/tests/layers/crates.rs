@@ -105,7 +105,7 @@ const NODE: Crate = Crate {
 const FRONT: Crate = Crate {
     name: "front",
     layers: &[
-        Layer::new("base", "disk platform regions statistics text traffic users"),
+        Layer::new("base", "address disk platform regions statistics text traffic users"),
         Layer::new("connections", "connection host setup"),
         Layer::new("components", "access cores handover health intake profile sentinel"),
         Layer::new("commands", "commands figures monitoring"),
@@ -117,9 +117,9 @@ const FRONT: Crate = Crate {
 const SERVER: Crate = Crate {
     name: "server",
     layers: &[
-        Layer::new("base", "error identity options platform shutdown stand_in testing wire"),
+        Layer::new("base", "error identity options platform service shutdown stand_in testing unix_socket wire"),
         Layer::new("resources", "client disk etcd http io_threads join peer settings tls"),
-        Layer::new("runtime", "internal offline runtime"),
+        Layer::new("runtime", "dispatcher internal offline runtime"),
     ],
     includes_tests: true,
 };

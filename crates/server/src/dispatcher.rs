@@ -14,12 +14,11 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::core_link::CoreLink;
-use super::{Accepted, HEARTBEAT_INTERVAL, SettingsFiles, Startup};
 use crate::http::standby::Standby;
 use crate::platform::{descriptors, random};
 use crate::runtime::listeners::listen_at;
 use crate::runtime::{ACCEPT_PAUSE, system};
+use crate::service::{Accepted, CoreLink, HEARTBEAT_INTERVAL, SettingsFiles, Startup};
 use crate::tls::Tls;
 use crate::unix_socket::{SocketFile, UnixSocket};
 use crate::{Identity, Options, ServeError, Settings};

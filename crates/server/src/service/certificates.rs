@@ -1,13 +1,12 @@
 //! The certificates that a core gets from its supervisor, which alone reads and judges the files.
 
 use std::fmt;
-use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::Contents;
-use crate::TlsFiles;
+/// The contents of the certificate, key and CA files.
+pub(crate) type Contents = [Vec<u8>; 3];
 
 /// The contents of the files that the supervisor has accepted last. All clones share them.
 #[derive(Clone)]
@@ -22,16 +21,8 @@ impl SuppliedCertificates {
         self.0.send_replace(contents);
     }
 
-    pub(super) fn contents(&self) -> Contents {
+    pub(crate) fn contents(&self) -> Contents {
         self.0.borrow().clone()
-    }
-
-    /// The content for one of the three paths in `files`, if they are supplied.
-    #[must_use]
-    pub fn content_of(files: &TlsFiles, path: &Path) -> Option<Vec<u8>> {
-        let contents = files.supplied.as_ref()?.contents();
-        let mut named = [&files.cert, &files.key, &files.ca].into_iter().zip(contents);
-        named.find(|(name, _)| *name == path).map(|(_, content)| content)
     }
 }
 
