@@ -1,6 +1,5 @@
 //! Whether nodes can stop without making a partition unavailable.
 
-use keypact_support::plant::NodeBug;
 use keypact_support::wording::counted;
 use serde::Serialize;
 
@@ -163,10 +162,7 @@ impl Snapshot {
         if matches!(partition.quorum, Quorum::Leaderless(_)) {
             remaining = remaining.min(self.layout.count_services(current.iter().copied()));
         }
-        let mut needed = partition.quorum.survivors(voters);
-        if NodeBug::StopNeedsTooFew.is_planted() {
-            needed = needed.saturating_sub(1);
-        }
+        let needed = partition.quorum.survivors(voters);
         (remaining < needed).then_some(Shortage { needed, current: current.len(), remaining })
     }
 

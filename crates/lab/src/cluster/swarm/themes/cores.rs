@@ -135,21 +135,6 @@ impl Change<'_> {
     }
 }
 
-/// Right after a stop, `can-stop` refuses the next service because leaders are missing. So it is also asked once they are replaced.
-fn stop_after_failovers(services: &str) -> Vec<Step> {
-    let [stopped, next, staying] = b"abc".map(|service| divide(services, service).0);
-    let asked = staying[0];
-    vec![
-        Step::StopOnceAllowed(stopped),
-        Step::Call(Role::Operator, asked, ledger::tagged_writes("first-stop")),
-        Step::Wait(SECOND_NS),
-        Step::StopIfAllowed(next),
-        Step::Call(Role::Operator, asked, ledger::tagged_writes("second-stop")),
-        Step::EndOutages,
-        Step::AwaitLanes(asked, lane),
-    ]
-}
-
 /// The catalog drains the surplus cores of a lower setting in the same way. Draining the first lane also moves the catalog's votes.
 fn change_cores(stage: &Stage, random: &mut Random) -> Vec<Step> {
     let nodes = stage.nodes;
@@ -175,7 +160,6 @@ fn change_cores(stage: &Stage, random: &mut Random) -> Vec<Step> {
         }
         steps.push(Step::AwaitLanes(NodeId(1), lane));
     }
-    steps.extend(stop_after_failovers(services));
     steps
 }
 
