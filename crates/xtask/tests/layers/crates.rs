@@ -117,7 +117,10 @@ const FRONT: Crate = Crate {
 const SERVER: Crate = Crate {
     name: "server",
     layers: &[
-        Layer::new("base", "error identity options platform service shutdown stand_in testing unix_socket wire"),
+        Layer::new(
+            "base",
+            "error identity options platform service shutdown stand_in testing unix_socket wire",
+        ),
         Layer::new("resources", "client disk etcd http io_threads join peer settings tls"),
         Layer::new("runtime", "dispatcher internal offline runtime"),
     ],
