@@ -62,9 +62,9 @@ impl ShareAssignment {
         let (remaining, removed): (Vec<NodeId>, Vec<NodeId>) =
             shares.holders().into_iter().partition(|holder| catalog.roster().node(*holder).is_some());
         // Every map that a client holds names the remaining holders, but perhaps no other node.
-        if let Some(heir) = remaining.first() {
+        if let Some(target) = remaining.first() {
             for holder in &removed {
-                shares.transfer(*holder, *heir);
+                shares.transfer(*holder, *target);
             }
             return (!removed.is_empty()).then_some(shares);
         }

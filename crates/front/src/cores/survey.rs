@@ -13,7 +13,7 @@ use crate::host::messages::MessageKind;
 /// A longer answer takes several messages.
 const PIECE_BYTES: usize = 512 << 10;
 
-/// A question, together with whoever waits for its answers.
+/// A request to the siblings, and the waiter for their responses.
 pub(crate) struct Survey<W> {
     pub(crate) waiter: W,
     /// The complete answers.
