@@ -205,6 +205,7 @@ plants! {
     (RunEndsEarly, "run-ends-early", "swarm", "a search skips the last items of a run of pages, which records too small a last key"),
     (RunReadBackwards, "run-read-backwards", "swarm", "the pages of a run return from disk in reverse order"),
     (WalkSkipsRun, "walk-skips-run", "swarm", "a checkpoint or backup ends a collection at its first run of pages on disk"),
+    (GrowthErasesLastPage, "growth-erases-last-page", "swarm", "a log that grows begins its zeros in the page of its last frame"),
 }
 
 impl Bug {

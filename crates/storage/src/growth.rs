@@ -9,6 +9,8 @@
 
 use std::io;
 
+use keypact_protocol::Bug;
+
 use crate::disk::{Disk, File};
 use crate::error::StorageError;
 use crate::segments::fill;
@@ -64,10 +66,13 @@ impl<D: Disk> Wal<D> {
 
     /// Zero-fills up to `budget_bytes` of the file, or else extends it. Returns whether the disk had room.
     pub(crate) fn grow_some(&mut self, budget_bytes: u64) -> Result<bool, StorageError> {
-        let from = self.unfilled_from();
+        let mut from = self.unfilled_from();
         let file_bytes = self.current.allocation.file_bytes;
         if from >= file_bytes {
             return self.extend(self.wanted_bytes(self.current.offset));
+        }
+        if Bug::GrowthErasesLastPage.is_planted() {
+            from = self.current.offset.saturating_sub(self.disk.page_bytes() as u64);
         }
         let to = from.saturating_add(budget_bytes).min(file_bytes);
         let has_room = self.allocate(|file| fill(file, from, to))?;
