@@ -1,5 +1,6 @@
 //! Whether nodes can stop without making a partition unavailable.
 
+use keypact_support::plant::NodeBug;
 use keypact_support::wording::counted;
 use serde::Serialize;
 
@@ -162,7 +163,10 @@ impl Snapshot {
         if matches!(partition.quorum, Quorum::Leaderless(_)) {
             remaining = remaining.min(self.layout.count_services(current.iter().copied()));
         }
-        let needed = partition.quorum.survivors(voters);
+        let mut needed = partition.quorum.survivors(voters);
+        if NodeBug::StopNeedsTooFew.is_planted() {
+            needed = needed.saturating_sub(1);
+        }
         (remaining < needed).then_some(Shortage { needed, current: current.len(), remaining })
     }
 
