@@ -21,11 +21,11 @@ def test_maxmemory_is_compared_with_the_container(make_cluster, memory_limit, po
     node.start().wait_ready()
     (message,) = wait_for(lambda: warnings(node), "the warning")
     assert f"has {limit_bytes // MIB} MiB of memory, but needs {1536 + 256 * cores} MiB" in message
-    assert message.endswith("at most 128mb")
+    assert "at most 128mb; " in message and message.endswith("CONFIG SET maxmemory 128mb`")
     wait_for(lambda: node.log().count("its maxmemory of 1024 MiB") == 1, "one line in the log")
 
     assert node("CONFIG", "SET", "maxmemory", "128mb") == "OK"
-    wait_for(lambda: not warnings(node) and "fit its memory again" in node.log(), "the end of the warning")
+    wait_for(lambda: not warnings(node) and "memory_overcommitted has ended" in node.log(), "the end of the warning")
     assert node("CONFIG", "SET", "maxmemory", "130mb") == "OK"
     wait_for(lambda: warnings(node) and "its maxmemory of 130 MiB" in node.log(), "a warning after CONFIG SET")
     limit.resize(2 * limit_bytes)

@@ -58,6 +58,7 @@ struct Arguments {
 enum Command {
     Up(cmd::up::Up),
     Status(cmd::status::Status),
+    Runbook(cmd::runbook::ShowRunbook),
     Context(cmd::context::Context),
     Node(cmd::node::Node),
     Keyspace(cmd::keyspace::Keyspace),
@@ -101,6 +102,7 @@ fn main() -> ExitCode {
     let result = match command {
         Command::Up(up) => up.run(),
         Command::Status(status) => status.run(),
+        Command::Runbook(runbook) => runbook.run(),
         Command::Context(context) => context.run(),
         Command::Node(node) => node.run(),
         Command::Keyspace(keyspace) => keyspace.run(),

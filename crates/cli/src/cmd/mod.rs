@@ -21,6 +21,7 @@ pub(crate) mod migrate;
 pub(crate) mod node;
 pub(crate) mod operator_password;
 pub(crate) mod rebalance;
+pub(crate) mod runbook;
 pub(crate) mod serve;
 #[cfg(feature = "lab")]
 pub(crate) mod sim;

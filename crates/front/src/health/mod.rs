@@ -1,5 +1,6 @@
 //! This node's view of the cluster's health. The node observes itself, sends the observation to its peers, and keeps theirs.
 
+mod history;
 pub(crate) mod space;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -8,11 +9,12 @@ use keypact_node::Node;
 use keypact_node::internal::Feature;
 use keypact_node::internal::health::Layout;
 use keypact_node::internal::health::{
-    Health, Kind, NodeState, Observation, Observer, Overcommit, ServiceMemory, Snapshot, awaited_build,
+    Health, Kind, NodeState, Observation, Observer, ServiceMemory, Snapshot, awaited_build, overcommit,
 };
 use keypact_node::internal::sorted::SortedMap;
-use keypact_protocol::NodeId;
+use keypact_protocol::{Context, NodeId};
 
+use self::history::History;
 use crate::disk::Level;
 use crate::host::Host;
 use crate::host::messages::MessageKind;
@@ -29,7 +31,7 @@ pub(crate) struct Vitals {
     /// One of the files that are being replaced.
     pub(crate) damaged: Option<String>,
     /// When they were taken.
-    pub(crate) context: keypact_protocol::Context,
+    pub(crate) context: Context,
     /// Whether other machines can log in as some user without a password.
     pub(crate) is_open: bool,
     pub(crate) memory: ServiceMemory,
@@ -44,14 +46,18 @@ pub(crate) struct HealthMonitor {
     awaits_builds_since_ns: OnceCell<u64>,
     /// The last observation sent, and when.
     sent: Option<(u64, Observation)>,
-    /// What the log last said about the limits on memory.
-    logged_overcommit: Option<Overcommit>,
+    history: History,
+    /// The inputs of the assessment that `history` has last seen: the catalog's revision, and this node's observation.
+    assessed: Option<(u64, Observation)>,
     /// Each peer's latest observation, and when it arrived.
     peers: SortedMap<u64, (u64, Observation)>,
 }
 
 impl HealthMonitor {
     pub(super) fn receive(&mut self, from: NodeId, observation: Observation, now_ns: u64) {
+        if self.peers.get(&from.0).is_none_or(|(_, known)| *known != observation) {
+            self.assessed = None;
+        }
         self.peers.insert(from.0, (now_ns, observation));
     }
 
@@ -84,7 +90,7 @@ impl HealthMonitor {
         for condition in health.conditions {
             let is_behind = matches!(condition.kind, Kind::ReplicaRebuilding | Kind::ReplicaLagging);
             if is_behind && condition.node == Some(node.id().0) {
-                return Some(condition.message);
+                return Some(condition.parts.brief());
             }
         }
         let now_ns = vitals.context.now_ns;
@@ -94,7 +100,8 @@ impl HealthMonitor {
 
     /// Observes this node. O(local replicas).
     pub(super) fn observe(&self, node: &Node, vitals: &Vitals) -> Observation {
-        let observed = self.observer.borrow_mut().observe(node, vitals.context);
+        let mut observed = self.observer.borrow_mut().observe(node, vitals.context);
+        observed.reports.extend(overcommit(node, vitals.memory));
         Observation {
             not_ready: self.readiness(node, vitals).err(),
             is_stopping: vitals.is_stopping,
@@ -102,7 +109,7 @@ impl HealthMonitor {
             is_disk_full: vitals.disk == Level::Full,
             is_open: vitals.is_open,
             damaged: vitals.damaged.iter().cloned().collect(),
-            overcommit: Overcommit::of(node, vitals.memory),
+            starts: self.history.starts(),
             ..observed
         }
     }
@@ -125,10 +132,15 @@ impl HealthMonitor {
 
     /// Runs once a second. A healthy node sends a few bytes to each peer every [`REFRESH_NS`].
     pub(super) fn share_observation(&mut self, host: &mut Host, vitals: &Vitals) {
-        let own = Observation { slow: Vec::new(), ..self.observe(&host.node, vitals) };
-        self.log_overcommit(own.overcommit);
+        let own = Observation { starts: Vec::new(), ..self.observe(&host.node, vitals) };
         let now_ns = host.platform.now_ns();
+        let known_peers = self.peers.len();
         self.peers.retain(|id, (at_ns, _)| now_ns < *at_ns + EXPIRY_NS && !own.unreachable.contains(id));
+        if self.peers.len() < known_peers {
+            self.assessed = None;
+        }
+        self.record_history(&host.node, &own, vitals.context);
+        let own = Observation { slow: Vec::new(), ..own };
         let is_known =
             self.sent.as_ref().is_some_and(|(at_ns, sent)| now_ns < at_ns + REFRESH_NS && *sent == own);
         if !is_known && host.node.supports(Feature::HealthReports) {
@@ -137,15 +149,14 @@ impl HealthMonitor {
         }
     }
 
-    fn log_overcommit(&mut self, overcommit: Option<Overcommit>) {
-        if overcommit == self.logged_overcommit {
-            return;
+    /// An assessment costs O(replicas in the cluster), so it is repeated only if one of its inputs has changed.
+    fn record_history(&mut self, node: &Node, own: &Observation, context: Context) {
+        let inputs = (node.catalog().revision(), own.clone());
+        if self.assessed.as_ref() != Some(&inputs) {
+            self.history.update(&snapshot(node, own.clone(), &self.peers).assess(), context);
+            self.assessed = Some(inputs);
         }
-        match overcommit {
-            Some(overcommit) => tracing::warn!("this node {overcommit}"),
-            None => tracing::info!("the limits on this node's data fit its memory again"),
-        }
-        self.logged_overcommit = overcommit;
+        self.history.log_lasting(context);
     }
 }
 
@@ -160,23 +171,11 @@ fn snapshot(node: &Node, own: Observation, peers: &SortedMap<u64, (u64, Observat
 }
 
 fn broadcast(host: &mut Host, observation: &Observation) {
-    let has_later_lists = !observation.slow.is_empty()
-        || !observation.damaged.is_empty()
-        || !observation.stopped.is_empty()
-        || !observation.indexes.is_empty()
-        || observation.overcommit.is_some();
-    if has_later_lists && host.node.supports(Feature::Repairs) {
+    let positional = observation.positional();
+    if positional != *observation && host.node.supports(Feature::Repairs) {
         let named = serde_json::to_string(observation).expect("it has no map");
         host.broadcast(MessageKind::NamedObservation, &named);
     } else {
-        let positional = Observation {
-            slow: Vec::new(),
-            damaged: Vec::new(),
-            stopped: Vec::new(),
-            indexes: Vec::new(),
-            overcommit: None,
-            ..observation.clone()
-        };
         host.broadcast(MessageKind::Observation, &positional);
     }
 }

@@ -4,11 +4,12 @@ use keypact_catalog::CATALOG;
 use keypact_replica::StoppedEntry;
 use keypact_shared::wire::slowness::Symptom;
 use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
-use keypact_support::unknown_variant;
 use keypact_support::wording::counted;
 
+use super::condition::{Subject, Verdict};
 use super::{
-    Condition, CrowdedHost, Fault, Health, KeyspaceLayout, Kind, Layout, Observation, PartitionLayout, Quorum,
+    Case, Condition, CrowdedHost, Fault, Fields, Health, KeyspaceLayout, Kind, Layout, Message, Observation,
+    PartitionLayout, Quorum, Severity,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,24 +26,32 @@ pub enum NodeState {
 #[derive(Debug)]
 pub struct Snapshot {
     pub(super) layout: Layout,
-    nodes: SortedMap<u64, NodeState>,
+    pub(super) nodes: SortedMap<u64, NodeState>,
     /// By group and node.
     faults: SortedSet<(u64, u64, Fault)>,
-    slow: SortedMap<u64, Symptom>,
+    pub(super) slow: SortedMap<u64, Symptom>,
     /// Each with its node.
     pub(super) stops: Vec<(u64, StoppedEntry)>,
+    /// What the nodes have reported of partitions, by group.
+    reported: SortedMap<u64, Vec<Verdict>>,
+    /// The earliest that any node knows, by kind, node and keyspace.
+    starts: SortedMap<(Kind, Option<u64>, Option<String>), u64>,
 }
-
-/// A condition of a partition: its kind, the node at fault, and the message after the partition's name.
-pub(super) type Verdict = (Kind, Option<u64>, String);
 
 impl Snapshot {
     /// A member that `nodes` lacks counts as down.
     pub fn new(layout: Layout, mut nodes: SortedMap<u64, NodeState>) -> Snapshot {
         let state = |id: &u64| (*id, nodes.remove(id).unwrap_or(NodeState::Down(None)));
         let nodes = layout.nodes.iter().map(state).collect();
-        let mut snapshot =
-            Snapshot { layout, nodes, faults: SortedSet::new(), slow: SortedMap::new(), stops: Vec::new() };
+        let mut snapshot = Snapshot {
+            layout,
+            nodes,
+            faults: SortedSet::new(),
+            slow: SortedMap::new(),
+            stops: Vec::new(),
+            reported: SortedMap::new(),
+            starts: SortedMap::new(),
+        };
         let stops = snapshot
             .observations()
             .flat_map(|(node, seen)| seen.stopped.iter().map(move |entry| (node, entry.clone())));
@@ -51,7 +60,30 @@ impl Snapshot {
         snapshot.faults = findings.map(|finding| (finding.group, finding.node, finding.fault)).collect();
         let slow = snapshot.observations().flat_map(|(_, observation)| observation.slow.iter().copied());
         snapshot.slow = slow.filter(|(node, _)| snapshot.is_up(*node)).collect();
+        snapshot.reported = snapshot.reports_by_group();
+        snapshot.starts = snapshot.earliest_starts();
         snapshot
+    }
+
+    fn reports_by_group(&self) -> SortedMap<u64, Vec<Verdict>> {
+        let mut reported = SortedMap::<u64, Vec<Verdict>>::new();
+        for (node, observation) in self.observations() {
+            for report in &observation.reports {
+                let (Some(group), Some(case)) = (report.group, report.case()) else { continue };
+                reported.entry(group).or_default().push(Verdict::at(node, case, report.fields.clone()));
+            }
+        }
+        reported
+    }
+
+    fn earliest_starts(&self) -> SortedMap<(Kind, Option<u64>, Option<String>), u64> {
+        let mut starts = SortedMap::new();
+        for start in self.observations().flat_map(|(_, observation)| &observation.starts) {
+            let Some(kind) = Kind::from_name(&start.kind) else { continue };
+            let earliest_ms = starts.entry((kind, start.node, start.keyspace.clone())).or_insert(u64::MAX);
+            *earliest_ms = start.since_ms.min(*earliest_ms);
+        }
+        starts
     }
 
     pub fn layout(&self) -> &Layout {
@@ -90,7 +122,7 @@ impl Snapshot {
 
     /// O(replicas).
     pub fn assess(&self) -> Health {
-        let mut health = Health { conditions: self.node_conditions(), ..Health::default() };
+        let mut health = Health { conditions: super::nodes::conditions(self), ..Health::default() };
         let mut grants_leases = true;
         let is_offline = self.is_offline_edge();
         for (keyspace, at, partition) in self.layout.partitions() {
@@ -103,10 +135,11 @@ impl Snapshot {
                 health.unavailable_partitions += usize::from(!self.edges_take_writes(partition));
                 continue;
             }
-            let stopped = super::quarantine::outage(self, &keyspace.name, partition);
-            let verdicts = match stopped.or_else(|| self.outage(partition, grants_leases)) {
+            let stopped = super::quarantine::outage(self, partition);
+            let outage = stopped.or_else(|| self.outage(partition, grants_leases));
+            let verdicts = match outage.or_else(|| self.reported(partition).find(is_outage).cloned()) {
                 Some(outage) => {
-                    grants_leases &= partition.group != CATALOG.0 || outage.0 == Kind::NoSpace;
+                    grants_leases &= partition.group != CATALOG.0 || outage.case == Case::NoSpace;
                     health.unavailable_partitions += 1;
                     vec![outage]
                 }
@@ -114,106 +147,57 @@ impl Snapshot {
                     let mut verdicts = self.shortfall(partition);
                     for verdict in super::quarantine::left_behind(self, partition) {
                         // It also lags, but that is only an effect.
-                        verdicts.retain(|(_, node, _)| *node != verdict.1);
+                        verdicts.retain(|other| other.node != verdict.node);
                         verdicts.push(verdict);
                     }
                     health.under_replicated_partitions += usize::from(!verdicts.is_empty());
                     verdicts.extend(self.memory_limits(partition));
+                    verdicts.extend(self.reported(partition).cloned());
                     verdicts.extend(partition.crowded.iter().map(CrowdedHost::verdict));
                     verdicts
                 }
             };
-            health.conditions.extend(verdicts.into_iter().map(|(kind, node, text)| Condition {
-                keyspace: Some(keyspace.name.clone()),
-                partition: keyspace.number(at),
-                ..Condition::new(kind, node, format!("{} {text}", keyspace.partition_name(at)))
-            }));
+            let subject = Subject::Partition(keyspace, at);
+            health.conditions.extend(verdicts.into_iter().map(|verdict| self.condition(&subject, verdict)));
         }
-        health.conditions.extend(self.layout.keyspaces.iter().filter_map(reduced_by_draining));
-        health.conditions.extend(self.layout.keyspaces.iter().filter_map(unmet_placement));
+        for keyspace in &self.layout.keyspaces {
+            let subject = Subject::Keyspace(&keyspace.name);
+            let verdicts = self.reduced_by_draining(keyspace).into_iter().chain(unmet_placement(keyspace));
+            health.conditions.extend(verdicts.map(|verdict| self.condition(&subject, verdict)));
+        }
         if is_offline {
-            health.conditions.push(self.offline_condition());
+            health.conditions.push(self.condition(&Subject::Cluster, self.offline_verdict()));
         }
         health.conditions.compact_sort_by_key(|condition| condition.kind);
         health.causes = self.causes(&health.conditions);
         health
     }
 
-    fn node_conditions(&self) -> Vec<Condition> {
-        let mut conditions = Vec::new();
-        if self.observations().any(|(_, observation)| observation.is_restoring) {
-            let text = "a restore is unfinished, so its keyspaces refuse data commands; if it was interrupted, run \
-                        `keypact restore` again, or `keypact restore --abort`";
-            conditions.push(Condition::new(Kind::Restoring, None, text.to_owned()));
+    pub(super) fn condition(&self, subject: &Subject<'_>, verdict: Verdict) -> Condition {
+        let kind = verdict.case.kind();
+        let keyspace = subject.keyspace().map(str::to_owned);
+        let parts = Message::new(&self.layout, subject, &verdict);
+        Condition {
+            kind,
+            severity: kind.severity(),
+            node: verdict.node,
+            since_ms: self.starts.get(&(kind, verdict.node, keyspace.clone())).copied(),
+            keyspace,
+            partition: subject.partition_number(),
+            message: parts.to_string(),
+            parts,
+            fields: verdict.fields,
         }
-        conditions.extend(super::tools::conditions(self.observations().map(|(_, observation)| observation)));
-        conditions.extend(self.slow.iter().map(|(node, symptom)| slow_node(*node, *symptom)));
-        let is_offline = self.is_offline_edge();
-        for (id, state) in &self.nodes {
-            let texts = match state {
-                NodeState::Down(_) if is_offline || self.layout.edges.contains(id) => Vec::new(),
-                NodeState::Down(Some(error)) if self.refuses_password(*id) => {
-                    let text = format!(
-                        "runs, but does not accept the password ({error}); give all nodes the same one"
-                    );
-                    vec![(Kind::NodeDown, text)]
-                }
-                NodeState::Down(error) => {
-                    let cause = error.as_ref().map_or(String::new(), |error| format!(": {error}"));
-                    vec![(
-                        Kind::NodeDown,
-                        format!("does not answer{cause}; start it, or replace it if it is lost"),
-                    )]
-                }
-                NodeState::Unobserved => Vec::new(),
-                NodeState::Observed(observation) => self.own_conditions(*id, observation),
-            };
-            let condition = |(kind, text)| Condition::new(kind, Some(*id), format!("node {id} {text}"));
-            conditions.extend(texts.into_iter().map(condition));
-        }
-        conditions
     }
 
-    fn own_conditions(&self, node: u64, observation: &Observation) -> Vec<(Kind, String)> {
-        let flags = [
-            (
-                observation.is_disk_full,
-                Kind::DiskFull,
-                "has a nearly full disk, so its replicas take no writes; free space or enlarge the volume",
-            ),
-            (
-                observation.is_disk_low && !observation.is_disk_full,
-                Kind::DiskLow,
-                "is low on disk space; free space or enlarge the volume before it is full",
-            ),
-            (
-                observation.is_open,
-                Kind::NoPassword,
-                "listens beyond loopback and needs no password for some user; `ACL LIST` marks such users nopass, and \
-                 `ACL SETUSER NAME >PASSWORD` closes them",
-            ),
-        ];
-        let flagged = flags.into_iter().filter(|(holds, ..)| *holds);
-        let mut texts: Vec<_> = flagged.map(|(_, kind, text)| (kind, text.to_owned())).collect();
-        texts.extend(
-            observation.not_ready.iter().map(|why| (Kind::NodeNotReady, format!("is not ready: {why}"))),
-        );
-        texts.extend(observation.damaged.iter().map(|name| {
-            (
-                Kind::FileDamaged,
-                format!("is replacing its damaged file {name}; do not stop it meanwhile, and check its disk"),
-            )
-        }));
-        texts.extend(observation.overcommit.map(|it| (Kind::MemoryOvercommitted, it.to_string())));
-        let needs_link = |peer: &u64| !self.layout.edges.iter().any(|edge| *edge == node || edge == peer);
-        for peer in observation.unreachable.iter().filter(|peer| self.is_up(**peer) && needs_link(peer)) {
-            texts.push((Kind::LinkDown, format!("cannot reach node {peer}; check the network between them")));
-        }
-        for (peer, via) in observation.relayed.iter().filter(|(peer, _)| needs_link(peer)) {
-            let text = format!("reaches node {peer} only through node {via}; check the network between them");
-            texts.push((Kind::LinkRelayed, text));
-        }
-        texts
+    fn reported(&self, partition: &PartitionLayout) -> impl Iterator<Item = &Verdict> {
+        self.reported.get(&partition.group).into_iter().flatten()
+    }
+
+    /// The holders that are down, or all of them if none is.
+    fn suspects(&self, partition: &PartitionLayout) -> Fields {
+        let down = Fields::nodes(partition.holders().filter(|node| !self.is_up(*node)));
+        if down.nodes.is_empty() { Fields::nodes(partition.holders()) } else { down }
     }
 
     /// Why the partition takes no writes, if it does not.
@@ -235,42 +219,26 @@ impl Snapshot {
             Quorum::Leaderless(_) => all().chain(self.edges_up(partition)).filter(is_member).count() < needed,
         };
         let stuck = all().find(|node| self.has(partition, *node, Fault::Stuck));
-        let (kind, text) = match partition.quorum {
+        let case = match partition.quorum {
             _ if is_short => {
                 let serving = up().filter(is_member).count();
-                let members = counted(members, "replica");
-                let text = format!(
-                    "has no quorum: it needs {needed} of its {members} and has {serving}; start the nodes \
-                     that are down, or use `keypact recover` if they are lost"
-                );
-                (Kind::NoQuorum, text)
+                let fields = Fields {
+                    nodes: self.suspects(partition).nodes,
+                    detail: Some(counted(members, "replica")),
+                    ..Fields::measured(serving as u64, needed as u64)
+                };
+                return Some(Verdict::new(Case::NoQuorum, fields));
             }
-            Quorum::Chain | Quorum::Leased(_) if !grants_leases => (
-                Kind::NoLeader,
-                "has no leader while the catalog grants no leases; repair the catalog".to_owned(),
-            ),
-            Quorum::External if !is_led => {
-                (Kind::NoLeader, "has no leader; check that etcd runs and that the nodes reach it".to_owned())
-            }
-            Quorum::Majority | Quorum::Chain | Quorum::Leased(_) if !is_led => {
-                let text =
-                    "has no leader; if that lasts, start the nodes that are down and check the network";
-                (Kind::NoLeader, text.to_owned())
-            }
+            Quorum::Chain | Quorum::Leased(_) if !grants_leases => Case::NoLeases,
+            Quorum::External if !is_led => Case::NoEtcd,
+            Quorum::Majority | Quorum::Chain | Quorum::Leased(_) if !is_led => Case::NoLeader,
             _ if self.lacks_space(partition) => {
-                let text = "refuses writes, because too few of its nodes have disk space; free space on them";
-                (Kind::NoSpace, text.to_owned())
+                let full = partition.holders().filter(|node| self.is_disk_full(*node));
+                return Some(Verdict::new(Case::NoSpace, Fields::nodes(full)));
             }
-            _ => {
-                let node = stuck?;
-                let text = format!(
-                    "is stuck: node {node} leads it but commits nothing; check the network between its replicas, \
-                     and their disks"
-                );
-                return Some((Kind::Stuck, Some(node), text));
-            }
+            _ => return Some(Verdict::at(stuck?, Case::Stuck, Fields::nodes(partition.holders()))),
         };
-        Some((kind, None, text))
+        Some(Verdict::new(case, self.suspects(partition)))
     }
 
     fn lacks_space(&self, partition: &PartitionLayout) -> bool {
@@ -286,22 +254,22 @@ impl Snapshot {
                 < needed
     }
 
-    /// Why a replica does not count towards its partition's redundancy: the kind, its state, and what to do.
-    pub(super) fn defect(&self, partition: &PartitionLayout, node: u64) -> Option<(Kind, &str, &str)> {
+    /// Why a replica does not count towards its partition's redundancy, and its state in words.
+    pub(super) fn defect(&self, partition: &PartitionLayout, node: u64) -> Option<(Case, &str)> {
         let has = |fault| self.has(partition, node, fault);
         Some(if !self.is_up(node) {
-            (Kind::ReplicaDown, "is down", "start or replace that node")
+            (Case::ReplicaDown, "is down")
         } else if self.is_disk_full(node) && partition.quorum != Quorum::External {
-            (Kind::ReplicaLagging, "has no disk space", "free space on that node")
+            (Case::ReplicaWithoutSpace, "has no disk space")
         } else if has(Fault::Rebuilding) && partition.quorum == Quorum::Chain && self.slow.contains_key(&node)
         {
-            (Kind::ReplicaLagging, "is out of the chain", "it returns once that node is no longer slow")
+            (Case::ReplicaOutOfChain, "is out of the chain")
         } else if has(Fault::Rebuilding) || partition.joining.contains(&node) {
-            (Kind::ReplicaRebuilding, "is being rebuilt", "wait for it before you stop a node")
+            (Case::ReplicaRebuilding, "is being rebuilt")
         } else if has(Fault::NoLeader) {
-            (Kind::ReplicaLagging, "reaches no leader", "if that lasts, check that node's network")
+            (Case::ReplicaWithoutLeader, "reaches no leader")
         } else if has(Fault::Lagging) {
-            (Kind::ReplicaLagging, "is behind", "if that lasts, check that node's disk, CPU and network")
+            (Case::ReplicaBehind, "is behind")
         } else {
             return None;
         })
@@ -316,69 +284,45 @@ impl Snapshot {
         }
         let placed = || partition.active.iter().chain(&partition.joining);
         let verdict = |node: &u64| {
-            let (kind, state, advice) = self.defect(partition, *node)?;
-            Some((
-                kind,
-                Some(*node),
-                format!("is under-replicated: its replica on node {node} {state}; {advice}"),
-            ))
+            let (case, _) = self.defect(partition, *node)?;
+            Some(Verdict::at(*node, case, Fields::default()))
         };
         let mut verdicts: Vec<Verdict> = placed().filter_map(verdict).collect();
         let count = placed().count();
-        let wanted = partition.wanted;
-        if count < wanted {
-            let advice = match self.layout.nodes.len() - self.layout.drained.len() < wanted {
-                true => "add a node, or lower REPLICAS",
-                false => "`KEYSPACE MOVES` shows the repair",
-            };
-            let text =
-                format!("is under-replicated: it has {count} of {}; {advice}", counted(wanted, "replica"));
-            verdicts.push((Kind::ReplicaMissing, None, text));
+        if count < partition.wanted {
+            let has_too_few_nodes = self.layout.nodes.len() - self.layout.drained.len() < partition.wanted;
+            let case = if has_too_few_nodes { Case::TooFewNodes } else { Case::RepairPending };
+            let nodes = placed().copied().collect();
+            let fields = Fields { nodes, ..Fields::measured(count as u64, partition.wanted as u64) };
+            verdicts.push(Verdict::new(case, fields));
         }
         verdicts
     }
 
     fn memory_limits(&self, partition: &PartitionLayout) -> impl Iterator<Item = Verdict> {
-        partition.holders().filter(|node| self.has(partition, *node, Fault::MemoryFull)).map(|node| {
-            let text = format!(
-                "refuses writes at a memory limit on node {node}; delete keys, choose an EVICTION policy, or raise \
-                 the node's maxmemory or the keyspace's MAXMEMORY"
-            );
-            (Kind::MemoryFull, Some(node), text)
-        })
+        let full = partition.holders().filter(|node| self.has(partition, *node, Fault::MemoryFull));
+        full.map(|node| Verdict::at(node, Case::MemoryFull, Fields::default()))
+    }
+
+    fn reduced_by_draining(&self, keyspace: &KeyspaceLayout) -> Option<Verdict> {
+        let wanted = keyspace.partitions.iter().map(|partition| partition.wanted);
+        let kept = wanted.min().filter(|kept| *kept < keyspace.replicas)?;
+        let counts = Fields::measured(kept as u64, keyspace.replicas as u64);
+        Some(Verdict::new(Case::ReplicasReduced, Fields { nodes: self.layout.drained.clone(), ..counts }))
     }
 }
 
-#[warn(clippy::wildcard_enum_match_arm)]
-fn slow_node(node: u64, symptom: Symptom) -> Condition {
-    let suspects = match symptom {
-        Symptom::Responses => "CPU limit, its host and its network",
-        Symptom::Disk => "disk",
-        _ => unknown_variant(),
-    };
-    let message = format!(
-        "node {node} {}, so it gives up its roles where it can; check its {suspects}",
-        symptom.describe()
-    );
-    Condition::new(Kind::NodeSlow, Some(node), message)
+/// A partition at a memory limit still serves reads and deletions.
+fn is_outage(verdict: &&Verdict) -> bool {
+    let kind = verdict.case.kind();
+    kind.severity() == Severity::Critical && kind != Kind::MemoryFull
 }
 
-fn reduced_by_draining(keyspace: &KeyspaceLayout) -> Option<Condition> {
-    let KeyspaceLayout { name, replicas, partitions, .. } = keyspace;
-    let kept = partitions.iter().map(|partition| partition.wanted).min().filter(|kept| kept < replicas)?;
-    let message = format!(
-        "keyspace {name} keeps only {kept} of its {}, because nodes are drained; add a node, or \
-         run `keypact node drain --cancel`",
-        counted(*replicas, "replica")
-    );
-    Some(Condition { keyspace: Some(name.clone()), ..Condition::new(Kind::ReplicasReduced, None, message) })
-}
-
-fn unmet_placement(KeyspaceLayout { name, unmet, .. }: &KeyspaceLayout) -> Option<Condition> {
-    let message = format!(
-        "keyspace {name} is not placed as its options ask, and keeps its replicas until you correct the nodes' \
-         `region`, add a node or alter it: {}",
-        unmet.as_ref()?
-    );
-    Some(Condition { keyspace: Some(name.clone()), ..Condition::new(Kind::PlacementUnmet, None, message) })
+fn unmet_placement(keyspace: &KeyspaceLayout) -> Option<Verdict> {
+    let reason = keyspace.unmet.as_ref()?;
+    let holders: SortedSet<u64> = keyspace.partitions.iter().flat_map(PartitionLayout::holders).collect();
+    Some(Verdict::new(
+        Case::PlacementUnmet,
+        Fields { detail: Some(reason.clone()), ..Fields::nodes(holders) },
+    ))
 }

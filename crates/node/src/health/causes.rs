@@ -5,7 +5,7 @@ use keypact_support::wording::{agreeing, counted};
 use serde::Serialize;
 
 use super::condition::{runs, summarize};
-use super::{Condition, Kind, NodeState, PartitionLayout, Quorum, Severity, Snapshot, Summary};
+use super::{Condition, Kind, Message, NodeState, PartitionLayout, Quorum, Severity, Snapshot, Summary};
 
 /// The most keyspaces that a message names.
 const NAMED_MAX: usize = 4;
@@ -20,6 +20,10 @@ pub struct Cause {
     pub nodes: Vec<u64>,
     /// What is wrong, what follows from it, and what to do.
     pub message: String,
+    #[serde(flatten)]
+    pub parts: Message,
+    /// The Unix time at which a node first saw one of its conditions.
+    pub since_ms: Option<u64>,
     pub conditions: Vec<Summary>,
 }
 
@@ -92,32 +96,41 @@ impl Snapshot {
         let conditions = summarize(members.iter().copied());
         let down: Vec<u64> =
             members.iter().filter(|it| it.kind == Kind::NodeDown).filter_map(|it| it.node).collect();
-        let message = match (origin, &conditions[..]) {
-            (Origin::NodesDown, _) if !down.is_empty() => self.outage_message(&down, members),
-            (Origin::Shared(Kind::DiskFull, _), [_, _, ..]) => {
-                format!("{}; {}", first.message, impact(members))
+        let mut parts = conditions[0].parts.clone();
+        match (origin, &conditions[1..]) {
+            (Origin::NodesDown, _) if !down.is_empty() => parts = self.outage_message(&down, members),
+            (_, []) => {}
+            (Origin::Shared(Kind::DiskFull, _), _) => parts.append(&format!("; {}", impact(members))),
+            (_, others) => {
+                parts.append(&format!("; the same holds in {}", names(others.iter().map(|it| &it.keyspace))));
             }
-            (_, [summary, others @ ..]) if !others.is_empty() => {
-                format!(
-                    "{}; the same holds in {}",
-                    summary.message,
-                    names(others.iter().map(|it| &it.keyspace))
-                )
-            }
-            _ => conditions[0].message.clone(),
-        };
+        }
+        let since_ms = members.iter().filter_map(|it| it.since_ms).min();
         let (kind, nodes) = if down.is_empty() {
             (first.kind, first.node.into_iter().collect())
         } else {
             (Kind::NodeDown, down)
         };
-        Cause { kind, severity: first.severity, nodes, message, conditions }
+        Cause {
+            kind,
+            severity: first.severity,
+            nodes,
+            message: parts.to_string(),
+            parts,
+            since_ms,
+            conditions,
+        }
     }
 
-    fn outage_message(&self, down: &[u64], members: &[&Condition]) -> String {
+    /// `down` is not empty, and `members` has a condition for each of these nodes.
+    fn outage_message(&self, down: &[u64], members: &[&Condition]) -> Message {
+        let of_nodes: Vec<&Message> =
+            members.iter().filter(|it| it.kind == Kind::NodeDown).map(|it| &it.parts).collect();
+        let places = of_nodes.iter().flat_map(|message| message.places.clone()).collect();
+        let first = Message { places, ..of_nodes[0].clone() };
         if down.iter().all(|node| self.refuses_password(*node)) {
-            let refusals = members.iter().filter(|it| it.kind == Kind::NodeDown);
-            return refusals.map(|it| it.message.as_str()).collect::<Vec<_>>().join("; ");
+            let refusals: Vec<&str> = of_nodes.iter().map(|message| message.problem.as_str()).collect();
+            return Message { problem: refusals.join("; "), ..first };
         }
         let (subjects, count) = self.lost_places(down);
         let error = match (down, self.state(down[0])) {
@@ -131,12 +144,13 @@ impl Snapshot {
             ),
             false => format!("start {them}, or replace {them} if {are} lost"),
         };
-        let parts = [
-            format!("{} {} not answer{error}", listed(&subjects), agreeing(count, "does", "do")),
-            impact(members),
-            advice,
-        ];
-        parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
+        let mut problem =
+            format!("{} {} not answer{error}", listed(&subjects), agreeing(count, "does", "do"));
+        let impact = impact(members);
+        if !impact.is_empty() {
+            problem = format!("{problem}; {impact}");
+        }
+        Message { problem, advice, ..first }
     }
 
     /// The regions, zones and hosts that are down as a whole, then the other nodes; and how many things that names.

@@ -4,98 +4,57 @@ use std::fmt::Display;
 
 use keypact_support::sorted::SortedMap;
 use keypact_support::wording::counted;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
-use super::Cause;
+use super::{Case, Cause, Fields, KeyspaceLayout, Kind, Message, Severity};
 
 /// The most runs of partition numbers that a [`Summary`] spells out.
 const RUNS_MAX: usize = 8;
 
-/// Ordered from the worst.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// Commands are refused.
-    Critical,
-    /// Redundancy is reduced.
-    Degraded,
-    /// Worth attention, but the cluster counts as healthy.
-    Warning,
+/// What the assessment has found, before it is worded.
+#[derive(Clone, Debug)]
+pub(super) struct Verdict {
+    pub(super) case: Case,
+    /// The node at fault.
+    pub(super) node: Option<u64>,
+    pub(super) fields: Fields,
 }
 
-impl Severity {
-    pub fn name(self) -> &'static str {
-        match self {
-            Severity::Critical => "critical",
-            Severity::Degraded => "degraded",
-            Severity::Warning => "warning",
-        }
+impl Verdict {
+    pub(super) fn new(case: Case, fields: Fields) -> Verdict {
+        Verdict { case, node: None, fields }
+    }
+
+    pub(super) fn at(node: u64, case: Case, fields: Fields) -> Verdict {
+        Verdict { case, node: Some(node), fields }
     }
 }
 
-macro_rules! kinds {
-    ($($variant:ident $name:literal $severity:ident,)*) => {
-        /// Ordered so that causes come before their effects. The names are stable: alerts and scripts match them.
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-        pub enum Kind {
-            $($variant,)*
-        }
-
-        impl Kind {
-            pub const ALL: &[Kind] = &[$(Kind::$variant,)*];
-
-            pub fn name(self) -> &'static str {
-                match self {
-                    $(Kind::$variant => $name,)*
-                }
-            }
-
-            pub fn severity(self) -> Severity {
-                match self {
-                    $(Kind::$variant => Severity::$severity,)*
-                }
-            }
-        }
-    };
+/// The data that a verdict is about.
+pub(super) enum Subject<'a> {
+    Cluster,
+    Keyspace(&'a str),
+    /// The partition at this position.
+    Partition(&'a KeyspaceLayout, usize),
 }
 
-kinds! {
-    Restoring "restoring" Critical,
-    DiskFull "disk_full" Critical,
-    EdgeOffline "edge_offline" Critical,
-    PartitionStopped "partition_stopped" Critical,
-    NoQuorum "no_quorum" Critical,
-    NoLeader "no_leader" Critical,
-    NoSpace "no_space" Critical,
-    Stuck "stuck" Critical,
-    MemoryFull "memory_full" Critical,
-    NodeDown "node_down" Degraded,
-    NodeNotReady "node_not_ready" Degraded,
-    LinkDown "link_down" Degraded,
-    PlacementUnmet "placement_unmet" Degraded,
-    HostCrowded "host_crowded" Degraded,
-    ReplicaStopped "replica_stopped" Degraded,
-    ReplicaDown "replica_down" Degraded,
-    ReplicaRebuilding "replica_rebuilding" Degraded,
-    ReplicaLagging "replica_lagging" Degraded,
-    ReplicaMissing "replica_missing" Degraded,
-    FileDamaged "file_damaged" Degraded,
-    NoPassword "no_password" Warning,
-    DiskLow "disk_low" Warning,
-    MemoryOvercommitted "memory_overcommitted" Warning,
-    NodeSlow "node_slow" Warning,
-    LinkRelayed "link_relayed" Warning,
-    TooFewHosts "too_few_hosts" Warning,
-    ReplicasReduced "replicas_reduced" Warning,
-    ExpirySuspended "expiry_suspended" Warning,
-    FollowerGap "follower_gap" Warning,
-    FollowerBehind "follower_behind" Warning,
-    FollowerOmitsKeyspace "follower_omits_keyspace" Warning,
-}
+impl Subject<'_> {
+    pub(super) fn keyspace(&self) -> Option<&str> {
+        match self {
+            Subject::Cluster => None,
+            Subject::Keyspace(name) => Some(name),
+            Subject::Partition(keyspace, _) => Some(&keyspace.name),
+        }
+    }
 
-impl Serialize for Kind {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.name())
+    pub(super) fn partition_number(&self) -> Option<u32> {
+        let Subject::Partition(keyspace, at) = self else { return None };
+        keyspace.number(*at)
+    }
+
+    pub(super) fn partition_name(&self) -> Option<String> {
+        let Subject::Partition(keyspace, at) = self else { return None };
+        Some(keyspace.partition_name(*at))
     }
 }
 
@@ -107,14 +66,14 @@ pub struct Condition {
     /// `catalog` for the catalog, which has no partition number.
     pub keyspace: Option<String>,
     pub partition: Option<u32>,
-    /// What is wrong, and what to do about it.
+    /// All of `parts` in one line.
     pub message: String,
-}
-
-impl Condition {
-    pub(super) fn new(kind: Kind, node: Option<u64>, message: String) -> Condition {
-        Condition { kind, severity: kind.severity(), node, keyspace: None, partition: None, message }
-    }
+    #[serde(flatten)]
+    pub parts: Message,
+    /// The Unix time at which a node first saw it, if one has yet.
+    pub since_ms: Option<u64>,
+    #[serde(flatten)]
+    pub fields: Fields,
 }
 
 /// Conditions that differ only in their partition.
@@ -125,8 +84,10 @@ pub struct Summary {
     pub node: Option<u64>,
     pub keyspace: Option<String>,
     pub partitions: Vec<u32>,
-    /// The first partition's message, followed by the numbers of the others.
+    /// The first partition's message, with the numbers of the others.
     pub message: String,
+    #[serde(flatten)]
+    pub parts: Message,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
@@ -159,7 +120,7 @@ impl Health {
 pub(super) fn summarize<'a>(conditions: impl Iterator<Item = &'a Condition>) -> Vec<Summary> {
     let mut summaries = Vec::new();
     let mut positions = SortedMap::new();
-    for Condition { kind, severity, node, keyspace, partition, message } in conditions {
+    for Condition { kind, severity, node, keyspace, partition, parts, .. } in conditions {
         let next = summaries.len();
         let at = partition.map_or(next, |_| *positions.entry((kind, node, keyspace)).or_insert(next));
         if at == next {
@@ -169,19 +130,22 @@ pub(super) fn summarize<'a>(conditions: impl Iterator<Item = &'a Condition>) -> 
                 node: *node,
                 keyspace: keyspace.clone(),
                 partitions: Vec::new(),
-                message: message.clone(),
+                message: String::new(),
+                parts: parts.clone(),
             });
         }
         summaries[at].partitions.extend(partition);
     }
-    for Summary { partitions, message, .. } in &mut summaries {
+    for Summary { partitions, message, parts, .. } in &mut summaries {
         match partitions.get(1..).unwrap_or_default() {
             [] => {}
-            [other] => *message += &format!(" (also partition {other})"),
+            [other] => parts.append(&format!(" (also partition {other})")),
             others => {
-                *message += &format!(" (also {}: {})", counted(others.len(), "more partition"), runs(others))
+                let count = counted(others.len(), "more partition");
+                parts.append(&format!(" (also {count}: {})", runs(others)));
             }
         }
+        *message = parts.to_string();
     }
     summaries
 }

@@ -5,9 +5,9 @@ use keypact_protocol::NodeId;
 use keypact_support::sorted::CompactSort;
 use serde::{Deserialize, Serialize};
 
-use super::Kind;
-use super::assess::Verdict;
 use super::causes::numbered;
+use super::condition::Verdict;
+use super::{Case, Fields};
 
 /// The nodes that run on one host.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -66,11 +66,7 @@ impl CrowdedHost {
     }
 
     pub(super) fn verdict(&self) -> Verdict {
-        let (kind, advice) = match self.is_being_relieved {
-            true => (Kind::HostCrowded, "replicas are moving to other hosts, as `KEYSPACE MOVES` shows"),
-            false => (Kind::TooFewHosts, "run nodes on more hosts"),
-        };
-        let text = format!("would not survive the loss of {}; {advice}", self.host.describe());
-        (kind, self.host.nodes.first().copied(), text)
+        let case = if self.is_being_relieved { Case::HostCrowded } else { Case::TooFewHosts };
+        Verdict { case, node: self.host.nodes.first().copied(), fields: Fields::detail(self.host.describe()) }
     }
 }

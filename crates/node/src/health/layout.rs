@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::causes::numbered;
 use super::{CrowdedHost, HostLayout};
-use crate::Node;
+use crate::{Member, Node};
 
 /// What `REPLICAS auto` means in a cluster with enough nodes.
 const AUTO_REPLICAS: usize = 3;
@@ -127,6 +127,9 @@ pub struct Site {
     pub node: u64,
     pub region: String,
     pub zone: String,
+    /// Where clients reach it. Empty if the layout comes from an earlier release.
+    #[serde(default)]
+    pub address: String,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -275,7 +278,7 @@ impl Layout {
             nodes,
             drained,
             edges,
-            sites: ids().map(|id| site(node, id)).collect(),
+            sites: node.members().data_nodes().map(|member| site(node, member)).collect(),
             hosts: host_layouts(catalog),
             cores: catalog.locations().core_rows(),
             tolerates_full_disks: catalog.supports(Feature::CapacityReports),
@@ -284,9 +287,15 @@ impl Layout {
     }
 }
 
-fn site(node: &Node, id: NodeId) -> Site {
+fn site(node: &Node, member: &Member) -> Site {
     let members = node.members();
-    Site { node: id.0, region: members.region_of(id).to_owned(), zone: members.zone_of(id).to_owned() }
+    let id = member.node_id();
+    Site {
+        node: id.0,
+        region: members.region_of(id).to_owned(),
+        zone: members.zone_of(id).to_owned(),
+        address: member.resp.clone(),
+    }
 }
 
 fn eligible_nodes(node: &Node, keyspace: &KeyspaceDescriptor, drained: &[u64]) -> usize {

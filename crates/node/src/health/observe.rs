@@ -10,9 +10,9 @@ use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::Overcommit;
 use super::imports::{Imports, STATE_KEY};
 use super::tools::{Followers, ToolFault};
+use super::{Report, Start};
 use crate::Node;
 
 /// A replica lags once it lacks an entry that was committed this many election timeouts ago. A group is stuck after the same time.
@@ -73,13 +73,28 @@ pub struct Observation {
     /// The groups whose replicas have not built their search indexes, in ascending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
     pub indexes: Vec<(u64, BuildState)>,
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "trailing_overcommit")]
-    pub overcommit: Option<Overcommit>,
+    /// The conditions that it has judged itself. A new kind of condition goes here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
+    pub reports: Vec<Report>,
+    /// When it first saw each of the cluster's conditions. Nodes do not send this to each other.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
+    pub starts: Vec<Start>,
 }
 
-/// As [`trailing_list`].
-fn trailing_overcommit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Overcommit>, D::Error> {
-    Ok(Option::deserialize(deserializer).unwrap_or_default())
+impl Observation {
+    /// The part that an encoding by position can carry.
+    #[must_use]
+    pub fn positional(&self) -> Observation {
+        Observation {
+            slow: Vec::new(),
+            damaged: Vec::new(),
+            stopped: Vec::new(),
+            indexes: Vec::new(),
+            reports: Vec::new(),
+            starts: Vec::new(),
+            ..self.clone()
+        }
+    }
 }
 
 /// An encoding by position ends before a last field that is empty.

@@ -1,6 +1,7 @@
 //! The view from an edge site that reaches no other node. That is expected of it, and says nothing about the rest of the cluster.
 
-use super::{Condition, KeyspaceLayout, Kind, PartitionLayout, Quorum, Snapshot};
+use super::condition::Verdict;
+use super::{Case, Fields, KeyspaceLayout, PartitionLayout, Quorum, Snapshot};
 
 /// The most keyspaces that a message lists.
 const NAMED_MAX: usize = 12;
@@ -28,7 +29,7 @@ impl Snapshot {
         matches!(partition.quorum, Quorum::Leaderless(needed) if self.copies_up(partition) >= needed)
     }
 
-    pub(super) fn offline_condition(&self) -> Condition {
+    pub(super) fn offline_verdict(&self) -> Verdict {
         let is_writable =
             |keyspace: &KeyspaceLayout| keyspace.partitions.iter().all(|each| self.edges_take_writes(each));
         let held = self
@@ -45,17 +46,15 @@ impl Snapshot {
             .filter(|(_, keyspaces)| !keyspaces.is_empty())
             .map(|(what, keyspaces)| format!("{what} {}", names(keyspaces)))
             .collect();
-        let mut message = format!(
-            "this edge site is offline, and catches up when it reaches the other nodes again; it still serves {}",
-            if served.is_empty() { "only Pub/Sub".to_owned() } else { served.join(", and ") }
-        );
+        let mut detail = if served.is_empty() { "only Pub/Sub".to_owned() } else { served.join(", and ") };
         if !bounded.is_empty() {
-            message += &format!(
+            detail += &format!(
                 "; it refuses reads of {} once it has been offline for MAXSTALENESS",
                 names(&bounded)
             );
         }
-        Condition::new(Kind::EdgeOffline, None, message)
+        let running = self.layout.edges.iter().copied().filter(|node| self.is_up(*node));
+        Verdict::new(Case::EdgeOffline, Fields { detail: Some(detail), ..Fields::nodes(running) })
     }
 }
 

@@ -1,11 +1,9 @@
 //! Limits on the data that lie beyond the memory of the process. The system would kill such a node before it evicts or refuses anything.
 
-use core::fmt;
-
 use keypact_catalog::{GroupDescriptor, KeyspaceDescriptor};
 use keypact_protocol::NodeId;
-use serde::{Deserialize, Serialize};
 
+use super::{Case, Fields, Report};
 use crate::Node;
 
 const MIB: u64 = 1 << 20;
@@ -13,7 +11,7 @@ const MIB: u64 = 1 << 20;
 const CORE_BYTES: u64 = 256 * MIB;
 
 /// The figures of a whole service, with all of its cores.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServiceMemory {
     /// 0 means no limit.
     pub maxmemory_bytes: u64,
@@ -22,66 +20,36 @@ pub struct ServiceMemory {
     pub cores: u64,
 }
 
-/// A service whose data may grow beyond what its memory can hold.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Overcommit {
-    memory: ServiceMemory,
-    /// Its `maxmemory`, or without one, its part of the keyspaces' own limits.
-    data_bytes: u64,
-}
-
-impl Overcommit {
-    /// The first core reports for its service, and a gateway holds no data. O(partitions of the keyspaces with a limit).
-    pub fn of(node: &Node, memory: ServiceMemory) -> Option<Overcommit> {
-        let is_further_core = node.options().location.core().is_some_and(|core| core.number > 1);
-        if is_further_core || node.options().gateway || memory.available_bytes == 0 {
-            return None;
-        }
-        let data_bytes = match memory.maxmemory_bytes {
-            0 => keyspace_limits_bytes(node),
-            bytes => bytes,
-        };
-        Overcommit::judge(memory, data_bytes)
+/// Reports a service whose data may grow beyond what its memory can hold. The first core reports for its service, and a gateway holds
+/// no data. O(partitions of the keyspaces with a limit).
+pub fn overcommit(node: &Node, memory: ServiceMemory) -> Option<Report> {
+    let is_further_core = node.options().location.core().is_some_and(|core| core.number > 1);
+    if is_further_core || node.options().gateway || memory.available_bytes == 0 {
+        return None;
     }
-
-    fn judge(memory: ServiceMemory, data_bytes: u64) -> Option<Overcommit> {
-        let overcommit = Overcommit { memory, data_bytes };
-        (data_bytes > 0 && overcommit.needed_mib() > overcommit.available_mib()).then_some(overcommit)
+    let data_bytes = match memory.maxmemory_bytes {
+        0 => keyspace_limits_bytes(node),
+        bytes => bytes,
+    };
+    let for_cores_bytes = memory.cores.saturating_mul(CORE_BYTES);
+    let needed_bytes = data_bytes.saturating_add(data_bytes / 2).saturating_add(for_cores_bytes);
+    // Rounded up, because the kernel and the division among the cores round a limit down.
+    let available_mib = memory.available_bytes.div_ceil(MIB);
+    if data_bytes == 0 || needed_bytes / MIB <= available_mib {
+        return None;
     }
-
-    fn needed_mib(&self) -> u64 {
-        let overhead_bytes =
-            (self.data_bytes / 2).saturating_add(self.memory.cores.saturating_mul(CORE_BYTES));
-        self.data_bytes.saturating_add(overhead_bytes) / MIB
-    }
-
-    /// Rounded up, because the kernel and the division among the cores round a limit down.
-    fn available_mib(&self) -> u64 {
-        self.memory.available_bytes.div_ceil(MIB)
-    }
-
-    /// The highest `maxmemory` that the memory allows.
-    fn fitting_mib(&self) -> u64 {
-        let for_cores_bytes = self.memory.cores.saturating_mul(CORE_BYTES);
-        self.memory.available_bytes.saturating_sub(for_cores_bytes) / 3 * 2 / MIB
-    }
-}
-
-/// The rest of a sentence whose subject is the node.
-impl fmt::Display for Overcommit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let data_mib = self.data_bytes.div_ceil(MIB);
-        write!(f, "has {} MiB of memory, but needs {} MiB for ", self.available_mib(), self.needed_mib())?;
-        match self.memory.maxmemory_bytes {
-            0 => write!(f, "the {data_mib} MiB that the MAXMEMORY of its keyspaces allows")?,
-            _ => write!(f, "its maxmemory of {data_mib} MiB")?,
-        }
-        write!(f, ", so it may be killed before it reaches that limit; give it more memory")?;
-        match self.fitting_mib() {
-            0 => Ok(()),
-            mib => write!(f, ", or set maxmemory to at most {mib}mb"),
-        }
-    }
+    let data_mib = data_bytes.div_ceil(MIB);
+    let detail = match memory.maxmemory_bytes {
+        0 => format!("the {data_mib} MiB that the MAXMEMORY of its keyspaces allows"),
+        _ => format!("its maxmemory of {data_mib} MiB"),
+    };
+    let fitting_mib = memory.available_bytes.saturating_sub(for_cores_bytes) / 3 * 2 / MIB;
+    let fields = Fields {
+        detail: Some(detail),
+        proposal: (fitting_mib > 0).then(|| format!("{fitting_mib}mb")),
+        ..Fields::measured(needed_bytes, available_mib.saturating_mul(MIB))
+    };
+    Some(Report::of_node(Case::MemoryOvercommitted, fields))
 }
 
 /// How much of the data that the keyspaces' own limits allow would lie in this service's memory, if their partitions filled evenly.

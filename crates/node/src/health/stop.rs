@@ -101,7 +101,7 @@ impl Snapshot {
     fn state_of(&self, partition: &PartitionLayout, node: u64) -> Option<&str> {
         match self.observation(node) {
             Some(observation) if observation.is_stopping => Some("is stopping"),
-            _ => self.defect(partition, node).map(|(_, state, _)| state),
+            _ => self.defect(partition, node).map(|(_, state)| state),
         }
     }
 

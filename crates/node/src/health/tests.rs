@@ -104,7 +104,12 @@ impl Cluster {
     fn located(mut self, names: [&str; 5]) -> Cluster {
         let site = |(node, name): (u64, &str)| {
             let (region, zone) = name.split_once('/').unwrap();
-            Site { node, region: region.to_owned(), zone: zone.to_owned() }
+            Site {
+                node,
+                region: region.to_owned(),
+                zone: zone.to_owned(),
+                address: format!("10.0.0.{node}:7001"),
+            }
         };
         self.layout.sites = (1..).zip(names).map(site).collect();
         self
@@ -294,7 +299,11 @@ fn a_thousand_partitions_are_one_summary() {
     assert_eq!((health.unavailable_partitions, health.under_replicated_partitions), (0, 1_000));
     let [_node, _catalog, keyspace] = &health.summaries()[..] else { panic!("{:?}", health.summaries()) };
     assert!(keyspace.message.starts_with("k/0 is under-replicated"), "{}", keyspace.message);
-    assert!(keyspace.message.ends_with("(also 998 more partitions: 1-4, 6-999)"), "{}", keyspace.message);
+    assert!(
+        keyspace.parts.brief().ends_with("(also 998 more partitions: 1-4, 6-999)"),
+        "{}",
+        keyspace.message
+    );
 }
 
 #[test]

@@ -8,7 +8,8 @@ use keypact_support::sorted::{CompactSort, SortedMap};
 use keypact_support::units::MS;
 use serde::{Deserialize, Serialize};
 
-use super::{Condition, Kind, Observation};
+use super::condition::{Subject, Verdict};
+use super::{Case, Condition, Fields, Snapshot};
 
 /// A follower is behind once it lacks a change of this age, or has not reported for this long.
 const BEHIND_MS: u64 = 30_000;
@@ -79,62 +80,37 @@ impl Followers {
 }
 
 /// Every node judges each follower by its own clock and catalog, so a delay counts only if most of them report it.
-pub(super) fn conditions<'a>(observations: impl Iterator<Item = &'a Observation>) -> Vec<Condition> {
+pub(super) fn conditions(snapshot: &Snapshot) -> Vec<Condition> {
     let mut nodes = 0;
     let mut reports = SortedMap::<&ToolFault, usize>::new();
-    for observation in observations {
+    for (_, observation) in snapshot.observations() {
         nodes += 1;
         observation.tools.iter().for_each(|fault| *reports.entry(fault).or_default() += 1);
     }
     reports.retain(|fault, count| {
         !matches!(fault, ToolFault::Behind(_) | ToolFault::Stopped(_)) || 2 * *count > nodes
     });
-    reports.into_keys().map(ToolFault::condition).collect()
+    reports.into_keys().map(|fault| fault.condition(snapshot)).collect()
 }
 
 impl ToolFault {
-    fn condition(&self) -> Condition {
-        let seconds = BEHIND_MS / 1_000;
-        let about = |kind, reader: &str, text: String| {
-            let tool = tool_of(reader).unwrap_or("follower");
-            let end = match kind {
-                Kind::FollowerOmitsKeyspace => "",
-                _ => ", or delete the reader with `keypact feed KEYSPACES --forget NAME` if it is retired",
-            };
-            Condition::new(kind, None, format!("the {tool} with the reader {reader} {text}{end}"))
+    fn condition(&self, snapshot: &Snapshot) -> Condition {
+        let about = |reader: &String| Fields {
+            reader: Some(reader.clone()),
+            ..Fields::detail(tool_of(reader).unwrap_or("follower"))
         };
-        match self {
-            ToolFault::ExpirySuspended => {
-                let text = "an import has stopped or stalled, and the keys that it copied do not expire; run the same \
-                            `keypact import --follow` again and end it with Ctrl-C, which also works without the source";
-                Condition::new(Kind::ExpirySuspended, None, text.to_owned())
-            }
-            ToolFault::Behind(reader) => {
-                let text = format!(
-                    "lacks writes that are over {seconds} s old; check that it runs and reaches its target"
-                );
-                about(Kind::FollowerBehind, reader, text)
-            }
-            ToolFault::Stopped(reader) => {
-                let text = format!(
-                    "has not reported for {seconds} s, so it may lack writes to keyspaces without a feed; check that it runs"
-                );
-                about(Kind::FollowerBehind, reader, text)
-            }
-            ToolFault::Gap(reader) => {
-                let text =
-                    "has missed changes and needs a new copy, which it takes by itself; check that it runs";
-                about(Kind::FollowerGap, reader, text.to_owned())
-            }
-            ToolFault::Omits(reader, keyspace) => {
-                let text = format!(
-                    "has at most periodic copies of keyspace {keyspace}; turn its feed on with `KEYSPACE ALTER {keyspace} FEED 64mb`"
-                );
-                Condition {
-                    keyspace: Some(keyspace.clone()),
-                    ..about(Kind::FollowerOmitsKeyspace, reader, text)
-                }
-            }
-        }
+        let late = |reader: &String| Fields { limit: Some(BEHIND_MS), ..about(reader) };
+        let (case, fields) = match self {
+            ToolFault::ExpirySuspended => (Case::ExpirySuspended, Fields::default()),
+            ToolFault::Behind(reader) => (Case::FollowerBehind, late(reader)),
+            ToolFault::Stopped(reader) => (Case::FollowerStopped, late(reader)),
+            ToolFault::Gap(reader) => (Case::FollowerGap, about(reader)),
+            ToolFault::Omits(reader, _) => (Case::FollowerOmitsKeyspace, about(reader)),
+        };
+        let subject = match self {
+            ToolFault::Omits(_, keyspace) => Subject::Keyspace(keyspace),
+            _ => Subject::Cluster,
+        };
+        snapshot.condition(&subject, Verdict::new(case, fields))
     }
 }

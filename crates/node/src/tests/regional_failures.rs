@@ -177,7 +177,7 @@ fn an_offline_edge_says_what_it_serves() {
     let [condition] = &conditions[..] else { panic!("{conditions:?}") };
     assert_eq!((condition.kind, unavailable_partitions), (Kind::EdgeOffline, 3));
     assert!(
-        condition.message.ends_with("reads and writes of cart, and stale reads of prices"),
+        condition.parts.brief().ends_with("reads and writes of cart, and stale reads of prices"),
         "{condition:?}"
     );
 }

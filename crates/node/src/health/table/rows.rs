@@ -1,0 +1,392 @@
+//! The rows of the table. `UPDATE=1 cargo test -p keypact-cli runbook` rewrites the alert rules and the runbook page from them.
+
+use super::Next::{self, Anywhere, OnHost};
+use super::{Runbook, Severity, Step, Wording, conditions};
+
+const START: Step =
+    Step::command("On the host of each node that is down, start it.", "systemctl start keypact");
+const READ_LOG: Step =
+    Step::command("Read the end of the node's log, on its host.", "journalctl -u keypact -n 50");
+const REPLACE: Step =
+    Step::advice("If its host or disk is lost, [replace the node](nodes.md#replace-a-failed-node).");
+const FREE_SPACE: Step = Step::advice(
+    "On the node's host, delete other files or enlarge the volume. See [Disk](capacity.md#disk).",
+);
+const CHECK_NETWORK: Step = Step::advice(
+    "Check that the peer ports are open in both directions, and look for rejected connections in the logs.",
+);
+const SHOW_MOVES: Step = Step::command(
+    "Follow the moves. A move that waits names its obstacle.",
+    "redis-cli -h HOST -p PORT KEYSPACE MOVES",
+);
+const ADD_NODE: Step = Step::advice("[Add a node](nodes.md#add-a-node).");
+const LIST_READERS: Step =
+    Step::command("List the readers, with their lag and their last error.", "keypact feed --readers");
+const FORGET_READER: Step =
+    Step::command("If the tool is retired, delete its reader.", "keypact feed KEYSPACES --forget READER");
+
+conditions! {
+    Restoring "restoring", Critical, alert after 1 min {
+        meaning: "A restore is running or was interrupted, so its keyspaces refuse data commands.",
+        runbook: [
+            Step::advice("If the restore still runs, wait for it. If it was interrupted, [run it again](backup.md#restore)."),
+            Step::command("To give it up instead, abort it. That deletes the keys that it has loaded.", "keypact restore --abort"),
+        ],
+        Restoring {
+            problem: "a restore is unfinished, so its keyspaces refuse data commands",
+            advice: "if it was interrupted, run `keypact restore` again, or `keypact restore --abort`",
+            next: Next::Runbook,
+        }
+    }
+    DiskFull "disk_full", Critical, alert after 1 min {
+        meaning: "A node's disk is below its reserve, so its replicas take no writes.",
+        runbook: [Step::command("On the node's host, see which file system is full.", "df -h"), FREE_SPACE],
+        DiskFull {
+            problem: "node {node} has a nearly full disk, so its replicas take no writes",
+            advice: "free space or enlarge the volume",
+            next: OnHost("df -h"),
+        }
+    }
+    EdgeOffline "edge_offline", Critical, alert after 1 min {
+        meaning: "This edge site reaches no other node. The message lists what it still serves.",
+        runbook: [Step::advice("Repair the site's link. It then [catches up by itself](regions.md#offline-sites).")],
+        EdgeOffline {
+            problem: "this edge site is offline, and catches up when it reaches the other nodes again",
+            advice: "it still serves {detail}",
+            next: Next::Runbook,
+        }
+    }
+    PartitionStopped "partition_stopped", Critical, alert after 1 min {
+        meaning: "A write or an expiry has met a bug, and its partition has stopped.",
+        runbook: [
+            Step::advice("Stop the client that sends the command, because each new one stops the partition again."),
+            Step::command("[Refuse the entry](troubleshooting.md#a-partition-has-stopped).", "keypact keyspace refuse KEYSPACE ENTRY"),
+        ],
+        StoppedAtWrite {
+            problem: "{partition} has stopped at entry {entry}[ ({command})] because of a bug",
+            advice: "stop the client that sends it, and refuse the entry",
+            next: Anywhere("keypact keyspace refuse {keyspace} {entry}"),
+        }
+        StoppedAtExpiry {
+            problem: "{partition} has stopped at entry {entry}[ ({command})] because of a bug",
+            advice: "refuse the entry, which lets that key expire without an event",
+            next: Anywhere("keypact keyspace refuse {keyspace} {entry}"),
+        }
+        StoppedUntilRestart {
+            problem: "{partition} has stopped at entry {entry}[ ({command})] because of a bug[, and cannot reload ({detail})]",
+            advice: "restart its nodes, if necessary with a release that has a fix",
+            next: OnHost("journalctl -u keypact -n 50"),
+        }
+    }
+    NoQuorum "no_quorum", Critical, alert after 1 min {
+        meaning: "Too few of a partition's replicas are up.",
+        runbook: [
+            START,
+            Step::advice("Only if they are lost for good, [recover from the survivors](backup.md#recover-from-a-lost-majority)."),
+        ],
+        NoQuorum {
+            problem: "{partition} has no quorum: it needs {limit} of its {detail} and has {value}",
+            advice: "start the nodes that are down, or use `keypact recover` if they are lost",
+            next: OnHost("systemctl start keypact"),
+        }
+    }
+    NoLeader "no_leader", Critical, alert after 1 min {
+        meaning: "A partition has no leader or chain head. Chain and leader-follower partitions have none while the catalog is unavailable.",
+        runbook: [START, CHECK_NETWORK, Step::advice("If the catalog is in etcd, check that etcd runs and that the nodes reach it.")],
+        NoLeader {
+            problem: "{partition} has no leader",
+            advice: "if that lasts, start the nodes that are down and check the network",
+            next: OnHost("journalctl -u keypact -n 50"),
+        }
+        NoLeases {
+            problem: "{partition} has no leader while the catalog grants no leases",
+            advice: "repair the catalog",
+            next: Next::Runbook,
+        }
+        NoEtcd {
+            problem: "{partition} has no leader",
+            advice: "check that etcd runs and that the nodes reach it",
+            next: OnHost("journalctl -u keypact -n 50"),
+        }
+    }
+    NoSpace "no_space", Critical, alert after 1 min {
+        meaning: "Too few of a partition's replicas have disk space.",
+        runbook: [FREE_SPACE],
+        NoSpace {
+            problem: "{partition} refuses writes, because too few of its nodes have disk space",
+            advice: "free space on them",
+            next: OnHost("df -h"),
+        }
+    }
+    Stuck "stuck", Critical, alert after 1 min {
+        meaning: "A leader has been unable to commit for ten election timeouts.",
+        runbook: [READ_LOG, CHECK_NETWORK, Step::advice("Check the [disks](nodes.md#slow-disks) of the partition's nodes.")],
+        Stuck {
+            problem: "{partition} is stuck: node {node} leads it but commits nothing",
+            advice: "check the network between its replicas, and their disks",
+            next: OnHost("journalctl -u keypact -n 50"),
+        }
+    }
+    MemoryFull "memory_full", Critical, alert after 1 min {
+        meaning: "A partition refuses writes at the node's or the keyspace's memory limit.",
+        runbook: [
+            Step::command("See how much the keyspace holds.", "keypact keyspace info KEYSPACE"),
+            Step::advice("Delete keys, raise the limit, or [choose an eviction policy](../build/caching.md#eviction)."),
+        ],
+        MemoryFull {
+            problem: "{partition} refuses writes at a memory limit on node {node}",
+            advice: "delete keys, choose an EVICTION policy, or raise the node's maxmemory or the keyspace's MAXMEMORY",
+            next: Anywhere("keypact keyspace info {keyspace}"),
+        }
+    }
+    NodeDown "node_down", Degraded, alert after 5 min {
+        meaning: "A node does not answer.",
+        runbook: [START, READ_LOG, REPLACE],
+        NodeDown {
+            problem: "node {node} does not answer[: {detail}]",
+            advice: "start it, or replace it if it is lost",
+            next: OnHost("systemctl start keypact"),
+        }
+        PasswordRefused {
+            problem: "node {node} runs, but does not accept the password ({detail})",
+            advice: "give all nodes the same one",
+            next: Next::Runbook,
+        }
+    }
+    NodeNotReady "node_not_ready", Degraded, alert after 5 min {
+        meaning: "A node runs, but its `/ready` fails.",
+        runbook: [Step::advice("After a start, wait until it has caught up and built its indexes."), READ_LOG, CHECK_NETWORK],
+        NodeNotReady {
+            problem: "node {node} is not ready: {detail}",
+            advice: "",
+            next: OnHost("journalctl -u keypact -n 50"),
+        }
+    }
+    LinkDown "link_down", Degraded, alert after 5 min {
+        meaning: "Two running nodes cannot reach each other.",
+        runbook: [READ_LOG, CHECK_NETWORK],
+        LinkDown {
+            problem: "node {node} cannot reach {nodes}",
+            advice: "check the network between them",
+            next: OnHost("journalctl -u keypact -n 50"),
+        }
+    }
+    PlacementUnmet "placement_unmet", Degraded, alert after 5 min {
+        meaning: "The nodes do not meet a keyspace's regional options.",
+        runbook: [
+            Step::command("List the nodes with their regions.", "keypact keyspace nodes"),
+            Step::advice("Correct a node's `region`, add a node, or [alter the keyspace's options](regions.md)."),
+        ],
+        PlacementUnmet {
+            problem: "keyspace {keyspace} is not placed as its options ask, and keeps its replicas until you correct the nodes' `region`, add a node or alter it: {detail}",
+            advice: "",
+            next: Anywhere("keypact keyspace nodes"),
+        }
+    }
+    HostCrowded "host_crowded", Degraded, alert after 5 min {
+        meaning: "A partition depends on one host, until its replicas have moved.",
+        runbook: [SHOW_MOVES, Step::advice("Do not stop [that host](nodes.md#several-nodes-on-one-host) meanwhile.")],
+        HostCrowded {
+            problem: "{partition} would not survive the loss of {detail}",
+            advice: "replicas are moving to other hosts, as `KEYSPACE MOVES` shows",
+            next: Anywhere("{redis_cli} KEYSPACE MOVES"),
+        }
+    }
+    ReplicaStopped "replica_stopped", Degraded, alert after 5 min {
+        meaning: "One replica has met a bug in a write that others have applied.",
+        runbook: [READ_LOG, Step::command("Unless it cannot reload, restart its node.", "systemctl restart keypact"), REPLACE],
+        ReplicaStopped {
+            problem: "{partition} has a replica on node {node} that has stopped at entry {entry}[ ({command})] because of a bug",
+            advice: "others have applied it, so restart, upgrade or replace that node",
+            next: OnHost("systemctl restart keypact"),
+        }
+        ReplicaCannotReload {
+            problem: "{partition} has a replica on node {node} that has stopped at entry {entry}[ ({command})] because of a bug, and cannot reload ({detail})",
+            advice: "others have applied it, so wait for its rebuild, and replace that node if none begins",
+            next: Anywhere("keypact keyspace info {keyspace}"),
+        }
+    }
+    ReplicaDown "replica_down", Degraded, alert after 5 min {
+        meaning: "A replica's node is down.",
+        runbook: [START, REPLACE],
+        ReplicaDown {
+            problem: "{partition} is under-replicated: its replica on node {node} is down",
+            advice: "start or replace that node",
+            next: OnHost("systemctl start keypact"),
+        }
+    }
+    ReplicaRebuilding "replica_rebuilding", Degraded, alert after 5 min {
+        meaning: "A replica is receiving the partition's data, other than in a move.",
+        runbook: [Step::command("Wait for it before you stop another node.", "keypact node can-stop NODE --wait 600")],
+        ReplicaRebuilding {
+            problem: "{partition} is under-replicated: its replica on node {node} is being rebuilt",
+            advice: "wait for it before you stop a node",
+            next: Anywhere("keypact status --check"),
+        }
+    }
+    ReplicaLagging "replica_lagging", Degraded, alert after 5 min {
+        meaning: "A replica is ten election timeouts behind, reaches no leader, has no disk space, or has left its chain because its node is slow.",
+        runbook: [READ_LOG, Step::advice("Check that node's disk, CPU and network.")],
+        ReplicaBehind {
+            problem: "{partition} is under-replicated: its replica on node {node} is behind",
+            advice: "if that lasts, check that node's disk, CPU and network",
+            next: OnHost("journalctl -u keypact -n 50"),
+        }
+        ReplicaWithoutLeader {
+            problem: "{partition} is under-replicated: its replica on node {node} reaches no leader",
+            advice: "if that lasts, check that node's network",
+            next: OnHost("journalctl -u keypact -n 50"),
+        }
+        ReplicaWithoutSpace {
+            problem: "{partition} is under-replicated: its replica on node {node} has no disk space",
+            advice: "free space on that node",
+            next: OnHost("df -h"),
+        }
+        ReplicaOutOfChain {
+            problem: "{partition} is under-replicated: its replica on node {node} is out of the chain",
+            advice: "it returns once that node is no longer slow",
+            next: Anywhere("keypact runbook node_slow"),
+        }
+    }
+    ReplicaMissing "replica_missing", Degraded, alert after 5 min {
+        meaning: "A partition has fewer replicas than `REPLICAS`.",
+        runbook: [
+            SHOW_MOVES,
+            Step::command("If there are too few nodes, [add one](nodes.md#add-a-node), or accept fewer replicas.", "keypact keyspace alter KEYSPACE --replicas COUNT"),
+        ],
+        TooFewNodes {
+            problem: "{partition} is under-replicated: it has {value} of {limit:replicas}",
+            advice: "add a node, or lower REPLICAS",
+            next: Next::Runbook,
+        }
+        RepairPending {
+            problem: "{partition} is under-replicated: it has {value} of {limit:replicas}",
+            advice: "`KEYSPACE MOVES` shows the repair",
+            next: Anywhere("{redis_cli} KEYSPACE MOVES"),
+        }
+    }
+    FileDamaged "file_damaged", Degraded, alert after 5 min {
+        meaning: "A node has found a damaged file, and has not replaced it yet.",
+        runbook: [Step::advice("Do not stop the node while it [replaces the file](nodes.md#damaged-files)."), READ_LOG, REPLACE],
+        FileDamaged {
+            problem: "node {node} is replacing its damaged file {detail}",
+            advice: "do not stop it meanwhile, and check its disk",
+            next: OnHost("journalctl -u keypact -n 50"),
+        }
+    }
+    NoPassword "no_password", Warning, alert after 15 min {
+        meaning: "A node listens beyond loopback, and some user needs no password.",
+        runbook: [
+            Step::command("Find the users that are marked `nopass`.", "redis-cli -h HOST -p PORT ACL LIST"),
+            Step::command("Give each a password.", "redis-cli -h HOST -p PORT ACL SETUSER NAME '>PASSWORD'"),
+        ],
+        NoPassword {
+            problem: "node {node} listens beyond loopback and needs no password for some user",
+            advice: "`ACL LIST` marks such users nopass, and `ACL SETUSER NAME >PASSWORD` closes them",
+            next: Anywhere("{redis_cli} ACL LIST"),
+        }
+    }
+    DiskLow "disk_low", Warning, alert after 15 min {
+        meaning: "A node has less than twice its disk reserve free.",
+        runbook: [Step::command("On the node's host, see which file system is filling.", "df -h"), FREE_SPACE],
+        DiskLow {
+            problem: "node {node} is low on disk space",
+            advice: "free space or enlarge the volume before it is full",
+            next: OnHost("df -h"),
+        }
+    }
+    MemoryOvercommitted "memory_overcommitted", Warning, alert after 15 min {
+        meaning: "A node has too little memory for its `maxmemory`, or for its keyspaces' limits.",
+        runbook: [
+            Step::command("Give it [more memory](capacity.md#memory), or lower its limit.", "redis-cli -h HOST -p PORT CONFIG SET maxmemory SIZE"),
+            Step::advice("Change the setting in its file too, so that it survives a restart."),
+        ],
+        MemoryOvercommitted {
+            problem: "node {node} has {limit:mib} of memory, but needs {value:mib} for {detail}, so it may be killed before it reaches that limit",
+            advice: "give it more memory[, or set maxmemory to at most {proposal}]",
+            next: Anywhere("{redis_cli} CONFIG SET maxmemory {proposal}"),
+        }
+    }
+    NodeSlow "node_slow", Warning, alert after 15 min {
+        meaning: "A node is much slower than the others, and gives up its roles.",
+        runbook: [READ_LOG, Step::advice("Check its CPU limit, its network and its disk. It [takes its roles back](nodes.md#slow-nodes) by itself.")],
+        SlowResponses {
+            problem: "node {node} {detail}, so it gives up its roles where it can",
+            advice: "check its CPU limit, its host and its network",
+            next: OnHost("vmstat 1 5"),
+        }
+        SlowDisk {
+            problem: "node {node} {detail}, so it gives up its roles where it can",
+            advice: "check its disk",
+            next: OnHost("vmstat 1 5"),
+        }
+    }
+    LinkRelayed "link_relayed", Warning, alert after 15 min {
+        meaning: "A node reaches another only through a third.",
+        runbook: [READ_LOG, CHECK_NETWORK],
+        LinkRelayed {
+            problem: "node {node} reaches {nodes} only through node {via}",
+            advice: "check the network between them",
+            next: OnHost("journalctl -u keypact -n 50"),
+        }
+    }
+    TooFewHosts "too_few_hosts", Warning, alert after 15 min {
+        meaning: "A partition depends on one host, and no other can take its replicas.",
+        runbook: [Step::command("List the nodes with their hosts.", "keypact keyspace nodes"), ADD_NODE],
+        TooFewHosts {
+            problem: "{partition} would not survive the loss of {detail}",
+            advice: "run nodes on more hosts",
+            next: Anywhere("keypact keyspace nodes"),
+        }
+    }
+    ReplicasReduced "replicas_reduced", Warning, alert after 15 min {
+        meaning: "A keyspace with `REPLICAS auto` has fewer replicas, because nodes are drained.",
+        runbook: [Step::command("[Add a node](nodes.md#add-a-node), or take the drained one back.", "keypact node drain NODE --cancel")],
+        ReplicasReduced {
+            problem: "keyspace {keyspace} keeps only {value} of its {limit:replicas}, because nodes are drained",
+            advice: "add a node, or run `keypact node drain --cancel`",
+            next: Anywhere("keypact node drain {first_node} --cancel"),
+        }
+    }
+    ExpirySuspended "expiry_suspended", Warning, alert after 15 min {
+        meaning: "A stopped import keeps keys from expiring.",
+        runbook: [Step::advice("Run the same `keypact import --follow` again, and end it with Ctrl-C. That [restores the deadlines](../start/coming-from-redis.md#expiry-while-following).")],
+        ExpirySuspended {
+            problem: "an import has stopped or stalled, and the keys that it copied do not expire",
+            advice: "run the same `keypact import --follow` again and end it with Ctrl-C, which also works without the source",
+            next: Next::Runbook,
+        }
+    }
+    FollowerGap "follower_gap", Warning, alert after 15 min {
+        meaning: "A continuous backup or standby has missed changes, and has not finished a new copy.",
+        runbook: [LIST_READERS, Step::advice("Check that the tool runs. It takes a new copy by itself."), FORGET_READER],
+        FollowerGap {
+            problem: "the {detail} with the reader {reader} has missed changes and needs a new copy, which it takes by itself",
+            advice: "check that it runs, or delete the reader with `keypact feed KEYSPACES --forget NAME` if it is retired",
+            next: Anywhere("keypact feed --readers"),
+        }
+    }
+    FollowerBehind "follower_behind", Warning, alert after 15 min {
+        meaning: "A continuous backup or standby lacks a write that is 30 s old, or has not reported for that long while a keyspace has no feed.",
+        runbook: [LIST_READERS, Step::advice("Check that the tool runs and reaches its target."), FORGET_READER],
+        FollowerBehind {
+            problem: "the {detail} with the reader {reader} lacks writes that are over {limit:duration} old",
+            advice: "check that it runs and reaches its target, or delete the reader with `keypact feed KEYSPACES --forget NAME` if it is retired",
+            next: Anywhere("keypact feed --readers"),
+        }
+        FollowerStopped {
+            problem: "the {detail} with the reader {reader} has not reported for {limit:duration}, so it may lack writes to keyspaces without a feed",
+            advice: "check that it runs, or delete the reader with `keypact feed KEYSPACES --forget NAME` if it is retired",
+            next: Anywhere("keypact feed --readers"),
+        }
+    }
+    FollowerOmitsKeyspace "follower_omits_keyspace", Warning, alert after 15 min {
+        meaning: "A continuous backup or standby has at most periodic copies of a keyspace that could have a feed.",
+        runbook: [Step::command("Turn the keyspace's feed on.", "keypact keyspace alter KEYSPACE --feed 64mb")],
+        FollowerOmitsKeyspace {
+            problem: "the {detail} with the reader {reader} has at most periodic copies of keyspace {keyspace}",
+            advice: "turn its feed on with `KEYSPACE ALTER {keyspace} FEED 64mb`",
+            next: Anywhere("keypact keyspace alter {keyspace} --feed 64mb"),
+        }
+    }
+}
