@@ -48,7 +48,9 @@ def readme_commands():
 
 
 def start_in_another_terminal(run, command, output):
-    run(f"{command} > {output} &")
+    """As in a terminal, it gets a session of its own. Linux divides the CPUs among sessions first, so in the shell's session,
+    six unoptimized nodes would leave almost no time to the commands."""
+    run(f"setpriv --pdeathsig TERM setsid {command} > {output} &")
     wait_for(lambda: output.exists() and "127.0.0.1" in output.read_text(), f"{command} to list its nodes", timeout=60)
 
 
