@@ -40,7 +40,9 @@ EXCEPTIONS = [
         test_admin_commands.py::test_memory_stats_counts_no_keys_of_topics
         test_admin_commands.py::test_large_requests_and_replies_are_logged
         test_admin_commands.py::test_saves_and_waitaof_with_every_replication_and_a_node_down
+        test_connections.py::test_memory_returns_to_the_system
         test_field_expiry.py::test_an_idle_node_removes_announces_and_counts_expired_fields
+        test_gossip_types.py::test_a_cache_stays_at_its_limit_and_keeps_its_hot_keys
         test_scripting.py::test_monitor_and_statistics_show_a_scripts_commands
         test_server_commands.py::test_statistics_count_what_happened
         test_transactions.py::test_a_transaction_in_doubt_is_listed_and_then_resolved
