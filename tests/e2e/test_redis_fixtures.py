@@ -1,14 +1,18 @@
-"""Unmodified test fixtures of three languages start Keypact as their redis-server. The cases are in tests/redis_fixtures."""
+"""Unmodified test fixtures of three languages start Keypact as their redis-server, and a copier scans a host with two cores.
+
+The cases and the pinned packages are in tests/redis_fixtures.
+"""
 
 import fcntl
 import hashlib
+import json
 import os
 import subprocess
 import tempfile
 from pathlib import Path
 
 import pytest
-from harness import ROOT
+from harness import ROOT, wait_for
 from ports import free_port
 from stand_in import Servers
 
@@ -18,6 +22,7 @@ CASES = ROOT / "tests/redis_fixtures"
 # For each kind of package: the file that pins them, and the script that installs them in the working directory.
 INSTALLERS = {
     "python": ("requirements.txt", 'python3 -m venv . && bin/pip install -q -r "$0"/requirements.txt'),
+    "copier": ("copier.txt", 'python3 -m venv . && bin/pip install -q -r "$0"/copier.txt'),
     "node": ("package-lock.json", 'cp "$0"/package*.json . && npm ci --ignore-scripts --no-audit --no-fund'),
     "debian": ("debian.txt", 'xargs apt-get download < "$0"/debian.txt && for it in *.deb; do dpkg -x "$it" .; done'),
 }
@@ -73,3 +78,23 @@ def test_perls_test_redisserver(servers):
     usr = installed("debian") / "usr"
     libraries = [usr / "share/perl5", *usr.glob("lib/*/perl5/*")]
     run(servers, "perl", CASES / "with_perl.pl", PERL5LIB=":".join(map(str, libraries)))
+
+
+@pytest.fixture(scope="module")
+def copier():
+    """It is installed before the test leaves the machine's network."""
+    return installed("copier") / "bin/omnidbm"
+
+
+def test_a_copier_that_scans_finds_every_key_at_either_core(copier, port_for_cores, make_cluster, tmp_path):
+    host = make_cluster(1, port=port_for_cores, init=["--partitions", 4, "--cores", 2]).nodes[0]
+    values = {f"order:{number}": str(number) for number in range(600)}
+    for key, value in values.items():
+        wait_for(lambda key=key, value=value: host("SET", key, value) == "OK", "a write")
+    # Each run has one connection, which either core may accept.
+    for attempt in range(8):
+        target = tmp_path / f"copy-{attempt}.jsonl"
+        command = [copier, "transfer", "-s", f"redis://{host.host}:{host.port}", "-d", f"jsonl://{target}"]
+        subprocess.run(command, check=True, timeout=120)
+        rows = [json.loads(line) for line in target.read_text().splitlines()]
+        assert sorted((row["_key"], row["_value"]) for row in rows) == sorted(values.items())
