@@ -45,8 +45,9 @@ export function partitionHealth({ name }, { partition, replicas }) {
   const { value: health } = read("health");
   if (!health) return NOT_KNOWN;
   const worst = indexOf(health).get(`${name}/${partition}`);
-  if (worst?.kind === "memory_full") return conditionHealth(worst);
-  if (worst) return worst.severity === "critical" ? { tone: "bad", label: "unavailable" } : { tone: "warn", label: "under-replicated" };
+  if (worst?.kind.startsWith("replica_")) return { tone: "warn", label: "under-replicated" };
+  if (worst?.severity === "critical" && worst.kind !== "memory_full") return { tone: "bad", label: "unavailable" };
+  if (worst) return conditionHealth(worst);
   return replicas.some((replica) => replica.state !== "active") ? { tone: "warn", label: "moving" } : { tone: "good", label: "healthy" };
 }
 

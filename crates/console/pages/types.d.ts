@@ -25,17 +25,23 @@ interface Resources {
   maxmemory_bytes: number; longest_turn_us: number; jobs_running: number; jobs_waiting: number;
 }
 
+interface Place { node: number; host: string | null; address: string | null }
+
+interface Message { problem: string; advice: string; places: Place[]; next_command: string; next_host: string | null }
+
 /** Stands for the same condition in each of `partitions`. */
-interface Condition {
+interface Condition extends Message {
   kind: string; severity: "critical" | "degraded" | "warning"; node: number | null; keyspace: string | null; partitions: number[];
-  message: string;
 }
 
-interface Cause { kind: string; severity: Condition["severity"]; nodes: number[]; message: string; conditions: Condition[] }
+interface Cause extends Message { kind: string; severity: Condition["severity"]; nodes: number[]; since_ms: number | null; conditions: Condition[] }
 
-/** The worst conditions and causes come first. */
+interface Runbook { kind: string; meaning: string; steps: { text: string; command: string | null }[] }
+
+/** The worst conditions and causes come first. There is a runbook for the kind of each cause. */
 interface ClusterHealth {
   partitions: number; unavailable_partitions: number; under_replicated_partitions: number; conditions: Condition[]; causes: Cause[];
+  runbooks: Runbook[];
 }
 
 interface LogEvent { kind: string; warning: boolean; group: number | null; message: string }

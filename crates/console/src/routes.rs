@@ -160,6 +160,7 @@ async fn health(State(requests): State<Requests>) -> Result<Response, Failure> {
         "under_replicated_partitions": health.under_replicated_partitions,
         "conditions": health.summaries(),
         "causes": health.causes,
+        "runbooks": health.runbooks(),
     })))
 }
 

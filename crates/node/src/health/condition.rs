@@ -2,11 +2,11 @@
 
 use std::fmt::Display;
 
-use keypact_support::sorted::SortedMap;
+use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::wording::counted;
 use serde::Serialize;
 
-use super::{Case, Cause, Fields, KeyspaceLayout, Kind, Message, Severity};
+use super::{Case, Cause, Fields, KeyspaceLayout, Kind, Message, Runbook, Severity};
 
 /// The most runs of partition numbers that a [`Summary`] spells out.
 const RUNS_MAX: usize = 8;
@@ -114,6 +114,12 @@ impl Health {
     /// The conditions for people, to whom a failed node should not mean a thousand lines.
     pub fn summaries(&self) -> Vec<Summary> {
         summarize(self.conditions.iter())
+    }
+
+    /// One for each kind of cause.
+    pub fn runbooks(&self) -> Vec<&'static Runbook> {
+        let kinds: SortedSet<Kind> = self.causes.iter().map(|cause| cause.kind).collect();
+        kinds.into_iter().map(Kind::runbook).collect()
     }
 }
 

@@ -62,8 +62,7 @@ pub struct Message {
     /// What is wrong.
     pub problem: String,
     /// What to do. It may be empty.
-    #[serde(skip)]
-    pub(super) advice: String,
+    pub advice: String,
     /// The nodes that it concerns, beginning with the one at fault.
     pub places: Vec<Place>,
     pub next_command: String,
