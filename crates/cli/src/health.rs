@@ -2,7 +2,7 @@
 
 pub(crate) mod legacy;
 
-use keypact_node::internal::health::{Health, Layout, NodeState, Snapshot};
+use keypact_node::internal::health::{Health, Layout, NodeState, Snapshot, Unrestricted};
 use keypact_node::internal::sorted::SortedMap;
 
 use crate::output::{self, counted, grouped, note};
@@ -27,7 +27,8 @@ fn with_layout(layout: Layout, answers: &Answers) -> Snapshot {
         ),
         Err(error) => NodeState::Down(Some(error.clone())),
     };
-    Snapshot::new(layout, answers.iter().map(|(id, answer)| (*id, state(answer))).collect())
+    // Each node has filtered its observation for the user.
+    Snapshot::new(layout, answers.iter().map(|(id, answer)| (*id, state(answer))).collect(), &Unrestricted)
 }
 
 /// The verdict goes to standard output, and the conditions, by cause, to standard error.

@@ -24,8 +24,8 @@ use crate::sessions::{Batch, Sessions};
 
 pub enum Request {
     /// Each node's history after the given sequence number.
-    Cluster(BTreeMap<u64, u64>, oneshot::Sender<Overview>),
-    Health(oneshot::Sender<Health>),
+    Cluster(BTreeMap<u64, u64>, Arc<Account>, oneshot::Sender<Overview>),
+    Health(Arc<Account>, oneshot::Sender<Health>),
     /// Whether the node's users may deny a login now.
     Certainty(oneshot::Sender<Certainty>),
     Feeds(oneshot::Sender<FeedFigures>),
@@ -66,10 +66,12 @@ impl Backend {
         let host = &mut front.host;
         // A send fails if the browser has left.
         match request {
-            Request::Health(answer) => _ = answer.send(front.health()),
+            Request::Health(viewer, answer) => _ = answer.send(front.health(&*viewer)),
             Request::Certainty(answer) => _ = answer.send(front.access.certainty(&host.node)),
             Request::Feeds(answer) => _ = answer.send(FeedFigures::of(&host.node)),
-            Request::Cluster(cursors, answer) => _ = answer.send(front.monitoring.overview(host, &cursors)),
+            Request::Cluster(cursors, viewer, answer) => {
+                _ = answer.send(front.monitoring.overview(host, &cursors, &*viewer))
+            }
             Request::Run(batch, answer) => {
                 self.sessions.borrow_mut().submit(batch, answer, &host.node, &front.access, &mut host.inbox);
             }
@@ -82,8 +84,7 @@ impl Backend {
                 let answer = Box::new(|reports| _ = answer.send(reports));
                 gather::start(host, &mut front.monitoring, &question, answer);
             }
-            Request::Profile(command, account, answer) => match profile::parse(host, &command, Some(account))
-            {
+            Request::Profile(command, account, answer) => match profile::parse(host, &command, account) {
                 Ok(query) => {
                     let asker = Asker::Console(Box::new(|profile| _ = answer.send(profile)));
                     profile::start(host, &mut front.tasks.profiles, asker, query);

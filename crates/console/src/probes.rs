@@ -4,20 +4,23 @@
 //! `/metrics` (Prometheus), `/status` (JSON). All but the first two need the `metrics` permission. At the first core of a service, `/ready`
 //! and `/metrics` cover all of its cores.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Router, middleware};
+use axum::{Extension, Router, middleware};
 use keypact_front::cores::metrics::{self, Texts};
 use keypact_front::figures::report::Report;
 use keypact_front::figures::status::AssessedStatus;
+use keypact_front::users::Account;
 use keypact_node::internal::health::Summary;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::guard::{self, Guard};
+use crate::viewer::Viewer;
 
 /// Questions that may wait.
 pub const QUESTIONS: usize = 16;
@@ -29,6 +32,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Question {
     pub answer: oneshot::Sender<Box<Report>>,
+    /// Asks for the status as this user may see it. Otherwise the report has the metrics, and no user's data.
+    pub viewer: Option<Arc<Account>>,
     /// Asks for the metrics of the other cores too. A node that does not answer for a service drops it.
     pub siblings: Option<oneshot::Sender<Texts>>,
 }
@@ -63,19 +68,20 @@ pub fn standby_router() -> Router {
         .fallback(async || (StatusCode::SERVICE_UNAVAILABLE, CLOSE, REASON))
 }
 
-/// Asks the node; an error if it does not answer in time.
-async fn ask(questions: &Questions) -> Result<Box<Report>, Response> {
-    ask_with(questions, None).await
+async fn ask_as(questions: &Questions, viewer: Arc<Account>) -> Result<Box<Report>, Response> {
+    ask(questions, Some(viewer), None).await
 }
 
-async fn ask_with(
+/// Asks the node; an error if it does not answer in time.
+async fn ask(
     questions: &Questions,
+    viewer: Option<Arc<Account>>,
     siblings: Option<oneshot::Sender<Texts>>,
 ) -> Result<Box<Report>, Response> {
     let unavailable = |what: &'static str| (StatusCode::SERVICE_UNAVAILABLE, what).into_response();
     let (answer, report) = oneshot::channel();
     questions
-        .try_send(Question { answer, siblings })
+        .try_send(Question { answer, viewer, siblings })
         .map_err(|_| unavailable("too many requests are queued, or the node has stopped\n"))?;
     match tokio::time::timeout(PATIENCE, report).await {
         Ok(Ok(report)) => Ok(report),
@@ -87,7 +93,7 @@ async fn ask_with(
 /// The status code is about this node alone, or one partition's trouble would take every node out of a load balancer. A header names the
 /// kinds of the cluster's conditions; the details need credentials.
 async fn ready(State(questions): State<Questions>) -> Result<Response, Response> {
-    let report = ask(&questions).await?;
+    let report = ask_as(&questions, Account::nobody()).await?;
     let mut kinds: Vec<&str> =
         report.health.conditions.iter().map(|condition| condition.kind.name()).collect();
     kinds.dedup();
@@ -99,8 +105,11 @@ async fn ready(State(questions): State<Questions>) -> Result<Response, Response>
 }
 
 /// Fails whenever `keypact status --check` would, by this node's view.
-async fn cluster_ready(State(questions): State<Questions>) -> Result<Response, Response> {
-    let health = ask(&questions).await?.health;
+async fn cluster_ready(
+    State(questions): State<Questions>,
+    Extension(viewer): Extension<Viewer>,
+) -> Result<Response, Response> {
+    let health = ask_as(&questions, viewer.account_or_nobody()).await?.health;
     let (code, verdict) = match health.is_healthy() {
         true => (StatusCode::OK, "healthy\n"),
         false => (StatusCode::SERVICE_UNAVAILABLE, "not healthy\n"),
@@ -111,7 +120,7 @@ async fn cluster_ready(State(questions): State<Questions>) -> Result<Response, R
 
 async fn metrics(State(questions): State<Questions>) -> Result<Response, Response> {
     let (siblings, texts) = oneshot::channel();
-    let mut text = ask_with(&questions, Some(siblings)).await?.encode();
+    let mut text = ask(&questions, None, Some(siblings)).await?.encode();
     if let Ok(Ok(mut texts)) = tokio::time::timeout(PATIENCE, texts).await {
         texts.insert(1, text);
         text = metrics::merge(&texts);
@@ -120,8 +129,8 @@ async fn metrics(State(questions): State<Questions>) -> Result<Response, Respons
     Ok(([(header::CONTENT_TYPE, kind)], text).into_response())
 }
 
-async fn status(State(questions): State<Questions>) -> Response {
-    match ask(&questions).await {
+async fn status(State(questions): State<Questions>, Extension(viewer): Extension<Viewer>) -> Response {
+    match ask_as(&questions, viewer.account_or_nobody()).await {
         Ok(report) => {
             match serde_json::to_vec(&AssessedStatus { full: &report.full, health: &report.health }) {
                 Ok(text) => ([(header::CONTENT_TYPE, "application/json")], text).into_response(),

@@ -18,7 +18,7 @@ use axum::{Extension, Router};
 use keypact_data::Command;
 use keypact_front::text::json;
 use keypact_front::users::Account;
-use keypact_front::users::reasons::hide_keys;
+use keypact_front::users::viewer::Viewer as _;
 use keypact_resp::Value;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
@@ -143,17 +143,25 @@ pub(crate) async fn ask<T>(
 }
 
 /// The query string holds `NODE=SEQUENCE` for each history that the browser has in part.
-async fn cluster(State(requests): State<Requests>, RawQuery(query): RawQuery) -> Result<Response, Failure> {
+async fn cluster(
+    State(requests): State<Requests>,
+    RawQuery(query): RawQuery,
+    Extension(viewer): Extension<Viewer>,
+) -> Result<Response, Failure> {
     let cursor =
         |pair: &str| pair.split_once('=').and_then(|(node, after)| node.parse().ok().zip(after.parse().ok()));
     let cursors: Option<BTreeMap<u64, u64>> =
         query.unwrap_or_default().split_terminator('&').map(cursor).collect();
     let cursors = cursors.ok_or((StatusCode::BAD_REQUEST, "expected NODE=SEQUENCE pairs\n".to_owned()))?;
-    Ok(respond_json(&ask(&requests, |answer| Request::Cluster(cursors, answer)).await?))
+    let account = viewer.account_or_nobody();
+    Ok(respond_json(&ask(&requests, |answer| Request::Cluster(cursors, account, answer)).await?))
 }
 
-async fn health(State(requests): State<Requests>) -> Result<Response, Failure> {
-    let health = ask(&requests, Request::Health).await?;
+async fn health(
+    State(requests): State<Requests>,
+    Extension(viewer): Extension<Viewer>,
+) -> Result<Response, Failure> {
+    let health = ask(&requests, |answer| Request::Health(viewer.account_or_nobody(), answer)).await?;
     Ok(respond_json(&serde_json::json!({
         "partitions": health.partitions,
         "unavailable_partitions": health.unavailable_partitions,
@@ -196,19 +204,14 @@ async fn run(
     ask(requests, |answer| Request::Run(Batch { account, commands }, answer)).await
 }
 
-/// Runs a command that the permission to read metrics covers.
-async fn execute(requests: &Requests, words: &[&[u8]]) -> Result<serde_json::Value, Failure> {
-    Ok(json::from_reply(&checked(run(requests, None, &[words]).await?.remove(0))?))
-}
-
-/// The same for a command whose reply may have the reason of a cancelled change.
-async fn execute_for(
+/// Runs a command that the permission to read metrics covers, and leaves in its reply what the account may see.
+async fn execute(
     account: &Account,
     requests: &Requests,
     words: &[&[u8]],
 ) -> Result<serde_json::Value, Failure> {
     let mut reply = run(requests, None, &[words]).await?.remove(0);
-    hide_keys(&mut reply, &|key| account.may_read(key));
+    account.filter_reply(&mut reply);
     Ok(json::from_reply(&checked(reply)?))
 }
 
@@ -239,11 +242,16 @@ async fn list(
         "backup" => ["BACKUP", "INFO"],
         _ => return Err(not_found()),
     };
-    Ok(respond_json(&execute_for(&viewer.account_or_nobody(), &requests, &words.map(str::as_bytes)).await?))
+    Ok(respond_json(&execute(&viewer.account_or_nobody(), &requests, &words.map(str::as_bytes)).await?))
 }
 
-async fn topic(State(requests): State<Requests>, Path(name): Path<String>) -> Result<Response, Failure> {
-    Ok(respond_json(&execute(&requests, &[b"TOPIC", b"INFO", &json::parse_name(&name)]).await?))
+async fn topic(
+    State(requests): State<Requests>,
+    Path(name): Path<String>,
+    Extension(viewer): Extension<Viewer>,
+) -> Result<Response, Failure> {
+    let account = viewer.account_or_nobody();
+    Ok(respond_json(&execute(&account, &requests, &[b"TOPIC", b"INFO", &json::parse_name(&name)]).await?))
 }
 
 async fn keyspace(
@@ -256,7 +264,7 @@ async fn keyspace(
     }
     let account = viewer.account_or_nobody();
     let mut reply =
-        execute_for(&account, &requests, &[b"KEYSPACE", view.as_bytes(), &json::parse_name(&name)]).await?;
+        execute(&account, &requests, &[b"KEYSPACE", view.as_bytes(), &json::parse_name(&name)]).await?;
     // The permission to read metrics does not cover values: a lost command keeps only its name, and its key if the viewer may read that.
     let lost = reply
         .as_array_mut()
@@ -268,7 +276,7 @@ async fn keyspace(
             words.iter().filter_map(|word| word.as_str()).map(json::parse_name).collect();
         let command = parse(&parts.iter().map(Vec::as_slice).collect::<Vec<_>>()).ok();
         let key = command.and_then(|command| command.key_indices().next());
-        let key = key.filter(|at| account.may_read(&parts[*at]));
+        let key = key.filter(|at| account.sees_key(&parts[*at]));
         *words = [Some(0), key].iter().filter_map(|at| words.get((*at)?).cloned()).collect();
     }
     Ok(respond_json(&reply))

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, header};
-use keypact_data::acl::User;
 use keypact_front::users::Account;
 
 const NEEDS_LOGIN: &str = "NOAUTH this page shows data, so it needs the user and password of a client";
@@ -37,7 +36,7 @@ impl Viewer {
 
     /// For pages that leave out the names of keys instead of refusing.
     pub(crate) fn account_or_nobody(self) -> Arc<Account> {
-        self.0.unwrap_or_else(|_| Arc::new(Account::new("".into(), User::default())))
+        self.0.unwrap_or_else(|_| Account::nobody())
     }
 }
 

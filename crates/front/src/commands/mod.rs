@@ -76,12 +76,12 @@ pub(crate) fn execute_profile(
     id: SessionId,
     command: &Command,
 ) -> Result<Outcome, ErrorReply> {
-    let account = host.world.clients.current(id).profile.account.clone();
+    let viewer = host.world.clients.current(id).profile.viewer();
     if let Some(subcommand) = command.spec().name.strip_prefix("hotkeys|") {
-        let reply = host.world.clients.hotkeys.execute(subcommand, command, account, is_standalone)?;
+        let reply = host.world.clients.hotkeys.execute(subcommand, command, &*viewer, is_standalone)?;
         return Ok(Outcome::Reply(reply));
     }
-    let query = profile::parse(host, command, account)?;
+    let query = profile::parse(host, command, viewer)?;
     Ok(Outcome::Later(Task::Profile(Box::new(query))))
 }
 

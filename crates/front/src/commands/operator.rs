@@ -16,7 +16,7 @@ const NODE_USAGE: &str =
 /// The command table has one row for `KEYPACT`, so it cannot supply this as it does for other commands.
 const HELP: [&str; 17] = [
     "KEYPACT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "STATUS [OBSERVED]",
+    "STATUS [OBSERVED|REDACTED]",
     "    Returns this node's view of the cluster as JSON.",
     "VERIFY",
     "    Makes the replicas hash their state, for `keypact verify`.",

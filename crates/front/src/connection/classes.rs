@@ -27,8 +27,8 @@ pub(crate) enum Class {
     Blocking,
     /// Goes to the node, and may be a dry run, whose reply the server completes.
     KeyspaceChange,
-    /// Any other `KEYSPACE` command that goes to the node.
-    Keyspace,
+    /// Goes to the node, whose reply may name keys that the user may not read: any other `KEYSPACE` command, for example.
+    Report,
     /// Goes to the node with the name of its user.
     NamedReader,
     /// The server answers it, independently of earlier commands.
@@ -48,8 +48,8 @@ pub(crate) enum Class {
 
 impl Class {
     fn uses_data(self) -> bool {
-        use Class::{Blocking, Data, Fast, Keyspace, KeyspaceChange, NamedReader, Watch};
-        matches!(self, Fast | Data | Blocking | KeyspaceChange | Keyspace | NamedReader | Watch)
+        use Class::{Blocking, Data, Fast, KeyspaceChange, NamedReader, Report, Watch};
+        matches!(self, Fast | Data | Blocking | KeyspaceChange | Report | NamedReader | Watch)
     }
 }
 
@@ -104,7 +104,8 @@ fn classify(spec: &Spec) -> Class {
         "keyspace|create" | "keyspace|alter" | "keyspace|drop" => Class::KeyspaceChange,
         name if name.ends_with("subscribe") => Class::Subscription,
         _ if is_server_command(spec) => Class::Server,
-        _ if spec.container() == Some("keyspace") => Class::Keyspace,
+        "txn|info" | "backup|info" => Class::Report,
+        _ if spec.container() == Some("keyspace") => Class::Report,
         _ if changes_named_reader(spec) => Class::NamedReader,
         _ if spec.flags.contains(Flags::BLOCKING) => Class::Blocking,
         _ if spec.flags.contains(Flags::FAST) => Class::Fast,

@@ -45,6 +45,11 @@ pub struct Profile {
 }
 
 impl Profile {
+    /// Whose permissions apply to the reports that the connection asks for.
+    pub(crate) fn viewer(&self) -> Arc<Account> {
+        self.account.clone().unwrap_or_else(Account::nobody)
+    }
+
     pub(crate) fn user_name(&self) -> &[u8] {
         self.account.as_ref().map_or(DEFAULT_USER, |account| &account.name)
     }

@@ -32,7 +32,6 @@ use crate::intake::{self, BATCH_BYTES, BATCH_NS, large_command};
 use crate::profile::dry_run;
 use crate::text::number;
 use crate::text::redaction::redacted;
-use crate::users::reasons::hide_keys;
 
 /// While commands are dispatched, the clock is read at least this often.
 const COMMANDS_PER_CLOCK_READING: u32 = 64;
@@ -374,7 +373,7 @@ impl Front {
                 Some(FollowUp::Blocking)
             }
             Class::KeyspaceChange if dry_run::is_requested(&command) => Some(FollowUp::DryRun),
-            Class::KeyspaceChange | Class::Keyspace => is_restricted.then_some(FollowUp::HideKeys),
+            Class::KeyspaceChange | Class::Report => is_restricted.then_some(FollowUp::HideKeys),
             Class::Select => Some(FollowUp::Select(database_of(&command))),
             Class::Subscription => Some(FollowUp::Subscription),
             Class::Multi => Some(FollowUp::Multi),
@@ -473,8 +472,7 @@ impl Front {
             };
             if matches!(follow_up, FollowUp::DryRun | FollowUp::HideKeys) && connection.profile.is_restricted
             {
-                let account = connection.profile.account.as_ref();
-                hide_keys(&mut value, &|key| account.is_some_and(|account| account.may_read(key)));
+                connection.profile.viewer().filter_reply(&mut value);
             }
             match follow_up {
                 // A null would claim that the timeout has passed.

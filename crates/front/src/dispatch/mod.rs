@@ -30,7 +30,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use keypact_node::internal::Feature;
-use keypact_node::internal::health::Health;
+use keypact_node::internal::health::{Health, Viewer};
 use keypact_node::{Event, Node, SessionId};
 use keypact_protocol::Lsn;
 
@@ -376,7 +376,7 @@ impl Front {
     }
 
     /// The health of the cluster, as this node sees it.
-    pub fn health(&self) -> Health {
-        self.health.assess(&self.host.node, &self.sources().vitals)
+    pub fn health(&self, viewer: &dyn Viewer) -> Health {
+        self.health.assess(&self.host.node, &self.sources().vitals, viewer)
     }
 }

@@ -128,7 +128,10 @@ impl Front {
             ("latency", verb) => latency::execute(&mut host.world.clients.statistics, verb, command),
             ("monitor", _) => Ok(monitor::start(&mut host.world.clients, id)),
             ("replconf", _) => host.world.clients.current(id).profile.sync_options.configure(command),
-            ("keypact", _) if keyword(command, 1) == "status" => status::status(&self.sources(), command),
+            ("keypact", _) if keyword(command, 1) == "status" => {
+                let viewer = host.world.clients.current(id).profile.viewer();
+                status::status(&self.sources(), command, viewer)
+            }
             ("keypact", _) => operator::execute(host, setup, command),
             _ => Err(unsupported(command)),
         };

@@ -1,4 +1,4 @@
-//! What one reply to `INFO`, one scrape of the metrics or one sample of the console reads.
+//! What one reply to `INFO`, one scrape of the metrics or one sample of the console reads. None of them has a viewer.
 
 use std::cell::LazyCell;
 
@@ -22,6 +22,7 @@ use crate::host::driver_figures::DriverFigures;
 use crate::platform::ProcessUsage;
 use crate::statistics::histogram::Log2;
 use crate::statistics::{CommandCounts, Counters};
+use crate::users::viewer::Nobody;
 
 /// Gathered on first use, so that a reader pays only for what it shows.
 type Lazy<'a, T> = LazyCell<T, Box<dyn FnOnce() -> T + 'a>>;
@@ -78,7 +79,7 @@ impl<'a> Readings<'a> {
             }),
             status: lazy(|| node.status()),
             full: lazy(|| FullStatus::of(sources)),
-            health: lazy(|| sources.health.assess(node, &sources.vitals)),
+            health: lazy(|| sources.health.assess(node, &sources.vitals, &Nobody)),
             sessions: lazy(|| node.session_stats()),
             transactions: lazy(|| node.transaction_stats()),
             buffers: lazy(|| Buffers::of(clients)),

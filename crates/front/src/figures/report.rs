@@ -15,6 +15,7 @@ use super::readings::Readings;
 use super::row::Value;
 use super::status::FullStatus;
 use super::table::METRICS;
+use crate::users::Account;
 
 /// A copy of everything that a node counts.
 #[derive(Clone, Debug)]
@@ -23,17 +24,27 @@ pub struct Report {
     pub health: Health,
     /// Why `/ready` fails although this node may be ready: it answers for a service, and another of its cores is not.
     pub unready_core: Option<String>,
-    /// One for each row of [`METRICS`].
+    /// One for each row of [`METRICS`], or none.
     values: Vec<Value>,
 }
 
 impl Report {
-    /// Copies the server's figures. O(members + groups + commands).
+    /// Copies the server's figures, without any user's data. O(members + groups + commands).
     pub fn of(sources: &Sources<'_>) -> Report {
         let readings = Readings::new(sources, None);
         let values = METRICS.iter().map(|metric| metric.read.value(&readings)).collect();
         let unready_core = sources.cores.unready_sibling(sources.host);
         Report { full: readings.full.clone(), health: readings.health.clone(), unready_core, values }
+    }
+
+    /// The status and the conditions as one user may see them. It has no metrics, so that no user's text can become a label.
+    pub fn for_viewer(sources: &Sources<'_>, viewer: &Account) -> Report {
+        Report {
+            full: FullStatus::of(sources),
+            health: sources.health.assess(&sources.host.node, &sources.vitals, viewer),
+            unready_core: sources.cores.unready_sibling(sources.host),
+            values: Vec::new(),
+        }
     }
 
     /// The OpenMetrics text.

@@ -1,5 +1,7 @@
 //! This node's view of the cluster, for `KEYPACT STATUS` and `/status`.
 
+use std::sync::Arc;
+
 use keypact_data::Command;
 use keypact_node::internal::health::{Health, Layout, Observation};
 use keypact_node::internal::{ChangeStatus, CoreRow};
@@ -12,6 +14,7 @@ use crate::disk::Level;
 use crate::regions::{self, NodeLocation, RoundTrip};
 use crate::sentinel::Sentinel;
 use crate::text::{Reply, keyword};
+use crate::users::Account;
 
 /// The JSON of `KEYPACT STATUS` and `/status`.
 #[derive(Serialize)]
@@ -100,15 +103,17 @@ fn status_with_announced_leader(node: &Node, sentinel: &Sentinel) -> Status {
     status
 }
 
-/// Answers `KEYPACT STATUS`.
-pub(crate) fn status(sources: &Sources<'_>, command: &Command) -> Reply {
+/// Answers `KEYPACT STATUS` for the connection's account. With `REDACTED`, the reply has no user's data, whoever asks.
+pub(crate) fn status(sources: &Sources<'_>, command: &Command, account: Arc<Account>) -> Reply {
     let node = &sources.host.node;
+    let form = keyword(command, 2);
+    let viewer = if form == "redacted" { Account::nobody() } else { account };
     let full = FullStatus::of(sources);
-    let json = if keyword(command, 2) == "observed" {
-        let observation = sources.health.observe(node, &sources.vitals);
+    let json = if form == "observed" {
+        let observation = sources.health.observation_for(node, &sources.vitals, &*viewer);
         serde_json::to_vec(&ObservedStatus { full, observation, layout: Layout::of(node) })
     } else {
-        let health = sources.health.assess(node, &sources.vitals);
+        let health = sources.health.assess(node, &sources.vitals, &*viewer);
         serde_json::to_vec(&AssessedStatus { full: &full, health: &health })
     };
     json.map(Value::bulk).map_err(|error| ErrorReply::err(format!("cannot encode the status: {error}")))

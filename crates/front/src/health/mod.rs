@@ -9,7 +9,8 @@ use keypact_node::Node;
 use keypact_node::internal::Feature;
 use keypact_node::internal::health::Layout;
 use keypact_node::internal::health::{
-    Health, Kind, NodeState, Observation, Observer, ServiceMemory, Snapshot, awaited_build, overcommit,
+    Health, Kind, Nobody, NodeState, Observation, Observer, ServiceMemory, Snapshot, Unrestricted, Viewer,
+    awaited_build, overcommit,
 };
 use keypact_node::internal::sorted::SortedMap;
 use keypact_protocol::{Context, NodeId};
@@ -86,7 +87,7 @@ impl HealthMonitor {
     fn backlog_after_start(&self, node: &Node, vitals: &Vitals) -> Option<String> {
         // The peers' observations may date from before the start.
         let own = self.observer.borrow_mut().observe(node, vitals.context);
-        let health = snapshot(node, own, &SortedMap::new()).assess();
+        let health = snapshot(node, own, &SortedMap::new(), &Nobody).assess();
         for condition in health.conditions {
             let is_behind = matches!(condition.kind, Kind::ReplicaRebuilding | Kind::ReplicaLagging);
             if is_behind && condition.node == Some(node.id().0) {
@@ -99,7 +100,7 @@ impl HealthMonitor {
     }
 
     /// Observes this node. O(local replicas).
-    pub(super) fn observe(&self, node: &Node, vitals: &Vitals) -> Observation {
+    fn observe(&self, node: &Node, vitals: &Vitals) -> Observation {
         let mut observed = self.observer.borrow_mut().observe(node, vitals.context);
         observed.reports.extend(overcommit(node, vitals.memory));
         Observation {
@@ -114,15 +115,22 @@ impl HealthMonitor {
         }
     }
 
+    /// The part of this node's observation that the viewer may see.
+    pub(super) fn observation_for(&self, node: &Node, vitals: &Vitals, viewer: &dyn Viewer) -> Observation {
+        let mut observation = self.observe(node, vitals);
+        observation.filter(viewer);
+        observation
+    }
+
     /// Assesses the cluster's health from this node's observation and those of its peers. O(replicas in the cluster).
-    pub(super) fn assess(&self, node: &Node, vitals: &Vitals) -> Health {
-        snapshot(node, self.observe(node, vitals), &self.peers).assess()
+    pub(super) fn assess(&self, node: &Node, vitals: &Vitals, viewer: &dyn Viewer) -> Health {
+        snapshot(node, self.observe(node, vitals), &self.peers, viewer).assess()
     }
 
     /// Why the other nodes cannot do without this one and its siblings now.
     pub(super) fn obstacle_to_stopping(&self, node: &Node, vitals: &Vitals) -> Option<String> {
-        let obstacles =
-            snapshot(node, self.observe(node, vitals), &self.peers).obstacles_to_stopping(&[node.id().0]);
+        let snapshot = snapshot(node, self.observe(node, vitals), &self.peers, &Nobody);
+        let obstacles = snapshot.obstacles_to_stopping(&[node.id().0]);
         let has_others = node.roster().nodes().len() > 1 + node.members().siblings().count();
         if !has_others {
             return None;
@@ -153,21 +161,26 @@ impl HealthMonitor {
     fn record_history(&mut self, node: &Node, own: &Observation, context: Context) {
         let inputs = (node.catalog().revision(), own.clone());
         if self.assessed.as_ref() != Some(&inputs) {
-            self.history.update(&snapshot(node, own.clone(), &self.peers).assess(), context);
+            self.history.update(&snapshot(node, own.clone(), &self.peers, &Unrestricted).assess(), context);
             self.assessed = Some(inputs);
         }
         self.history.log_lasting(context);
     }
 }
 
-fn snapshot(node: &Node, own: Observation, peers: &SortedMap<u64, (u64, Observation)>) -> Snapshot {
+fn snapshot(
+    node: &Node,
+    own: Observation,
+    peers: &SortedMap<u64, (u64, Observation)>,
+    viewer: &dyn Viewer,
+) -> Snapshot {
     let layout = Layout::of(node);
     let reachable = layout.nodes.iter().filter(|id| !own.unreachable.contains(id));
     let state =
         |id: &u64| peers.get(id).map_or(NodeState::Unobserved, |(_, seen)| NodeState::Observed(seen.clone()));
     let mut nodes: SortedMap<u64, NodeState> = reachable.map(|id| (*id, state(id))).collect();
     nodes.insert(node.id().0, NodeState::Observed(own));
-    Snapshot::new(layout, nodes)
+    Snapshot::new(layout, nodes, viewer)
 }
 
 fn broadcast(host: &mut Host, observation: &Observation) {

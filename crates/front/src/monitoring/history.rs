@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 
+use keypact_node::internal::health::hide_quoted_keys;
 use keypact_node::{LogEvent, LogLevel};
 use serde::{Deserialize, Serialize};
 
 use super::sampler::{Cache, Resources, Sample};
 use crate::figures::memory::MemoryUses;
-use crate::users::reasons::without_key;
+use crate::users::viewer::{Nobody, Viewer, reason_without_key};
 
 /// Ten minutes.
 const SAMPLES_MAX: usize = 600;
@@ -56,8 +57,8 @@ impl History {
         if matches!(event.kind, "script" | "checkpoint") {
             return;
         }
-        // Everyone who may read metrics sees the events.
-        let message = without_key(&event.message, &|_| false);
+        // A peer of an earlier release shows these events to everyone who may read metrics.
+        let message = reason_without_key(&event.message, &Nobody);
         let data = Event {
             kind: event.kind.to_owned(),
             warning: event.level != LogLevel::Info,
@@ -77,12 +78,22 @@ impl History {
         push(&mut self.events, Entry { sequence: self.sequence, time_ms, data }, EVENTS_MAX);
     }
 
+    /// What is new for a reader with this cursor.
     pub(super) fn after(&self, cursor: u64) -> History {
         History {
             sequence: self.sequence,
             samples: self.samples.iter().filter(|entry| entry.sequence > cursor).cloned().collect(),
             events: self.events.iter().filter(|entry| entry.sequence > cursor).cloned().collect(),
         }
+    }
+
+    /// The same, without the keys that the viewer may not see.
+    pub(super) fn shown_after(&self, cursor: u64, viewer: &dyn Viewer) -> History {
+        let mut history = self.after(cursor);
+        for event in &mut history.events {
+            event.data.message = hide_quoted_keys(&event.data.message, viewer);
+        }
+        history
     }
 
     /// Leaves the samples in the form in which they are sent to peers.

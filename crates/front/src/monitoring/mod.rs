@@ -22,6 +22,7 @@ use crate::host::Host;
 use crate::host::messages::MessageKind;
 use crate::platform::Platform;
 use crate::regions::{self, RoundTrip};
+use crate::users::viewer::Viewer;
 
 /// Peers are polled at most this often, however many browsers watch.
 const POLL_INTERVAL_NS: u64 = 400_000_000;
@@ -141,7 +142,12 @@ impl Monitoring {
         Ok(())
     }
 
-    pub fn overview(&mut self, host: &mut Host, cursors: &BTreeMap<u64, u64>) -> Overview {
+    pub fn overview(
+        &mut self,
+        host: &mut Host,
+        cursors: &BTreeMap<u64, u64>,
+        viewer: &dyn Viewer,
+    ) -> Overview {
         let mut status = host.node.status();
         // Their samples count the commands and connections of their clients.
         let gateways = host.node.members().gateways();
@@ -169,7 +175,7 @@ impl Monitoring {
                 region: members.region_of(id).to_owned(),
                 edge: members.is_edge(id),
                 gateway: members.is_gateway(id),
-                history: history.map(|history| history.after(cursor)).unwrap_or_default(),
+                history: history.map(|history| history.shown_after(cursor, viewer)).unwrap_or_default(),
             }
         });
         Overview {

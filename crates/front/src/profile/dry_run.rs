@@ -30,13 +30,13 @@ pub(crate) fn is_requested(command: &Command) -> bool {
 }
 
 /// A dry run shows no more of a profile than its user may ask for.
-fn query(host: &mut Host, account: Option<&Arc<Account>>, name: &str) -> Result<Query, String> {
+fn query(host: &mut Host, account: &Arc<Account>, name: &str) -> Result<Query, String> {
     let command =
         Command::from_parts(&[b"KEYSPACE", b"PROFILE", name.as_bytes()]).expect("it is in the table");
-    if account.is_some_and(|account| check(&host.node, account, 0, &command).is_err()) {
+    if check(&host.node, account, 0, &command).is_err() {
         return Err("this user may not run KEYSPACE PROFILE".to_owned());
     }
-    super::parse(host, &command, account.cloned()).map_err(|error| {
+    super::parse(host, &command, Arc::clone(account)).map_err(|error| {
         if error.code == "NOPERM" {
             "this user may not read the profile of these keys".to_owned()
         } else {
@@ -60,9 +60,9 @@ pub(crate) fn complete(
     plan: Value,
 ) -> Option<Value> {
     let Some(change) = DryRun::of(&plan, host.node.catalog(), host.node.options()) else { return Some(plan) };
-    let account = host.world.clients.current(caller.0).profile.account.clone();
+    let account = host.world.clients.current(caller.0).profile.viewer();
     let queries: Result<Vec<Query>, String> =
-        change.profile_names().iter().map(|name| query(host, account.as_ref(), name)).collect();
+        change.profile_names().iter().map(|name| query(host, &account, name)).collect();
     match queries {
         Ok(queries) => {
             let check = Check { caller, plan, change, queries: queries.into_iter(), profiles: Vec::new() };

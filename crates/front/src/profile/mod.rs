@@ -17,7 +17,7 @@ use self::dry_run::Check;
 use crate::host::Host;
 use crate::host::messages::MessageKind;
 use crate::regions::peer_round_trips;
-use crate::traffic::reply::{self, Answer, Member, Viewer};
+use crate::traffic::reply::{self, Answer, Member, sees_prefix};
 use crate::traffic::table::{REST, Subject};
 use crate::traffic::{indexes, summary};
 use crate::users::Account;
@@ -53,7 +53,7 @@ pub struct Query {
     question: Question,
     name: Vec<u8>,
     is_keyspace: bool,
-    viewer: Viewer,
+    viewer: Arc<Account>,
 }
 
 pub enum Asker {
@@ -83,10 +83,8 @@ impl Gathering {
     }
 }
 
-/// Without an account, no key is hidden.
-pub fn parse(host: &mut Host, command: &Command, account: Option<Arc<Account>>) -> Result<Query, ErrorReply> {
+pub fn parse(host: &mut Host, command: &Command, viewer: Arc<Account>) -> Result<Query, ErrorReply> {
     let name = command.spec().name;
-    let viewer = Viewer(account);
     if command.arguments().len() > 3 {
         return Err(ErrorReply::err(format!("wrong number of arguments for '{name}' command")));
     }
@@ -108,7 +106,7 @@ pub fn parse(host: &mut Host, command: &Command, account: Option<Arc<Account>>) 
     let keyspace = host.world.clients.profiler.table.subject_of_keyspace(name);
     let keyspace = keyspace.filter(|subject| name == given || matches!(subject, Subject::Prefix(_)));
     let is_keyspace = keyspace.is_some();
-    if !is_keyspace && !viewer.sees_prefix(name) {
+    if !is_keyspace && !sees_prefix(&*viewer, name) {
         return Err(ErrorReply::fixed("NOPERM", "No permissions to access the keys with this prefix"));
     }
     let subject = keyspace.unwrap_or_else(|| Subject::Prefix(name.to_vec()));
@@ -210,11 +208,11 @@ fn finish(host: &Host, Pending { query, answers, .. }: &Pending) -> Value {
     };
     let members: Vec<Member<'_>> = ids.into_iter().map(member).collect();
     match query.question {
-        Question::List => reply::list(&members, &query.viewer),
+        Question::List => reply::list(&members, &*query.viewer),
         Question::Show(_) => {
-            let mut profile = reply::profile(&query.name, query.is_keyspace, &members, &query.viewer);
+            let mut profile = reply::profile(&query.name, query.is_keyspace, &members, &*query.viewer);
             if let Value::Map(fields) = &mut profile {
-                let indexes = indexes::covering(&host.node, &query.name, &query.viewer);
+                let indexes = indexes::covering(&host.node, &query.name, &*query.viewer);
                 fields.push((Value::bulk("indexes"), indexes));
             }
             profile

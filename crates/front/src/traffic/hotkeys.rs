@@ -1,7 +1,6 @@
 //! Redis's `HOTKEYS`: on request, ranks the keys of this node's clients by the time and the bytes that their commands take.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use keypact_data::internal::usage::Slot;
 use keypact_data::{Command, Family, once};
@@ -9,11 +8,11 @@ use keypact_node::internal::sorted::SortedSet;
 use keypact_resp::{ErrorReply, Value};
 
 use super::recorder::SAMPLED_ARGUMENTS_MAX;
-use super::reply::{Fields, Viewer, map};
+use super::reply::{Fields, map, sees_sampled_key};
 use super::samples::{Heaviest, KEY_BYTES_MAX, heaviest, random_below};
 use crate::platform::Platform;
 use crate::text::{SYNTAX, integer, number};
-use crate::users::Account;
+use crate::users::viewer::Viewer;
 
 const SLOTS: u64 = 16_384;
 
@@ -161,7 +160,7 @@ impl HotKeys {
         &mut self,
         subcommand: &str,
         command: &Command,
-        account: Option<Arc<Account>>,
+        viewer: &dyn Viewer,
         is_standalone: bool,
     ) -> Result<Value, ErrorReply> {
         self.expire(self.platform.now_ns());
@@ -193,7 +192,7 @@ impl HotKeys {
             }
             ("reset", session) => *session = None,
             ("get", Some(session)) => {
-                return Ok(Value::Array(vec![map(session.fields(&Viewer(account), &*self.platform))]));
+                return Ok(Value::Array(vec![map(session.fields(viewer, &*self.platform))]));
             }
             _ => return Ok(Value::Null),
         }
@@ -202,7 +201,7 @@ impl HotKeys {
 }
 
 impl Session {
-    fn fields(&self, viewer: &Viewer, platform: &dyn Platform) -> Fields {
+    fn fields(&self, viewer: &dyn Viewer, platform: &dyn Platform) -> Fields {
         let settings = &self.settings;
         let start = self.start;
         let end = self.end.unwrap_or_else(|| Moment::now(platform));
@@ -210,7 +209,7 @@ impl Session {
         let has_slots = !settings.slots.is_empty();
         let is_sampling = has_slots && settings.sample_ratio > 1;
         let top = |ranking: &Ranking, unit: u64| {
-            let counters = ranking.counters().iter().filter(|it| viewer.sees_key(&it.name));
+            let counters = ranking.counters().iter().filter(|it| sees_sampled_key(viewer, &it.name));
             let top = heaviest(counters.map(|it| (&it.name[..], it.weight)), settings.count as usize);
             Value::Array(
                 top.into_iter().flat_map(|(key, sum)| [Value::bulk(key), integer(sum / unit)]).collect(),

@@ -5,7 +5,8 @@ use keypact_node::Node;
 use keypact_node::internal::{Claims, IndexName};
 use keypact_resp::Value;
 
-use super::reply::{Viewer, map};
+use super::reply::map;
+use crate::users::viewer::Viewer;
 
 #[derive(Default)]
 pub(super) struct IndexPrefixes {
@@ -35,7 +36,7 @@ impl IndexPrefixes {
 }
 
 /// The indexes that cover a keyspace or a prefix. A name is null unless the viewer may read the index's prefixes.
-pub(crate) fn covering(node: &Node, subject: &[u8], viewer: &Viewer) -> Value {
+pub(crate) fn covering(node: &Node, subject: &[u8], viewer: &dyn Viewer) -> Value {
     let row = |IndexName { name, definition, .. }: IndexName| {
         let is_visible = definition.prefixes().iter().all(|prefix| viewer.sees_key(prefix));
         map([

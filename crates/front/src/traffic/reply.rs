@@ -1,7 +1,6 @@
 //! Adds the nodes' answers up to the replies of `KEYSPACE PROFILE`, without the names that the caller may not see.
 
 use std::cmp::Reverse;
-use std::sync::Arc;
 
 use keypact_data::internal::usage::Options;
 use keypact_data::table::{self, CommandId, Spec, TABLE};
@@ -14,7 +13,7 @@ use super::samples::{KEY_BYTES_MAX, Sizes, heaviest};
 use super::summary::{Row, Summary};
 use super::usage::{CommandCount, FEATURES, SPAN_BITS, SPANS, Usage};
 use crate::text::integer;
-use crate::users::Account;
+use crate::users::viewer::{Viewer, sees_cut_key};
 
 /// Only the parts that the question asks for are filled.
 #[derive(Default, Serialize, Deserialize)]
@@ -31,20 +30,12 @@ const WINDOW_MS_MIN: u64 = 1_000;
 
 pub(super) type Fields = Vec<(&'static str, Value)>;
 
-/// Whose permissions apply. `None` for the console of a node without users.
-pub(crate) struct Viewer(pub(crate) Option<Arc<Account>>);
+pub(super) fn sees_sampled_key(viewer: &dyn Viewer, key: &[u8]) -> bool {
+    sees_cut_key(viewer, key, KEY_BYTES_MAX)
+}
 
-impl Viewer {
-    pub(super) fn sees_key(&self, key: &[u8]) -> bool {
-        let Some(account) = &self.0 else { return true };
-        let permissions = account.user.permissions();
-        // A pattern may match a truncated key and not the whole one.
-        permissions.is_unrestricted() || (key.len() < KEY_BYTES_MAX && permissions.allows_reading(key))
-    }
-
-    pub(crate) fn sees_prefix(&self, prefix: &[u8]) -> bool {
-        self.sees_key(&[prefix, b":"].concat())
-    }
+pub(crate) fn sees_prefix(viewer: &dyn Viewer, prefix: &[u8]) -> bool {
+    viewer.sees_key(&[prefix, b":"].concat())
 }
 
 pub(crate) struct Member<'a> {
@@ -136,11 +127,12 @@ fn sizes(sizes: &Sizes) -> Value {
     map([("samples", integer(sizes.samples))].into_iter().chain(percentiles))
 }
 
-fn hot_key_fields(sum: &Summary, viewer: &Viewer) -> Fields {
+fn hot_key_fields(sum: &Summary, viewer: &dyn Viewer) -> Fields {
     let hottest = heaviest(sum.hot_keys.iter().map(|(key, weight)| (&key[..], *weight)), HOT_KEYS_MAX);
     let requests = sum.usage.requests();
     let top = hottest.first().map_or(0, |(_, weight)| *weight);
-    let (shown, hidden): (Vec<_>, Vec<_>) = hottest.into_iter().partition(|(key, _)| viewer.sees_key(key));
+    let (shown, hidden): (Vec<_>, Vec<_>) =
+        hottest.into_iter().partition(|(key, _)| sees_sampled_key(viewer, key));
     let row = |(key, weight): (Vec<u8>, u64)| {
         map([
             ("key", Value::bulk(key)),
@@ -190,7 +182,7 @@ fn missing(members: &[Member<'_>]) -> impl Iterator<Item = u64> {
     members.iter().filter(|member| member.answer.is_none()).map(|member| member.id)
 }
 
-pub(crate) fn profile(name: &[u8], is_keyspace: bool, members: &[Member<'_>], viewer: &Viewer) -> Value {
+pub(crate) fn profile(name: &[u8], is_keyspace: bool, members: &[Member<'_>], viewer: &dyn Viewer) -> Value {
     let load = |answer: &Answer| (answer.summary.usage.requests(), answer.summary.window_ms);
     let mut sum = Summary::default();
     for answer in answers(members) {
@@ -245,8 +237,8 @@ fn busiest_rows(members: &[Member<'_>], is_wanted: &dyn Fn(&Row) -> bool, count:
     Value::Array(sums.into_iter().take(count).map(row).collect())
 }
 
-pub(crate) fn list(members: &[Member<'_>], viewer: &Viewer) -> Value {
-    let is_visible_prefix = |row: &Row| !row.is_keyspace && viewer.sees_prefix(&row.name);
+pub(crate) fn list(members: &[Member<'_>], viewer: &dyn Viewer) -> Value {
+    let is_visible_prefix = |row: &Row| !row.is_keyspace && sees_prefix(viewer, &row.name);
     let lists = vec![
         ("keyspaces", busiest_rows(members, &|row| row.is_keyspace, usize::MAX)),
         ("prefixes", busiest_rows(members, &is_visible_prefix, PREFIXES_MAX)),

@@ -2,7 +2,7 @@
 
 pub(crate) mod databases;
 pub mod permissions;
-pub mod reasons;
+pub mod viewer;
 
 use std::sync::{Arc, LazyLock};
 
@@ -35,6 +35,11 @@ impl Account {
         let digest = Sha256::digest(&name);
         let id = u64::from_be_bytes(*digest.first_chunk().expect("SHA-256 has 32 bytes"));
         Account { name, user, id }
+    }
+
+    /// An account that may do and see nothing.
+    pub fn nobody() -> Arc<Account> {
+        Arc::new(Account::new(Bytes::new(), User::default()))
     }
 
     pub(crate) fn is_operator(&self) -> bool {

@@ -9,7 +9,7 @@ use keypact_support::wording::counted;
 use super::condition::{Subject, Verdict};
 use super::{
     Case, Condition, CrowdedHost, Fault, Fields, Health, KeyspaceLayout, Kind, Layout, Message, Observation,
-    PartitionLayout, Quorum, Severity,
+    PartitionLayout, Quorum, Severity, Viewer,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,8 +39,13 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// A member that `nodes` lacks counts as down.
-    pub fn new(layout: Layout, mut nodes: SortedMap<u64, NodeState>) -> Snapshot {
+    /// A member that `nodes` lacks counts as down. The snapshot keeps only what the viewer may see.
+    pub fn new(layout: Layout, mut nodes: SortedMap<u64, NodeState>, viewer: &dyn Viewer) -> Snapshot {
+        for state in nodes.values_mut() {
+            if let NodeState::Observed(observation) = state {
+                observation.filter(viewer);
+            }
+        }
         let state = |id: &u64| (*id, nodes.remove(id).unwrap_or(NodeState::Down(None)));
         let nodes = layout.nodes.iter().map(state).collect();
         let mut snapshot = Snapshot {

@@ -26,6 +26,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod tools;
+mod viewer;
 
 pub use assess::{NodeState, Snapshot};
 pub use builds::awaited_build;
@@ -46,3 +47,4 @@ pub use stop::Obstacle;
 pub use table::{Case, Kind, Runbook, Severity, Step};
 pub use template::{duration, size};
 pub use tools::ToolFault;
+pub use viewer::{HIDDEN, Nobody, Quoted, Unrestricted, Viewer, hide_quoted_keys};

@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     fn snapshot(self) -> Snapshot {
-        Snapshot::new(self.layout, (1..).zip(self.nodes).collect())
+        Snapshot::new(self.layout, (1..).zip(self.nodes).collect(), &Unrestricted)
     }
 }
 

@@ -10,7 +10,7 @@ use super::cluster::Cluster;
 use super::regional_placement::{
     admit, catalog, cut_off, groups, located, location, ok, placement, until_placed,
 };
-use crate::health::{Health, Kind, Layout, NodeState, Observer, Snapshot};
+use crate::health::{Health, Kind, Layout, NodeState, Observer, Snapshot, Unrestricted};
 
 fn restart_in(cluster: &mut Cluster, node: u64, region: &str) {
     cluster.crash(node, true);
@@ -26,7 +26,8 @@ fn health(cluster: &Cluster, nodes: &[u64]) -> Health {
     let observe = |id: &u64| {
         (*id, NodeState::Observed(Observer::default().observe(&cluster.nodes[id], cluster.context())))
     };
-    Snapshot::new(Layout::of(&cluster.nodes[&nodes[0]]), nodes.iter().map(observe).collect()).assess()
+    Snapshot::new(Layout::of(&cluster.nodes[&nodes[0]]), nodes.iter().map(observe).collect(), &Unrestricted)
+        .assess()
 }
 
 fn unmet(cluster: &Cluster) -> Vec<String> {

@@ -9,7 +9,7 @@ use keypact_shared::api::options::NodeOptions;
 
 use super::cluster::{Cluster, World, members};
 use super::sizes::subset;
-use crate::health::{Layout, NodeState, Observer, Snapshot};
+use crate::health::{Layout, NodeState, Observer, Snapshot, Unrestricted};
 
 pub(super) fn location(region: &str) -> Location {
     Location::default().with_region(region).with_edge(region == "ship")
@@ -199,7 +199,8 @@ fn an_absent_edge_is_no_fault_and_serves_alone() {
     let observe = |id: u64| {
         (id, NodeState::Observed(Observer::default().observe(&cluster.nodes[&id], cluster.context())))
     };
-    let health = Snapshot::new(Layout::of(&cluster.nodes[&1]), (1..=3).map(observe).collect()).assess();
+    let health =
+        Snapshot::new(Layout::of(&cluster.nodes[&1]), (1..=3).map(observe).collect(), &Unrestricted).assess();
     assert_eq!(health.conditions, []);
     assert!(cluster.nodes[&1].replica_reports(cluster.context()).iter().all(|report| report.lag == 0));
     ok(&mut cluster, 1, "SET price 8");

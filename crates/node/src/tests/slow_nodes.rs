@@ -14,7 +14,7 @@ use super::cluster::Cluster;
 use super::sizes::{pairs, scale, subset};
 use super::wan::Wan;
 use crate::Event;
-use crate::health::{Kind, Layout, NodeState, Observer, Snapshot};
+use crate::health::{Kind, Layout, NodeState, Observer, Snapshot, Unrestricted};
 
 const REPLICATIONS: [&str; 3] = ["raft", "chain", "leader-follower ACKS 1"];
 
@@ -57,7 +57,8 @@ fn reported(cluster: &Cluster, at: u64) -> Vec<u64> {
     let node = &cluster.nodes[&at];
     let unobserved = cluster.nodes.keys().map(|id| (*id, NodeState::Unobserved));
     let own = NodeState::Observed(Observer::default().observe(node, cluster.context()));
-    let health = Snapshot::new(Layout::of(node), unobserved.chain([(at, own)]).collect()).assess();
+    let health =
+        Snapshot::new(Layout::of(node), unobserved.chain([(at, own)]).collect(), &Unrestricted).assess();
     health.conditions.iter().filter(|it| it.kind == Kind::NodeSlow).filter_map(|it| it.node).collect()
 }
 

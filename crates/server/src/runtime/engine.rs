@@ -360,8 +360,12 @@ impl Engine {
     pub(crate) async fn answer_http(self: Rc<Self>, mut questions: mpsc::Receiver<Question>) {
         while let Some(question) = questions.recv().await {
             let front = &mut self.core.borrow_mut().front;
+            let report = match &question.viewer {
+                Some(viewer) => Report::for_viewer(&front.sources(), viewer),
+                None => Report::of(&front.sources()),
+            };
             // Whoever asked may have gone.
-            let _ = question.answer.send(Box::new(Report::of(&front.sources())));
+            let _ = question.answer.send(Box::new(report));
             if let Some(siblings) = question.siblings.filter(|_| metrics::covers_service(&front.host)) {
                 front.cores.scrapes.start(&mut front.host, Box::new(|texts| _ = siblings.send(texts)));
                 self.touch();

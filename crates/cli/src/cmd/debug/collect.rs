@@ -45,7 +45,8 @@ struct Source {
 const STATUS: Source = Source {
     file: "status.json",
     description: "The node's view of the members, its replicas and the cluster's health",
-    command: "KEYPACT STATUS",
+    // Earlier releases ignore the option.
+    command: "KEYPACT STATUS REDACTED",
     redact: redact::document,
 };
 

@@ -47,7 +47,7 @@ fn policy(text: &str) -> String {
     text.split_once(" SPLIT ").map_or_else(|| text.to_owned(), |(rest, _)| format!("{rest} SPLIT {OMITTED}"))
 }
 
-/// The condition of a stopped replica goes on with the entry's keys.
+/// In an earlier release, the condition of a stopped replica goes on with the entry's keys.
 fn condition(text: &str) -> String {
     const STOPPED: &str = " stopped at entry ";
     text.split_once(STOPPED)

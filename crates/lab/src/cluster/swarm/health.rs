@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use keypact_node::internal::health::{self, Layout, NodeState, Observation, Obstacle, Snapshot};
+use keypact_node::internal::health::{
+    self, Layout, NodeState, Observation, Obstacle, Snapshot, Unrestricted,
+};
 use keypact_protocol::NodeId;
 use keypact_simulator::{MILLISECOND_NS, Observer, Violation};
 
@@ -27,7 +29,8 @@ impl Reports {
     /// The first reason for which `can-stop` refuses the node's service.
     pub(super) fn obstacle_to_stopping(&self, node: NodeId) -> Option<Obstacle> {
         let state = |(node, seen): (&NodeId, &Observation)| (node.0, NodeState::Observed(seen.clone()));
-        let snapshot = Snapshot::new(self.layout.clone(), self.observations.iter().map(state).collect());
+        let snapshot =
+            Snapshot::new(self.layout.clone(), self.observations.iter().map(state).collect(), &Unrestricted);
         snapshot.obstacles_to_stopping(&[node.0]).into_iter().next()
     }
 

@@ -10,7 +10,7 @@ use keypact_shared::api::config::NodeConfig;
 use keypact_shared::api::options::NodeOptions;
 
 use super::control::{ok, until_quiet};
-use crate::health::{Layout, NodeState, Snapshot};
+use crate::health::{Layout, NodeState, Snapshot, Unrestricted};
 use crate::tests::cluster::{Cluster, World};
 
 const KEYSPACES: [(&str, &str); 5] = [
@@ -137,7 +137,7 @@ fn lanes(cluster: &Cluster, keyspace: &str, replicas: usize) -> Vec<usize> {
 
 pub(super) fn snapshot(cluster: &Cluster) -> Snapshot {
     let states = cluster.nodes.keys().map(|id| (*id, NodeState::Unobserved));
-    Snapshot::new(Layout::of(&cluster.nodes[&1]), states.collect())
+    Snapshot::new(Layout::of(&cluster.nodes[&1]), states.collect(), &Unrestricted)
 }
 
 #[test]

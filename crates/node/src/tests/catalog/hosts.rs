@@ -5,7 +5,7 @@ use keypact_protocol::NodeId;
 use keypact_resp::Value;
 
 use super::control::{ok, until_quiet};
-use crate::health::{Kind, Layout, NodeState, Snapshot};
+use crate::health::{Kind, Layout, NodeState, Snapshot, Unrestricted};
 use crate::tests::cluster::Cluster;
 use crate::tests::sizes::subset;
 
@@ -40,7 +40,11 @@ fn nodes_on(layout: &str, host: char) -> Vec<u64> {
 
 fn snapshot(cluster: &Cluster) -> Snapshot {
     let layout = Layout::of(cluster.nodes.values().next().unwrap());
-    Snapshot::new(layout, cluster.nodes.keys().map(|id| (*id, NodeState::Unobserved)).collect())
+    Snapshot::new(
+        layout,
+        cluster.nodes.keys().map(|id| (*id, NodeState::Unobserved)).collect(),
+        &Unrestricted,
+    )
 }
 
 fn kinds(cluster: &Cluster) -> Vec<Kind> {
