@@ -34,6 +34,8 @@ USERS = {
 REPORTS = [
     "KEYPACT STATUS",
     "KEYPACT STATUS OBSERVED",
+    "KEYPACT RELAY 1 KEYPACT STATUS OBSERVED",
+    "KEYPACT HISTORY",
     "METRICS",
     "INFO everything",
     "KEYSPACE LIST",
@@ -265,3 +267,36 @@ def test_a_loss_report_names_keys_only_to_those_who_may_read_them(make_cluster, 
     for user in None, "metrics", "watcher", "shop":
         assert markers(node, user, ["k"]) == {}, user
     assert markers_in_bundle(node, tmp_path) == []
+
+
+@pytest.mark.long
+def test_a_stall_names_its_culprit_only_to_those_who_may_see_it(make_cluster, tmp_path):
+    """The replies come from a node that has only its peer's report."""
+    cluster = make_cluster(2, script_time_limit_ms=3_600_000)
+    leader = cluster.leader()
+    [other] = cluster.followers()
+    library = "#!lua name=library\nredis.register_function('marker_function', function() while true do end end)"
+    run(leader, ("FUNCTION", "LOAD", library), "CONFIG SET slowlog-log-slower-than -1")
+    add_users(leader)
+    places = ["/status", "/ready/cluster", "/console/api/health"]
+    with leader.connect() as culprit:
+        assert culprit("CLIENT", "SETNAME", "marker_client") == "OK"
+        culprit.send("FCALL", "marker_function", 1, "shop:marker_own")
+        wait_for(lambda: "marker_client" in get(other, "/status", "admin"), "the stall and its client", timeout=60)
+        # Routes that read keys would wait for the stalled partition.
+        seen = {user: {} for user in [None, *USERS]}
+        for user, found in seen.items():
+            for path in [*places, "/ready", "/metrics", "/console/api/cluster"]:
+                found[path] = set(MARKER.findall(get(other, path, user)))
+            if user:
+                done = other.cli("status", "--json", "--user", user, "--password", "secret", check=False)
+                found["keypact status"] = set(MARKER.findall(done.stdout + done.stderr))
+        assert markers_in_bundle(other, tmp_path) == []
+        assert leader("FUNCTION", "KILL") == "OK"
+
+    everything = {"marker_own", "marker_function", "marker_client"}
+    expected = {"admin": everything, "support": everything, "shop": {"marker_own"}}
+    for user, found in seen.items():
+        for place, shown in found.items():
+            has_viewer = place in [*places, "keypact status"]
+            assert shown == (expected.get(user, set()) if has_viewer else set()), (user, place)
