@@ -5,21 +5,41 @@ use super::{Runbook, Severity, Step, Wording, conditions};
 
 const START: Step =
     Step::command("On the host of each node that is down, start it.", "systemctl start keypact");
+const READ_EXIT: Step = Step::command(
+    "If it does not stay up, the end of its log gives [the cause](troubleshooting.md#a-node-exits-or-does-not-start).",
+    "journalctl -u keypact -n 50",
+);
+const CHECK_CUT_OFF: Step = Step::advice(
+    "If it runs already, repair the network between it and the others. Its peer port must be open in both directions.",
+);
+const SHOW_STATUS: Step = Step::command(
+    "See which other conditions there are. Those of nodes and links are the usual causes, so deal with them first.",
+    "keypact status",
+);
+const SHOW_LOAD: Step = Step::command(
+    "On its host, see whether it waits for a CPU (`r`, `st`), for the disk (`wa`) or for swap (`si`).",
+    "vmstat 1 5",
+);
+const SHOW_SPACE: Step =
+    Step::command("On the node's host, see which file system is short of space.", "df -h");
+const AWAIT_STOP: Step = Step::command(
+    "Before you stop any node, wait until the others can do without it.",
+    "keypact node can-stop NODE --wait 600",
+);
 const READ_LOG: Step =
     Step::command("Read the end of the node's log, on its host.", "journalctl -u keypact -n 50");
 const REPLACE: Step =
     Step::advice("If its host or disk is lost, [replace the node](nodes.md#replace-a-failed-node).");
 const FREE_SPACE: Step = Step::advice(
-    "On the node's host, delete other files or enlarge the volume. See [Disk](capacity.md#disk).",
+    "Delete other files there, enlarge the volume, or delete keys. Never delete a file of the data directory.",
 );
 const CHECK_NETWORK: Step = Step::advice(
-    "Check that the peer ports are open in both directions, and look for rejected connections in the logs.",
+    "Repair the network. The peer ports must be open in both directions, and a node logs each connection that it rejects.",
 );
 const SHOW_MOVES: Step = Step::command(
-    "Follow the moves. A move that waits names its obstacle.",
+    "Follow the moves. One that waits names its `obstacle`, which is usually a node that is down.",
     "redis-cli -h HOST -p PORT KEYSPACE MOVES",
 );
-const ADD_NODE: Step = Step::advice("[Add a node](nodes.md#add-a-node).");
 const LIST_READERS: Step =
     Step::command("List the readers, with their lag and their last error.", "keypact feed --readers");
 const FORGET_READER: Step =
@@ -29,7 +49,8 @@ conditions! {
     Restoring "restoring", Critical, alert after 1 min {
         meaning: "A restore is running or was interrupted, so its keyspaces refuse data commands.",
         runbook: [
-            Step::advice("If the restore still runs, wait for it. If it was interrupted, [run it again](backup.md#restore)."),
+            Step::advice("Find out whether `keypact restore` still runs. If so, wait for it, and keep clients away."),
+            Step::command("If it was interrupted, run it again, with the same source and [options](backup.md#restore).", "keypact restore SOURCE"),
             Step::command("To give it up instead, abort it. That deletes the keys that it has loaded.", "keypact restore --abort"),
         ],
         Restoring {
@@ -40,7 +61,11 @@ conditions! {
     }
     DiskFull "disk_full", Critical, alert after 1 min {
         meaning: "A node's disk is below its reserve, so its replicas take no writes.",
-        runbook: [Step::command("On the node's host, see which file system is full.", "df -h"), FREE_SPACE],
+        runbook: [
+            SHOW_SPACE,
+            FREE_SPACE,
+            Step::advice("The node resumes by itself once it has an eighth more than its [reserve](capacity.md#disk). It needs no restart."),
+        ],
         DiskFull {
             problem: "node {node} has a nearly full disk, so its replicas take no writes",
             advice: "free space or enlarge the volume",
@@ -49,18 +74,24 @@ conditions! {
     }
     EdgeOffline "edge_offline", Critical, alert after 1 min {
         meaning: "This edge site reaches no other node. The message lists what it still serves.",
-        runbook: [Step::advice("Repair the site's link. It then [catches up by itself](regions.md#offline-sites).")],
+        runbook: [
+            Step::command("At the site, see since when the node has been disconnected, and why.", "journalctl -u keypact -n 50"),
+            Step::advice("Repair the site's link. The node then [catches up by itself](regions.md#offline-sites)."),
+            Step::advice("Keep its data directory meanwhile, because it may have the only copy of the site's writes."),
+        ],
         EdgeOffline {
             problem: "this edge site is offline, and catches up when it reaches the other nodes again",
             advice: "it still serves {detail}",
-            next: Next::Runbook,
+            next: OnHost("journalctl -u keypact -n 50"),
         }
     }
     PartitionStopped "partition_stopped", Critical, alert after 1 min {
         meaning: "A write or an expiry has met a bug, and its partition has stopped.",
         runbook: [
             Step::advice("Stop the client that sends the command, because each new one stops the partition again."),
-            Step::command("[Refuse the entry](troubleshooting.md#a-partition-has-stopped).", "keypact keyspace refuse KEYSPACE ENTRY"),
+            Step::command("Refuse the entry that the message names. Its client gets an error, and no other write is lost.", "keypact keyspace refuse KEYSPACE ENTRY"),
+            Step::advice("If that does not print `resumed`, [look up its answer](troubleshooting.md#a-partition-has-stopped)."),
+            Step::command("Save the log of one of its nodes, and report the bug.", "journalctl -u keypact -n 500"),
         ],
         StoppedAtWrite {
             problem: "{partition} has stopped at entry {entry}[ ({command})] because of a bug",
@@ -82,7 +113,9 @@ conditions! {
         meaning: "Too few of a partition's replicas are up.",
         runbook: [
             START,
-            Step::advice("Only if they are lost for good, [recover from the survivors](backup.md#recover-from-a-lost-majority)."),
+            READ_EXIT,
+            CHECK_CUT_OFF,
+            Step::advice("Only if the nodes are lost for good, [recover from the survivors](backup.md#recover-from-a-lost-majority). That loses the writes that only the lost nodes had."),
         ],
         NoQuorum {
             problem: "{partition} has no quorum: it needs {limit} of its {detail} and has {value}",
@@ -91,8 +124,13 @@ conditions! {
         }
     }
     NoLeader "no_leader", Critical, alert after 1 min {
-        meaning: "A partition has no leader or chain head. Chain and leader-follower partitions have none while the catalog is unavailable.",
-        runbook: [START, CHECK_NETWORK, Step::advice("If the catalog is in etcd, check that etcd runs and that the nodes reach it.")],
+        meaning: "A partition has had no leader or chain head for ten election timeouts. Chain and leader-follower partitions have none while the catalog is unavailable.",
+        runbook: [
+            SHOW_STATUS,
+            START,
+            Step::advice("If the catalog is in etcd, check that etcd runs and that the nodes reach it. Never [restore it from a snapshot](nodes.md#lost-etcd)."),
+            Step::command("If all nodes run, read the log of one of the partition's nodes. Repeated elections point to [the network, a CPU or a disk](troubleshooting.md#leaders-keep-changing).", "journalctl -u keypact -n 50"),
+        ],
         NoLeader {
             problem: "{partition} has no leader",
             advice: "if that lasts, start the nodes that are down and check the network",
@@ -111,7 +149,11 @@ conditions! {
     }
     NoSpace "no_space", Critical, alert after 1 min {
         meaning: "Too few of a partition's replicas have disk space.",
-        runbook: [FREE_SPACE],
+        runbook: [
+            Step::command("On the host of each node that the message names, see which file system is short of space.", "df -h"),
+            FREE_SPACE,
+            Step::advice("Reads and deletions continue. Writes resume once [enough replicas have space](../reference/resources.md#a-full-disk)."),
+        ],
         NoSpace {
             problem: "{partition} refuses writes, because too few of its nodes have disk space",
             advice: "free space on them",
@@ -120,7 +162,12 @@ conditions! {
     }
     Stuck "stuck", Critical, alert after 1 min {
         meaning: "A leader has been unable to commit for ten election timeouts.",
-        runbook: [READ_LOG, CHECK_NETWORK, Step::advice("Check the [disks](nodes.md#slow-disks) of the partition's nodes.")],
+        runbook: [
+            Step::command("See whether nodes are slow or links are down, and how far the replicas lag.", "keypact status"),
+            READ_LOG,
+            Step::command("On each host that the message names, see whether a process hangs on the disk (`b`, `wa`).", "vmstat 1 5"),
+            Step::advice("Repair those [disks](nodes.md#slow-disks), or the network between the replicas. The partition then continues by itself."),
+        ],
         Stuck {
             problem: "{partition} is stuck: node {node} leads it but commits nothing",
             advice: "check the network between its replicas, and their disks",
@@ -141,7 +188,13 @@ conditions! {
     }
     NodeDown "node_down", Degraded, alert after 5 min {
         meaning: "A node does not answer.",
-        runbook: [START, READ_LOG, REPLACE],
+        runbook: [
+            START,
+            READ_EXIT,
+            CHECK_CUT_OFF,
+            Step::advice("If the message says that it does not accept the password, give all nodes the same `password`."),
+            REPLACE,
+        ],
         NodeDown {
             problem: "node {node} does not answer[: {detail}]",
             advice: "start it, or replace it if it is lost",
@@ -155,7 +208,12 @@ conditions! {
     }
     NodeNotReady "node_not_ready", Degraded, alert after 5 min {
         meaning: "A node runs, but its `/ready` fails.",
-        runbook: [Step::advice("After a start, wait until it has caught up and built its indexes."), READ_LOG, CHECK_NETWORK],
+        runbook: [
+            Step::advice("If the message says that it is catching up, wait. After a start, it also [builds its indexes](indexes.md#what-waits-for-a-build)."),
+            READ_LOG,
+            Step::advice("If it reaches no leader, repair the network. Its peer port must be open in both directions."),
+            Step::advice("If it was removed from the cluster, stop it. The reference lists the [other reasons](../reference/monitoring.md#readiness)."),
+        ],
         NodeNotReady {
             problem: "node {node} is not ready: {detail}",
             advice: "",
@@ -174,8 +232,9 @@ conditions! {
     PlacementUnmet "placement_unmet", Degraded, alert after 5 min {
         meaning: "The nodes do not meet a keyspace's regional options.",
         runbook: [
-            Step::command("List the nodes with their regions.", "keypact keyspace nodes"),
-            Step::advice("Correct a node's `region`, add a node, or [alter the keyspace's options](regions.md)."),
+            Step::command("List the nodes with their regions and zones.", "keypact keyspace nodes"),
+            Step::command("If a node has the wrong `region` or `zone`, correct that setting, and restart the node.", "systemctl restart keypact"),
+            Step::advice("Otherwise [add a node](nodes.md#add-a-node) where one is missing, or [alter the keyspace's options](regions.md#options)."),
         ],
         PlacementUnmet {
             problem: "keyspace {keyspace} is not placed as its options ask, and keeps its replicas until you correct the nodes' `region`, add a node or alter it: {detail}",
@@ -185,7 +244,10 @@ conditions! {
     }
     HostCrowded "host_crowded", Degraded, alert after 5 min {
         meaning: "A partition depends on one host, until its replicas have moved.",
-        runbook: [SHOW_MOVES, Step::advice("Do not stop [that host](nodes.md#several-nodes-on-one-host) meanwhile.")],
+        runbook: [
+            SHOW_MOVES,
+            Step::command("Before you stop [that host](nodes.md#several-nodes-on-one-host), wait until the others can do without it.", "keypact node can-stop NODE --whole-host --wait 600"),
+        ],
         HostCrowded {
             problem: "{partition} would not survive the loss of {detail}",
             advice: "replicas are moving to other hosts, as `KEYSPACE MOVES` shows",
@@ -194,21 +256,26 @@ conditions! {
     }
     ReplicaStopped "replica_stopped", Degraded, alert after 5 min {
         meaning: "One replica has met a bug in a write that others have applied.",
-        runbook: [READ_LOG, Step::command("Unless it cannot reload, restart its node.", "systemctl restart keypact"), REPLACE],
+        runbook: [
+            Step::command("Save the node's log, on its host, and report the bug.", "journalctl -u keypact -n 500"),
+            Step::advice("If the message says that it cannot reload, do not restart it. [The cluster rebuilds it](troubleshooting.md#a-replica-cannot-reload)."),
+            Step::command("Otherwise restart the node, once the others can do without it.", "keypact node can-stop NODE --wait 600 && systemctl restart keypact"),
+            Step::advice("If it stops again, upgrade to a release with a fix, or [replace the node](nodes.md#replace-a-failed-node)."),
+        ],
         ReplicaStopped {
             problem: "{partition} has a replica on node {node} that has stopped at entry {entry}[ ({command})] because of a bug",
             advice: "others have applied it, so restart, upgrade or replace that node",
-            next: OnHost("systemctl restart keypact"),
+            next: OnHost("keypact node can-stop {node} --wait 600 && systemctl restart keypact"),
         }
         ReplicaCannotReload {
             problem: "{partition} has a replica on node {node} that has stopped at entry {entry}[ ({command})] because of a bug, and cannot reload ({detail})",
             advice: "others have applied it, so wait for its rebuild, and replace that node if none begins",
-            next: Anywhere("keypact keyspace info {keyspace}"),
+            next: Anywhere("keypact status --check"),
         }
     }
     ReplicaDown "replica_down", Degraded, alert after 5 min {
         meaning: "A replica's node is down.",
-        runbook: [START, REPLACE],
+        runbook: [START, READ_EXIT, CHECK_CUT_OFF, REPLACE],
         ReplicaDown {
             problem: "{partition} is under-replicated: its replica on node {node} is down",
             advice: "start or replace that node",
@@ -217,7 +284,11 @@ conditions! {
     }
     ReplicaRebuilding "replica_rebuilding", Degraded, alert after 5 min {
         meaning: "A replica is receiving the partition's data, other than in a move.",
-        runbook: [Step::command("Wait for it before you stop another node.", "keypact node can-stop NODE --wait 600")],
+        runbook: [
+            Step::command("Wait until the condition ends. The replica needs no help, and receives up to `move_bytes_per_second`.", "keypact status --check"),
+            Step::command("If that takes longer than its size explains, read the log on its host.", "journalctl -u keypact -n 50"),
+            AWAIT_STOP,
+        ],
         ReplicaRebuilding {
             problem: "{partition} is under-replicated: its replica on node {node} is being rebuilt",
             advice: "wait for it before you stop a node",
@@ -226,7 +297,12 @@ conditions! {
     }
     ReplicaLagging "replica_lagging", Degraded, alert after 5 min {
         meaning: "A replica is ten election timeouts behind, reaches no leader, has no disk space, or has left its chain because its node is slow.",
-        runbook: [READ_LOG, Step::advice("Check that node's disk, CPU and network.")],
+        runbook: [
+            SHOW_STATUS,
+            READ_LOG,
+            SHOW_LOAD,
+            Step::advice("Give the node what it lacks: disk space, CPU time, a faster disk or a working network. It then catches up by itself."),
+        ],
         ReplicaBehind {
             problem: "{partition} is under-replicated: its replica on node {node} is behind",
             advice: "if that lasts, check that node's disk, CPU and network",
@@ -252,7 +328,8 @@ conditions! {
         meaning: "A partition has fewer replicas than `REPLICAS`.",
         runbook: [
             SHOW_MOVES,
-            Step::command("If there are too few nodes, [add one](nodes.md#add-a-node), or accept fewer replicas.", "keypact keyspace alter KEYSPACE --replicas COUNT"),
+            Step::advice("If nothing moves, there are too few nodes, so [add one](nodes.md#add-a-node)."),
+            Step::command("Or accept fewer replicas, and with them fewer tolerated failures.", "keypact keyspace alter KEYSPACE --replicas COUNT"),
         ],
         TooFewNodes {
             problem: "{partition} is under-replicated: it has {value} of {limit:replicas}",
@@ -267,7 +344,12 @@ conditions! {
     }
     FileDamaged "file_damaged", Degraded, alert after 5 min {
         meaning: "A node has found a damaged file, and has not replaced it yet.",
-        runbook: [Step::advice("Do not stop the node while it [replaces the file](nodes.md#damaged-files)."), READ_LOG, REPLACE],
+        runbook: [
+            Step::advice("Do not stop the node. It [writes the file again](nodes.md#damaged-files) from memory, and could not start without it."),
+            Step::command("That needs a quorum of the file's partitions, so see whether nodes are down, and start them.", "keypact status"),
+            READ_LOG,
+            Step::advice("If files are damaged repeatedly, replace the disk, and then [the node](nodes.md#replace-a-failed-node)."),
+        ],
         FileDamaged {
             problem: "node {node} is replacing its damaged file {detail}",
             advice: "do not stop it meanwhile, and check its disk",
@@ -278,7 +360,7 @@ conditions! {
         meaning: "A node listens beyond loopback, and some user needs no password.",
         runbook: [
             Step::command("Find the users that are marked `nopass`.", "redis-cli -h HOST -p PORT ACL LIST"),
-            Step::command("Give each a password.", "redis-cli -h HOST -p PORT ACL SETUSER NAME '>PASSWORD'"),
+            Step::command("Give each [a password](security.md#users), which its clients need from their next login on.", "redis-cli -h HOST -p PORT ACL SETUSER NAME '>PASSWORD'"),
         ],
         NoPassword {
             problem: "node {node} listens beyond loopback and needs no password for some user",
@@ -288,7 +370,11 @@ conditions! {
     }
     DiskLow "disk_low", Warning, alert after 15 min {
         meaning: "A node has less than twice its disk reserve free.",
-        runbook: [Step::command("On the node's host, see which file system is filling.", "df -h"), FREE_SPACE],
+        runbook: [
+            SHOW_SPACE,
+            FREE_SPACE,
+            Step::advice("Act before the free space falls to the [reserve](capacity.md#disk), where the node stops storing writes."),
+        ],
         DiskLow {
             problem: "node {node} is low on disk space",
             advice: "free space or enlarge the volume before it is full",
@@ -298,7 +384,8 @@ conditions! {
     MemoryOvercommitted "memory_overcommitted", Warning, alert after 15 min {
         meaning: "A node has too little memory for its `maxmemory`, or for its keyspaces' limits.",
         runbook: [
-            Step::command("Give it [more memory](capacity.md#memory), or lower its limit.", "redis-cli -h HOST -p PORT CONFIG SET maxmemory SIZE"),
+            Step::advice("Give the node [more memory](capacity.md#memory), if you can."),
+            Step::command("Otherwise lower its limit to the size in the message. If it holds more than that, it evicts keys or refuses writes.", "redis-cli -h HOST -p PORT CONFIG SET maxmemory SIZE"),
             Step::advice("Change the setting in its file too, so that it survives a restart."),
         ],
         MemoryOvercommitted {
@@ -309,7 +396,12 @@ conditions! {
     }
     NodeSlow "node_slow", Warning, alert after 15 min {
         meaning: "A node is much slower than the others, and gives up its roles.",
-        runbook: [READ_LOG, Step::advice("Check its CPU limit, its network and its disk. It [takes its roles back](nodes.md#slow-nodes) by itself.")],
+        runbook: [
+            SHOW_LOAD,
+            READ_LOG,
+            Step::advice("Lift its CPU limit, or repair its disk or network. It then [takes its roles back](nodes.md#slow-nodes) by itself."),
+            Step::advice("Its own clients stay slow until then, so send them to other nodes."),
+        ],
         SlowResponses {
             problem: "node {node} {detail}, so it gives up its roles where it can",
             advice: "check its CPU limit, its host and its network",
@@ -323,7 +415,11 @@ conditions! {
     }
     LinkRelayed "link_relayed", Warning, alert after 15 min {
         meaning: "A node reaches another only through a third.",
-        runbook: [READ_LOG, CHECK_NETWORK],
+        runbook: [
+            READ_LOG,
+            CHECK_NETWORK,
+            Step::advice("Until then, do not stop the node that relays."),
+        ],
         LinkRelayed {
             problem: "node {node} reaches {nodes} only through node {via}",
             advice: "check the network between them",
@@ -332,7 +428,11 @@ conditions! {
     }
     TooFewHosts "too_few_hosts", Warning, alert after 15 min {
         meaning: "A partition depends on one host, and no other can take its replicas.",
-        runbook: [Step::command("List the nodes with their hosts.", "keypact keyspace nodes"), ADD_NODE],
+        runbook: [
+            Step::command("List the nodes with their hosts.", "keypact keyspace nodes"),
+            Step::advice("[Add a node](nodes.md#add-a-node) on another host, or start one that is down. Replicas then move there by themselves."),
+            Step::advice("If there are three hosts already, choose a number of replicas that [fits them](../reference/node-operations.md#hosts)."),
+        ],
         TooFewHosts {
             problem: "{partition} would not survive the loss of {detail}",
             advice: "run nodes on more hosts",
@@ -341,7 +441,10 @@ conditions! {
     }
     ReplicasReduced "replicas_reduced", Warning, alert after 15 min {
         meaning: "A keyspace with `REPLICAS auto` has fewer replicas, because nodes are drained.",
-        runbook: [Step::command("[Add a node](nodes.md#add-a-node), or take the drained one back.", "keypact node drain NODE --cancel")],
+        runbook: [
+            Step::advice("If the drained node is to leave, [add another](nodes.md#add-a-node)."),
+            Step::command("Otherwise take it back.", "keypact node drain NODE --cancel"),
+        ],
         ReplicasReduced {
             problem: "keyspace {keyspace} keeps only {value} of its {limit:replicas}, because nodes are drained",
             advice: "add a node, or run `keypact node drain --cancel`",
