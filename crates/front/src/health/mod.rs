@@ -9,8 +9,8 @@ use keypact_node::Node;
 use keypact_node::internal::Feature;
 use keypact_node::internal::health::Layout;
 use keypact_node::internal::health::{
-    Health, Kind, Nobody, NodeState, Observation, Observer, ServiceMemory, Snapshot, Unrestricted, Viewer,
-    awaited_build, overcommit,
+    Health, Kind, Nobody, NodeState, Observation, Observer, ServiceMemory, Settling, Snapshot, Unrestricted,
+    Viewer, awaited_build, overcommit,
 };
 use keypact_node::internal::sorted::SortedMap;
 use keypact_protocol::{Context, NodeId};
@@ -41,6 +41,7 @@ pub(crate) struct Vitals {
 #[derive(Default)]
 pub(crate) struct HealthMonitor {
     observer: RefCell<Observer>,
+    settling: RefCell<Settling>,
     /// Whether this process has been ready with all of its replicas current.
     has_caught_up: Cell<bool>,
     /// When only its indexes could first keep it from that.
@@ -102,6 +103,7 @@ impl HealthMonitor {
     /// Observes this node. O(local replicas).
     fn observe(&self, node: &Node, vitals: &Vitals) -> Observation {
         let mut observed = self.observer.borrow_mut().observe(node, vitals.context);
+        self.settling.borrow_mut().annotate(&mut observed, node, vitals.context.now_ns);
         observed.reports.extend(overcommit(node, vitals.memory));
         Observation {
             not_ready: self.readiness(node, vitals).err(),

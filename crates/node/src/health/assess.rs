@@ -143,6 +143,10 @@ impl Snapshot {
             let stopped = super::quarantine::outage(self, partition);
             let outage = stopped.or_else(|| self.outage(partition, grants_leases));
             let verdicts = match outage.or_else(|| self.reported(partition).find(is_outage).cloned()) {
+                Some(outage) if self.is_settling(partition, &outage) => {
+                    health.unavailable_partitions += 1;
+                    self.replica_defects(partition)
+                }
                 Some(outage) => {
                     grants_leases &= partition.group != CATALOG.0 || outage.case == Case::NoSpace;
                     health.unavailable_partitions += 1;

@@ -16,7 +16,7 @@ use super::{Report, Start};
 use crate::Node;
 
 /// A replica lags once it lacks an entry that was committed this many election timeouts ago. A group is stuck after the same time.
-const LIMIT_TIMEOUTS: u64 = 10;
+pub(super) const LIMIT_TIMEOUTS: u64 = 10;
 /// A lagging replica has caught up once it has what was committed this long ago.
 const CAUGHT_UP_NS: u64 = 1_000 * MS;
 /// A replica that lacks this many entries lags however recent they are.
@@ -73,6 +73,12 @@ pub struct Observation {
     /// The groups whose replicas have not built their search indexes, in ascending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
     pub indexes: Vec<(u64, BuildState)>,
+    /// The groups whose replicas have only just begun to wait for a leader or for their data, in ascending order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
+    pub electing: Vec<u64>,
+    /// It has just started, so the peers that it misses may be up. That concerns only its own view, and is not sent.
+    #[serde(skip)]
+    pub is_connecting: bool,
     /// The conditions that it has judged itself. A new kind of condition goes here.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "trailing_list")]
     pub reports: Vec<Report>,
@@ -90,6 +96,7 @@ impl Observation {
             damaged: Vec::new(),
             stopped: Vec::new(),
             indexes: Vec::new(),
+            electing: Vec::new(),
             reports: Vec::new(),
             starts: Vec::new(),
             ..self.clone()

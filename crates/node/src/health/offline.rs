@@ -14,6 +14,7 @@ impl Snapshot {
         edges.len() < nodes.len()
             && edges.iter().any(|node| self.is_up(*node))
             && nodes.iter().all(|node| !self.is_up(*node) || edges.contains(node))
+            && !self.is_connecting()
     }
 
     /// The running edge nodes that have a copy of the partition.

@@ -176,6 +176,28 @@ fn each_state_of_a_partition_has_its_conditions_and_decides_whether_node_1_can_s
 }
 
 #[test]
+fn an_election_is_no_critical_condition_until_it_has_lasted() {
+    let electing = |cluster: Cluster, nodes: &[u64]| {
+        nodes.iter().fold(cluster, |cluster, node| cluster.observing(*node, |seen| seen.electing.push(GROUP)))
+    };
+    let leaderless = || cluster(RAFT).fault(&[1, 2, 3], Fault::NoLeader);
+    let unfounded = || cluster(Quorum::Chain).fault(&[1, 2, 3], Fault::Rebuilding);
+    let alone = || cluster(RAFT).down(&[2, 3]).fault(&[1], Fault::NoLeader);
+    let rows = [
+        (electing(leaderless(), &[1, 2, 3]), Severity::Degraded),
+        (electing(unfounded(), &[1]), Severity::Degraded),
+        (alone().observing(1, |seen| seen.is_connecting = true), Severity::Degraded),
+        // A node that restarts does not hide what the others have seen for long.
+        (electing(leaderless(), &[1, 2]), Severity::Critical),
+        (electing(alone(), &[1]), Severity::Critical),
+    ];
+    for (row, (cluster, worst)) in rows.into_iter().enumerate() {
+        let health = cluster.snapshot().assess();
+        assert_eq!((health.conditions[0].severity, health.unavailable_partitions), (worst, 1), "row {row}");
+    }
+}
+
+#[test]
 fn nodes_can_stop_only_if_a_failover_would_succeed_before_and_after_a_move() {
     let leased = |acks: usize| cluster(Quorum::Leased(acks + 1));
     let wide = |acks| leased(acks).placed(5, &[1, 2, 3, 4, 5], &[], &[]);
