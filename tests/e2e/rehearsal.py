@@ -126,10 +126,12 @@ class Operator:
 
     `env` adds variables to the shell, such as those for TLS, and `scrape` replaces the function of that name.
     `units` has systemd's units other than `keypact`, each an object with `start()`, `stop()` and `log()`.
+    `prefix` runs the shell elsewhere, such as in a node's network namespace.
     """
 
-    def __init__(self, nodes, directory, *, env=None, scrape=scrape, units=None):
+    def __init__(self, nodes, directory, *, env=None, scrape=scrape, units=None, prefix=()):
         self.nodes = nodes
+        self.prefix = prefix
         self.scrape = scrape
         self.units = units or {}
         self.directory = Path(tempfile.mkdtemp(prefix="operator-", dir=directory))
@@ -196,7 +198,7 @@ class Operator:
         requests_read, requests_write = os.pipe()
         answers_read, answers_write = os.pipe()
         shell = subprocess.Popen(
-            ["bash", "-e", "-c", line],
+            [*self.prefix, "bash", "-e", "-c", line],
             cwd=self.directory,
             env=self.env() | {"STAND_IN_REQUESTS": str(requests_write), "STAND_IN_ANSWERS": str(answers_read)},
             stdin=subprocess.DEVNULL,
@@ -228,7 +230,8 @@ class Operator:
 
     def conditions(self):
         """Those of `keypact status`, or `None` if it reaches no node."""
-        printed = keypact("status", "--json", check=False, env=self.env()).stdout
+        command = [*self.prefix, BINARY, "status", "--json"]
+        printed = subprocess.run(command, capture_output=True, env=self.env(), timeout=COMMAND_TIMEOUT_SECONDS).stdout
         return json.loads(printed).get("health", {}).get("conditions") if printed else None
 
     def wait_for_condition(self, kind, timeout=60, **fields):
