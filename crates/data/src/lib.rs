@@ -50,6 +50,7 @@ pub mod script;
 #[doc(hidden)]
 mod sort;
 mod store;
+mod summary;
 pub mod table;
 pub mod topic;
 pub mod transaction;
@@ -97,6 +98,7 @@ pub mod internal {
     pub use crate::script::source::Selects;
     pub use crate::sort::CompactSort;
     pub use crate::store::eviction::Cohort;
+    pub use crate::summary::{RequestSummary, escaped};
     pub use crate::table::across::Across;
     pub use crate::table::owner::Owner;
     pub use crate::values::rdb::format::FileFormat;

@@ -551,7 +551,7 @@ impl Inbound {
             .is_some_and(|stream| !stream.is_abandoned && env.now_ns() <= stream.used_ns + silence_ns)
     }
 
-    pub(crate) fn client_of(&self, id: u64) -> Option<(NodeId, SessionId)> {
+    pub fn client_of(&self, id: u64) -> Option<(NodeId, SessionId)> {
         self.streams.get(&id).map(|stream| (stream.sender.key.node, SessionId(stream.sender.key.session)))
     }
 

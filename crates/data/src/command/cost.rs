@@ -134,6 +134,16 @@ impl Estimates<'_> {
         self.store.local.observe_time(wall_ms);
         self.store.cohorts()
     }
+
+    /// About the size of the keys that have an expiry time. Unlike the cohorts, this leaves the eviction's random numbers alone.
+    pub fn expiring_bytes(&self) -> u64 {
+        self.store.expiring_bytes()
+    }
+
+    /// The largest of the first `count` keys in the table, and its size in memory.
+    pub fn largest_key(&self, count: usize) -> Option<(&[u8], u64)> {
+        self.store.largest_key(count)
+    }
 }
 
 /// The state of one estimate. Its lookups count neither as hits nor as accesses.

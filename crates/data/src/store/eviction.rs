@@ -232,6 +232,20 @@ impl Store {
         into_cohorts(keys, policy)
     }
 
+    pub(crate) fn expiring_bytes(&self) -> u64 {
+        let contents = &self.contents;
+        let sample = contents.deadlines.iter().take(COHORT_SAMPLES);
+        let sampled_bytes: u64 =
+            sample.map(|(deadline, at)| entry_bytes(contents.expiring(deadline, at))).sum();
+        let count = contents.deadlines.len();
+        sampled_bytes / count.clamp(1, COHORT_SAMPLES) as u64 * count as u64
+    }
+
+    pub(crate) fn largest_key(&self, count: usize) -> Option<(&[u8], u64)> {
+        let sizes = self.contents.iter().take(count).map(|slot| (slot.key(), entry_bytes(slot)));
+        sizes.max_by_key(|(_, bytes)| *bytes)
+    }
+
     fn sample(&self, count: usize) -> Vec<&Slot> {
         let contents = &self.contents;
         // Keys are in hash order, so a run from a random location is a random sample.

@@ -43,6 +43,7 @@ use keypact_resp::Value;
 use keypact_router::Services;
 use keypact_shared::env::notices::{Notice, Outcome};
 use keypact_shared::errors;
+use keypact_shared::ids::SessionId;
 use keypact_shared::peers::inquiry::Ids;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
@@ -165,6 +166,11 @@ impl Transactions {
         for (tag, request) in core::mem::take(&mut self.common.remainders) {
             self.start_driver(cx, caller, Some(tag), request);
         }
+    }
+
+    /// The connection whose transaction the driver with this number runs.
+    pub fn session_of(&self, driver: u64) -> Option<SessionId> {
+        self.drivers.get(&driver).map(|driver| driver.caller().session)
     }
 
     pub fn stats<'a>(

@@ -333,7 +333,7 @@ impl Reservations {
             reservation.spent_ns = cost_ns;
             let seed = cx.boot_id() ^ tags.allocate().wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let started = match reservation.take_round(cx, group, seed) {
-                Ok(round) => runs::start(cx, (group, owner), round, (!is_inline).then_some(cost_ns)),
+                Ok(round) => runs::start(cx, group, reservation.id, round, (!is_inline).then_some(cost_ns)),
                 Err(failure) => Started::Ended(Err(failure)),
             };
             cx.stop_if_in_doubt(group);

@@ -5,11 +5,12 @@ use keypact_data::script::Evaluation;
 use keypact_data::{Command, Partition};
 use keypact_protocol::GroupId;
 use keypact_router::Services;
+use keypact_router::replica::{Culprit, Sender};
 use keypact_shared::interpreters::{RunId, Runner};
 use keypact_shared::jobs::Output;
 use keypact_support::units::MS;
 
-use super::message::Response;
+use super::message::{AttemptId, Response};
 use super::round::{Evaluated, Ran, Round};
 use super::tag;
 
@@ -39,7 +40,8 @@ fn partition<'a>(cx: &'a mut Services<'_>, group: GroupId) -> &'a mut Partition 
 /// `long_ns` is the round's estimated cost if that rules out the main thread. Any other round is tried there first.
 pub(super) fn start(
     cx: &mut Services<'_>,
-    (group, owner): (GroupId, TransactionId),
+    group: GroupId,
+    id: AttemptId,
     mut round: Round,
     long_ns: Option<u64>,
 ) -> Started {
@@ -50,6 +52,8 @@ pub(super) fn start(
             Ran::Undone(unchanged) => round = unchanged,
         }
     }
+    let owner = id.owner();
+    let shown = call.as_ref().or(round.commands.first()).cloned();
     let mut scripts = None;
     let mut run = None;
     if let Some(call) = call {
@@ -81,6 +85,9 @@ pub(super) fn start(
             }
         }
     });
+    if let Some(command) = shown {
+        cx.attribute_loan(group, Culprit { command, sender: Some(Sender::Driver(id.node, id.driver)) });
+    }
     if run.is_some() {
         cx.allow_for_script(group);
     }

@@ -178,6 +178,11 @@ impl Evictions {
         self.occupancy.spillable_bytes
     }
 
+    /// What the node's limit counts of it, as of the last flush.
+    pub(crate) fn counted_bytes(&self) -> u64 {
+        fixed_bytes(self.occupancy)
+    }
+
     /// Makes changes of its size count towards this keyspace. Returns the size accounted so far.
     pub(crate) fn count_towards(&mut self, keyspace: Option<KeyspaceId>) -> u64 {
         self.counted_in = keyspace;
@@ -189,7 +194,7 @@ impl Evictions {
         self.second_copy.is_some()
     }
 
-    pub(crate) fn evicts(&self, shared: &Shared) -> bool {
+    pub fn evicts(&self, shared: &Shared) -> bool {
         shared.eviction_of_group(self.group) != Eviction::NoEviction
     }
 

@@ -23,7 +23,8 @@ use crate::protocols::readers::staleness::Staleness;
 use crate::replica::{Core, Freshness};
 
 enum Waiter {
-    Stream(Origin),
+    /// With its number in the order of arrival.
+    Stream(Origin, u64),
     Transaction(TransactionId, Vec<Lock>),
 }
 
@@ -98,6 +99,8 @@ pub struct LockQueue {
     waiting: VecDeque<Waiter>,
     /// What the first command of each waiting stream needs.
     streams: Table<Origin, Vec<Lock>>,
+    /// Counts the streams that have begun to wait.
+    arrivals: u64,
     wanted: Wanted,
     /// The applied index when the waiters were last examined; `None` if they must be examined again.
     examined_at: Option<u64>,
@@ -110,6 +113,14 @@ impl LockQueue {
         self.last_command = core.view.last;
     }
 
+    /// The number of the stream that has waited longest. It stays in the queue until the locks are free, even if its command times out.
+    pub(crate) fn oldest_stream(&self) -> Option<u64> {
+        self.waiting.iter().find_map(|waiter| match waiter {
+            Waiter::Stream(_, number) => Some(*number),
+            Waiter::Transaction(..) => None,
+        })
+    }
+
     /// Has the next flush examine the waiters.
     pub(crate) fn reexamine(&mut self) {
         self.examined_at = None;
@@ -119,7 +130,7 @@ impl LockQueue {
         let mut streams = 0;
         for waiter in &self.waiting {
             match waiter {
-                Waiter::Stream(origin) => {
+                Waiter::Stream(origin, _) => {
                     assert!(self.streams.contains_key(origin), "the locks of a waiting stream are known");
                     streams += 1;
                 }
@@ -183,7 +194,8 @@ impl LockQueue {
         }
         self.wanted.add(&locks);
         if self.streams.insert(origin, locks).is_none() {
-            self.waiting.push_back(Waiter::Stream(origin));
+            self.arrivals += 1;
+            self.waiting.push_back(Waiter::Stream(origin, self.arrivals));
         }
         false
     }
@@ -233,7 +245,7 @@ impl LockQueue {
         self.granted = Default::default();
         self.last_command = Default::default();
         self.examined_at = Default::default();
-        self.waiting.retain(|waiter| matches!(waiter, Waiter::Stream(_)));
+        self.waiting.retain(|waiter| matches!(waiter, Waiter::Stream(..)));
     }
 
     /// Asks for locks, which [`LockQueue::take_granted`] reports. Returns `false` if they are taken and the caller may not wait.
@@ -329,7 +341,7 @@ impl LockQueue {
             match &waiter {
                 Waiter::Transaction(owner, locks) if self.try_reserve(*owner, locks, core) => continue,
                 Waiter::Transaction(_, locks) => self.wanted.add(locks),
-                Waiter::Stream(origin) => {
+                Waiter::Stream(origin, _) => {
                     // A resumed command keeps its place until it has had its turn.
                     self.wanted.add(&self.streams[origin]);
                     if !self.is_locked(&self.streams[origin], core) {
@@ -349,7 +361,7 @@ impl LockQueue {
     /// After a change of leader, waiting commands may belong elsewhere.
     pub(crate) fn resume_waiters(&self, group: GroupId, env: &mut Env<'_>) {
         for waiter in &self.waiting {
-            if let Waiter::Stream(origin) = waiter {
+            if let Waiter::Stream(origin, _) = waiter {
                 env.shared.resumes.push_back(Resume::Stream(group, *origin));
             }
         }

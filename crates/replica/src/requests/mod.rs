@@ -26,6 +26,7 @@ use keypact_shared::wire::readers::Probe;
 use keypact_support::table::Table;
 
 use crate::changes::tracking::Client;
+use crate::health::obstruction::Sender;
 use crate::replica::Core;
 use crate::requests::relocation::Ownership;
 
@@ -193,6 +194,10 @@ impl Requests {
     /// The client whose write this is.
     pub(crate) fn client_of(&self, id: RequestId) -> Option<Client> {
         if let Pending::Write { client, .. } = self.get(id)? { Some(*client) } else { None }
+    }
+
+    pub(crate) fn sender_of(&self, id: RequestId) -> Option<Sender> {
+        self.client_of(id).map(|(node, session)| Sender::Client(node, session))
     }
 
     pub(crate) fn at(&mut self, id: RequestId) -> Option<&mut Pending> {

@@ -31,6 +31,7 @@ use keypact_support::units::MS;
 
 use super::{Read, Requests};
 use crate::checkpoints::Checkpoints;
+use crate::health::obstruction::{Culprit, Sender};
 use crate::memory::misses::MissTally;
 use crate::replica::Core;
 use crate::replica::core::loan::{Borrower, Terms, loan_overdue_ns};
@@ -259,10 +260,12 @@ impl Reads {
         let wall_ms = core.context(env.context).wall_ms;
         let cost_ns = core.partition().map_or(0, |partition| partition.estimates().cost_ns(&command));
         let terms = Terms::new(Borrower::Read(ticket), cost_ns, checkpoints, env).metered(Purpose::Reads, 0);
+        let culprit = Culprit { command: command.clone(), sender: Some(Sender::Stream(ticket.origin)) };
         let job = core.lend_for_attempts(terms, env, move |partition| {
             let value = partition.spiller().load_and_read(wall_ms, &command);
             (!meter::is_contended()).then(|| ending_of(command.clone(), value))
         });
+        core.partition.attribute(culprit);
         self.running.insert(job, (ticket, 0));
         true
     }

@@ -164,6 +164,12 @@ impl Scripts {
         matches!(&self.phase, Phase::Staging(staging) if staging.progress_ns >= since_ns)
     }
 
+    /// The request that a worker evaluates. Only the first of a batch may take long.
+    pub(crate) fn evaluated_request(&self) -> Option<(RequestId, &Command)> {
+        let (id, command) = self.held.front().filter(|_| matches!(self.phase, Phase::Evaluating { .. }))?;
+        Some((*id, command))
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Idle) && self.commits.is_empty()
     }

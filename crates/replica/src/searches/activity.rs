@@ -10,7 +10,7 @@ use super::indexer::Indexer;
 /// The memory of one or more indexes.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct IndexMemory {
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// The part that belongs to existing keys, and is freed with them.
     pub(crate) evictable_bytes: u64,
     /// The part that belongs to removed keys, and that the next updates will free.

@@ -3,7 +3,7 @@
 use keypact_data::Partition;
 use keypact_data::internal::spill::Load;
 use keypact_protocol::GroupId;
-use keypact_replica::{Replica, loan_overdue_ns};
+use keypact_replica::{Culprit, Replica, loan_overdue_ns};
 use keypact_shared::env::notices::Notice;
 use keypact_shared::jobs::{Jobs, Lane, Owner};
 
@@ -78,5 +78,11 @@ impl Services<'_> {
     ) {
         let replica = self.plane.groups.get_mut(group).expect("the caller has seen its partition");
         replica.lend_for((self.module, tag), cost_ns, known_bytes, &mut self.env, attempt);
+    }
+
+    /// Names the request for which the partition has just been lent, for the status of a stall.
+    pub fn attribute_loan(&mut self, group: GroupId, culprit: Culprit) {
+        let replica = self.plane.groups.get_mut(group).expect("the caller has just lent its partition");
+        replica.core.partition.attribute(culprit);
     }
 }

@@ -6,6 +6,15 @@ use core::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct JobId(pub(crate) u64);
 
+impl JobId {
+    /// Later jobs have higher numbers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn number(self) -> u64 {
+        self.0
+    }
+}
+
 /// A computation that owns its inputs and uses no files but spill files. It may run on any thread, at any later time.
 pub struct Job {
     pub id: JobId,

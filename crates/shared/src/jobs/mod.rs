@@ -529,6 +529,18 @@ impl Jobs {
         self.entries.values().filter_map(|entry| entry.owner.group())
     }
 
+    /// The oldest job that reads values which a command of this group waits for.
+    pub fn oldest_disk_read(&self, group: GroupId) -> Option<JobId> {
+        let is_read = |entry: &Entry| entry.lane == Lane::Misses && entry.owner.group() == Some(group);
+        self.entries.iter().find(|(_, entry)| is_read(entry)).map(|(id, _)| *id)
+    }
+
+    /// Whether the job has its memory, and waits for its lane's turn.
+    pub fn awaits_worker(&self, id: JobId) -> bool {
+        let queue = self.entries.get(&id).and_then(|entry| self.lanes.get(&entry.lane));
+        queue.is_some_and(|queue| queue.waiting.iter().any(|job| job.id == id))
+    }
+
     pub fn has_memory_waiters(&self) -> bool {
         self.memory.has_waiters()
     }

@@ -19,7 +19,7 @@ const DATA: Crate = Crate {
         Layer::new("partition", "partition"),
         Layer::new(
             "services",
-            "acl backup blocking demand describe indexing once quarantine rdb script topic transaction usage",
+            "acl backup blocking demand describe indexing once quarantine rdb script summary topic transaction usage",
         ),
         Layer::new("exports", "internal"),
     ],

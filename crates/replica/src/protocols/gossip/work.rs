@@ -64,6 +64,8 @@ pub(super) struct Work {
     change: Option<(JobId, u64)>,
     /// The clocks when that job began.
     change_began: Context,
+    /// The client's write that it executes, if it is not a merge or another step.
+    write: Option<(RequestId, Command)>,
     reads: SortedMap<JobId, (RequestId, u64)>,
     queue: VecDeque<Input>,
     queued_bytes: usize,
@@ -207,6 +209,16 @@ fn without(reply: Value, unlisted: Option<&Fences>) -> Value {
 }
 
 impl GossipAdapter {
+    /// The job behind which all inputs queue.
+    pub(crate) fn changing_job(&self) -> Option<JobId> {
+        self.work.change.map(|(job, _)| job)
+    }
+
+    /// The client's write that this job executes.
+    pub(crate) fn running_write(&self) -> Option<&(RequestId, Command)> {
+        self.work.write.as_ref()
+    }
+
     fn settings(&self, fx: &Effects<'_>) -> Settings {
         let mut settings = self.settings;
         settings.is_version_2 = !fx.shared.catalog.supports(Feature::GossipTypes);
@@ -319,9 +331,11 @@ impl GossipAdapter {
     ) -> Result<(), Refusal> {
         let origin = self.admit_change(fx)?;
         let claim = Claim { purpose: Purpose::Evaluations, bytes: command.encoded_len() };
+        self.work.write = Some((id, command.clone()));
         self.attempt_change(Some(claim), cost_ns, fx, move |copy| {
             let value = unless_contended(copy.execute(|state| execute(&mut state.0, id, &command, origin)))?;
             Some(attaching(acked, value, move |adapter, executed, fx| {
+                adapter.work.write = None;
                 adapter.answer(id, acked.is_some(), executed, fx)
             }))
         });

@@ -21,6 +21,7 @@ use keypact_support::units::MS;
 
 use super::loan::{Borrower, Terms};
 use crate::checkpoints::Checkpoints;
+use crate::health::obstruction::Culprit;
 use crate::health::quarantine::Failure;
 use crate::replica::Core;
 use crate::requests::Requests;
@@ -263,12 +264,18 @@ pub(crate) fn lend(
         (false, false) => 0,
     };
     let bytes = if holds_memory { 0 } else { claimed_bytes(partition, first, command.as_ref(), env) };
+    // The main thread has stopped at the first entry, so that is the long one.
+    let sender = first.request.and_then(|id| requests.sender_of(id));
+    let culprit = command.filter(|_| is_decoded).map(|command| Culprit { command, sender });
     let count = count_for_job(&core.output.deliveries, requests, checkpoints.requested_index());
     let entries: VecDeque<Delivery> = core.output.deliveries.drain(..count).collect();
     let terms = Terms::new(Borrower::Entries, estimate_ns, checkpoints, env).metered(Purpose::Entries, bytes);
     let refused = core.refused.clone();
     let small_bytes = env.shared.jobs.account().small_bytes();
     core.lend(terms, env, move |partition| apply_in_job(partition, entries, &refused, small_bytes));
+    if let Some(culprit) = culprit {
+        core.partition.attribute(culprit);
+    }
     true
 }
 

@@ -23,6 +23,7 @@ use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 
 use crate::checkpoints::{Checkpoints, Encoded, encode_ahead};
+use crate::health::obstruction::Culprit;
 use crate::maintenance::catch_up_on_background_work;
 use crate::requests::origins::Origins;
 
@@ -125,6 +126,8 @@ pub struct Loan {
     /// `None` while the partition is in quarantine.
     job: Option<JobId>,
     pub(crate) borrower: Borrower,
+    /// The request that the job runs. The queue of scripts knows its own.
+    pub(crate) culprit: Option<Culprit>,
     summary: Summary,
     overdue_ns: u64,
     /// How long the job may take.
@@ -142,6 +145,7 @@ impl Loan {
         Box::new(Loan {
             job,
             borrower,
+            culprit: None,
             summary,
             overdue_ns,
             allowed_ns: 0,
@@ -150,6 +154,14 @@ impl Loan {
             adjustments: Vec::new(),
             notices: Vec::new(),
         })
+    }
+
+    pub(crate) fn job(&self) -> Option<JobId> {
+        self.job
+    }
+
+    pub(crate) fn has_waiting_streams(&self) -> bool {
+        !self.streams.is_empty()
     }
 
     /// Tells the modules and the streams that the partition is back.
@@ -292,6 +304,12 @@ impl Holding {
     /// Extends the loan that has just begun, because its job runs a script, which may use its whole time limit.
     pub fn allow_for_script(&mut self, group: GroupId, env: &mut Env<'_>) {
         self.allow(env.shared.options.script_limits.time_ms().saturating_mul(MS), group, env);
+    }
+
+    /// Records the request for which the loan has just begun.
+    pub fn attribute(&mut self, culprit: Culprit) {
+        let Holding::Lent(loan) = self else { unreachable!("the caller has just lent it") };
+        loan.culprit = Some(culprit);
     }
 
     /// Keeps a job from becoming overdue while it waits for memory.

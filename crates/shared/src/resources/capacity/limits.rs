@@ -39,6 +39,14 @@ impl Limit {
         self.observe(self.used_bytes);
     }
 
+    pub fn limit_bytes(&self) -> u64 {
+        self.limit_bytes
+    }
+
+    pub fn used_bytes(&self) -> u64 {
+        self.used_bytes
+    }
+
     pub fn observe(&mut self, used_bytes: u64) {
         let growth =
             used_bytes.wrapping_sub(core::mem::replace(&mut self.used_bytes, used_bytes)).cast_signed();
@@ -75,7 +83,7 @@ impl Limit {
     /// Whether the limit is exceeded and eviction cannot make room. A partition that `evicts` can always displace other keys, while one
     /// that does not may grow only if eviction can remove the whole excess.
     #[inline]
-    fn refuses(&self, evicts: impl Fn() -> bool) -> bool {
+    pub fn refuses(&self, evicts: impl Fn() -> bool) -> bool {
         match (self.excess_bytes(), self.evictable_bytes) {
             (0, _) => false,
             (_, Some(0)) => true,
