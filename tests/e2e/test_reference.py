@@ -122,7 +122,10 @@ def collect_metrics(nodes) -> dict[str, Metric]:
                 add_metrics(metrics, https(node, "/metrics"))
         return {name for name, metric in metrics.items() if metric.labels is None}
 
-    for keyspace in ["item REPLICAS 1 HOME us READERS eu FEED 1mb STORAGE disk", "order REPLICAS 1 HOME eu"]:
+    for keyspace in [
+        "item REPLICAS 1 HOME us READERS eu FEED 1mb STORAGE disk",
+        "order REPLICAS 1 HOME eu MAXMEMORY 1gb",
+    ]:
         create = ["KEYSPACE", "CREATE", *keyspace.split()]
         wait_for(lambda create=create: call(first, *create) == "OK", f"the regions of {keyspace}")
     cursor = call(first, "FEED", "READ", "item", "$")[0]

@@ -234,6 +234,8 @@ features! {
     HostFigures = 6,
     /// The table of the slots that nodes list at their own ports, and servers that tell each other how many keys they have.
     Shares = 6,
+    /// Servers ask each other who has sent a request that stalls a partition, and cores tell each other what fills their memory.
+    Culprits = 6,
 }
 
 impl Feature {

@@ -61,6 +61,7 @@ pub mod internal {
         Share, Storage, check_region_name, core_address, option_table,
     };
     pub use keypact_controller::ChangeStatus;
+    pub use keypact_data::internal::escaped;
     pub use keypact_features::{
         AbortReason, EXEC_ABORTED, FeedReader, FrontEnd, FrontStep, NO_SUCH_TARGET, OpenTransaction,
         Remainder, RetentionReport, StoredIndex, TrackingOptions, TrackingStats, library_source,

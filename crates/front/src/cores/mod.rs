@@ -14,7 +14,7 @@ pub(crate) mod sheet;
 pub(crate) mod survey;
 
 use keypact_node::Node;
-use keypact_node::internal::health::ServiceMemory;
+use keypact_node::internal::health::{LimitUse, ServiceMemory};
 use keypact_node::internal::sorted::SortedMap;
 use keypact_node::internal::{Core, Feature};
 use keypact_protocol::NodeId;
@@ -180,6 +180,13 @@ impl Cores {
             available_bytes: self.memory.limit_bytes,
             cores: self.count,
         }
+    }
+
+    /// What all cores together use of the service's `maxmemory`.
+    pub(crate) fn memory_use(&self, node: &Node) -> LimitUse {
+        let siblings = self.siblings.values().map(|state| state.pinned_bytes);
+        let used_bytes = siblings.fold(LimitUse::of_node(node).used_bytes, u64::saturating_add);
+        LimitUse { used_bytes, limit_bytes: self.memory.maxmemory_bytes }
     }
 
     /// The memory of the machine or the container; 0 if it is unknown.

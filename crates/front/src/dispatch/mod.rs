@@ -360,6 +360,7 @@ impl Front {
             context: self.host.platform.context(),
             is_open: self.access.exposure.is_open(),
             memory: self.cores.service_memory(),
+            memory_use: self.cores.memory_use(&self.host.node),
         };
         Sources {
             host: &self.host,

@@ -276,6 +276,7 @@ impl Front {
             }
             MessageKind::Clients => self.receive_client_request(from, from_bytes(body)?),
             MessageKind::Census => self.census.receive(host, from, from_bytes(body)?),
+            MessageKind::Culprits => self.health.culprits.receive(host, from, from_bytes(body)?),
             MessageKind::Cores => self.receive_from_sibling(from, from_bytes(body)?),
         }
         Ok(())

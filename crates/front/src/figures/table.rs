@@ -4,6 +4,7 @@
 //! their places, and adds the figures that are not metrics.
 
 use keypact_data::containment::contained_count;
+use keypact_node::internal::health::LimitUse;
 
 use super::row::{Metric, Value, counter, gauge, histogram};
 use super::series::{self, by, by_change, by_disk_keyspace, by_group, by_keyspace, by_purpose, by_reader};
@@ -181,6 +182,14 @@ pub(super) const METRICS: &[Metric] = &[
     // Memory
     gauge("memory_limit_bytes", "The cgroup's memory limit or physical memory, 0 if unknown",
         &|r| Value::Bytes(r.memory_limit_bytes())).info("memory_limit").merged(Same),
+    gauge("maxmemory_bytes", "The node's maxmemory, or a core's present share of it; 0 without a limit",
+        &|r| LimitUse::of_node(r.node).limit_bytes),
+    gauge("maxmemory_used_bytes", "Memory that counts against it, which leaves out the values that can move to disk",
+        &|r| LimitUse::of_node(r.node).used_bytes),
+    gauge("keyspace_maxmemory_bytes", "The MAXMEMORY of each keyspace that has one, and a local replica",
+        &|r| by("keyspace", LimitUse::of_keyspaces(r.node).map(|(name, it)| (name, it.limit_bytes)))),
+    gauge("keyspace_maxmemory_used_bytes", "Data that counts against it: one copy of all partitions, also of those elsewhere",
+        &|r| by("keyspace", LimitUse::of_keyspaces(r.node).map(|(name, it)| (name, it.used_bytes)))),
     gauge("memory_budget_bytes", "Memory that the node may use besides its data",
         &|r| Value::Bytes(r.memory.node.budget.total)).info("memory_budget"),
     gauge("memory_used_bytes", "The memory of the process, by what it holds", &|r| by("use", r.memory_uses().by_name())),

@@ -1,5 +1,6 @@
 //! This node's view of the cluster's health. The node observes itself, sends the observation to its peers, and keeps theirs.
 
+mod culprits;
 mod history;
 pub(crate) mod space;
 
@@ -9,12 +10,13 @@ use keypact_node::Node;
 use keypact_node::internal::Feature;
 use keypact_node::internal::health::Layout;
 use keypact_node::internal::health::{
-    Health, Kind, Nobody, NodeState, Observation, Observer, ServiceMemory, Settling, Snapshot, Unrestricted,
-    Viewer, awaited_build, overcommit,
+    Health, Kind, LimitUse, Nobody, NodeState, Observation, Observer, ServiceMemory, Settling, Snapshot,
+    Unrestricted, Viewer, awaited_build, overcommit,
 };
 use keypact_node::internal::sorted::SortedMap;
 use keypact_protocol::{Context, NodeId};
 
+use self::culprits::Culprits;
 use self::history::History;
 use crate::disk::Level;
 use crate::host::Host;
@@ -36,6 +38,7 @@ pub(crate) struct Vitals {
     /// Whether other machines can log in as some user without a password.
     pub(crate) is_open: bool,
     pub(crate) memory: ServiceMemory,
+    pub(crate) memory_use: LimitUse,
 }
 
 #[derive(Default)]
@@ -49,6 +52,7 @@ pub(crate) struct HealthMonitor {
     /// The last observation sent, and when.
     sent: Option<(u64, Observation)>,
     history: History,
+    pub(crate) culprits: Culprits,
     /// The inputs of the assessment that `history` has last seen: the catalog's revision, and this node's observation.
     assessed: Option<(u64, Observation)>,
     /// Each peer's latest observation, and when it arrived.
@@ -105,6 +109,7 @@ impl HealthMonitor {
         let mut observed = self.observer.borrow_mut().observe(node, vitals.context);
         self.settling.borrow_mut().annotate(&mut observed, node, vitals.context.now_ns);
         observed.reports.extend(overcommit(node, vitals.memory));
+        observed.reports.extend(self.culprits.reports(node, vitals));
         Observation {
             not_ready: self.readiness(node, vitals).err(),
             is_stopping: vitals.is_stopping,
@@ -143,6 +148,7 @@ impl HealthMonitor {
     /// Runs once a second. A healthy node sends a few bytes to each peer every [`REFRESH_NS`].
     pub(super) fn share_observation(&mut self, host: &mut Host, vitals: &Vitals) {
         let own = Observation { starts: Vec::new(), ..self.observe(&host.node, vitals) };
+        self.culprits.tick(host, vitals);
         let now_ns = host.platform.now_ns();
         let known_peers = self.peers.len();
         self.peers.retain(|id, (at_ns, _)| now_ns < *at_ns + EXPIRY_NS && !own.unreachable.contains(id));

@@ -38,6 +38,8 @@ pub(crate) enum MessageKind {
     Cores,
     /// The numbers of keys, for `INFO`.
     Census,
+    /// The clients of stalled partitions, and what fills the memory of a core.
+    Culprits,
 }
 
 impl MessageKind {
@@ -47,7 +49,7 @@ impl MessageKind {
 
     fn traffic(self, bytes: usize) -> Traffic {
         match self {
-            Self::Announcement | Self::Tenants => Traffic::Control,
+            Self::Announcement | Self::Tenants | Self::Culprits => Traffic::Control,
             // The bulk connection may be busy with the write that a claim is for.
             Self::Claims => Traffic::Control,
             // The bulk connection may be busy with the very snapshot that the observation is about.

@@ -160,7 +160,7 @@ impl Snapshot {
                         verdicts.push(verdict);
                     }
                     health.under_replicated_partitions += usize::from(!verdicts.is_empty());
-                    verdicts.extend(self.memory_limits(partition));
+                    verdicts.extend(super::memory::refusals(self, &keyspace.name, partition));
                     verdicts.extend(self.reported(partition).cloned());
                     verdicts.extend(partition.crowded.iter().map(CrowdedHost::verdict));
                     verdicts
@@ -306,11 +306,6 @@ impl Snapshot {
             verdicts.push(Verdict::new(case, fields));
         }
         verdicts
-    }
-
-    fn memory_limits(&self, partition: &PartitionLayout) -> impl Iterator<Item = Verdict> {
-        let full = partition.holders().filter(|node| self.has(partition, *node, Fault::MemoryFull));
-        full.map(|node| Verdict::at(node, Case::MemoryFull, Fields::default()))
     }
 
     fn reduced_by_draining(&self, keyspace: &KeyspaceLayout) -> Option<Verdict> {

@@ -33,6 +33,8 @@ enum Origin {
     NodesDown,
     /// The same trouble of one node, or of none, in any number of keyspaces.
     Shared(Kind, Option<u64>),
+    /// The same, as far as the next command and the culprit's command are the same too. Otherwise one would hide another.
+    Remedy(Kind, Option<u64>, String, Option<String>),
     /// The condition at this position stands alone.
     Alone(usize),
 }
@@ -64,6 +66,15 @@ impl Snapshot {
                 }
                 Kind::PlacementUnmet | Kind::ReplicasReduced | Kind::FollowerOmitsKeyspace => {
                     Origin::Alone(at)
+                }
+                Kind::PartitionStalled | Kind::MemoryFull | Kind::MemoryLow => {
+                    let next_command = condition.parts.next_command.clone();
+                    Origin::Remedy(
+                        condition.kind,
+                        condition.node,
+                        next_command,
+                        condition.fields.command.clone(),
+                    )
                 }
                 kind if condition.keyspace.is_some() => Origin::Shared(kind, condition.node),
                 _ => Origin::Alone(at),

@@ -79,6 +79,8 @@ impl Message {
             "node" => verdict.node.map(Value::Number),
             "first_node" => places.first().map(|place| Value::Number(place.node)),
             "redis_cli" => places.first().and_then(redis_cli).map(Value::Words),
+            // A client's node is the last that a stall concerns.
+            "client_redis_cli" => places.last().and_then(redis_cli).map(Value::Words),
             "keyspace" => subject.keyspace().map(|name| Value::Text(name.to_owned())),
             "partition" => subject.partition_name().map(Value::Text),
             _ => field(&verdict.fields, name),
@@ -144,12 +146,19 @@ fn redis_cli(place: &Place) -> Option<String> {
     Some(format!("redis-cli -h {} -p {}", shell_word(host), shell_word(port)))
 }
 
+/// The description of a client that is still connected begins as its line in `CLIENT LIST` does.
+fn client_id(client: &str) -> Option<u64> {
+    let (id, _) = client.strip_prefix("id=")?.split_once(' ')?;
+    id.parse().ok()
+}
+
 fn field(fields: &Fields, name: &str) -> Option<Value> {
     let text = match name {
         "value" => return fields.value.map(Value::Number),
         "limit" => return fields.limit.map(Value::Number),
         "via" => return fields.via.map(Value::Number),
         "nodes" => return (!fields.nodes.is_empty()).then(|| Value::Text(numbered(&fields.nodes))),
+        "client_id" => return client_id(fields.client.as_ref()?).map(Value::Number),
         "key" => &fields.key,
         "command" => &fields.command,
         "client" => &fields.client,

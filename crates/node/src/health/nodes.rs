@@ -4,7 +4,7 @@ use keypact_shared::wire::slowness::Symptom;
 use keypact_support::unknown_variant;
 
 use super::condition::{Subject, Verdict};
-use super::{Case, Condition, Fields, NodeState, Observation, Snapshot};
+use super::{Case, Condition, Fields, Kind, NodeState, Observation, Snapshot};
 
 pub(super) fn conditions(snapshot: &Snapshot) -> Vec<Condition> {
     let mut verdicts = Vec::new();
@@ -71,7 +71,8 @@ fn reported(snapshot: &Snapshot) -> Vec<Condition> {
     let mut conditions = Vec::new();
     for (node, observation) in snapshot.observations() {
         for report in observation.reports.iter().filter(|report| report.group.is_none()) {
-            let Some(case) = report.case() else { continue };
+            // A full memory limit is shown for each partition that it stops.
+            let Some(case) = report.case().filter(|case| case.kind() != Kind::MemoryFull) else { continue };
             let subject = report.keyspace.as_deref().map_or(Subject::Cluster, Subject::Keyspace);
             conditions.push(snapshot.condition(&subject, Verdict::at(node, case, report.fields.clone())));
         }

@@ -20,6 +20,17 @@ pub struct ServiceMemory {
     pub cores: u64,
 }
 
+impl ServiceMemory {
+    fn needed_bytes(self, data_bytes: u64) -> u64 {
+        data_bytes.saturating_add(data_bytes / 2).saturating_add(self.cores.saturating_mul(CORE_BYTES))
+    }
+
+    /// Whether a `maxmemory` of this size would fit, as far as is known.
+    pub(super) fn allows_mib(self, mib: u64) -> bool {
+        self.available_bytes == 0 || self.needed_bytes(mib.saturating_mul(MIB)) <= self.available_bytes
+    }
+}
+
 /// Reports a service whose data may grow beyond what its memory can hold. The first core reports for its service, and a gateway holds
 /// no data. O(partitions of the keyspaces with a limit).
 pub fn overcommit(node: &Node, memory: ServiceMemory) -> Option<Report> {
@@ -32,7 +43,7 @@ pub fn overcommit(node: &Node, memory: ServiceMemory) -> Option<Report> {
         bytes => bytes,
     };
     let for_cores_bytes = memory.cores.saturating_mul(CORE_BYTES);
-    let needed_bytes = data_bytes.saturating_add(data_bytes / 2).saturating_add(for_cores_bytes);
+    let needed_bytes = memory.needed_bytes(data_bytes);
     // Rounded up, because the kernel and the division among the cores round a limit down.
     let available_mib = memory.available_bytes.div_ceil(MIB);
     if data_bytes == 0 || needed_bytes / MIB <= available_mib {

@@ -350,3 +350,36 @@ fn a_node_cannot_stop_while_others_lack_its_indexes() {
         }
     }
 }
+
+#[test]
+fn a_stalled_partition_is_unavailable_and_its_client_is_disconnected_at_its_own_node() {
+    let fields = Fields {
+        value: Some(12_000),
+        command: Some("SORT".to_owned()),
+        client: Some("id=4000000000007 addr=10.1.1.1:5000 name=report node=4".to_owned()),
+        ..Fields::nodes([4])
+    };
+    let report = Report::of_partition(Case::StalledByCommand, GROUP, fields);
+    let stalled = cluster(RAFT).located(["eu/a"; 5]).observing(2, |seen| seen.reports.push(report));
+    let health = stalled.snapshot().assess();
+    assert_eq!((health.is_healthy(), health.unavailable_partitions), (false, 1));
+    let [condition] = &health.conditions[..] else { panic!("{:?}", health.conditions) };
+    assert_eq!(condition.parts.next_command, "redis-cli -h 10.0.0.4 -p 7001 CLIENT KILL ID 4000000000007");
+}
+
+#[test]
+fn a_full_partition_has_the_next_command_for_its_own_limit() {
+    let fields = || Fields { proposal: Some("40mb".to_owned()), ..Fields::measured(33, 32) };
+    let of_node = || Report::of_node(Case::NodeMemoryFull, fields());
+    let of_keyspace = |name| Report::of_keyspace(Case::KeyspaceMemoryFull, name, fields());
+    for (reports, next_command) in [
+        (vec![of_keyspace("other"), of_node()], "redis-cli -h 10.0.0.1 -p 7001 CONFIG SET maxmemory 40mb"),
+        (vec![of_keyspace("k"), of_node()], "keypact keyspace alter k --maxmemory 40mb"),
+        (Vec::new(), "keypact keyspace info k"),
+    ] {
+        let full = cluster(RAFT).located(["eu/a"; 5]).fault(&[1], Fault::MemoryFull);
+        let health = full.observing(1, |seen| seen.reports = reports).snapshot().assess();
+        let [condition] = &health.conditions[..] else { panic!("{:?}", health.conditions) };
+        assert_eq!((condition.parts.next_command.as_str(), health.unavailable_partitions), (next_command, 0));
+    }
+}

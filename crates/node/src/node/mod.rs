@@ -46,7 +46,7 @@ pub struct Node {
     pub(crate) plane: DataPlane,
     sessions: Sessions,
     pub(crate) controller: Controller,
-    transactions: Transactions,
+    pub(crate) transactions: Transactions,
     backups: Backups,
     feeds: Feeds,
     acl: Acl,

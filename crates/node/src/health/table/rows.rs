@@ -44,6 +44,21 @@ const LIST_READERS: Step =
     Step::command("List the readers, with their lag and their last error.", "keypact feed --readers");
 const FORGET_READER: Step =
     Step::command("If the tool is retired, delete its reader.", "keypact feed KEYSPACES --forget READER");
+const RAISE_NODE_LIMIT: Step = Step::command(
+    "If it is a node's `maxmemory` and the host has [enough memory](capacity.md#memory), raise it there and in the node's settings file.",
+    "redis-cli -h HOST -p PORT CONFIG SET maxmemory SIZE",
+);
+const RAISE_KEYSPACE_LIMIT: Step = Step::command(
+    "If it is a keyspace's own limit, raise that.",
+    "keypact keyspace alter KEYSPACE --maxmemory SIZE",
+);
+const FIND_LARGE_KEYS: Step = Step::command(
+    "To free memory instead, find the largest keys, and delete or shorten them.",
+    "redis-cli -h HOST -p PORT --memkeys",
+);
+const EVICT: Step = Step::advice(
+    "Let a cache [evict](../build/caching.md#eviction), and move data that must stay to a [disk keyspace](disk-keyspaces.md).",
+);
 
 conditions! {
     Restoring "restoring", Critical, alert after 1 min {
@@ -174,12 +189,65 @@ conditions! {
             next: OnHost("journalctl -u keypact -n 50"),
         }
     }
+    PartitionStalled "partition_stalled", Critical, alert after 0 min {
+        meaning: "A job has held a partition for 10 s, or commands have waited at it for that long.",
+        runbook: [
+            Step::command("If the message names a script, stop it at any node. Its writes are discarded.", "redis-cli -h HOST -p PORT SCRIPT KILL"),
+            Step::command("Stop a function likewise.", "redis-cli -h HOST -p PORT FUNCTION KILL"),
+            Step::command("Any other command runs to its end. Disconnect its client at the client's own node, and stop that application.", "redis-cli -h HOST -p PORT CLIENT KILL ID CLIENT_ID"),
+            Step::command("If commands wait for locks, find the [transaction](../reference/transaction-rules.md#txn-list-and-txn-info) that has them.", "redis-cli -h HOST -p PORT TXN LIST"),
+            Step::command("If they wait for memory, see [which requests hold it](capacity.md#large-requests).", "redis-cli -h HOST -p PORT INFO memory"),
+            Step::advice("If they wait for the disk, check that node's disk. Otherwise give [long commands](capacity.md#long-commands) a keyspace of their own."),
+        ],
+        StalledByScript {
+            problem: "{partition} has been stalled on node {node} for {value:duration} by a script[ ({command})][ with the key '{key}'][ from the client {client}][; {detail}]",
+            advice: "stop it at any node, which discards its writes",
+            next: Anywhere("{redis_cli} SCRIPT KILL"),
+        }
+        StalledByFunction {
+            problem: "{partition} has been stalled on node {node} for {value:duration} by a function[ ({command})][ with the key '{key}'][ from the client {client}][; {detail}]",
+            advice: "stop it at any node, which discards its writes",
+            next: Anywhere("{redis_cli} FUNCTION KILL"),
+        }
+        StalledByCommand {
+            problem: "{partition} has been stalled on node {node} for {value:duration} by a long command[ ({command})][ with the key '{key}'][ from the client {client}][; {detail}]",
+            advice: "it cannot be interrupted, so wait for its end, and keep its client from sending another",
+            next: Anywhere("{client_redis_cli} CLIENT KILL ID {client_id}"),
+        }
+        StalledForMemory {
+            problem: "{partition} has been stalled on node {node} for {value:duration} by a job[ ({command})][ with the key '{key}'][ from the client {client}], which waits for memory",
+            advice: "see which requests hold the memory, or raise maxmemory",
+            next: Anywhere("{redis_cli} INFO memory"),
+        }
+        StalledByLocks {
+            problem: "{partition} has been stalled on node {node} for {value:duration} by the locks of a transaction",
+            advice: "repair the other partitions of that transaction, or its coordinator",
+            next: Anywhere("{redis_cli} TXN LIST"),
+        }
+        StalledByDisk {
+            problem: "{partition} has been stalled on node {node} for {value:duration} by a read of values from disk",
+            advice: "check that node's disk",
+            next: OnHost("vmstat 1 5"),
+        }
+        StalledByWork {
+            problem: "{partition} has been stalled on node {node} for {value:duration} by {detail}",
+            advice: "if that lasts, check that node's CPU and disk",
+            next: OnHost("vmstat 1 5"),
+        }
+    }
     MemoryFull "memory_full", Critical, alert after 1 min {
         meaning: "A partition refuses writes at the node's or the keyspace's memory limit.",
-        runbook: [
-            Step::command("See how much the keyspace holds.", "keypact keyspace info KEYSPACE"),
-            Step::advice("Delete keys, raise the limit, or [choose an eviction policy](../build/caching.md#eviction)."),
-        ],
+        runbook: [RAISE_NODE_LIMIT, RAISE_KEYSPACE_LIMIT, FIND_LARGE_KEYS, EVICT],
+        NodeMemoryFull {
+            problem: "{partition} refuses writes at a memory limit on node {node}: the node uses {value:bytes} of its maxmemory of {limit:bytes}, and {detail}[, much of it in the key '{key}']",
+            advice: "delete keys, choose an EVICTION policy, or give the node more memory[ by raising maxmemory to {proposal}]",
+            next: Anywhere("{redis_cli} CONFIG SET maxmemory {proposal}"),
+        }
+        KeyspaceMemoryFull {
+            problem: "{partition} refuses writes at a memory limit on node {node}: keyspace {keyspace} holds {value:bytes} of its own MAXMEMORY of {limit:bytes}[, much of it in the key '{key}']",
+            advice: "delete keys, choose an EVICTION policy, or raise the keyspace's MAXMEMORY",
+            next: Anywhere("keypact keyspace alter {keyspace} --maxmemory {proposal}"),
+        }
         MemoryFull {
             problem: "{partition} refuses writes at a memory limit on node {node}",
             advice: "delete keys, choose an EVICTION policy, or raise the node's maxmemory or the keyspace's MAXMEMORY",
@@ -379,6 +447,20 @@ conditions! {
             problem: "node {node} is low on disk space",
             advice: "free space or enlarge the volume before it is full",
             next: OnHost("df -h"),
+        }
+    }
+    MemoryLow "memory_low", Warning, alert after 1 min {
+        meaning: "Data that can be neither evicted nor moved to disk fills 90 % of a node's or a keyspace's memory limit. The warning ends below 85 %.",
+        runbook: [RAISE_NODE_LIMIT, RAISE_KEYSPACE_LIMIT, FIND_LARGE_KEYS, EVICT],
+        NodeMemoryLow {
+            problem: "node {node} is low on memory, and will refuse writes at its maxmemory of {limit:bytes}: it uses {value:bytes}, and {detail}[, much of it in the key '{key}']",
+            advice: "delete keys, choose an EVICTION policy, or give the node more memory[ by raising maxmemory to {proposal}]",
+            next: Anywhere("{redis_cli} CONFIG SET maxmemory {proposal}"),
+        }
+        KeyspaceMemoryLow {
+            problem: "keyspace {keyspace} is low on memory, and will refuse writes at its own MAXMEMORY of {limit:bytes}: it holds {value:bytes}[, much of it in the key '{key}']",
+            advice: "delete keys, choose an EVICTION policy, or raise the keyspace's MAXMEMORY",
+            next: Anywhere("keypact keyspace alter {keyspace} --maxmemory {proposal}"),
         }
     }
     MemoryOvercommitted "memory_overcommitted", Warning, alert after 15 min {
