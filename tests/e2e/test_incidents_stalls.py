@@ -7,6 +7,7 @@ from contextlib import ExitStack
 import pytest
 from harness import Error, wait_for
 from rehearsal import Operator, rehearses
+from test_gateways import gateway_of
 
 pytestmark = pytest.mark.long
 
@@ -27,9 +28,9 @@ def connect(stack, node, name):
     return connection
 
 
-def described(connection, node, name):
+def described(connection, node_id, name):
     host, port = connection.socket.getsockname()
-    return f"id={connection('CLIENT', 'ID')} addr={host}:{port} name={name} node={node.id}"
+    return f"id={connection('CLIENT', 'ID')} addr={host}:{port} name={name} node={node_id}"
 
 
 def health(node):
@@ -47,7 +48,7 @@ def test_an_endless_script_from_another_node_is_named_and_stopped(make_cluster, 
     follower = cluster.followers()[0]
     with ExitStack() as stack:
         culprit = connect(stack, follower, "nightly-report")
-        client = described(culprit, follower, "nightly-report")
+        client = described(culprit, follower.id, "nightly-report")
         culprit.send("EVAL", ENDLESS, 1, "sum\n\x1bmary")
         incident = operator.notice("partition_stalled", keyspace="default", client=client)
         assert incident.condition["command"] == f"EVALSHA {DIGEST}"
@@ -113,3 +114,18 @@ def test_a_partition_that_waits_for_a_worker_names_the_script_that_has_it(make_c
         assert waiting["key"] == by_half[0] and "name=culprit " in waiting["client"]
         assert node("SCRIPT", "KILL") == "OK"
         wait_for(lambda: not stalls(node), "the end of both")
+
+
+def test_the_client_of_a_gateway_is_still_named_after_it_is_disconnected(make_cluster, tmp_path):
+    cluster = make_cluster(1, **NO_TIME_LIMIT)
+    [node] = cluster.nodes
+    with gateway_of(cluster, tmp_path / "gateway") as gateway:
+        with gateway.wait_ready().connect() as culprit:
+            assert culprit("CLIENT", "SETNAME", "report") == "OK"
+            client = described(culprit, gateway.status()["node"], "report")
+            culprit.send("EVAL", ENDLESS, 1, "k")
+            wait_for(lambda: [row.get("client") for row in stalls(node)] == [client], "its client", 60)
+            assert gateway("CLIENT", "KILL", "ID", client.split()[0].removeprefix("id=")) == 1
+        assert [row["client"] for row in stalls(node)] == [client]
+        assert gateway("SCRIPT", "KILL") == "OK"
+        wait_for(lambda: not stalls(node), "the end of the stall")
