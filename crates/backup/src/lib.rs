@@ -10,6 +10,7 @@ mod directory;
 mod encoding;
 mod location;
 mod manifest;
+mod named_readers;
 mod reader;
 mod refusal;
 mod series;
@@ -29,6 +30,7 @@ pub mod internal {
     pub use crate::differences::{CopyInfo, CopyWriter, Differences, Reach, StoredCopy};
     pub use crate::encoding::{Encoding, Keys, Protection};
     pub use crate::manifest::FeedStart;
+    pub use crate::named_readers::NamedReader;
     pub use crate::series::{Series, WriterLock};
 }
 

@@ -76,6 +76,7 @@ pub use crate::policy::{
 };
 pub use crate::tables::fences::Fences;
 pub use crate::tables::followers::{Attachment, Destination, FollowerRun, Followers, LateFence, NewEpoch};
+pub use crate::tables::readers::InheritedCursor;
 pub use crate::tables::refusals::{EntryId, Refusal, Refusals, Remedy};
 pub use crate::tables::restoring::Restoring;
 pub use crate::tables::shares::{Share, Shares};

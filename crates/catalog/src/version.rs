@@ -236,6 +236,8 @@ features! {
     Shares = 6,
     /// Servers ask each other who has sent a request that stalls a partition, and cores tell each other what fills their memory.
     Culprits = 6,
+    /// A recovery or restore carries the named readers over, each with the cluster that it followed in place of a cursor.
+    InheritedReaders = 6,
 }
 
 impl Feature {

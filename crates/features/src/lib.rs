@@ -30,7 +30,7 @@ mod transaction;
 
 pub use crate::acl::Acl;
 pub use crate::backup::indexes::StoredIndex;
-pub use crate::backup::layout::KeyspaceSummary;
+pub use crate::backup::layout::{KeyspaceSummary, READERS_TABLE};
 pub use crate::backup::marker::is_restore_unfinished;
 pub use crate::backup::salvage::transactions::TransactionReport;
 pub use crate::backup::salvage::{BestCopies, Loss, PartitionReport, Salvaged};

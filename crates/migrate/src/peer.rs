@@ -19,6 +19,7 @@ const MAX_BULK_BYTES: u64 = 512 << 20;
 /// Makes a Keypact connection's reads linearizable, whatever a keyspace's `READS`.
 const LATEST: &[&[u8]] = &[b"SESSION", b"SET", b"LATEST"];
 const KEYPACT_DATABASES: u64 = 16;
+const OTHER_CLUSTER: &str = "a node of another cluster answers at its address";
 
 pub(super) struct Peer(BufReader<Box<dyn Socket>>);
 
@@ -38,6 +39,11 @@ pub(super) type Reply = Result<Vec<Vec<u8>>, String>;
 
 pub(super) fn unexpected() -> io::Error {
     io::Error::other("unexpected reply; is this a Redis port, and does it need TLS?")
+}
+
+/// Whether no node of the cluster could be reached, and another cluster has the address of one.
+pub(crate) fn has_met_other_cluster(error: &io::Error) -> bool {
+    error.to_string().contains(OTHER_CLUSTER)
 }
 
 impl Server {
@@ -90,7 +96,7 @@ impl Server {
         if let Some(expected) = &self.cluster_id {
             let info = peer.call(&[b"INFO", b"server"])?.unwrap_or_default().concat();
             if cluster_id_in(&String::from_utf8_lossy(&info)) != expected {
-                return Err(io::Error::other("a node of another cluster answers at its address"));
+                return Err(io::Error::other(OTHER_CLUSTER));
             }
         }
         // Other servers refuse it, and their primaries have no stale reads.

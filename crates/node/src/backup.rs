@@ -5,7 +5,7 @@
 use keypact_data::Partition;
 use keypact_features::BestCopies;
 #[doc(hidden)]
-pub use keypact_features::DRAINED;
+pub use keypact_features::{DRAINED, READERS_TABLE};
 pub use keypact_features::{FORMAT, KeyspaceSummary, Loss, PartitionReport, Salvaged, TransactionReport};
 
 use crate::Node;

@@ -63,6 +63,13 @@ impl Identity {
         Some(keypact_front::text::hex(&mac.chain_update(b"keypact operator 1").finalize().into_bytes()))
     }
 
+    /// The cluster's id as `INFO` shows it, and as tools know it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn public_cluster_id(&self) -> String {
+        keypact_front::text::public_cluster_id(self.cluster_id)
+    }
+
     /// The identities of a new cluster's nodes, one per member, with new random id, hash key and secret.
     #[must_use]
     pub fn of_new_cluster(name: &str, members: &[Member]) -> Vec<Identity> {

@@ -86,6 +86,8 @@ bugs! {
     (BackupEndsEarly, "backup-ends-early", "swarm", "a followed backup stops without reading the feed up to a barrier"),
     (BackupThinsCopies, "backup-thins-copies", "swarm", "a followed backup deletes periodic copies whatever --keep says, and a restore takes an older one"),
     (BackupOmitsKeyspace, "backup-omits-keyspace", "swarm", "a followed backup goes on although a keyspace was created without a feed, or has lost its feed"),
+    (BackupFollowsStranger, "backup-follows-stranger", "swarm", "a followed backup continues with any cluster at its address, even an empty one"),
+    (BackupPrunesEarlierCluster, "backup-prunes-earlier-cluster", "swarm", "after a recovery or restore, --keep deletes the moments before the incident"),
     (FollowerIgnoresMark, "follower-ignores-mark", "swarm", "a follower applies a write that its leader has refused as too costly"),
     (SlowNodeStaysOut, "slow-node-stays-out", "swarm", "a node that was slow does not return to its chains"),
     (StandbyEndsEarly, "standby-ends-early", "swarm", "an export counts as caught up without reading the feed up to a barrier"),

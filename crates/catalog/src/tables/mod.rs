@@ -3,6 +3,7 @@
 pub(crate) mod distances;
 pub(crate) mod fences;
 pub(crate) mod followers;
+pub(crate) mod readers;
 pub(crate) mod refusals;
 pub(crate) mod restoring;
 pub(crate) mod shares;

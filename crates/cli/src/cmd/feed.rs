@@ -142,6 +142,12 @@ impl Reading {
         if let Some(name) = &self.reader {
             match feed.open(Start::Reader(name.clone())).await {
                 Err(FeedError::Refused(reply)) if reply.code == "NOREADER" => {}
+                // This cluster has no cursor for it either, and a copy leaves nothing out.
+                Err(FeedError::Gap(reply)) if self.copy && reply.message.contains("an earlier cluster") => {
+                    note(format!(
+                        "warning: {name} followed an earlier cluster, so it starts again with a copy"
+                    ));
+                }
                 opened => return Ok((feed, opened.map_err(|error| self.failure(error))?)),
             }
         }
@@ -224,7 +230,12 @@ impl Reading {
     }
 
     fn failure(&self, error: FeedError) -> Failure {
+        let is_foreign =
+            matches!(&error, FeedError::Refused(reply) if reply.message.starts_with("invalid cursor"));
         let advice = match (&self.reader, error.needs_copy()) {
+            _ if is_foreign => {
+                "\nIf the cluster was recovered, restored or replaced, start again with --copy.".to_owned()
+            }
             (Some(name), true) => format!("\nTo start again, use --forget {name}, and then --copy."),
             (None, true) => "\nTo start again, use --copy.".to_owned(),
             (_, false) => String::new(),

@@ -1,7 +1,8 @@
 //! What the named consumers of change feeds mean for creating and dropping keyspaces (`docs/decisions/0085`).
 
 use keypact_catalog::{
-    Catalog, DEFAULT_KEYSPACE, Feature, KeyspaceDescriptor, KeyspaceState, Policy, Replication, Table,
+    Catalog, DEFAULT_KEYSPACE, Feature, InheritedCursor, KeyspaceDescriptor, KeyspaceState, Policy,
+    Replication, Table,
 };
 
 /// The size of a new feed if no keyspace has one.
@@ -11,6 +12,8 @@ const FEED_BYTES_DEFAULT: u64 = 64 << 20;
 fn followed(catalog: &Catalog) -> impl Iterator<Item = &[u8]> {
     let is_restoring = catalog.tables().rows(Table::Backup).next().is_some();
     let rows = catalog.tables().rows(Table::FeedReaders).filter(move |_| !is_restoring);
+    // The reader of an earlier cluster needs a new copy in any case, and may never come.
+    let rows = rows.filter(|(_, value)| !InheritedCursor::is_in_row(value));
     // A row's key begins with the consumer's name.
     rows.flat_map(|(key, _)| key.split(|byte| b" ,".contains(byte)).skip(1))
 }

@@ -14,6 +14,10 @@ use keypact_support::unknown_variant;
 pub(super) const TABLES: [Table; 6] =
     [Table::Scripts, Table::Functions, Table::Settings, Table::Topics, Table::Users, Table::Indexes];
 
+/// Names the rows of named readers. No backup's stream has them: a restore adds them for a cluster that lists its own in `BACKUP INFO`.
+#[doc(hidden)]
+pub const READERS_TABLE: u64 = 255;
+
 /// A keyspace in a backup.
 #[derive(Clone, Debug)]
 #[non_exhaustive]

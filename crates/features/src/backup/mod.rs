@@ -16,7 +16,7 @@ mod sources;
 
 use bytes::Bytes;
 use capture::Capture;
-use keypact_catalog::{Feature, KeyspaceState, Restoring};
+use keypact_catalog::{Catalog, Feature, KeyspaceState, Restoring};
 use keypact_data::{Command, describe};
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
@@ -32,6 +32,8 @@ use marker::Scope;
 use message::Message;
 use restore::Restore;
 use sources::Sources;
+
+use crate::feed::consumers::{self, FeedReader};
 
 /// Names the record stream that this release reads and writes.
 pub const FORMAT: &str = "keypact-backup-1";
@@ -275,5 +277,16 @@ fn info(cx: &Services<'_>, backup: Option<&Capture>) -> Value {
         ("time_ms", Value::Integer(cx.wall_ms().cast_signed())),
     ];
     let skipped = backup.map(|capture| ("skipped_nodes", capture.describe_skipped(cx)));
-    Value::Map(fields.into_iter().chain(skipped).map(|(name, value)| (Value::bulk(name), value)).collect())
+    let readers = catalog.supports(Feature::InheritedReaders).then(|| ("readers", describe_readers(catalog)));
+    let fields = fields.into_iter().chain(skipped).chain(readers);
+    Value::Map(fields.map(|(name, value)| (Value::bulk(name), value)).collect())
+}
+
+/// Each named reader's name and keyspaces, and the earlier cluster that it followed or else null.
+fn describe_readers(catalog: &Catalog) -> Value {
+    let describe = |reader: FeedReader| {
+        let earlier = reader.earlier_cluster().map_or(Value::Null, |id| Value::bulk(id.to_owned()));
+        Value::Array(vec![Value::bulk(reader.name), Value::bulk(reader.keyspaces), earlier])
+    };
+    Value::Array(consumers::stored_in(catalog).map(describe).collect())
 }

@@ -235,7 +235,7 @@ impl Restore {
     pub(super) fn finish(&mut self, cx: &Services<'_>) -> Result<(), ErrorReply> {
         self.begin_command(cx)?;
         self.is_last_command = true;
-        let mut rows = core::mem::take(&mut self.router).finish()?;
+        let mut rows = core::mem::take(&mut self.router).finish(cx)?;
         // An empty entry reveals whether a failover lost the last ones.
         self.steps.extend([Step::Everywhere(Operation::Load(&[])), Step::Survey, Step::Replicate]);
         let is_total = |change: &RecordChange| matches!(change, RecordChange::Put { table: Table::Topics, value, .. } if value == "total");
@@ -247,7 +247,10 @@ impl Restore {
             rows.insert(0, (0, RecordChange::Clear { table: Table::Functions }));
         }
         // Users change together with the marker, so that a rerun works with the credentials of the first run.
-        let users = rows.extract_if(.., |(_, change)| is_put_in(change, Table::Users)).collect();
+        // So do the named readers, since a followed backup takes them as proof that the restore is complete.
+        let is_last =
+            |change: &RecordChange| is_put_in(change, Table::Users) || is_put_in(change, Table::FeedReaders);
+        let users = rows.extract_if(.., |(_, change)| is_last(change)).collect();
         let mut users = batches(users, entry_bytes(cx));
         let last = users.pop().unwrap_or_default();
         for mut changes in batches(rows, entry_bytes(cx)).into_iter().chain(users) {

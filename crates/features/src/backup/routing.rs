@@ -8,12 +8,14 @@ use keypact_data::internal::PLAIN_VALUE_BYTES;
 use keypact_data::{Command, Family};
 use keypact_protocol::GroupId;
 use keypact_resp::ErrorReply;
+use keypact_router::Services;
 use keypact_search::Row;
 use keypact_support::plant::NodeBug;
 use keypact_support::sorted::SortedMap;
 
-use super::layout::{self, TABLES};
+use super::layout::{self, READERS_TABLE, TABLES};
 use super::marker::Scope;
+use crate::feed::consumers::Inherited;
 
 /// More than the catalog's tables can hold, counting [`ROW_BYTES`] for each row.
 const ROWS_BYTES_MAX: usize = 256 << 20;
@@ -32,6 +34,7 @@ pub(super) struct Router {
 struct RoutingState {
     database: u8,
     rows: Vec<(usize, RecordChange)>,
+    readers: Vec<Inherited>,
     rows_bytes: usize,
     needs_extension: bool,
     needs_version_5: bool,
@@ -93,9 +96,25 @@ impl Router {
     }
 
     /// The catalog rows with their sizes, after the last bytes.
-    pub(super) fn finish(self) -> Result<Vec<(usize, RecordChange)>, ErrorReply> {
-        let rows = (self.reader.is_at_boundary() && self.huge.1 == 0).then_some(self.state.rows);
-        rows.ok_or(ErrorReply::err("the backup ends inside a record"))
+    pub(super) fn finish(self, cx: &Services<'_>) -> Result<Vec<(usize, RecordChange)>, ErrorReply> {
+        if !self.reader.is_at_boundary() || self.huge.1 > 0 {
+            return Err(ErrorReply::err("the backup ends inside a record"));
+        }
+        let mut rows = self.state.rows;
+        rows.extend(Inherited::rows(cx, self.state.readers));
+        Ok(rows)
+    }
+}
+
+impl RoutingState {
+    /// Returns the row's size.
+    fn count_row(&mut self, key: &[u8], value: &[u8]) -> Result<usize, ErrorReply> {
+        let size = key.len() + value.len() + ROW_BYTES;
+        self.rows_bytes += size;
+        if self.rows_bytes > ROWS_BYTES_MAX {
+            return Err(ErrorReply::err("the backup's catalog is too large"));
+        }
+        Ok(size)
     }
 }
 
@@ -125,6 +144,11 @@ impl Sink for Dividing<'_> {
         if self.only.is_some() {
             return Err(ErrorReply::err("the restore of one keyspace takes only keys"));
         }
+        if table == READERS_TABLE && self.catalog.supports(Feature::InheritedReaders) {
+            self.state.count_row(key, value)?;
+            self.state.readers.push(Inherited::parse(key, value)?);
+            return Ok(());
+        }
         let table: Table =
             *TABLES.get(table as usize).ok_or(ErrorReply::err("the backup has an unknown table"))?;
         if table == Table::Users
@@ -141,11 +165,7 @@ impl Sink for Dividing<'_> {
         {
             self.catalog.cluster_version().check_index(&definition)?;
         }
-        let size = key.len() + value.len() + ROW_BYTES;
-        self.state.rows_bytes += size;
-        if self.state.rows_bytes > ROWS_BYTES_MAX {
-            return Err(ErrorReply::err("the backup's catalog is too large"));
-        }
+        let size = self.state.count_row(key, value)?;
         self.state.rows.push((size, RecordChange::put(table, key, value)));
         Ok(())
     }

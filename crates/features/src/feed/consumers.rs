@@ -5,15 +5,16 @@
 //!
 //! A row's key is the name, a space and the keyspaces. Its value is the Unix time of the save (u64, big-endian) and the cursor's text.
 //! From cluster version 4 on, a space and the name of the user who first saved it may follow.
+//! A reader of an earlier cluster has an [`InheritedCursor`], and no user.
 
 use bytes::Bytes;
-use keypact_catalog::{Feature, RecordChange, Table, Update};
+use keypact_catalog::{Catalog, Feature, InheritedCursor, RecordChange, Table, Update};
 use keypact_data::Command;
 use keypact_resp::{ErrorReply, Value};
 use keypact_router::Services;
 
 use super::cursor::{Cursor, Text};
-use super::request::{Origin, Selection};
+use super::request::{Origin, Selection, consumer_name, earlier_cluster};
 use super::task::Lag;
 use crate::command::Caller;
 
@@ -21,6 +22,9 @@ use crate::command::Caller;
 const CONSUMERS_MAX: usize = 1_024;
 /// So that one user cannot keep the others from having any.
 const CONSUMERS_PER_USER_MAX: usize = 128;
+
+/// In hexadecimal.
+const CLUSTER_ID_BYTES: usize = 32;
 
 /// How often a save is proposed if other saves of the same consumer keep overtaking it.
 const SAVE_ATTEMPTS_MAX: u32 = 32;
@@ -123,6 +127,13 @@ impl FeedReader {
         matches!(self.error.as_deref().and_then(|text| text.split(' ').next()), Some("FEEDGAP" | "FEEDLOST"))
     }
 
+    /// The id of the cluster that it followed, if a recovery or restore has carried it over and it has saved no cursor since.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn earlier_cluster(&self) -> Option<&str> {
+        InheritedCursor::parse(self.cursor.as_bytes()).map(|cursor| cursor.cluster)
+    }
+
     fn to_value(&self) -> Value {
         let known =
             |number: u64| if self.error.is_none() { Value::Integer(number as i64) } else { Value::Null };
@@ -141,7 +152,47 @@ impl FeedReader {
 
 /// The named consumers in the catalog, without their lag.
 pub(super) fn stored<'a>(cx: &'a Services<'_>) -> impl Iterator<Item = FeedReader> + 'a {
-    cx.catalog().tables().rows(Table::FeedReaders).filter_map(|(key, value)| FeedReader::decode(key, value))
+    stored_in(cx.catalog())
+}
+
+pub(crate) fn stored_in(catalog: &Catalog) -> impl Iterator<Item = FeedReader> + '_ {
+    catalog.tables().rows(Table::FeedReaders).filter_map(|(key, value)| FeedReader::decode(key, value))
+}
+
+/// A consumer of the cluster whose backup is being restored.
+pub(crate) struct Inherited {
+    key: Bytes,
+    cursor: String,
+}
+
+impl Inherited {
+    /// `key` is that of its row, and `cluster` the id of the cluster that it followed.
+    pub(crate) fn parse(key: &[u8], cluster: &[u8]) -> Result<Inherited, ErrorReply> {
+        let malformed = || ErrorReply::err("the backup has a malformed named reader");
+        let (name, keyspaces) =
+            str::from_utf8(key).ok().and_then(|key| key.split_once(' ')).ok_or_else(malformed)?;
+        let is_id =
+            |id: &&str| id.len() <= CLUSTER_ID_BYTES && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let cluster = str::from_utf8(cluster).ok().filter(is_id).ok_or_else(malformed)?;
+        let key = key_of(&Selection::parse(keyspaces.as_bytes())?, &consumer_name(name.as_bytes())?);
+        Ok(Inherited { key, cursor: InheritedCursor { cluster }.to_text() })
+    }
+
+    /// The changes that store the consumers, with their sizes. One that has saved a cursor in this cluster keeps it.
+    pub(crate) fn rows(cx: &Services<'_>, mut consumers: Vec<Inherited>) -> Vec<(usize, RecordChange)> {
+        let tables = cx.catalog().tables();
+        consumers.retain(|consumer| {
+            tables
+                .get(Table::FeedReaders, &consumer.key)
+                .is_none_or(|value| InheritedCursor::is_in_row(value))
+        });
+        consumers.truncate(CONSUMERS_MAX.saturating_sub(tables.rows(Table::FeedReaders).count()));
+        let row = |Inherited { key, cursor }| {
+            let value = [&cx.wall_ms().to_be_bytes()[..], cursor.as_bytes()].concat();
+            (key.len() + value.len(), RecordChange::put(Table::FeedReaders, &key, &value))
+        };
+        consumers.into_iter().map(row).collect()
+    }
 }
 
 pub(super) fn key_of(selection: &Selection, name: &str) -> Bytes {
@@ -154,7 +205,11 @@ pub(super) fn stored_cursor(
     name: &str,
 ) -> Result<Cursor, ErrorReply> {
     let row = cx.catalog().tables().get(Table::FeedReaders, &key_of(selection, name));
-    row.and_then(|value| Cursor::from_text(cx, split_row(value)?.cursor)).ok_or_else(|| {
+    let text = row.and_then(|value| split_row(value)).map(|row| row.cursor);
+    if text.and_then(InheritedCursor::parse).is_some() {
+        return Err(earlier_cluster());
+    }
+    text.and_then(|text| Cursor::from_text(cx, text)).ok_or_else(|| {
         ErrorReply::new(
             "NOREADER",
             format!("no cursor is stored for reader '{name}' of '{}'", selection.text()),

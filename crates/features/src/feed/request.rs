@@ -1,7 +1,7 @@
 //! The arguments of the `FEED` commands, and their errors.
 
 use bytes::Bytes;
-use keypact_catalog::{Catalog, KEYSPACES_MAX, KeyspaceDescriptor, number, quoted};
+use keypact_catalog::{Catalog, InheritedCursor, KEYSPACES_MAX, KeyspaceDescriptor, number, quoted};
 use keypact_data::{Command, glob};
 use keypact_resp::ErrorReply;
 use keypact_router::Services;
@@ -17,6 +17,11 @@ const PATTERN_BYTES_MAX: usize = 64 << 10;
 
 pub(super) fn gap(reason: impl core::fmt::Display) -> ErrorReply {
     ErrorReply::new("FEEDGAP", format!("{reason}; start again with FEED SCAN"))
+}
+
+/// `keypact feed` recognizes the words "an earlier cluster".
+pub(super) fn earlier_cluster() -> ErrorReply {
+    gap("this reader followed an earlier cluster, before a recovery or restore")
 }
 
 pub(super) fn lost(keyspace: &str) -> ErrorReply {
@@ -117,6 +122,7 @@ impl Origin {
             b"0" => Ok(Origin::Oldest),
             b"$" => Ok(Origin::Now),
             [b'@', name @ ..] => consumer_name(name).map(Origin::Consumer),
+            _ if InheritedCursor::parse(text).is_some() => Err(earlier_cluster()),
             _ => Cursor::from_text(cx, text).map(Origin::At).ok_or(ErrorReply::fixed(
                 "ERR",
                 "invalid cursor: use 0, $, @reader, or a feed cursor that this cluster has returned",

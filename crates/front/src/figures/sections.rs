@@ -1,7 +1,6 @@
 //! The sections of `INFO`. Each field states how its value for a host follows from those of the cores.
 
 use keypact_data::describe::REDIS_VERSION;
-use sha2::{Digest, Sha256};
 
 use super::listings;
 use super::readings::Readings;
@@ -11,7 +10,7 @@ use super::series::own_role;
 use super::table::METRICS;
 use crate::commands::config;
 use crate::cores::sheet::Merge::{Maximum, Minimum, Peak, Same, Sum, Total};
-use crate::text::hex;
+use crate::text::public_cluster_id;
 
 #[rustfmt::skip]
 pub(super) const SERVER: &[Row] = &[
@@ -20,8 +19,7 @@ pub(super) const SERVER: &[Row] = &[
     field("redis_git_sha1", Same, &|_| "00000000"),
     field("redis_git_dirty", Same, &|_| false),
     field("keypact_version", Same, &|_| env!("CARGO_PKG_VERSION")),
-    // A hash, since a peer's handshake uses the id itself.
-    field("keypact_cluster_id", Same, &|r| hex(&Sha256::digest(r.sources.setup.options.cluster_id)[..16])),
+    field("keypact_cluster_id", Same, &|r| public_cluster_id(r.sources.setup.options.cluster_id)),
     // For tools whose user may not run `CONFIG GET`.
     field("keypact_value_limit_bytes", Same, &|r| r.node.replicas().value_limit_bytes()),
     field("redis_mode", Same, &|r| if r.is_for_sentinel() { "sentinel" } else { "standalone" }),

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use keypact_data::Command;
 use keypact_resp::{ErrorReply, Value};
+use sha2::{Digest, Sha256};
 
 const QUOTED_BYTES_MAX: usize = 128;
 
@@ -60,6 +61,11 @@ pub(crate) fn verbatim(text: String) -> Value {
 
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Shows a cluster's id as a hash, since a peer's handshake uses the id itself.
+pub fn public_cluster_id(id: [u8; 16]) -> String {
+    hex(&Sha256::digest(id)[..16])
 }
 
 /// Parses a size as Redis writes it: `k`, `m` and `g` are powers of 1,000; `kb`, `mb` and `gb` (or `KiB`, `MiB`, `GiB`) of 1,024.

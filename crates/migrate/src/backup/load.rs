@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use keypact_backup::internal::NamedReader;
 use keypact_node::backup::FORMAT;
 use keypact_resp::{ErrorReply, Value};
 
-use super::ATTEMPTS;
 use super::contents::{Contents, Tally};
 use super::keyspaces::{Plan, Regions, Words};
 use super::layout::{Layout, find};
 use super::session::{Error, Info, Session};
 use super::users::UserFilter;
+use super::{ATTEMPTS, readers};
 use crate::failure::Failure;
 use crate::host::{Instant, thread};
 use crate::output::note;
@@ -23,6 +24,8 @@ const UNCHANGED: &str = "UNCHANGED";
 
 pub struct Load<'a> {
     pub contents: Contents<'a>,
+    /// The named readers that the cluster inherits.
+    pub readers: Vec<NamedReader>,
     pub skip_users: bool,
     /// Whether the one keyspace that is restored may hold keys.
     pub replaces: bool,
@@ -43,7 +46,10 @@ impl Load<'_> {
                 None => Plan::new(saved, &info, self.regions)?,
             };
             match self.attempt(session, &plan, LOAD_BYTES.min(info.value_limit)) {
-                Ok(tally) => return Ok((plan.warnings, tally)),
+                Ok(tally) => {
+                    readers::announce(&self.readers);
+                    return Ok((plan.warnings, tally));
+                }
                 Err(error) if error.is_failover() && attempt < ATTEMPTS => {
                     note(format!("{error}; starting over"))
                 }
@@ -100,6 +106,9 @@ impl Load<'_> {
             let mut chunks = filtered.as_deref().unwrap_or(bytes).chunks(load_bytes);
             chunks.try_for_each(|bytes| session.call(&[b"BACKUP", b"LOAD", bytes]).map(drop))
         })?;
+        for bytes in readers::records(&self.readers).chunks(load_bytes) {
+            session.call(&[b"BACKUP", b"LOAD", bytes])?;
+        }
         change_keyspaces(session, &plan.after_loading)?;
         session.call(&[b"BACKUP", b"FINISH"])?;
         Ok(tally)

@@ -16,6 +16,7 @@ pub mod layout;
 pub mod load;
 pub mod progress;
 pub mod ranges;
+pub mod readers;
 mod records;
 pub mod recover;
 pub mod restore;

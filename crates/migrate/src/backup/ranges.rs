@@ -36,6 +36,11 @@ pub(super) fn start_ms(full: &Manifest) -> u64 {
     full.feed().map_or(full.created_ms, |feed| feed.time_ms)
 }
 
+/// The id of the cluster that a full backup is of; empty if unknown.
+pub(super) fn cluster_of(full: &Manifest) -> &str {
+    full.feed().map_or("", |feed| &feed.cluster)
+}
+
 impl Candidate {
     pub fn new(backup: Reader) -> Result<Candidate, Error> {
         let from_ms = start_ms(backup.manifest());

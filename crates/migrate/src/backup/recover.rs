@@ -1,5 +1,6 @@
 //! The steps of `keypact recover` from the survivors' data to a loaded cluster. The caller has the directories, and runs the new nodes.
 
+use keypact_backup::internal::NamedReader;
 use keypact_backup::{Keyspace, Location, Reader, Writer};
 use keypact_node::backup::{FORMAT, Salvaged};
 use keypact_node::{Partitioning, Policy, Replication};
@@ -8,8 +9,10 @@ use super::contents::Contents;
 use super::keyspaces::{DEFAULT, Regions, fit};
 use super::load::Load;
 use super::progress::Progress;
+use super::readers;
 use super::session::Session;
 use crate::failure::Failure;
+use crate::feeds::is_copy_reader;
 
 /// Refuses survivors that have a better remedy. `--force` skips this.
 pub fn check_is_advisable(salvaged: &Salvaged, uses_etcd: bool) -> Result<(), Failure> {
@@ -37,8 +40,19 @@ pub fn keyspaces(salvaged: &Salvaged) -> Vec<Keyspace> {
         .collect()
 }
 
-/// Going through the disk frees the old data's memory before the new nodes need it.
-pub fn save(mut salvaged: Salvaged, location: Location) -> Result<Reader, Failure> {
+fn named_readers(salvaged: &Salvaged, cluster: &str) -> Vec<NamedReader> {
+    let lasting = salvaged.readers().into_iter().filter(|reader| !is_copy_reader(&reader.name));
+    lasting
+        .map(|reader| NamedReader {
+            cluster: reader.earlier_cluster().unwrap_or(cluster).to_owned(),
+            name: reader.name,
+            keyspaces: reader.keyspaces,
+        })
+        .collect()
+}
+
+/// Going through the disk frees the old data's memory before the new nodes need it. `cluster` is the id of the old cluster.
+pub fn save(mut salvaged: Salvaged, cluster: &str, location: Location) -> Result<Reader, Failure> {
     let mut writer = Writer::create(&location, FORMAT)?;
     let keyspaces = keyspaces(&salvaged);
     let mut keys = 0;
@@ -53,6 +67,7 @@ pub fn save(mut salvaged: Salvaged, location: Location) -> Result<Reader, Failur
         progress.set(keys);
     }
     writer.finish(keyspaces, keys)?;
+    NamedReader::write_all(&named_readers(&salvaged, cluster), &location)?;
     Ok(Reader::open(location)?)
 }
 
@@ -70,6 +85,7 @@ pub fn founding_policy(backup: &Reader, nodes: usize) -> Result<Option<Policy>, 
 pub fn load(backup: &Reader, session: &mut Session) -> Result<(), Failure> {
     let load = Load {
         contents: Contents::whole(backup),
+        readers: readers::inherited_by(session, readers::latest([backup].into_iter()))?,
         skip_users: false,
         replaces: false,
         regions: Regions::Ignore,

@@ -15,7 +15,7 @@ use super::session::{Error, Session};
 use super::summary::Summary;
 use super::survey::Survey;
 use super::users::{UserFilter, Users};
-use super::{ranges, time};
+use super::{ranges, readers, time};
 use crate::failure::Failure;
 use crate::output::{agreeing, counted, note};
 
@@ -52,6 +52,11 @@ impl Restore<'_> {
         backups: Vec<Result<Reader, keypact_backup::Error>>,
         keys: &Keys,
     ) -> Result<Summary, Failure> {
+        // Whichever moment is restored, those who are missing are the followers that the cluster had last.
+        let last_readers = match self.keyspace {
+            Some(_) => Vec::new(),
+            None => readers::latest(backups.iter().flatten().filter(|each| each.manifest().feed().is_some())),
+        };
         let mut candidate = ranges::choose(backups, self.at_ms)?;
         check_format(&candidate.backup)?;
         candidate.backup.unlock(keys)?;
@@ -64,18 +69,19 @@ impl Restore<'_> {
         let open = if was_protected { self.check_open_users(&users)? } else { String::new() };
         let mut summary = Summary::new(candidate.backup.manifest());
         survey.iter().flat_map(|survey| &survey.warnings).for_each(|warning| summary.warn(warning.clone()));
+        let mut session = (self.connect)(Login::Operator)?;
         let load = Load {
             contents: Contents {
                 backup: &candidate.backup,
                 survey: survey.as_ref(),
                 memory_bytes: self.memory_bytes,
             },
+            readers: readers::inherited_by(&mut session, last_readers)?,
             skip_users: self.skip_users,
             replaces: self.replaces,
             regions: self.regions,
             advice: RERUN,
         };
-        let mut session = (self.connect)(Login::Operator)?;
         let (warnings, tally) = load.run(&mut session)?;
         summary.warnings.extend(warnings);
         if let Some(keyspace) = self.keyspace {

@@ -182,7 +182,9 @@ impl Standby {
             _ if self.owner.is_some_and(|own| own < state.owner) => {
                 return Err(permanent("another export has taken over the target"));
             }
-            _ if state.source != source => "the target holds a copy of another cluster",
+            _ if state.source != source => {
+                "the target holds a copy of another cluster, which may have writes that a recovered or restored one lacks"
+            }
             _ if state.database != database => "the target holds a copy of other databases",
             Stage::Diverged => "the target differs from the source, since a change failed there",
             Stage::Following | Stage::Finished(_) => return Ok(state),

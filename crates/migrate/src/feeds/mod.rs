@@ -74,6 +74,11 @@ pub(crate) fn copy_reader_name(own_name: &str) -> String {
     format!("copy-{own_name}")
 }
 
+/// Whether [`copy_reader_name`] has made this name for a backup or an export.
+pub(crate) fn is_copy_reader(name: &str) -> bool {
+    name.starts_with("copy-backup-") || name.starts_with("copy-export-")
+}
+
 /// A row of `FEED INFO`.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Keyspace {

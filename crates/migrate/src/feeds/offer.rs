@@ -117,6 +117,12 @@ impl StandingOffer {
         !self.without_feed.contains_key(name)
     }
 
+    /// For another cluster, whose keyspaces may have the same names and ids.
+    pub(crate) fn forget_keyspaces(&mut self) {
+        self.settled.clear();
+        self.without_feed.clear();
+    }
+
     /// Whether to repeat the offer between two copies. Any other keyspace that lacks a feed causes a new copy.
     pub(crate) fn is_due(&self) -> bool {
         self.size.is_some() && !self.without_feed.is_empty() && self.made_at.elapsed() >= OFFER_INTERVAL

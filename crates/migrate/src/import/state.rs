@@ -181,7 +181,10 @@ impl Journal {
         });
         outcome?.ok_or_else(|| {
             let key = self.key.escape_ascii();
-            permanent(format!("the target's key {key} was changed or evicted; is another import following?"))
+            permanent(format!(
+                "the target's key {key} was changed or evicted; is another import following? \
+                 If the target was recovered or restored, run this command again"
+            ))
         })
     }
 

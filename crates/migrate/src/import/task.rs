@@ -11,6 +11,7 @@ use crate::finish::FinishRequest;
 use crate::host::thread;
 use crate::link::{Link, is_permanent, permanent};
 use crate::output::note;
+use crate::peer::has_met_other_cluster;
 use crate::server::Server;
 use crate::target::quoted;
 use crate::topology::Shard;
@@ -154,6 +155,12 @@ impl Complaints {
         let text = format!("retrying: {side}: {error}");
         if self.0 != text {
             note(&text);
+            if has_met_other_cluster(error) {
+                note(format!(
+                    "warning: nothing is copied meanwhile. If the {side} was recovered, restored or replaced, stop this command and \
+                     start it again; an export then needs --replace"
+                ));
+            }
             self.0 = text;
         }
         thread::sleep(RETRY_PAUSE);

@@ -13,7 +13,7 @@ use keypact_backup::internal::Encoding;
 use keypact_backup::{Location, Manifest, S3Options, Writer};
 use keypact_migrate::backup::session::{Error, Session};
 use keypact_migrate::backup::summary::Summary;
-use keypact_migrate::backup::{ATTEMPTS, follow, full};
+use keypact_migrate::backup::{ATTEMPTS, follow, full, readers};
 use keypact_node::backup::FORMAT;
 
 pub(crate) use self::changes::Changes;
@@ -39,6 +39,7 @@ Keyspaces without a feed, such as gossip, are copied periodically and after Ctrl
 S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.";
 
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+const READERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Copy a running cluster's data to a directory or S3
 #[derive(clap::Args)]
@@ -129,6 +130,11 @@ impl Backup {
             }
             session = open_session(&self.connect)?;
         };
+        if manifest.feed().is_some()
+            && let Err(error) = readers::record(&mut session, &location)
+        {
+            note(format!("warning: the backup is complete, but does not list the named readers: {error}"));
+        }
         Summary::new(&manifest).print("backed up", began.elapsed(), self.json)
     }
 
@@ -142,6 +148,7 @@ impl Backup {
             offer: self.offer.offer(),
             full_every: self.full_every,
             keep: self.keep,
+            readers_every: READERS_INTERVAL,
             json: self.json,
         };
         let open_target = || Location::open(&self.target, &self.s3.options(), true);

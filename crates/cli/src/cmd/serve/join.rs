@@ -179,7 +179,9 @@ impl Joiner<'_> {
             .and_then(|mut connection| connection.call(&[b"KEYPACT", b"JOIN", &sealed]));
         match reply.map_err(|error| error.to_string())? {
             Value::Error(error) if error.code == WRONG_TOKEN => {
-                Ok(Response::Refused("the join token is wrong".to_owned()))
+                Ok(Response::Refused(
+                    "the join token is wrong; `keypact node token` prints the right one, which a recovery can change".to_owned(),
+                ))
             }
             Value::Error(error)
                 if error.message.contains("requires TLS") && self.credentials.tls.is_none() =>

@@ -26,6 +26,7 @@ use serde::Serialize;
 pub(crate) use transactions::TransactionReport;
 
 use super::{KeyspaceSummary, PAGE_BYTES, layout};
+use crate::feed::consumers::{self, FeedReader};
 
 /// What a partition may have lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -344,6 +345,13 @@ impl Salvaged {
             Source::Log(partition) => partition.storage().spill_failure(),
             Source::Gossip(_) => None,
         })
+    }
+
+    /// The old cluster's named readers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn readers(&self) -> Vec<FeedReader> {
+        consumers::stored_in(&self.catalog).collect()
     }
 
     fn announce_database(&mut self) {

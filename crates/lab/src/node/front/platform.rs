@@ -51,7 +51,7 @@ pub(super) fn draw_options(node: &Node, random: &mut Random) -> Options {
     let me = node.config().members.iter().find(|member| member.node_id() == node.id());
     Options {
         me: me.expect("a node's configuration lists it").clone(),
-        cluster_id: [1; 16],
+        cluster_id: node.config().hash_key,
         password: None,
         operator_password: Some("operator-secret".to_owned()),
         joining: None,

@@ -6,7 +6,7 @@ use keypact_node::backup::FORMAT;
 use keypact_node::internal::sorted::CompactSort;
 
 use crate::backup::layout::has_feed;
-use crate::backup::ranges::{self, Range, start_ms};
+use crate::backup::ranges::{self, Range, cluster_of, start_ms};
 
 /// How long the last copy of a release serves once differences follow it: the default of `--copy-every`, and a second.
 const RELEASED_REACH_MS: u64 = 11_000;
@@ -55,6 +55,8 @@ pub struct History {
     pub damage: Vec<String>,
     /// The names and databases of the copied keyspaces.
     subject: Vec<(String, u8)>,
+    /// The id of their cluster.
+    cluster: String,
 }
 
 fn subject(full: &Manifest) -> Vec<(String, u8)> {
@@ -124,6 +126,7 @@ impl History {
             copies: vec![Listed::without_reach(Kind::Full, from_ms, from_ms)],
             damage: Vec::new(),
             subject: subject(manifest),
+            cluster: cluster_of(manifest).to_owned(),
         };
         // Reading an ordinary backup needs no permission to list.
         if manifest.feed().is_some() && !history.subject.is_empty() {
@@ -220,7 +223,8 @@ impl History {
         let last = self.at(u64::MAX);
         // That nothing follows a release's copy here says nothing about the time of the next full backup.
         let until_ms = if last.reach.until_ms == u64::MAX { last.time_ms } else { last.reach.until_ms };
-        (until_ms >= start_ms(next) && self.subject == subject(next)).then_some(until_ms)
+        let has_same_source = self.subject == subject(next) && self.cluster == cluster_of(next);
+        (until_ms >= start_ms(next) && has_same_source).then_some(until_ms)
     }
 
     /// The moments in `within` of the next full backup that a copy of this one serves.
@@ -236,7 +240,7 @@ mod tests {
 
     fn served(mut copies: Vec<Listed>) -> Vec<(u64, u64)> {
         infer_reaches(&mut copies);
-        let history = History { copies, damage: Vec::new(), subject: Vec::new() };
+        let history = History { copies, damage: Vec::new(), subject: Vec::new(), cluster: String::new() };
         let ranges = history.ranges(Range { from_ms: 100, to_ms: 90_000 });
         ranges.iter().map(|range| (range.from_ms, range.to_ms)).collect()
     }

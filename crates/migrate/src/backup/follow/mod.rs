@@ -8,6 +8,7 @@ mod comparison;
 mod copies;
 mod recorder;
 mod report;
+mod succession;
 mod tail;
 mod target;
 
@@ -19,7 +20,8 @@ use keypact_backup::Location;
 use keypact_backup::internal::{Encoding, Protection, Series};
 use serde_json::json;
 
-use self::report::Report;
+use self::report::{Report, reader_name};
+use self::succession::{ReaderList, Watch};
 use self::tail::{Halt, StoredCursor};
 use self::target::{Claim, Followed, NO_FEED, Target, is_missed_keyspace};
 use super::session::Error;
@@ -52,6 +54,8 @@ pub struct Options {
     pub full_every: Duration,
     /// How long a moment stays restorable. With `None`, nothing is deleted.
     pub keep: Option<Duration>,
+    /// How often the target's list of the cluster's named readers is updated, or zero to keep none.
+    pub readers_every: Duration,
     pub json: bool,
 }
 
@@ -70,6 +74,10 @@ struct Follower<'a> {
     offer: StandingOffer,
     target: Arc<Target>,
     report: Report,
+    /// The name of its named reader.
+    reader: String,
+    readers: ReaderList,
+    watch: Watch,
     current: Option<Followed>,
     next: Option<Next>,
     /// Deleting a day's files can take minutes, and no periodic copy may wait for that.
@@ -99,11 +107,13 @@ pub fn run(
     let request = FinishRequest::default();
     let target =
         Target { series, cluster, encoding, rate: options.rate, copy_every, request: request.clone() };
-    let latest = target.latest()?;
+    let reader = reader_name(&options.target);
+    let latest = target.latest(&mut source, &reader)?;
     let offer = options.offer.make(&mut source, |_| true)?.ok_or_else(|| Failure::cannot(NO_FEED))?;
     on_start(request.clone())?;
-    let current =
-        latest.map(|backup| target.resume(backup, &options.protection, source.duplicate())).transpose()?;
+    let current = latest
+        .map(|(number, backup)| target.resume(number, backup, &options.protection, source.duplicate()))
+        .transpose()?;
     let mut follower = Follower {
         options,
         source,
@@ -111,6 +121,9 @@ pub fn run(
         last_number: target.series.numbers()?.last().copied().unwrap_or(0),
         target: Arc::new(target),
         report: Report::new(&options.target, options.json),
+        reader,
+        readers: ReaderList::new(options.readers_every),
+        watch: Watch::new(),
         current: current.flatten(),
         next: None,
         pruning: None,
@@ -152,6 +165,10 @@ impl Follower<'_> {
                 .join()
                 .map_err(|_| Failure::cannot("the thread of the full backup has panicked"))?;
             self.on_full(taken, next.is_last)?;
+        }
+        self.switch_to_successor()?;
+        if let Some(current) = &self.current {
+            self.readers.update(&self.target, current.number, &self.reader, &mut self.source)?;
         }
         let mut last_copy = None;
         if let Some(Followed { copies, .. }) = &mut self.current {
@@ -201,6 +218,30 @@ impl Follower<'_> {
             self.report.progress(&status, &current.copies, &mut self.source, self.next.is_some())?;
         }
         Ok(false)
+    }
+
+    /// Leaves the current full backup as it is once a successor has replaced the cluster, so that the next one is of that.
+    fn switch_to_successor(&mut self) -> Result<(), Failure> {
+        let is_replaced = self.current.as_ref().is_some_and(|current| current.tail.meets_other_cluster());
+        if !is_replaced || self.next.is_some() {
+            return Ok(());
+        }
+        let Some(source) = self.watch.find(&self.options.source, &self.target, &self.reader)? else {
+            return Ok(());
+        };
+        if let Some(current) = self.current.take() {
+            current.tail.abandon();
+        }
+        self.report.clear();
+        succession::announce(&self.target.cluster, source.cluster_id());
+        self.offer.forget_keyspaces();
+        self.target = Arc::new(self.target.for_cluster(source.cluster_id())?);
+        self.source = source;
+        self.report = Report::new(&self.options.target, self.options.json);
+        self.watch = Watch::new();
+        self.pause = PAUSE_MIN;
+        self.not_before = Instant::now();
+        Ok(())
     }
 
     fn start_full(&mut self, is_last: bool) {

@@ -37,7 +37,7 @@ pub(super) struct Report {
 }
 
 /// The same for each run with this target.
-fn reader_name(target: &OsStr) -> String {
+pub(super) fn reader_name(target: &OsStr) -> String {
     let is_url = target.to_string_lossy().contains("://");
     let path =
         (!is_url).then(|| std::fs::canonicalize(target).ok()).flatten().unwrap_or_else(|| target.into());

@@ -26,6 +26,7 @@ use crate::host::Instant;
 use crate::host::thread::{self, JoinHandle};
 use crate::link::items;
 use crate::output::note;
+use crate::peer::has_met_other_cluster;
 
 const FILE_INTERVAL: Duration = Duration::from_secs(1);
 /// A file is written early at this size.
@@ -86,6 +87,7 @@ impl Status {
 struct Shared {
     must_catch_up: AtomicBool,
     is_abandoned: AtomicBool,
+    meets_other_cluster: AtomicBool,
     status: Mutex<Option<Status>>,
 }
 
@@ -152,6 +154,11 @@ impl Tail {
     /// `None` until it knows how far the backup is complete.
     pub(super) fn status(&self) -> Option<Status> {
         self.shared.status().clone()
+    }
+
+    /// Whether another cluster answers in place of its own, and all that it has read is stored.
+    pub(super) fn meets_other_cluster(&self) -> bool {
+        self.shared.meets_other_cluster.load(Ordering::Relaxed)
     }
 
     pub(super) fn has_halted(&self) -> bool {
@@ -233,6 +240,7 @@ impl FeedReader {
             let earlier_ms = self.appender.position().complete_ms;
             match self.step(is_stopping) {
                 Ok(()) => {
+                    self.shared.meets_other_cluster.store(false, Ordering::Relaxed);
                     let complete_ms = self.appender.position().complete_ms;
                     if failing_since.take_if(|_| complete_ms > earlier_ms).is_some() {
                         note("reading the feed again");
@@ -253,6 +261,8 @@ impl FeedReader {
                     if !self.buffer.is_empty() && Instant::now() >= self.due {
                         self.write(None)?;
                     }
+                    let meets_other_cluster = self.buffer.is_empty() && has_met_other_cluster(&error);
+                    self.shared.meets_other_cluster.store(meets_other_cluster, Ordering::Relaxed);
                     if is_stopping && since.elapsed() > STOP_PATIENCE {
                         return Err(Halt::Unavailable(error));
                     }

@@ -7,14 +7,16 @@ use std::time::Duration;
 use keypact_backup::internal::{CopyWriter, Encoding, Protection, Series};
 use keypact_backup::{Keyspace, Manifest, Reader, Writer};
 use keypact_node::backup::FORMAT;
+use keypact_node::internal::NodeBug;
 use keypact_resp::ErrorReply;
 
 use super::copies::Copies;
 use super::recorder::{Recorder, Times};
+use super::succession;
 use super::tail::{StoredCursor, Tail};
 use crate::backup::copies::History;
 use crate::backup::layout::has_feed;
-use crate::backup::ranges::start_ms;
+use crate::backup::ranges::{cluster_of, start_ms};
 use crate::backup::session::{Error, Session};
 use crate::backup::{full, time};
 use crate::failure::Failure;
@@ -38,6 +40,8 @@ pub(super) struct Target {
 
 /// A finished full backup to which the feed is being added.
 pub(super) struct Followed {
+    /// Its number in the series.
+    pub(super) number: u64,
     pub(super) manifest: Manifest,
     pub(super) tail: Tail,
     pub(super) copies: Copies,
@@ -81,20 +85,39 @@ pub(super) fn is_other(one: &str, other: &str) -> bool {
 }
 
 impl Target {
-    /// The newest finished full backup. Fails if it is of another cluster.
-    pub(super) fn latest(&self) -> Result<Option<Reader>, Failure> {
+    /// The same files, for the successor of their cluster.
+    pub(super) fn for_cluster(&self, cluster: &str) -> Result<Target, Failure> {
+        Ok(Target {
+            series: Series::new(self.series.location(0, false)?),
+            cluster: cluster.to_owned(),
+            encoding: self.encoding.clone(),
+            rate: self.rate,
+            copy_every: self.copy_every,
+            request: self.request.clone(),
+        })
+    }
+
+    /// The newest finished full backup, with its number. If that is of another cluster, `source` must be its successor, which starts
+    /// without one. `reader` is the backup's named reader.
+    pub(super) fn latest(&self, source: &mut Source, reader: &str) -> Result<Option<(u64, Reader)>, Failure> {
         for number in self.series.numbers()?.into_iter().rev() {
             let Some(backup) = self.series.open(number)? else { continue };
-            if let Some(feed) = backup.manifest().feed().filter(|feed| is_other(&feed.cluster, &self.cluster))
-            {
-                return Err(Failure::cannot(format!(
-                    "{} is a backup of cluster {}, and this is cluster {}; choose another target",
-                    backup.name(),
-                    feed.cluster.escape_debug(),
-                    self.cluster
-                )));
+            let earlier = cluster_of(backup.manifest());
+            if !is_other(earlier, &self.cluster) {
+                return Ok(Some((number, backup)));
             }
-            return Ok(Some(backup));
+            let info = source.patiently(|source| source.call(&[b"BACKUP", b"INFO"]))?;
+            if succession::is_proven(&info, &self.series, reader)? {
+                succession::announce(earlier, &self.cluster);
+                return Ok(None);
+            }
+            return Err(Failure::cannot(format!(
+                "{} is a backup of cluster {}, and this is cluster {}, which was not recovered or restored from it. \
+                 Restore it with `keypact restore`, or choose another target",
+                backup.name(),
+                earlier.escape_debug(),
+                self.cluster
+            )));
         }
         Ok(None)
     }
@@ -102,6 +125,7 @@ impl Target {
     /// `None`, after saying why, if a new full backup is needed.
     pub(super) fn resume(
         &self,
+        number: u64,
         backup: Reader,
         protection: &Protection,
         source: Source,
@@ -125,6 +149,7 @@ impl Target {
                     self.copy_every,
                 );
                 return Ok(Some(Followed {
+                    number,
                     manifest,
                     tail,
                     copies,
@@ -180,7 +205,8 @@ impl Target {
             }));
         };
         if is_other(&start.cluster, &self.cluster) {
-            return Err(Error::Refused(ErrorReply::err("another cluster now answers at this address")));
+            let reason = "another cluster now answers at this address; if it was recovered or restored, run this command again";
+            return Err(Error::Refused(ErrorReply::err(reason)));
         }
         let is_missed = |name| offer.as_ref().is_some_and(|offer| offer.has_missed(name));
         if let Some(new) = keyspaces.iter().find(|each| !has_feed(each) && is_missed(&each.name)) {
@@ -201,7 +227,7 @@ impl Target {
                 // That time precedes the first moment that can be restored, so this cannot serve as the last copy.
                 let copied = Some(began).filter(|_| !self.request.is_made());
                 let copies = Copies::new(recorder, &manifest, complete_ms, copied, self.copy_every);
-                Ok(Followed { manifest, tail, copies, began, is_resumed: false })
+                Ok(Followed { number, manifest, tail, copies, began, is_resumed: false })
             }
             Err(error) => {
                 tail.abandon();
@@ -229,6 +255,12 @@ impl Target {
         Ok((keys, Some(recorder)))
     }
 
+    /// Such a backup may be the only place that has the writes which the incident has lost, so only the operator deletes it.
+    fn is_of_earlier_cluster(&self, backup: &Reader) -> bool {
+        is_other(cluster_of(backup.manifest()), &self.cluster)
+            && !NodeBug::BackupPrunesEarlierCluster.is_planted()
+    }
+
     /// Deletes unfinished full backups, and those that no moment from the cluster's time `oldest_ms` on needs. None may be in progress.
     pub(super) fn prune(&self, oldest_ms: u64) -> Result<(), keypact_backup::Error> {
         let mut has_newer = false;
@@ -237,6 +269,7 @@ impl Target {
         let mut may_lend = true;
         for number in self.series.numbers()?.into_iter().rev().filter(|number| *number > 0) {
             match (self.series.open(number), &oldest_kept) {
+                (Ok(Some(backup)), _) if self.is_of_earlier_cluster(&backup) => has_newer = true,
                 (Ok(Some(backup)), Some(next)) if start_ms(backup.manifest()) <= oldest_ms => {
                     if std::mem::take(&mut may_lend) && lends_copies(&backup, next, oldest_ms)? {
                         continue;

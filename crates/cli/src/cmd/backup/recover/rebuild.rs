@@ -42,7 +42,8 @@ pub(super) fn stage(survivors: &[Survivor], old: &[Identity], salvaged: Salvaged
         keypact_server::init(&survivor.directory.staging(), &identity).map_err(Failure::cannot)?;
     }
     let path = survivors[0].directory.workspace().join("backup");
-    let backup = save(salvaged, Location::open(path.as_os_str(), &S3Options::default(), true)?)?;
+    let location = Location::open(path.as_os_str(), &S3Options::default(), true)?;
+    let backup = save(salvaged, &old[0].public_cluster_id(), location)?;
     let mut nodes = Nodes::default();
     let started = nodes.start(survivors, listeners, founding_policy(&backup, survivors.len())?);
     let loaded = started.and_then(|mut session| load(&backup, &mut session));

@@ -39,7 +39,7 @@ impl Archive {
     /// Saves the data as `keypact recover` does.
     pub(in crate::cluster::swarm) fn of_survivors(salvaged: Salvaged) -> Result<Archive, Failure> {
         let archive = Archive::new();
-        run_silently(|| recover::save(salvaged, archive.location()))?;
+        run_silently(|| recover::save(salvaged, "", archive.location()))?;
         Ok(archive)
     }
 

@@ -151,6 +151,7 @@ impl Follower for FollowedBackup {
             offer: draw_offer(stage, random),
             full_every: Duration::from_millis(random.pick(&[0, 0, 1_500])),
             keep: random.pick(&[None, None, Some(Duration::from_secs(1))]),
+            readers_every: Duration::ZERO,
             json: true,
         };
         self.complete_ms = None;

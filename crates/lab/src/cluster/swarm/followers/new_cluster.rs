@@ -98,6 +98,13 @@ impl<T> Tool<T> {
     }
 }
 
+/// How far the wall clocks are ahead of those of the seed's own cluster.
+#[derive(Clone, Copy)]
+struct Clocks {
+    nodes_ms: u64,
+    tools_ms: u64,
+}
+
 pub(in crate::cluster::swarm) struct NewCluster {
     world: World<ClusterProcess, Driver<Terminal>, ClusterWatch>,
     pub(in crate::cluster::swarm) nodes: u64,
@@ -106,6 +113,7 @@ pub(in crate::cluster::swarm) struct NewCluster {
     pub(super) redis: Redis,
     /// The faults and the tools' output so far.
     journal: Vec<String>,
+    clocks: Clocks,
     /// When a node last started.
     started_ns: u64,
 }
@@ -130,6 +138,25 @@ impl NewCluster {
     pub(super) fn with_options<T>(
         nodes: usize,
         configure: impl Fn(&mut NodeOptions),
+        random: Random,
+        script: impl FnOnce(&mut NewCluster) -> Result<T, Violation>,
+    ) -> Result<T, Violation> {
+        NewCluster::with_clocks(nodes, Clocks { nodes_ms: HOUR_MS, tools_ms: 0 }, configure, random, script)
+    }
+
+    /// Bootstraps one node with another cluster id, at the same address and an hour after the clusters of [`NewCluster::with`].
+    pub(super) fn replacement<T>(
+        random: Random,
+        script: impl FnOnce(&mut NewCluster) -> Result<T, Violation>,
+    ) -> Result<T, Violation> {
+        let clocks = Clocks { nodes_ms: 2 * HOUR_MS, tools_ms: 2 * HOUR_MS };
+        NewCluster::with_clocks(1, clocks, |options| options.config.hash_key = [9; 16], random, script)
+    }
+
+    fn with_clocks<T>(
+        nodes: usize,
+        clocks: Clocks,
+        configure: impl Fn(&mut NodeOptions),
         mut random: Random,
         script: impl FnOnce(&mut NewCluster) -> Result<T, Violation>,
     ) -> Result<T, Violation> {
@@ -140,13 +167,20 @@ impl NewCluster {
             options.memory_budget_bytes = None;
             options.resident_value_bytes = Some(random.pick(&[0, 1 << 20]));
             disk.front = Some(FrontModel { expects_full_disk: false });
-            disk.clock_error_ms = HOUR_MS.cast_signed();
+            disk.clock_error_ms = clocks.nodes_ms.cast_signed();
         }
         let mut world = World::new(setup, random.bits());
         world.begin()?;
         let redis = Redis::new(random.clone().fork()).without_keyspaces();
-        let mut cluster =
-            NewCluster { world, redis, nodes: nodes as u64, random, journal: Vec::new(), started_ns: 0 };
+        let mut cluster = NewCluster {
+            world,
+            redis,
+            nodes: nodes as u64,
+            random,
+            journal: Vec::new(),
+            clocks,
+            started_ns: 0,
+        };
         script(&mut cluster).map_err(|Violation { property, detail }| {
             Violation::new(
                 property,
@@ -161,6 +195,11 @@ impl NewCluster {
 
     pub(super) fn now_ns(&self) -> u64 {
         self.world.now_ns()
+    }
+
+    /// The nodes' Unix time.
+    pub(super) fn wall_ms(&self) -> u64 {
+        WALL_START_MS + self.clocks.nodes_ms + self.world.now_ns() / MILLISECOND_NS
     }
 
     fn terminal(&mut self) -> &mut Terminal {
@@ -242,7 +281,8 @@ impl NewCluster {
         let (sender, result) = mpsc::channel();
         let program: Program =
             Box::new(move |on_start| sender.send(main(&server, on_start)).map_err(Failure::cannot));
-        let process = Process::start(program, self.world.now_ns(), WALL_START_MS, self.random.fork());
+        let wall_start_ms = WALL_START_MS + self.clocks.tools_ms;
+        let process = Process::start(program, self.world.now_ns(), wall_start_ms, self.random.fork());
         Tool { process, pipes: Vec::new(), result }
     }
 

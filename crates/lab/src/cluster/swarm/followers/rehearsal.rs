@@ -330,6 +330,7 @@ pub(super) fn backup(rehearsal: &mut Rehearsal<'_>) -> Result<(), Violation> {
                 offer: offer(),
                 full_every: Duration::ZERO,
                 keep: None,
+                readers_every: Duration::ZERO,
                 json: false,
             };
             follow::run(&options, || files.location(0, true), on_start)

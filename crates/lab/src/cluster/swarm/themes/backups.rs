@@ -1,11 +1,12 @@
 //! A continuous backup of a gossip keyspace must keep every moment of `--keep`. [`kept_moments`] has the script and its properties.
+//! It must also resume after a restore, which [`succession`] checks.
 
 use keypact_node::Node;
 use keypact_simulator::{Random, SECOND_NS, Swarm, Violation};
 
 use super::Theme;
 use crate::clients::{Answer, Client, Workload};
-use crate::cluster::swarm::followers::kept_moments;
+use crate::cluster::swarm::followers::kept_moments::{self, succession};
 use crate::cluster::swarm::stage::{Shared, Stage};
 use crate::cluster::swarm::{SwarmClients, add};
 
@@ -22,7 +23,7 @@ impl Theme for KeptMoments {
     }
 
     fn counters(&self) -> Vec<&'static str> {
-        kept_moments::COUNTERS.to_vec()
+        [&kept_moments::COUNTERS[..], &[succession::COUNTER]].concat()
     }
 }
 
@@ -54,6 +55,8 @@ impl Workload for Rehearser {
     }
 
     fn judge(&self, _: &[&Node]) -> Result<(), Violation> {
-        kept_moments::run(self.random.clone(), &mut self.stage.borrow_mut().counters)
+        let counters = &mut self.stage.borrow_mut().counters;
+        kept_moments::run(self.random.clone(), counters)?;
+        succession::run(self.random.clone(), counters)
     }
 }

@@ -5,23 +5,23 @@
 //! | `kept-moment-stays` | a moment within `--keep` that could once be restored is restored exactly at the end |
 //! | `missed-moment-is-refused` | a moment long after the last copy of a killed command is refused, although the feeds cover it |
 
+pub(in crate::cluster::swarm) mod succession;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use keypact_backup::internal::Protection;
 use keypact_migrate::backup::{follow, ranges};
 use keypact_migrate::host;
-use keypact_simulator::{Counters, MILLISECOND_NS, Random, Violation};
+use keypact_simulator::{Counters, Random, Violation};
 
 use super::{Rehearsal, Side, offer};
 use crate::clients::require;
-use crate::cluster::swarm::HOUR_MS;
 use crate::cluster::swarm::followers::application::{Application, LATER_MS};
 use crate::cluster::swarm::followers::contents::Contents;
 use crate::cluster::swarm::followers::new_cluster::Tool;
 use crate::cluster::swarm::followers::process::run_silently;
 use crate::cluster::swarm::followers::{FollowedBackup, NewCluster};
-use crate::node::disk::WALL_START_MS;
 
 const KEPT_MOMENT_CHECKED: &str = "kept-moment-checked";
 const MISSED_MOMENT_REFUSED: &str = "missed-moment-refused";
@@ -49,6 +49,8 @@ struct Script<'a> {
     rehearsal: Rehearsal<'a>,
     backup: FollowedBackup,
     full_every: Duration,
+    keep: Duration,
+    readers_every: Duration,
     /// Each with the keys at that time.
     moments: Vec<(u64, Contents)>,
 }
@@ -59,7 +61,9 @@ pub(in crate::cluster::swarm) fn run(random: Random, counters: &mut Counters) ->
         backup.allows_stale = false;
         let full_every = Duration::from_millis(cluster.random.pick(&[0, 0, 3_000]));
         let rehearsal = Rehearsal { cluster, application: Application::default(), only: None };
-        Script { rehearsal, backup, full_every, moments: Vec::new() }.play(counters)
+        let keep = Duration::from_secs(600);
+        Script { rehearsal, backup, full_every, keep, readers_every: Duration::ZERO, moments: Vec::new() }
+            .play(counters)
     })
 }
 
@@ -85,6 +89,16 @@ impl Script<'_> {
             self.write(round)?;
         }
         self.rehearsal.finish(tool)?;
+        self.check_moments(counters)?;
+        let missed = self.backup.restore(Some(missed_ms))?;
+        require(missed.is_none(), "missed-moment-is-refused", || {
+            format!("{missed_ms} is restored from an older copy")
+        })?;
+        counters.add(MISSED_MOMENT_REFUSED, 1);
+        Ok(())
+    }
+
+    fn check_moments(&self, counters: &mut Counters) -> Result<(), Violation> {
         for (at_ms, expected) in &self.moments {
             let restored = self.backup.restore(Some(*at_ms));
             let restored = restored.map_err(|violation| Violation::new(PROPERTY, violation.detail))?;
@@ -97,21 +111,16 @@ impl Script<'_> {
             }
             counters.add(KEPT_MOMENT_CHECKED, 1);
         }
-        let missed = self.backup.restore(Some(missed_ms))?;
-        require(missed.is_none(), "missed-moment-is-refused", || {
-            format!("{missed_ms} is restored from an older copy")
-        })?;
-        counters.add(MISSED_MOMENT_REFUSED, 1);
         Ok(())
     }
 
     fn now_ms(&self) -> u64 {
-        WALL_START_MS + HOUR_MS + self.rehearsal.cluster.now_ns() / MILLISECOND_NS
+        self.rehearsal.cluster.wall_ms()
     }
 
     fn start(&mut self) -> Tool<()> {
         let files = Arc::clone(&self.backup.files);
-        let full_every = self.full_every;
+        let Script { full_every, keep, readers_every, .. } = *self;
         let compresses = self.rehearsal.cluster.random.chance(500_000);
         self.rehearsal.cluster.start_follower(move |source, on_start| {
             let options = follow::Options {
@@ -122,7 +131,8 @@ impl Script<'_> {
                 rate: 0,
                 offer: offer(),
                 full_every,
-                keep: Some(Duration::from_secs(600)),
+                keep: Some(keep),
+                readers_every,
                 json: false,
             };
             follow::run(&options, || files.location(0, true), on_start)
