@@ -50,4 +50,4 @@ pub use crate::session::tracking::options::{NO_SUCH_TARGET, TrackingOptions};
 pub use crate::session::transaction::EXEC_ABORTED;
 pub use crate::session::{Sessions, select_behaviour};
 pub use crate::transaction::Transactions;
-pub use crate::transaction::inspect::TransactionStats;
+pub use crate::transaction::inspect::{Doubt, TransactionStats};

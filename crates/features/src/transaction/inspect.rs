@@ -40,6 +40,17 @@ pub struct TransactionStats {
     pub oldest_in_doubt_ms: u64,
 }
 
+/// The transaction that has been prepared longest in one partition.
+#[derive(Clone, Debug)]
+pub struct Doubt {
+    pub group: GroupId,
+    /// As `TXN INFO` takes it.
+    pub id: String,
+    pub age_ms: u64,
+    /// The beginning of a key that it has locked there.
+    pub key: Option<Vec<u8>>,
+}
+
 /// One group's unfinished transactions.
 #[derive(Clone, Copy)]
 pub(super) struct Tables<'a> {
@@ -58,6 +69,25 @@ impl<'a> Tables<'a> {
     fn prepared(self) -> impl Iterator<Item = &'a Prepared> {
         self.participant.into_iter().flat_map(ParticipantTable::prepared)
     }
+
+    pub(super) fn oldest_doubt(self, group: GroupId, wall_ms: u64) -> Option<Doubt> {
+        let oldest = self.prepared().min_by_key(|prepared| evaluated_at_ms(&prepared.work.operations))?;
+        Some(Doubt {
+            group,
+            id: Row::new(oldest.attempt.transaction, &[]).name(),
+            age_ms: wall_ms.saturating_sub(evaluated_at_ms(&oldest.work.operations)),
+            key: locked_keys(oldest).next().map(key_name),
+        })
+    }
+}
+
+/// Leaves out the locks on anything but a key.
+fn locked_keys(prepared: &Prepared) -> impl Iterator<Item = &[u8]> {
+    prepared.work.locks.iter().map(|lock| &lock.key[..]).filter(|key| !key.starts_with(b"\0("))
+}
+
+fn key_name(key: &[u8]) -> Vec<u8> {
+    key[..key.len().min(KEY_NAME_BYTES_MAX)].to_vec()
 }
 
 fn field(name: &'static str, value: Value) -> (Value, Value) {
@@ -131,19 +161,12 @@ pub(super) fn local_rows(
     ended: &SortedSet<TransactionId>,
 ) -> Vec<Row> {
     let rows = tables.into_iter().flat_map(|(group, tables)| {
-        let prepared = tables.prepared().map(move |prepared| {
-            let keys =
-                prepared.work.locks.iter().map(|lock| &lock.key).filter(|key| !key.starts_with(b"\0("));
-            Row {
-                group: Some(group.0),
-                age_ms: cx.wall_ms().saturating_sub(evaluated_at_ms(&prepared.work.operations)),
-                keys: keys.clone().count() as u64,
-                key_names: keys
-                    .take(KEY_NAMES_MAX)
-                    .map(|key| key[..key.len().min(KEY_NAME_BYTES_MAX)].to_vec())
-                    .collect(),
-                ..Row::new(prepared.attempt.transaction, &prepared.writers)
-            }
+        let prepared = tables.prepared().map(move |prepared| Row {
+            group: Some(group.0),
+            age_ms: cx.wall_ms().saturating_sub(evaluated_at_ms(&prepared.work.operations)),
+            keys: locked_keys(prepared).count() as u64,
+            key_names: locked_keys(prepared).take(KEY_NAMES_MAX).map(key_name).collect(),
+            ..Row::new(prepared.attempt.transaction, &prepared.writers)
         });
         let decided = tables
             .coordinator

@@ -182,6 +182,16 @@ impl Transactions {
             .with_doubts(self.tables(partitions), wall_ms)
     }
 
+    /// For each of these partitions that has a prepared transaction.
+    pub fn oldest_doubts<'a>(
+        &'a self,
+        partitions: impl Iterator<Item = (GroupId, &'a Partition)>,
+        wall_ms: u64,
+    ) -> Vec<inspect::Doubt> {
+        let tables = self.tables(partitions).into_iter();
+        tables.filter_map(|(group, tables)| tables.oldest_doubt(group, wall_ms)).collect()
+    }
+
     /// The tables of these partitions. For one that is lent, and so not among them, its site's copy stands in.
     fn tables<'a>(
         &'a self,

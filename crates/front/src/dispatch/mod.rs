@@ -361,6 +361,7 @@ impl Front {
             is_open: self.access.exposure.is_open(),
             memory: self.cores.service_memory(),
             memory_use: self.cores.memory_use(&self.host.node),
+            certificates: driver.certificate_ends(),
         };
         Sources {
             host: &self.host,

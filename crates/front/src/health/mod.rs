@@ -10,8 +10,8 @@ use keypact_node::Node;
 use keypact_node::internal::Feature;
 use keypact_node::internal::health::Layout;
 use keypact_node::internal::health::{
-    Health, Kind, LimitUse, Nobody, NodeState, Observation, Observer, ServiceMemory, Settling, Snapshot,
-    Unrestricted, Viewer, awaited_build, overcommit,
+    CertificateEnds, Health, Kind, LimitUse, Nobody, NodeState, Observation, Observer, ServiceMemory,
+    Settling, Snapshot, Unrestricted, Viewer, awaited_build, overcommit,
 };
 use keypact_node::internal::sorted::SortedMap;
 use keypact_protocol::{Context, NodeId};
@@ -39,6 +39,7 @@ pub(crate) struct Vitals {
     pub(crate) is_open: bool,
     pub(crate) memory: ServiceMemory,
     pub(crate) memory_use: LimitUse,
+    pub(crate) certificates: CertificateEnds,
 }
 
 #[derive(Default)]
@@ -110,6 +111,7 @@ impl HealthMonitor {
         self.settling.borrow_mut().annotate(&mut observed, node, vitals.context.now_ns);
         observed.reports.extend(overcommit(node, vitals.memory));
         observed.reports.extend(self.culprits.reports(node, vitals));
+        observed.reports.extend(vitals.certificates.reports(vitals.context.wall_ms));
         Observation {
             not_ready: self.readiness(node, vitals).err(),
             is_stopping: vitals.is_stopping,

@@ -1,5 +1,7 @@
 //! The figures that only the driver can measure.
 
+use keypact_node::internal::health::CertificateEnds;
+
 use crate::statistics::histogram::Log2;
 
 #[derive(Clone, Debug, Default)]
@@ -21,6 +23,14 @@ pub struct DriverFigures {
     pub defragmentation_passes: u64,
     /// When the node's certificate expires, in Unix seconds.
     pub certificate_expiry: Option<u64>,
+    /// The same for the authority that has signed it.
+    pub authority_expiry: Option<u64>,
+}
+
+impl DriverFigures {
+    pub(crate) fn certificate_ends(&self) -> CertificateEnds {
+        CertificateEnds { own: self.certificate_expiry, authority: self.authority_expiry }
+    }
 }
 
 /// What the scrubs have found since the start.

@@ -150,7 +150,9 @@ impl Snapshot {
                 Some(outage) => {
                     grants_leases &= partition.group != CATALOG.0 || outage.case == Case::NoSpace;
                     health.unavailable_partitions += 1;
-                    vec![outage]
+                    // Its locks may be why commands for other partitions wait.
+                    let doubts = self.reported(partition).filter(|it| it.case == Case::TransactionInDoubt);
+                    [outage].into_iter().chain(doubts.cloned()).collect()
                 }
                 None => {
                     let mut verdicts = self.shortfall(partition);

@@ -36,6 +36,7 @@ pub(super) fn conditions(snapshot: &Snapshot) -> Vec<Condition> {
     let mut conditions = super::tools::conditions(snapshot);
     conditions.extend(verdicts.into_iter().map(|verdict| snapshot.condition(&Subject::Cluster, verdict)));
     conditions.extend(reported(snapshot));
+    conditions.extend(super::missing::conditions(snapshot));
     conditions
 }
 
@@ -71,8 +72,9 @@ fn reported(snapshot: &Snapshot) -> Vec<Condition> {
     let mut conditions = Vec::new();
     for (node, observation) in snapshot.observations() {
         for report in observation.reports.iter().filter(|report| report.group.is_none()) {
-            // A full memory limit is shown for each partition that it stops.
-            let Some(case) = report.case().filter(|case| case.kind() != Kind::MemoryFull) else { continue };
+            // A full memory limit is shown for each partition that it stops, and a missing follower once for all nodes.
+            let is_own = |case: &Case| !matches!(case.kind(), Kind::MemoryFull | Kind::FollowerMissing);
+            let Some(case) = report.case().filter(is_own) else { continue };
             let subject = report.keyspace.as_deref().map_or(Subject::Cluster, Subject::Keyspace);
             conditions.push(snapshot.condition(&subject, Verdict::at(node, case, report.fields.clone())));
         }

@@ -10,6 +10,7 @@ use keypact_support::sorted::SortedMap;
 use keypact_support::units::MS;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::clock::ClockWatch;
 use super::imports::{Imports, STATE_KEY};
 use super::tools::{Followers, ToolFault};
 use super::{Report, Start};
@@ -138,6 +139,7 @@ struct Waits {
 pub struct Observer {
     waits: Waits,
     followers: Followers,
+    clock: ClockWatch,
 }
 
 impl Observer {
@@ -162,7 +164,12 @@ impl Observer {
             // What an edge node has yet to deliver is no fault of the others.
             pass.findings.retain(|finding| finding.node == node.id().0);
         }
-        let mut tools = self.followers.observe(&node.feed_readers(), &shared.catalog, context.now_ns);
+        let readers = node.feed_readers();
+        let mut reports = super::missing::reports(&readers);
+        reports.extend(pass.after.imports.stopped(context.now_ns));
+        reports.extend(self.clock.observe(node, context));
+        reports.extend(super::doubts::observe(node, context));
+        let mut tools = self.followers.observe(&readers, &shared.catalog, context.now_ns);
         tools.extend(
             pass.after.imports.has_suspended_expiry(context.now_ns).then_some(ToolFault::ExpirySuspended),
         );
@@ -179,6 +186,7 @@ impl Observer {
             unreachable: unreachable.map(|peer| peer.0).collect(),
             relayed: relayed.map(|(peer, via)| (peer.0, via.0)).collect(),
             tools,
+            reports,
             findings: pass.findings,
             stopped: super::stopped_entries(node),
             indexes: super::builds::unbuilt(shared.peers.builds.local()),

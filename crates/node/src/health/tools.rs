@@ -26,7 +26,7 @@ pub enum ToolFault {
     Gap(String),
     /// It does not follow this keyspace, which could have a feed.
     Omits(String, String),
-    /// It has stopped, so nothing copies the keyspaces without a feed.
+    /// It no longer reports, which it does even while the cluster is idle.
     Stopped(String),
 }
 
@@ -35,8 +35,14 @@ fn tool_of(reader: &str) -> Option<&'static str> {
     match reader.split_once('-')?.0 {
         "backup" => Some("followed backup"),
         "export" => Some("standby"),
+        "copy" if reader.starts_with("copy-backup-") => Some("followed backup"),
         _ => None,
     }
+}
+
+/// Whether this reader is the only trace of a backup, which has not finished its first full copy.
+fn is_first_copy(reader: &FeedReader, readers: &[FeedReader]) -> bool {
+    reader.name.strip_prefix("copy-").is_some_and(|own| readers.iter().all(|other| other.name != own))
 }
 
 /// By name and keyspaces: the time of each follower's last save, and since when this node has known it. The saver's clock may be wrong.
@@ -52,13 +58,22 @@ impl Followers {
     ) -> Vec<ToolFault> {
         let before = core::mem::take(&mut self.0);
         let mut faults = Vec::new();
-        for reader in readers.iter().filter(|reader| tool_of(&reader.name).is_some()) {
+        // A reader of an earlier cluster is reported as missing instead.
+        let is_judged =
+            |reader: &&FeedReader| tool_of(&reader.name).is_some() && reader.earlier_cluster().is_none();
+        for reader in readers.iter().filter(is_judged) {
             let name = || reader.name.clone();
             let key = (reader.name.clone(), reader.keyspaces.clone());
             let unchanged = before.get(&key).filter(|(saved_ms, _)| *saved_ms == reader.saved_ms);
             let since_ns = unchanged.map_or(now_ns, |(_, since_ns)| *since_ns);
             self.0.insert(key, (reader.saved_ms, since_ns));
             let is_silent = now_ns - since_ns >= BEHIND_MS * MS;
+            if reader.name.starts_with("copy-") {
+                if is_silent && is_first_copy(reader, readers) {
+                    faults.push(ToolFault::Stopped(name()));
+                }
+                continue;
+            }
             let keyspaces = catalog.topology().user_keyspaces().filter(|_| reader.keyspaces == "*");
             let unfollowed: Vec<_> =
                 keyspaces.filter(|it| it.can_be_followed() && it.policy.feed_bytes() == 0).collect();
@@ -67,7 +82,7 @@ impl Followers {
                 faults.push(ToolFault::Gap(name()));
             } else if reader.lag_ms >= BEHIND_MS {
                 faults.push(ToolFault::Behind(name()));
-            } else if is_silent && !unfollowed.is_empty() {
+            } else if is_silent {
                 faults.push(ToolFault::Stopped(name()));
             }
             let omitted = unfollowed.iter().filter(|it| it.policy.replication != Replication::Gossip);

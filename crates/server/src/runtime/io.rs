@@ -157,6 +157,7 @@ impl Driver for Io {
             is_defragmenting: self.defragmenter.is_running,
             defragmentation_passes: self.defragmenter.passes,
             certificate_expiry: self.tls.as_ref().map(|tls| tls.configs().expiry),
+            authority_expiry: self.tls.as_ref().and_then(|tls| tls.configs().authority_expiry),
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -33,6 +34,8 @@ pub(crate) struct Configs {
     pub(crate) dialler: Arc<ClientConfig>,
     /// When the first certificate of the node's chain expires, in Unix seconds.
     pub(crate) expiry: u64,
+    /// The same for the authority that has signed that chain, if it is known.
+    pub(crate) authority_expiry: Option<u64>,
     pub(crate) contents: Arc<Contents>,
 }
 
@@ -116,7 +119,8 @@ impl Loader {
                 error => about(&files.key, &error),
             })?;
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(&files.ca, ca)?);
+        let authorities = certificates(&files.ca, ca)?;
+        roots.add_parsable_certificates(authorities.iter().cloned());
         let (roots, own) = (Arc::new(roots), Arc::new(SingleCertAndKey::from(certified)));
         let of_clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let of_clients = of_clients.map_err(|error| about(&files.ca, &error))?;
@@ -125,6 +129,7 @@ impl Loader {
         self.check_as_peer(&chain, &*of_clients, &of_servers)?;
         self.expiry = chain.iter().filter_map(|cert| expiry(cert, &*of_clients)).min().unwrap_or(0);
         self.next_warning = self.expiry.saturating_sub(WARNING_DAYS * DAY_SECONDS);
+        let authority_expiry = authority_expiry(&chain, self.expiry, &authorities, &provider);
 
         let server = |needs_certificate: bool| {
             let verifier =
@@ -142,7 +147,15 @@ impl Loader {
         // A resumed session would skip the check of an expired certificate.
         dialler.resumption = Resumption::disabled();
         let [clients, http, peers] = [self.files.client_auth, false, true].map(server);
-        Ok(Configs { clients, http, peers, dialler: Arc::new(dialler), expiry: self.expiry, contents })
+        Ok(Configs {
+            clients,
+            http,
+            peers,
+            dialler: Arc::new(dialler),
+            expiry: self.expiry,
+            authority_expiry,
+            contents,
+        })
     }
 
     /// Verifies the node's own chain as a peer with the same CA file would.
@@ -198,6 +211,30 @@ fn expiry(certificate: &CertificateDer<'_>, verifier: &dyn ClientCertVerifier) -
         }
         _ => None,
     }
+}
+
+/// When the last of the `authorities` that have signed the chain expires. The file may list others, for clients or during a change.
+///
+/// Nodes do not check this time of each other, but clients that use OpenSSL do.
+fn authority_expiry(
+    chain: &[CertificateDer<'static>],
+    chain_expiry: u64,
+    authorities: &[CertificateDer<'static>],
+    provider: &Arc<CryptoProvider>,
+) -> Option<u64> {
+    let (leaf, intermediates) = chain.split_first()?;
+    let while_valid =
+        UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs().min(chain_expiry)));
+    let expiry_if_signer = |authority: &CertificateDer<'static>| {
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.clone()).ok()?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
+            .build()
+            .ok()?;
+        verifier.verify_client_cert(leaf, intermediates, while_valid).ok()?;
+        expiry(authority, &*verifier)
+    };
+    authorities.iter().filter_map(expiry_if_signer).max()
 }
 
 fn about(path: &Path, problem: &dyn Display) -> String {

@@ -59,6 +59,18 @@ const FIND_LARGE_KEYS: Step = Step::command(
 const EVICT: Step = Step::advice(
     "Let a cache [evict](../build/caching.md#eviction), and move data that must stay to a [disk keyspace](disk-keyspaces.md).",
 );
+const READ_TOOL_LOG: Step = Step::command(
+    "On the tool's host, read why it has stopped or cannot write. The unit is `keypact-backup` or `keypact-standby`.",
+    "journalctl -u UNIT -n 50",
+);
+const START_TOOL: Step = Step::command(
+    "Remove that cause, and start the tool. It catches up, or takes a new copy.",
+    "systemctl start UNIT",
+);
+const RESUME_IMPORT: Step = Step::command(
+    "Run the import again as it was started. Ctrl-C ends it for good and [restores the deadlines](../start/coming-from-redis.md#expiry-while-following), even without the source.",
+    "keypact import --follow SOURCE",
+);
 
 conditions! {
     Restoring "restoring", Critical, alert after 1 min {
@@ -533,18 +545,125 @@ conditions! {
             next: Anywhere("keypact node drain {first_node} --cancel"),
         }
     }
+    CertificateExpiring "certificate_expiring", Warning, alert after 60 min {
+        meaning: "A node's TLS certificate, or the authority that has signed it, expires within 14 days or has expired.",
+        runbook: [
+            Step::advice("If it is the authority, [change that first](security.md#renewal)."),
+            Step::command(
+                "Issue a new certificate, with the directory of the authority. If another authority signs yours, ask that instead.",
+                "keypact cert --dir AUTHORITY --host HOST --out NEW_FILES",
+            ),
+            Step::advice("Replace the node's `tls_cert` and `tls_key` with the new files. It loads them within two seconds."),
+            Step::command("If the condition stays, the node has refused the files. Its log says why.", "journalctl -u keypact -n 50"),
+        ],
+        CertificateExpiring {
+            problem: "node {node} has a TLS certificate that expires in {value:duration}",
+            advice: "renew it, or clients and peers will be unable to connect",
+            next: Next::Runbook,
+        }
+        CertificateExpired {
+            problem: "node {node} has an expired TLS certificate, so clients and peers cannot open new connections to it",
+            advice: "renew it, which needs no restart",
+            next: Next::Runbook,
+        }
+        AuthorityExpiring {
+            problem: "the authority that has signed the TLS certificate of node {node} expires in {value:duration}",
+            advice: "change the authority, or most clients will refuse the certificate",
+            next: Next::Runbook,
+        }
+        AuthorityExpired {
+            problem: "the authority that has signed the TLS certificate of node {node} has expired, so most clients refuse that certificate",
+            advice: "change the authority",
+            next: Next::Runbook,
+        }
+    }
+    ClockSkew "clock_skew", Warning, alert after 5 min {
+        meaning: "A node's clock differs from the cluster's time by more than a second.",
+        runbook: [
+            Step::command(
+                "Compare the clock of every host with one that you trust. The [cluster's time](deploying.md#clocks) is that of a majority, so with two nodes, or if most clocks are wrong, the node that is named may be right.",
+                "date -u",
+            ),
+            Step::command("On each host whose clock is wrong, turn on its synchronization. The node needs no restart.", "timedatectl set-ntp true"),
+        ],
+        ClockAhead {
+            problem: "the clock of node {node} is {value:duration} ahead of the cluster's time[, and with only {nodes} to compare, either may be wrong]",
+            advice: "synchronize the clocks of all hosts, since keys expire at the wrong time once most are wrong",
+            next: OnHost("timedatectl set-ntp true"),
+        }
+        ClockBehind {
+            problem: "the clock of node {node} is {value:duration} behind the cluster's time[, and with only {nodes} to compare, either may be wrong]",
+            advice: "synchronize the clocks of all hosts, since keys expire at the wrong time once most are wrong",
+            next: OnHost("timedatectl set-ntp true"),
+        }
+    }
+    TransactionInDoubt "transaction_in_doubt", Warning, alert after 2 min {
+        meaning: "A transaction across partitions has awaited its outcome for over 10 s, and keeps its keys locked.",
+        runbook: [
+            Step::command("List the unfinished transactions, with the partitions that they wait for.", "redis-cli -h HOST -p PORT TXN LIST"),
+            Step::command("Find the partition that is unavailable. It is one of those, or their coordinator.", "keypact status"),
+            Step::command(
+                "Repair that partition, usually by starting its nodes. The transaction then ends by itself, and no command can force its outcome.",
+                "systemctl start keypact",
+            ),
+        ],
+        TransactionInDoubt {
+            problem: "transaction {detail} has been in doubt for {value:duration} in {partition}, so its keys stay locked[, such as '{key}']",
+            advice: "it ends by itself once its coordinator and all of its partitions are available",
+            next: Anywhere("{redis_cli} TXN INFO {detail}"),
+        }
+    }
     ExpirySuspended "expiry_suspended", Warning, alert after 15 min {
         meaning: "A stopped import keeps keys from expiring.",
-        runbook: [Step::advice("Run the same `keypact import --follow` again, and end it with Ctrl-C. That [restores the deadlines](../start/coming-from-redis.md#expiry-while-following).")],
+        runbook: [RESUME_IMPORT],
         ExpirySuspended {
             problem: "an import has stopped or stalled, and the keys that it copied do not expire",
             advice: "run the same `keypact import --follow` again and end it with Ctrl-C, which also works without the source",
             next: Next::Runbook,
         }
     }
+    FollowerMissing "follower_missing", Warning, alert after 5 min {
+        meaning: "A continuous backup, standby or named reader has not returned since a recovery or restore, or an import has stopped.",
+        runbook: [
+            LIST_READERS,
+            Step::command(
+                "For a backup, check that its endpoints and its user belong to this cluster, and restart it. It [resumes](backup.md#after-a-recovery-or-restore) with a new full backup, and keeps the earlier moments.",
+                "systemctl restart keypact-backup",
+            ),
+            Step::command(
+                "A standby may have writes that this cluster has lost, so save those first. Then stop its export, and overwrite it. Once this command follows, Ctrl-C pauses it, and the service can take over.",
+                "keypact export --follow --service --replace URL",
+            ),
+            RESUME_IMPORT,
+            Step::command(
+                "Any other reader must start again from a copy, so delete its cursor. Do the same for a tool that is retired or has a new target, or if this cluster is only a test of the backup.",
+                "keypact feed KEYSPACES --forget READER",
+            ),
+        ],
+        BackupMissing {
+            problem: "the followed backup with the reader {reader} has not returned since the recovery or restore, so it stores no new writes",
+            advice: "restart it on its host with the same target, or delete the reader with `keypact feed '{detail}' --forget {reader}` if it is retired",
+            next: Anywhere("systemctl restart keypact-backup"),
+        }
+        StandbyMissing {
+            problem: "the standby with the reader {reader} has not returned since the recovery or restore, so it gets no new writes",
+            advice: "save any writes that only it has, stop its export and overwrite it, or delete the reader with `keypact feed '{detail}' --forget {reader}` if it is retired",
+            next: Anywhere("keypact export --follow --service --replace {proposal}"),
+        }
+        ReaderMissing {
+            problem: "the reader {reader} of {detail} has not returned since the recovery or restore, and its cursor is of no use here",
+            advice: "delete the cursor, and start the reader again from a copy",
+            next: Anywhere("keypact feed {detail} --forget {reader}"),
+        }
+        ImportMissing {
+            problem: "an import has not reported for {limit:duration}, so the cluster gets no new writes from its source",
+            advice: "run the same `keypact import --follow` again, and end it with Ctrl-C once you no longer need it",
+            next: Next::Runbook,
+        }
+    }
     FollowerGap "follower_gap", Warning, alert after 15 min {
         meaning: "A continuous backup or standby has missed changes, and has not finished a new copy.",
-        runbook: [LIST_READERS, Step::advice("Check that the tool runs. It takes a new copy by itself."), FORGET_READER],
+        runbook: [LIST_READERS, READ_TOOL_LOG, START_TOOL, FORGET_READER],
         FollowerGap {
             problem: "the {detail} with the reader {reader} has missed changes and needs a new copy, which it takes by itself",
             advice: "check that it runs, or delete the reader with `keypact feed KEYSPACES --forget NAME` if it is retired",
@@ -552,15 +671,15 @@ conditions! {
         }
     }
     FollowerBehind "follower_behind", Warning, alert after 15 min {
-        meaning: "A continuous backup or standby lacks a write that is 30 s old, or has not reported for that long while a keyspace has no feed.",
-        runbook: [LIST_READERS, Step::advice("Check that the tool runs and reaches its target."), FORGET_READER],
+        meaning: "A continuous backup or standby lacks a write that is 30 s old, or has not reported for that long.",
+        runbook: [LIST_READERS, READ_TOOL_LOG, START_TOOL, FORGET_READER],
         FollowerBehind {
             problem: "the {detail} with the reader {reader} lacks writes that are over {limit:duration} old",
             advice: "check that it runs and reaches its target, or delete the reader with `keypact feed KEYSPACES --forget NAME` if it is retired",
             next: Anywhere("keypact feed --readers"),
         }
         FollowerStopped {
-            problem: "the {detail} with the reader {reader} has not reported for {limit:duration}, so it may lack writes to keyspaces without a feed",
+            problem: "the {detail} with the reader {reader} has not reported for {limit:duration}, so it may lack writes",
             advice: "check that it runs, or delete the reader with `keypact feed KEYSPACES --forget NAME` if it is retired",
             next: Anywhere("keypact feed --readers"),
         }
