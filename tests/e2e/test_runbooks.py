@@ -10,7 +10,7 @@ from harness import keypact
 from rehearsal import PLACEHOLDER, REHEARSED
 
 # Any other placeholder takes a number, which also passes as a name, a size, a duration or a path.
-EXAMPLES = {"ENTRY": "7-1042", "URL": "redis://127.0.0.1:1", "TARGET": "redis://127.0.0.1:1"}
+EXAMPLES = {"ENTRY": "7-1042", "HOST": "127.0.0.1", "URL": "redis://127.0.0.1:1", "TARGET": "redis://127.0.0.1:1"}
 
 
 def test_every_kind_has_a_rehearsal():
