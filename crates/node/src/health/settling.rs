@@ -72,13 +72,13 @@ impl Snapshot {
         replicas(partition).any(is_recent) && !replicas(partition).any(is_overdue)
     }
 
-    /// What to report of a partition that is settling.
+    /// What to report of a partition that is settling. `replica_down` is left out, because it implies that the partition serves.
     pub(super) fn replica_defects(&self, partition: &PartitionLayout) -> Vec<Verdict> {
         let verdict = |node: u64| {
             let (case, _) = self.defect(partition, node)?;
             Some(Verdict::at(node, case, Fields::default()))
         };
-        replicas(partition).filter_map(verdict).collect()
+        replicas(partition).filter(|node| self.is_up(*node)).filter_map(verdict).collect()
     }
 }
 
