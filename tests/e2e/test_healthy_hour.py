@@ -1,6 +1,6 @@
 """Light load, rolling restarts and changes of keyspaces are no incident: they raise no critical condition anywhere.
 
-KEYPACT_HEALTHY_SECONDS sets the length, which is an hour by default. Run it with `-s` to read what it saw.
+HEALTHY_LOAD_SECONDS sets the length, which is an hour by default. Run it with `-s` to read what it saw.
 """
 
 import itertools
@@ -17,7 +17,7 @@ from followed_backup import following
 from harness import Error, keypact, wait_for
 from observing import info
 
-SECONDS = int(os.environ.get("KEYPACT_HEALTHY_SECONDS", 3600))
+SECONDS = int(os.environ.get("HEALTHY_LOAD_SECONDS", 3600))
 SAMPLE_SECONDS = 1
 ROUND_SECONDS = 0.1
 # Between two operations, so that a condition with a delay has the time to appear.
