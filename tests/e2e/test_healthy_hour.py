@@ -13,6 +13,7 @@ from http.client import HTTPException
 from threading import Event
 
 import pytest
+from changing import run
 from followed_backup import following
 from harness import Error, keypact, wait_for
 from observing import info
@@ -31,6 +32,7 @@ KEYSPACES = {
     "archive": "STORAGE disk",
     "cache": "MAXMEMORY 256kb EVICTION allkeys-lru",
 }
+CACHED_VALUE = "x" * 4000
 SCRIPT = "return redis.call('incrby', KEYS[1], ARGV[1])"
 
 
@@ -39,7 +41,7 @@ def commands_of_round(n):
     transfer = [("DECR", f"bank:{n % 50}"), ("INCR", f"bank:{(n + 7) % 50}"), ("INCR", "chain:transfers")]
     work = {name: [("SET", f"{name}:k{n % 100}", n), ("GET", f"{name}:k{n % 7}")] for name in KEYSPACES}
     return work | {
-        "cache": [("SET", f"cache:{n}", "x" * 4000)],
+        "cache": [("SET", f"cache:{n}", CACHED_VALUE)],
         "changing": [("SET", f"changing:{letter}{n % 20}", n) for letter in "az"],
         "script": [("EVAL", SCRIPT, 1, "scripted", 1)],
         "transaction": [("MULTI",), *transfer, ("EXEC",)],
@@ -143,6 +145,7 @@ def test_healthy_load_with_restarts_and_changes_raises_no_critical_condition(mak
     monkeypatch.setenv("KEYPACT_ENDPOINTS", ",".join(f"{node.host}:{node.port}" for node in nodes))
     for name, options in KEYSPACES.items():
         assert first("KEYSPACE", "CREATE", name, *options.split()) == "OK"
+    run(first, *(("SET", f"cache:old{n}", CACHED_VALUE) for n in range(100)))
     wait_for(lambda: keypact("status", "--check", check=False).returncode == 0, "a healthy cluster")
 
     is_done = Event()
