@@ -43,6 +43,8 @@ pub(crate) enum Topic {
     Monitor,
     /// Only this core takes part. It holds the cursor, and sends its reply.
     Cursor(NodeId),
+    /// The reply of one member, which need not be a sibling, to a [relayed command](super::relay).
+    Relay,
 }
 
 impl Topic {
@@ -147,6 +149,10 @@ pub(crate) fn check_length(command: &Command) -> Result<(), ErrorReply> {
 impl HostCommands {
     pub(super) fn is_empty(&self) -> bool {
         self.surveys.is_empty() && self.visits.is_empty()
+    }
+
+    pub(crate) fn relay_count(&self) -> usize {
+        self.surveys.waiters().filter(|pending| pending.topic == Topic::Relay).count()
     }
 
     /// Asks the siblings, and returns the id of the survey. It also waits for this core's own part.

@@ -11,6 +11,7 @@ pub(crate) mod host_wide;
 pub(crate) mod monitor;
 pub(crate) mod operator;
 pub(crate) mod redirects;
+pub(crate) mod relay;
 pub(crate) mod save;
 pub(crate) mod shutdown;
 pub(crate) mod tasks;
@@ -27,6 +28,7 @@ use crate::connection::registry::Clients;
 use crate::host::Host;
 use crate::profile;
 use crate::text::{Reply, argument, copy};
+use crate::users::permissions::is_keypact;
 
 pub(crate) enum Outcome {
     Reply(Value),
@@ -48,6 +50,7 @@ pub(crate) fn is_allowed_in_transaction(command: &Command) -> bool {
         | "sentinel|failover"
         | "keyspace|profile"
         | "keyspace|resetprofile" => false,
+        "keypact" => !is_keypact(command, "relay"),
         "config|set" => !config::changes_catalog(command),
         _ => true,
     }

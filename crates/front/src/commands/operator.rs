@@ -14,10 +14,14 @@ const NODE_USAGE: &str =
     "try KEYPACT NODE ADD id incarnation resp peer http, REMOVE id, TRANSFER group id, or TOKEN";
 
 /// The command table has one row for `KEYPACT`, so it cannot supply this as it does for other commands.
-const HELP: [&str; 17] = [
+const HELP: [&str; 21] = [
     "KEYPACT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "STATUS [OBSERVED|REDACTED]",
     "    Returns this node's view of the cluster as JSON.",
+    "HISTORY",
+    "    Returns the nodes' recent events and samples as JSON, for `keypact debug bundle`.",
+    "RELAY node command [argument ...]",
+    "    Has another member run one of the commands that describe or configure a node.",
     "VERIFY",
     "    Makes the replicas hash their state, for `keypact verify`.",
     "JOIN request",
@@ -34,7 +38,7 @@ const HELP: [&str; 17] = [
     "    Lists the subcommands of KEYPACT.",
 ];
 
-/// Answers the subcommands other than `STATUS`.
+/// Answers the subcommands other than `STATUS`, `HISTORY` and `RELAY`.
 pub(crate) fn execute(host: &mut Host, setup: &Setup, command: &Command) -> Reply {
     let joining = || setup.options.joining.as_ref().ok_or_else(|| unsupported(command));
     match keyword(command, 1).as_str() {

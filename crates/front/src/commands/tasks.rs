@@ -8,6 +8,7 @@ use keypact_node::SessionId;
 use super::cluster_clients::{Audience, Queries};
 use super::host_wide::{HostCommands, Topic};
 use super::redirects;
+use super::relay::Relay;
 use super::save::Saves;
 use super::shutdown::{Stop, Stopping};
 use crate::host::Host;
@@ -29,6 +30,7 @@ pub(crate) enum Task {
     Repeat(Command),
     /// A command whose reply covers all cores of the service. Its arguments have not been checked yet.
     HostWide(Command, Topic),
+    Relay(Box<Relay>),
     Redirect(Box<redirects::Request>),
     Profile(Box<profile::Query>),
 }

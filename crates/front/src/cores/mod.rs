@@ -26,6 +26,7 @@ use self::metrics::Scrapes;
 use self::sheet::Sheet;
 use crate::host::Host;
 use crate::host::messages::MessageKind;
+use crate::users::delegation::Delegation;
 
 /// A core that has just started waits this long for its siblings' parameters, before it enforces the `maxmemory` of its settings.
 const PARAMETERS_WAIT_NS: u64 = 5_000_000_000;
@@ -63,6 +64,22 @@ pub(crate) enum Message {
     Monitoring(bool),
     /// A line for those clients.
     Monitored(Vec<u8>),
+    /// Any member may send this one, and gets an [`Message::Answer`].
+    Relay {
+        id: u64,
+        request: RelayedRequest,
+    },
+}
+
+/// A command that another member is to run, and the client that has sent it.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct RelayedRequest {
+    pub(crate) words: Vec<Vec<u8>>,
+    pub(crate) user: Delegation,
+    pub(crate) database: u8,
+    pub(crate) is_resp3: bool,
+    /// The client's address, for the log of denials.
+    pub(crate) client: Option<String>,
 }
 
 /// A client for which another core runs a command.

@@ -1,4 +1,5 @@
 //! Asks the other cores of a service, and collects their answers. It serves scrapes of the metrics, and the commands that cover a host.
+//! A relayed command is a survey of one member, which need not be a sibling.
 //!
 //! A survey ends when every sibling has answered or is down, or at its deadline. So a core that hangs delays a reply, but never
 //! prevents it.

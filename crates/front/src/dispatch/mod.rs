@@ -21,6 +21,7 @@ mod catalog;
 mod commands;
 mod parts;
 mod plain;
+mod relay;
 mod routing;
 mod siblings;
 pub mod stop;

@@ -8,9 +8,9 @@ use keypact_resp::{ErrorReply, Value, binary};
 use serde::{Deserialize, Serialize};
 
 use crate::access::log::Log;
-use crate::commands::acl;
 use crate::commands::cluster_clients::{Request, Tally};
 use crate::commands::host_wide::Topic;
+use crate::commands::{acl, relay};
 use crate::figures::memory::Summary;
 use crate::host::Host;
 use crate::statistics::command_log::{self, Excerpt};
@@ -105,6 +105,7 @@ impl Parts {
                 Ok(self.replies.into_iter().max_by_key(is_error).unwrap_or_else(Value::ok))
             }
             Topic::Cursor(_) => self.replies.into_iter().next().ok_or(CURSOR_LOST),
+            Topic::Relay => self.replies.into_iter().next().ok_or(relay::NO_REPLY),
             Topic::Figures | Topic::Monitor => unreachable!("these need the whole front end"),
         }
     }

@@ -3,6 +3,8 @@
 //! Every arm names the components that its handler may use. `("bgrewriteaof", _)`, for example, passes only the host
 //! to `tasks.saves`. The handlers themselves belong in the components' modules.
 
+use std::collections::BTreeMap;
+
 use keypact_data::{Command, describe};
 use keypact_node::SessionId;
 use keypact_node::internal::Feature;
@@ -17,7 +19,8 @@ use crate::commands::host_wide::{self, Destination, Topic};
 use crate::commands::save::Waiter;
 use crate::commands::tasks::{Caller, Task};
 use crate::commands::{
-    Outcome, acl, auth, clients, execute_profile, monitor, operator, ping, reset_statistics, time, tracking,
+    Outcome, acl, auth, clients, execute_profile, monitor, operator, ping, relay, reset_statistics, time,
+    tracking,
 };
 use crate::figures::report::Report;
 use crate::figures::{info, memory, status};
@@ -29,6 +32,7 @@ use crate::sentinel::commands::SentinelOutcome;
 use crate::sentinel::port::change_subscriptions;
 use crate::statistics::latency;
 use crate::text::{Reply, argument, copy, integer, keyword, unsupported, verbatim};
+use crate::users::viewer::Nobody;
 
 /// Runs a command that each core of a service repeats. The assignments of `CONFIG SET` travel ahead of it, so there it only confirms them.
 fn run_repeated(host: &mut Host, command: &Command) -> Result<(), ErrorReply> {
@@ -128,14 +132,33 @@ impl Front {
             ("latency", verb) => latency::execute(&mut host.world.clients.statistics, verb, command),
             ("monitor", _) => Ok(monitor::start(&mut host.world.clients, id)),
             ("replconf", _) => host.world.clients.current(id).profile.sync_options.configure(command),
-            ("keypact", _) if keyword(command, 1) == "status" => {
-                let viewer = host.world.clients.current(id).profile.viewer();
-                status::status(&self.sources(), command, viewer)
-            }
-            ("keypact", _) => operator::execute(host, setup, command),
+            ("keypact", _) => return self.execute_keypact(id, command),
             _ => Err(unsupported(command)),
         };
         reply.map(Outcome::Reply)
+    }
+
+    fn execute_keypact(&mut self, id: SessionId, command: &Command) -> Result<Outcome, ErrorReply> {
+        let Front { host, setup, access, tasks, .. } = self;
+        let reply = match keyword(command, 1).as_str() {
+            "status" => {
+                let viewer = host.world.clients.current(id).profile.viewer();
+                status::status(&self.sources(), command, viewer)
+            }
+            "history" => self.report_history(),
+            "relay" => {
+                return relay::task(host, &access.users, id, command, tasks.host_commands.relay_count());
+            }
+            _ => operator::execute(host, setup, command),
+        };
+        reply.map(Outcome::Reply)
+    }
+
+    /// `KEYPACT HISTORY`: what the console shows, for a client that reaches no HTTP port. It has no user's data, whoever asks.
+    fn report_history(&mut self) -> Reply {
+        let overview = self.monitoring.overview(&mut self.host, &BTreeMap::new(), &Nobody);
+        let json = serde_json::to_vec(&overview);
+        json.map(Value::bulk).map_err(|error| ErrorReply::err(format!("cannot encode the history: {error}")))
     }
 
     /// Runs a command that the other cores then repeat.
@@ -196,6 +219,7 @@ impl Front {
                     self.host.world.clients.reply(caller.0, caller.1, error.into());
                 }
             }
+            Task::Relay(relay) => self.start_relay(*relay, caller),
             Task::Shutdown(stop) => self.stopping.start(host, tasks, caller, stop),
             Task::Redirect(request) => self.redirects.start(host, caller, *request),
             Task::Repeat(command) => {

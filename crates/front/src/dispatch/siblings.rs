@@ -34,7 +34,8 @@ enum Asker {
 impl Front {
     pub(super) fn receive_from_sibling(&mut self, from: NodeId, message: Message) {
         let Front { host, setup, access, cores, stopping, tasks, .. } = self;
-        if !host.node.members().share_service(from, host.node.id()) {
+        let is_for_any_member = matches!(message, Message::Relay { .. } | Message::Answer { .. });
+        if !is_for_any_member && !host.node.members().share_service(from, host.node.id()) {
             return;
         }
         match message {
@@ -70,6 +71,7 @@ impl Front {
             }
             Message::Monitoring(is_wanted) => monitor::serve_core(&mut host.world.clients, from, is_wanted),
             Message::Monitored(line) => monitor::relay(&mut host.world, line),
+            Message::Relay { id, request } => self.answer_relayed(from, id, &request),
         }
     }
 
@@ -186,7 +188,7 @@ impl Front {
                 }
                 Part::Done
             }
-            Topic::Cursor(_) => Part::Done,
+            Topic::Cursor(_) | Topic::Relay => Part::Done,
         })
     }
 
@@ -199,7 +201,7 @@ impl Front {
         }
     }
 
-    fn send_part(&mut self, to: NodeId, survey: u64, part: &Part) {
+    pub(super) fn send_part(&mut self, to: NodeId, survey: u64, part: &Part) {
         if to == self.host.node.id() {
             self.tasks.host_commands.surveys.receive(to, survey, &part.encode(), true);
         } else {

@@ -13,7 +13,7 @@ use super::Sources;
 use crate::disk::Level;
 use crate::regions::{self, NodeLocation, RoundTrip};
 use crate::sentinel::Sentinel;
-use crate::text::{Reply, keyword};
+use crate::text::{Reply, keyword, public_cluster_id};
 use crate::users::Account;
 
 /// The JSON of `KEYPACT STATUS` and `/status`.
@@ -37,6 +37,8 @@ struct ObservedStatus {
 pub struct FullStatus {
     #[serde(flatten)]
     pub(super) status: Status,
+    /// Tells clusters of the same name apart.
+    cluster_id: String,
     pub(super) cluster_version: u32,
     /// Why `/ready` fails, if it does.
     pub not_ready: Option<String>,
@@ -59,6 +61,7 @@ impl FullStatus {
         let node = &sources.host.node;
         FullStatus {
             status: status_with_announced_leader(node, sources.sentinel),
+            cluster_id: public_cluster_id(sources.setup.options.cluster_id),
             cluster_version: node.cluster_version(),
             not_ready: sources.health.readiness(node, &sources.vitals).err(),
             disk_full: sources.space.level == Level::Full,

@@ -34,7 +34,7 @@ pub(crate) enum MessageKind {
     NamedObservation,
     Claims,
     HistoryWithMemory,
-    /// Between the cores of one service.
+    /// Between the cores of one service, and for relayed commands.
     Cores,
     /// The numbers of keys, for `INFO`.
     Census,

@@ -1,6 +1,7 @@
 //! The users as this node knows them.
 
 pub(crate) mod databases;
+pub(crate) mod delegation;
 pub mod permissions;
 pub mod viewer;
 

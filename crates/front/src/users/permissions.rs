@@ -4,17 +4,31 @@ use keypact_data::acl::{DatabaseSet, Denial};
 use keypact_data::table::Spec;
 use keypact_data::{Command, once};
 use keypact_node::Node;
+use keypact_resp::ErrorReply;
 
 use super::Account;
 use super::databases::used_by;
 
 /// Checks a command, and the one inside `ONCE`, against a user's permissions. `database` is the selected one.
 pub(crate) fn check(node: &Node, account: &Account, database: u8, command: &Command) -> Result<(), Denial> {
+    // Relaying needs no permission of its own, and gives none.
+    let relayed = relayed_command(command).and_then(Result::ok);
+    let command = relayed.as_ref().unwrap_or(command);
+    let is_report = is_keypact(command, "status") || is_keypact(command, "history");
     // `JOIN` is authenticated by its token.
-    if is_keypact(command, "join") || (is_keypact(command, "status") && account.may_read_metrics()) {
+    if is_keypact(command, "join") || (is_report && account.may_read_metrics()) {
         return Ok(());
     }
     check_permissions(account, used_by(node, command, database), command, &range_prefix(node, command))
+}
+
+/// The command inside `KEYPACT RELAY node`, if this is one.
+pub(crate) fn relayed_command(command: &Command) -> Option<Result<Command, ErrorReply>> {
+    if !is_keypact(command, "relay") || command.arguments().len() < 4 {
+        return None;
+    }
+    let words: Vec<&[u8]> = command.arguments().iter().skip(3).collect();
+    Some(Command::from_parts(&words))
 }
 
 /// The part of `check` that needs nothing of the node. O(keys).

@@ -10,7 +10,7 @@ use crate::cmd::keyspace::render::items;
 const OMITTED: &str = "(omitted)";
 
 /// The fields whose text Keypact makes of its own words, addresses, and the names of clusters, regions and keyspaces.
-const TEXT_FIELDS: &str = "address atomicity catalog cluster copy durability eviction from home host http keyspace kind \
+const TEXT_FIELDS: &str = "address atomicity catalog cluster cluster_id copy durability eviction from home host http keyspace kind \
     message name not_ready obstacle partitioning peer phase prefix readers reads region regions removal_obstacle \
     replication resp role seat severity shared_address state survive to zone";
 /// The fields that derive from keys or values, even where they are numbers.
