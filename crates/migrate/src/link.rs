@@ -7,6 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use keypact_node::internal::sorted::SortedMap;
 use keypact_resp::{Limits, Value, ValueParser, encode_bulk, encode_command};
 
 use super::peer::Peer;
@@ -166,6 +167,8 @@ pub(crate) struct Link {
     connection: Option<Connection>,
     has_absolute_deadlines: Option<bool>,
     clock: Option<Clock>,
+    /// The ids of the discovered nodes, by their advertised addresses.
+    nodes: SortedMap<String, u64>,
 }
 
 impl Link {
@@ -177,6 +180,7 @@ impl Link {
             connection: None,
             has_absolute_deadlines: None,
             clock: None,
+            nodes: SortedMap::new(),
         }
     }
 
@@ -211,16 +215,34 @@ impl Link {
             self.server.cluster_id = Some(cluster_id_in(&info).to_owned());
         }
         let nodes = self.call(&[b"CLUSTER", b"NODES"])?;
-        for endpoint in text(&nodes).lines().filter_map(|line| line.split([' ', '@']).nth(1)) {
+        for line in text(&nodes).lines() {
+            let mut fields = line.split([' ', '@']);
+            let (Some(name), Some(endpoint)) = (fields.next(), fields.next()) else { continue };
             let address = match endpoint.rsplit_once(':') {
                 Some((host, port)) if host.contains(':') => format!("[{host}]:{port}"),
                 _ => endpoint.to_owned(),
             };
+            if let Ok(node) = u64::from_str_radix(name, 16) {
+                self.nodes.insert(address.clone(), node);
+            }
             if !self.server.addresses.contains(&address) {
+                self.server.probe(&address);
                 self.server.addresses.push(address);
             }
         }
         Ok(!matches!(nodes, Value::Error(error) if error.code == "NOPERM"))
+    }
+
+    /// Has the node that advertises this address run a command, by way of the node at which this link ends.
+    ///
+    /// Returns `None` unless that address is known to be of no use from here, and the node has answered without an error.
+    pub(crate) fn relay(&mut self, address: &str, command: &[&[u8]]) -> Option<Value> {
+        if !self.server.reachability.has_failed(&self.server.destination(address)) {
+            return None;
+        }
+        let node = self.nodes.get(address)?.to_string();
+        let prefix: [&[u8]; 3] = [b"KEYPACT", b"RELAY", node.as_bytes()];
+        self.call(&[&prefix, command].concat()).ok().filter(|reply| error_in(reply).is_none())
     }
 
     pub(super) fn disconnect(&mut self) {

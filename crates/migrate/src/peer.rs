@@ -8,7 +8,7 @@ use keypact_node::internal::sorted::SortedMap;
 use keypact_resp::{Value, ValueParser, encode_command};
 
 use super::link::{LIMITS, bytes, cluster_id_in, field, integer, is_permanent, items, number, permanent};
-use crate::host::{self, Socket};
+use crate::host::{self, Socket, Unreachable};
 use crate::server::{LOGIN_PATIENCE, Server, trim_secret, until_judged};
 
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,6 +46,10 @@ pub(crate) fn has_met_other_cluster(error: &io::Error) -> bool {
     error.to_string().contains(OTHER_CLUSTER)
 }
 
+fn is_denial(cause: &str) -> bool {
+    ["failed: WRONGPASS", "failed: NOAUTH"].iter().any(|text| cause.contains(text))
+}
+
 impl Server {
     /// Tries each address. The failure is permanent if one of them has refused the credentials or the registration.
     pub(super) fn connect(&self) -> io::Result<Peer> {
@@ -54,7 +58,12 @@ impl Server {
 
     fn connect_to_any(&self) -> io::Result<Peer> {
         let mut causes = Vec::new();
+        let mut avoided = Vec::new();
         for address in &self.addresses {
+            if let Some(obstacle) = self.avoids(address) {
+                avoided.push(format!("cannot connect to {address}: {obstacle}"));
+                continue;
+            }
             match self.connect_to(address) {
                 Ok(peer) => return Ok(peer),
                 Err(error) if self.registration.is_some() && is_permanent(&error) => return Err(error),
@@ -67,9 +76,38 @@ impl Server {
                 }
             }
         }
-        let causes = causes.join("; ");
-        let is_denied = ["failed: WRONGPASS", "failed: NOAUTH"].iter().any(|text| causes.contains(text));
+        let is_denied = causes.iter().any(|cause| is_denial(cause));
+        let causes = [causes, avoided].concat().join("; ");
         Err(if is_denied { permanent(causes) } else { io::Error::other(causes) })
+    }
+
+    /// The name under which an address is judged. After a recovery, one that is foreign to the old cluster is right for the new one.
+    pub(crate) fn destination(&self, address: &str) -> String {
+        format!("{address} {}", self.cluster_id.as_deref().unwrap_or_default())
+    }
+
+    /// Why an advertised address is not worth an attempt now. It is then probed again.
+    pub(crate) fn avoids(&self, address: &str) -> Option<String> {
+        let obstacle = self.reachability.obstacle(&self.destination(address))?;
+        self.probe(address);
+        Some(obstacle)
+    }
+
+    /// Finds out in the background whether an advertised address leads to this cluster from here.
+    pub(crate) fn probe(&self, address: &str) {
+        // A probe must not count as a connection of the tool.
+        let server = Server { client_name: None, registration: None, ..self.at(address) };
+        self.reachability.probe(&self.destination(address), move || {
+            server.connect_to(&server.addresses[0]).map(drop).map_err(|error| {
+                let cause = match error.kind() {
+                    io::ErrorKind::WouldBlock => "no answer".to_owned(),
+                    _ => error.to_string(),
+                };
+                // The cluster has accepted these credentials at another address.
+                let is_foreign = cause == OTHER_CLUSTER || is_denial(&cause);
+                Unreachable { cause, is_foreign }
+            })
+        });
     }
 
     fn connect_to(&self, address: &str) -> io::Result<Peer> {

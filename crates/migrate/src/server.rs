@@ -7,11 +7,13 @@ use std::time::Duration;
 use keypact_client::{ClientError, Connection, Timeouts};
 use rustls::ClientConfig;
 
-use crate::host::{Instant, thread};
+use crate::host::{Instant, Reachability, thread};
+use crate::link::Link;
 use crate::registration::Registration;
 
 /// The longest time for which a connection is tried again while the nodes cannot judge its login.
 pub const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 const LOGIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// A Redis server, or the nodes of a Keypact cluster.
@@ -27,11 +29,31 @@ pub struct Server {
     pub(crate) client_name: Option<String>,
     /// Each connection attaches to its current epoch.
     pub(crate) registration: Option<Arc<Registration>>,
+    /// What is known of the addresses that the nodes advertise.
+    pub(crate) reachability: Reachability,
 }
 
 impl Server {
     pub fn new(addresses: Vec<String>, credentials: Credentials, database: Option<u64>) -> Server {
-        Server { addresses, credentials, database, cluster_id: None, client_name: None, registration: None }
+        Server {
+            addresses,
+            credentials,
+            database,
+            cluster_id: None,
+            client_name: None,
+            registration: None,
+            reachability: Reachability::default(),
+        }
+    }
+
+    /// If some advertised addresses are silent or lead to other servers, returns the given ones and the remaining advertised ones.
+    pub fn usable_addresses(&self) -> Option<Vec<String>> {
+        let mut link = Link::new(self, None).with_timeout(DISCOVERY_TIMEOUT);
+        link.discover_nodes().ok()?;
+        let all = link.server().addresses.iter().cloned();
+        let (usable, avoided): (Vec<_>, Vec<_>) =
+            all.partition(|address| link.server().avoids(address).is_none());
+        (!avoided.is_empty()).then_some(usable)
     }
 
     /// Call this before reconnecting, if a command has got no reply or `UNCERTAIN`.

@@ -6,6 +6,7 @@
 //! Invariant: no thread waits for the host while it holds a lock. In a simulation, the next thread to want that lock would hang the run.
 
 pub(crate) mod channel;
+mod reachability;
 mod system;
 pub mod thread;
 mod time;
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use rustls::ClientConfig;
 
+pub use self::reachability::{Reachability, Unreachable};
 pub(crate) use self::system::explain_tls;
 pub(crate) use self::time::{Instant, wall_ms};
 

@@ -17,6 +17,7 @@ use crate::server::Server;
 const DEFAULT_COMMAND_TIMEOUT_MS: u64 = 10_000;
 /// A connection that outlasts this many command timeouts belongs to a process that still runs, or to a machine that has failed.
 const LISTED_TIMEOUTS: u32 = 3;
+const CLIENT_LIST: &[&[u8]] = &[b"CLIENT", b"LIST"];
 const POLL: Duration = Duration::from_millis(100);
 
 /// The name of an import's connections. Imports into different databases can run together.
@@ -47,10 +48,12 @@ pub(super) fn await_end(target: &Server, database: Option<u64>) -> io::Result<()
     if !knows_nodes {
         return wait_without_asking("CLUSTER NODES");
     }
-    for address in &link.server().addresses {
-        let mut node = Link::new(&link.server().at(address), None).with_timeout(timeout);
+    let server = link.server().clone();
+    for address in &server.addresses {
+        let mut node = Link::new(&server.at(address), None).with_timeout(timeout);
         loop {
-            let is_listed = node.require(&[b"CLIENT", b"LIST"]).map(|list| lists_run(&text(&list), database));
+            let list = link.relay(address, CLIENT_LIST).map_or_else(|| node.require(CLIENT_LIST), Ok);
+            let is_listed = list.map(|list| lists_run(&text(&list), database));
             match is_listed {
                 Ok(false) => break,
                 Err(error) if is_permanent(&error) => return wait_without_asking("CLIENT LIST"),

@@ -113,12 +113,13 @@ impl Evictions {
     pub(super) fn read(target: &Server) -> io::Result<Evictions> {
         let mut link = Link::new(target, None);
         link.discover_nodes()?;
+        let server = link.server().clone();
         let count = |address: &String| {
-            let node = link.server().at(address);
-            let info = text(&Link::new(&node, None).call(&[b"INFO"]).ok()?);
+            let ask_directly = || Link::new(&server.at(address), None).call(&[b"INFO"]).ok();
+            let info = text(&link.relay(address, &[b"INFO"]).or_else(ask_directly)?);
             Some((info_field(&info, "run_id")?.to_owned(), info_field(&info, "evicted_keys")?.parse().ok()?))
         };
-        Ok(Evictions(link.server().addresses.iter().filter_map(count).collect()))
+        Ok(Evictions(server.addresses.iter().filter_map(count).collect()))
     }
 
     /// A lower bound of the keys that were evicted after `before` was read.
