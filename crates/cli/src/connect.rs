@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use clap::Args;
 use keypact_client::{ClientError, Connection, Timeouts, Value};
+use keypact_migrate::host::Reachability;
 pub(crate) use keypact_migrate::server::Credentials;
 use keypact_migrate::server::{LOGIN_PATIENCE, Server, until_judged};
 
@@ -38,6 +39,8 @@ pub(crate) struct Connect {
     choice: Arc<OnceLock<Choice>>,
     #[arg(skip)]
     is_anonymous: bool,
+    #[arg(skip)]
+    reachability: Reachability,
 }
 
 /// Whether a node was reached, and did not answer for want of the right password, or because it has none.
@@ -159,7 +162,7 @@ impl Connect {
     }
 
     pub(crate) fn asking(&self, timeout: Duration) -> Result<Asking, Failure> {
-        Ok(Asking::new(self.credentials()?, timeout))
+        Ok(Asking::new(self.credentials()?, timeout).sharing(&self.reachability))
     }
 
     /// The status of the first endpoint that responds, a removed node last. Adjacent ports are tried only if none was named.

@@ -1,15 +1,19 @@
 //! Asking nodes how they are, each by itself: `KEYPACT STATUS` on the clients' port.
 
+mod routes;
+
 use std::sync::Once;
 use std::thread;
 use std::time::Duration;
 
 use keypact_client::{Connection, Timeouts, Value};
+use keypact_migrate::host::Reachability;
 use keypact_node::internal::health::{Layout, Observation};
 use keypact_node::internal::sorted::SortedMap;
 use keypact_node::internal::{Core, CoreRow};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::routes::{Channel, Indirect, indirect_members, only_heard};
 use crate::connect::{Credentials, denial, wants_password};
 use crate::failure::Failure;
 use crate::output::note;
@@ -27,6 +31,8 @@ static ASKED_INSTEAD: Once = Once::new();
 pub(crate) struct Answer {
     /// The cluster's name.
     pub(crate) cluster: String,
+    /// Absent in the answers of earlier releases.
+    pub(crate) cluster_id: Option<String>,
     /// Who answers.
     pub(crate) node: u64,
     /// All nodes of the cluster.
@@ -65,9 +71,15 @@ pub(crate) struct Answer {
     /// Present, like the next, if [`Asking::observing`] asked and the node's release has it.
     pub(crate) observation: Option<Observation>,
     pub(crate) layout: Option<Layout>,
-    /// The address at which it answered.
+    /// The address at which it answered, or that of the node that relayed the answer.
     #[serde(skip)]
     pub(crate) address: String,
+    /// Present if the answer was relayed.
+    #[serde(skip)]
+    pub(crate) indirect: Option<Indirect>,
+    /// The members that gave no answer of their own, but that this node hears. Only [`Asking::ask_cluster`] fills it.
+    #[serde(skip)]
+    pub(crate) heard: Vec<Indirect>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -296,6 +308,7 @@ pub(crate) struct Asking {
     /// For connecting, and for each reply.
     timeout: Duration,
     is_observing: bool,
+    reachability: Reachability,
 }
 
 impl std::ops::Deref for Asking {
@@ -308,7 +321,12 @@ impl std::ops::Deref for Asking {
 
 impl Asking {
     pub(crate) fn new(credentials: Credentials, timeout: Duration) -> Asking {
-        Asking { credentials, timeout, is_observing: false }
+        Asking { credentials, timeout, is_observing: false, reachability: Reachability::default() }
+    }
+
+    /// Shares what is known of the advertised addresses with the command's other queries.
+    pub(crate) fn sharing(self, reachability: &Reachability) -> Asking {
+        Asking { reachability: reachability.clone(), ..self }
     }
 
     /// Also asks for what the model of health needs. Earlier releases ignore the request.
@@ -321,12 +339,12 @@ impl Asking {
     /// # Errors
     /// Why there is no answer, in words.
     pub(crate) fn ask(&self, address: &str) -> Result<Answer, String> {
-        let mut connection = self.open(address)?;
+        self.ask_on(self.open(address)?.into(), address)
+    }
+
+    fn ask_on(&self, mut channel: Channel, address: &str) -> Result<Answer, String> {
         let words: &[&[u8]] = &[b"KEYPACT", b"STATUS", b"OBSERVED"];
-        match connection
-            .call(&words[..2 + usize::from(self.is_observing)])
-            .map_err(|error| error.to_string())?
-        {
+        match channel.call(&words[..2 + usize::from(self.is_observing)]).map_err(|error| error.to_string())? {
             Value::Bulk(json) => serde_json::from_slice(&json)
                 .map(|answer: Answer| answer.received_from(address))
                 .map_err(|error| format!("not a Keypact status reply: {error}")),
@@ -388,44 +406,31 @@ impl Asking {
         )))
     }
 
-    /// What all nodes say that `first` knows of, itself included; each must be the one that is expected there.
-    pub(crate) fn ask_cluster(&self, first: &Answer) -> SortedMap<u64, Result<Answer, String>> {
-        let others = || first.nodes.iter().filter(|node| node.id != first.node && !first.is_absent(node));
-        let addresses: Vec<String> = others().map(|node| node.resp.clone()).collect();
-        let absent = first.nodes.iter().filter(|node| first.is_absent(node));
-        let mut answers: SortedMap<_, _> =
-            absent.map(|node| (node.id, Err("the edge node is absent".to_owned()))).collect();
-        for (node, answer) in others().zip(self.ask_all(&addresses)) {
-            answers.insert(node.id, answer.and_then(|answer| expected(answer, node.id, &first.cluster)));
-        }
-        answers.insert(first.node, Ok(first.clone()));
-        answers
-    }
-
-    /// As [`Asking::ask_cluster`], with a new answer from the first node too.
-    pub(crate) fn ask_again(&self, first: &Answer) -> SortedMap<u64, Result<Answer, String>> {
-        let mut answers = self.ask_cluster(first);
-        let own = first.nodes.iter().find(|member| member.id == first.node);
-        answers.insert(first.node, self.ask(own.map_or(&first.address, |own| first.address_of(own))));
-        answers
-    }
-
     /// Asks several nodes at the same time; answers in the order of the addresses.
     pub(crate) fn ask_all(&self, addresses: &[String]) -> Vec<Result<Answer, String>> {
-        thread::scope(|scope| {
-            let asked: Vec<_> = addresses
-                .iter()
-                .map(|address| thread::Builder::new().spawn_scoped(scope, move || self.ask(address)))
-                .collect();
-            let told = |thread: std::io::Result<thread::ScopedJoinHandle<'_, _>>| match thread {
-                Ok(thread) => {
-                    thread.join().unwrap_or_else(|_| Err(String::from("the query panicked, which is a bug")))
-                }
-                Err(error) => Err(format!("cannot start a thread: {error}")),
-            };
-            asked.into_iter().map(told).collect()
-        })
+        in_parallel(addresses, |address| self.ask(address))
     }
+}
+
+/// Runs a query for each item at the same time, so that those that hang cost one timeout together. The results have the items' order.
+pub(crate) fn in_parallel<I: Sync, T: Send>(
+    items: &[I],
+    query: impl Fn(&I) -> Result<T, String> + Sync,
+) -> Vec<Result<T, String>> {
+    let query = &query;
+    thread::scope(|scope| {
+        let threads: Vec<_> = items
+            .iter()
+            .map(|item| thread::Builder::new().spawn_scoped(scope, move || query(item)))
+            .collect();
+        let result = |thread: std::io::Result<thread::ScopedJoinHandle<'_, _>>| match thread {
+            Ok(thread) => {
+                thread.join().unwrap_or_else(|_| Err(String::from("the query panicked, which is a bug")))
+            }
+            Err(error) => Err(format!("cannot start a thread: {error}")),
+        };
+        threads.into_iter().map(result).collect()
+    })
 }
 
 /// A group as its leader sees it; without one, as the member with the newest term and commit does.
@@ -474,14 +479,6 @@ pub(crate) fn is_stranger<'a>(id: u64, mut told: impl Iterator<Item = &'a Answer
         && others.all(|answer| answer.nodes.iter().all(|member| member.id != id))
 }
 
-/// At a member's address there must be that member.
-fn expected(answer: Answer, id: u64, cluster: &str) -> Result<Answer, String> {
-    match answer.node == id && answer.cluster == cluster {
-        true => Ok(answer),
-        false => Err(format!("node {} of cluster {} answers there", answer.node, answer.cluster)),
-    }
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
@@ -508,6 +505,9 @@ pub(crate) mod tests {
             members: (1..=3).map(seat).collect(),
         };
         Answer {
+            cluster_id: None,
+            indirect: None,
+            heard: Vec::new(),
             gateways: Vec::new(),
             changes: Vec::new(),
             cores: Vec::new(),
@@ -568,14 +568,5 @@ pub(crate) mod tests {
         for answers in [[&old, &new], [&new, &old]] {
             assert_eq!(best_view(DEFAULT_GROUP, &answers).unwrap().leader, Some(3));
         }
-    }
-
-    #[test]
-    fn a_stranger_at_a_members_address_is_not_that_member() {
-        assert!(expected(answer(2, "follower", 1, None), 2, "c").is_ok());
-        assert!(
-            expected(answer(2, "follower", 1, None), 3, "c").unwrap_err().contains("node 2 of cluster c")
-        );
-        assert!(expected(answer(2, "follower", 1, None), 2, "other").is_err());
     }
 }

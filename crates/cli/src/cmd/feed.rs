@@ -255,9 +255,13 @@ fn failure(error: FeedError, advice: &str) -> Failure {
 
 async fn async_client(connect: &Connect) -> Result<Client, Failure> {
     let Credentials { user, password, tls } = connect.credentials()?;
-    let addresses = connect.addresses()?;
+    // Behind a forwarded port, the client must not move to the addresses that the nodes advertise.
+    let server = connect.server()?;
+    let usable = tokio::task::spawn_blocking(move || server.usable_addresses()).await.ok().flatten();
+    let options = Options::new().discovery(usable.is_none());
+    let addresses = usable.map_or_else(|| connect.addresses(), Ok)?;
     let (user, given) = (user.filter(|user| !user.is_empty()), password.unwrap_or_default());
-    let options = tls.into_iter().fold(Options::new(), Options::tls);
+    let options = tls.into_iter().fold(options, Options::tls);
     let open = |password: &str| {
         let options = match &user {
             Some(user) => options.clone().user(user, password),

@@ -11,9 +11,10 @@ use serde::Serialize;
 use super::keyspace::change::describe;
 use crate::connect::Connect;
 use crate::failure::Failure;
+use crate::health::reported::Reported;
 use crate::health::{self, Answers};
-use crate::output::{counted, grouped, say, say_json, table};
-use crate::probe::{Answer, Asking, DEFAULT_GROUP, Group, RoundTrip, best_view};
+use crate::output::{counted, grouped, note, say, say_json, table};
+use crate::probe::{Answer, Asking, DEFAULT_GROUP, Group, Indirect, RoundTrip, best_view, indirect_members};
 use crate::regions::{Site, node_table};
 
 const AFTER: &str = "\
@@ -23,7 +24,7 @@ Examples:
   keypact status --port 7601 --json
   KEYPACT_PASSWORD=... keypact status --host db1
 
-Gets the members from one node, then queries each. If the first is down, adjacent ports are tried.
+Gets the members from one node, then queries each, through the first if need be. If the first is down, adjacent ports are tried.
 Exit code 1: no node answers, or a partition of `default` has no leader; with --check, any condition worse than a warning.";
 
 /// How long a node may take.
@@ -70,7 +71,13 @@ struct View {
     restoring: bool,
     /// What `--check` fails on.
     problems: Vec<String>,
+    #[serde(skip)]
     health: Health,
+    /// Takes the place of `health` if some running nodes gave no observation.
+    #[serde(skip)]
+    reported: Option<Reported>,
+    /// Running nodes that did not answer at their advertised addresses.
+    indirect: Vec<Indirect>,
     changes: Vec<serde_json::Value>,
     region_round_trips: Vec<RoundTrip>,
 }
@@ -98,7 +105,7 @@ struct Node {
     resp: String,
     peer: String,
     http: String,
-    /// Whether it answered just now.
+    /// Whether it answered just now, or the node that was asked hears it.
     alive: bool,
     /// Its own word on its part in `default`; none from a node that does not answer.
     role: Option<String>,
@@ -127,14 +134,20 @@ impl Status {
         let mut answers = asking.ask_cluster(&first);
         let snapshot = health::snapshot(&asking, &answers);
         name_groups(&mut answers);
-        let view = View::new(&first, &answers, &snapshot);
+        let mut view = View::new(&first, &answers, &snapshot);
+        if view.indirect.iter().any(|row| row.relay_error.is_some())
+            && let Some(reported) = Reported::by(&asking, &first)
+        {
+            view.adopt(reported);
+        }
         match self.json {
-            true => say_json(&view)?,
+            true => view.say_json()?,
             false => view.say(if asking.tls.is_some() { "https" } else { "http" }),
         }
-        let serving = view.groups.iter().filter(|row| row.copy.is_none());
-        let mut default = serving.filter(|row| row.keyspace == DEFAULT_GROUP).map(|row| &row.group);
-        if default.clone().next().is_none() || default.any(|group| group.leader.is_none()) {
+        if !self.json {
+            view.note_routes(&first);
+        }
+        if view.lacks_default_leader() {
             if view.health.conditions.iter().any(|condition| condition.kind == Kind::EdgeOffline) {
                 return Err(Failure::wrong(format!(
                     "this edge site is offline, so it reaches no leader of keyspace {DEFAULT_GROUP}"
@@ -209,7 +222,10 @@ impl GroupRow {
             group.leader == Some(answer.node)
                 && answer.group(name).is_some_and(|own| own.leader == group.leader)
         };
-        group.leader = group.leader.filter(|_| told.iter().any(leads));
+        // A leader that runs but cannot be asked has only its members as witnesses.
+        let is_heard =
+            |leader: &u64| told.iter().flat_map(|answer| &answer.heard).any(|row| row.node == *leader);
+        group.leader = group.leader.filter(|leader| told.iter().any(leads) || is_heard(leader));
         let replication = told.iter().find_map(|answer| answer.replication(name))?.to_owned();
         let keyspace = name.split('/').next().unwrap_or(name).to_owned();
         // A partition that is being created or split off has no number yet.
@@ -240,13 +256,13 @@ impl Node {
         vec![self.host.clone().unwrap_or_else(dash), core.unwrap_or_else(dash)]
     }
 
-    fn row(&self, scheme: &str) -> Vec<String> {
+    fn row(&self, scheme: &str, is_indirect: bool) -> Vec<String> {
         vec![
             self.id.to_string(),
             self.resp.clone(),
             self.peer.clone(),
             format!("{scheme}://{}", self.http),
-            self.site.liveness(self.alive).to_owned(),
+            if is_indirect { "indirect" } else { self.site.liveness(self.alive) }.to_owned(),
             self.seat.clone().unwrap_or_else(dash),
             self.role.clone().unwrap_or_else(dash),
             self.applied.map_or_else(dash, grouped),
@@ -275,7 +291,7 @@ impl View {
                 resp: member.resp.clone(),
                 peer: member.peer.clone(),
                 http: member.http.clone(),
-                alive: own.is_some(),
+                alive: health::is_running(answers, member.id),
                 host: hosts.iter().find(|host| host.nodes.contains(&member.id)).map(|host| host.name.clone()),
                 core: first.core(member.id).cloned(),
                 site: first.site(member.id),
@@ -296,9 +312,54 @@ impl View {
             gateways: first.gateways.clone(),
             problems: problems.map(|row| row.message).collect(),
             health,
+            reported: None,
+            indirect: indirect_members(answers),
             groups,
             changes: first.changes.clone(),
             region_round_trips: first.region_round_trips.clone(),
+        }
+    }
+
+    /// Takes a node's own judgement of the cluster.
+    fn adopt(&mut self, reported: Reported) {
+        self.problems = reported.problems();
+        for node in self.nodes.iter_mut().filter(|node| node.alive) {
+            node.ready = reported.is_ready(node.id);
+        }
+        self.reported = Some(reported);
+    }
+
+    fn lacks_default_leader(&self) -> bool {
+        if let Some(reported) = &self.reported {
+            return reported.lacks_leader(DEFAULT_GROUP);
+        }
+        let serving = self.groups.iter().filter(|row| row.copy.is_none());
+        let mut default = serving.filter(|row| row.keyspace == DEFAULT_GROUP).map(|row| &row.group);
+        default.clone().next().is_none() || default.any(|group| group.leader.is_none())
+    }
+
+    fn say_json(&self) -> Result<(), Failure> {
+        #[derive(Serialize)]
+        struct Judged<'a, H> {
+            #[serde(flatten)]
+            view: &'a View,
+            health: &'a H,
+        }
+        match &self.reported {
+            Some(reported) => say_json(&Judged { view: self, health: &reported.json }),
+            None => say_json(&Judged { view: self, health: &self.health }),
+        }
+    }
+
+    /// Says what this machine's place in the network has to do with the result.
+    fn note_routes(&self, first: &Answer) {
+        health::note_indirect(&self.indirect);
+        let others: Vec<&Node> = self.nodes.iter().filter(|node| node.id != first.node).collect();
+        if first.is_forwarded() && !others.is_empty() && others.iter().all(|node| !node.alive) {
+            note(format!(
+                "note: node {} reaches no other node, so it may be the one that is cut off; forward another node's port to be sure",
+                first.node
+            ));
         }
     }
 
@@ -318,8 +379,11 @@ impl View {
                 (&node.host, node.core.as_ref().map(|it| (&it.shared_address, it.number)))
             });
         }
-        let row =
-            |node: &&Node| [if is_by_host { node.place() } else { Vec::new() }, node.row(scheme)].concat();
+        let row = |node: &&Node| {
+            let place = if is_by_host { node.place() } else { Vec::new() };
+            let is_indirect = self.indirect.iter().any(|row| row.node == node.id);
+            [place, node.row(scheme, is_indirect)].concat()
+        };
         let rows = nodes.iter().map(row).collect();
         node_table(&header, &["node", "applied", "lag"], rows, nodes.iter().map(|node| &node.site))
     }
@@ -349,7 +413,10 @@ impl View {
         let header = ["partition", "term", "leader", "commit", "applied", "lag", "replication"];
         say(table(&header, &["term", "leader", "commit", "applied", "lag"], &rows));
         self.say_changes();
-        health::say(&self.health);
+        match &self.reported {
+            Some(reported) => reported.say(),
+            None => health::say(&self.health),
+        }
     }
 
     fn say_round_trips(&self) {

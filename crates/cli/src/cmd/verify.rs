@@ -11,7 +11,7 @@ use super::status::Target;
 use crate::failure::Failure;
 use crate::input::duration;
 use crate::output::{agreeing, counted, grouped, note, say, say_json, table};
-use crate::probe::{Answer, Asking, Replica};
+use crate::probe::{Answer, Asking, Replica, in_parallel, only_heard};
 
 const AFTER: &str = "\
 Examples:
@@ -85,6 +85,17 @@ fn replicas(answers: &Answers) -> SortedMap<u64, Vec<(u64, &Replica)>> {
     groups
 }
 
+/// The nodes that gave no answer, each with the reason.
+fn failures(answers: &Answers) -> impl Iterator<Item = (u64, String)> {
+    answers.iter().filter_map(|(node, answer)| {
+        let error = answer.as_ref().err()?;
+        Some(match only_heard(answers, *node) {
+            Some(heard) => (*node, format!("it runs, but cannot be reached from here ({})", heard.error)),
+            None => (*node, error.clone()),
+        })
+    })
+}
+
 /// Hashes at or before index `stale` belong to an earlier run.
 fn compare(group: u64, replicas: &[(u64, &Replica)], stale: u64) -> Comparison {
     let has_log = replicas[0].1.replication != "gossip";
@@ -113,10 +124,16 @@ fn compare(group: u64, replicas: &[(u64, &Replica)], stale: u64) -> Comparison {
 
 /// Asks every node to start hashing in the groups that it leads. A node that does not answer is reported by the polling.
 fn request_hashes(asking: &Asking, first: &Answer) -> Result<(), Failure> {
-    for node in first.nodes.iter().filter(|node| !first.is_absent(node)) {
-        let Ok(mut connection) = asking.open(first.address_of(node)) else { continue };
-        if let Ok(Value::Error(error)) = connection.call(&[b"KEYPACT", b"VERIFY"]) {
-            return Err(Failure::cannot(format!("node {} cannot verify: {error}", node.id)));
+    let members: Vec<_> = first.nodes.iter().filter(|node| !first.is_absent(node)).collect();
+    let replies = in_parallel(&members, |member| {
+        asking.open_member(first, member)?.call(&[b"KEYPACT", b"VERIFY"]).map_err(|error| error.to_string())
+    });
+    for (member, reply) in members.iter().zip(replies) {
+        // These two come from a node that relays, and say only that the member did not answer.
+        if let Ok(Value::Error(error)) = reply
+            && !matches!(&*error.code, "NODEDOWN" | "UNCERTAIN")
+        {
+            return Err(Failure::cannot(format!("node {} cannot verify: {error}", member.id)));
         }
     }
     Ok(())
@@ -175,9 +192,7 @@ impl Verify {
             }
             std::thread::sleep(POLL_INTERVAL);
             let answers = asking.ask_again(first);
-            unreachable.extend(
-                answers.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref().err()?.clone()))),
-            );
+            unreachable.extend(failures(&answers));
             groups.retain(|_, comparison| comparison.result != Verdict::Incomplete);
             for (group, replicas) in replicas(&answers) {
                 groups

@@ -8,7 +8,7 @@ use keypact_node::internal::health::{
 use keypact_node::internal::sorted::SortedMap;
 use serde_json::Value as Json;
 
-use super::{Answers, with_layout};
+use super::{Answers, is_running, with_layout};
 use crate::cmd::keyspace::render::{items, to_json};
 use crate::probe::{Answer, Asking, Group};
 
@@ -17,7 +17,7 @@ const LAG_ENTRIES_MAX: u64 = 1_000;
 
 pub(super) fn observation(answer: &Answer, answers: &Answers) -> Observation {
     let unreachable: Vec<u64> = answer.nodes.iter().filter(|node| !node.alive).map(|node| node.id).collect();
-    let is_up = |node: u64| !unreachable.contains(&node) && answers.get(&node).is_some_and(Result::is_ok);
+    let is_up = |node: u64| !unreachable.contains(&node) && is_running(answers, node);
     let mut findings = Vec::new();
     for (at, (id, group)) in answer.groups_by_id().enumerate() {
         let mut report = |holds: bool, node: u64, fault: Fault| {

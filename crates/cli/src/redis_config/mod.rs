@@ -19,10 +19,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use keypact_client::{Connection, Value};
+use keypact_client::Value;
 
 use crate::connect::Connect;
 use crate::failure::Failure;
+use crate::probe::Channel;
 pub(crate) use arguments::Directives;
 use report::Report;
 pub(crate) use settings::counterpart;
@@ -30,6 +31,7 @@ pub(crate) use startup::{Persistence, Startup};
 pub(crate) use users::is_initial_user;
 
 const HEADING: &str = "Settings and users, instead of keys";
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
@@ -61,7 +63,7 @@ impl Flags {
         }
         let definitions = users::definitions(&directives).map_err(unchanged)?;
         let connection = connect.open(REPLY_TIMEOUT).map_err(|failure| unchanged(failure.text))?;
-        let mut target = Target { connection, is_dry_run: self.dry_run };
+        let mut target = Target { connection: connection.into(), is_dry_run: self.dry_run };
         let allows_open_users = self.allow_no_password || connect.anonymous().open(REPLY_TIMEOUT).is_ok();
         let policy = users::Policy { replace, allows_open_users, credentials: connect.credentials()? };
         let done = settings::carry_over(&directives, connect, &mut target, &mut report)
@@ -78,7 +80,7 @@ impl Flags {
 
 /// A connection to one node.
 struct Target {
-    connection: Connection,
+    connection: Channel,
     is_dry_run: bool,
 }
 

@@ -7,9 +7,10 @@ use keypact_server::parse_bytes;
 
 use super::files::Directive;
 use super::report::{Outcome, Report};
-use super::{REPLY_TIMEOUT, Target};
+use super::{REPLY_TIMEOUT, STATUS_TIMEOUT, Target};
 use crate::connect::Connect;
 use crate::failure::Failure;
+use crate::probe::in_parallel;
 
 #[derive(Clone, Copy)]
 pub(super) enum Treatment {
@@ -167,14 +168,15 @@ type Nodes = Vec<Result<(String, Target), String>>;
 
 fn open_nodes(connect: &Connect, is_dry_run: bool) -> Nodes {
     let open = || -> Result<Nodes, Failure> {
-        let asking = connect.asking(REPLY_TIMEOUT)?;
-        let answer = connect.first_answer(&asking)?;
-        let addresses = answer.nodes.iter().map(|member| answer.address_of(member));
-        let target = |address: &str| match asking.open(address) {
-            Ok(connection) => Ok((address.to_owned(), Target { connection, is_dry_run })),
-            Err(error) => Err(format!("{address}: {error}")),
-        };
-        Ok(addresses.map(target).collect())
+        let asking = connect.asking(STATUS_TIMEOUT)?;
+        let first = connect.first_answer(&connect.asking(REPLY_TIMEOUT)?)?;
+        Ok(in_parallel(&first.nodes, |member| {
+            let address = first.address_of(member);
+            let failed = |error: String| format!("{address}: {error}");
+            let mut connection = asking.open_member(&first, member).map_err(failed)?;
+            connection.set_reply_timeout(REPLY_TIMEOUT).map_err(|error| failed(error.to_string()))?;
+            Ok((address.to_owned(), Target { connection, is_dry_run }))
+        }))
     };
     open().unwrap_or_else(|failure| vec![Err(failure.text)])
 }

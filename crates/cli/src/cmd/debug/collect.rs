@@ -3,7 +3,7 @@
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
-use keypact_client::{Connection, Value};
+use keypact_client::Value;
 use keypact_migrate::host::Stream;
 use keypact_migrate::secrets::conceal;
 use serde_json::Value as Json;
@@ -13,7 +13,7 @@ use super::redact;
 use crate::cmd::keyspace::render::to_json;
 use crate::connect::explain;
 use crate::output::note;
-use crate::probe::{Answer, Asking, Member};
+use crate::probe::{Answer, Asking, Channel, Member};
 
 /// One file of the bundle.
 pub(super) struct Part {
@@ -78,16 +78,17 @@ impl Source {
 /// A connection, or why it has ended. After a timeout, a late reply would be taken for the next command's.
 struct Session<'a> {
     address: &'a str,
-    connection: Result<Connection, String>,
+    connection: Result<Channel, String>,
 }
 
 impl<'a> Session<'a> {
-    fn open(asking: &Asking, address: &'a str) -> Session<'a> {
-        let connection = asking.open(address).map_err(|error| explain(address, &error));
-        let mut session = Session { address, connection };
-        // RESP3 tells maps from lists. A failure to connect shows in the next call.
-        let _ = session.call("HELLO 3");
-        session
+    /// A failure to connect shows in the first call.
+    fn new(address: &'a str, opened: Result<Channel, String>) -> Session<'a> {
+        let greeted = opened.and_then(|mut channel| {
+            channel.use_resp3().map_err(|error| error.to_string())?;
+            Ok(channel)
+        });
+        Session { address, connection: greeted.map_err(|error| explain(address, &error)) }
     }
 
     fn call(&mut self, command: &str) -> Result<Json, String> {
@@ -122,7 +123,8 @@ impl<'a> Session<'a> {
 }
 
 fn node_parts(asking: &Asking, first: &Answer, member: &Member) -> Vec<Part> {
-    let (node, mut session) = (Some(member.id), Session::open(asking, first.address_of(member)));
+    let node = Some(member.id);
+    let mut session = Session::new(first.address_of(member), asking.open_member(first, member));
     let mut parts = vec![STATUS.part(node, session.status(&first.cluster, member.id))];
     parts.extend(OF_NODE.iter().map(|source| source.part(node, session.call(source.command))));
     let outcome = if session.connection.is_ok() { "collected" } else { "does not answer" };
@@ -152,12 +154,16 @@ pub(super) fn cluster(asking: &Asking, first: &Answer, timeout: Duration) -> Vec
     thread::scope(|scope| {
         // Each has its own connection, because without a quorum each may wait for the catalog.
         let of_cluster = OF_CLUSTER.each_ref().map(|source| {
-            scope.spawn(|| source.part(None, Session::open(asking, &first.address).call(source.command)))
+            scope.spawn(|| {
+                let mut session =
+                    Session::new(&first.address, asking.open(&first.address).map(Channel::from));
+                source.part(None, session.call(source.command))
+            })
         });
         let of_nodes: Vec<_> =
             first.nodes.iter().map(|member| scope.spawn(|| node_parts(asking, first, member))).collect();
         let histories = match Console::new(asking, timeout) {
-            Ok(console) => history::of_all(&console, first),
+            Ok(console) => history::of_all(&console, asking, first),
             Err(reason) => vec![Err(reason); first.nodes.len()],
         };
         let mut parts = Vec::from(of_cluster.map(join));

@@ -1,10 +1,11 @@
-//! The nodes' recent events and samples, which only the console's HTTP route serves.
+//! The nodes' recent events and samples, from their HTTP ports or else through a node that has them.
 
 use std::error::Error;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use keypact_client::{Connection, Value};
 use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode};
 use rustls::{ClientConfig, RootCertStore};
@@ -14,7 +15,7 @@ use tokio::runtime::Runtime;
 use crate::cmd::keyspace::render::items;
 use crate::config::trim_secret;
 use crate::connect::Credentials;
-use crate::probe::{Answer, Member};
+use crate::probe::{Answer, Asking, Member, in_parallel};
 
 /// A node fetches its peers' histories only once it has been asked, so the first replies may lack them.
 const RELAY_ATTEMPTS: usize = 8;
@@ -106,28 +107,54 @@ fn own_history(console: &Console, first: &Answer, member: &Member) -> Result<Jso
     history.ok_or_else(|| format!("something other than node {} answers at {address}", member.id))
 }
 
+/// Every node's history as the node at the other end has it, unless its release lacks the command.
+fn overview_at(connection: &mut Connection) -> Option<Json> {
+    match connection.call(&[b"KEYPACT", b"HISTORY"]).ok()? {
+        Value::Bulk(json) => serde_json::from_slice(&json).ok(),
+        _ => None,
+    }
+}
+
 /// In the order of `first.nodes`. The history of a running node whose HTTP port is out of reach comes through another node.
-pub(super) fn of_all(console: &Console, first: &Answer) -> Vec<Result<Json, String>> {
-    let mut histories: Vec<_> = thread::scope(|scope| {
-        let threads: Vec<_> =
-            first.nodes.iter().map(|member| scope.spawn(|| own_history(console, first, member))).collect();
-        let results = threads.into_iter().map(thread::ScopedJoinHandle::join);
-        results.map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
-    });
-    let Some(relay) = histories.iter().position(Result::is_ok) else { return histories };
+pub(super) fn of_all(console: &Console, asking: &Asking, first: &Answer) -> Vec<Result<Json, String>> {
+    let open = || {
+        let mut connection = asking.open(&first.address).ok()?;
+        // This also makes the node fetch its peers' histories.
+        overview_at(&mut connection).map(|_| connection)
+    };
+    // Behind a forwarded port, the advertised HTTP addresses may lead to any server.
+    let forwarded = if first.is_forwarded() { open() } else { None };
+    let mut histories = match forwarded {
+        Some(_) => vec![Err(format!("the node does not answer node {}", first.node)); first.nodes.len()],
+        None => in_parallel(&first.nodes, |member| own_history(console, first, member)),
+    };
+    if let Some(relay) = histories.iter().position(Result::is_ok) {
+        let address = http_address(first, &first.nodes[relay]);
+        fill_gaps(first, &mut histories, || console.overview(&address).ok());
+    } else if let Some(mut connection) = forwarded.or_else(open) {
+        fill_gaps(first, &mut histories, || overview_at(&mut connection));
+    }
+    histories
+}
+
+/// Takes the missing histories of running nodes from the copies that one node has.
+fn fill_gaps(
+    first: &Answer,
+    histories: &mut [Result<Json, String>],
+    mut fetch: impl FnMut() -> Option<Json>,
+) {
     for _ in 0..RELAY_ATTEMPTS {
-        let mut lacking: Vec<_> = first.nodes.iter().zip(&mut histories).collect();
+        let mut lacking: Vec<_> = first.nodes.iter().zip(&mut *histories).collect();
         lacking.retain(|(member, history)| member.alive && history.is_err());
         if lacking.is_empty() {
             break;
         }
         thread::sleep(RELAY_PAUSE);
-        let Ok(overview) = console.overview(&http_address(first, &first.nodes[relay])) else { break };
+        let Some(overview) = fetch() else { break };
         for (member, history) in lacking {
             if let Some(copy) = history_in(&overview, member.id).filter(|copy| copy["sequence"] != 0) {
                 *history = Ok(copy.clone());
             }
         }
     }
-    histories
 }

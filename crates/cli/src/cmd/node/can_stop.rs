@@ -10,8 +10,10 @@ use serde_json::json;
 use super::subject::{Name, Subject};
 use super::{Target, deadline};
 use crate::failure::Failure;
+use crate::health::{self, Answers};
 use crate::input::duration;
 use crate::output::{counted, note, say, say_json};
+use crate::probe::{Asking, indirect_members};
 
 pub(super) const AFTER: &str = "\
 Examples:
@@ -28,6 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Further reasons are only counted, except in JSON.
 const REASONS_SHOWN: usize = 10;
+const UNCHECKED: &str = "cannot be checked";
 
 #[derive(Args)]
 pub(super) struct CanStop {
@@ -44,6 +47,27 @@ pub(super) struct CanStop {
     /// Accept an outage of partitions that tolerate no failure even when healthy, such as those with REPLICAS 1
     #[arg(long)]
     allow_unreplicated: bool,
+}
+
+/// Rewords the obstacles that would be gone if the nodes that run, but gave no observation, were known to be current.
+fn explain_unobserved(obstacles: &mut [Obstacle], asking: &Asking, answers: &Answers, nodes: &[u64]) {
+    let mut unobserved = indirect_members(answers);
+    unobserved.retain(|row| row.relay_error.is_some());
+    let Some(why) = unobserved.first().and_then(|row| row.relay_error.as_ref()) else { return };
+    let names = health::name_nodes(unobserved.iter());
+    let certain = health::snapshot(asking, answers).obstacles_to_stopping(nodes);
+    for obstacle in obstacles {
+        let Obstacle { keyspace, partition, .. } = &*obstacle;
+        let same = certain.iter().find(|it| it.keyspace == *keyspace && it.partition == *partition);
+        let name = obstacle.message.split(' ').next().unwrap_or(keyspace);
+        obstacle.message = match same {
+            Some(same) => same.message.clone(),
+            None => format!(
+                "{name} {UNCHECKED}: {names} cannot be reached from here for a fresh observation ({why}); \
+                 run this where the nodes' client ports can be reached"
+            ),
+        };
+    }
 }
 
 impl CanStop {
@@ -73,6 +97,9 @@ impl CanStop {
             0 => return Ok(()),
             count => counted(count, "partition"),
         };
+        if obstacles.iter().all(|obstacle| obstacle.message.contains(UNCHECKED)) {
+            return Err(Failure::wrong(format!("{subject} must not stop yet: {count} {UNCHECKED}")));
+        }
         let hint = match obstacles.iter().all(|obstacle| obstacle.permanent) {
             true => "; --allow-unreplicated accepts that",
             false => "",
@@ -84,7 +111,8 @@ impl CanStop {
     fn wait_for(&self, nodes: &[u64]) -> Result<Vec<Obstacle>, Failure> {
         let (until, mut next_note) = (deadline(self.wait), Instant::now());
         loop {
-            let snapshot = self.target.snapshot().map_err(|failure| Failure::cannot(failure.text))?;
+            let (asking, answers) = self.target.observe().map_err(|failure| Failure::cannot(failure.text))?;
+            let snapshot = health::observed_snapshot(&asking, &answers);
             for node in nodes.iter().filter(|node| !snapshot.layout().nodes.contains(node)) {
                 if self.target.view()?.gateway(*node).is_none() {
                     return Err(Failure::cannot(format!(
@@ -93,6 +121,7 @@ impl CanStop {
                 }
             }
             let mut obstacles = snapshot.obstacles_to_stopping(nodes);
+            explain_unobserved(&mut obstacles, &asking, &answers, nodes);
             obstacles.retain(|obstacle| !(obstacle.permanent && self.allow_unreplicated));
             let awaited = obstacles.iter().find(|obstacle| !obstacle.permanent);
             let Some(awaited) = awaited.filter(|_| Instant::now() < until) else { return Ok(obstacles) };

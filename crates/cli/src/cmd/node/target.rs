@@ -15,7 +15,7 @@ use super::view::View;
 use crate::cmd::keyspace::render::to_json;
 use crate::connect::{Connect, explain, is_denial};
 use crate::failure::Failure;
-use crate::health;
+use crate::health::{self, Answers};
 use crate::output::{note, say, say_json};
 use crate::probe::{Answer, Asking};
 
@@ -40,9 +40,9 @@ pub(crate) struct Target {
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
-    /// The cluster's nodes as last reported, the one that answered first
+    /// The latest status, whose node gets the next command
     #[arg(skip)]
-    known: RefCell<Vec<String>>,
+    latest: RefCell<Option<Answer>>,
     /// When a node last answered
     #[arg(skip)]
     pub(super) answered_at: Cell<Option<Instant>>,
@@ -77,6 +77,15 @@ impl From<Unconfirmed> for Failure {
     }
 }
 
+/// The status of the node that gave the `latest`, or else of another member. A removed node comes last.
+fn next_answer(asking: &Asking, latest: &Answer) -> Option<Answer> {
+    let again = asking.ask(&latest.address).ok().filter(|answer| answer.is_of_cluster(latest));
+    if again.is_some() && !latest.is_removed() {
+        return again;
+    }
+    asking.ask_substitutes(latest).into_iter().chain(again).min_by_key(Answer::is_removed)
+}
+
 impl Target {
     /// The cluster as it is now.
     pub(super) fn view(&self) -> Result<View, Failure> {
@@ -93,9 +102,18 @@ impl Target {
 
     /// The cluster's health as it is now.
     pub(super) fn snapshot(&self) -> Result<Snapshot, Failure> {
+        self.observe().map(|(asking, answers)| health::snapshot(&asking, &answers))
+    }
+
+    /// The nodes' observations as they are now.
+    pub(super) fn observe(&self) -> Result<(Asking, Answers), Failure> {
         let asking = self.connect.asking(STATUS_TIMEOUT)?.observing();
-        let first = self.first_answer(&asking)?;
-        Ok(health::snapshot(&asking, &asking.ask_cluster(&first)))
+        let answers = asking.ask_cluster(&self.first_answer(&asking)?);
+        Ok((asking, answers))
+    }
+
+    fn latest_address(&self) -> Option<String> {
+        self.latest.borrow().as_ref().map(|answer| answer.address.clone())
     }
 
     /// The id of the one node that the flags name. No other node is asked in its place.
@@ -110,7 +128,7 @@ impl Target {
     /// Tells a person which cluster this is: by the node that answered last, and by the context.
     pub(crate) fn describe(&self) -> Result<String, Failure> {
         let named = self.connect.addresses()?.join(", ");
-        let address = self.known.borrow().first().cloned().unwrap_or(named);
+        let address = self.latest_address().unwrap_or(named);
         Ok(match self.connect.context() {
             Some(name) => format!("{address} (context {name:?})"),
             None => address,
@@ -138,27 +156,16 @@ impl Target {
         say_json(&Warned { object, warnings: self.warnings.take() })
     }
 
-    /// Once a node has answered, only members of its cluster are asked: an adjacent port may belong to another cluster.
+    /// Once a node has answered, only members of its cluster are asked: an adjacent port or an advertised address may belong to another.
     fn first_answer(&self, asking: &Asking) -> Result<Answer, Failure> {
-        let mut known = self.known.borrow_mut();
-        let first = match known.split_first() {
+        let mut latest = self.latest.borrow_mut();
+        let first = match &*latest {
             None => self.connect.first_answer(asking)?,
-            // The others are asked together, since each that hangs costs a timeout.
-            Some((last, others)) => asking
-                .ask(last)
-                .ok()
-                .or_else(|| asking.ask_all(others).into_iter().flatten().min_by_key(Answer::is_removed))
+            Some(latest) => next_answer(asking, latest)
                 .ok_or_else(|| Failure::wrong("no node of the cluster answers any more"))?,
         };
         self.answered_at.set(Some(Instant::now()));
-        *known = first
-            .nodes
-            .iter()
-            .filter(|member| member.id != first.node)
-            .map(|member| member.resp.clone())
-            .collect();
-        let position = if first.is_removed() { known.len() } else { 0 };
-        known.insert(position, first.address.clone());
+        *latest = Some(first.clone());
         Ok(first)
     }
 
@@ -169,7 +176,7 @@ impl Target {
 
     /// As [`Target::keyspace`], for a question that the caller repeats. After a failure, the next goes to a node that answers.
     pub(crate) fn poll(&self, arguments: &[&str]) -> Result<Json, Failure> {
-        let Some(address) = self.known.borrow().first().cloned() else { return self.keyspace(arguments) };
+        let Some(address) = self.latest_address() else { return self.keyspace(arguments) };
         let opened = self.connect.credentials()?.open(&address, POLL_TIMEOUTS).map_err(Failure::cannot);
         let reply = opened.and_then(|connection| self.send(connection, &[&["KEYSPACE"], arguments].concat()));
         if reply.as_ref().is_err_and(|failure| failure.code != 1) {
@@ -211,13 +218,15 @@ impl Target {
 
     /// A connection to a node that was named, or once those are gone, to another member of their cluster.
     fn open(&self) -> Result<Connection, Failure> {
-        if self.known.borrow().is_empty() {
-            // A node that is too busy to report its status in time may still take the command.
-            let _ = self.first_answer(&self.connect.asking(STATUS_TIMEOUT)?);
-        }
         let credentials = self.connect.credentials()?;
-        let opened =
-            self.known.borrow().iter().find_map(|address| credentials.open(address, COMMAND_TIMEOUTS).ok());
+        let asking = self.connect.asking(STATUS_TIMEOUT)?;
+        let open = |address: &str| credentials.open(address, COMMAND_TIMEOUTS).ok();
+        let current =
+            self.latest.borrow().as_ref().filter(|it| !it.is_removed()).map(|it| it.address.clone());
+        // A node that is too busy to report its status in time may still take the command, so the named ones come last.
+        let opened = current
+            .and_then(|address| open(&address))
+            .or_else(|| open(&self.first_answer(&asking).ok()?.address));
         opened.map_or_else(|| self.connect.open(COMMAND_TIMEOUTS.answer), Ok).map_err(|failure| {
             if is_denial(&failure) {
                 return failure;
@@ -275,13 +284,19 @@ impl Target {
 
     /// An error means that nothing was sent.
     fn attempt(&self, group: &str, words: &[&str]) -> Result<Attempt, Failure> {
-        let view = self.view()?;
-        let leader = view.leader(group).ok_or_else(|| Failure::cannot(format!("{group} has no leader")))?;
-        let mut connection = self.connect.asking(STATUS_TIMEOUT)?.open(leader).map_err(Failure::cannot)?;
+        let asking = self.connect.asking(STATUS_TIMEOUT)?;
+        let first = self.first_answer(&asking)?;
+        let view = View::new(&first, asking.ask_cluster(&first));
+        let leader = first.nodes.iter().find(|member| view.leads(group, member.id));
+        let leader = leader.ok_or_else(|| Failure::cannot(format!("{group} has no leader")))?;
+        let mut channel = asking.open_member(&first, leader).map_err(|error| {
+            Failure::cannot(format!("cannot reach node {}, which leads {group}: {error}", leader.id))
+        })?;
         let words: Vec<&[u8]> = ["KEYPACT", "NODE"].iter().chain(words).map(|word| word.as_bytes()).collect();
-        Ok(match connection.call(&words) {
+        Ok(match channel.call(&words) {
             Ok(Value::Error(error)) => match &*error.code {
-                "TRYAGAIN" | "NOTLEADER" => Attempt::Deferred(error.message.into_owned()),
+                "TRYAGAIN" | "NOTLEADER" | "NODEDOWN" => Attempt::Deferred(error.message.into_owned()),
+                "UNCERTAIN" => Attempt::Sent,
                 "REFUSED" => Attempt::Refused(error.message.into_owned()),
                 _ => Attempt::Refused(error.to_string()),
             },

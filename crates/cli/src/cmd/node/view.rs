@@ -5,8 +5,9 @@ use keypact_node::internal::sorted::{CompactSort, SortedMap};
 use serde::Serialize;
 
 use crate::failure::Failure;
+use crate::health;
 use crate::output::{grouped, note, say, say_json};
-use crate::probe::{Answer, DEFAULT_GROUP, Gateway, Gone, best_view};
+use crate::probe::{Answer, DEFAULT_GROUP, Gateway, Gone, Indirect, best_view, indirect_members};
 use crate::regions::{Site, node_table, say_gateways};
 
 /// The groups that a cluster starts with, unless `default` has a policy of its own.
@@ -24,6 +25,9 @@ pub(crate) struct View {
     gone: Vec<Gone>,
     /// Nodes that ask to be let in, and that only an operator can let in.
     asking: Vec<u64>,
+    /// Running nodes that did not answer at their advertised addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    indirect: Vec<Indirect>,
     /// Who has a seat in a group, under any life, also if the catalog has removed it: it may have to vote until the group has let it go.
     #[serde(skip)]
     seated: SortedMap<&'static str, Vec<u64>>,
@@ -44,7 +48,7 @@ struct Row {
     resp: String,
     peer: String,
     http: String,
-    /// Whether it answered just now.
+    /// Whether it answered just now, or the node that was asked hears it.
     alive: bool,
     /// Its part in each group, by name.
     groups: SortedMap<String, Part>,
@@ -112,7 +116,7 @@ impl View {
                     resp: member.resp.clone(),
                     peer: member.peer.clone(),
                     http: member.http.clone(),
-                    alive: answers.get(&member.id).is_some_and(Result::is_ok),
+                    alive: health::is_running(&answers, member.id),
                     site: newest.site(member.id),
                     groups: GROUPS.iter().map(|name| ((*name).to_owned(), part(name))).collect(),
                 }
@@ -142,6 +146,7 @@ impl View {
             gateways,
             gone,
             asking,
+            indirect: indirect_members(&answers),
             seated: seated.into(),
             has_default_only,
         }
@@ -268,6 +273,7 @@ impl View {
                 self.gone.iter().map(|gone| format!("{} (incarnation {})", gone.node, gone.incarnation));
             say(format!("\nremoved: {}", gone.collect::<Vec<_>>().join(", ")));
         }
+        health::note_indirect(&self.indirect);
         for id in &self.asking {
             note(format!("node {id} is running but was never added: keypact node add --id {id}"));
         }

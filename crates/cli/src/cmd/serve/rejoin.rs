@@ -69,9 +69,8 @@ fn await_replicas(config: &Config, identity: &Identity, is_stopped: &AtomicBool)
             {
                 return Err(Failure::cannot("it was removed from the cluster"));
             }
-            Some(first) => {
-                health::snapshot(&asking, &asking.ask_cluster(&first)).obstacle_to_rebuilding(identity.node)
-            }
+            Some(first) => health::observed_snapshot(&asking, &asking.ask_cluster(&first))
+                .obstacle_to_rebuilding(identity.node),
             None => Some("no other node answers".to_owned()),
         };
         let Some(reason) = obstacle else { return Ok(true) };
