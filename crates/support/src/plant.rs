@@ -136,7 +136,7 @@ bugs! {
     (JoinersVote, "joiners-vote", "swarm", "the new replicas of a leader-follower group count for commits and failovers while the old ones still do"),
     (SiblingsBothVote, "siblings-both-vote", "swarm", "a Raft replica gets its vote before the one that it replaces on the same host loses its own"),
     (SiblingAcknowledges, "sibling-acknowledges", "swarm", "a gossip write counts the acknowledgement of another core of its own service"),
-    (StopNeedsTooFew, "stop-needs-too-few", "swarm", "`can-stop` is content with one replica fewer than a failover needs"),
+    (StopCountsLostReplica, "stop-counts-lost-replica", "swarm", "`can-stop` counts a replica as current although its node does not answer"),
     (AbsentShareUnlisted, "absent-share-unlisted", "swarm", "CLUSTER names only own ports although the holder of a share is missing, so a scan of all primaries omits its keys"),
     (InfoCountsOwnReplicas, "info-counts-own-replicas", "swarm", "INFO keyspace leaves out the partitions that other nodes lead"),
     (FlushDropsNewIndex, "flush-drops-new-index", "swarm", "a flush drops an index that was created after it began"),

@@ -101,6 +101,7 @@ impl Snapshot {
     fn state_of(&self, partition: &PartitionLayout, node: u64) -> Option<&str> {
         match self.observation(node) {
             Some(observation) if observation.is_stopping => Some("is stopping"),
+            None if NodeBug::StopCountsLostReplica.is_planted() => None,
             _ => self.defect(partition, node).map(|(_, state)| state),
         }
     }
@@ -163,10 +164,7 @@ impl Snapshot {
         if matches!(partition.quorum, Quorum::Leaderless(_)) {
             remaining = remaining.min(self.layout.count_services(current.iter().copied()));
         }
-        let mut needed = partition.quorum.survivors(voters);
-        if NodeBug::StopNeedsTooFew.is_planted() {
-            needed = needed.saturating_sub(1);
-        }
+        let needed = partition.quorum.survivors(voters);
         (remaining < needed).then_some(Shortage { needed, current: current.len(), remaining })
     }
 
