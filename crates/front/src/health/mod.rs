@@ -54,7 +54,7 @@ pub(crate) struct HealthMonitor {
     sent: Option<(u64, Observation)>,
     history: History,
     pub(crate) culprits: Culprits,
-    /// The inputs of the assessment that `history` has last seen: the catalog's revision, and this node's observation.
+    /// The inputs of the assessment that `history` has last seen: the catalog's revision, and this node's outline.
     assessed: Option<(u64, Observation)>,
     /// Each peer's latest observation, and when it arrived.
     peers: SortedMap<u64, (u64, Observation)>,
@@ -62,7 +62,7 @@ pub(crate) struct HealthMonitor {
 
 impl HealthMonitor {
     pub(super) fn receive(&mut self, from: NodeId, observation: Observation, now_ns: u64) {
-        if self.peers.get(&from.0).is_none_or(|(_, known)| *known != observation) {
+        if self.peers.get(&from.0).is_none_or(|(_, known)| known.outline() != observation.outline()) {
             self.assessed = None;
         }
         self.peers.insert(from.0, (now_ns, observation));
@@ -167,9 +167,9 @@ impl HealthMonitor {
         }
     }
 
-    /// An assessment costs O(replicas in the cluster), so it is repeated only if one of its inputs has changed.
+    /// An assessment costs O(replicas in the cluster), so it is repeated only if conditions may have begun or ended.
     fn record_history(&mut self, node: &Node, own: &Observation, context: Context) {
-        let inputs = (node.catalog().revision(), own.clone());
+        let inputs = (node.catalog().revision(), own.outline());
         if self.assessed.as_ref() != Some(&inputs) {
             self.history.update(&snapshot(node, own.clone(), &self.peers, &Unrestricted).assess(), context);
             self.assessed = Some(inputs);

@@ -9,7 +9,7 @@ use keypact_support::wording::counted;
 use super::condition::{Subject, Verdict};
 use super::{
     Case, Condition, CrowdedHost, Fault, Fields, Health, KeyspaceLayout, Kind, Layout, Message, Observation,
-    PartitionLayout, Quorum, Severity, Viewer,
+    PartitionLayout, Quorum, Viewer,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -141,8 +141,7 @@ impl Snapshot {
                 continue;
             }
             let stopped = super::quarantine::outage(self, partition);
-            let outage = stopped.or_else(|| self.outage(partition, grants_leases));
-            let verdicts = match outage.or_else(|| self.reported(partition).find(is_outage).cloned()) {
+            let verdicts = match stopped.or_else(|| self.outage(partition, grants_leases)) {
                 Some(outage) if self.is_settling(partition, &outage) => {
                     health.unavailable_partitions += 1;
                     self.replica_defects(partition)
@@ -161,9 +160,15 @@ impl Snapshot {
                         verdicts.retain(|other| other.node != verdict.node);
                         verdicts.push(verdict);
                     }
-                    health.under_replicated_partitions += usize::from(!verdicts.is_empty());
+                    let stall = self.stall(partition);
+                    if stall.is_some_and(|stall| blocks_all_writes(stall, partition)) {
+                        health.unavailable_partitions += 1;
+                    } else {
+                        health.under_replicated_partitions += usize::from(!verdicts.is_empty());
+                    }
+                    verdicts.extend(stall.cloned());
                     verdicts.extend(super::memory::refusals(self, &keyspace.name, partition));
-                    verdicts.extend(self.reported(partition).cloned());
+                    verdicts.extend(self.reported(partition).filter(|it| !is_stall(it)).cloned());
                     verdicts.extend(partition.crowded.iter().map(CrowdedHost::verdict));
                     verdicts
                 }
@@ -203,6 +208,12 @@ impl Snapshot {
 
     fn reported(&self, partition: &PartitionLayout) -> impl Iterator<Item = &Verdict> {
         self.reported.get(&partition.group).into_iter().flatten()
+    }
+
+    /// Followers may report the same stall as the leader, but only the leader knows its client.
+    fn stall(&self, partition: &PartitionLayout) -> Option<&Verdict> {
+        let stalls = self.reported(partition).filter(|verdict| is_stall(verdict));
+        stalls.min_by_key(|stall| (stall.fields.nodes.is_empty(), stall.fields.command.is_none()))
     }
 
     /// The holders that are down, or all of them if none is.
@@ -318,10 +329,14 @@ impl Snapshot {
     }
 }
 
-/// A partition at a memory limit still serves reads and deletions.
-fn is_outage(verdict: &&Verdict) -> bool {
-    let kind = verdict.case.kind();
-    kind.severity() == Severity::Critical && kind != Kind::MemoryFull
+fn is_stall(verdict: &Verdict) -> bool {
+    verdict.case.kind() == Kind::PartitionStalled
+}
+
+/// Locks and reads from disk hold back only the commands for their keys, and any other gossip replica takes writes.
+fn blocks_all_writes(stall: &Verdict, partition: &PartitionLayout) -> bool {
+    let is_partial = matches!(stall.case, Case::StalledByLocks | Case::StalledByDisk);
+    !is_partial && !matches!(partition.quorum, Quorum::Leaderless(_))
 }
 
 fn unmet_placement(keyspace: &KeyspaceLayout) -> Option<Verdict> {

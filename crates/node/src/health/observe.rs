@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::clock::ClockWatch;
 use super::imports::{Imports, STATE_KEY};
 use super::tools::{Followers, ToolFault};
-use super::{Report, Start};
+use super::{Fields, Report, Start};
 use crate::Node;
 
 /// A replica lags once it lacks an entry that was committed this many election timeouts ago. A group is stuck after the same time.
@@ -89,6 +89,14 @@ pub struct Observation {
 }
 
 impl Observation {
+    /// The same without the fields of its reports, whose figures can change every second.
+    #[must_use]
+    pub fn outline(&self) -> Observation {
+        let mut outline = self.clone();
+        outline.reports.iter_mut().for_each(|report| report.fields = Fields::default());
+        outline
+    }
+
     /// The part that an encoding by position can carry.
     #[must_use]
     pub fn positional(&self) -> Observation {

@@ -183,7 +183,7 @@ pub(super) const ALERTS: &[Alert] = &[
         delay_minutes: 2,
         urgency: "warning",
         summary: "{{ $labels.instance }} has undecided transactions, whose keys are locked. See TXN LIST.",
-        remedy: Remedy::Condition(Kind::Stuck),
+        remedy: Remedy::Condition(Kind::TransactionInDoubt),
     },
     // Every node reports every named reader.
     Alert {
@@ -263,7 +263,7 @@ pub(super) const ALERTS: &[Alert] = &[
         delay_minutes: 5,
         urgency: "warning",
         summary: "{{ $labels.instance }} has a clock that differs from the majority's by over a second.",
-        remedy: Remedy::Condition(Kind::Stuck),
+        remedy: Remedy::Condition(Kind::ClockSkew),
     },
     Alert {
         name: "KeypactCertificateExpiring",
@@ -271,6 +271,6 @@ pub(super) const ALERTS: &[Alert] = &[
         delay_minutes: 60,
         urgency: "warning",
         summary: "{{ $labels.instance }} has a TLS certificate that expires within 14 days.",
-        remedy: Remedy::Condition(Kind::Stuck),
+        remedy: Remedy::Condition(Kind::CertificateExpiring),
     },
 ];
