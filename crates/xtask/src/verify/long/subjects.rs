@@ -123,6 +123,21 @@ pub(super) static SUBJECTS: &[Subject] = &[
         paths: "crates/front/src crates/cli/src/cmd/serve tests/e2e/topolog",
     },
     Subject {
+        name: "incidents",
+        about: "a rehearsal of each condition, what each user sees of it, and commands through a forwarded port",
+        parts: 2,
+        units: "e2e/test_incidents_ e2e/test_viewers e2e/test_forwarded_port",
+        paths: "crates/node/src/health crates/front/src/health crates/cli/src/cmd/runbook crates/cli/src/probe \
+                tests/e2e/rehearsal.py",
+    },
+    Subject {
+        name: "healthy-hour",
+        about: "an hour of load, restarts and changes without a critical condition; it leaves the machine nearly idle",
+        parts: 1,
+        units: "e2e/test_healthy_hour",
+        paths: "crates/node/src/health/settling.rs",
+    },
+    Subject {
         name: "search",
         about: "documents, indexes and vectors at scale",
         parts: 1,
