@@ -197,8 +197,9 @@ def test_a_recovery_leaves_followers_behind(source, start_backup, start_target, 
     wait_for(lambda: backup_reader not in missing(source), "the backup")
 
     standby = operator.notice("follower_missing", reader=standby_reader)
-    line = standby.condition["next_command"]
-    assert line == fill(standby.step("A standby")["command"], {"URL": url(target)})
+    assert standby.condition["next_command"] == "keypact runbook follower_missing"
+    assert "--replace" in standby.type_next_command()
+    line = fill(standby.step("A standby")["command"], {"URL": url(target)})
     Service(tmp_path, cleanup, *shlex.split(line)[1:], env=operator.env())
     wait_for(lambda: target("GET", "order") == b"after", "the standby")
 
@@ -232,6 +233,21 @@ def test_a_backup_stops_during_its_first_copy_and_is_retired(source, start_backu
     incident = Operator([source], tmp_path).notice("follower_behind", 90, reader=reader)
     incident.follow(skip=["read why", "Remove that cause"], KEYSPACES="*")
     incident.wait_until_over()
+
+
+@pytest.mark.long
+def test_a_resumed_backup_is_reported_only_if_its_copy_stops(source, start_backup, tmp_path):  # noqa: F811
+    backup = start_backup(source)
+    reader = await_reader(source, "backup-")
+    backup.kill()
+    run(source, *(("SET", number, "x" * 100_000) for number in range(20)))
+    recover(source)
+    wait_for(lambda: missing(source) == [reader], "the condition")
+    resumed = start_backup(source, "--rate", "1kb")
+    wait_for(lambda: missing(source) == [], "the backup to count as returned")
+    assert f"copy-{reader}" in reader_names(source)
+    resumed.kill()
+    Operator([source], tmp_path).wait_for_condition("follower_behind", 90, reader=f"copy-{reader}")
 
 
 @pytest.mark.long

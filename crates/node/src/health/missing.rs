@@ -12,33 +12,30 @@ const REPORTS_MAX: usize = 16;
 /// Backups and standbys come first.
 pub(super) fn reports(readers: &[FeedReader]) -> Vec<Report> {
     let inherited = readers.iter().filter(|reader| reader.earlier_cluster().is_some());
-    let mut reports: Vec<Report> = inherited.map(report).collect();
+    let missing = inherited.filter(|reader| !has_begun_copy(reader, readers));
+    let mut reports: Vec<Report> = missing.map(report).collect();
     reports.compact_sort_by_key(Report::case);
     reports.truncate(REPORTS_MAX);
     reports
 }
 
-fn report(reader: &FeedReader) -> Report {
-    let (case, proposal) = match reader.name.split_once('-') {
-        Some(("backup", _)) => (Case::BackupMissing, None),
-        Some(("export", target)) => (Case::StandbyMissing, standby_url(target)),
-        _ => (Case::ReaderMissing, None),
-    };
-    Report::of_node(
-        case,
-        Fields { reader: Some(reader.name.clone()), proposal, ..Fields::detail(&reader.keyspaces) },
-    )
+/// A backup or standby that has returned saves only the reader of its copy, until that is complete.
+fn has_begun_copy(reader: &FeedReader, readers: &[FeedReader]) -> bool {
+    let is_its_copy = |other: &FeedReader| other.name.strip_prefix("copy-") == Some(reader.name.as_str());
+    case_of(reader) != Case::ReaderMissing && readers.iter().any(is_its_copy)
 }
 
-/// From the `HOST-PORT` or `HOST-PORT-dbN` in a reader's name. An IPv6 address has lost its colons there.
-fn standby_url(target: &str) -> Option<String> {
-    let (address, path) = match target.rsplit_once("-db") {
-        Some((address, database)) if database.parse::<u8>().is_ok() => (address, format!("/{database}")),
-        _ => (target, String::new()),
-    };
-    let (host, port) = address.rsplit_once('-')?;
-    let port: u16 = port.parse().ok()?;
-    (!host.starts_with('-')).then(|| format!("redis://{host}:{port}{path}"))
+fn case_of(reader: &FeedReader) -> Case {
+    match reader.name.split_once('-') {
+        Some(("backup", _)) => Case::BackupMissing,
+        Some(("export", _)) => Case::StandbyMissing,
+        _ => Case::ReaderMissing,
+    }
+}
+
+fn report(reader: &FeedReader) -> Report {
+    let fields = Fields { reader: Some(reader.name.clone()), ..Fields::detail(&reader.keyspaces) };
+    Report::of_node(case_of(reader), fields)
 }
 
 /// One condition for each follower, however many nodes report it. No node is at fault.
@@ -52,22 +49,4 @@ pub(super) fn conditions(snapshot: &Snapshot) -> Vec<Condition> {
     }
     let verdicts = distinct.into_iter().map(|(case, fields)| Verdict::new(case, fields.clone()));
     verdicts.map(|verdict| snapshot.condition(&Subject::Cluster, verdict)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_standby_is_found_from_the_name_of_its_reader() {
-        for (target, expected) in [
-            ("10.0.0.5-6379", Some("redis://10.0.0.5:6379")),
-            ("old-db-1.example-6379-db3", Some("redis://old-db-1.example:6379/3")),
-            ("old-db1-6379", Some("redis://old-db1:6379")),
-            ("---1--6379", None),
-            ("orders", None),
-        ] {
-            assert_eq!(standby_url(target).as_deref(), expected, "{target}");
-        }
-    }
 }

@@ -40,9 +40,10 @@ fn tool_of(reader: &str) -> Option<&'static str> {
     }
 }
 
-/// Whether this reader is the only trace of a backup, which has not finished its first full copy.
+/// Whether this reader belongs to a backup that has not finished its first full copy of this cluster.
 fn is_first_copy(reader: &FeedReader, readers: &[FeedReader]) -> bool {
-    reader.name.strip_prefix("copy-").is_some_and(|own| readers.iter().all(|other| other.name != own))
+    let Some(own) = reader.name.strip_prefix("copy-") else { return false };
+    !readers.iter().any(|other| other.name == own && other.earlier_cluster().is_none())
 }
 
 /// By name and keyspaces: the time of each follower's last save, and since when this node has known it. The saver's clock may be wrong.

@@ -648,7 +648,7 @@ conditions! {
         StandbyMissing {
             problem: "the standby with the reader {reader} has not returned since the recovery or restore, so it gets no new writes",
             advice: "save any writes that only it has, stop its export and overwrite it, or delete the reader with `keypact feed '{detail}' --forget {reader}` if it is retired",
-            next: Anywhere("keypact export --follow --service --replace {proposal}"),
+            next: Next::Runbook,
         }
         ReaderMissing {
             problem: "the reader {reader} of {detail} has not returned since the recovery or restore, and its cursor is of no use here",
