@@ -143,6 +143,9 @@ def test_a_named_reader_is_not_restarted_silently(source):  # noqa: F811
     refused = source.cli(*command, check=False)
     assert refused.returncode == 1 and "--copy" in refused.stderr
     wait_for(lambda: missing(source) == ["search"], "the condition")
+    saved = 'keypact_feed_reader_saved_timestamp_seconds{reader="search"'
+    wait_for(lambda: saved in source.http("/metrics")[1], "the reader's metrics")
+    assert 'keypact_feed_reader_gap{reader="search"' not in source.http("/metrics")[1]
     assert "unread" in source.cli(*command, "--copy").stdout
     wait_for(lambda: missing(source) == [], "its end")
 

@@ -25,6 +25,9 @@ pub(super) struct ReaderFigures {
     pub(super) lag: Option<Lag>,
     /// Whether the reader must start again from a copy.
     pub(super) has_gap: bool,
+    /// Such a reader is the warning `follower_missing`. It has no metric of its gap, which would raise a critical alert on each test restore.
+    #[serde(skip)]
+    pub(super) is_inherited: bool,
     error: Option<String>,
 }
 
@@ -49,8 +52,9 @@ impl FeedFigures {
 impl ReaderFigures {
     fn of(reader: FeedReader) -> ReaderFigures {
         let has_gap = reader.has_gap();
+        let is_inherited = reader.earlier_cluster().is_some();
         let FeedReader { name, keyspaces, saved_ms, lag_bytes, lag_ms, error, .. } = reader;
         let lag = error.is_none().then_some(Lag { bytes: lag_bytes, ms: lag_ms });
-        ReaderFigures { name, keyspaces, saved_ms, lag, has_gap, error }
+        ReaderFigures { name, keyspaces, saved_ms, lag, has_gap, is_inherited, error }
     }
 }

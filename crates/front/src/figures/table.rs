@@ -94,7 +94,8 @@ pub(super) const METRICS: &[Metric] = &[
     gauge("feed_reader_lag_bytes", "Changes after a named reader's stored cursor",
         &|r| by_reader(r, |it| Some(it.lag?.bytes as f64))),
     gauge("feed_reader_lag_seconds", "Age of the oldest of those changes", &|r| by_reader(r, |it| Some(it.lag?.ms as f64 / 1e3))),
-    gauge("feed_reader_gap", "1 if the reader must start again from a copy", &|r| by_reader(r, |it| Some(it.has_gap.into()))),
+    gauge("feed_reader_gap", "1 if the reader must start again from a copy",
+        &|r| by_reader(r, |it| (!it.is_inherited).then_some(f64::from(it.has_gap)))),
     gauge("feed_reader_saved_timestamp_seconds", "Unix time at which its cursor was stored",
         &|r| by_reader(r, |it| Some(it.saved_ms as f64 / 1e3))),
 
