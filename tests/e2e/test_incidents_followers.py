@@ -98,10 +98,12 @@ def restored_values(node, target, *flags):
 
 def test_a_running_backup_resumes_after_a_recovery_and_keeps_the_earlier_moments(source, make_cluster, tmp_path):  # noqa: F811
     live = tmp_path / "live"
+    drill = make_cluster(1).nodes[0]
     run(source, "KEYSPACE CREATE cart REPLICATION gossip", "SET order before", "SET cart:1 before")
     with following(source, live, "--keep", "1s", "--copy-every", "200ms") as backup:
         await_reader(source, "backup-")
         before = backup.covered()
+        drill.cli("restore", live)
         recover(source)
         run(source, "SET order after", "SET cart:1 after")
         backup.covered()
@@ -111,8 +113,10 @@ def test_a_running_backup_resumes_after_a_recovery_and_keeps_the_earlier_moments
     # A start deletes what is older than --keep.
     with following(source, live, "--keep", "1s") as backup:
         backup.stop()
+    # The drill descends from a cluster of the target, but not from the newest.
+    refusal = drill.cli("backup", live, "--follow", check=False).stderr
+    assert "choose another target" in refusal and "has not inherited the reader backup-live-" in refusal
     assert len(ranges(live)) == 2
-    drill = make_cluster(1).nodes[0]
     assert restored_values(drill, live) == [b"after", b"after"]
     assert restored_values(drill, live, "--at", before) == [b"before", b"before"]
 

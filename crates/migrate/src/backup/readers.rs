@@ -51,11 +51,19 @@ pub(super) fn inherited_by(
     session: &mut Session,
     mut readers: Vec<NamedReader>,
 ) -> Result<Vec<NamedReader>, Error> {
-    if readers.is_empty() || field(&session.call(&[b"BACKUP", b"INFO"])?, "readers").is_null() {
-        return Ok(Vec::new());
+    if readers.is_empty() {
+        return Ok(readers);
     }
+    let info = session.call(&[b"BACKUP", b"INFO"])?;
     let cluster = full::cluster_id(session)?;
     readers.retain(|reader| cluster.is_empty() || reader.cluster != cluster);
+    if !readers.is_empty() && field(&info, "readers").is_null() {
+        note(
+            "warning: a cluster below version 6 cannot inherit named readers, so it will not report missing followers, \
+             and a continuous backup needs a new target",
+        );
+        readers.clear();
+    }
     Ok(readers)
 }
 

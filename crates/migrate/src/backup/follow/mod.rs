@@ -22,7 +22,7 @@ use serde_json::json;
 
 use self::report::{Report, reader_name};
 use self::succession::{ReaderList, Watch};
-use self::tail::{Halt, StoredCursor};
+use self::tail::{Contact, Halt, StoredCursor};
 use self::target::{Claim, Followed, NO_FEED, Target, is_missed_keyspace};
 use super::session::Error;
 use super::summary::Summary;
@@ -222,11 +222,11 @@ impl Follower<'_> {
 
     /// Leaves the current full backup as it is once a successor has replaced the cluster, so that the next one is of that.
     fn switch_to_successor(&mut self) -> Result<(), Failure> {
-        let is_replaced = self.current.as_ref().is_some_and(|current| current.tail.meets_other_cluster());
-        if !is_replaced || self.next.is_some() {
+        let contact = self.current.as_ref().map_or(Contact::Kept, |current| current.tail.contact());
+        if contact == Contact::Kept || self.next.is_some() {
             return Ok(());
         }
-        let Some(source) = self.watch.find(&self.options.source, &self.target, &self.reader)? else {
+        let Some(source) = self.watch.find(&self.options.source, &self.target, &self.reader, contact) else {
             return Ok(());
         };
         if let Some(current) = self.current.take() {

@@ -9,12 +9,12 @@
 use std::time::Duration;
 
 use keypact_backup::Error;
-use keypact_backup::internal::{NamedReader, Series};
+use keypact_backup::internal::NamedReader;
 use keypact_node::internal::NodeBug;
 use keypact_resp::Value;
 
+use super::tail::Contact;
 use super::target::{Target, is_other};
-use crate::backup::ranges::cluster_of;
 use crate::backup::readers;
 use crate::feeds::Source;
 use crate::host::Instant;
@@ -23,24 +23,15 @@ use crate::server::Server;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether the cluster with this reply to `BACKUP INFO` has inherited the backup's reader from a cluster of the series.
-pub(super) fn is_proven(info: &Value, series: &Series, reader: &str) -> Result<bool, Error> {
+/// Whether the cluster with this reply to `BACKUP INFO` has inherited the backup's reader from `earlier`, the cluster of the newest
+/// finished full backup. An older one proves nothing, since a test restore from back then has that too.
+pub(super) fn is_proven(info: &Value, earlier: &str, reader: &str) -> bool {
     if NodeBug::BackupFollowsStranger.is_planted() {
-        return Ok(true);
+        return true;
     }
     // Only an inherited reader names a cluster here.
     let listed = readers::listed_in(info, "");
-    let Some(own) = listed.iter().find(|each| each.name == reader && !each.cluster.is_empty()) else {
-        return Ok(false);
-    };
-    for number in series.numbers()?.into_iter().rev() {
-        match series.open(number) {
-            Ok(Some(backup)) if cluster_of(backup.manifest()) == own.cluster => return Ok(true),
-            Ok(_) | Err(Error::Damaged { .. }) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(false)
+    !earlier.is_empty() && listed.iter().any(|each| each.name == reader && each.cluster == earlier)
 }
 
 pub(super) fn announce(earlier: &str, successor: &str) {
@@ -51,7 +42,7 @@ pub(super) fn announce(earlier: &str, successor: &str) {
     ));
 }
 
-/// Looks for a successor while another cluster answers in place of the followed one.
+/// Looks for a successor while the followed cluster is replaced or stays unavailable.
 pub(super) struct Watch {
     due: Instant,
     has_warned: bool,
@@ -68,19 +59,26 @@ impl Watch {
         given: &Server,
         target: &Target,
         reader: &str,
-    ) -> Result<Option<Source>, Error> {
+        contact: Contact,
+    ) -> Option<Source> {
         if Instant::now() < self.due {
-            return Ok(None);
+            return None;
         }
-        self.due = Instant::now() + PROBE_INTERVAL;
+        let mut is_replaced = contact == Contact::Replaced;
         for address in &given.addresses {
             let mut source = Source::new(&given.at(address));
             let Ok(info) = source.call(&[b"BACKUP", b"INFO"]) else { continue };
-            if is_other(source.cluster_id(), &target.cluster) && is_proven(&info, &target.series, reader)? {
-                return Ok(Some(source));
+            if !is_other(source.cluster_id(), &target.cluster) {
+                continue;
             }
+            if is_proven(&info, &target.cluster, reader) {
+                return Some(source);
+            }
+            is_replaced = true;
         }
-        if !std::mem::replace(&mut self.has_warned, true) {
+        self.due = Instant::now() + PROBE_INTERVAL;
+        if is_replaced && !self.has_warned {
+            self.has_warned = true;
             note(format!(
                 "warning: nothing is being stored, because another cluster has replaced cluster {}. The backup resumes once {} \
                  belongs to a cluster that was recovered or restored from it. Otherwise, run this command with the new cluster's \
@@ -89,7 +87,7 @@ impl Watch {
                 given.addresses.join(" or ")
             ));
         }
-        Ok(None)
+        None
     }
 }
 
@@ -125,7 +123,8 @@ impl ReaderList {
         let mut listed = match (info, &self.written) {
             (Ok(info), _) => readers::listed_in(&info, &target.cluster),
             (Err(_), Some((_, known))) => known.clone(),
-            (Err(_), None) => Vec::new(),
+            // An earlier process may have stored a list.
+            (Err(_), None) => readers::latest(target.series.open(number)?.iter()),
         };
         listed.retain(|reader| reader.name != own);
         listed.push(NamedReader {

@@ -42,6 +42,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
 /// How long it then waits for the slowest clock, so that `restore --at` accepts the time of every stored change.
 pub(super) const CLOCK_PATIENCE: Duration = Duration::from_secs(2);
+/// After a cluster has been unavailable for this long, it may have a successor.
+const LOST_AFTER: Duration = Duration::from_secs(30);
+
+/// Whether a tail still reaches its cluster. It is `Kept` until all that the tail has read is stored.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Contact {
+    #[default]
+    Kept,
+    /// The cluster stays unavailable. A node that has survived without a quorum accepts connections, and so hides a successor.
+    Lost,
+    /// Another cluster answers in its place.
+    Replaced,
+}
 
 /// Why following was interrupted.
 pub(super) enum Halt {
@@ -87,11 +100,15 @@ impl Status {
 struct Shared {
     must_catch_up: AtomicBool,
     is_abandoned: AtomicBool,
-    meets_other_cluster: AtomicBool,
+    contact: Mutex<Contact>,
     status: Mutex<Option<Status>>,
 }
 
 impl Shared {
+    fn contact(&self) -> MutexGuard<'_, Contact> {
+        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn status(&self) -> MutexGuard<'_, Option<Status>> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -156,9 +173,8 @@ impl Tail {
         self.shared.status().clone()
     }
 
-    /// Whether another cluster answers in place of its own, and all that it has read is stored.
-    pub(super) fn meets_other_cluster(&self) -> bool {
-        self.shared.meets_other_cluster.load(Ordering::Relaxed)
+    pub(super) fn contact(&self) -> Contact {
+        *self.shared.contact()
     }
 
     pub(super) fn has_halted(&self) -> bool {
@@ -240,7 +256,7 @@ impl FeedReader {
             let earlier_ms = self.appender.position().complete_ms;
             match self.step(is_stopping) {
                 Ok(()) => {
-                    self.shared.meets_other_cluster.store(false, Ordering::Relaxed);
+                    *self.shared.contact() = Contact::Kept;
                     let complete_ms = self.appender.position().complete_ms;
                     if failing_since.take_if(|_| complete_ms > earlier_ms).is_some() {
                         note("reading the feed again");
@@ -261,8 +277,7 @@ impl FeedReader {
                     if !self.buffer.is_empty() && Instant::now() >= self.due {
                         self.write(None)?;
                     }
-                    let meets_other_cluster = self.buffer.is_empty() && has_met_other_cluster(&error);
-                    self.shared.meets_other_cluster.store(meets_other_cluster, Ordering::Relaxed);
+                    *self.shared.contact() = self.contact_after(&error, since);
                     if is_stopping && since.elapsed() > STOP_PATIENCE {
                         return Err(Halt::Unavailable(error));
                     }
@@ -272,6 +287,18 @@ impl FeedReader {
             }
         }
         Ok(())
+    }
+
+    fn contact_after(&self, error: &io::Error, failing_since: Instant) -> Contact {
+        if !self.buffer.is_empty() {
+            Contact::Kept
+        } else if has_met_other_cluster(error) {
+            Contact::Replaced
+        } else if failing_since.elapsed() >= LOST_AFTER {
+            Contact::Lost
+        } else {
+            Contact::Kept
+        }
     }
 
     fn step(&mut self, is_stopping: bool) -> Result<(), Halt> {

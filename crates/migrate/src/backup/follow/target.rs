@@ -107,13 +107,13 @@ impl Target {
                 return Ok(Some((number, backup)));
             }
             let info = source.patiently(|source| source.call(&[b"BACKUP", b"INFO"]))?;
-            if succession::is_proven(&info, &self.series, reader)? {
+            if succession::is_proven(&info, earlier, reader) {
                 succession::announce(earlier, &self.cluster);
                 return Ok(None);
             }
             return Err(Failure::cannot(format!(
-                "{} is a backup of cluster {}, and this is cluster {}, which was not recovered or restored from it. \
-                 Restore it with `keypact restore`, or choose another target",
+                "{} is a backup of cluster {}, and this is cluster {}; choose another target. \
+                 This cluster has not inherited the reader {reader} from that one, so it cannot continue the backup",
                 backup.name(),
                 earlier.escape_debug(),
                 self.cluster
