@@ -19,10 +19,11 @@ pub(super) fn reports(readers: &[FeedReader]) -> Vec<Report> {
     reports
 }
 
-/// A backup or standby that has returned saves only the reader of its copy, until that is complete.
+/// A backup that has returned saves only the reader of its copy, until that is complete. A standby saves that reader just once, so
+/// its end would go unnoticed, and it counts as missing meanwhile.
 fn has_begun_copy(reader: &FeedReader, readers: &[FeedReader]) -> bool {
     let is_its_copy = |other: &FeedReader| other.name.strip_prefix("copy-") == Some(reader.name.as_str());
-    case_of(reader) != Case::ReaderMissing && readers.iter().any(is_its_copy)
+    case_of(reader) == Case::BackupMissing && readers.iter().any(is_its_copy)
 }
 
 fn case_of(reader: &FeedReader) -> Case {

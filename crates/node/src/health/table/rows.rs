@@ -646,8 +646,8 @@ conditions! {
             next: Anywhere("systemctl restart keypact-backup"),
         }
         StandbyMissing {
-            problem: "the standby with the reader {reader} has not returned since the recovery or restore, so it gets no new writes",
-            advice: "save any writes that only it has, stop its export and overwrite it, or delete the reader with `keypact feed '{detail}' --forget {reader}` if it is retired",
+            problem: "the standby with the reader {reader} has not returned since the recovery or restore, so it lacks the new writes",
+            advice: "wait if its new copy has begun; otherwise save any writes that only it has, stop its export and overwrite it, or delete the reader with `keypact feed '{detail}' --forget {reader}` if it is retired",
             next: Next::Runbook,
         }
         ReaderMissing {
