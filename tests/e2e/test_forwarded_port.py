@@ -304,3 +304,14 @@ def test_the_port_of_a_gateway(make_hidden, tmp_path):
         for line in ["verify", "node can-stop 1 --wait 60", "node transfer 2", "node transfer 3"]:
             gateway.cli(*line.split())
         assert bundle(gateway, tmp_path / "bundle.tar.gz")[1] == {}
+
+
+@pytest.mark.long
+def test_a_node_that_refuses_all_clients_is_not_healthy_through_another(cluster):
+    first, _, full = cluster.nodes
+    wait_healthy(first)
+    with full.connect() as only_client:
+        assert only_client("CONFIG", "SET", "maxclients", 1) == "OK"
+        assert ("node_down", full.id) in kinds(report(first, "status"))
+        assert only_client("CONFIG", "SET", "maxclients", 100) == "OK"
+    wait_healthy(first)

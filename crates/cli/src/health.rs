@@ -3,7 +3,7 @@
 pub(crate) mod legacy;
 pub(crate) mod reported;
 
-use keypact_node::internal::health::{Health, Layout, NodeState, Snapshot, Unrestricted};
+use keypact_node::internal::health::{Health, Layout, NodeState, Site, Snapshot, Unrestricted};
 use keypact_node::internal::sorted::SortedMap;
 
 use crate::output::{self, agreeing, counted, grouped, note};
@@ -58,7 +58,21 @@ pub(crate) fn note_indirect(rows: &[Indirect]) {
     }
 }
 
-fn with_layout(layout: Layout, answers: &Answers) -> Snapshot {
+/// The layout of an earlier release has no addresses.
+fn add_addresses(layout: &mut Layout, answers: &Answers) {
+    for member in answers.values().flatten().flat_map(|answer| &answer.nodes) {
+        match layout.sites.iter_mut().find(|site| site.node == member.id) {
+            Some(site) if site.address.is_empty() => site.address.clone_from(&member.resp),
+            Some(_) => {}
+            None => {
+                layout.sites.push(Site { node: member.id, address: member.resp.clone(), ..Site::default() })
+            }
+        }
+    }
+}
+
+fn with_layout(mut layout: Layout, answers: &Answers) -> Snapshot {
+    add_addresses(&mut layout, answers);
     let state = |id: u64, answer: &Result<Answer, String>| match answer {
         Ok(answer) => NodeState::Observed(
             answer.observation.clone().unwrap_or_else(|| legacy::observation(answer, answers)),

@@ -323,7 +323,7 @@ impl View {
     /// Takes a node's own judgement of the cluster.
     fn adopt(&mut self, reported: Reported) {
         self.problems = reported.problems();
-        for node in self.nodes.iter_mut().filter(|node| node.alive) {
+        for node in self.nodes.iter_mut().filter(|node| node.alive && node.error.is_some()) {
             node.ready = reported.is_ready(node.id);
         }
         self.reported = Some(reported);

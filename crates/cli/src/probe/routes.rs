@@ -70,6 +70,18 @@ struct Silence {
 }
 
 impl Silence {
+    /// Whether a server at the member's address has refused this client.
+    fn is_refusal(&self) -> bool {
+        wants_password(&self.direct) || self.direct.contains("max number of clients")
+    }
+
+    /// Whether no request has been passed on to the member, so that its silence says nothing about it.
+    fn was_not_relayed(&self) -> bool {
+        let is_own_refusal =
+            |error: &String| ["NOPERM", "UNSUPPORTED"].iter().any(|code| error.starts_with(code));
+        self.relayed.as_ref().is_none_or(is_own_refusal)
+    }
+
     /// The error that says most about the member itself. Behind a forwarded port, the direct one may come from any server.
     fn cause(&self, first: &Answer) -> &str {
         match &self.relayed {
@@ -125,7 +137,11 @@ impl Asking {
                 Err(silence) => silent.push((member, silence)),
             }
         }
-        let heard = self.still_heard(first, &silent);
+        // If another member can be reached from here, this machine's place in the network does not explain a silent one.
+        let reaches_others = answers.values().flatten().any(|answer| answer.indirect.is_none())
+            || silent.iter().any(|(_, silence)| silence.is_refusal());
+        let is_excused = first.is_forwarded() || !reaches_others;
+        let heard = if is_excused { self.still_heard(first, &silent) } else { Vec::new() };
         answers
             .extend(silent.iter().map(|(member, silence)| (member.id, Err(silence.cause(first).to_owned()))));
         answers.insert(first.node, Ok(Answer { heard, ..first.clone() }));
@@ -136,7 +152,8 @@ impl Asking {
     fn still_heard(&self, first: &Answer, silent: &[(&Member, Silence)]) -> Vec<Indirect> {
         let candidates: Vec<_> = silent
             .iter()
-            .filter(|(member, silence)| member.alive && !wants_password(silence.cause(first)))
+            .filter(|(member, silence)| member.alive && silence.was_not_relayed())
+            .filter(|(_, silence)| !wants_password(silence.cause(first)))
             .collect();
         if candidates.is_empty() {
             return Vec::new();
@@ -210,7 +227,8 @@ impl Asking {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };
-        if !first.can_relay() || first.address_of(member) == first.address {
+        let is_first = member.id == first.node && first.address_of(member) == first.address;
+        if !first.can_relay() || is_first {
             return Err(Silence { direct, relayed: None });
         }
         let channel = self.open_relay(&first.address, member.id);

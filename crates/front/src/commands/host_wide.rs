@@ -166,8 +166,8 @@ impl HostCommands {
             Topic::Save => (cores::live_siblings(host), LONG_PATIENCE_NS, None),
             _ => (cores::live_siblings(host), PATIENCE_NS, None),
         };
-        let question = |id| Message::Ask { id, words, visitor };
-        let survey = self.surveys.start(host, siblings, question, patience_ns, pending);
+        let request = |id| Message::Ask { id, words, visitor };
+        let survey = self.surveys.start(host, siblings, request, patience_ns, pending);
         self.surveys.expect(survey, host.node.id());
         host.poll_timer.poll_soon();
         survey

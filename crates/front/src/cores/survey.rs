@@ -40,7 +40,21 @@ pub(crate) fn answer(host: &mut Host, to: NodeId, id: u64, answer: &[u8]) {
     let mut pieces = answer.chunks(PIECE_BYTES).peekable();
     while let Some(piece) = pieces.next() {
         let is_last = pieces.peek().is_none();
-        host.send(to, MessageKind::Cores, &Message::Answer { id, piece: piece.to_vec(), is_last });
+        let message = Message::Answer { id, piece: piece.to_vec(), is_last };
+        if answer.len() <= PIECE_BYTES {
+            send_whole(host, to, &message);
+        } else {
+            host.send(to, MessageKind::Cores, &message);
+        }
+    }
+}
+
+/// The messages among siblings keep their order. Between hosts, a snapshot on the bulk connection could outlast the survey.
+fn send_whole(host: &mut Host, to: NodeId, message: &Message) {
+    if host.node.members().siblings().any(|sibling| sibling == to) {
+        host.send(to, MessageKind::Cores, message);
+    } else {
+        host.send_promptly(to, MessageKind::Cores, message);
     }
 }
 
@@ -53,20 +67,20 @@ impl<W> Surveys<W> {
         self.0.values().map(|survey| &survey.waiter)
     }
 
-    /// Sends some siblings a question, which takes the survey's id. Returns that id.
+    /// Sends some siblings a request, which takes the survey's id. Returns that id.
     pub(crate) fn start(
         &mut self,
         host: &mut Host,
         siblings: Vec<NodeId>,
-        question: impl FnOnce(u64) -> Message,
+        request: impl FnOnce(u64) -> Message,
         patience_ns: u64,
         waiter: W,
     ) -> u64 {
         // It is random, so that an answer to an earlier process matches nothing.
         let id = host.platform.random_number();
-        let question = question(id);
+        let request = request(id);
         for &sibling in &siblings {
-            host.send(sibling, MessageKind::Cores, &question);
+            send_whole(host, sibling, &request);
         }
         let survey = Survey {
             waiter,
@@ -98,7 +112,7 @@ impl<W> Surveys<W> {
         }
     }
 
-    /// Stops waiting for a core that has restarted, and so has forgotten the questions.
+    /// Stops waiting for a core that has restarted, and so has forgotten the requests.
     pub(crate) fn give_up_on(&mut self, core: NodeId) {
         for survey in self.0.values_mut() {
             let was_awaited = survey.awaited.remove(&core).is_some();

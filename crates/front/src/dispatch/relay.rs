@@ -91,7 +91,8 @@ impl Front {
     fn open_for_relay(&mut self, request: &RelayedRequest) -> Result<SessionId, ErrorReply> {
         let account = self.access.users.accept_delegation(&request.user)?;
         let host = &mut self.host;
-        if host.world.clients.len() >= CONNECTIONS_MAX {
+        // A node that refuses its own clients must not pass for a healthy one.
+        if host.world.clients.len() >= self.setup.max_clients(host).min(CONNECTIONS_MAX) {
             return Err(ErrorReply::err("max number of clients reached"));
         }
         let port = self.setup.options.me.resp.rsplit(':').next().and_then(|port| port.parse().ok());

@@ -67,6 +67,13 @@ impl Host {
         self.node.members().send_to_peer(to, traffic, PeerFrame::for_driver(bytes), &mut self.world);
     }
 
+    /// For a message that may overtake others of its kind. If it is short, it does not wait behind bulk traffic.
+    pub(crate) fn send_promptly(&mut self, to: NodeId, kind: MessageKind, body: &impl Serialize) {
+        let bytes = kind.encode(body);
+        let traffic = if bytes.len() <= CONTROL_BYTES_MAX { Traffic::Control } else { Traffic::Bulk };
+        self.node.members().send_to_peer(to, traffic, PeerFrame::for_driver(bytes), &mut self.world);
+    }
+
     /// The live peers, or none unless the cluster supports `feature`.
     pub(crate) fn peers_supporting(&self, feature: Feature) -> SortedSet<NodeId> {
         if !self.node.supports(feature) {

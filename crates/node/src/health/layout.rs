@@ -122,7 +122,7 @@ impl KeyspaceLayout {
 }
 
 /// Where a node runs. A name that is not set is empty.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Site {
     pub node: u64,
     pub region: String,
