@@ -28,7 +28,7 @@ OWN_CLUSTER = {
     "demo": "test_the_demo_refuses_more_regions_than_default_can_have_replicas",
 }
 # These commands neither use a cluster nor let the user choose the size of one, apart from simulated ones.
-NO_CLUSTER = ["sim", "lab compare", "lab claims", "lab cap", "lab calibrate", "check", "completions", "man"]
+NO_CLUSTER = ["runbook", "sim", "lab compare", "lab claims", "lab cap", "lab calibrate", "check", "completions", "man"]
 NO_CLUSTER += ["bench", "changes", "context set", "context use", "context list", "context delete", "redis-server"]
 
 

@@ -383,3 +383,49 @@ fn a_full_partition_has_the_next_command_for_its_own_limit() {
         assert_eq!((condition.parts.next_command.as_str(), health.unavailable_partitions), (next_command, 0));
     }
 }
+
+#[test]
+fn every_template_names_only_fields_that_exist() {
+    let text = |text: &str| Some(text.to_owned());
+    let fields = Fields {
+        nodes: vec![2],
+        via: Some(3),
+        key: text("key"),
+        command: text("command"),
+        client: text("id=7 addr=10.0.0.9:4000"),
+        reader: text("reader"),
+        entry: text("7-1"),
+        proposal: text("1gb"),
+        detail: text("detail"),
+        ..Fields::measured(1, 2)
+    };
+    let snapshot = cluster(RAFT).located(["us/a"; 5]).snapshot();
+    let subject = condition::Subject::Partition(&snapshot.layout.keyspaces[1], 0);
+    for case in Case::ALL {
+        let wording = case.wording();
+        let condition = snapshot.condition(&subject, condition::Verdict::at(1, *case, fields.clone()));
+        let Message { problem, advice, next_command, .. } = &condition.parts;
+        assert!(!case.kind().runbook().meaning.starts_with(problem), "the problem of {case:?}");
+        assert_eq!(advice.is_empty(), wording.advice.is_empty(), "the advice of {case:?}");
+        let is_fallback = *next_command == format!("keypact runbook {}", case.kind().name());
+        assert_eq!(is_fallback, matches!(wording.next, table::Next::Runbook), "the command of {case:?}");
+        assert!(condition.message.contains("node 1 is at 10.0.0.1:7001"), "{}", condition.message);
+        assert!(condition.message.ends_with(&format!("`{next_command}`")), "{}", condition.message);
+    }
+}
+
+#[test]
+fn a_stall_leaves_the_other_conditions_and_prefers_the_report_with_a_client() {
+    let stall = |fields| Report::of_partition(Case::StalledByScript, GROUP, fields);
+    let with_client =
+        Fields { client: Some("id=7".to_owned()), nodes: vec![4], ..Fields::measured(12_000, 10_000) };
+    let stalled = cluster(RAFT)
+        .down(&[3])
+        .observing(1, |seen| seen.reports.push(stall(Fields::measured(11_000, 10_000))))
+        .observing(2, |seen| seen.reports.push(stall(with_client)));
+    let health = stalled.snapshot().assess();
+    let of_keyspace = health.conditions.iter().filter(|it| it.keyspace.as_deref() == Some("k"));
+    let found: Vec<_> = of_keyspace.map(|it| (it.kind, it.node)).collect();
+    assert_eq!(found, [(Kind::PartitionStalled, Some(2)), (Kind::ReplicaDown, Some(3))]);
+    assert_eq!(health.unavailable_partitions, 1);
+}
