@@ -7,9 +7,16 @@ groups:
   - name: keypact
     rules:
       - alert: KeypactCommandsRefused
-        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{severity="critical"} unless on (job, instance) keypact_gateway == 1) > 0)
+        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{severity="critical", kind!~"partition_stalled"} unless on (job, instance) keypact_gateway == 1) > 0)
         for: 1m
         labels: {severity: critical}
+        annotations:
+          summary: "Commands are refused: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }} in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do."
+          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#{{ $labels.kind }}"
+      - alert: KeypactCommandsRefused
+        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{kind="partition_stalled"} unless on (job, instance) keypact_gateway == 1) > 0)
+        for: 0m
+        labels: {severity: critical, kind: partition_stalled}
         annotations:
           summary: "Commands are refused: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }} in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do."
           runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#{{ $labels.kind }}"
@@ -21,9 +28,44 @@ groups:
           summary: "Redundancy is reduced: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }} in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do."
           runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#{{ $labels.kind }}"
       - alert: KeypactHealthWarning
-        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{severity="warning"} unless on (job, instance) keypact_gateway == 1) > 0)
+        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{severity="warning", kind!~"memory_low|certificate_expiring|clock_skew|transaction_in_doubt|follower_missing"} unless on (job, instance) keypact_gateway == 1) > 0)
         for: 15m
         labels: {severity: warning}
+        annotations:
+          summary: "The cluster needs attention: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }} in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do."
+          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#{{ $labels.kind }}"
+      - alert: KeypactHealthWarning
+        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{kind="memory_low"} unless on (job, instance) keypact_gateway == 1) > 0)
+        for: 1m
+        labels: {severity: warning, kind: memory_low}
+        annotations:
+          summary: "The cluster needs attention: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }} in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do."
+          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#{{ $labels.kind }}"
+      - alert: KeypactHealthWarning
+        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{kind="certificate_expiring"} unless on (job, instance) keypact_gateway == 1) > 0)
+        for: 60m
+        labels: {severity: warning, kind: certificate_expiring}
+        annotations:
+          summary: "The cluster needs attention: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }} in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do."
+          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#{{ $labels.kind }}"
+      - alert: KeypactHealthWarning
+        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{kind="clock_skew"} unless on (job, instance) keypact_gateway == 1) > 0)
+        for: 5m
+        labels: {severity: warning, kind: clock_skew}
+        annotations:
+          summary: "The cluster needs attention: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }} in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do."
+          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#{{ $labels.kind }}"
+      - alert: KeypactHealthWarning
+        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{kind="transaction_in_doubt"} unless on (job, instance) keypact_gateway == 1) > 0)
+        for: 2m
+        labels: {severity: warning, kind: transaction_in_doubt}
+        annotations:
+          summary: "The cluster needs attention: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }} in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do."
+          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#{{ $labels.kind }}"
+      - alert: KeypactHealthWarning
+        expr: count without (partition) (max by (job, kind, node_id, keyspace, partition) (keypact_health_conditions{kind="follower_missing"} unless on (job, instance) keypact_gateway == 1) > 0)
+        for: 5m
+        labels: {severity: warning, kind: follower_missing}
         annotations:
           summary: "The cluster needs attention: {{ $labels.kind }}{{ with $labels.node_id }} on node {{ . }}{{ end }}{{ with $labels.keyspace }} in keyspace {{ . }}{{ end }}. `keypact status` names the partitions and says what to do."
           runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#{{ $labels.kind }}"
@@ -131,7 +173,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has undecided transactions, whose keys are locked. See TXN LIST."
-          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#stuck"
+          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#transaction_in_doubt"
       - alert: KeypactFeedReaderGap
         expr: max by (job, reader, keyspaces) (keypact_feed_reader_gap) == 1
         for: 1m
@@ -173,11 +215,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has a clock that differs from the majority's by over a second."
-          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#stuck"
+          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#clock_skew"
       - alert: KeypactCertificateExpiring
         expr: keypact_tls_certificate_expiry_seconds - time() < 14 * 86400
         for: 60m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has a TLS certificate that expires within 14 days."
-          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#stuck"
+          runbook_url: "file:///usr/share/doc/keypact/docs/operate/runbooks.md#certificate_expiring"
