@@ -35,7 +35,8 @@ export function conditionBanner() {
 
 /** @param {Place} place */
 function describePlace({ node, host, address }) {
-  const names = [host, address].filter((name) => name !== null);
+  const isPartOfAddress = address?.startsWith(`${host}:`);
+  const names = [isPartOfAddress ? null : host, address].filter((name) => name !== null);
   return `Node ${node}: ${names.join(", ")}`;
 }
 
