@@ -10,9 +10,10 @@ use crate::cmd::keyspace::render::items;
 const OMITTED: &str = "(omitted)";
 
 /// The fields whose text Keypact makes of its own words, addresses, and the names of clusters, regions and keyspaces.
-const TEXT_FIELDS: &str = "address atomicity catalog cluster cluster_id copy durability eviction from home host http keyspace kind \
-    message name not_ready obstacle partitioning peer phase prefix readers reads region regions removal_obstacle \
-    replication resp role seat severity shared_address state survive to zone";
+const TEXT_FIELDS: &str = "address advice atomicity catalog cluster cluster_id copy detail durability entry eviction from \
+    home host http keyspace kind message name next_command next_host not_ready obstacle partitioning peer phase prefix \
+    problem proposal reader readers reads region regions removal_obstacle replication resp role seat severity \
+    shared_address state survive to zone";
 /// The fields that derive from keys or values, even where they are numbers.
 const DATA_FIELDS: &str = "start end state_hash";
 /// The settings whose values are more than figures or a switch.
