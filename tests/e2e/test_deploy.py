@@ -98,7 +98,8 @@ def test_a_condition_raises_one_alert_however_many_nodes_and_partitions_report_i
     series = [f'keypact_health_conditions{{{selector},instance="{n}",partition="{p}"}}' for n in "ab" for p in "01"]
     absent = 'keypact_health_conditions{job="keypact",kind="no_quorum",severity="critical"}'
     summary = "Commands are refused: stuck on node 2 in keyspace orders. `keypact status` names the partitions and says what to do."
-    alert = {"exp_labels": labels, "exp_annotations": {"summary": summary}}
+    runbook = "file:///usr/share/doc/keypact/docs/operate/runbooks.md#stuck"
+    alert = {"exp_labels": labels, "exp_annotations": {"summary": summary, "runbook_url": runbook}}
     case = {
         "interval": "1m",
         "input_series": [
