@@ -21,6 +21,8 @@ pub(super) struct Layout {
     pub(super) replication: Replication,
     pub(super) has_memory_limit: bool,
     acks: usize,
+    /// Whether some replica lacks entries that another has applied.
+    has_lag: bool,
     /// The nodes of each partition.
     partitions: Vec<Vec<NodeId>>,
 }
@@ -48,6 +50,18 @@ fn serving_node(replica: &Value) -> Option<NodeId> {
     parse(field(replica, "node")?).map(NodeId).filter(|_| !UNREADY_ROLES.contains(&&*role))
 }
 
+/// A node that has just resumed still reports the role that it had in an earlier epoch.
+fn has_two_leaders(replicas: &[Value]) -> bool {
+    let leads = |replica: &&Value| {
+        matches!(field(replica, "role").and_then(Value::as_bytes), Some(b"leader" | b"head"))
+    };
+    replicas.iter().filter(leads).count() > 1
+}
+
+fn lags(replica: &Value) -> bool {
+    matches!(field(replica, "lag"), Some(Value::Integer(1..)))
+}
+
 impl Layout {
     fn decode(info: &Value) -> Option<Layout> {
         // A drop can outlast its client's timeout. While it waits for named readers, the replicas look healthy but serve no key.
@@ -63,17 +77,28 @@ impl Layout {
             _ => Replication::Synchronous,
         };
         let partitions = each(field(info, "layout")?, |partition| {
-            let nodes: Vec<NodeId> = each(field(partition, "replicas")?, serving_node)?;
-            (nodes.len() >= REPLICAS).then_some(nodes)
+            let replicas = field(partition, "replicas")?;
+            let nodes: Vec<NodeId> = each(replicas, serving_node)?;
+            let is_contested = replication != Replication::Gossip && has_two_leaders(items(replicas)?);
+            (nodes.len() >= REPLICAS && !is_contested).then_some(nodes)
         })?;
+        let replicas = items(field(info, "layout")?)?.iter().filter_map(|it| items(field(it, "replicas")?));
+        let has_lag = replicas.flatten().any(lags);
         Some(Layout {
             name: parse(field(info, "name")?)?,
             database: parse(field(info, "database")?)?,
             replication,
             has_memory_limit: *field(info, "maxmemory")? != Value::Integer(0),
             acks,
+            has_lag,
             partitions,
         })
+    }
+
+    /// Whether a failover may take several leases. Without acknowledgements, it waits for a better candidate if all followers
+    /// that answer have yet to catch up with the leader's epoch.
+    pub(super) fn may_fail_over_slowly(&self) -> bool {
+        self.replication == Replication::Asynchronous && self.has_lag
     }
 
     /// Whether each partition has all its replicas in one lane.
@@ -104,14 +129,24 @@ mod tests {
     }
 
     fn replies(state: &'static str) -> [Value; 2] {
-        let replicas = [(1, "leader"), (2, "follower"), (3, "follower")]
-            .map(|(node, role)| map([("node", Value::Integer(node)), ("role", Value::bulk(role))]));
+        replies_with(state, "raft", ("follower", 0))
+    }
+
+    /// `third` has the role and the lag of the last replica.
+    fn replies_with(
+        state: &'static str,
+        replication: &'static str,
+        third: (&'static str, i64),
+    ) -> [Value; 2] {
+        let replicas = [(1, ("leader", 0)), (2, ("follower", 0)), (3, third)].map(|(node, (role, lag))| {
+            map([("node", Value::Integer(node)), ("role", Value::bulk(role)), ("lag", Value::Integer(lag))])
+        });
         let partition = map([("replicas", Value::Array(replicas.into()))]);
         let info = map([
             ("name", Value::bulk("orders")),
             ("state", Value::bulk(state)),
             ("database", Value::Integer(0)),
-            ("replication", Value::bulk("raft")),
+            ("replication", Value::bulk(replication)),
             ("maxmemory", Value::Integer(0)),
             ("layout", Value::Array(vec![partition])),
         ]);
@@ -122,5 +157,20 @@ mod tests {
     fn a_keyspace_that_is_being_dropped_is_not_ready_for_a_fault() {
         assert!(read_redundant(&replies("active")).is_ok());
         assert!(read_redundant(&replies("dropping")).is_err());
+    }
+
+    #[test]
+    fn a_partition_with_a_deposed_leader_is_not_ready_for_a_fault() {
+        assert!(read_redundant(&replies_with("active", "raft", ("leader", 13))).is_err());
+    }
+
+    #[test]
+    fn only_an_asynchronous_follower_that_lags_delays_a_failover() {
+        for (replication, lag, expected) in
+            [("leader-follower", 2, true), ("leader-follower", 0, false), ("raft", 2, false)]
+        {
+            let layouts = read_redundant(&replies_with("active", replication, ("follower", lag))).unwrap();
+            assert_eq!(layouts[0].may_fail_over_slowly(), expected, "{replication}, {lag}");
+        }
     }
 }

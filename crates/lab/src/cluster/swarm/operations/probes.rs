@@ -5,7 +5,7 @@
 //!
 //! | property | must hold |
 //! |---|---|
-//! | `redundancy-is-restored` | before each fault, all replicas serve again |
+//! | `redundancy-is-restored` | before each fault, all replicas serve again, and asynchronous followers have caught up |
 //! | `served-during-fault` | no probe goes without success for longer than the fault's bound; if disks are only slow, none gets an error |
 
 use std::collections::VecDeque;
@@ -216,6 +216,9 @@ impl Workload for Probes {
         let since_ns = *self.recovering_since_ns.get_or_insert(answer.sent_ns);
         let deadline_ns = since_ns + RECOVERY_NS;
         match layouts::read_redundant(&answer.replies) {
+            Ok(layouts) if layouts.iter().any(Layout::may_fail_over_slowly) => {
+                require(answer.now_ns < deadline_ns, "redundancy-is-restored", || format!("{layouts:?}"))?
+            }
             Ok(layouts) => self.begin_trial(client, layouts),
             Err(reply) => {
                 require(answer.now_ns < deadline_ns, "redundancy-is-restored", || format!("{reply:?}"))?
