@@ -81,6 +81,11 @@ EXCEPTIONS = [
     ),
     (
         "gateway",
+        "It needs a PUBLISH that waits until the subscriber's node counts as down, and none waits for a gateway.",
+        "test_topics.py::test_a_subscriber_that_would_miss_messages_is_disconnected",
+    ),
+    (
+        "gateway",
         "It needs TLS, and the gateways of this topology have no certificates.",
         "test_abandoned_commands.py::test_they_are_dropped_whatever_they_wait_for*tls*",
     ),
