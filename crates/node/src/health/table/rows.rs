@@ -179,7 +179,7 @@ conditions! {
         runbook: [
             Step::command("On the host of each node that the message names, see which file system is short of space.", "df -h"),
             FREE_SPACE,
-            Step::advice("Reads and deletions continue. Writes resume once [enough replicas have space](../reference/resources.md#a-full-disk)."),
+            Step::advice("Reads and deletions continue. Writes resume once [enough replicas have space](capacity.md#a-full-disk)."),
         ],
         NoSpace {
             problem: "{partition} refuses writes, because too few of its nodes have disk space",
