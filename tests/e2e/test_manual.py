@@ -82,6 +82,14 @@ def test_the_readme_has_under_1000_words_outside_code_blocks():
     assert len(prose(README).split()) < 1000
 
 
+def test_the_readme_opens_with_the_ratios_of_its_table():
+    """`benches/figures.py --write` rewrites only the table."""
+    text = README.read_text()
+    opening = text.split("\n\n")[1]
+    measured = dict(re.findall(r"^\| `(\w+)` \| [\d,]+ \| ([\d.]+)", text, re.MULTILINE))
+    assert re.findall(r"\d\.\d+", opening) == [measured["SET"], measured["EVALSHA"]]
+
+
 def markdown_files():
     command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md"]
     pages = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
