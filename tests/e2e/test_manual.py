@@ -3,12 +3,14 @@
 import re
 import shlex
 import subprocess
+import tomllib
 from urllib.parse import unquote, urlsplit
 
 import pytest
 from harness import ROOT, wait_for
 from test_tutorial import check, shell, steps
 
+DOCS = ROOT / "docs"
 README = ROOT / "README.md"
 README_PORT = 7001
 # These only build, or start the same cluster from another build. The gate and the long run make those builds.
@@ -142,6 +144,14 @@ def test_cluster_versions_and_hashes_are_recognized():
 
 
 def test_the_addresses_that_releases_print_lead_on():
-    for name in ["configuration", "deployment", "health", "operations"]:
-        assert re.search(r"\]\((operate|reference)/", (ROOT / f"docs/{name}.md").read_text()), name
-    assert "lost-etcd" in anchors(ROOT / "docs/operations.md")
+    redirects = tomllib.loads((ROOT / "book.toml").read_text())["output"]["html"]["redirect"]
+    names = ["configuration", "deployment", "health", "operations"]
+    pages = {name: (DOCS / redirects[f"/{name}.html"]).with_suffix(".md") for name in names}
+    assert [name for name, page in pages.items() if not page.is_file()] == []
+    assert "lost-etcd" in anchors(pages["operations"])
+
+
+def test_the_contents_list_every_page_once():
+    listed = re.findall(r"\]\((\S+\.md)\)", (DOCS / "SUMMARY.md").read_text())
+    pages = [page.removeprefix("docs/") for page in markdown_files() if page.startswith("docs/")]
+    assert sorted([*listed, "SUMMARY.md"]) == sorted(pages)
