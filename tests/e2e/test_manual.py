@@ -143,6 +143,17 @@ def test_cluster_versions_and_hashes_are_recognized():
         assert not UPGRADE_DETAIL.search(text), text
 
 
+def test_the_table_of_versions_has_every_release_under_its_version():
+    commits = re.findall(r'Release \{ commit: "(\w+)"', (ROOT / "crates/xtask/src/release.rs").read_text())
+    assert commits
+    expected = []
+    for commit in commits:
+        manifest = subprocess.check_output(["git", "show", f"{commit}:Cargo.toml"], cwd=ROOT, text=True)
+        expected.append((tomllib.loads(manifest)["workspace"]["package"]["version"], commit))
+    page = (DOCS / "reference/releases.md").read_text()
+    assert re.findall(r"^\| ([\d.]+) \| `(\w+)` \|", page, re.MULTILINE) == expected
+
+
 def test_the_addresses_that_releases_print_lead_on():
     redirects = tomllib.loads((ROOT / "book.toml").read_text())["output"]["html"]["redirect"]
     names = ["configuration", "deployment", "health", "operations"]
