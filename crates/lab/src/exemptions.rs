@@ -131,7 +131,7 @@ exemptions! {
         "Keyspaces without a feed are copied periodically, and once more at the end.";
     MomentInGap, "moment-in-gap", "operate/backup.md",
         "The moments between a gap and the next full backup cannot be restored.";
-    UnlistedAlias, "unlisted-alias", "operate/copying-indexes.md",
+    UnlistedAlias, "unlisted-alias", "operate/indexes.md",
         "Redis cannot list its aliases, so only an import by `PSYNC` copies them.";
     MissingModule, "missing-module", "operate/backup.md",
         "A key that the target cannot hold is named and skipped";

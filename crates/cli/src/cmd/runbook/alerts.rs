@@ -239,7 +239,7 @@ pub(super) const ALERTS: &[Alert] = &[
             meaning: "Queries miss documents that could not be indexed.",
             steps: &[
                 Step::command("Find a key and the reason, under `Index Errors` or on the console's page Indexes.", "redis-cli -h HOST -p PORT FT.INFO INDEX"),
-                Step::advice("Correct the value, or exclude such keys by a [`FILTER`](../build/search-definitions.md#which-keys)."),
+                Step::advice("Correct the value, or exclude such keys by a [`FILTER`](../build/search.md#which-keys)."),
             ],
         },
     },
