@@ -39,9 +39,9 @@ macro_rules! exemptions {
 
 exemptions! {
     // Errors.
-    Refused, "refused", "reference/errors.md",
+    Refused, "refused", "build/clients.md",
         "After `TRYAGAIN` or `CLUSTERDOWN`, nothing has changed.";
-    Uncertain, "uncertain", "reference/errors.md",
+    Uncertain, "uncertain", "build/clients.md",
         "After `UNCERTAIN`, or a connection that closed without a reply, a write may have been applied.";
     Restoring, "restoring", "operate/backup.md",
         "Until the end, commands that touch the keyspace get `LOADING`";
