@@ -88,10 +88,10 @@ exemptions! {
 
     // Clocks.
     MostClocksWrong, "most-clocks-wrong", "operate/deploying.md",
-        "Keys expire by the [cluster's time](#clocks), which follows the majority.";
-    ClockSkew, "clock-skew", "operate/deploying.md",
+        "Keys expire by the [cluster's time](clocks.md), which follows the majority.";
+    ClockSkew, "clock-skew", "operate/clocks.md",
         "A minority of wrong clocks neither stops it nor expires a key early, apart from `clock_skew_bound_ms` and the delay of a message.";
-    UnconfirmedTime, "unconfirmed-time", "operate/deploying.md",
+    UnconfirmedTime, "unconfirmed-time", "operate/clocks.md",
         "Its time runs on from where it stopped, so older keys and absolute expiry times end late.";
     ClocksSetBack, "clocks-set-back", "build/messages.md",
         "If a majority's clocks are [set back](../decisions/0014-stamps-within-a-majority.md), keys keep their remaining time.";

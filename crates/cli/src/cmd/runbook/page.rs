@@ -14,7 +14,7 @@ This page says what to do about each [condition](monitoring.md#conditions) and e
 
 Start with `keypact status`, which names the hosts and prints the first command with its values. Here, upper-case words are placeholders. Commands
 with `systemctl` and `journalctl` assume the packaged service; elsewhere, use your own way to start a node and to read its log. With TLS or users,
-first [connect the command line](security.md#connect-the-command-line).
+first [connect the command line](connecting.md).
 ";
 
 pub(super) fn markdown() -> String {

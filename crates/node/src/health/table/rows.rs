@@ -525,7 +525,7 @@ conditions! {
         runbook: [
             Step::command("List the nodes with their hosts.", "keypact keyspace nodes"),
             Step::advice("[Add a node](nodes.md#add-a-node) on another host, or start one that is down. Replicas then move there by themselves."),
-            Step::advice("If there are three hosts already, choose a number of replicas that [fits them](../reference/node-operations.md#hosts)."),
+            Step::advice("If there are three hosts already, choose a number of replicas that [fits them](nodes.md#replicas-and-votes-on-one-host)."),
         ],
         TooFewHosts {
             problem: "{partition} would not survive the loss of {detail}",
@@ -581,7 +581,7 @@ conditions! {
         meaning: "A node's clock differs from the cluster's time by more than a second.",
         runbook: [
             Step::command(
-                "Compare the clock of every host with one that you trust. The [cluster's time](deploying.md#clocks) is that of a majority, so with two nodes, or if most clocks are wrong, the node that is named may be right.",
+                "Compare the clock of every host with one that you trust. The [cluster's time](clocks.md) is that of a majority, so with two nodes, or if most clocks are wrong, the node that is named may be right.",
                 "date -u",
             ),
             Step::command("On each host whose clock is wrong, turn on its synchronization. The node needs no restart.", "timedatectl set-ntp true"),
