@@ -16,7 +16,7 @@ from harness import Error, encode, wait_for
 from reference_servers import reference_server
 
 TEMPORARY = ("CLUSTERDOWN", "TRYAGAIN", "LOADING")
-# The operations of docs/reference/change-feeds.md.
+# The operations of docs/build/change-feeds.md.
 # In their values, `w` is any word, `n` an integer, `t` a Unix time, `i` an id.
 OPERATIONS = {
     "del": "",

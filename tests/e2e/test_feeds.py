@@ -1,4 +1,4 @@
-"""The FEED option and commands of docs/reference/change-feeds.md, on a cluster without faults."""
+"""The FEED option and commands of docs/build/change-feeds.md, on a cluster without faults."""
 
 import select
 import time

@@ -98,8 +98,8 @@ def test_each_pattern_page_has_an_example_that_works(tmp_path):
 
 
 def test_the_examples_for_applications_work(tmp_path):
-    names = ["clients", "transactions", "scripts", "messages", "caching", "documents", "bloom-filters"]
-    names += ["search", "search-queries"]
+    names = ["clients", "client-libraries", "transactions", "scripts", "messages", "change-feeds", "caching"]
+    names += ["documents", "bloom-filters", "search", "search-queries"]
     with up(tmp_path) as first_port, shell(tmp_path) as run:
         for name in names:
             follow(run, ROOT / f"docs/build/{name}.md", first_port)

@@ -57,7 +57,7 @@ exemptions! {
         "it is a transaction across partitions, and a keyspace change moves or drops its keys before the outcome is known.";
 
     // Changes of keyspaces and definitions.
-    OverlapsReset, "overlaps-reset", "build/clients.md",
+    OverlapsReset, "overlaps-reset", "build/ordering.md",
         "`FLUSHDB` and `FLUSHALL` flush each partition separately";
     DroppedReplica, "dropped-replica", "reference/options.md",
         "Until it hears, such a node serves its gossip replicas and single-replica Raft partitions of the keyspace, and those writes are discarded.";
@@ -93,7 +93,7 @@ exemptions! {
         "A minority of wrong clocks neither stops it nor expires a key early, apart from `clock_skew_bound_ms` and the delay of a message.";
     UnconfirmedTime, "unconfirmed-time", "operate/clocks.md",
         "Its time runs on from where it stopped, so older keys and absolute expiry times end late.";
-    ClocksSetBack, "clocks-set-back", "build/messages.md",
+    ClocksSetBack, "clocks-set-back", "build/change-feeds.md",
         "If a majority's clocks are [set back](../decisions/0014-stamps-within-a-majority.md), keys keep their remaining time.";
 
     // Caches, queues, topics and feeds.
@@ -105,23 +105,23 @@ exemptions! {
         "it is stale while its invalidation is on the way";
     LostPop, "lost-pop", "build/clients.md",
         "A queue that fetches with `BRPOP`, such as Celery or Sidekiq, can then lose the job being fetched.";
-    LateTimeout, "late-timeout", "build/clients.md",
+    LateTimeout, "late-timeout", "build/ordering.md",
         "A client that has been waiting gets its timeout, and no error, if the partition is unavailable then.";
     TopicGap, "topic-gap", "build/messages.md",
         "it closes every subscriber to a topic of that order with `TOPICGAP`.";
     TopicOnLostDisk, "topic-on-lost-disk", "build/messages.md",
         "| Lost with one disk | messages that no other node had | the same | nothing |";
-    InterruptedScan, "interrupted-scan", "build/messages.md",
+    InterruptedScan, "interrupted-scan", "build/change-feeds.md",
         "It ends with `FEEDGAP` if a node or replica that it reads from fails, if the feed has dropped changes since its start, or after 60 s without a call.";
     MissingFeed, "missing-feed", "reference/errors.md",
         "A keyspace does not exist, or has no feed.";
-    FeedOverflow, "feed-overflow", "build/messages.md",
+    FeedOverflow, "feed-overflow", "build/change-feeds.md",
         "The cursor is behind the retained changes";
-    RestartedFeed, "restarted-feed", "build/messages.md",
+    RestartedFeed, "restarted-feed", "build/change-feeds.md",
         "A keyspace's feed starts again when it is turned off and on, or the keyspace is restored.";
-    AsynchronousFeed, "asynchronous-feed", "build/messages.md",
+    AsynchronousFeed, "asynchronous-feed", "build/change-feeds.md",
         "An asynchronous or forced failover lost changes that the reader has seen, or part of a transaction.";
-    ExpiryNotInFeed, "expiry-not-in-feed", "build/messages.md",
+    ExpiryNotInFeed, "expiry-not-in-feed", "build/change-feeds.md",
         "A key or field that expires gets its own `del` or `hdel` within about a second.";
 
     // Backups, standbys and imports.
@@ -149,7 +149,7 @@ exemptions! {
     // Availability and recovery.
     Overloaded, "overloaded", "reference/errors.md",
         "The partition or [node](../operate/capacity.md#overload) is overloaded";
-    InFlightOnFailedLink, "in-flight-on-failed-link", "build/clients.md",
+    InFlightOnFailedLink, "in-flight-on-failed-link", "operate/troubleshooting.md",
         "Writes in flight on the failed link are treated as in a failover";
     BeyondSurvivingLogs, "beyond-surviving-logs", "operate/backup.md",
         "Each partition takes the most advanced surviving log, including entries that are not known to be committed.";

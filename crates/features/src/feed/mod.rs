@@ -1,4 +1,4 @@
-//! Change feeds: the `FEED` commands (`docs/reference/change-feeds.md`, `docs/decisions/0075-change-feeds.md`).
+//! Change feeds: the `FEED` commands (`docs/build/change-feeds.md`, `docs/decisions/0075-change-feeds.md`).
 //!
 //! ```text
 //! at the client's node    task/        one call           plan.rs     its logs, from the cursor and the catalog

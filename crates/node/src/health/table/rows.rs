@@ -207,7 +207,7 @@ conditions! {
             Step::command("If the message names a script, stop it at any node. Its writes are discarded.", "redis-cli -h HOST -p PORT SCRIPT KILL"),
             Step::command("Stop a function likewise.", "redis-cli -h HOST -p PORT FUNCTION KILL"),
             Step::command("Any other command runs to its end. Disconnect its client at the client's own node, and stop that application.", "redis-cli -h HOST -p PORT CLIENT KILL ID CLIENT_ID"),
-            Step::command("If commands wait for locks, find the [transaction](../reference/transaction-rules.md#txn-list-and-txn-info) that has them.", "redis-cli -h HOST -p PORT TXN LIST"),
+            Step::command("If commands wait for locks, find the [transaction](../build/transactions.md#transactions-in-doubt) that has them.", "redis-cli -h HOST -p PORT TXN LIST"),
             Step::command("If they wait for memory, see [which requests hold it](capacity.md#large-requests).", "redis-cli -h HOST -p PORT INFO memory"),
             Step::advice("If they wait for the disk, check that node's disk. Otherwise give [long commands](capacity.md#long-commands) a keyspace of their own."),
         ],
