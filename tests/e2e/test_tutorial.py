@@ -14,6 +14,7 @@ from ports import free_port
 
 PAGE_PORT = 7001
 POLICIES = ROOT / "docs/start/policies.md"
+ADVISOR = ROOT / "docs/operate/advisor.md"
 REPEAT = "# repeat until you see this"
 # A command runs on through its indented lines. Its output runs to the next prompt.
 STEP = re.compile(r"^\$ (.*\n(?: {4}.*\n)*)((?:(?!\$ ).*\n)*)", re.MULTILINE)
@@ -108,7 +109,7 @@ def test_the_examples_for_applications_work(tmp_path):
 def test_the_policy_for_each_use_works(tmp_path):
     with up(tmp_path) as first_port, shell(tmp_path) as run:
         follow(run, POLICIES, first_port)
-        [examples] = re.findall(r"```sh\n(.*?)```", POLICIES.read_text(), re.DOTALL)
+        [examples] = re.findall(r"```sh\n(.*?)```", ADVISOR.read_text(), re.DOTALL)
         for command in examples.replace(str(PAGE_PORT), str(first_port)).splitlines():
             check(run, command, "...")
 

@@ -127,16 +127,16 @@ exemptions! {
     // Backups, standbys and imports.
     UnreachableGossip, "unreachable-gossip", "operate/backup.md",
         "A gossip partition includes the writes of every reachable replica, except those that an edge node has not delivered.";
-    PeriodicCopy, "periodic-copy", "operate/backup.md",
+    PeriodicCopy, "periodic-copy", "operate/standbys.md",
         "Keyspaces without a feed are copied periodically, and once more at the end.";
     MomentInGap, "moment-in-gap", "operate/backup.md",
         "The moments between a gap and the next full backup cannot be restored.";
     UnlistedAlias, "unlisted-alias", "operate/indexes.md",
         "Redis cannot list its aliases, so only an import by `PSYNC` copies them.";
-    MissingModule, "missing-module", "operate/backup.md",
+    MissingModule, "missing-module", "operate/standbys.md",
         "A key that the target cannot hold is named and skipped";
     ExpiredAfterImport, "expired-after-import", "start/coming-from-redis.md",
-        "The command catches up, restores the [expiry times](#expiry-while-following) and exits with 0.";
+        "The command catches up, restores the [expiry times](../operate/importing.md#expiry-while-following) and exits with 0.";
 
     // Commands and connections.
     OldDumpFormat, "old-dump-format", "reference/formats.md",
@@ -151,13 +151,13 @@ exemptions! {
         "The partition or [node](../operate/capacity.md#overload) is overloaded";
     InFlightOnFailedLink, "in-flight-on-failed-link", "operate/troubleshooting.md",
         "Writes in flight on the failed link are treated as in a failover";
-    BeyondSurvivingLogs, "beyond-surviving-logs", "operate/backup.md",
+    BeyondSurvivingLogs, "beyond-surviving-logs", "operate/recovery.md",
         "Each partition takes the most advanced surviving log, including entries that are not known to be committed.";
-    NoSurvivingCopy, "no-surviving-copy", "operate/backup.md",
+    NoSurvivingCopy, "no-surviving-copy", "operate/recovery.md",
         "Gossip copies are merged, and a partition without a surviving copy is empty.";
-    LogTruncated, "log-truncated", "operate/backup.md",
+    LogTruncated, "log-truncated", "operate/recovery.md",
         "A commit that another survivor lacks is undone by truncating at most the last second of the log.";
-    PartialTransaction, "partial-transaction", "operate/backup.md",
+    PartialTransaction, "partial-transaction", "operate/recovery.md",
         "If that is not enough, the transaction is listed as `partial`, provided that it is still in a log.";
     DrainedBackup, "drained-backup", "operate/backup.md",
         "A repair or a drain does not wait, and the backup starts over if it loses a replica to one.";

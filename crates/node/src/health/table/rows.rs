@@ -68,7 +68,7 @@ const START_TOOL: Step = Step::command(
     "systemctl start UNIT",
 );
 const RESUME_IMPORT: Step = Step::command(
-    "Run the import again as it was started. Ctrl-C ends it for good and [restores the deadlines](../start/coming-from-redis.md#expiry-while-following), even without the source.",
+    "Run the import again as it was started. Ctrl-C ends it for good and [restores the deadlines](importing.md#expiry-while-following), even without the source.",
     "keypact import --follow SOURCE",
 );
 
@@ -142,7 +142,7 @@ conditions! {
             START,
             READ_EXIT,
             CHECK_CUT_OFF,
-            Step::advice("Only if the nodes are lost for good, [recover from the survivors](backup.md#recover-from-a-lost-majority). That loses the writes that only the lost nodes had."),
+            Step::advice("Only if the nodes are lost for good, [recover from the survivors](recovery.md). That loses the writes that only the lost nodes had."),
         ],
         NoQuorum {
             problem: "{partition} has no quorum: it needs {limit} of its {detail} and has {value}",
@@ -292,7 +292,7 @@ conditions! {
             Step::advice("If the message says that it is catching up, wait. After a start, it also [builds its indexes](indexes.md#what-waits-for-a-build)."),
             READ_LOG,
             Step::advice("If it reaches no leader, repair the network. Its peer port must be open in both directions."),
-            Step::advice("If it was removed from the cluster, stop it. The reference lists the [other reasons](../reference/monitoring.md#readiness)."),
+            Step::advice("If it was removed from the cluster, stop it. The reference lists the [other reasons](monitoring.md#readiness)."),
         ],
         NodeNotReady {
             problem: "node {node} is not ready: {detail}",
@@ -440,7 +440,7 @@ conditions! {
         meaning: "A node listens beyond loopback, and some user needs no password.",
         runbook: [
             Step::command("Find the users that are marked `nopass`.", "redis-cli -h HOST -p PORT ACL LIST"),
-            Step::command("Give each [a password](security.md#users), which its clients need from their next login on.", "redis-cli -h HOST -p PORT ACL SETUSER NAME '>PASSWORD'"),
+            Step::command("Give each [a password](users.md), which its clients need from their next login on.", "redis-cli -h HOST -p PORT ACL SETUSER NAME '>PASSWORD'"),
         ],
         NoPassword {
             problem: "node {node} listens beyond loopback and needs no password for some user",
@@ -627,7 +627,7 @@ conditions! {
         runbook: [
             LIST_READERS,
             Step::command(
-                "For a backup, check that its endpoints and its user belong to this cluster, and restart it. It [resumes](backup.md#after-a-recovery-or-restore) with a new full backup, and keeps the earlier moments.",
+                "For a backup, check that its endpoints and its user belong to this cluster, and restart it. It [resumes](recovery.md#after-a-recovery-or-restore) with a new full backup, and keeps the earlier moments.",
                 "systemctl restart keypact-backup",
             ),
             Step::command(
