@@ -292,7 +292,7 @@ conditions! {
             Step::advice("If the message says that it is catching up, wait. After a start, it also [builds its indexes](indexes.md#what-waits-for-a-build)."),
             READ_LOG,
             Step::advice("If it reaches no leader, repair the network. Its peer port must be open in both directions."),
-            Step::advice("If it was removed from the cluster, stop it. The reference lists the [other reasons](monitoring.md#readiness)."),
+            Step::advice("If it was removed from the cluster, stop it. The manual lists the [other reasons](monitoring.md#readiness)."),
         ],
         NodeNotReady {
             problem: "node {node} is not ready: {detail}",
