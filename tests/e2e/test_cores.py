@@ -366,3 +366,15 @@ def test_nine_cores_serve_a_restricted_user_with_a_wrong_clock_and_a_host_down(m
             assert [ask_core(service, n, "CONFIG", "GET", "timeout")[1] for n in (1, 2, 3)] == [b"0"] * 3
         lost.start().wait_ready()
     first.cli("verify")
+
+
+def test_a_waiter_at_a_core_without_the_partition_follows_its_leader(make_services):
+    first, second = make_services(2, init=["--cores", 2]).nodes
+    first.lead()
+    with at_core(first, 2) as waiter:
+        waiter.send("BLPOP", "queue", 0)
+        wait_for(lambda: core_info(first, 2)["blocked_clients"] == "1", "the client to block")
+        # Any other command for the partition would show the waiter's core the new leader.
+        second.lead()
+        assert ask_core(second, 1, "RPUSH", "queue", "job") == 1
+        assert waiter.read() == [b"queue", b"job"]

@@ -44,6 +44,11 @@ pub(super) struct Registrations {
     renewal: Retry,
 }
 
+/// Whether no local replica will learn of a new leader. A reader does not, nor does the unused replica that each node has of `default`.
+fn is_leader_guessed(cx: &Services<'_>, group: GroupId) -> bool {
+    !cx.replica(group).is_some_and(|replica| replica.core.tracks_leader() || replica.core.leads())
+}
+
 impl Registrations {
     pub(super) fn watch(&mut self, target: Target) {
         self.leaders.extend(target);
@@ -80,11 +85,9 @@ impl Registrations {
                 lost.insert(group);
             }
         }
-        // A node without a replica finds a new leader by routing a write. An attempt would overtake older waiters.
+        // Routing a write corrects a guess. An attempt would do so too, but would overtake older waiters.
         for group in lost {
-            if cx.view(group).is_none()
-                || cx.catalog().group(group).is_some_and(|it| it.reader(cx.id()).is_some())
-            {
+            if is_leader_guessed(cx, group) {
                 cx.submit(group, tag::BLOCKING, entry::unwatch(0));
             }
         }
