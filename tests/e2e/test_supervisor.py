@@ -1,6 +1,7 @@
 """The supervisor of a service with several cores owns its settings and its addresses, and watches the cores."""
 
 import os
+import re
 import shutil
 import signal
 import socket
@@ -9,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from harness import BINARY, Connection, is_running, keypact, wait_for
+from harness import BINARY, Connection, encode, is_running, keypact, wait_for
 from ports import HTTP_OFFSET, is_free
 from test_cores import PORT, STRIDE, ask_core, core_info, info
 from test_self_repair import damage_log
@@ -224,3 +225,27 @@ def test_all_cores_have_the_certificate_that_was_accepted_last(make_service):
     for number in 1, 2:
         crash(service, number)
         wait_for(lambda: https(service, "/ready") == "ready\n" and presented() == {renewed}, "the core to serve")
+
+
+def test_a_stopping_core_serves_its_sibling_until_that_has_answered_its_clients(make_service):
+    service = serving(make_service(drain_ms=60_000))
+    with Connection(service.host, service.port + 2 * STRIDE) as client:
+        # The key is at the first core. The second one waits for the rest of the pipeline.
+        second = encode("INCR", "n")
+        client.socket.sendall(encode("INCR", "n") + second[:-1])
+        assert client.read() == 1
+        service.process.terminate()
+        waits = r"core 1: .* stopping: serving the commands of the other cores"
+        wait_for(lambda: re.search(waits, service.log()), "the first core to answer its own clients")
+        client.socket.sendall(second[-1:])
+        assert client.input.read() == b":2\r\n"
+    assert service.process.wait(60) == 0
+    assert "has not finished in time" not in service.log()
+
+
+def test_a_core_that_stops_alone_waits_for_no_sibling(make_service):
+    service = serving(make_service(drain_ms=600_000))
+    process = process_of(service, 2)
+    os.kill(process, signal.SIGTERM)
+    wait_for(lambda: process not in service.cores(), "the core to end")
+    serving(service)

@@ -18,7 +18,7 @@ use crate::http::standby::Standby;
 use crate::platform::{descriptors, random};
 use crate::runtime::listeners::listen_at;
 use crate::runtime::{ACCEPT_PAUSE, system};
-use crate::service::{Accepted, CoreLink, HEARTBEAT_INTERVAL, SettingsFiles, Startup};
+use crate::service::{Accepted, CoreLink, HEARTBEAT_INTERVAL, Notice, SettingsFiles, Startup};
 use crate::tls::Tls;
 use crate::unix_socket::{SocketFile, UnixSocket};
 use crate::{Identity, Options, ServeError, Settings};
@@ -151,6 +151,11 @@ impl Dispatcher {
         self.is_stopping = true;
     }
 
+    /// Lets the stopping cores end that have answered their clients. After [`Dispatcher::begin_stop`], a turn does that once all have.
+    pub fn release_drained_cores(&mut self) {
+        self.cores.values_mut().for_each(CoreLink::release_if_drained);
+    }
+
     /// Waits at most `timeout` for a client or a heartbeat, and handles what has arrived.
     pub fn turn(&mut self, timeout: Duration) {
         self.wait(timeout);
@@ -159,6 +164,9 @@ impl Dispatcher {
         self.last_turn = Instant::now();
         self.follow_certificates();
         self.cores.values_mut().for_each(|core| core.exchange(elapsed));
+        if self.is_stopping && !self.cores.values().any(CoreLink::has_clients) {
+            self.release_drained_cores();
+        }
 
         let first = self.cores.get(&FIRST_CORE);
         let first_answers = first.is_some_and(|it| it.is_in_event_loop() && it.silence() < STANDBY_AFTER);
@@ -191,7 +199,8 @@ impl Dispatcher {
     fn follow_certificates(&mut self) {
         let Some(contents) = self.tls.as_ref().map(|tls| tls.configs().contents) else { return };
         if self.startup.certificates.as_ref() != Some(&contents) {
-            self.cores.values_mut().for_each(|core| core.send(&*contents));
+            let notice = Notice::Certificates((*contents).clone());
+            self.cores.values_mut().for_each(|core| core.send(&notice));
             self.startup.certificates = Some((*contents).clone());
         }
     }

@@ -33,9 +33,13 @@ impl Front {
 enum Stage {
     HandingOver(ClientHandover),
     Draining,
+    /// The commands that the other cores have taken may need this core's partitions.
+    ServingSiblings,
     Transferring,
     Closing,
-    Checkpointing { report_at_ns: u64 },
+    Checkpointing {
+        report_at_ns: u64,
+    },
     Stopped,
 }
 
@@ -44,6 +48,8 @@ pub struct PlannedStop {
     deadline_ns: u64,
     /// When `drain_ms` is over.
     drain_until_ns: u64,
+    /// Whether another core of the service may have commands in flight.
+    awaits_siblings: bool,
     is_transferring: bool,
     /// The end of the [`REDIRECT_NS`] after the last transfer of leadership.
     redirect_until_ns: u64,
@@ -58,12 +64,12 @@ impl PlannedStop {
         }
         // This sends Sentinel clients to another node.
         front.sentinel.review(&mut front.host, true);
-        let deadline_ns =
-            front.host.context.now_ns.saturating_add(front.setup.options.handover_ms.saturating_mul(MS));
+        let deadline_ns = front.host.context.now_ns.saturating_add(handover_ns(front));
         let mut stop = PlannedStop {
             stage: Stage::Draining,
             deadline_ns,
             drain_until_ns: 0,
+            awaits_siblings: false,
             is_transferring: false,
             redirect_until_ns: 0,
         };
@@ -79,6 +85,20 @@ impl PlannedStop {
         matches!(self.stage, Stage::HandingOver(_))
     }
 
+    /// Makes a core go on serving its siblings after its own drain, until [`PlannedStop::leave_siblings`].
+    pub fn await_siblings(&mut self) {
+        self.awaits_siblings = true;
+    }
+
+    /// Whether it has answered its own clients, and now waits for its siblings to do the same.
+    pub fn is_serving_siblings(&self) -> bool {
+        matches!(self.stage, Stage::ServingSiblings)
+    }
+
+    pub fn leave_siblings(&mut self) {
+        self.awaits_siblings = false;
+    }
+
     /// Continues as far as possible. Returns whether the driver may now finish the log and end the process.
     pub fn advance(&mut self, front: &mut Front) -> bool {
         loop {
@@ -91,6 +111,7 @@ impl PlannedStop {
                     let finish_pipelines = left_ns > drain_ns(front) / 2;
                     closing::drain(&mut front.host.world.clients, finish_pipelines)
                 }
+                Stage::ServingSiblings => !self.awaits_siblings,
                 Stage::Transferring => self.transfer(&mut front.host),
                 Stage::Closing => self.close(&mut front.host),
                 Stage::Checkpointing { report_at_ns } => checkpoint(&mut front.host, report_at_ns),
@@ -115,6 +136,7 @@ impl PlannedStop {
                 front.complete_awaited();
                 closing::abandon_commands(&mut front.host);
             }
+            Stage::ServingSiblings => tracing::warn!("stopping: another core has not finished in time"),
             Stage::Transferring => tracing::warn!("stopping: leadership could not be transferred in time"),
             Stage::Checkpointing { .. } => {
                 tracing::warn!(
@@ -132,7 +154,13 @@ impl PlannedStop {
                 front.sentinel.review(&mut front.host, true);
                 self.begin_drain(front);
             }
-            Stage::Draining => self.enter(Stage::Transferring, now_ns + TRANSFER_NS),
+            Stage::Draining if self.awaits_siblings => {
+                tracing::info!("stopping: serving the commands of the other cores");
+                // A sibling gives its commands up after these two stages of its own.
+                let patience_ns = handover_ns(front).saturating_add(drain_ns(front));
+                self.enter(Stage::ServingSiblings, now_ns.saturating_add(patience_ns));
+            }
+            Stage::Draining | Stage::ServingSiblings => self.enter(Stage::Transferring, now_ns + TRANSFER_NS),
             Stage::Transferring => self.enter(Stage::Closing, self.drain_until_ns.max(now_ns + CLOSE_NS)),
             Stage::Closing if !front.stopping.skips_checkpoints => {
                 self.enter(Stage::Checkpointing { report_at_ns: now_ns }, now_ns + CHECKPOINTS_NS)
@@ -174,6 +202,10 @@ impl PlannedStop {
             && !host.world.driver.is_closing_connections()
             && host.context.now_ns >= self.redirect_until_ns
     }
+}
+
+fn handover_ns(front: &Front) -> u64 {
+    front.setup.options.handover_ms.saturating_mul(MS)
 }
 
 fn drain_ns(front: &Front) -> u64 {

@@ -323,13 +323,23 @@ impl Engine {
             () = self.retirement(), if is_surplus => StopCause::Retirement,
         };
         shutdown.record_cause(cause);
-        if let (StopCause::Client, Some(supervisor)) = (cause, &self.core.borrow().setup.options.supervisor) {
+        let supervisor = self.core.borrow().setup.options.supervisor.clone();
+        if let (StopCause::Client, Some(supervisor)) = (cause, &supervisor) {
             supervisor.announce_shutdown();
         }
         let mut stop = PlannedStop::begin(&mut self.core.borrow_mut().front);
+        if supervisor.is_some() {
+            stop.await_siblings();
+        }
         while !stop.advance(&mut self.core.borrow_mut().front) {
             if !stop.accepts_clients() {
                 acceptors.iter().for_each(AbortHandle::abort);
+            }
+            if let Some(supervisor) = supervisor.as_ref().filter(|_| stop.is_serving_siblings()) {
+                supervisor.announce_drained();
+                if supervisor.is_released() {
+                    stop.leave_siblings();
+                }
             }
             self.touch();
             tokio::time::sleep(Duration::from_nanos(STOP_POLL_NS)).await;

@@ -10,7 +10,7 @@ use bytes::{Buf, BytesMut};
 use rustix::event::{PollFd, PollFlags};
 use serde::Serialize;
 
-use super::{Accepted, SHUTDOWN, Stage, Startup, passing};
+use super::{Accepted, Notice, SHUTDOWN, Stage, Startup, passing};
 
 /// A core that has sent no heartbeat for this long gets no clients.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -26,6 +26,8 @@ pub(crate) struct CoreLink {
     stage: Stage,
     silence: Duration,
     has_shutdown: bool,
+    /// Whether its present process has been sent [`Notice::Release`].
+    is_released: bool,
 }
 
 impl CoreLink {
@@ -41,6 +43,7 @@ impl CoreLink {
             stage: Stage::OutsideEventLoop,
             silence: Duration::ZERO,
             has_shutdown: false,
+            is_released: false,
         })
     }
 
@@ -62,6 +65,7 @@ impl CoreLink {
         self.stream = None;
         self.unsent = BytesMut::new();
         self.stage = Stage::OutsideEventLoop;
+        self.is_released = false;
     }
 
     pub(crate) fn send(&mut self, message: &impl Serialize) {
@@ -124,6 +128,19 @@ impl CoreLink {
 
     pub(crate) fn is_in_event_loop(&self) -> bool {
         self.stage != Stage::OutsideEventLoop
+    }
+
+    /// Whether it may have commands of its own clients in flight.
+    pub(crate) fn has_clients(&self) -> bool {
+        matches!(self.stage, Stage::Running | Stage::TakingClients)
+    }
+
+    /// Lets the core end, if it waits for that.
+    pub(crate) fn release_if_drained(&mut self) {
+        if self.stage == Stage::Drained && !self.is_released {
+            self.is_released = true;
+            self.send(&Notice::Release);
+        }
     }
 
     pub(crate) fn takes_clients(&self) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! supervisor                                               each core
-//! Dispatcher ── CoreLink ── settings, certificates ──▶     SupervisorLink
+//! Dispatcher ── CoreLink ── settings, notices ──▶          SupervisorLink
 //!                        ◀── heartbeats ──
 //!                        ── queue of accepted sockets ──▶
 //! ```
@@ -40,19 +40,29 @@ enum Stage {
     /// Its event loop runs, but it takes no clients of the host.
     Running,
     TakingClients,
+    /// It is stopping and has answered its clients. It serves its siblings until [`Notice::Release`].
+    Drained,
 }
 
 impl Stage {
     fn from_byte(byte: u8) -> Stage {
-        let mut running = [Stage::Running, Stage::TakingClients].into_iter();
+        let mut running = [Stage::Running, Stage::TakingClients, Stage::Drained].into_iter();
         running.find(|stage| *stage as u8 == byte).unwrap_or(Stage::OutsideEventLoop)
     }
 }
 
-/// The supervisor's first message to a core. Each later one is the [`Contents`] of renewed certificates.
+/// The supervisor's first message to a core. Each later one is a [`Notice`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Startup {
     /// The paths are bytes, because they need not be UTF-8.
     pub(crate) files: Vec<(Vec<u8>, String)>,
     pub(crate) certificates: Option<Contents>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Notice {
+    /// They have been renewed.
+    Certificates(Contents),
+    /// The drained core may end.
+    Release,
 }

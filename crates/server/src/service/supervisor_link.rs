@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 
@@ -13,7 +14,9 @@ use rustix::fs::{FileType, fstat};
 use rustix::net::SendFlags;
 use serde::de::DeserializeOwned;
 
-use super::{HEARTBEAT_INTERVAL, SHUTDOWN, SettingsFiles, Stage, Startup, SuppliedCertificates, passing};
+use super::{
+    HEARTBEAT_INTERVAL, Notice, SHUTDOWN, SettingsFiles, Stage, Startup, SuppliedCertificates, passing,
+};
 
 /// What a core has from its supervisor. It outlasts the runs of the node in this process.
 #[derive(Clone, Debug)]
@@ -28,18 +31,22 @@ struct Shared {
     certificates: Option<SuppliedCertificates>,
     /// Heartbeats are sent under this lock, so that none overtakes a change.
     activity: Mutex<Activity>,
+    is_released: AtomicBool,
 }
 
 #[derive(Default, Debug)]
 struct Activity {
     is_in_event_loop: bool,
     takes_clients: bool,
+    /// It stays set, because the process ends after a planned stop.
+    is_drained: bool,
 }
 
 impl Activity {
     fn stage(&self) -> Stage {
         match (self.is_in_event_loop, self.takes_clients) {
             (false, _) => Stage::OutsideEventLoop,
+            (true, _) if self.is_drained => Stage::Drained,
             (true, false) => Stage::Running,
             (true, true) => Stage::TakingClients,
         }
@@ -64,12 +71,19 @@ impl SupervisorLink {
         let admin = descriptors.next().map(TcpListener::from);
         let Startup { files, certificates } = read_message(&stream)?;
         let certificates = certificates.map(SuppliedCertificates::new);
-        let shared = Shared { stream, queue, admin, certificates, activity: Mutex::default() };
+        let shared = Shared {
+            stream,
+            queue,
+            admin,
+            certificates,
+            activity: Mutex::default(),
+            is_released: AtomicBool::new(false),
+        };
         let link = SupervisorLink(Arc::new(shared));
 
         let reader = link.clone();
         thread::Builder::new().name("supervisor".to_owned()).spawn(move || {
-            reader.follow_certificates();
+            reader.follow_notices();
             on_close();
         })?;
         let sender = link.clone();
@@ -111,6 +125,20 @@ impl SupervisorLink {
         self.send_byte(SHUTDOWN);
     }
 
+    /// Says that this stopping core has answered its clients. Only the first call sends a heartbeat.
+    pub(crate) fn announce_drained(&self) {
+        let mut activity = self.activity();
+        if !activity.is_drained {
+            activity.is_drained = true;
+            self.send(&activity);
+        }
+    }
+
+    /// Whether the supervisor lets this drained core end.
+    pub(crate) fn is_released(&self) -> bool {
+        self.0.is_released.load(Ordering::Relaxed)
+    }
+
     fn activity(&self) -> MutexGuard<'_, Activity> {
         self.0.activity.lock().expect("nothing panics with this lock")
     }
@@ -135,9 +163,14 @@ impl SupervisorLink {
     }
 
     /// Returns once the supervisor has ended.
-    fn follow_certificates(&self) {
-        while let Ok(contents) = read_message(&self.0.stream) {
-            self.0.certificates.as_ref().expect("only a service with TLS renews").replace(contents);
+    fn follow_notices(&self) {
+        while let Ok(notice) = read_message(&self.0.stream) {
+            match notice {
+                Notice::Certificates(contents) => {
+                    self.0.certificates.as_ref().expect("only a service with TLS renews").replace(contents);
+                }
+                Notice::Release => self.0.is_released.store(true, Ordering::Relaxed),
+            }
         }
     }
 }

@@ -141,6 +141,8 @@ impl Supervisor {
             if let Some(ending) = self.review() {
                 break ending;
             }
+            // A core that stops alone waits for no sibling, since those go on taking commands.
+            self.dispatcher.release_drained_cores();
             self.dispatch();
         };
         self.stop().and(ending)?;
