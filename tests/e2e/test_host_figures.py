@@ -5,7 +5,7 @@ import signal
 from contextlib import ExitStack
 
 import pytest
-from harness import Connection, Error, wait_for
+from harness import Connection, Error, encode, wait_for
 from test_cores import STRIDE, ask_core, core_info, info, make_services  # noqa: F401
 
 COUNTERS = "total_commands_processed", "total_connections_received", "total_net_input_bytes", "keyspace_misses"
@@ -221,6 +221,29 @@ def test_a_cursor_is_read_through_any_core_with_the_rights_of_its_reader(make_se
     assert two("AUTH", "default", service.password) == "OK"
     assert two("FT.CURSOR", "DEL", "docs", cursor) == "OK"
     assert isinstance(one("FT.CURSOR", "READ", "docs", cursor), Error)
+
+
+def test_a_host_refuses_a_cursor_only_when_all_cores_are_full(make_services, at_each_core):  # noqa: F811
+    [service] = make_services(1, init=["--cores", 3], maxmemory="16mb").nodes
+    connections = at_each_core(service, 3)
+    one = connections[0]
+    assert one("FT.CREATE", "docs", "SCHEMA", "n", "NUMERIC") == "OK"
+    assert all(one("HSET", f"doc:{number}", "body", f"{number}{'x' * 300_000}") == 1 for number in range(8))
+    wait_for(lambda: one("FT.SEARCH", "docs", "*", "LIMIT", 0, 0) == [8], "the index")
+    grouped = "FT.AGGREGATE docs * LOAD 1 body GROUPBY 1 @body WITHCURSOR COUNT 1".split()
+    cursors = []
+    while not isinstance(reply := one(*grouped), Error) and len(cursors) < 100:
+        cursors.append(reply[1])
+    assert all(each(*grouped).startswith("OOM the node has no capacity for this cursor") for each in connections)
+
+    # The first cursor is at the first core, and the last one at the third.
+    for cursor, connection in (cursors[0], connections[1]), (cursors[-1], one):
+        assert connection("FT.CURSOR", "DEL", "docs", cursor) == "OK"
+        # A later command of the pipeline neither overtakes the query nor changes its result.
+        connection.socket.sendall(encode(*grouped) + encode("HSET", "doc:later", "body", "later"))
+        (count, _), reopened = connection.read()
+        assert (count, connection.read(), connection("DEL", "doc:later")) == (8, 1, 1)
+        assert one("FT.CURSOR", "READ", "docs", reopened)[1] == reopened
 
 
 def test_a_restarted_core_evicts_nothing_for_the_maxmemory_of_its_settings(make_services):  # noqa: F811

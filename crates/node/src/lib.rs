@@ -72,7 +72,7 @@ pub mod internal {
     pub use keypact_shared::api::job::{Job, JobId};
     pub use keypact_shared::api::stored::StoredState;
     pub use keypact_shared::jobs::{JOBS_MAX, JobReport};
-    pub use keypact_shared::queries::cursors::is_cursor_of;
+    pub use keypact_shared::queries::cursors::{CURSORS_FULL, is_cursor_of, is_cursor_refusal};
     pub use keypact_shared::resources::budgets::background::BackgroundReport;
     pub use keypact_shared::resources::capacity::spills::{MISS_BOUNDS_US, MissLatency, ResidencyFigures};
     pub use keypact_shared::resources::memory::{Budget, MemoryReport};

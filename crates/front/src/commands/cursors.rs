@@ -1,5 +1,7 @@
 //! Lets a client at a host's address use a search cursor that another of its cores holds, as a pool of connections does.
 //!
+//! A core that has no capacity for a new cursor offers it to its siblings in turn, so only a full host refuses one.
+//!
 //! The client's core has admitted the command. The cursor's core runs it in a session of its own, with the same user's restrictions.
 
 use keypact_data::Command;
@@ -23,15 +25,28 @@ const SERIAL_BITS: u32 = 16;
 
 /// The live sibling that must run this command, if it names one's cursor.
 pub(crate) fn owner(host: &Host, id: SessionId, command: &Command) -> Option<NodeId> {
-    if !matches!(command.spec().name, "ft.cursor|read" | "ft.cursor|del")
-        || !cores::shares_figures(&host.node)
-        || host.world.clients.get(id)?.port != Port::Client
-    {
+    if !matches!(command.spec().name, "ft.cursor|read" | "ft.cursor|del") || !addresses_host(host, id) {
         return None;
     }
     let cursor = number(argument(command, 3))?;
     let members = host.node.members();
     members.siblings().find(|sibling| is_cursor_of(*sibling, cursor) && members.is_alive(*sibling))
+}
+
+/// Whether this command may open a cursor, and a sibling could hold that. An argument that only looks like the option does no harm.
+pub(crate) fn may_open_at_sibling(host: &Host, id: SessionId, command: &Command) -> bool {
+    command.spec().name == "ft.aggregate"
+        && addresses_host(host, id)
+        && command.arguments().iter().any(|word| word.eq_ignore_ascii_case(b"WITHCURSOR"))
+}
+
+/// The live sibling that is offered a new cursor after `last`, which is `None` for this core.
+pub(crate) fn next_candidate(host: &Host, last: Option<NodeId>) -> Option<NodeId> {
+    cores::live_siblings(host).into_iter().filter(|sibling| Some(*sibling) > last).min()
+}
+
+fn addresses_host(host: &Host, id: SessionId) -> bool {
+    cores::shares_figures(&host.node) && host.world.clients.get(id).is_some_and(|it| it.port == Port::Client)
 }
 
 /// Describes a connection to the core that runs its command.

@@ -43,6 +43,8 @@ pub(crate) enum Topic {
     Monitor,
     /// Only this core takes part. It holds the cursor, and sends its reply.
     Cursor(NodeId),
+    /// Likewise for a cursor that this core is to open, because the client's core has no capacity for it.
+    NewCursor(NodeId),
     /// The reply of one member, which need not be a sibling, to a [relayed command](super::relay).
     Relay,
 }
@@ -159,7 +161,7 @@ impl HostCommands {
     pub(crate) fn ask(&mut self, host: &mut Host, pending: Pending) -> u64 {
         let words = pending.command.arguments().iter().map(<[u8]>::to_vec).collect();
         let (siblings, patience_ns, visitor) = match pending.topic {
-            Topic::Cursor(owner) => {
+            Topic::Cursor(owner) | Topic::NewCursor(owner) => {
                 let visitor = cursors::visitor(host, pending.destination.session(), &pending.command);
                 (vec![owner], LONG_PATIENCE_NS, visitor)
             }

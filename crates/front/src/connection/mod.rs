@@ -168,6 +168,8 @@ pub struct Connection {
     pub(super) awaited: Option<(u64, FollowUp)>,
     pub(super) transaction: Option<Box<Transaction>>,
     pub(super) rdb_transfer: Option<Box<RdbTransfer>>,
+    /// The awaited command of [`FollowUp::NewCursor`].
+    pub(super) cursor_request: Option<Box<Command>>,
     /// Dispatch stopped with input possibly left, and resumes when [`Connection::can_dispatch`].
     pub(super) is_waiting: bool,
     /// The socket may hold bytes of which the system will not notify again.
@@ -241,6 +243,7 @@ impl Connection {
             standing: Standing::default(),
             membership: Membership::default(),
             awaited: None,
+            cursor_request: None,
             transaction: None,
             rdb_transfer: None,
             is_waiting: false,

@@ -16,7 +16,7 @@ use super::large_replies::{LARGE_BYTES, LargeReplies};
 use super::number::client_number;
 use super::output::{self, Garbage, Output};
 use super::pause::Pause;
-use super::requests::{FollowUp, loggable_text};
+use super::requests::{Completed, FollowUp, loggable_text};
 use super::transport::Transport;
 use super::{Connection, Phase, Request};
 use crate::platform::Platform;
@@ -48,7 +48,7 @@ pub struct Clients {
     /// How many of `touched` have had their send in this batch.
     pub(crate) sent: usize,
     /// Replies to awaited commands, which the dispatcher sees before the client does.
-    pub(crate) completed: Vec<(SessionId, Value)>,
+    pub(crate) completed: Vec<(SessionId, Completed)>,
     /// Invalidations for other nodes' clients: the tracking connection, the target's `CLIENT ID` and the keys.
     pub(crate) redirected: Vec<(SessionId, i64, Option<Vec<Bytes>>)>,
     /// Large replies that will not be sent, for a worker to free.
@@ -271,7 +271,7 @@ impl Clients {
     #[inline(always)]
     pub(crate) fn reply(&mut self, id: SessionId, seq: u64, value: Value) {
         match self.get(id).map(|connection| connection.awaited) {
-            Some(Some((awaited, _))) if awaited == seq => self.completed.push((id, value)),
+            Some(Some((awaited, _))) if awaited == seq => self.completed.push((id, Completed::Reply(value))),
             Some(_) if !self.ignores_replies => self.deliver(id, seq, value, None),
             _ => output::discard(value, &mut self.garbage),
         }
@@ -373,7 +373,7 @@ impl Clients {
     pub(crate) fn push(&mut self, id: SessionId, value: Value, limit_bytes: usize) {
         // The confirmation of a subscription precedes its first message.
         if self.completed.iter().any(|(other, _)| *other == id) {
-            return self.completed.push((id, value));
+            return self.completed.push((id, Completed::Message(value)));
         }
         let Some(connection) = self.get_mut(id) else { return };
         if connection.output.len() + connection.postponed.bytes() > limit_bytes {

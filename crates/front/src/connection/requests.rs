@@ -30,6 +30,16 @@ pub(crate) enum FollowUp {
     DryRun,
     /// The reply may name a key that the user may not read.
     HideKeys,
+    /// If the node has no capacity for this command's cursor, a sibling may have.
+    NewCursor,
+}
+
+/// What waits for the dispatcher before it goes to a client.
+pub(crate) enum Completed {
+    /// That of the connection's awaited command.
+    Reply(Value),
+    /// It must not overtake such a reply.
+    Message(Value),
 }
 
 impl Clients {

@@ -6,7 +6,7 @@
 //! These are methods of [`Front`] because a command can reach any component: `EXEC` may run `INFO` or `CONFIG SET`.
 
 use keypact_data::{Command, Flags};
-use keypact_node::internal::{AbortReason, CatalogCheck, Feature};
+use keypact_node::internal::{AbortReason, CatalogCheck, Feature, is_cursor_refusal};
 use keypact_node::{Node, SessionId};
 use keypact_resp::{Arguments, ErrorReply, Value};
 
@@ -16,6 +16,7 @@ use super::plain::{self, Started};
 use super::transaction::{self, Steps};
 use crate::access::full_disk::knows_of_full_disk;
 use crate::access::login::UNDECIDED;
+use crate::commands::host_wide::Destination;
 use crate::commands::monitor::show_to_monitors;
 use crate::commands::{Outcome, cursors};
 use crate::connection::classes::{Class, is_paused, refusal};
@@ -24,7 +25,7 @@ use crate::connection::pause::Pause;
 use crate::connection::profile::Profile;
 use crate::connection::rdb_transfer::RdbTransfer;
 use crate::connection::registry::Monitor;
-use crate::connection::requests::{FollowUp, resp_text};
+use crate::connection::requests::{Completed, FollowUp, resp_text};
 use crate::connection::{Connection, Phase, shares};
 use crate::host::Host;
 use crate::host::world::World;
@@ -364,6 +365,10 @@ impl Front {
             Class::Data if cursors::owner(&self.host, id, &command).is_some() => {
                 return self.serve(id, &command);
             }
+            Class::Data if cursors::may_open_at_sibling(&self.host, id, &command) => {
+                self.host.world.clients.current(id).cursor_request = Some(Box::new(command.clone()));
+                Some(FollowUp::NewCursor)
+            }
             Class::Data if is_long_read => Some(FollowUp::None),
             Class::Fast | Class::Data | Class::NamedReader | Class::Exec | Class::Discard | Class::Watch => {
                 None
@@ -460,58 +465,75 @@ impl Front {
 
     /// Handles the replies to awaited commands, and lets their connections continue.
     pub(crate) fn complete_awaited(&mut self) {
-        for (id, mut value) in std::mem::take(&mut self.host.world.clients.completed) {
-            let Some(connection) = self.host.world.clients.get_mut(id) else {
-                output::discard(value, &mut self.host.world.clients.garbage);
-                continue;
-            };
-            let Some((seq, follow_up)) = connection.awaited.take() else {
-                // This is a message that `Clients::push` has queued behind the awaited reply.
-                self.host.world.push_to_client(id, value);
-                continue;
-            };
-            if matches!(follow_up, FollowUp::DryRun | FollowUp::HideKeys) && connection.profile.is_restricted
-            {
-                connection.profile.viewer().filter_reply(&mut value);
+        for (id, completed) in std::mem::take(&mut self.host.world.clients.completed) {
+            match completed {
+                Completed::Reply(value) => self.follow_up(id, value),
+                Completed::Message(value) if self.host.world.clients.get(id).is_some() => {
+                    self.host.world.push_to_client(id, value);
+                }
+                Completed::Message(value) => output::discard(value, &mut self.host.world.clients.garbage),
             }
-            match follow_up {
-                // A null would claim that the timeout has passed.
-                FollowUp::Cancelled if value.is_null() => {
-                    connection.mute_last();
-                    connection.close_after_replies();
-                }
-                FollowUp::None | FollowUp::Blocking | FollowUp::Cancelled | FollowUp::HideKeys => {}
-                FollowUp::Select(database) => finish_select(&mut connection.profile, database, &value),
-                FollowUp::Subscription => refresh_subscribed(&mut self.host, id),
-                FollowUp::Multi => {
-                    let transaction = connection.transaction.insert(Box::default());
-                    transaction.is_refused = !value.is_ok();
-                }
-                FollowUp::Exec => {
-                    connection.transaction = None;
-                    let remainder = self.host.node.take_exec_remainder(id);
-                    value = remainder.run(value, &mut Steps::new(self, id));
-                    let Some(reply) = self.tasks.host_commands.complete_exec((id, seq), value) else {
-                        self.host.world.clients.current(id).awaited = Some((seq, FollowUp::None));
-                        continue;
-                    };
-                    value = reply;
-                }
-                FollowUp::RdbTransfer => {
-                    let World { clients, driver, .. } = &mut self.host.world;
-                    value = RdbTransfer::on_reply(clients, &mut **driver, id, value);
-                }
-                FollowUp::DryRun => {
-                    let Some(reply) =
-                        dry_run::complete(&mut self.host, &mut self.tasks.profiles, (id, seq), value)
-                    else {
-                        self.host.world.clients.current(id).awaited = Some((seq, FollowUp::None));
-                        continue;
-                    };
-                    value = reply;
-                }
-            }
-            self.host.world.clients.deliver(id, seq, value, Some(follow_up));
         }
+    }
+
+    fn follow_up(&mut self, id: SessionId, mut value: Value) {
+        let clients = &mut self.host.world.clients;
+        let Some((seq, follow_up)) = clients.get_mut(id).and_then(|connection| connection.awaited.take())
+        else {
+            return output::discard(value, &mut clients.garbage);
+        };
+        let connection = clients.current(id);
+        if matches!(follow_up, FollowUp::DryRun | FollowUp::HideKeys) && connection.profile.is_restricted {
+            connection.profile.viewer().filter_reply(&mut value);
+        }
+        match follow_up {
+            // A null would claim that the timeout has passed.
+            FollowUp::Cancelled if value.is_null() => {
+                connection.mute_last();
+                connection.close_after_replies();
+            }
+            FollowUp::None | FollowUp::Blocking | FollowUp::Cancelled | FollowUp::HideKeys => {}
+            FollowUp::Select(database) => finish_select(&mut connection.profile, database, &value),
+            FollowUp::Subscription => refresh_subscribed(&mut self.host, id),
+            FollowUp::Multi => {
+                let transaction = connection.transaction.insert(Box::default());
+                transaction.is_refused = !value.is_ok();
+            }
+            FollowUp::Exec => {
+                connection.transaction = None;
+                let remainder = self.host.node.take_exec_remainder(id);
+                value = remainder.run(value, &mut Steps::new(self, id));
+                let Some(reply) = self.tasks.host_commands.complete_exec((id, seq), value) else {
+                    return self.await_reply(id, seq);
+                };
+                value = reply;
+            }
+            FollowUp::NewCursor => {
+                let refused = connection.cursor_request.take().filter(|_| is_cursor_refusal(&value));
+                if let Some(command) = refused
+                    && self.offer_cursor(*command, None, Destination::Reply((id, seq)))
+                {
+                    return self.await_reply(id, seq);
+                }
+            }
+            FollowUp::RdbTransfer => {
+                let World { clients, driver, .. } = &mut self.host.world;
+                value = RdbTransfer::on_reply(clients, &mut **driver, id, value);
+            }
+            FollowUp::DryRun => {
+                let Some(reply) =
+                    dry_run::complete(&mut self.host, &mut self.tasks.profiles, (id, seq), value)
+                else {
+                    return self.await_reply(id, seq);
+                };
+                value = reply;
+            }
+        }
+        self.host.world.clients.deliver(id, seq, value, Some(follow_up));
+    }
+
+    /// Lets a connection go on waiting, because another component gives the final reply.
+    fn await_reply(&mut self, id: SessionId, seq: u64) {
+        self.host.world.clients.current(id).awaited = Some((seq, FollowUp::None));
     }
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use keypact_data::Command;
+use keypact_node::internal::CURSORS_FULL;
 use keypact_node::internal::sorted::SortedMap;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value, binary};
@@ -105,6 +106,7 @@ impl Parts {
                 Ok(self.replies.into_iter().max_by_key(is_error).unwrap_or_else(Value::ok))
             }
             Topic::Cursor(_) => self.replies.into_iter().next().ok_or(CURSOR_LOST),
+            Topic::NewCursor(_) => self.replies.into_iter().next().ok_or(CURSORS_FULL),
             Topic::Relay => self.replies.into_iter().next().ok_or(relay::NO_REPLY),
             Topic::Figures | Topic::Monitor => unreachable!("these need the whole front end"),
         }

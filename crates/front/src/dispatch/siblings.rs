@@ -2,6 +2,7 @@
 
 use keypact_data::Command;
 use keypact_node::SessionId;
+use keypact_node::internal::is_cursor_refusal;
 use keypact_protocol::NodeId;
 use keypact_resp::{ErrorReply, Value};
 
@@ -11,7 +12,7 @@ use crate::commands::cluster_clients::Request;
 use crate::commands::config::Config;
 use crate::commands::host_wide::{self, Destination, Pending, Topic};
 use crate::commands::save::Waiter;
-use crate::commands::{acl, monitor, reset_statistics};
+use crate::commands::{acl, cursors, monitor, reset_statistics};
 use crate::cores::survey::{self, Survey};
 use crate::cores::{self, Message, Visitor};
 use crate::figures::info;
@@ -119,6 +120,17 @@ impl Front {
         Ok(survey)
     }
 
+    /// Offers a refused cursor to the sibling after `last`. Returns whether there is one, whose reply the client then waits for.
+    pub(super) fn offer_cursor(
+        &mut self,
+        command: Command,
+        last: Option<NodeId>,
+        destination: Destination,
+    ) -> bool {
+        let Some(sibling) = cursors::next_candidate(&self.host, last) else { return false };
+        self.start_host_command(command, Topic::NewCursor(sibling), destination).is_ok()
+    }
+
     fn answer_sibling(
         &mut self,
         from: NodeId,
@@ -188,7 +200,7 @@ impl Front {
                 }
                 Part::Done
             }
-            Topic::Cursor(_) | Topic::Relay => Part::Done,
+            Topic::Cursor(_) | Topic::NewCursor(_) | Topic::Relay => Part::Done,
         })
     }
 
@@ -219,9 +231,18 @@ impl Front {
         }
         for (id, survey) in self.tasks.host_commands.surveys.take_finished(&self.host) {
             let destination = survey.waiter.destination;
+            let offer = match survey.waiter.topic {
+                Topic::NewCursor(sibling) => Some((survey.waiter.command.clone(), sibling)),
+                _ => None,
+            };
             let is_open = self.host.world.clients.get(destination.session()).is_some();
             let reply =
                 if is_open { self.conclude(survey).unwrap_or_else(Value::Error) } else { Value::Null };
+            if let Some((command, sibling)) = offer.filter(|_| is_cursor_refusal(&reply))
+                && self.offer_cursor(command, Some(sibling), destination)
+            {
+                continue;
+            }
             self.tasks.host_commands.deliver(&mut self.host, id, destination, reply);
         }
     }

@@ -22,7 +22,8 @@ const SWEEP_NS: u64 = 25 * MS;
 const ID_MARK: u64 = 1 << 52;
 const NODE_BITS: u32 = 20;
 const NODE_MASK: u64 = (1 << NODE_BITS) - 1;
-const FULL: ErrorReply = ErrorReply::fixed(
+/// The error for a new cursor that does not fit.
+pub const CURSORS_FULL: ErrorReply = ErrorReply::fixed(
     "OOM",
     "the node has no capacity for this cursor; close others with FT.CURSOR DEL, ask for fewer rows, or raise 'maxmemory'",
 );
@@ -67,6 +68,12 @@ fn id_in(command: &Command) -> Result<u64, ErrorReply> {
 #[must_use]
 pub fn is_cursor_of(node: NodeId, id: u64) -> bool {
     id / ID_MARK == 1 && id & NODE_MASK == node.0 & NODE_MASK
+}
+
+/// Whether this is the reply of a node that has no capacity for another cursor.
+#[must_use]
+pub fn is_cursor_refusal(reply: &Value) -> bool {
+    matches!(reply, Value::Error(error) if *error == CURSORS_FULL)
 }
 
 fn not_found(id: u64, reason: &str) -> ErrorReply {
@@ -139,7 +146,7 @@ impl Cursors {
         let id = match from {
             Some(from) => from.id,
             None if self.entries.len() >= CURSORS_MAX || self.bytes + cursor.memory_bytes() > bytes_max => {
-                return Err((FULL, reply));
+                return Err((CURSORS_FULL, reply));
             }
             None => self.unused_id(),
         };
