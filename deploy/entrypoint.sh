@@ -11,7 +11,7 @@ if [ $# -eq 0 ]; then
 fi
 
 case $1 in
-  -h | --help | -V | --version) exec keypact "$@" ;;
+  -h* | --help | -V* | --version) exec keypact "$@" ;;
   -* | *.conf) exec keypact redis-server "$@" ;;
   redis-* | valkey-* | keypact | sh | bash | */*) exec "$@" ;;
   *) exec keypact "$@" ;;

@@ -355,6 +355,16 @@ def test_the_image_stands_in_for_that_of_redis(packages, scratch, network):
             assert node("GET", "key") == b"of the cluster"
 
 
+def test_the_entry_point_passes_on_every_command_of_keypact(scratch):
+    (scratch / "keypact").symlink_to(BINARY)
+    env = {"PATH": str(scratch)}
+    commands = re.findall(r"^  ([a-z][a-z-]+)  ", run(BINARY, "--help").partition("Options:")[0], re.MULTILINE)
+    assert {"serve", "status", "help"} <= set(commands)
+    command_lines = [[name, "--help"] for name in commands if name not in ("help", "redis-server")]
+    for words in [*command_lines, ["help"], ["-h"], ["--help"], ["-V"], ["--version"], ["-Vh"]]:
+        assert run(ROOT / "deploy/entrypoint.sh", *words, env=env) == run("keypact", *words, env=env)
+
+
 def test_missing_tools_and_another_program_are_refused(tmp_path):
     def errors(binary, **env):
         command = [XTASK, "dist", "--binary", binary, "--out", tmp_path / "out"]
