@@ -53,7 +53,9 @@ pub use crate::groups::pressure::disks::greet_with_capacity;
 pub use crate::groups::pressure::{flush_pressure, receive_capacity, tick_pressure};
 pub use crate::health::holdings::Holdings;
 pub use crate::health::monitor::{count_copies, replica_status};
-pub use crate::health::obstruction::{Barrier, Culprit, Obstruction, Sender};
+pub use crate::health::obstruction::{
+    Barrier, Culprit, Obstruction, Sender, culprit, holding_job, obstructions,
+};
 pub use crate::health::quarantine::{Quarantine, ReloadPlan, StoppedEntry};
 pub use crate::health::report::{PeerReport, ReplicaReport};
 pub use crate::memory::misses::Misses;

@@ -7,7 +7,7 @@ use core::cmp::Reverse;
 use keypact_catalog::{CATALOG, Eviction, KeyspaceDescriptor, KeyspaceId};
 use keypact_data::internal::escaped;
 use keypact_protocol::Context;
-use keypact_replica::Replica;
+use keypact_replica::{Holdings, Replica};
 use keypact_shared::resources::capacity::limits::{Limit, Scope};
 use keypact_support::sorted::{CompactSort, SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ impl FixedMemory {
         let mut other_bytes = shared.counted_memory();
         for replica in node.plane.groups.iter() {
             let Some(keyspace) = shared.keyspace_of_group(replica.group()) else { continue };
-            let holdings = replica.holdings(shared, context.wall_ms);
+            let holdings = Holdings::of(replica, shared, context.wall_ms);
             let holder = by_keyspace.entry(keyspace.id).or_default();
             holder.keyspace.clone_from(&keyspace.name);
             holder.bytes += holdings.counted_bytes - holdings.freeable_bytes;
@@ -268,7 +268,7 @@ fn unevictable_bytes(node: &Node, keyspace: &KeyspaceDescriptor, used_bytes: u64
     let mut data_bytes = 0;
     let mut evictable_bytes = 0;
     for replica in local_replicas(node, keyspace) {
-        let holdings = replica.holdings(&node.shared, context.wall_ms);
+        let holdings = Holdings::of(replica, &node.shared, context.wall_ms);
         data_bytes += u128::from(holdings.data_bytes);
         evictable_bytes += u128::from(holdings.evictable_bytes);
     }

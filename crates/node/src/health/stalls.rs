@@ -4,7 +4,7 @@
 
 use keypact_data::internal::{Program, RequestSummary};
 use keypact_protocol::{GroupId, NodeId};
-use keypact_replica::{Barrier, Replica, Sender};
+use keypact_replica::{Barrier, Replica, Sender, culprit, holding_job, obstructions};
 use keypact_shared::api::job::JobId;
 use keypact_shared::env::completion::Origin;
 use keypact_shared::ids::SessionId;
@@ -70,7 +70,7 @@ struct Suspect {
 
 impl Suspect {
     fn of(node: &Node, replica: &Replica, job: JobId) -> Option<Suspect> {
-        let culprit = replica.culprit()?;
+        let culprit = culprit(replica)?;
         let sender = culprit.sender.and_then(|sender| locate(node, sender));
         Some(Suspect { job, request: RequestSummary::of(&culprit.command), sender, client: None })
     }
@@ -116,7 +116,7 @@ impl StallWatch {
     pub fn observe(&mut self, node: &Node, now_ns: u64) -> Vec<Report> {
         let earlier = core::mem::take(&mut self.marks);
         for replica in node.plane.groups.iter() {
-            for (barrier, waiting) in replica.obstructions(&node.shared) {
+            for (barrier, waiting) in obstructions(replica, &node.shared) {
                 let key = (replica.group(), barrier);
                 self.marks.insert(key, Mark::follow(earlier.get(&key).copied(), &waiting, now_ns));
             }
@@ -156,7 +156,7 @@ impl StallWatch {
                 continue;
             }
             let Some(replica) = node.plane.groups.get(group) else { continue };
-            let Some(job) = replica.holding_job() else { continue };
+            let Some(job) = holding_job(&replica.core) else { continue };
             let known = earlier.remove(&group).filter(|suspect| suspect.job == job);
             if let Some(suspect) = known.or_else(|| Suspect::of(node, replica, job)) {
                 self.suspects.insert(group, suspect);
@@ -172,7 +172,7 @@ impl StallWatch {
             Barrier::Scripts => "a queue of scripts and their writes",
         };
         let jobs = &node.shared.jobs;
-        let job = node.plane.groups.get(group).and_then(Replica::holding_job);
+        let job = node.plane.groups.get(group).and_then(|replica| holding_job(&replica.core));
         let suspect = self.suspects.get(&group);
         if jobs.awaiting_memory().any(|(_, waiter)| Some(waiter) == job) {
             return (Case::StalledForMemory, suspect.map(Suspect::fields).unwrap_or_default());

@@ -12,8 +12,8 @@ use keypact_shared::env::Shared;
 use keypact_shared::env::completion::Origin;
 use keypact_shared::ids::SessionId;
 
-use crate::replica::Replica;
 use crate::replica::core::loan::Holding;
+use crate::replica::{Core, Replica};
 
 /// Who has sent a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,60 +50,58 @@ pub enum Barrier {
 /// A barrier, and the numbers of the oldest and the newest that wait there.
 pub type Obstruction = (Barrier, RangeInclusive<u64>);
 
-impl Replica {
-    /// What commands wait for now. It takes O(the jobs that read from disk).
-    pub fn obstructions(&self, shared: &Shared) -> Vec<Obstruction> {
-        if self.quarantine.entry().is_some() || shared.unrouted_copy(self.group()).is_some() {
-            return Vec::new();
-        }
-        let only = |number: u64| number..=number;
-        let job = self.holding_job().filter(|_| self.is_awaited());
-        let mut found = Vec::from_iter(job.map(|job| (Barrier::Job, only(job.number()))));
-        if self.serves_clients() {
-            let held = self.executor.scripts.held_writes();
-            found.extend(held.map(|held| (Barrier::Scripts, held.first.0..=held.last.0)));
-            found.extend(self.locks.oldest_stream().map(|number| (Barrier::Locks, only(number))));
-            if self.residency.is_on_disk() {
-                let read = shared.jobs.oldest_disk_read(self.group());
-                found.extend(read.map(|job| (Barrier::Disk, only(job.number()))));
-            }
-        }
-        found
+/// What commands wait for now. It takes O(the jobs that read from disk).
+pub fn obstructions(replica: &Replica, shared: &Shared) -> Vec<Obstruction> {
+    if replica.quarantine.entry().is_some() || shared.unrouted_copy(replica.group()).is_some() {
+        return Vec::new();
     }
+    let only = |number: u64| number..=number;
+    let job = holding_job(&replica.core).filter(|_| is_awaited(replica));
+    let mut found = Vec::from_iter(job.map(|job| (Barrier::Job, only(job.number()))));
+    if serves_clients(&replica.core) {
+        let held = replica.executor.scripts.held_writes();
+        found.extend(held.map(|held| (Barrier::Scripts, held.first.0..=held.last.0)));
+        found.extend(replica.locks.oldest_stream().map(|number| (Barrier::Locks, only(number))));
+        if replica.residency.is_on_disk() {
+            let read = shared.jobs.oldest_disk_read(replica.group());
+            found.extend(read.map(|job| (Barrier::Disk, only(job.number()))));
+        }
+    }
+    found
+}
 
-    /// The job without which no command can run here.
-    pub fn holding_job(&self) -> Option<JobId> {
-        match &self.core.partition {
-            Holding::Lent(loan) => loan.job(),
-            Holding::Here(_) => None,
-            Holding::Absent => self.core.adapter.gossip()?.changing_job(),
+/// The job without which no command can run here.
+pub fn holding_job(core: &Core) -> Option<JobId> {
+    match &core.partition {
+        Holding::Lent(loan) => loan.job(),
+        Holding::Here(_) => None,
+        Holding::Absent => core.adapter.gossip()?.changing_job(),
+    }
+}
+
+/// The request that the holding job runs, unless it does background work.
+pub fn culprit(replica: &Replica) -> Option<Culprit> {
+    if let Some((id, command)) = replica.executor.scripts.evaluated_request() {
+        return Some(Culprit { command: command.clone(), sender: replica.executor.requests.sender_of(id) });
+    }
+    match &replica.core.partition {
+        Holding::Lent(loan) => loan.culprit.clone(),
+        Holding::Here(_) => None,
+        Holding::Absent => {
+            let (id, command) = replica.core.adapter.gossip()?.running_write()?;
+            Some(Culprit { command: command.clone(), sender: replica.executor.requests.sender_of(*id) })
         }
     }
+}
 
-    /// The request that this job runs, unless it does background work.
-    pub fn culprit(&self) -> Option<Culprit> {
-        if let Some((id, command)) = self.executor.scripts.evaluated_request() {
-            return Some(Culprit { command: command.clone(), sender: self.executor.requests.sender_of(id) });
-        }
-        match &self.core.partition {
-            Holding::Lent(loan) => loan.culprit.clone(),
-            Holding::Here(_) => None,
-            Holding::Absent => {
-                let (id, command) = self.core.adapter.gossip()?.running_write()?;
-                Some(Culprit { command: command.clone(), sender: self.executor.requests.sender_of(*id) })
-            }
-        }
-    }
+/// Whether it takes the partition's writes or its strong reads.
+fn serves_clients(core: &Core) -> bool {
+    core.leads() || core.view.reader == Some(core.node)
+}
 
-    /// Whether it takes the partition's writes or its strong reads.
-    fn serves_clients(&self) -> bool {
-        self.core.leads() || self.core.view.reader == Some(self.core.node)
-    }
-
-    /// Whether the job that has the partition delays a client. Background work and a follower's entries may not.
-    fn is_awaited(&self) -> bool {
-        let has_streams = matches!(&self.core.partition, Holding::Lent(loan) if loan.has_waiting_streams());
-        let has_requests = self.executor.requests.len() > 0 || self.culprit().is_some();
-        has_streams || (self.serves_clients() && has_requests)
-    }
+/// Whether the job that has the partition delays a client. Background work and a follower's entries may not.
+fn is_awaited(replica: &Replica) -> bool {
+    let has_streams = matches!(&replica.core.partition, Holding::Lent(loan) if loan.has_waiting_streams());
+    let has_requests = replica.executor.requests.len() > 0 || culprit(replica).is_some();
+    has_streams || (serves_clients(&replica.core) && has_requests)
 }

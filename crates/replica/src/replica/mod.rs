@@ -139,7 +139,7 @@ pub struct Replica {
     has_effects: bool,
 }
 
-/// The lifetime of a replica, and the questions that every layer asks.
+/// The lifetime of a replica, and what every layer reads of it.
 impl Replica {
     pub fn new(
         group: GroupId,
