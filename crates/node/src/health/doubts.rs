@@ -16,7 +16,9 @@ const KEY_BYTES_MAX: usize = 80;
 
 /// Describes the oldest such transaction of each partition that no other node leads. O(local replicas).
 pub(super) fn observe(node: &Node, context: Context) -> Vec<Report> {
-    let mut doubts = node.oldest_doubts(context);
+    let now_ms = node.shared.peers.clock.base().unix_ms(context);
+    let partitions = node.plane.groups.partitions_not_led_elsewhere();
+    let mut doubts = node.transactions.oldest_doubts(partitions, now_ms);
     doubts.retain(|doubt| doubt.age_ms > AGE_MAX_MS);
     doubts.compact_sort_by_key(|doubt| core::cmp::Reverse(doubt.age_ms));
     doubts.into_iter().take(REPORTS_MAX).map(report).collect()

@@ -470,12 +470,6 @@ impl Node {
         )
     }
 
-    /// For each local partition with a prepared transaction, unless another node leads it.
-    pub(crate) fn oldest_doubts(&self, context: Context) -> Vec<keypact_features::Doubt> {
-        let now_ms = self.shared.peers.clock.base().unix_ms(context);
-        self.transactions.oldest_doubts(self.plane.groups.partitions_not_led_elsewhere(), now_ms)
-    }
-
     /// Resets the hit, miss, expiry and eviction counts of all local partitions.
     pub fn reset_statistics(&mut self) {
         self.plane
