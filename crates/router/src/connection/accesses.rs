@@ -11,7 +11,7 @@ use keypact_replica::Groups;
 use keypact_shared::api::io::Traffic;
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::wire::Frame;
-use keypact_shared::wire::accesses::{Message, Question, SurveyId};
+use keypact_shared::wire::accesses::{FigureRequest, Message, SurveyId};
 use keypact_support::blob::Blob;
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
@@ -65,13 +65,13 @@ pub(super) fn group_to_survey(Request { header, command }: &Request, shared: &Sh
 }
 
 /// The figures of this node's replicas.
-pub(crate) fn local_figures(questions: &[Question], groups: &Groups, env: &Env<'_>) -> Vec<Option<i64>> {
-    let answer = |question: &Question| {
-        let name: &[u8] = if question.wants_frequency { b"freq" } else { b"idletime" };
-        let command = Command::from_parts(&[b"object", name, &question.key.0]).ok()?;
-        groups.get(GroupId(question.group))?.core.access_figure(&command, env.context)
+pub(crate) fn local_figures(requests: &[FigureRequest], groups: &Groups, env: &Env<'_>) -> Vec<Option<i64>> {
+    let answer = |request: &FigureRequest| {
+        let name: &[u8] = if request.wants_frequency { b"freq" } else { b"idletime" };
+        let command = Command::from_parts(&[b"object", name, &request.key.0]).ok()?;
+        groups.get(GroupId(request.group))?.core.access_figure(&command, env.context)
     };
-    questions.iter().map(answer).collect()
+    requests.iter().map(answer).collect()
 }
 
 impl Connection {
@@ -106,7 +106,7 @@ impl Connection {
     fn begin_survey(&self, order: u64, scope: &mut Scope<'_, '_>) -> Survey {
         let shared = &*scope.env.shared;
         let mut members = Vec::new();
-        let mut questions = Vec::new();
+        let mut figure_requests = Vec::new();
         let mut nodes = SortedSet::new();
         let mut key_bytes = 0;
         for request in self.queue.unrouted.iter().take(COMMANDS_MAX).map(|queued| &queued.request) {
@@ -121,7 +121,7 @@ impl Connection {
             nodes.extend(copies.map(|copy| copy.node));
             members.push(Member { order: request.header.order, figure, hottest: None });
             let wants_frequency = figure == AccessFigure::Frequency;
-            questions.push(Question { group: group.0, key: Blob(key), wants_frequency });
+            figure_requests.push(FigureRequest { group: group.0, key: Blob(key), wants_frequency });
         }
         let own = scope.env.id();
         nodes.retain(|node| *node == own || shared.peers.is_alive(*node));
@@ -129,10 +129,14 @@ impl Connection {
         let deadline_ns = scope.env.now_ns() + (PATIENCE_MS + distance_ms) * MS;
         let id = SurveyId { boot_id: shared.boot_id, session: self.queue.session.0, order };
         for node in nodes.iter().filter(|node| **node != own) {
-            scope.env.send(*node, Traffic::Control, Frame::Accesses(Message::Ask(id, questions.clone())));
+            scope.env.send(
+                *node,
+                Traffic::Control,
+                Frame::Accesses(Message::Ask(id, figure_requests.clone())),
+            );
         }
         let mut survey = Survey { id, members, awaited: nodes, deadline_ns };
-        survey.record(own, id, &local_figures(&questions, scope.groups, scope.env));
+        survey.record(own, id, &local_figures(&figure_requests, scope.groups, scope.env));
         survey
     }
 }

@@ -342,8 +342,8 @@ impl DataPlane {
     #[cold]
     fn receive_accesses(&mut self, from: NodeId, message: accesses::Message, env: &mut Env<'_>) {
         match message {
-            accesses::Message::Ask(survey, questions) => {
-                let answer = accesses::Message::Figures(survey, local_figures(&questions, &self.groups, env));
+            accesses::Message::Ask(survey, requests) => {
+                let answer = accesses::Message::Figures(survey, local_figures(&requests, &self.groups, env));
                 env.send(from, Traffic::Control, Frame::Accesses(answer));
             }
             accesses::Message::Figures(survey, figures) => {

@@ -13,7 +13,7 @@ pub struct SurveyId {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Question {
+pub struct FigureRequest {
     pub group: u64,
     pub key: Blob,
     /// Otherwise it asks for the idle time.
@@ -23,7 +23,7 @@ pub struct Question {
 /// Variants are encoded by position: only append.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Message {
-    Ask(SurveyId, Vec<Question>),
-    /// One for each question; `None` where the sender has no figure.
+    Ask(SurveyId, Vec<FigureRequest>),
+    /// One for each request; `None` where the sender has no figure.
     Figures(SurveyId, Vec<Option<i64>>),
 }
