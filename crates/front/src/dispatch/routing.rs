@@ -154,7 +154,7 @@ impl Front {
         reply.map(Outcome::Reply)
     }
 
-    /// `KEYPACT HISTORY`: what the console shows, for a client that reaches no HTTP port. It has no user's data, whoever asks.
+    /// `KEYPACT HISTORY`: what the console shows, for a client that reaches no HTTP port. It omits users' data for any user.
     fn report_history(&mut self) -> Reply {
         let overview = self.monitoring.overview(&mut self.host, &BTreeMap::new(), &Nobody);
         let json = serde_json::to_vec(&overview);

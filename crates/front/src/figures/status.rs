@@ -106,7 +106,7 @@ fn status_with_announced_leader(node: &Node, sentinel: &Sentinel) -> Status {
     status
 }
 
-/// Answers `KEYPACT STATUS` for the connection's account. With `REDACTED`, the reply has no user's data, whoever asks.
+/// Answers `KEYPACT STATUS` for the connection's account. With `REDACTED`, the reply omits users' data for any user.
 pub(crate) fn status(sources: &Sources<'_>, command: &Command, account: Arc<Account>) -> Reply {
     let node = &sources.host.node;
     let form = keyword(command, 2);
