@@ -188,12 +188,16 @@ def test_disk_space_returns_after_deletes(disk_node, shape, limit_mib):
     backlog = Backlog("list", "q:list", item_bytes=8000)
     count = 8 * limit_mib * MIB // backlog.item_bytes
     batches = [range(at, min(at + 100, count)) for at in range(0, count, 100)]
+
+    def stored_bytes():
+        return file_bytes(node, "checkpoint-*") + file_bytes(node, "spill-*")
+
     with node.connect(timeout=120) as connection:
         for batch in batches:
             values = [("SET", f"q:{n}", backlog.item(n)) for n in batch]
             pipeline(connection, values if shape == "keys" else backlog.additions(batch))
         assert ask(connection, "SAVE") == "OK"
-        assert file_bytes(node, "checkpoint-*") >= count * backlog.item_bytes
+        assert stored_bytes() >= count * backlog.item_bytes
         if shape == "keys":
             pipeline(connection, [("DEL", *(f"q:{n}" for n in batch if n % 10)) for batch in batches])
         else:
@@ -203,10 +207,9 @@ def test_disk_space_returns_after_deletes(disk_node, shape, limit_mib):
         # A few small writes continue, which alone would not cause a checkpoint.
         def has_shrunk():
             ask(connection, "INCR", "q:visits")
-            return file_bytes(node, "checkpoint-*") <= 2 * remaining_bytes
+            return stored_bytes() <= 2 * remaining_bytes + limit_mib * MIB
 
-        wait_for(has_shrunk, "a smaller checkpoint", timeout=120)
-    wait_for(lambda: file_bytes(node, "spill-*") <= 4 * limit_mib * MIB, "smaller spill files", timeout=120)
+        wait_for(has_shrunk, "a smaller checkpoint and fewer spill files", timeout=120)
 
 
 # The commands that need all of the collection `q:{a}all`.

@@ -238,6 +238,8 @@ features! {
     Culprits = 6,
     /// A recovery or restore carries the named readers over, each with the cluster that it followed in place of a cursor.
     InheritedReaders = 6,
+    /// The checkpoints of a disk keyspace refer to its spill files, in place of holding their values.
+    LinkedCheckpoints = 6,
 }
 
 impl Feature {

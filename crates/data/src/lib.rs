@@ -173,9 +173,11 @@ pub mod internal {
     pub mod spill {
         pub use crate::containers::tree::runs::access::unless_read_fails;
         pub use crate::disk::{
-            Block, BlockStream, BlockUse, PinnedBlock, SpillArea, SpillCounts, SpillDisk, Spool,
+            Block, BlockStream, BlockUse, FoundFiles, LinkedFiles, NamedFiles, PinnedBlock, SpillArea,
+            SpillCounts, SpillDisk, Spool,
         };
         pub use crate::store::EmptyTable;
+        pub use crate::store::snapshot::expand::{ChunkSource, ExpandError, Expander};
         pub use crate::store::spill::{Load, Loaded, Needs, Occupancy, PinnedFiles, Spill, Spilled};
     }
 

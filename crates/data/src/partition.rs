@@ -281,6 +281,7 @@ impl Partition {
         };
         assert!(self.store.walks.snapshot.is_none(), "one snapshot at a time");
         self.store.local.changes = 0;
+        self.store.forget_retired_files();
         self.store.walks.snapshot = Some(Box::new(Snapshot::new(meta, &self.store)));
         meta
     }
@@ -291,7 +292,9 @@ impl Partition {
         assert!(self.evaluation.is_none(), "a snapshot must not see evaluated writes");
         let store = &mut self.store;
         let chunk = store.walks.snapshot.as_mut()?.next_chunk(max_bytes, &store.contents, &mut store.garbage);
-        store.walks.snapshot.take_if(|snapshot| snapshot.is_finished());
+        if let Some(snapshot) = store.walks.snapshot.take_if(|snapshot| snapshot.is_finished()) {
+            store.walks.linked_files = snapshot.into_linked_files();
+        }
         Some(chunk)
     }
 

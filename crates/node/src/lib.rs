@@ -66,7 +66,7 @@ pub mod internal {
         AbortReason, EXEC_ABORTED, FeedReader, FrontEnd, FrontStep, NO_SUCH_TARGET, OpenTransaction,
         Remainder, RetentionReport, StoredIndex, TrackingOptions, TrackingStats, library_source,
     };
-    pub use keypact_replica::SearchFigures;
+    pub use keypact_replica::{CheckpointLinks, ExpandedChunk, SearchFigures};
     pub use keypact_shared::api::feed_files::{BlockAddress, FeedFileEvent, FeedFileRequest};
     pub use keypact_shared::api::invalidation::{Cause as InvalidationCause, Invalidation, Redirect};
     pub use keypact_shared::api::job::{Job, JobId};

@@ -18,13 +18,14 @@ use keypact_catalog::NODES_MAX;
 use keypact_catalog::Refusal;
 use keypact_catalog::Roster;
 use keypact_coordination::raft;
+use keypact_data::internal::spill::LinkedFiles;
 use keypact_data::{Loader, Partition};
 use keypact_log::Kind;
 use keypact_protocol::{GroupId, Incarnation, Lsn, Recover, RecoveryError, Wire};
 use keypact_replica::{
-    Adapter, ExternalCatalog, Groups, HINTS, JOURNAL, Journal, Label, Lifecycle, Loaded, MARKS, Manifest,
-    Marks, Recovering, Replica, Setup, StateLoader, begin_founding_raft, begin_recovery, empty_partition,
-    group_seed,
+    Adapter, CheckpointLinks, ExternalCatalog, Groups, HINTS, JOURNAL, Journal, Label, Lifecycle, Loaded,
+    MARKS, Manifest, Marks, Recovering, Replica, Setup, StateLoader, begin_founding_raft, begin_recovery,
+    empty_partition, group_seed,
 };
 use keypact_shared::api::config::ConfigError;
 use keypact_shared::api::options::NodeOptions;
@@ -139,6 +140,8 @@ pub struct NodeRecovery {
     /// The catalog in the checkpoint of its own group.
     checkpointed: Catalog,
     groups: SortedMap<GroupId, GroupRecovery>,
+    /// The spill files that the linked checkpoints refer to.
+    linked_files: Vec<(GroupId, LinkedFiles)>,
     journal: Journal,
     limits: spilling::Limits,
     follows_hints: bool,
@@ -185,6 +188,7 @@ impl NodeRecovery {
             described: Catalog::default(),
             checkpointed: Catalog::default(),
             groups: SortedMap::new(),
+            linked_files: Vec::new(),
             journal: Journal::default(),
             follows_hints: false,
             replayed_bytes: 0,
@@ -217,7 +221,10 @@ impl NodeRecovery {
                 CATALOG => StateLoader::new(CATALOG),
                 _ => {
                     let loader = self.spilling(group).map_or_else(Loader::new, spilling::Spilling::loader);
-                    StateLoader::Data(Box::new(loader.with_feed_spills(self.options.spill_area.clone())))
+                    let area = &self.options.spill_area;
+                    StateLoader::Data(Box::new(
+                        loader.with_feed_spills(area.clone()).with_links(area.clone()),
+                    ))
                 }
             })
         };
@@ -271,16 +278,32 @@ impl NodeRecovery {
         }
         let bad = |what: String| StartError::Checkpoint { group, what };
         let loader = self.groups.get_mut(&group).and_then(|recovery| recovery.loader.take());
-        match loader.ok_or_else(|| bad(String::from("it ends before it begins")))?.finish().map_err(bad)? {
+        let mut loader = loader.ok_or_else(|| bad(String::from("it ends before it begins")))?;
+        let linked_files = match &mut loader {
+            StateLoader::Data(loader) => loader.take_linked_files(),
+            StateLoader::Catalog(_) => None,
+        };
+        match loader.finish().map_err(bad)? {
             Loaded::Catalog(catalog) if group == MANIFEST => self.described = *catalog,
             Loaded::Catalog(catalog) => self.checkpointed = *catalog,
             Loaded::Data(partition) => {
                 let recovery = self.groups.entry(group).or_default();
-                recovery.stored_bytes = partition.memory_bytes();
+                recovery.stored_bytes = match linked_files {
+                    Some(_) => partition.storage().occupancy().resident_bytes,
+                    None => partition.memory_bytes(),
+                };
+                self.linked_files.extend(linked_files.map(|files| (group, files)));
                 recovery.partition = Some(partition);
             }
         }
         Ok(())
+    }
+
+    /// What the writer of checkpoints must know of those that were loaded. Call it before [`NodeRecovery::finish`], if the node has a
+    /// spill area.
+    #[doc(hidden)]
+    pub fn take_links(&mut self) -> CheckpointLinks {
+        CheckpointLinks::new(&self.options, self.linked_files.drain(..))
     }
 
     /// Takes the next log record.

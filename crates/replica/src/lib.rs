@@ -40,7 +40,9 @@ mod searches;
 
 pub use crate::changes::change_feed::ChangeFeed;
 pub use crate::changes::tracking::renew_subscription;
+pub use crate::checkpoints::begin_checkpoint;
 pub use crate::checkpoints::hints::{HINTS, decode_hints};
+pub use crate::checkpoints::links::{CheckpointLinks, ExpandedChunk};
 pub use crate::checkpoints::marks::{Label, MARKS, Marks};
 pub use crate::checkpoints::snapshots::{Loaded, Snapshots, StateLoader};
 pub use crate::groups::Groups;

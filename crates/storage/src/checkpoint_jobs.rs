@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use keypact_protocol::{GroupId, SnapshotChunk};
 
 use crate::{CheckpointWriter, Checkpoints, Disk, StorageError};
@@ -59,6 +60,22 @@ impl<D: Disk> CheckpointJobs<D> {
         };
         let last = index + 1 == newest.chunk_count();
         Ok(Some(SnapshotChunk { meta: newest.meta(), chunk: index, bytes, last }))
+    }
+
+    /// [`CheckpointJobs::read`] without the metadata.
+    pub fn read_bytes(&self, group: GroupId, index: u32) -> Result<Option<Bytes>, StorageError> {
+        Ok(self.read(group, index)?.map(|chunk| chunk.bytes))
+    }
+
+    /// Gives the metadata of the group's newest checkpoint to a chunk that was made from it.
+    pub fn as_snapshot_chunk(
+        &self,
+        group: GroupId,
+        chunk: u32,
+        bytes: Bytes,
+        last: bool,
+    ) -> Option<SnapshotChunk> {
+        self.checkpoints.read_meta(group).map(|meta| SnapshotChunk { meta, chunk, bytes, last })
     }
 
     /// Writes a chunk of a peer's snapshot. The last one makes it the group's checkpoint.

@@ -31,7 +31,9 @@ pub struct Replacement {
 pub(crate) fn is_node_file(name: &str) -> bool {
     let name = name.trim_end_matches(".tmp");
     ["format", "identity", "inventory", "witness", "log.created", "log.new", "log.repair"].contains(&name)
-        || ["wal-", "spare-", "checkpoint-"].iter().any(|prefix| name.starts_with(prefix))
+        || ["wal-", "spare-", "checkpoint-", crate::spill_files::PREFIX]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
         || crate::feed_files::number_of(name).is_some()
 }
 

@@ -71,6 +71,8 @@ bugs! {
     (RepairDropsNeededLog, "repair-drops-needed-log", "swarm", "a damaged log is deleted before checkpoints hold its entries"),
     (SpooledPartCountsAsMerged, "spooled-part-counts-as-merged", "swarm", "a gossip repair takes the events of a part when it spools it, and so ignores its values later"),
     (HintSkipsEntry, "hint-skips-entry", "swarm", "a start with little memory releases an entry before a hint without applying it"),
+    (SpillFileNamedBeforeSync, "spill-file-named-before-sync", "swarm", "a checkpoint refers to a spill file that is not synced"),
+    (NamedSpillFileDeleted, "named-spill-file-deleted", "swarm", "a spill file is deleted while the checkpoint on disk refers to it"),
     (SpilledChangesLost, "spilled-changes-lost", "swarm", "a feed takes the changes that have moved to a spill file for lost"),
     (ReadSeesLaterScript, "read-sees-later-script", "swarm", "a read between two pipelined scripts is answered after the batch that has both"),
     (OverlapIgnoresKeys, "overlap-ignores-keys", "swarm", "a script is evaluated while an earlier batch that changes its keys is not applied yet"),

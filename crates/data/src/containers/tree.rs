@@ -316,7 +316,12 @@ impl Subtree {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.bytes + self.bytes / 4 + 2 * self.len
+        Subtree::memory_bytes_of(self.len, self.bytes)
+    }
+
+    #[inline(always)]
+    fn memory_bytes_of(len: usize, bytes: usize) -> usize {
+        bytes + bytes / 4 + 2 * len
     }
 
     #[inline]

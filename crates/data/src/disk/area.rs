@@ -1,27 +1,34 @@
-//! The disk that all partitions of a node spill to, and the files on it.
+//! The disk that all partitions of a node spill to, and the list of the files on it.
 
 use core::fmt::Debug;
 use core::panic::RefUnwindSafe;
 use core::sync::atomic::AtomicU64;
 use core::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock};
-
-use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
 
 use super::blocks::Pool;
 use super::cache::Cache;
+use super::file::File;
+use super::linked::{FoundFiles, LinkedFiles};
+use super::lock::{Lock, lock};
 
 /// A file is closed at a sixteenth of the size of its partition's files, or at this size.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Numbered files that need not survive the process. Errors are texts for the operator's log.
+/// Numbered files, which do not outlast the process unless they are kept. Errors are texts for the operator's log.
 pub trait SpillDisk: Send + Sync + RefUnwindSafe + Debug {
     /// Appends to a file, which is created if `offset` is 0. It may block.
     fn write(&self, file: u32, offset: u64, bytes: &[u8]) -> Result<(), String>;
 
     /// Fills `into`. It may block.
     fn read(&self, file: u32, offset: u64, into: &mut [u8]) -> Result<(), String>;
+
+    /// Pads a file of `length` bytes to the end of a page, and makes its contents durable. Returns the size of the padding. It may block.
+    fn sync(&self, file: u32, length: u64) -> Result<u64, String>;
+
+    /// Makes the files outlast the process and a crash, if they do not yet. It may block.
+    fn keep(&self, files: &[u32]) -> Result<(), String>;
 
     /// Deletes a file, if it exists. It must not block.
     fn remove(&self, file: u32);
@@ -48,18 +55,36 @@ struct Shared {
     disk: Box<dyn SpillDisk>,
     value_bytes_min: u64,
     failure: OnceLock<String>,
+    directory: Lock<Directory>,
     counters: Counters,
     pool: Pool,
     cache: Cache,
 }
 
+/// The files that exist. Dropping a file takes the lock around this.
 #[derive(Debug, Default)]
-struct Counters {
-    files: AtomicU64,
+struct Directory {
+    files: BTreeMap<u32, Weak<File>>,
+    next_id: u32,
+    /// Whether the checkpoints of earlier runs are still being loaded.
+    is_starting: bool,
+}
+
+impl Directory {
+    fn add(&mut self, file: File) -> Arc<File> {
+        let file = Arc::new(file);
+        self.files.insert(file.id, Arc::downgrade(&file));
+        file
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Counters {
     ids: AtomicU64,
-    file_bytes: AtomicU64,
-    written_bytes: AtomicU64,
-    read_bytes: AtomicU64,
+    pub(super) file_bytes: AtomicU64,
+    pub(super) written_bytes: AtomicU64,
+    pub(super) read_bytes: AtomicU64,
+    pub(super) condemned_files: AtomicU64,
     misses: AtomicU64,
 }
 
@@ -68,17 +93,32 @@ struct Counters {
 pub struct SpillArea(Arc<Shared>);
 
 impl SpillArea {
-    /// The disk must be empty. With `takes_any_size`, even values that are smaller than their stubs are spilled, which is useful in tests.
+    /// With `takes_any_size`, even values that are smaller than their stubs are spilled, which is useful in tests.
     pub fn new(disk: Box<dyn SpillDisk>, takes_any_size: bool) -> SpillArea {
         let value_bytes_min = if takes_any_size { 1 } else { SPILL_BYTES_MIN };
         SpillArea(Arc::new(Shared {
             disk,
             value_bytes_min,
             failure: OnceLock::new(),
+            directory: Lock::default(),
             counters: Counters::default(),
             pool: Pool::default(),
             cache: Cache::default(),
         }))
+    }
+
+    /// Takes over the files that earlier runs have kept, each with its size. It must be called before any file is written.
+    ///
+    /// New files are numbered from `first_id`, which should be random. They are then unlikely to get the id of a file that was lost.
+    pub fn begin_start(&self, kept: impl IntoIterator<Item = (u32, u64)>, first_id: u32) -> FoundFiles {
+        let mut files = LinkedFiles::default();
+        let mut directory = lock(&self.0.directory);
+        directory.next_id = first_id;
+        directory.is_starting = true;
+        for (id, bytes) in kept {
+            files.insert(&directory.add(File::found(id, bytes, self.clone())));
+        }
+        FoundFiles { area: self.clone(), files: files.into_named() }
     }
 
     /// Describes the first read that has failed or has returned damaged bytes.
@@ -143,63 +183,59 @@ impl SpillArea {
         self.0.counters.ids.fetch_add(1, Relaxed)
     }
 
+    pub(super) fn disk(&self) -> &dyn SpillDisk {
+        &*self.0.disk
+    }
+
+    pub(super) fn counters(&self) -> &Counters {
+        &self.0.counters
+    }
+
+    pub(super) fn set_failure(&self, describe: impl FnOnce() -> String) {
+        self.0.failure.get_or_init(describe);
+    }
+
+    /// Whether some file that must be rewritten still exists.
+    pub fn has_condemned_files(&self) -> bool {
+        self.0.counters.condemned_files.load(Relaxed) > 0
+    }
+
     pub(crate) fn new_file(&self) -> Arc<File> {
-        let id = u32::try_from(self.0.counters.files.fetch_add(1, Relaxed))
-            .expect("one boot writes fewer than 2^32 files");
-        Arc::new(File { id, area: self.clone(), bytes: AtomicU64::new(0) })
-    }
-}
-
-/// A read has failed. [`SpillArea::failure`] says why.
-#[derive(Debug)]
-pub(crate) struct ReadFailed;
-
-/// It is deleted when it is dropped.
-pub(crate) struct File {
-    pub(crate) id: u32,
-    area: SpillArea,
-    bytes: AtomicU64,
-}
-
-impl File {
-    pub(crate) fn append(&self, offset: u64, bytes: &[u8]) -> Result<(), String> {
-        let Shared { disk, counters, .. } = &*self.area.0;
-        disk.write(self.id, offset, bytes)?;
-        for counter in [&self.bytes, &counters.file_bytes, &counters.written_bytes] {
-            counter.fetch_add(bytes.len() as u64, Relaxed);
+        let mut directory = lock(&self.0.directory);
+        while directory.files.contains_key(&directory.next_id) {
+            directory.next_id = directory.next_id.wrapping_add(1);
         }
-        Ok(())
+        let id = directory.next_id;
+        directory.next_id = id.wrapping_add(1);
+        directory.add(File::new(id, self.clone()))
     }
 
-    pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> Result<(), ReadFailed> {
-        self.area.0.counters.read_bytes.fetch_add(into.len() as u64, Relaxed);
-        self.area.0.disk.read(self.id, offset, into).map_err(|reason| self.fail(offset, &reason))
+    /// The file with this id, if anything still refers to it.
+    pub(crate) fn file(&self, id: u32) -> Option<Arc<File>> {
+        lock(&self.0.directory).files.get(&id)?.upgrade()
     }
 
-    /// Reads bytes whose XXH3 hash is `checksum`. Returns `None` after a failure.
-    pub(crate) fn read_checked(&self, offset: u64, length: usize, checksum: u64) -> Option<Bytes> {
-        let mut bytes = vec![0; length];
-        self.read(offset, &mut bytes).ok()?;
-        if xxh3_64(&bytes) != checksum {
-            self.fail(offset, "the checksum is wrong");
-            return None;
-        }
-        Some(bytes.into())
+    /// The file that a durable checkpoint names. One that was missing at the start stands in as an empty file, so that only the reads of
+    /// its own values fail. Returns `None` if the checkpoint has since been replaced.
+    pub(crate) fn named_file(&self, id: u32) -> Option<Arc<File>> {
+        let file = {
+            let mut directory = lock(&self.0.directory);
+            match directory.files.get(&id) {
+                Some(file) => file.upgrade()?,
+                None if directory.is_starting => directory.add(File::found(id, 0, self.clone())),
+                None => return None,
+            }
+        };
+        // A new file may have got the id of a missing one.
+        file.is_kept(0).then_some(file)
     }
 
-    pub(crate) fn fail(&self, offset: u64, reason: &str) -> ReadFailed {
-        self.area
-            .0
-            .failure
-            .get_or_init(|| format!("cannot read spill file {:x} at byte {offset}: {reason}", self.id));
-        ReadFailed
+    pub(super) fn end_start(&self) {
+        lock(&self.0.directory).is_starting = false;
     }
-}
 
-impl Drop for File {
-    fn drop(&mut self) {
-        self.area.0.counters.file_bytes.fetch_sub(*self.bytes.get_mut(), Relaxed);
-        self.area.0.disk.remove(self.id);
+    pub(super) fn forget_file(&self, id: u32) {
+        lock(&self.0.directory).files.remove(&id);
     }
 }
 

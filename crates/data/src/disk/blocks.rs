@@ -13,7 +13,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::area::{File, SpillArea};
+use super::area::SpillArea;
+use super::file::File;
 use super::lock::{Lock, lock};
 
 /// A stream begins another file at this size. A file is deleted with its last block.
@@ -41,8 +42,8 @@ pub(super) struct Pool {
 struct Stream {
     area: SpillArea,
     purpose: BlockUse,
-    /// The file that is being appended to, and its size. Only writers lock it.
-    open: Lock<(Weak<File>, u64)>,
+    /// The file that is being appended to. Only writers lock it.
+    open: Lock<Weak<File>>,
 }
 
 impl Stream {
@@ -53,13 +54,10 @@ impl Stream {
     fn append(&self, bytes: &[u8]) -> Result<Extent, String> {
         let mut open = lock(&self.open);
         // After a failure, the next write begins another file.
-        let (file, offset) = core::mem::take(&mut *open);
-        let (file, offset) = match file.upgrade() {
-            Some(file) if offset < FILE_BYTES => (file, offset),
-            _ => (self.area.new_file(), 0),
-        };
-        file.append(offset, bytes)?;
-        *open = (Arc::downgrade(&file), offset + bytes.len() as u64);
+        let file = core::mem::take(&mut *open).upgrade().filter(|file| file.len_bytes() < FILE_BYTES);
+        let file = file.unwrap_or_else(|| self.area.new_file());
+        let offset = file.append(bytes)?;
+        *open = Arc::downgrade(&file);
         Ok(Extent { file, offset, checksum: xxh3_64(bytes) })
     }
 }

@@ -5,33 +5,32 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::area::{File, SpillArea};
+use super::area::SpillArea;
+use super::file::File;
 
 /// The file is deleted with the spool. Every method but [`Spool::new`] may block.
 pub struct Spool {
     file: Arc<File>,
     /// The length and the checksum of each record.
     records: Vec<(usize, u64)>,
-    /// The size of the file, or `None` after a failed write.
-    end: Option<u64>,
+    has_failed: bool,
 }
 
 impl Spool {
     /// An empty spool.
     #[must_use]
     pub fn new(area: &SpillArea) -> Spool {
-        Spool { file: area.new_file(), records: Vec::new(), end: Some(0) }
+        Spool { file: area.new_file(), records: Vec::new(), has_failed: false }
     }
 
     /// Returns false if the record could not be written. The spool then takes no more, but keeps the earlier ones.
     #[must_use]
     pub fn push(&mut self, record: &[u8]) -> bool {
-        self.end = self
-            .end
-            .filter(|end| self.file.append(*end, record).is_ok())
-            .map(|end| end + record.len() as u64);
-        self.records.extend(self.end.map(|_| (record.len(), xxh3_64(record))));
-        self.end.is_some()
+        self.has_failed = self.has_failed || self.file.append(record).is_err();
+        if !self.has_failed {
+            self.records.push((record.len(), xxh3_64(record)));
+        }
+        !self.has_failed
     }
 
     /// Reads the records in order. It ends early after a failed read, which sets [`SpillArea::failure`].

@@ -5,21 +5,19 @@ use core::fmt;
 use bytes::{Buf, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::disk::SpillArea;
+use crate::disk::{LinkedFiles, SpillArea};
 use crate::limits::{Limits, PLAIN_VALUE_BYTES};
 use crate::partition::Partition;
 use crate::store::Store;
 use crate::store::slot::Slot;
+use crate::store::snapshot::linked::LinkLoader;
 use crate::store::snapshot::records::{HEADER_BYTES, Record, SECTION, STRING, reserve_for_huge};
 use crate::store::snapshot::{
-    CHECKSUM_BYTES, CHUNK_HEADER_BYTES, END, MAGIC_1, MAGIC_2, MAX_CHUNK_BYTES, META_BYTES, SnapshotMeta,
-    sections,
+    CHECKSUM_BYTES, CHUNK_HEADER_BYTES, END, END_BYTES, MAGIC_1, MAGIC_2, MAGIC_3, MAX_CHUNK_BYTES,
+    META_BYTES, SnapshotMeta, sections,
 };
 use crate::store::spill::{Arrivals, Spill, Spilled};
 use crate::store::watches::Watches;
-
-/// Type byte and hash.
-const END_BYTES: usize = 9;
 
 /// Why chunks are no snapshot. Nothing of them is used then.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,6 +83,8 @@ pub struct Loader {
     verified: Option<u64>,
     arrivals: Option<Arrivals>,
     feed_area: Option<SpillArea>,
+    /// It is set if the chunks may be those of a linked checkpoint, until the first shows that they are not.
+    links: Option<Box<LinkLoader>>,
 }
 
 impl Default for Loader {
@@ -106,6 +106,7 @@ impl Loader {
             verified: None,
             arrivals: None,
             feed_area: None,
+            links: None,
         }
     }
 
@@ -126,6 +127,19 @@ impl Loader {
     #[must_use]
     pub fn with_feed_spills(self, area: Option<SpillArea>) -> Loader {
         Loader { feed_area: area, ..self }
+    }
+
+    /// Accepts a linked checkpoint, whose files are in `area`. The chunks must come from the node's own disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_links(self, area: Option<SpillArea>) -> Loader {
+        Loader { links: Some(Box::new(LinkLoader::new(area))), ..self }
+    }
+
+    /// The files that the chunks have referred to, if they were those of a linked checkpoint. Call it after the last.
+    #[doc(hidden)]
+    pub fn take_linked_files(&mut self) -> Option<LinkedFiles> {
+        self.links.take().map(|links| links.files)
     }
 
     /// The values that should be written before the next chunk.
@@ -194,8 +208,10 @@ impl Loader {
         if header.get_u64_le() != xxh3_64(&chunk[CHECKSUM_BYTES..]) {
             return Err(LoadError::Checksum);
         }
-        if !matches!(header.get_u32_le(), MAGIC_1 | MAGIC_2) {
-            return Err(LoadError::Version);
+        match header.get_u32_le() {
+            MAGIC_1 | MAGIC_2 => self.links = None,
+            MAGIC_3 if self.links.is_some() => {}
+            _ => return Err(LoadError::Version),
         }
         if header.get_u32_le() != self.sequence {
             return Err(LoadError::Sequence);
@@ -243,14 +259,18 @@ impl Loader {
                         reserve_for_huge(&mut self.rest);
                         return Ok(());
                     };
-                    if let Some(arrivals) =
-                        self.arrivals.as_mut().filter(|_| record.tag != SECTION && !record.is_continuation())
-                    {
+                    let begins_entry =
+                        record.tag != SECTION && !record.is_continuation() && !record.has_runs();
+                    if let Some(arrivals) = self.arrivals.as_mut().filter(|_| begins_entry) {
                         store.allow_spills(&arrivals.area);
                         arrivals.begin_entry(record.key, store);
                     }
                     if record.tag == SECTION {
                         sections::load(store, &mut self.watches, record).ok_or(LoadError::Version)?;
+                    } else if record.is_link() {
+                        let loaded = self.links.as_mut().and_then(|links| links.load(record, store));
+                        loaded.ok_or(LoadError::Entry)?;
+                        *hash_sum = hash_sum.wrapping_add(record.hash());
                     } else if let Some(verified) = &mut self.verified {
                         *verified += u64::from(!record.is_continuation());
                         *hash_sum = hash_sum.wrapping_add(record.hash());

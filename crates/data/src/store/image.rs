@@ -4,7 +4,7 @@
 //! 0, a string or a packed collection
 //! 1, length of the items u32, packed items, packed index
 //! ```
-//! No image outlives the process, so this layout can change freely.
+//! Spill files hold images, so this is a stored format.
 
 use bytes::Buf;
 
@@ -16,6 +16,8 @@ use crate::values::collection::Collection;
 
 const FLAT: u8 = 0;
 const TREES: u8 = 1;
+/// Where a string begins in its image.
+pub(super) const STRING_OFFSET: usize = 1;
 
 /// Appends the image of a value that is in memory.
 pub(crate) fn encode(slot: &Slot, out: &mut Vec<u8>) {

@@ -4,8 +4,8 @@
 //! form u8, value bytes u32, [items u32], [first field deadline u64, last field deadline u64], position | image
 //! position   file u32, offset u32, length u32
 //! ```
-//! A stub answers whatever expiry, eviction and blocked clients ask about a value, so that they need not decode it. Stubs exist only in
-//! memory, so this layout can change freely.
+//! A stub answers whatever expiry, eviction and blocked clients ask about a value, so that they need not decode it. Checkpoints hold the
+//! stubs of values on disk, so this is a stored format.
 
 use bytes::Buf;
 use smallvec::SmallVec;
@@ -17,7 +17,7 @@ const ON_DISK: u8 = 0x10;
 const HAS_FIELD_DEADLINES: u8 = 0x20;
 const MAY_EXCEED_GOSSIP: u8 = 0x40;
 
-/// Where an [image](super::image) is on disk. No position is used twice in one boot.
+/// Where an [image](super::image) is on disk. No position is used twice while anything refers to it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Position {
     pub(crate) file: u32,
@@ -66,6 +66,15 @@ impl<'a> Stub<'a> {
         };
         let may_exceed_gossip = form & MAY_EXCEED_GOSSIP != 0;
         Stub { kind, value_bytes, items, first_field_deadline, last_field_deadline, may_exceed_gossip, body }
+    }
+
+    /// Whether `bytes` are a whole stub of a value on disk.
+    pub(super) fn is_valid_on_disk(bytes: &[u8]) -> bool {
+        let Some(&form) = bytes.first() else { return false };
+        let Some(&kind) = Kind::ALL.get(usize::from(form & KIND_MASK)) else { return false };
+        let items_bytes = if kind == Kind::String { 0 } else { size_of::<u32>() };
+        let deadlines_bytes = if form & HAS_FIELD_DEADLINES == 0 { 0 } else { 2 * size_of::<u64>() };
+        form & ON_DISK != 0 && bytes.len() == 1 + 4 * size_of::<u32>() + items_bytes + deadlines_bytes
     }
 
     /// Returns two parts, which [`Stub::decode`] reads from one buffer.

@@ -3,6 +3,7 @@
 use super::Store;
 use super::listing::Listings;
 use super::walk::Walk;
+use crate::disk::{LinkedFiles, SpillArea};
 use crate::entry::relocation::copy::Copy;
 use crate::store::backup::export::Export;
 use crate::store::feed::scan::Scan;
@@ -13,6 +14,8 @@ use crate::store::snapshot::records::Records;
 #[derive(Default)]
 pub struct Walks {
     pub(crate) snapshot: Option<Box<Snapshot>>,
+    /// The files of the last snapshot, if that has ended and was a linked checkpoint.
+    pub(crate) linked_files: Option<LinkedFiles>,
     /// A state hash in progress, with its index.
     pub(crate) hashing: Option<Box<(u64, Records)>>,
     pub(crate) listings: Listings,
@@ -72,6 +75,16 @@ impl Walker<'_> {
         let Store { walks: Walks { exports, scans, .. }, contents, garbage, .. } = &mut *self.store;
         exports.iter_mut().for_each(|export| export.take_long_step(contents, garbage));
         scans.iter_mut().for_each(|scan| scan.take_long_step(contents, garbage));
+    }
+
+    /// Makes the snapshot that has just begun a [linked checkpoint](crate::store::snapshot::linked). `area` has the partition's files.
+    pub fn link_snapshot(&mut self, area: &SpillArea) {
+        self.store.walks.snapshot.as_mut().expect("a snapshot has begun").link(area.clone());
+    }
+
+    /// The files that such a checkpoint refers to, after its last chunk.
+    pub fn take_linked_files(&mut self) -> Option<LinkedFiles> {
+        self.store.walks.linked_files.take()
     }
 
     /// Encodes towards the next chunk. Returns false if that cannot be taken yet, because it needs values from disk, or has one that

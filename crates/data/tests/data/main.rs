@@ -17,6 +17,7 @@ mod golden;
 mod json;
 mod json_rules;
 mod large;
+mod linked;
 mod moves;
 mod once;
 mod outcomes;

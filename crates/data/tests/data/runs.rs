@@ -18,7 +18,7 @@ const ITEMS: usize = 30_000;
 const KEYS: [&str; 5] = ["list0", "hash0", "set0", "zset0", "stream0"];
 
 /// Adds `count` items to a collection of each type. The values have `value_bytes`, and the members are those of the workload.
-fn fill(replica: &mut Replica, count: usize, value_bytes: usize) {
+pub(crate) fn fill(replica: &mut Replica, count: usize, value_bytes: usize) {
     let numbers: Vec<usize> = (0..count).collect();
     for batch in numbers.chunks(200) {
         let words =

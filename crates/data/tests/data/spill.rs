@@ -41,6 +41,16 @@ impl SpillDisk for Disk {
         })
     }
 
+    fn sync(&self, file: u32, length: u64) -> Result<u64, String> {
+        let padding_bytes = length.next_multiple_of(64) - length;
+        self.write(file, length, &vec![0; padding_bytes as usize])?;
+        Ok(padding_bytes)
+    }
+
+    fn keep(&self, _: &[u32]) -> Result<(), String> {
+        Ok(())
+    }
+
     fn remove(&self, file: u32) {
         self.with(|files| files.remove(&file));
     }

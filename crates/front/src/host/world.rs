@@ -112,6 +112,14 @@ impl NodeIo for World {
         self.driver.checkpoint_finish(group)
     }
 
+    fn checkpoint_finish_linked(
+        &mut self,
+        group: GroupId,
+        files: keypact_data::internal::spill::LinkedFiles,
+    ) {
+        self.driver.checkpoint_finish_linked(group, files)
+    }
+
     fn checkpoint_read(&mut self, group: GroupId, to: NodeId, chunk: u32) {
         self.driver.checkpoint_read(group, to, chunk)
     }

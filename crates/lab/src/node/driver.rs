@@ -17,8 +17,9 @@ use bytes::Bytes;
 use feed_files::FeedDisk;
 use jobs::Alarm;
 use keypact_coordination::raft;
+use keypact_data::internal::spill::{FoundFiles, LinkedFiles};
 use keypact_front::connection::work::Work;
-use keypact_node::internal::{FeedFileRequest, Invalidation, InvalidationCause};
+use keypact_node::internal::{CheckpointLinks, FeedFileRequest, Invalidation, InvalidationCause};
 use keypact_node::{
     Event, LogEvent, Member, Node, NodeIo, NodeOptions, NodeRecovery, PeerFrame, Roster, SessionId,
 };
@@ -91,6 +92,7 @@ pub(crate) struct World {
     wal: Wal<MemoryDisk>,
     writing: Option<Batch>,
     checkpoints: CheckpointJobs<MemoryDisk>,
+    checkpoint_links: CheckpointLinks,
     feed_files: FeedDisk,
     jobs: DiskQueue,
     /// Peers whose address it knows; as the server, it reaches nobody else.
@@ -194,10 +196,7 @@ fn recover(
     now_ns: u64,
 ) -> Result<(Node, World), String> {
     disk.boot(&mut options);
-    let spills = options.resident_value_bytes.is_some()
-        || options.resident_buffer_bytes.is_some()
-        || options.spooled_part_bytes.is_some();
-    options.spill_area = spills.then(|| spill::area(seed));
+    let found_files = spill::configure(&mut options, disk.memory(), seed).map_err(to_text)?;
     if !disk.keeps_log {
         options.log_segment_bytes = wal.segment_bytes;
     }
@@ -211,12 +210,15 @@ fn recover(
         }
     };
     let durable = recovered.report.last;
+    let checkpoint_links = recovery.take_links();
     let node = recovery.finish(durable).map_err(to_text)?;
+    found_files.into_iter().for_each(FoundFiles::release);
     let world = World {
         appender: recovered.appender,
         wal: recovered.wal,
         writing: None,
         checkpoints: CheckpointJobs::new(checkpoints),
+        checkpoint_links,
         feed_files: FeedDisk::new(disk.memory().clone()),
         jobs: DiskQueue::default(),
         links: node.roster().nodes().iter().map(Member::node_id).collect(),
@@ -439,25 +441,49 @@ impl World {
     fn checkpoint_done(&mut self, job: CheckpointJob) -> Option<Option<Event>> {
         Some(match job {
             CheckpointJob::ChunkWanted(group) => Some(Event::CheckpointChunkWanted(group)),
-            CheckpointJob::Finish(group) => {
+            CheckpointJob::KeepFiles(group, files) => {
+                let files = self.checkpoint_links.prepare(files).ok()?;
+                self.metadata_job(CheckpointJob::Finish(group, Some(files)));
+                None
+            }
+            CheckpointJob::Finish(group, files) => {
                 self.checkpoints.finish(group).ok()?;
+                self.checkpoint_links.on_replaced(group, files);
                 Some(Event::Checkpointed(group))
             }
             CheckpointJob::Delete(group) => {
                 self.jobs.cancel_checkpoints(group);
                 self.checkpoints.delete(group).ok()?;
+                self.checkpoint_links.on_replaced(group, None);
                 Some(Event::CheckpointDeleted(group))
             }
             CheckpointJob::Read { group, to, chunk } => {
-                let chunk = self.checkpoints.read(group, chunk).ok().flatten();
+                let chunk = self.read_snapshot_chunk(group, to, chunk);
                 Some(Event::CheckpointRead { group, to, chunk })
             }
             CheckpointJob::Incoming { group, chunk } => {
                 let received = self.checkpoints.receive(group, &chunk).ok()?;
-                matches!(received, Received::Written)
-                    .then_some(Event::IncomingTaken { group, chunk: chunk.chunk })
+                let is_written = matches!(received, Received::Written);
+                if is_written && chunk.last {
+                    self.checkpoint_links.on_replaced(group, None);
+                }
+                is_written.then_some(Event::IncomingTaken { group, chunk: chunk.chunk })
             }
         })
+    }
+
+    fn metadata_job(&mut self, job: CheckpointJob) {
+        self.job(Job::Checkpoint(job), DiskWork::Checkpoint { bytes: METADATA_BYTES });
+    }
+
+    fn read_snapshot_chunk(&mut self, group: GroupId, to: NodeId, number: u32) -> Option<SnapshotChunk> {
+        let checkpoints = &self.checkpoints;
+        if self.checkpoint_links.files(group).is_none() {
+            return checkpoints.read(group, number).ok()?;
+        }
+        let source = &mut |index| checkpoints.read_bytes(group, index);
+        let (bytes, is_last) = self.checkpoint_links.read(group, to, number, source).ok()??;
+        checkpoints.as_snapshot_chunk(group, number, bytes, is_last)
     }
 }
 
@@ -484,10 +510,7 @@ impl NodeIo for World {
     }
 
     fn checkpoint_delete(&mut self, group: GroupId) {
-        self.job(
-            Job::Checkpoint(CheckpointJob::Delete(group)),
-            DiskWork::Checkpoint { bytes: METADATA_BYTES },
-        );
+        self.metadata_job(CheckpointJob::Delete(group));
     }
 
     fn feed_files(&mut self, request: FeedFileRequest) {
@@ -572,10 +595,11 @@ impl NodeIo for World {
     }
 
     fn checkpoint_finish(&mut self, group: GroupId) {
-        self.job(
-            Job::Checkpoint(CheckpointJob::Finish(group)),
-            DiskWork::Checkpoint { bytes: METADATA_BYTES },
-        );
+        self.metadata_job(CheckpointJob::Finish(group, None));
+    }
+
+    fn checkpoint_finish_linked(&mut self, group: GroupId, files: LinkedFiles) {
+        self.metadata_job(CheckpointJob::KeepFiles(group, files));
     }
 
     fn checkpoint_read(&mut self, group: GroupId, to: NodeId, chunk: u32) {

@@ -158,9 +158,9 @@ impl Replicas<'_> {
         })
     }
 
-    /// The size of the data of all local replicas, in memory or on disk.
+    /// The size of the data of all local replicas that their checkpoints hold.
     pub fn stored_bytes(self) -> u64 {
-        self.shared.stored_bytes()
+        self.shared.checkpoint_bytes()
     }
 
     /// The sums over the local replicas' search indexes.

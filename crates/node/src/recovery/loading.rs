@@ -1,6 +1,6 @@
 //! Lets a driver load the checkpoints of several partitions at the same time.
 //!
-//! Loading reads a file, and in a disk keyspace writes and syncs another, so one thread would mostly wait.
+//! Loading reads a file, and in a disk keyspace may write and sync another, so one thread would mostly wait.
 
 use bytes::Bytes;
 use keypact_data::Loader;

@@ -7,7 +7,7 @@ use keypact_catalog::MANIFEST;
 use keypact_data::Partition;
 use keypact_log::Entry;
 use keypact_protocol::{GroupId, Lsn};
-use keypact_replica::{Groups, MARKS, ReloadPlan, empty_partition, replay_entry};
+use keypact_replica::{Groups, MARKS, ReloadPlan, begin_checkpoint, empty_partition, replay_entry};
 use keypact_shared::api::options::NodeOptions;
 use keypact_shared::api::stored::StoredState;
 use keypact_shared::env::Env;
@@ -48,7 +48,8 @@ fn load(plan: &ReloadPlan, stored: &dyn StoredState, options: NodeOptions) -> Re
     loop {
         let applied = partition.applied_index();
         if capture_at.take_if(|index| *index == applied).is_some() {
-            partition.begin_snapshot();
+            let links = recovery.options.spill_area.as_ref().filter(|_| plan.links_checkpoint);
+            begin_checkpoint(&mut partition, links);
         }
         if applied >= plan.through {
             return (applied == plan.through && capture_at.is_none())

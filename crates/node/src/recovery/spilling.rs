@@ -1,7 +1,7 @@
 //! Keeps disk keyspaces and feeds within memory while the node starts. Nothing is served yet, so this waits for the disk.
 
 use bytes::Bytes;
-use keypact_catalog::Catalog;
+use keypact_catalog::{Catalog, Feature};
 use keypact_data::internal::spill::SpillArea;
 use keypact_data::{Loader, Partition};
 use keypact_protocol::GroupId;
@@ -39,6 +39,8 @@ pub(super) fn limit_blocks(options: &NodeOptions, limits: Limits) {
 pub(super) struct Spilling {
     area: SpillArea,
     kept_bytes: u64,
+    /// Without linked checkpoints, the log can be as long as the data is large, and its replay must not fill the disk.
+    compacts: bool,
 }
 
 impl Spilling {
@@ -54,7 +56,8 @@ impl Spilling {
         let area = options.spill_area.clone().filter(|_| is_on_disk(group))?;
         let count = manifest.entries().filter(|(group, _)| is_on_disk(*group)).count().max(1) as u64;
         let bytes = options.resident_value_bytes.unwrap_or(Budget::new(options, 0, 0).data / LIMIT_DIVISOR);
-        Some(Spilling { area, kept_bytes: bytes / count })
+        let compacts = !Feature::LinkedCheckpoints.is_in(options.format);
+        Some(Spilling { area, kept_bytes: bytes / count, compacts })
     }
 
     pub(super) fn loader(self) -> Loader {
@@ -65,7 +68,9 @@ impl Spilling {
         partition.spiller().allow_spills(&self.area);
         if partition.storage().occupancy().spillable_bytes > self.kept_bytes {
             // Choosing the least recently used values would take several passes over all keys.
-            partition.spiller().spill_down_to(0).map_err(|error| write_failure(&error))?;
+            let mut spiller = partition.spiller();
+            let spilled = if self.compacts { spiller.spill_down_to(0) } else { spiller.spill_all() };
+            spilled.map_err(|error| write_failure(&error))?;
         }
         self.area.failure().map_or(Ok(()), |failure| Err(failure.to_owned()))
     }

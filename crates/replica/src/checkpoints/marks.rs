@@ -96,7 +96,7 @@ pub struct Marks {
 fn may_mark(core: &Core, shared: &Shared) -> bool {
     let least_bytes = shared.options.config.checkpoint_after_bytes as u64 / SMALL_DIVISOR;
     core.partition.exists()
-        && core.checkpoint_bytes() > least_bytes
+        && core.snapshot_bytes() > least_bytes
         && core.descriptor.as_ref().is_some_and(|it| it.policy.durability != Durability::None)
         && shared.catalog.supports(Feature::LogMarks)
         && Feature::LogMarks.is_in(shared.peers.directory_version())
@@ -249,7 +249,7 @@ impl Marks {
         }
     }
 
-    /// Logs a mark for a requested checkpoint, unless the log since the last one is half as large as the state. Returns whether it did,
+    /// Logs a mark for a requested checkpoint, unless the log since the last one is half as large as what that would write. Returns whether it did,
     /// or will once the checkpoint in progress is durable.
     pub(crate) fn mark_instead(
         &mut self,
@@ -261,9 +261,12 @@ impl Marks {
     ) -> bool {
         let Some(checkpoint) = self.checkpoint else { return false };
         let log_bytes = core.view.log_bytes as u64;
+        // A new checkpoint would restart a reader's snapshot, which takes as long as all of the data does.
+        let is_sending = env.shared.budgets.is_sending_snapshot(core.group, env.now_ns());
+        let written_bytes = core.memory_bytes() - if is_sending { 0 } else { core.linked_bytes() };
         // The log of a relocation's target holds each key about once, so a checkpoint would hardly be smaller.
         let is_filling = env.shared.catalog.topology().relocations().is_filling(core.group);
-        let keys_bytes = if is_filling { 2 * core.memory_bytes() } else { core.memory_bytes() / 2 };
+        let keys_bytes = if is_filling { 2 * written_bytes } else { written_bytes / 2 };
         // A feed, or the staged parts of a large write, can be much larger than the keys, and each checkpoint writes them whole.
         let due_bytes = keys_bytes + 2 * (core.feed_bytes() + core.partition.staged_bytes());
         if is_writing {

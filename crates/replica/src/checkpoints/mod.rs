@@ -9,6 +9,7 @@
 //! No client waits for the checkpoints of a relocation's target, so they draw on the allowance for background work.
 
 pub(crate) mod hints;
+pub(crate) mod links;
 pub(crate) mod marks;
 pub(crate) mod outgoing;
 pub(crate) mod reload;
@@ -22,6 +23,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use keypact_catalog::{CATALOG, CatalogWriter};
 use keypact_data::Partition;
+use keypact_data::internal::spill::{LinkedFiles, SpillArea};
 use keypact_log::CheckpointMeta;
 use keypact_shared::env::Env;
 use keypact_shared::resources::budgets::{CHUNK_BYTES, Work};
@@ -45,8 +47,33 @@ const KEYS_PER_STEP_NS: u64 = 7;
 /// A checkpoint that yields to clients may use only this fraction of a turn's budget on the main thread.
 const YIELDING_DIVISOR: u64 = 8;
 
-/// A chunk, or `None` after the last, with the entries that precede it and the entries in total.
-pub(crate) type Encoded = (Option<Bytes>, (u64, u64));
+/// What the writer gets next.
+pub(crate) enum Piece {
+    Chunk(Bytes),
+    /// The end, with the spill files of a linked checkpoint.
+    End(Option<LinkedFiles>),
+}
+
+impl Piece {
+    fn of(chunk: Option<Bytes>) -> Piece {
+        chunk.map_or(Piece::End(None), Piece::Chunk)
+    }
+
+    fn chunk(&self) -> Option<&Bytes> {
+        if let Piece::Chunk(chunk) = self { Some(chunk) } else { None }
+    }
+}
+
+/// A piece, with the entries that precede it and the entries in total.
+pub(crate) type Encoded = (Piece, (u64, u64));
+
+/// Begins the snapshot of a checkpoint. With `links`, it refers to the partition's files in that area.
+pub fn begin_checkpoint(partition: &mut Partition, links: Option<&SpillArea>) {
+    partition.begin_snapshot();
+    if let Some(area) = links {
+        partition.walker().link_snapshot(area);
+    }
+}
 
 pub struct Checkpoints {
     pub(crate) marks: Marks,
@@ -106,14 +133,18 @@ impl Checkpoint {
                     + (u128::from(size) * u128::from(total.saturating_sub(done)) / u128::from(total)) as u64
             }
         };
-        let ahead = self.ahead.iter().flat_map(|(chunk, _)| chunk).map(|chunk| chunk.len() as u64).sum();
+        let ahead =
+            self.ahead.iter().filter_map(|(piece, _)| piece.chunk()).map(|chunk| chunk.len() as u64).sum();
         Usage { replaced, duplicated: ahead, work: CHUNK_BYTES as u64 + work, ..Usage::default() }
     }
 }
 
 fn encode(partition: &mut Partition, chunk_bytes: usize) -> Encoded {
     let progress = partition.snapshot_progress().unwrap_or((1, 1));
-    (partition.next_chunk(chunk_bytes), progress)
+    match partition.next_chunk(chunk_bytes) {
+        Some(chunk) => (Piece::Chunk(chunk), progress),
+        None => (Piece::End(partition.walker().take_linked_files()), progress),
+    }
 }
 
 /// The estimated time of the longest step of encoding: a bucket, or a value of average size.
@@ -135,7 +166,7 @@ fn is_background(core: &Core, env: &Env<'_>) -> bool {
 pub(crate) fn encode_ahead(partition: &mut Partition, count: usize, chunk_bytes: usize) -> Vec<Encoded> {
     let mut chunks: Vec<Encoded> = Vec::new();
     while chunks.len() < count
-        && chunks.last().is_none_or(|(chunk, _)| chunk.is_some())
+        && chunks.last().is_none_or(|(piece, _)| piece.chunk().is_some())
         && partition.walker().prepare_chunk(chunk_bytes, true)
     {
         chunks.push(encode(partition, chunk_bytes));
@@ -245,7 +276,10 @@ impl Checkpoints {
     fn capture(&mut self, meta: Bytes, index: u64, is_requested: bool, core: &mut Core, env: &mut Env<'_>) {
         assert!(self.writing.is_none(), "one checkpoint at a time");
         if let Some(partition) = core.partition.here_mut() {
-            partition.begin_snapshot();
+            begin_checkpoint(
+                partition,
+                env.shared.options.spill_area.as_ref().filter(|_| core.links_checkpoints),
+            );
         }
         env.shared.counters.checkpoints += 1;
         let stored_meta = self.marks.label_checkpoint(meta.clone(), core, env.shared);
@@ -347,7 +381,7 @@ impl Checkpoints {
         }
         let yields = is_background && env.shared.budgets.background.is_yielding();
         let inline_ns = env.shared.options.inline_budget_ns / if yields { YIELDING_DIVISOR } else { 1 };
-        let (chunk, progress) = match (checkpoint.ahead.pop_front(), &mut core.partition) {
+        let (piece, progress) = match (checkpoint.ahead.pop_front(), &mut core.partition) {
             (Some(encoded), _) => encoded,
             (None, Holding::Here(partition)) if step_ns(partition) <= inline_ns => {
                 let chunk_bytes = env.shared.options.checkpoint_chunk_bytes.min(CHUNK_BYTES);
@@ -360,20 +394,22 @@ impl Checkpoints {
                 return env.shared.budgets.yield_checkpoint(core.group, env.io);
             }
             (None, Holding::Absent) => match core.adapter.own_state_mut() {
-                Some(state) => (state.next_chunk(CHUNK_BYTES), (0, 0)),
-                None => (checkpoint.catalog.next(), (0, 0)),
+                Some(state) => (Piece::of(state.next_chunk(CHUNK_BYTES)), (0, 0)),
+                None => (Piece::of(checkpoint.catalog.next()), (0, 0)),
             },
         };
         checkpoint.is_awaited = false;
+        let chunk = piece.chunk();
         checkpoint.is_finished = chunk.is_none();
         checkpoint.progress = progress;
-        checkpoint.written_bytes += chunk.as_ref().map_or(0, Bytes::len);
-        if let Some(chunk) = chunk.as_ref().filter(|_| is_background) {
+        checkpoint.written_bytes += chunk.map_or(0, Bytes::len);
+        if let Some(chunk) = chunk.filter(|_| is_background) {
             checkpoint.resume_ns = env.charge_background(Work::Chunk(chunk.len()));
         }
-        match chunk {
-            Some(chunk) => env.io.checkpoint_chunk(core.group, chunk),
-            None => env.io.checkpoint_finish(core.group),
+        match piece {
+            Piece::Chunk(chunk) => env.io.checkpoint_chunk(core.group, chunk),
+            Piece::End(None) => env.io.checkpoint_finish(core.group),
+            Piece::End(Some(files)) => env.io.checkpoint_finish_linked(core.group, files),
         }
     }
 

@@ -62,7 +62,7 @@ impl OutgoingSnapshots {
             return ChunkRead::Failed;
         }
         if is_first && !self.catch_ups.contains(to) {
-            self.catch_ups.begin(to, Bytes::new(), core.checkpoint_bytes(), env.now_ns());
+            self.catch_ups.begin(to, Bytes::new(), core.snapshot_bytes(), env.now_ns());
         }
         env.read_snapshot_chunk(core.group, read, core.view.log_bytes);
         ChunkRead::Accepted
@@ -81,7 +81,7 @@ impl OutgoingSnapshots {
             env.shared.budgets.end_snapshot(core.group, to);
             return SnapshotInput::ReadFailed { to };
         };
-        self.catch_ups.on_chunk(to, &chunk, core.checkpoint_bytes(), core.view.last, env.now_ns());
+        self.catch_ups.on_chunk(to, &chunk, core.snapshot_bytes(), core.view.last, env.now_ns());
         if chunk.last {
             env.shared.budgets.end_snapshot(core.group, to);
         }

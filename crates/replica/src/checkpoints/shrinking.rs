@@ -1,8 +1,10 @@
-//! Gives a disk keyspace its disk space back after deletes, by replacing a checkpoint that is much larger than the data.
+//! Gives a disk keyspace its disk space back after deletes, by replacing a checkpoint that is much larger than a new one would be, or
+//! that keeps spill files which are no longer in use.
 //!
 //! Otherwise only the growth of the log causes a checkpoint, and a few deletes can remove gigabytes. A queue that is being drained would
 //! outdate one checkpoint after the other, so the replica waits until its data has stopped shrinking quickly.
 
+use keypact_data::Partition;
 use keypact_shared::env::Env;
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
@@ -21,19 +23,48 @@ pub struct Shrinking {
     stored_bytes: u64,
     /// While that is too large: when to look again, and the size of the data at the last look.
     next_look: Option<(u64, u64)>,
+    /// The size of the values on disk, and the time by which jobs should have given up the files of those that were deleted.
+    linked_bytes: u64,
+    settled_ns: u64,
+}
+
+/// Whether a checkpoint would free spill files of over `bytes`, or files that must go whatever their size.
+fn frees_files(core: &Core, bytes: u64) -> bool {
+    let storage = core.partition().filter(|_| core.links_checkpoints).map(Partition::storage);
+    storage.is_some_and(|storage| storage.retired_file_bytes() > bytes || storage.has_retired_all_condemned())
 }
 
 impl Shrinking {
     /// The checkpoint on disk now has data of this size.
     pub fn on_stored(&mut self, bytes: u64) {
-        *self = Shrinking { stored_bytes: bytes, next_look: None };
+        self.stored_bytes = bytes;
+        self.next_look = None;
+    }
+
+    /// Jobs free deleted values, and tell nobody when that leaves a file unused. So an idle replica must wake once more to look.
+    fn follow_deletions(&mut self, core: &Core, env: &mut Env<'_>) {
+        let linked_bytes = core.linked_bytes();
+        if linked_bytes < self.linked_bytes {
+            self.settled_ns = env.now_ns() + INTERVAL_NS;
+        }
+        self.linked_bytes = linked_bytes;
+        if env.now_ns() < self.settled_ns {
+            env.shared
+                .timers
+                .set_no_later(TimerKey::Replica(core.group, ReplicaTimer::Background), self.settled_ns);
+        }
     }
 
     /// Whether a checkpoint should be requested now. None may be in progress.
     pub(crate) fn take_due(&mut self, core: &Core, env: &mut Env<'_>) -> bool {
+        self.follow_deletions(core, env);
+        // A partition that is lent cannot tell which files it has given up.
+        if core.is_lent() {
+            return false;
+        }
         let bytes = core.checkpoint_bytes();
         let gain_bytes_min = (bytes / 2).max(env.config().checkpoint_after_bytes as u64 / GAIN_DIVISOR);
-        if self.stored_bytes <= bytes + gain_bytes_min {
+        if self.stored_bytes <= bytes + gain_bytes_min && !frees_files(core, bytes / 2) {
             self.next_look = None;
             return false;
         }

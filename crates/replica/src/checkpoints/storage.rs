@@ -45,6 +45,19 @@ impl ReplicaStorage {
         self.checkpoints.is_in_progress() || self.snapshots.is_installing()
     }
 
+    /// Whether a checkpoint should be requested now, because it would [free disk space](super::shrinking).
+    pub(crate) fn take_shrinking(&mut self, core: &Core, env: &mut Env<'_>) -> bool {
+        !self.is_replacing_checkpoint()
+            && self.checkpoints.shrinking.take_due(core, env)
+            && !self.is_sending(core, env)
+    }
+
+    /// Whether a new checkpoint would restart a peer's snapshot, or drop the entries that follow it.
+    pub(crate) fn is_sending(&self, core: &Core, env: &Env<'_>) -> bool {
+        self.outgoing.remaining_work(env.now_ns()) > 0
+            || env.shared.budgets.is_sending_snapshot(core.group, env.now_ns())
+    }
+
     /// Whether the checkpoint on disk has all data that the replica had when the node had captured `checkpoints` of them.
     /// Gossip does not tell whether it has changed, but declines a request unless it has; `was_asked` means that it has had one.
     pub fn is_saved_since(&self, checkpoints: u64, was_asked: bool, core: &Core) -> bool {
@@ -128,6 +141,6 @@ impl ReplicaStorage {
         self.snapshots.finish();
         checkpoints.marks.on_installed();
         checkpoints.replay.on_installed(core.applied_cost_ns);
-        checkpoints.shrinking.on_stored(core.checkpoint_bytes());
+        checkpoints.shrinking.on_stored(core.snapshot_bytes());
     }
 }

@@ -37,6 +37,8 @@ const LAZY_SYNC_NS: u64 = 200 * MS;
 const LAZY_SYNC_BYTES: usize = 4 << 20;
 /// A group with less data than this, and an eighth of it in its log, is cheap to checkpoint.
 const SMALL_GROUP_BYTES: usize = 1 << 20;
+/// A log of fewer segments is not worth a checkpoint, since it is freed only in whole segments.
+const SHORT_LOG_SEGMENTS: u64 = 3;
 
 struct Slot {
     replica: Replica,
@@ -451,16 +453,21 @@ impl Groups {
         self.is_compacted = true;
         self.next_compaction_bytes = next_bytes;
         self.journal.compact(self.durable);
-        // With a log shorter than the data, checkpoints would write more than twice as much as the log does.
-        let grown_bytes = env.shared.stored_bytes().min(env.shared.options.log_ceiling_bytes);
+        // With a log shorter than the checkpoints, those would write more than twice as much as the log does.
+        let grown_bytes = env.shared.checkpoint_bytes().min(env.shared.options.log_ceiling_bytes);
+        // A restart of a disk keyspace should cost about what is in memory, so its groups do not wait for the limit.
+        let is_long = bytes
+            >= env.shared.checkpoint_bytes().max(SHORT_LOG_SEGMENTS * env.shared.options.log_segment_bytes);
         let is_over_limit = bytes >= env.shared.options.log_limit_bytes.max(grown_bytes);
         let small_bytes = SMALL_GROUP_BYTES.min(env.shared.options.log_segment_bytes as usize);
         let middle = Lsn(self.dropped_before.0.midpoint(self.durable.0));
         let is_due = |replica: &&Replica| {
-            let is_small = replica.core.checkpoint_bytes() < small_bytes as u64
+            let is_small = replica.core.snapshot_bytes() < small_bytes as u64
                 && replica.core.view().log_bytes < small_bytes / 8;
             let is_cheap = replica.group() == CATALOG || is_small;
-            is_cheap || (is_over_limit && replica.storage.oldest_needed_lsn(&replica.core) <= middle)
+            let is_linked = replica.core.links_checkpoints && !replica.storage.is_sending(&replica.core, env);
+            let must_release = is_over_limit || (is_long && is_linked);
+            is_cheap || (must_release && replica.storage.oldest_needed_lsn(&replica.core) <= middle)
         };
         let mut due: Vec<(Lsn, GroupId)> = self
             .iter()

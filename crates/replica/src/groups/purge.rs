@@ -3,9 +3,11 @@
 //! ```text
 //! the log continues in a new file -> all groups release the older ones -> those are deleted -> the manifest lists the keyspace
 //! ```
+//! The keyspace `default` may have held those values too. If it is on disk, its spill files are rewritten meanwhile.
+//!
 //! Only the last step is recorded, so a restart repeats the others. The same steps rid the log of a damaged file.
 
-use keypact_catalog::{KeyspaceId, KeyspaceState};
+use keypact_catalog::{DEFAULT_KEYSPACE, KeyspaceId, KeyspaceState};
 use keypact_protocol::Lsn;
 use keypact_shared::api::io::LogLevel;
 use keypact_shared::env::Env;
@@ -16,6 +18,7 @@ use keypact_support::units::MS;
 
 use super::Groups;
 use super::manifest::Manifest;
+use crate::replica::Replica;
 
 const POLL_NS: u64 = 500 * MS;
 /// The pause between requests for checkpoints doubles up to this. A group without a quorum cannot release uncommitted entries.
@@ -41,6 +44,14 @@ pub(super) struct Purge {
     pending: SortedSet<KeyspaceId>,
     covered: SortedSet<KeyspaceId>,
     is_log_damaged: bool,
+}
+
+fn condemn_default_files(groups: &mut Groups, env: &mut Env<'_>) {
+    let is_selected =
+        |replica: &Replica| replica.core.keyspace() == DEFAULT_KEYSPACE && replica.residency.is_on_disk();
+    groups.for_each(env, &is_selected, &mut |replica, _| {
+        replica.core.partition.adjust(|partition| partition.spiller().condemn_files());
+    });
 }
 
 impl Purge {
@@ -90,6 +101,8 @@ impl Purge {
     pub(super) fn advance(&mut self, may_begin: bool, groups: &mut Groups, env: &mut Env<'_>) {
         let now_ns = env.now_ns();
         let is_needed = self.is_needed();
+        let area = env.shared.options.spill_area.as_ref();
+        let has_old_files = area.is_some_and(|area| area.has_condemned_files());
         match &mut self.step {
             Step::AwaitingDriver => return,
             // A full disk needs its recycled files, and has no room for checkpoints.
@@ -97,10 +110,14 @@ impl Purge {
             Step::Idle if may_begin => {
                 self.step = Step::AwaitingDriver;
                 self.covered = self.pending.clone();
+                if !self.covered.is_empty() {
+                    condemn_default_files(groups, env);
+                }
                 env.io.begin_purge();
             }
             Step::Releasing { last, .. }
-                if groups.dropped_before > *last || NodeBug::RepairDropsNeededLog.is_planted() =>
+                if (groups.dropped_before > *last && !has_old_files)
+                    || NodeBug::RepairDropsNeededLog.is_planted() =>
             {
                 self.step = Step::AwaitingDriver;
                 env.io.finish_purge();

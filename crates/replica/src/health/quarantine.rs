@@ -145,6 +145,8 @@ pub struct ReloadPlan {
     pub refused: Refusals,
     /// The index of an unfinished checkpoint, which must be captured again.
     pub capture_at: Option<u64>,
+    /// Whether that checkpoint refers to the spill files.
+    pub links_checkpoint: bool,
 }
 
 type Reloaded = Result<Box<Partition>, String>;
@@ -204,6 +206,7 @@ impl Stop {
             recent: recent.take_while(|entry| entry.index() <= self.through).cloned().collect(),
             refused: core.refused.clone(),
             capture_at: self.capture_at,
+            links_checkpoint: core.links_checkpoints,
         })
     }
 }

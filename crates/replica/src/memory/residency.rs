@@ -122,10 +122,10 @@ impl Residency {
 
     /// Follows the option `STORAGE`. A group never returns to memory, because that change copies the keys into new groups.
     pub(crate) fn follow_policy(&mut self, core: &Core, commands: u64, shared: &mut Shared) {
-        if !self.is_on_disk
-            && shared.options.spill_area.is_some()
-            && shared.catalog.group(core.group).is_some_and(|group| group.policy.is_on_disk())
-        {
+        let is_asked = || shared.catalog.group(core.group).is_some_and(|group| group.policy.is_on_disk());
+        // After a start, the checkpoint can be ahead of the catalog.
+        let has_files = || core.partition().is_some_and(|partition| partition.storage().has_spill_area());
+        if !self.is_on_disk && shared.options.spill_area.is_some() && (is_asked() || has_files()) {
             self.is_on_disk = true;
             self.earlier_commands = commands;
             shared.spills.groups.insert(core.group);
@@ -221,7 +221,7 @@ impl Residency {
         }
     }
 
-    /// A spill goes before a compaction, until half of the files' space is unused.
+    /// A spill goes before a compaction, unless too much of the files' space is unused.
     fn start_write(&mut self, core: &mut Core, env: &mut Env<'_>) {
         let group = core.group;
         let wall_ms = core.context(env.context).wall_ms;

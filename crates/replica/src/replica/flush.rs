@@ -100,7 +100,9 @@ impl Replica {
         if let Some(bytes) = self.core.partition.memory_bytes() {
             let staged_bytes =
                 self.core.partition().map_or(0, |partition| partition.storage().staged_bytes());
-            self.core.adapter.weigh_state(bytes + self.core.feed_bytes() + staged_bytes);
+            self.core
+                .adapter
+                .weigh_state(bytes - self.core.linked_bytes() + self.core.feed_bytes() + staged_bytes);
         }
         if let Some(meta) = self.storage.checkpoints.marks.take_completed(&self.core, env) {
             self.step(Step::Snapshot(SnapshotInput::Checkpointed { meta }), env);
@@ -114,11 +116,11 @@ impl Replica {
         {
             self.step(Step::Compact, env);
         }
-        if self.residency.is_on_disk()
-            && !self.storage.is_replacing_checkpoint()
-            && self.storage.checkpoints.shrinking.take_due(&self.core, env)
-        {
-            self.compact(env);
+        if self.residency.is_on_disk() {
+            self.core.links_checkpoints = env.shared.links_checkpoints();
+            if self.storage.take_shrinking(&self.core, env) {
+                self.rewrite_checkpoint(env);
+            }
         }
         self.account.manage_log(&mut self.core, &mut self.storage, env);
     }

@@ -39,7 +39,7 @@ impl Replica {
         }
     }
 
-    /// Replaces a damaged checkpoint by the state in memory. A protocol requests one only after a new entry, so call it repeatedly.
+    /// Replaces a damaged or outdated checkpoint by the state in memory. A protocol requests one only after a new entry, so call it repeatedly.
     pub fn rewrite_checkpoint(&mut self, env: &mut Env<'_>) {
         if self.storage.checkpoints.is_in_progress() {
             return;

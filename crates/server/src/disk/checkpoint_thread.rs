@@ -10,7 +10,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use keypact_data::internal::spill::{ExpandError, LinkedFiles};
 use keypact_node::Event;
+use keypact_node::internal::CheckpointLinks;
 use keypact_protocol::{GroupId, NodeId, SnapshotChunk};
 use keypact_storage::checkpoint_jobs::{CheckpointJobs, Received};
 use keypact_storage::{Checkpoints, Disk, Folder, RateLimit, StorageError};
@@ -32,7 +34,7 @@ pub(crate) const ANSWERS: usize = 64;
 pub(crate) enum Job {
     Begin { group: GroupId, meta: Bytes },
     Chunk { group: GroupId, bytes: Bytes },
-    Finish { group: GroupId },
+    Finish { group: GroupId, files: Option<LinkedFiles> },
     Read { group: GroupId, to: NodeId, chunk: u32 },
     Incoming { group: GroupId, chunk: SnapshotChunk },
     Delete { group: GroupId },
@@ -62,6 +64,7 @@ impl CheckpointThread {
     /// Starts the thread; at most `bytes_per_second` are written on average. Writing pauses while `directory` is full.
     pub(crate) fn spawn<D>(
         checkpoints: Checkpoints<D>,
+        links: CheckpointLinks,
         folder: Folder<D>,
         directory: Option<PathBuf>,
         bytes_per_second: u64,
@@ -79,6 +82,7 @@ impl CheckpointThread {
         let unfinished = Arc::new(AtomicUsize::new(0));
         let writer = Writer {
             checkpoints: CheckpointJobs::new(checkpoints),
+            links,
             folder,
             directory,
             files: files.clone(),
@@ -156,6 +160,7 @@ impl Drop for CheckpointThread {
 
 struct Writer<D: Disk> {
     checkpoints: CheckpointJobs<D>,
+    links: CheckpointLinks,
     folder: Folder<D>,
     directory: Option<PathBuf>,
     rate: RateLimit,
@@ -241,6 +246,22 @@ impl<D: Disk> Writer<D> {
         }
     }
 
+    /// Reads a chunk of the snapshot that the group's checkpoint stands for.
+    fn read(
+        &mut self,
+        group: GroupId,
+        to: NodeId,
+        number: u32,
+    ) -> Result<Option<SnapshotChunk>, ExpandError<StorageError>> {
+        let checkpoints = &self.checkpoints;
+        if self.links.files(group).is_none() {
+            return checkpoints.read(group, number).map_err(ExpandError::Checkpoint);
+        }
+        let expanded =
+            self.links.read(group, to, number, &mut |index| checkpoints.read_bytes(group, index))?;
+        Ok(expanded.and_then(|(bytes, is_last)| checkpoints.as_snapshot_chunk(group, number, bytes, is_last)))
+    }
+
     fn take(&mut self, job: Job) -> Result<(), StorageError> {
         match job {
             Job::Begin { group, meta } => {
@@ -251,13 +272,15 @@ impl<D: Disk> Writer<D> {
                 self.checkpoints.write(group, &bytes)?;
                 self.answer_at_rate(bytes.len(), Event::CheckpointChunkWanted(group));
             }
-            Job::Finish { group } => {
+            Job::Finish { group, files } => {
+                let files = files.map(|files| self.links.prepare(files)).transpose().map_err(sync_failure)?;
                 self.checkpoints.finish(group)?;
+                self.links.on_replaced(group, files);
                 self.answer(Event::Checkpointed(group));
             }
             Job::Read { group, to, chunk } => {
                 self.reads.fetch_sub(1, Ordering::Relaxed);
-                let chunk = self.checkpoints.read(group, chunk).unwrap_or_else(|error| {
+                let chunk = self.read(group, to, chunk).unwrap_or_else(|error| {
                     // What the node has in memory is sound: it lives on, and writes another.
                     tracing::error!(%group, ?error, "cannot read a checkpoint; writing a new one");
                     self.answer(Event::LogLong(group));
@@ -267,6 +290,9 @@ impl<D: Disk> Writer<D> {
             }
             Job::Incoming { group, chunk } => match self.checkpoints.receive(group, &chunk)? {
                 Received::Written => {
+                    if chunk.last {
+                        self.links.on_replaced(group, None);
+                    }
                     self.answer_at_rate(
                         chunk.bytes.len(),
                         Event::IncomingTaken { group, chunk: chunk.chunk },
@@ -277,6 +303,7 @@ impl<D: Disk> Writer<D> {
             },
             Job::Delete { group } => {
                 self.checkpoints.delete(group)?;
+                self.links.on_replaced(group, None);
                 self.answer_in_order(Event::CheckpointDeleted(group));
             }
             Job::RewriteSmallFiles => {
@@ -290,6 +317,14 @@ impl<D: Disk> Writer<D> {
             }
         }
         Ok(())
+    }
+}
+
+fn sync_failure(reason: String) -> StorageError {
+    StorageError::Io {
+        operation: "sync",
+        file: String::from("a spill file"),
+        source: io::Error::other(reason),
     }
 }
 

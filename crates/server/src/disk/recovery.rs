@@ -3,7 +3,8 @@
 use std::sync::mpsc::sync_channel;
 use std::sync::{Mutex, PoisonError};
 
-use keypact_node::internal::CheckpointLoad;
+use keypact_data::internal::spill::FoundFiles;
+use keypact_node::internal::{CheckpointLinks, CheckpointLoad};
 use keypact_node::{Node, NodeOptions, NodeRecovery, StartError};
 use keypact_protocol::Incarnation;
 use keypact_storage::{
@@ -18,6 +19,9 @@ pub(crate) struct Opened {
     pub(crate) node: Node,
     pub(crate) recovered: Recovered<FileDisk>,
     pub(crate) checkpoints: Checkpoints<FileDisk>,
+    pub(crate) links: CheckpointLinks,
+    /// The spill files of earlier runs. Those that no checkpoint names are deleted only if the node runs.
+    pub(crate) found_files: FoundFiles,
     pub(crate) folder: Folder<FileDisk>,
     pub(crate) witness: Witness<FileDisk>,
     pub(crate) disk: FileDisk,
@@ -144,7 +148,7 @@ pub(crate) fn recover(
     let began_ns = clock::now_ns();
     let had_log = folder.expect_log()?;
     let bad = |source| ServeError::Recovery { folder: settings.folder.display().to_string(), source };
-    super::spill::configure(&mut options, disk)?;
+    let found_files = super::spill::configure(&mut options, disk)?;
     let mut recovery = NodeRecovery::begin_with(options, random::number()).map_err(bad)?;
     let witness = Witness::open(disk.clone())?;
     let checkpoints = Checkpoints::open(disk.clone())?;
@@ -169,6 +173,7 @@ pub(crate) fn recover(
         tracing::info!("reading the log again, because some entries could not be applied early");
     };
     let durable = recovered.wal.durable();
+    let links = recovery.take_links();
     let node = recovery.finish(durable).map_err(bad)?;
     assert!(durable == recovered.wal.written(), "what was recovered is durable");
     folder.log_was_made()?;
@@ -185,5 +190,5 @@ pub(crate) fn recover(
     if let Some(reason) = disk.direct_io_fallback() {
         tracing::info!(reason, "direct I/O is unavailable: the log is written through the page cache");
     }
-    Ok(Opened { node, recovered, checkpoints, folder, witness, disk: disk.clone() })
+    Ok(Opened { node, recovered, checkpoints, links, found_files, folder, witness, disk: disk.clone() })
 }

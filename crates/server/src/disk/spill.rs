@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::sync::OnceLock;
 use std::sync::mpsc::{Sender, channel};
 
-use keypact_data::internal::spill::{SpillArea, SpillDisk};
+use keypact_data::internal::spill::{FoundFiles, SpillArea, SpillDisk};
 use keypact_node::NodeOptions;
 use keypact_storage::{FileDisk, SpillFiles, StorageError};
 
@@ -19,14 +19,14 @@ struct Files {
     removals: OnceLock<Sender<u32>>,
 }
 
-/// Deletes the files of earlier runs.
-pub(super) fn configure(options: &mut NodeOptions, disk: &FileDisk) -> Result<(), StorageError> {
-    let files =
-        Files { files: SpillFiles::open(disk.without_lock()?, random::number())?, removals: OnceLock::new() };
+/// Deletes the temporary files of earlier runs, and returns the others.
+pub(super) fn configure(options: &mut NodeOptions, disk: &FileDisk) -> Result<FoundFiles, StorageError> {
+    let (files, kept) = SpillFiles::open(disk.without_lock()?, random::number())?;
+    let files = Files { files, removals: OnceLock::new() };
     options.resident_value_bytes = std::env::var(RESIDENT_BYTES).ok().and_then(|text| text.parse().ok());
     options.resident_buffer_bytes = options.resident_value_bytes;
-    options.spill_area = Some(SpillArea::new(Box::new(files), options.resident_value_bytes.is_some()));
-    Ok(())
+    let area = SpillArea::new(Box::new(files), options.resident_value_bytes.is_some());
+    Ok(options.spill_area.insert(area).begin_start(kept, random::number() as u32))
 }
 
 fn remove(files: &SpillFiles<FileDisk>, file: u32) {
@@ -42,6 +42,14 @@ impl SpillDisk for Files {
 
     fn read(&self, file: u32, offset: u64, into: &mut [u8]) -> Result<(), String> {
         self.files.read(file, offset, into).map_err(|error| error.to_string())
+    }
+
+    fn sync(&self, file: u32, length: u64) -> Result<u64, String> {
+        self.files.sync(file, length).map_err(|error| error.to_string())
+    }
+
+    fn keep(&self, files: &[u32]) -> Result<(), String> {
+        self.files.keep(files).map_err(|error| error.to_string())
     }
 
     fn remove(&self, file: u32) {

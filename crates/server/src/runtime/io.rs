@@ -221,7 +221,15 @@ impl NodeIo for Io {
     }
 
     fn checkpoint_finish(&mut self, group: GroupId) {
-        self.checkpoints.ask(Job::Finish { group });
+        self.checkpoints.ask(Job::Finish { group, files: None });
+    }
+
+    fn checkpoint_finish_linked(
+        &mut self,
+        group: GroupId,
+        files: keypact_data::internal::spill::LinkedFiles,
+    ) {
+        self.checkpoints.ask(Job::Finish { group, files: Some(files) });
     }
 
     fn checkpoint_read(&mut self, group: GroupId, to: NodeId, chunk: u32) {

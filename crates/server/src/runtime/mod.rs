@@ -160,13 +160,14 @@ fn assemble(
     identity: Identity,
     tls: Option<Arc<Tls>>,
 ) -> Result<Assembled, ServeError> {
-    let Opened { node, recovered, checkpoints, folder, witness, disk } = opened;
+    let Opened { node, recovered, checkpoints, links, found_files, folder, witness, disk } = opened;
+    found_files.release();
     let (credentials, news) = (credentials(&identity, &node), Arc::new(Notify::new()));
     let log = LogThread::spawn(recovered.wal, news.clone()).map_err(system("start the log thread"))?;
     let unlocked_disk = disk.without_lock()?;
     let stored = disk::stored::Stored { disk: unlocked_disk.clone(), log: log.extent() };
     let (threads, [checkpoint_answers, feed_answers]) =
-        spawn_disk_threads(checkpoints, folder, disk, &settings)?;
+        spawn_disk_threads(checkpoints, links, folder, disk, &settings)?;
     let (checkpoints, mut feed_files) = threads;
     let scrubber =
         disk::scrub::Scrubber::spawn(unlocked_disk, log.extent(), feed_files.extents.clone(), &options)
@@ -295,13 +296,14 @@ fn conclude(
 /// Starts the checkpoint thread and the feed thread. Also returns the channels of their answers.
 fn spawn_disk_threads(
     checkpoints: Checkpoints<FileDisk>,
+    links: keypact_node::internal::CheckpointLinks,
     folder: Folder<FileDisk>,
     disk: FileDisk,
     settings: &Settings,
 ) -> Result<(DiskThreads, [mpsc::Receiver<disk::Answer>; 2]), ServeError> {
     let (answers, checkpoint_answers) = mpsc::channel(disk::ANSWERS);
     let (directory, rate) = (Some(settings.folder.clone()), settings.limits.checkpoint_bytes_per_second);
-    let checkpoints = CheckpointThread::spawn(checkpoints, folder, directory, rate, answers)
+    let checkpoints = CheckpointThread::spawn(checkpoints, links, folder, directory, rate, answers)
         .map_err(system("start the checkpoint thread"))?;
     let (answers, feed_answers) = mpsc::channel(disk::ANSWERS);
     let feed_files = FeedThread::spawn(disk, answers).map_err(system("start the feed thread"))?;

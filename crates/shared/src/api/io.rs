@@ -84,6 +84,15 @@ pub trait NodeIo {
     fn checkpoint_chunk(&mut self, group: GroupId, chunk: Bytes);
     /// Makes the checkpoint durable. Answered by `Checkpointed`.
     fn checkpoint_finish(&mut self, group: GroupId);
+    /// The same for a checkpoint that refers to these spill files. Only a driver that has given the node a spill area gets one.
+    #[doc(hidden)]
+    fn checkpoint_finish_linked(
+        &mut self,
+        group: GroupId,
+        _files: keypact_data::internal::spill::LinkedFiles,
+    ) {
+        unreachable!("the driver has spill files, but cannot keep those of {group}");
+    }
     /// Reads a chunk of the newest durable checkpoint. Answered by `CheckpointRead`.
     fn checkpoint_read(&mut self, group: GroupId, to: NodeId, chunk: u32);
     /// Deletes the group's checkpoint, if any, and abandons unfinished ones. Answered by `CheckpointDeleted`.

@@ -159,6 +159,17 @@ impl Shared {
         self.used_memory + self.spills.cold_bytes
     }
 
+    /// Whether the checkpoints of disk keyspaces refer to their spill files.
+    pub fn links_checkpoints(&self) -> bool {
+        self.catalog.supports(Feature::LinkedCheckpoints)
+            && Feature::LinkedCheckpoints.is_in(self.peers.directory_version())
+    }
+
+    /// About what the checkpoints of all local replicas have to write.
+    pub fn checkpoint_bytes(&self) -> u64 {
+        if self.links_checkpoints() { self.used_memory } else { self.stored_bytes() }
+    }
+
     /// Sends a frame by the end of the turn.
     #[inline]
     pub fn send(&mut self, to: NodeId, traffic: Traffic, frame: PeerFrame, io: &mut dyn NodeIo) {

@@ -20,8 +20,18 @@ use crate::{cluster, health};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The beginnings of the names of a node's files. Without `format` the rest counts as damaged, so an interrupted move is repeated.
-const NODE_FILES: [&str; 9] =
-    ["format", "log.", "inventory", "witness", "wal-", "spare-", "checkpoint-", "feed-", "identity"];
+const NODE_FILES: [&str; 10] = [
+    "format",
+    "log.",
+    "inventory",
+    "witness",
+    "wal-",
+    "spare-",
+    "checkpoint-",
+    "spill-",
+    "feed-",
+    "identity",
+];
 
 /// Returns false if the process was told to stop meanwhile.
 pub(super) fn run(mut config: Config, old: &Identity, is_stopped: &AtomicBool) -> Result<bool, Failure> {

@@ -50,6 +50,16 @@ impl Slot {
         self.parts().1.len()
     }
 
+    /// The encoding of a stub.
+    pub(crate) fn stored_stub(&self) -> &[u8] {
+        self.parts().1
+    }
+
+    /// The entry of a value on disk, from its [stored stub](Slot::stored_stub). Returns `None` if that is malformed.
+    pub(crate) fn of_stored_stub(key: &[u8], stub: &[u8], deadline: Option<u64>) -> Option<Slot> {
+        Stub::is_valid_on_disk(stub).then(|| Slot::new(key, STUB, &[stub], None, deadline))
+    }
+
     /// The image of a stub, whose value must be in memory.
     #[cold]
     pub(super) fn inline_image(&self) -> &[u8] {

@@ -17,6 +17,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use keypact_protocol::Bug;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::linked::LinkWriter;
 use crate::containers::{packed, tail};
 use crate::store::contents::{Contents, is_huge};
 use crate::store::garbage::Garbage;
@@ -31,7 +32,7 @@ use crate::values::spec::Index;
 
 pub(crate) const HEADER_BYTES: usize = 17;
 pub(crate) const STRING: u8 = 1;
-const ITEMS: u8 = 2;
+pub(super) const ITEMS: u8 = 2;
 pub(crate) const INDEX: u8 = 3;
 pub(crate) const SECTION: u8 = 4;
 pub(crate) const FIELD_DEADLINES: u8 = 5;
@@ -39,7 +40,7 @@ pub(crate) const PACKED: u8 = 0x10;
 pub(crate) const PAGED: u8 = 0x20;
 
 /// A record of items ends with the first item that reaches this size, or the size of the key that it repeats.
-const ITEMS_BYTES: usize = 32 * 1024;
+pub(super) const ITEMS_BYTES: usize = 32 * 1024;
 /// Larger entries are encoded one record at a time, after the rest of their bucket.
 const SMALL_ENTRY_BYTES: u64 = 1024;
 
@@ -77,17 +78,27 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn encode_without_value(self, out: &mut BytesMut) {
+        self.encode_head(self.value.len(), out);
+    }
+
+    /// Encodes all that precedes a value of this length.
+    pub(super) fn encode_head(self, value_bytes: usize, out: &mut BytesMut) {
         out.put_u8(self.tag);
         out.put_u32_le(u32::try_from(self.key.len()).expect("a key has less than 4 GiB"));
-        out.put_u32_le(u32::try_from(self.value.len()).expect("an element has less than 4 GiB"));
+        out.put_u32_le(u32::try_from(value_bytes).expect("an element has less than 4 GiB"));
         out.put_u64_le(self.number);
         out.extend_from_slice(self.key);
     }
 
     /// The state hash is the sum of these. For a string it is the hash that version 1 snapshots end with.
     pub(crate) fn hash(self) -> u64 {
+        xxh3_64_with_seed(self.value, self.hash_seed())
+    }
+
+    /// The seed with which the value is hashed.
+    pub(super) fn hash_seed(self) -> u64 {
         let seed = xxh3_64_with_seed(self.key, self.number.wrapping_add(u64::from(self.number != 0)));
-        xxh3_64_with_seed(self.value, seed ^ u64::from(self.tag ^ STRING))
+        seed ^ u64::from(self.tag ^ STRING)
     }
 
     /// Whether this adds items to an entry that an earlier record started.
@@ -175,7 +186,7 @@ pub(crate) fn whole_tag(slot: &Slot) -> u8 {
 }
 
 /// The tag of the records that hold a collection's index.
-fn index_tag(kind: Kind) -> u8 {
+pub(super) fn index_tag(kind: Kind) -> u8 {
     if kind.spec().layout.index == Index::Deadlines { FIELD_DEADLINES } else { INDEX }
 }
 
@@ -233,6 +244,8 @@ pub(crate) struct Records {
     /// Entries completed.
     pub(super) entries: usize,
     pub(crate) hash_sum: u64,
+    /// If it is set, the records refer to the values on disk.
+    pub(super) links: Option<LinkWriter>,
 }
 
 impl Records {
@@ -287,7 +300,11 @@ impl Records {
                 garbage.add_clone(core::mem::replace(&mut slot, flat));
             }
             let shared = || (slot.paged().is_none() && !slot.is_small()).then(|| slot.value());
-            let step = || emit_record(&slot, offset, &mut |record| emit(record, shared()));
+            let links = self.links.as_mut().filter(|_| offset > 0 && LinkWriter::takes_runs_of(&slot));
+            let step = || match links {
+                Some(links) => links.emit_stretch(&slot, offset, &mut |record| emit(record, None)),
+                None => emit_record(&slot, offset, &mut |record| emit(record, shared())),
+            };
             // A step that waits for runs is repeated.
             let repeated = Some(offset).filter(|_| !Bug::WalkSkipsRun.is_planted());
             match self.walk.cold.attempt(slot.has_runs(), step).unwrap_or(repeated) {
@@ -307,7 +324,10 @@ impl Records {
         let mut stubs = Vec::new();
         self.walk.step(live, garbage, &mut |slots| {
             for &slot in slots.chunks(PREFETCH).inspect(|slots| slot::prefetch(slots)).flatten() {
-                if slot.is_cold() {
+                if let Some(links) = self.links.as_mut().filter(|_| slot.is_cold()) {
+                    links.emit_stub(slot, &mut |record| emit(record, None));
+                    self.entries += 1;
+                } else if slot.is_cold() {
                     stubs.push(slot.clone());
                 } else if slot.paged().is_some() || slot.is_stub() || slot.payload_bytes() > SMALL_ENTRY_BYTES
                 {

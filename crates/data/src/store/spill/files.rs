@@ -4,12 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::containers::tree::runs::RunFiles;
-use crate::disk::area::{File, SpillArea};
+use crate::disk::SpillArea;
+use crate::disk::file::File;
 use crate::store::residency::Residency;
 use crate::store::stub::Position;
 
+/// Files are compacted while over this fraction of their space is unused, and before any spill while over the second is.
+pub(super) const WASTE_DIVISOR: u64 = 5;
+pub(super) const URGENT_WASTE_DIVISOR: u64 = 4;
+
 struct Entry {
     file: Arc<File>,
+    /// Its size, without the padding that syncs have added in this run.
     bytes: u64,
     /// Values are written in the order of the table, so most of a file's keys closely follow this rank.
     first_rank: u64,
@@ -28,7 +34,7 @@ pub(crate) struct Files {
     /// The values that commands have read by themselves since the node last asked, and their size.
     pub(super) blocking_reads: (u64, u64),
     /// The runs of large collections, which have files of their own.
-    pub(super) runs: Arc<RunFiles>,
+    pub(crate) runs: Arc<RunFiles>,
     /// The key whose collection was last sealed, and may have much more to seal.
     pub(super) last_sealed: Option<Vec<u8>>,
 }
@@ -49,9 +55,18 @@ impl Files {
     }
 
     pub(crate) fn holds(&self, at: Position) -> bool {
-        self.entries
-            .get(&at.file)
-            .is_some_and(|entry| u64::from(at.offset) + u64::from(at.length) <= entry.bytes)
+        let end = u64::from(at.offset) + u64::from(at.length);
+        // A file of an earlier run may have been cut short.
+        self.get(at.file).is_some_and(|file| end <= file.len_bytes() || file.is_from_earlier_run())
+    }
+
+    /// Adds a file that a checkpoint refers to, at a key of this rank. Nothing is appended to it.
+    pub(crate) fn adopt(&mut self, file: Arc<File>, rank: u64) {
+        self.entries.entry(file.id).or_insert_with(|| Entry {
+            bytes: file.len_bytes(),
+            file,
+            first_rank: rank,
+        });
     }
 
     pub(super) fn get(&self, id: u32) -> Option<&Arc<File>> {
@@ -66,23 +81,27 @@ impl Files {
         self.entries.values().map(|entry| entry.bytes).sum()
     }
 
-    /// Returns the file and the offset for values that begin at `rank`.
-    pub(super) fn begin_write(&mut self, rank: u64) -> (Arc<File>, u64) {
+    /// Returns the file for values that begin at `rank`.
+    pub(super) fn begin_write(&mut self, rank: u64) -> Arc<File> {
         assert!(!core::mem::replace(&mut self.is_writing, true), "a partition has one write at a time");
+        self.open.take_if(|id| self.entries[id].file.is_condemned());
         let id = *self.open.get_or_insert_with(|| {
             let file = self.area.new_file();
             let id = file.id;
             self.entries.insert(id, Entry { file, bytes: 0, first_rank: rank });
             id
         });
-        (Arc::clone(&self.entries[&id].file), self.entries[&id].bytes)
+        Arc::clone(&self.entries[&id].file)
     }
 
-    /// Takes the file's new size, or `None` if the write has failed. Returns false if the write was that of another partition.
-    pub(super) fn end_write(&mut self, file: &File, bytes: Option<u64>) -> bool {
-        let Some(entry) = self.entries.get_mut(&file.id) else { return false };
-        (entry.bytes, self.is_writing) = (bytes.unwrap_or(entry.bytes), false);
-        if bytes.is_none_or(|bytes| bytes >= self.area.full_file_bytes(self.total_bytes())) {
+    /// Takes the size of a write, or `None` if it has failed. Returns false if the write was that of another partition.
+    pub(super) fn end_write(&mut self, file: &File, written_bytes: Option<u64>) -> bool {
+        let is_own = self.is_writing && self.open == Some(file.id);
+        let Some(entry) = self.entries.get_mut(&file.id).filter(|_| is_own) else { return false };
+        self.is_writing = false;
+        entry.bytes += written_bytes.unwrap_or(0);
+        let bytes = entry.bytes;
+        if written_bytes.is_none() || bytes >= self.area.full_file_bytes(self.total_bytes()) {
             self.open = None;
         }
         true
@@ -97,22 +116,36 @@ impl Files {
         let is_unused = |id: u32| !residency.live_bytes.contains_key(&id) && written != Some(id);
         self.open.take_if(|id| is_unused(*id));
         self.compaction.take_if(|(id, _)| is_unused(*id));
-        self.entries.extract_if(.., |id, _| is_unused(*id)).map(|(_, entry)| entry.file).collect()
+        let unused = self.entries.extract_if(.., |id, _| is_unused(*id)).map(|(_, entry)| entry.file);
+        unused.inspect(|file| self.runs.retired().add(file)).collect()
     }
 
     /// Whether over `1 / divisor` of the files' space is unused.
     pub(super) fn is_wasteful(&self, divisor: u64, residency: &Residency) -> bool {
         let total = self.total_bytes();
-        total - residency.live_bytes.values().sum::<u64>() > (total / divisor).max(self.area.file_bytes_min())
+        total.saturating_sub(residency.live_bytes.values().sum())
+            > (total / divisor).max(self.area.file_bytes_min())
+    }
+
+    /// Whether a [condemned](File::condemn) file still holds whole values.
+    pub(super) fn has_condemned(&self) -> bool {
+        self.area.has_condemned_files() && self.all().any(|file| file.is_condemned())
+    }
+
+    /// Has all files rewritten, and those that only a checkpoint keeps deleted.
+    pub(super) fn condemn_all(&self) {
+        let others = self.runs.files().chain(self.runs.retired().existing());
+        self.all().cloned().chain(others).for_each(|file| file.condemn());
     }
 
     /// The file to compact, and where to look for its values. A compaction continues until its file is unused.
     pub(super) fn next_compaction(&mut self, residency: &Residency) -> Option<(u32, u64)> {
-        if self.compaction.is_none() && self.is_wasteful(3, residency) {
-            let used = |(id, entry): &(&u32, &Entry)| {
-                (residency.live_bytes.get(id).unwrap_or(&0) << 10) / entry.bytes.max(1)
+        if self.compaction.is_none() && (self.is_wasteful(WASTE_DIVISOR, residency) || self.has_condemned()) {
+            let order = |(id, entry): &(&u32, &Entry)| {
+                let used_share = (residency.live_bytes.get(id).unwrap_or(&0) << 10) / entry.bytes.max(1);
+                (!entry.file.is_condemned(), used_share)
             };
-            let (id, entry) = self.entries.iter().min_by_key(used)?;
+            let (id, entry) = self.entries.iter().min_by_key(order)?;
             self.open.take_if(|open| open == id);
             self.compaction = Some((*id, entry.first_rank));
         }

@@ -13,7 +13,7 @@ use crate::Command;
 use crate::account::meter;
 use crate::command::refusal::{TOO_LARGE, TOO_MANY_RUNS};
 use crate::containers::tree::runs::{HeldRun, Run};
-use crate::disk::area::{File, ReadFailed};
+use crate::disk::file::{File, ReadFailed};
 use crate::store::eviction::age_ms;
 use crate::store::slot::Slot;
 use crate::store::spill::Spiller;
@@ -63,7 +63,7 @@ pub struct Loaded {
 }
 
 impl Load {
-    pub(super) fn new<'a>(
+    pub(crate) fn new<'a>(
         stubs: impl IntoIterator<Item = Slot>,
         find: impl Fn(u32) -> Option<&'a Arc<File>>,
     ) -> Load {

@@ -6,8 +6,8 @@
 //!           ◀─────────────────────────────────────────────────────               ◀┘ is left in sparse files
 //!            Load: a job reads what a command or a walk needs
 //! ```
-//! Spill files extend memory, as swap space does. Recovery ignores them: the checkpoint and the log still have
-//! everything. Each job is planned from the partition, runs without it, and is installed only for the entries that have not changed.
+//! A [linked checkpoint](crate::store::snapshot::linked) refers to the files, which are then the only copy of their values on the node.
+//! Each job is planned from the partition, runs without it, and is installed only for the entries that have not changed.
 //!
 //! A large collection has no stub. It stays in the table, and its pages leave in [runs](crate::containers::tree::runs).
 //!
@@ -26,6 +26,7 @@ mod probe;
 pub(crate) mod read_ahead;
 mod rehearsal;
 mod runs;
+mod string_reader;
 mod sweep;
 mod write;
 
@@ -34,6 +35,7 @@ pub(crate) use self::load::UNREADABLE;
 pub use self::load::{Load, Loaded, PinnedFiles};
 pub use self::needs::Needs;
 pub(crate) use self::rehearsal::touch_reach;
+pub(crate) use self::string_reader::StringReader;
 pub(crate) use self::sweep::Arrivals;
 pub use self::write::{Spill, Spilled};
 use crate::containers::tree::runs::RunFiles;
@@ -88,6 +90,11 @@ impl Store {
         }
     }
 
+    /// A snapshot begins, whose checkpoint will free the files that are unused now.
+    pub(crate) fn forget_retired_files(&mut self) {
+        self.spill.iter().for_each(|files| files.runs.retired().clear());
+    }
+
     #[inline(always)]
     pub(crate) fn storage(&self) -> Storage<'_> {
         Storage { store: self }
@@ -104,6 +111,21 @@ impl<'a> Storage<'a> {
     /// See [`SpillArea::failure`].
     pub fn spill_failure(&self) -> Option<&'a str> {
         self.store.spill.as_ref()?.area.failure()
+    }
+
+    /// The size of the files that it has stopped using since its last snapshot began, and that still exist.
+    pub fn retired_file_bytes(&self) -> u64 {
+        self.store.spill.as_ref().map_or(0, |files| files.runs.retired().bytes())
+    }
+
+    /// Whether one of those files is [condemned](Spiller::condemn_files), and no condemned file is still in use.
+    pub fn has_retired_all_condemned(&self) -> bool {
+        self.store.spill.as_ref().is_some_and(|files| {
+            files.area.has_condemned_files()
+                && !files.has_condemned()
+                && !files.runs.has_condemned()
+                && files.runs.retired().existing().iter().any(|file| file.is_condemned())
+        })
     }
 
     /// Whether any value is on disk.
@@ -150,7 +172,12 @@ impl Spiller<'_> {
         self.store.allow_spills(area);
     }
 
-    /// Deletes the files that no key refers to, once the walks in progress have ended.
+    /// Has compactions move all values to new files, so that the deleted ones leave the disk with the old files.
+    pub fn condemn_files(&mut self) {
+        self.store.spill.iter().for_each(|files| files.condemn_all());
+    }
+
+    /// Gives up the files that no key refers to, once the walks in progress have ended.
     pub fn release_spill_files(&mut self) {
         let store = &mut *self.store;
         assert!(!store.is_evaluating(), "an undo log may refer to any file");

@@ -11,7 +11,7 @@ use super::files::Files;
 use super::load::{Load, Loaded};
 use crate::containers::tree::runs::access::{self, Miss};
 use crate::containers::tree::runs::{HeldRun, Run};
-use crate::disk::area::File;
+use crate::disk::file::File;
 use crate::store::Store;
 use crate::store::slot::Slot;
 use crate::store::spill::Spiller;

@@ -7,6 +7,7 @@
 
 use smallvec::SmallVec;
 
+use super::files::{URGENT_WASTE_DIVISOR, WASTE_DIVISOR};
 use super::write::{Spill, Spilled};
 use crate::store::eviction::age_ms;
 use crate::store::residency::spillable_bytes;
@@ -190,11 +191,13 @@ impl Arrivals {
 }
 
 impl<'a> Storage<'a> {
-    /// Whether over a third of the spill files is unused, or with `is_urgent` over half. It takes time in proportion to their number.
+    /// Whether the spill files should be compacted, or with `is_urgent` even before a spill. It takes time in proportion to their number.
     pub fn needs_compaction(&self, is_urgent: bool) -> bool {
         let Some(files) = &self.store.spill else { return false };
-        let divisor = if is_urgent { 2 } else { 3 };
-        (files.compaction.is_some() && !is_urgent)
+        let divisor = if is_urgent { URGENT_WASTE_DIVISOR } else { WASTE_DIVISOR };
+        let has_other_work =
+            || files.compaction.is_some() || files.has_condemned() || files.runs.has_condemned();
+        (!is_urgent && has_other_work())
             || files.is_wasteful(divisor, &self.store.contents.residency)
             || files.runs.is_wasteful(divisor)
     }
@@ -212,7 +215,7 @@ impl Spiller<'_> {
         self.release_spill_files();
         let store = &mut *self.store;
         let files = store.spill.as_mut().filter(|files| !files.is_writing)?;
-        if files.runs.is_wasteful(3) {
+        if files.runs.is_wasteful(WASTE_DIVISOR) || files.runs.has_condemned() {
             return Some(Spill::compacting(&files.runs));
         }
         let (file, rank) = files.next_compaction(&store.contents.residency)?;
@@ -233,12 +236,24 @@ impl Spiller<'_> {
     /// # Errors
     /// The text of a failed write.
     pub fn spill_down_to(&mut self, bytes: u64) -> Result<(), String> {
+        self.write_until(bytes, true)
+    }
+
+    /// Spills all values that can leave memory, and compacts nothing. It blocks.
+    ///
+    /// # Errors
+    /// The text of a failed write.
+    pub fn spill_all(&mut self) -> Result<(), String> {
+        self.write_until(0, false)
+    }
+
+    fn write_until(&mut self, bytes: u64, compacts: bool) -> Result<(), String> {
         let mut empty_steps = 0;
         while empty_steps <= self.store.contents.len() / VISITED_MAX
             && self.store.spill.as_ref().is_some_and(|files| files.area.failure().is_none())
         {
             let step = match self.store.storage().occupancy().spillable_bytes.saturating_sub(bytes) {
-                0 if self.store.storage().needs_compaction(false) => self.plan_compaction(),
+                0 if compacts && self.store.storage().needs_compaction(false) => self.plan_compaction(),
                 0 => break,
                 surplus_bytes => self.store.plan_spill(surplus_bytes, 0),
             };

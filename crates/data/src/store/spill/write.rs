@@ -2,6 +2,7 @@
 //!
 //! Each [image](crate::store::image) follows a checksum that depends on its position, so bytes from another place never pass for it.
 
+use core::ops::Range;
 use std::sync::Arc;
 
 use keypact_protocol::Bug;
@@ -9,15 +10,19 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::load::Load;
 use crate::containers::tree::runs::RunFiles;
-use crate::disk::area::File;
+use crate::disk::file::File;
 use crate::store::slot::Slot;
 use crate::store::stub::{Body, Position};
 use crate::store::{Store, image};
 
 pub(super) const CHECKSUM_BYTES: usize = 8;
 
+pub(super) fn checksum_seed(at: Position) -> u64 {
+    u64::from(at.file) << 32 | u64::from(at.offset)
+}
+
 pub(super) fn checksum(at: Position, image: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    xxh3_64_with_seed(image, u64::from(at.file) << 32 | u64::from(at.offset)).to_le_bytes()
+    xxh3_64_with_seed(image, checksum_seed(at)).to_le_bytes()
 }
 
 /// What an entry must still be for its new stub to be valid.
@@ -47,10 +52,9 @@ pub struct Spilled {
     runs: Result<(), String>,
 }
 
-/// Whole values, and their place at the end of a file.
+/// Whole values, and the file that they go to.
 struct Append {
     file: Arc<File>,
-    offset: u64,
     values: Vec<Slot>,
     /// The values that a compaction moves.
     moved: Load,
@@ -58,7 +62,7 @@ struct Append {
 
 struct Appended {
     file: Arc<File>,
-    /// The new size of the file.
+    /// The size of the write.
     bytes: Result<u64, String>,
     stubs: Vec<(Origin, Slot)>,
 }
@@ -94,30 +98,39 @@ impl Append {
     fn run(self) -> Appended {
         let mut buffer =
             Vec::with_capacity((self.freed_bytes() + self.moved.bytes()) as usize + 16 * self.values.len());
-        let Append { file, offset, values, moved } = self;
-        let mut append = |value: &Slot| {
+        let Append { file, values, moved } = self;
+        let moved = moved.run().values.into_iter().map(|(from, value)| (Some(from), value));
+        let mut encoded = Vec::new();
+        for (from, value) in moved.chain(values.into_iter().map(|value| (None, value))) {
             let start = buffer.len();
             buffer.extend_from_slice(&[0; CHECKSUM_BYTES]);
-            image::encode(value, &mut buffer);
-            let [offset, length] = [offset as usize + start, buffer.len() - start]
-                .map(|bytes| u32::try_from(bytes).expect("a file has less than 4 GiB"));
-            let (at, (sum, image)) =
-                (Position { file: file.id, offset, length }, buffer[start..].split_at_mut(CHECKSUM_BYTES));
-            sum.copy_from_slice(&checksum(at, image));
-            value.to_stub(Body::OnDisk(at))
-        };
-        let mut stubs: Vec<_> = moved
-            .run()
-            .values
-            .into_iter()
-            .map(|(from, value)| (Origin::Disk(from), append(&value)))
-            .collect();
-        for value in values {
-            let stub = append(&value);
-            stubs.push((Origin::Memory(value), stub));
+            image::encode(&value, &mut buffer);
+            encoded.push((from, value, start..buffer.len()));
         }
-        let written = if buffer.is_empty() { Ok(()) } else { file.append(offset, &buffer) };
-        Appended { bytes: written.map(|()| offset + buffer.len() as u64), file, stubs }
+        if encoded.is_empty() {
+            return Appended { file, bytes: Ok(0), stubs: Vec::new() };
+        }
+        let position = |offset: u64, range: &Range<usize>| {
+            let [offset, length] = [offset as usize + range.start, range.len()]
+                .map(|bytes| u32::try_from(bytes).expect("a file has less than 4 GiB"));
+            Position { file: file.id, offset, length }
+        };
+        let bytes = buffer.len() as u64;
+        // A sync pads the file, so the offset is known only during the write.
+        let written = file.append_with(|offset| {
+            for (.., range) in &encoded {
+                let (sum, image) = buffer[range.clone()].split_at_mut(CHECKSUM_BYTES);
+                sum.copy_from_slice(&checksum(position(offset, range), image));
+            }
+            &buffer
+        });
+        let offset = *written.as_ref().unwrap_or(&0);
+        let to_stub = |(from, value, range): (Option<Position>, Slot, Range<usize>)| {
+            let stub = value.to_stub(Body::OnDisk(position(offset, &range)));
+            (from.map_or(Origin::Memory(value), Origin::Disk), stub)
+        };
+        let stubs = encoded.into_iter().map(to_stub).collect();
+        Appended { bytes: written.map(|_| bytes), file, stubs }
     }
 }
 
@@ -141,8 +154,8 @@ impl Store {
     fn begin_append(&mut self, entries: Vec<Slot>) -> Option<Append> {
         let rank = self.locate(entries.first()?.key()).rank();
         let (stubs, values): (Vec<_>, _) = entries.into_iter().partition(Slot::is_cold);
-        let (file, offset) = self.spill.as_mut()?.begin_write(rank);
-        Some(Append { file, offset, values, moved: self.load_of(stubs) })
+        let file = self.spill.as_mut()?.begin_write(rank);
+        Some(Append { file, values, moved: self.load_of(stubs) })
     }
 
     pub(crate) fn finish_spill(&mut self, spilled: Spilled) {

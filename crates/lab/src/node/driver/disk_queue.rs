@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use keypact_data::internal::spill::{LinkedFiles, NamedFiles};
 use keypact_protocol::{GroupId, NodeId, SnapshotChunk};
 
 #[derive(Debug)]
@@ -18,10 +19,19 @@ pub(super) enum Job {
 #[derive(Debug)]
 pub(super) enum CheckpointJob {
     ChunkWanted(GroupId),
-    Finish(GroupId),
+    /// The spill files of a linked checkpoint become durable. It is then finished by a job of its own.
+    KeepFiles(GroupId, LinkedFiles),
+    Finish(GroupId, Option<NamedFiles>),
     Delete(GroupId),
-    Read { group: GroupId, to: NodeId, chunk: u32 },
-    Incoming { group: GroupId, chunk: SnapshotChunk },
+    Read {
+        group: GroupId,
+        to: NodeId,
+        chunk: u32,
+    },
+    Incoming {
+        group: GroupId,
+        chunk: SnapshotChunk,
+    },
 }
 
 impl Job {
@@ -38,7 +48,8 @@ impl CheckpointJob {
     fn group(&self) -> GroupId {
         match *self {
             CheckpointJob::ChunkWanted(group)
-            | CheckpointJob::Finish(group)
+            | CheckpointJob::KeepFiles(group, _)
+            | CheckpointJob::Finish(group, _)
             | CheckpointJob::Delete(group) => group,
             CheckpointJob::Read { group, .. } | CheckpointJob::Incoming { group, .. } => group,
         }

@@ -1,10 +1,11 @@
-//! A node's spill files, on a simulated disk of their own. It checks that the node never waits for them on its main thread.
+//! A node's spill files, on its simulated disk. It checks that the node never waits for them on its main thread.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use keypact_data::internal::spill::{SpillArea, SpillDisk};
-use keypact_storage::{MemoryDisk, SpillFiles};
+use keypact_data::internal::spill::{FoundFiles, SpillArea, SpillDisk};
+use keypact_node::NodeOptions;
+use keypact_storage::{MemoryDisk, SpillFiles, StorageError};
 
 /// One write in so many fails once the node runs, after half of its bytes.
 const WRITES_PER_FAILURE: u64 = 61;
@@ -40,12 +41,22 @@ struct Files {
     writes: AtomicU64,
 }
 
-/// The files of one boot.
-pub(super) fn area(seed: u64) -> SpillArea {
+/// Gives the node a spill area if its options or its directory call for one, and returns the files of earlier boots.
+pub(super) fn configure(
+    options: &mut NodeOptions,
+    disk: &MemoryDisk,
+    seed: u64,
+) -> Result<Option<FoundFiles>, StorageError> {
     // An earlier seed may have panicked on this thread.
     CURRENT.set(Thread::Neither);
-    let files = SpillFiles::open(MemoryDisk::new(), seed).expect("a new disk has no faults");
-    SpillArea::new(Box::new(Files { files, writes: AtomicU64::new(seed % WRITES_PER_FAILURE) }), true)
+    let (files, kept) = SpillFiles::open(disk.clone(), seed)?;
+    let spills = options.resident_value_bytes.is_some()
+        || options.resident_buffer_bytes.is_some()
+        || options.spooled_part_bytes.is_some()
+        || !kept.is_empty();
+    let files = Files { files, writes: AtomicU64::new(seed % WRITES_PER_FAILURE) };
+    options.spill_area = spills.then(|| SpillArea::new(Box::new(files), true));
+    Ok(options.spill_area.as_ref().map(|area| area.begin_start(kept, seed as u32)))
 }
 
 impl Files {
@@ -76,6 +87,15 @@ impl SpillDisk for Files {
         self.files.read(file, offset, into).map_err(|error| error.to_string())
     }
 
+    fn sync(&self, file: u32, length: u64) -> Result<u64, String> {
+        assert!(CURRENT.get() != Thread::Main, "the main thread never syncs a spill file");
+        self.files.sync(file, length).map_err(|error| error.to_string())
+    }
+
+    fn keep(&self, files: &[u32]) -> Result<(), String> {
+        self.files.keep(files).map_err(|error| error.to_string())
+    }
+
     fn remove(&self, file: u32) {
         // Its first write may not have run.
         let _ = self.files.remove(file);
@@ -89,7 +109,7 @@ mod tests {
     #[test]
     fn a_long_job_succeeds_when_it_is_repeated() {
         let files =
-            Files { files: SpillFiles::open(MemoryDisk::new(), 1).unwrap(), writes: AtomicU64::new(7) };
+            Files { files: SpillFiles::open(MemoryDisk::new(), 1).unwrap().0, writes: AtomicU64::new(7) };
         let job = |file| (0..3 * WRITES_PER_FAILURE).all(|at| files.write(file, 2 * at, b"ab").is_ok());
         assert_eq!([1, 2].map(|file| Thread::Worker.run(|| job(file))), [false, true]);
     }

@@ -49,6 +49,8 @@ pub struct Core {
     pub(crate) clock: ReplicaClock,
     /// The sum of the estimated costs of all entries applied in this boot. It wraps around.
     pub(crate) applied_cost_ns: u64,
+    /// Whether its checkpoints refer to its spill files.
+    pub(crate) links_checkpoints: bool,
     pub(crate) is_bypassed: bool,
     /// The replica has [stopped](crate::health::quarantine) at an entry that another has applied. It takes no entries and serves no reads.
     pub(crate) is_left_behind: bool,
@@ -77,6 +79,7 @@ impl Core {
             output: Output::default(),
             clock: ReplicaClock::new(),
             applied_cost_ns,
+            links_checkpoints: false,
             is_bypassed: false,
             is_left_behind: false,
             refused: Default::default(),
@@ -321,9 +324,23 @@ impl Core {
         self.partition.feed_bytes().unwrap_or(0)
     }
 
+    /// The size of what a peer's snapshot holds.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.memory_bytes() + self.feed_bytes() + self.partition.staged_bytes()
+    }
+
+    /// The part of that which a checkpoint only refers to.
+    #[inline]
+    pub(crate) fn linked_bytes(&self) -> u64 {
+        if !self.links_checkpoints {
+            return 0;
+        }
+        self.partition.occupancy().map_or(0, |occupancy| occupancy.cold_bytes.min(self.memory_bytes()))
+    }
+
     /// The size of what a checkpoint has to write.
     pub(crate) fn checkpoint_bytes(&self) -> u64 {
-        self.memory_bytes() + self.feed_bytes() + self.partition.staged_bytes()
+        self.snapshot_bytes() - self.linked_bytes()
     }
 
     pub fn statistics(&self) -> Option<Statistics> {

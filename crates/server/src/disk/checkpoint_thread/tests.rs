@@ -19,8 +19,15 @@ fn start_on(
     let checkpoints = Checkpoints::open(disk.clone()).expect("an empty disk is good");
     let (answers, answered) = mpsc::channel(waiting);
     let folder = Folder::open(MemoryDisk::new()).expect("an empty disk is good");
-    let thread = CheckpointThread::spawn(checkpoints, folder, None, bytes_per_second, answers)
-        .expect("it can be started");
+    let thread = CheckpointThread::spawn(
+        checkpoints,
+        CheckpointLinks::default(),
+        folder,
+        None,
+        bytes_per_second,
+        answers,
+    )
+    .expect("it can be started");
     (thread, answered)
 }
 
@@ -40,7 +47,7 @@ fn write(thread: &CheckpointThread, answers: &mut mpsc::Receiver<Answer>, chunks
         thread.ask(Job::Chunk { group: GROUP, bytes: vec![7; chunk_bytes].into() });
     }
     assert!(matches!(next(answers), Event::CheckpointChunkWanted(GROUP)));
-    thread.ask(Job::Finish { group: GROUP });
+    thread.ask(Job::Finish { group: GROUP, files: None });
     assert!(matches!(next(answers), Event::Checkpointed(GROUP)));
 }
 

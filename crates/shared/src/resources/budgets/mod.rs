@@ -95,6 +95,12 @@ impl Budgets {
         others < SNAPSHOTS_MAX
     }
 
+    /// Whether a snapshot of the group is being sent to a member or a reader.
+    pub fn is_sending_snapshot(&self, group: GroupId, now_ns: u64) -> bool {
+        let is_active = |read_ns: u64| now_ns.saturating_sub(read_ns) < SNAPSHOT_IDLE_NS;
+        self.transfers.iter().any(|((_, other), read_ns)| *other == group && is_active(*read_ns))
+    }
+
     pub fn end_snapshot(&mut self, group: GroupId, to: NodeId) {
         self.transfers.remove(&(to, group));
     }

@@ -1,4 +1,4 @@
-//! Turns the leaves of a run into bytes and back. No run outlives the process, so this layout can change freely.
+//! Turns the leaves of a run into bytes and back. This is a stored format.
 //!
 //! ```text
 //! each leaf   items u16, length u32, the offset of each item u16, the packed items
@@ -19,19 +19,31 @@ pub(super) fn encode(pages: &Node, out: &mut Vec<u8>) {
     }
 }
 
-/// The bytes must have passed their checksum.
-pub(super) fn decode(mut bytes: &[u8]) -> Node {
-    let mut leaves = Vec::new();
-    while !bytes.is_empty() {
-        let count = usize::from(bytes.get_u16_le());
+/// The offsets and the packed items of each leaf. The bytes must have passed their checksum.
+fn leaves_in(mut bytes: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    core::iter::from_fn(move || {
+        let count = usize::from(bytes.try_get_u16_le().ok()?);
         let length = bytes.get_u32_le() as usize;
-        let (starts, rest) = bytes.split_at(count * size_of::<u16>());
+        let starts = bytes.split_off(..count * size_of::<u16>());
+        Some(starts.zip(bytes.split_off(..length)).expect("a leaf is whole"))
+    })
+}
+
+pub(super) fn decode(bytes: &[u8]) -> Node {
+    let decode_leaf = |(starts, data): (&[u8], &[u8])| {
         let starts = starts.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect();
-        leaves.push(Subtree::new(Node::Leaf(Leaf { data: rest[..length].to_vec(), starts })));
-        bytes = &rest[length..];
-    }
+        Subtree::new(Node::Leaf(Leaf { data: data.to_vec(), starts }))
+    };
+    let mut leaves: Vec<Subtree> = leaves_in(bytes).map(decode_leaf).collect();
     if Bug::RunReadBackwards.is_planted() {
         leaves.reverse();
     }
     Node::Branch(leaves)
+}
+
+/// The items of all leaves, one after the other.
+pub(super) fn packed_items(bytes: &[u8]) -> Vec<u8> {
+    let mut items = Vec::with_capacity(bytes.len());
+    leaves_in(bytes).for_each(|(_, data)| items.extend_from_slice(data));
+    items
 }

@@ -13,7 +13,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Place, Run, encoding};
 use crate::disk::SpillArea;
-use crate::disk::area::File;
+use crate::disk::file::File;
+use crate::disk::linked::RetiredFiles;
 use crate::disk::lock::{Lock, lock};
 
 /// One write, or one step of a compaction, has about this size.
@@ -40,9 +41,10 @@ struct Totals {
     segments: Lock<BTreeMap<u32, Weak<Segment>>>,
     file_bytes: AtomicU64,
     live_bytes: AtomicU64,
+    retired: RetiredFiles,
 }
 
-struct Segment {
+pub(super) struct Segment {
     file: Arc<File>,
     totals: Arc<Totals>,
     bytes: AtomicU64,
@@ -55,6 +57,7 @@ impl Drop for Segment {
     fn drop(&mut self) {
         lock(&self.totals.segments).remove(&self.file.id);
         self.totals.file_bytes.fetch_sub(*self.bytes.get_mut(), Relaxed);
+        self.totals.retired.add(&self.file);
     }
 }
 
@@ -62,12 +65,16 @@ impl Drop for Segment {
 #[derive(Clone)]
 pub(super) struct Address {
     segment: Arc<Segment>,
-    offset: u64,
-    length: usize,
-    checksum: u64,
+    pub(super) offset: u64,
+    pub(super) length: usize,
+    pub(super) checksum: u64,
 }
 
 impl Address {
+    pub(super) fn file(&self) -> &Arc<File> {
+        &self.segment.file
+    }
+
     /// It blocks, and returns `None` after a failure.
     pub(super) fn read(&self) -> Option<Bytes> {
         self.segment.file.read_checked(self.offset, self.length, self.checksum)
@@ -78,11 +85,11 @@ impl Address {
 pub(super) struct Extent(Address);
 
 impl Extent {
-    fn new(address: Address) -> Extent {
-        for live_bytes in [&address.segment.live_bytes, &address.segment.totals.live_bytes] {
-            live_bytes.fetch_add(address.length as u64, Relaxed);
+    pub(super) fn at(segment: &Arc<Segment>, offset: u64, length: usize, checksum: u64) -> Extent {
+        for live_bytes in [&segment.live_bytes, &segment.totals.live_bytes] {
+            live_bytes.fetch_add(length as u64, Relaxed);
         }
-        Extent(address)
+        Extent(Address { segment: Arc::clone(segment), offset, length, checksum })
     }
 
     pub(super) fn address(&self) -> Address {
@@ -181,6 +188,33 @@ impl RunFiles {
         lock(&self.unwritten).push_back(Arc::downgrade(run));
     }
 
+    /// Adds a run that is already in `segment`.
+    pub(super) fn add_written(&self, run: &Arc<Run>, segment: &Segment) {
+        self.stub_bytes.fetch_add(run.stub_bytes(), Relaxed);
+        lock(&segment.runs).push_back(Arc::downgrade(run));
+    }
+
+    /// The files that the partition no longer uses, whether they held runs or whole values.
+    pub(crate) fn retired(&self) -> &RetiredFiles {
+        &self.totals.retired
+    }
+
+    fn segments(&self) -> Vec<Arc<Segment>> {
+        // Dropping a segment takes the lock of the list.
+        let listed: Vec<Weak<Segment>> = lock(&self.totals.segments).values().cloned().collect();
+        listed.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// The files that hold runs.
+    pub(crate) fn files(&self) -> impl Iterator<Item = Arc<File>> + use<> {
+        self.segments().into_iter().map(|segment| Arc::clone(&segment.file))
+    }
+
+    /// Whether a [condemned](File::condemn) file still holds runs.
+    pub(crate) fn has_condemned(&self) -> bool {
+        self.area.has_condemned_files() && self.files().any(|file| file.is_condemned())
+    }
+
     pub(super) fn remove(&self, run: &Run, is_unwritten: bool) {
         self.stub_bytes.fetch_sub(run.stub_bytes(), Relaxed);
         if is_unwritten {
@@ -210,18 +244,17 @@ impl RunFiles {
             > (total / divisor).max(self.area.file_bytes_min())
     }
 
-    /// Moves some runs out of the sparsest file. It blocks.
+    /// Moves some runs out of a condemned file, or else the sparsest. It blocks.
     ///
     /// # Errors
     /// The text of a failed write, whose runs stay where they are.
     pub(crate) fn compact(&self) -> Result<(), String> {
         let mut open = lock(&self.open);
-        // Dropping a segment takes the lock of the list.
-        let listed: Vec<Weak<Segment>> = lock(&self.totals.segments).values().cloned().collect();
-        let used_share = |segment: &Arc<Segment>| {
-            (segment.live_bytes.load(Relaxed) << 10) / segment.bytes.load(Relaxed).max(1)
+        let order = |segment: &Arc<Segment>| {
+            let used_share = (segment.live_bytes.load(Relaxed) << 10) / segment.bytes.load(Relaxed).max(1);
+            (!segment.file.is_condemned(), used_share)
         };
-        let Some(sparsest) = listed.iter().filter_map(Weak::upgrade).min_by_key(used_share) else {
+        let Some(sparsest) = self.segments().into_iter().min_by_key(order) else {
             return Ok(());
         };
         if open.as_ptr() == Arc::as_ptr(&sparsest) {
@@ -241,22 +274,19 @@ impl RunFiles {
         };
         // After a failure, the next write begins another file.
         let segment = self.writable_segment(&core::mem::take(open));
-        let offset = segment.bytes.load(Relaxed);
-        if let Err(error) = segment.file.append(offset, &batch.bytes) {
-            batch.return_to(queue);
-            return Err(error);
-        }
+        let offset = match segment.file.append(&batch.bytes) {
+            Ok(offset) => offset,
+            Err(error) => {
+                batch.return_to(queue);
+                return Err(error);
+            }
+        };
         *open = Arc::downgrade(&segment);
         let mut extents = Vec::with_capacity(batch.runs.len());
         let mut start = 0;
         for (_, end) in &batch.runs {
             let bytes = &batch.bytes[start..*end];
-            extents.push(Extent::new(Address {
-                segment: Arc::clone(&segment),
-                offset: offset + start as u64,
-                length: bytes.len(),
-                checksum: xxh3_64(bytes),
-            }));
+            extents.push(Extent::at(&segment, offset + start as u64, bytes.len(), xxh3_64(bytes)));
             start = *end;
         }
         // The file grows only now, so that it never seems wasteful because of these runs.
@@ -276,16 +306,23 @@ impl RunFiles {
     /// The open segment, or a new one if that is full or gone.
     fn writable_segment(&self, open: &Weak<Segment>) -> Arc<Segment> {
         let full_bytes = self.area.full_file_bytes(self.totals.file_bytes.load(Relaxed));
-        open.upgrade().filter(|segment| segment.bytes.load(Relaxed) < full_bytes).unwrap_or_else(|| {
-            let segment = Arc::new(Segment {
-                file: self.area.new_file(),
-                totals: Arc::clone(&self.totals),
-                bytes: AtomicU64::new(0),
-                live_bytes: AtomicU64::new(0),
-                runs: Lock::default(),
-            });
-            lock(&self.totals.segments).insert(segment.file.id, Arc::downgrade(&segment));
-            segment
-        })
+        let has_room =
+            |segment: &Arc<Segment>| segment.bytes.load(Relaxed) < full_bytes && !segment.file.is_condemned();
+        open.upgrade().filter(has_room).unwrap_or_else(|| self.add_segment(self.area.new_file()))
+    }
+
+    /// Makes a segment of a file, none of whose bytes are in use yet.
+    pub(super) fn add_segment(&self, file: Arc<File>) -> Arc<Segment> {
+        let bytes = file.len_bytes();
+        self.totals.file_bytes.fetch_add(bytes, Relaxed);
+        let segment = Arc::new(Segment {
+            file,
+            totals: Arc::clone(&self.totals),
+            bytes: AtomicU64::new(bytes),
+            live_bytes: AtomicU64::new(0),
+            runs: Lock::default(),
+        });
+        lock(&self.totals.segments).insert(segment.file.id, Arc::downgrade(&segment));
+        segment
     }
 }

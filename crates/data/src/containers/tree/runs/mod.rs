@@ -19,6 +19,7 @@
 pub(crate) mod access;
 mod encoding;
 mod files;
+pub(crate) mod links;
 mod lookups;
 mod pins;
 mod sealing;

@@ -17,15 +17,15 @@ const TINY_RUN_BYTES: usize = 96;
 const WRITE_BEHIND_RUNS: usize = 128;
 const TINY_WRITE_BEHIND_RUNS: usize = 4;
 
-/// How a tree is used, which decides the size of its runs.
+/// How a tree is used, which decides the size of its runs. Checkpoints store the numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Usage {
     /// Its items have no order, and are mostly used in sequence.
-    Sequence,
+    Sequence = 0,
     /// Its items are sorted, and are mostly used in sequence.
-    Log,
+    Log = 1,
     /// Its items are sorted, and are used one at a time. A miss should then read little.
-    Map,
+    Map = 2,
 }
 
 impl Usage {

@@ -23,6 +23,14 @@ impl SpillDisk for Disk {
         Ok(())
     }
 
+    fn sync(&self, _: u32, _: u64) -> Result<u64, String> {
+        Ok(0)
+    }
+
+    fn keep(&self, _: &[u32]) -> Result<(), String> {
+        Ok(())
+    }
+
     fn remove(&self, file: u32) {
         lock(&self.0).remove(&file);
     }

@@ -1,0 +1,238 @@
+//! Describes the runs on disk for a [linked checkpoint](crate::store::snapshot::linked), and builds a tree from such descriptions.
+//!
+//! ```text
+//! list    the tree's largest item, then each link
+//! link    file, offset, length, items, packed size, usage, length of the first key, checksum u64, first prefix u128, last prefix u128, first key
+//! ```
+//! Numbers without a type are variable-length integers, and the others are little-endian. This is a stored format.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use bytes::{Buf, BufMut};
+
+use super::files::{Extent, Segment};
+use super::{Place, Run, RunFiles, RunLocation, Usage, encoding};
+use crate::containers::packed;
+use crate::containers::tree::{MAX_CHILDREN, Node, Subtree, Tree};
+use crate::disk::cache::Ticket;
+use crate::disk::file::File;
+use crate::disk::linked::LinkedFiles;
+use crate::disk::lock::{Lock, lock};
+use crate::integer::{put_number, take_number};
+
+/// Where a run is, and what its tree keeps of it in memory.
+pub(crate) struct RunLink<'a> {
+    pub(crate) file: u32,
+    offset: u64,
+    length: usize,
+    checksum: u64,
+    pub(crate) items: usize,
+    bytes: usize,
+    usage: Usage,
+    first_prefix: u128,
+    last_prefix: u128,
+    first_key: &'a [u8],
+}
+
+impl<'a> RunLink<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_number(out, self.file.into());
+        put_number(out, self.offset);
+        for number in [self.length, self.items, self.bytes, self.usage as usize, self.first_key.len()] {
+            put_number(out, number as u64);
+        }
+        out.put_u64_le(self.checksum);
+        out.put_u128_le(self.first_prefix);
+        out.put_u128_le(self.last_prefix);
+        out.extend_from_slice(self.first_key);
+    }
+
+    /// Removes the first link from `bytes`. Returns `None` if it is malformed.
+    pub(crate) fn take(bytes: &mut &'a [u8]) -> Option<RunLink<'a>> {
+        let file = u32::try_from(take_number(bytes)?).ok()?;
+        let offset = take_number(bytes)?;
+        let mut size = || u32::try_from(take_number(bytes)?).ok().map(|size| size as usize);
+        let length = size()?;
+        let items = size().filter(|items| *items > 0)?;
+        let packed_bytes = size().filter(|bytes| *bytes > 0)?;
+        let usage = *[Usage::Sequence, Usage::Log, Usage::Map].get(size()?)?;
+        let key_length = size()?;
+        Some(RunLink {
+            file,
+            offset,
+            length,
+            items,
+            bytes: packed_bytes,
+            usage,
+            checksum: bytes.try_get_u64_le().ok()?,
+            first_prefix: bytes.try_get_u128_le().ok()?,
+            last_prefix: bytes.try_get_u128_le().ok()?,
+            first_key: bytes.split_off(..key_length)?,
+        })
+    }
+
+    /// Reads the run's packed items. It blocks, and returns `None` after a failure.
+    pub(crate) fn read_items(&self, file: &File) -> Option<Vec<u8>> {
+        file.read_checked(self.offset, self.length, self.checksum).map(|bytes| encoding::packed_items(&bytes))
+    }
+}
+
+/// Divides a list into the size of its tree's largest item, and its links.
+pub(crate) fn split_list(mut list: &[u8]) -> Option<(usize, &[u8])> {
+    let largest_bytes = take_number(&mut list)?;
+    Some((usize::try_from(largest_bytes).ok()?, list))
+}
+
+/// Some consecutive items of a tree, as a checkpoint stores them.
+pub(crate) struct Stretch {
+    /// Whether `bytes` is a list of links. If not, it has the packed items themselves.
+    pub(crate) is_linked: bool,
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) items: usize,
+}
+
+impl Tree {
+    /// The items from `rank` on, in about `max_bytes`. `rank` must be 0 or the end of another stretch. It reads no run, and adds the files
+    /// that it refers to to `files`.
+    pub(crate) fn stretch_from(&self, rank: usize, max_bytes: usize, files: &mut LinkedFiles) -> Stretch {
+        let links = self.links_from(rank, max_bytes, files);
+        if links.items > 0 {
+            return links;
+        }
+        let mut stretch = Stretch { is_linked: false, bytes: Vec::new(), items: 0 };
+        while stretch.bytes.len() < max_bytes
+            && let Some((branch, ranks)) = self.lowest_branch(rank + stretch.items)
+        {
+            if let Some(run) = branch.node.run() {
+                // A job may write the run at any moment, so it is taken whole or not at all.
+                let pages = match &lock(&run.state).place {
+                    Place::Memory(pages) => Arc::clone(pages),
+                    Place::Disk(_) => break,
+                };
+                pages.children().iter().for_each(|leaf| stretch.bytes.extend_from_slice(&leaf.leaf().data));
+                stretch.items += branch.len;
+                continue;
+            }
+            for item in self.range(rank + stretch.items..ranks.end) {
+                packed::push(&mut stretch.bytes, item);
+                stretch.items += 1;
+                if stretch.bytes.len() >= max_bytes {
+                    break;
+                }
+            }
+        }
+        if stretch.items > 0 { stretch } else { self.links_from(rank, max_bytes, files) }
+    }
+
+    /// The runs on disk that follow each other from `rank` on. There may be none.
+    fn links_from(&self, rank: usize, max_bytes: usize, files: &mut LinkedFiles) -> Stretch {
+        let mut stretch = Stretch { is_linked: true, bytes: Vec::new(), items: 0 };
+        put_number(&mut stretch.bytes, self.largest_bytes as u64);
+        while stretch.bytes.len() < max_bytes
+            && let Some((branch, ranks)) = self.lowest_branch(rank + stretch.items)
+            && let Some(run) = branch.node.run()
+        {
+            assert!(ranks.start == rank + stretch.items, "no stretch ends within a run");
+            let address = match &lock(&run.state).place {
+                Place::Disk(extent) => extent.address(),
+                Place::Memory(_) => break,
+            };
+            files.insert(address.file());
+            let link = RunLink {
+                file: address.file().id,
+                offset: address.offset,
+                length: address.length,
+                checksum: address.checksum,
+                items: branch.len,
+                bytes: branch.bytes,
+                usage: run.usage,
+                first_prefix: branch.prefix(),
+                last_prefix: run.last_prefix(),
+                first_key: &run.first_key,
+            };
+            link.encode(&mut stretch.bytes);
+            stretch.items += branch.len;
+        }
+        stretch
+    }
+
+    /// Appends runs. No item of theirs is larger than `largest_bytes`.
+    pub(crate) fn append_runs(&mut self, runs: Vec<LinkedRun>, largest_bytes: usize) {
+        self.largest_bytes = self.largest_bytes.max(largest_bytes);
+        for LinkedRun(run) in runs {
+            let Some(mut root) = self.root.take() else {
+                self.root = Some(run);
+                continue;
+            };
+            if matches!(*root.node, Node::Leaf(_)) {
+                root = Subtree::new(Node::Branch(vec![root]));
+            }
+            self.root = Some(match root.attach_run(run) {
+                Some(sibling) => Subtree::new(Node::Branch(vec![root, sibling])),
+                None => root,
+            });
+        }
+    }
+}
+
+impl Subtree {
+    /// Adds a run at the end of a subtree that is not a leaf. Returns the new right sibling, if it needs one.
+    fn attach_run(&mut self, run: Subtree) -> Option<Subtree> {
+        if self.node.run().is_some() || self.is_branch_of_leaves() {
+            return Some(run);
+        }
+        let Node::Branch(children) = Arc::make_mut(&mut self.node) else {
+            unreachable!("a leaf has a parent");
+        };
+        let added = children.last_mut().expect("a branch has children").attach_run(run);
+        children.extend(added);
+        let upper = (children.len() > MAX_CHILDREN).then(|| children.split_off(children.len() / 2));
+        self.recount();
+        upper.map(|upper| Subtree::new(Node::Branch(upper)))
+    }
+}
+
+/// A run on disk that is not in its tree yet.
+pub(crate) struct LinkedRun(Subtree);
+
+/// Turns the links of one checkpoint into runs.
+#[derive(Default)]
+pub(crate) struct RunLoader {
+    segments: BTreeMap<u32, Arc<Segment>>,
+    /// By file and offset. The copies of a collection share its runs again.
+    runs: BTreeMap<(u32, u64), Arc<Node>>,
+}
+
+impl RunLoader {
+    /// `file` is the one that the link names, and `files` are those of the partition.
+    pub(crate) fn load(&mut self, link: &RunLink<'_>, file: &Arc<File>, files: &Arc<RunFiles>) -> LinkedRun {
+        let segment = self.segments.entry(file.id).or_insert_with(|| files.add_segment(Arc::clone(file)));
+        let node = self.runs.entry((file.id, link.offset)).or_insert_with(|| {
+            let extent = Extent::at(segment, link.offset, link.length, link.checksum);
+            let run = Arc::new(Run {
+                id: files.area().next_id(),
+                files: Arc::clone(files),
+                usage: link.usage,
+                first_key: link.first_key.into(),
+                last_prefix: link.last_prefix.to_ne_bytes(),
+                memory_bytes: Subtree::memory_bytes_of(link.items, link.bytes) as u64,
+                state: Lock::new(RunLocation {
+                    place: Place::Disk(extent),
+                    pages: Weak::new(),
+                    ticket: Ticket::default(),
+                }),
+                reading: Lock::default(),
+            });
+            files.add_written(&run, segment);
+            Arc::new(Node::Run(run))
+        });
+        LinkedRun(Subtree {
+            prefix: link.first_prefix.to_ne_bytes(),
+            len: link.items,
+            bytes: link.bytes,
+            sealed_bytes: link.bytes,
+            node: Arc::clone(node),
+        })
+    }
+}
