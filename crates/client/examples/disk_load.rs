@@ -1,19 +1,22 @@
 //! The client of `benches/disk.py`, which needs skewed keys and incompressible values. `redis-benchmark` has neither.
 //!
-//! `disk_load PORT fill|mset|set|get|skewed PREFIX KEYS CONNECTIONS SECONDS` prints the rate, and the 99th percentile in microseconds.
+//! It prints the rate, and the 99th percentile in microseconds. `fill` and `mset` write each key once, or else `OVERWRITES` random keys.
 
 use std::error::Error;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-const VALUE_BYTES: usize = 2048;
+const USAGE: &str =
+    "usage: disk_load PORT fill|mset|set|get|skewed PREFIX KEYS CONNECTIONS SECONDS VALUE_BYTES OVERWRITES";
 const FILL_PIPELINE: usize = 64;
 
 struct Client<'a> {
     stream: TcpStream,
     prefix: &'a str,
     state: u64,
+    /// A multiple of 8.
+    value_bytes: usize,
     /// Kvrocks syncs each command of a pipeline by itself, so it is filled with `MSET`.
     uses_mset: bool,
 }
@@ -28,7 +31,8 @@ impl Client<'_> {
 
     /// Sends a command for each key, and checks the replies. A value begins with the number of its key.
     fn exchange(&mut self, numbers: &[u64], is_write: bool) -> io::Result<()> {
-        let mut bytes = Vec::with_capacity(numbers.len() * (VALUE_BYTES + 64));
+        let value_bytes = self.value_bytes;
+        let mut bytes = Vec::with_capacity(numbers.len() * (value_bytes + 64));
         if self.uses_mset {
             write!(bytes, "*{}\r\n$4\r\nMSET\r\n", 1 + 2 * numbers.len())?;
         }
@@ -39,8 +43,8 @@ impl Client<'_> {
             }
             write!(bytes, "${}\r\n{key}\r\n", key.len())?;
             if is_write {
-                write!(bytes, "${VALUE_BYTES}\r\n{number:08x}")?;
-                (1..VALUE_BYTES / 8).for_each(|_| bytes.extend(self.draw().to_le_bytes()));
+                write!(bytes, "${value_bytes}\r\n{number:08x}")?;
+                (1..value_bytes / 8).for_each(|_| bytes.extend(self.draw().to_le_bytes()));
                 bytes.extend(b"\r\n");
             }
         }
@@ -48,7 +52,10 @@ impl Client<'_> {
         let (start, length) = match is_write {
             true if self.uses_mset => ("+OK\r\n".to_owned(), 5),
             true => ("+OK\r\n".repeat(numbers.len()), 5 * numbers.len()),
-            false => (format!("${VALUE_BYTES}\r\n{:08x}", numbers[0]), VALUE_BYTES + 9),
+            false => (
+                format!("${value_bytes}\r\n{:08x}", numbers[0]),
+                value_bytes + value_bytes.to_string().len() + 5,
+            ),
         };
         bytes.resize(length, 0);
         self.stream.read_exact(&mut bytes)?;
@@ -75,9 +82,11 @@ impl Client<'_> {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [port, work, prefix, keys, connections, seconds] = &arguments[..] else {
-        return Err("usage: disk_load PORT fill|mset|set|get|skewed PREFIX KEYS CONNECTIONS SECONDS".into());
+    let [port, work, prefix, keys, connections, seconds, value_bytes, overwrites] = &arguments[..] else {
+        return Err(USAGE.into());
     };
+    let value_bytes: usize = value_bytes.parse()?;
+    let overwrites: usize = overwrites.parse()?;
     let (port, keys, connections): (u16, u64, usize) = (port.parse()?, keys.parse()?, connections.parse()?);
     let (began, duration) = (Instant::now(), Duration::from_secs(seconds.parse()?));
     let connect = |index: u64| -> io::Result<Vec<Duration>> {
@@ -86,6 +95,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             stream: TcpStream::connect(("127.0.0.1", port))?,
             prefix,
             state,
+            value_bytes,
             uses_mset: work == "mset",
         };
         client.stream.set_nodelay(true)?;
@@ -93,7 +103,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         if work != "fill" && !client.uses_mset {
             return client.run(work, keys, began + duration);
         }
-        let numbers: Vec<u64> = (index..keys).step_by(connections).collect();
+        let numbers: Vec<u64> = match overwrites {
+            0 => (index..keys).step_by(connections).collect(),
+            _ => (0..overwrites / connections).map(|_| client.draw() % keys).collect(),
+        };
         numbers.chunks(FILL_PIPELINE).try_for_each(|batch| client.exchange(batch, true))?;
         Ok(vec![Duration::ZERO; numbers.len()])
     };
