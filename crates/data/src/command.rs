@@ -11,6 +11,7 @@
 //! All numbers are little-endian. The name itself is not sent: after decoding, argument 0 is empty.
 
 pub(crate) mod allowance;
+pub(crate) mod bookkeeping;
 pub(crate) mod context;
 pub(crate) mod copies;
 pub(crate) mod cost;

@@ -171,6 +171,7 @@ pub mod internal {
     }
 
     pub mod spill {
+        pub use crate::command::bookkeeping::BookkeepingLimit;
         pub use crate::containers::tree::runs::access::unless_read_fails;
         pub use crate::disk::{
             Block, BlockStream, BlockUse, FoundFiles, LinkedFiles, NamedFiles, PinnedBlock, SpillArea,

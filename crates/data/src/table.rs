@@ -13,6 +13,7 @@ use core::ops::BitOr;
 use keypact_resp::{Arguments, Value};
 
 use crate::arguments::Reply;
+use crate::command::bookkeeping::Bookkeeping;
 use crate::command::context::{View, Write};
 use crate::command::cost::Cost;
 use crate::command::reach::Reach;
@@ -211,6 +212,8 @@ pub struct Spec {
     pub(crate) uses_values: fn(&Arguments) -> bool,
     /// What a write uses of a collection that is partly on disk, if that can be known in advance.
     pub(crate) reach: Option<Reach>,
+    /// What a write without [`Flags::DENYOOM`] adds to the parts of a collection that cannot leave memory.
+    pub(crate) bookkeeping: Option<Bookkeeping>,
 }
 
 type KeyFlags = fn(&Arguments) -> &'static [&'static str];
@@ -277,6 +280,11 @@ impl Spec {
     /// States what a write uses of a collection that is partly on disk.
     pub(crate) const fn reaching(self, reach: Reach) -> Spec {
         Spec { reach: Some(reach), ..self }
+    }
+
+    /// States what a write adds to the parts of a collection that cannot leave memory.
+    pub(crate) const fn with_bookkeeping(self, bookkeeping: Bookkeeping) -> Spec {
+        Spec { bookkeeping: Some(bookkeeping), ..self }
     }
 
     /// Marks a command that takes `BY` and `GET` patterns.

@@ -22,7 +22,7 @@ use crate::entry::{self, once};
 use crate::key_log::KeyLog;
 use crate::partition::evaluation::{Savepoint, evaluate_alone};
 use crate::script::batch::{Batch, OPTIONAL_REPLY_BYTES};
-use crate::{Command, Flags, Partition};
+use crate::{Command, Partition};
 
 /// A batch takes no further request after this much time or output.
 const BATCH_NS: u64 = 3_000_000;
@@ -482,8 +482,7 @@ fn run_transaction(
         }
         _ => {}
     }
-    let grows = |command: &Command| command.spec().flags.contains(Flags::DENYOOM);
-    if host.environment.is_out_of_memory() && commands.iter().any(grows) {
+    if host.environment.is_out_of_memory() && commands.iter().any(|command| host.needs_memory(command)) {
         return Err(OUT_OF_MEMORY);
     }
     let mut replies = Vec::with_capacity(commands.len());

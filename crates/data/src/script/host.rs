@@ -304,6 +304,12 @@ impl<'a> Host<'a> {
         }
     }
 
+    /// Whether the command is refused while memory is full.
+    pub(super) fn needs_memory(&self, command: &Command) -> bool {
+        command.spec().flags.contains(Flags::DENYOOM)
+            || self.partition.storage().exceeds_bookkeeping(command, self.wall_ms)
+    }
+
     /// An error means that the command was refused before it ran.
     pub(super) fn execute(
         &mut self,
@@ -326,7 +332,7 @@ impl<'a> Host<'a> {
         if is_write && !caller.may_write {
             return Err(ErrorReply::err("Write commands are not allowed from read-only scripts."));
         }
-        if !caller.may_grow && spec.flags.contains(Flags::DENYOOM) {
+        if !caller.may_grow && self.needs_memory(&command) {
             return Err(self.refuse(OUT_OF_MEMORY));
         }
         // As in Redis, a script that has written is not stopped halfway for lack of memory.

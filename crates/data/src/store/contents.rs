@@ -93,6 +93,7 @@ impl Contribution {
     }
 
     fn of_large(slot: &Slot, is_added: bool, residency: &mut Residency) -> Contribution {
+        residency.count_bookkeeping(slot, is_added);
         if slot.is_stub() || slot.has_runs() {
             Contribution::of_stub(slot, is_added, residency)
         } else {

@@ -7,6 +7,7 @@ use crossbeam_utils::atomic::AtomicCell;
 
 use super::eviction::EvictionPolicy;
 use super::expiry::FailedExpiry;
+use crate::command::bookkeeping::BookkeepingLimit;
 use crate::events::{EventClasses, KeyEvent};
 use crate::key_log::ChangedKeys;
 use crate::values::string::sketch::Estimates;
@@ -98,6 +99,7 @@ pub(crate) struct Local {
     pub(crate) staged_write: Option<Bytes>,
     pub(crate) estimates: Estimates,
     pub(crate) policy: EvictionPolicy,
+    pub(crate) bookkeeping_limit: Option<BookkeepingLimit>,
     pub(crate) classes: EventClasses,
     pub(crate) events: Vec<KeyEvent>,
     pub(crate) changed_keys: ChangedKeys,

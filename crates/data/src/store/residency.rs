@@ -34,6 +34,8 @@ pub(crate) struct Residency {
     pub(crate) cold_bytes: i64,
     /// The keys whose values are on disk, whole or in part.
     pub(crate) cold_keys: u64,
+    /// The sum of the entries' [bookkeeping](crate::command::bookkeeping).
+    pub(crate) bookkeeping_bytes: u64,
     /// The bytes of each spill file that the table refers to.
     pub(crate) live_bytes: BTreeMap<u32, u64>,
 }
@@ -47,12 +49,14 @@ impl Residency {
             saved_bytes,
             cold_bytes,
             cold_keys,
+            bookkeeping_bytes: 0,
             live_bytes,
         };
         for slot in entries {
             totals.replace_spillable(0, spillable_bytes(slot));
             totals.count_stub(slot, true);
             totals.count_runs(slot, true);
+            totals.count_bookkeeping(slot, true);
         }
         totals
     }
@@ -61,6 +65,16 @@ impl Residency {
     pub(super) fn replace_spillable(&mut self, before: u64, after: u64) {
         let counted = |bytes| if bytes < self.spill_bytes_min { 0 } else { bytes };
         self.spillable_bytes = self.spillable_bytes + counted(after) - counted(before);
+    }
+
+    /// Adds an entry's bookkeeping to the total, or removes it.
+    #[inline(always)]
+    pub(super) fn count_bookkeeping(&mut self, slot: &Slot, is_added: bool) {
+        if let Some(Paged::Collection(collection)) = slot.paged() {
+            let sign = if is_added { 1 } else { -1 };
+            let bytes = sign * collection.bookkeeping_bytes().cast_signed() as i64;
+            self.bookkeeping_bytes = self.bookkeeping_bytes.strict_add_signed(bytes);
+        }
     }
 
     /// Adds an entry to the totals, or removes it, if it has runs. Their own memory is counted by their files.

@@ -105,6 +105,7 @@ macro_rules! row {
             is_changed_in_version_5: false,
             uses_values: |_| true,
             reach: None,
+            bookkeeping: None,
             is_access: !matches!(Family::$group, Family::Generic | Family::Server) || $flags.contains(Flags::WRITE),
             since: $since,
             complexity: $complexity,

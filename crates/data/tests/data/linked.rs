@@ -226,3 +226,18 @@ fn condemned_files_are_rewritten_although_they_are_full() {
     assert!(!area.has_condemned_files() && file_ids(&disk).iter().all(|id| !old.contains(id)));
     assert_eq!(replica.partition.state_hash(), hash);
 }
+
+#[test]
+fn the_ids_of_a_stream_are_known_without_the_disk_after_a_restart() {
+    let mut replica = Replica::new();
+    let (area, disk) = attach(&mut replica);
+    fill(&mut replica, 400, 8);
+    replica.run("XGROUP CREATE stream0 workers 0");
+    replica.run("XREADGROUP GROUP workers one STREAMS stream0 >");
+    replica.run("XDEL stream0 0-200");
+    spill_all(&mut replica);
+    let (partition, area, _) = restart(&checkpoint(&mut replica, &area, |_| {}), &disk);
+    let mut restarted = Replica { partition, now_ms: replica.now_ms };
+    let reply = restarted.run("XAUTOCLAIM stream0 workers two 3600000 0");
+    assert_eq!((reply.as_str(), area.counts().read_bytes), (r#"["0-0", [], ["0-200"]]"#, 0));
+}

@@ -29,6 +29,7 @@ mod runs;
 mod spill;
 mod stored_users;
 mod story;
+mod stream_runs;
 mod suggestions;
 mod typed_replicas;
 mod workload;

@@ -90,6 +90,7 @@ impl Reservation {
 
     /// An error ends the reservation.
     fn take_round(&mut self, cx: &Services<'_>, group: GroupId, seed: u64) -> Result<Round, Response> {
+        let is_out_of_memory = cx.is_out_of_memory(group);
         let start = match self.claim.take() {
             Some(claim) => {
                 let replica = cx.replica(group).ok_or(Response::Failed)?;
@@ -106,7 +107,7 @@ impl Reservation {
                     claim,
                     tolerates_expiry,
                     cluster_version: cx.catalog().version(),
-                    is_out_of_memory: cx.is_out_of_memory(group),
+                    is_out_of_memory,
                 }
             }
             None => Start::Later(self.trial.take().expect("a round follows the response to the last")),
@@ -116,6 +117,7 @@ impl Reservation {
         let started_ms = *self.started_ms.get_or_insert(stamp_ms);
         Ok(Round {
             start,
+            is_out_of_memory,
             is_fenced: self.commands.iter().any(|command| ownership.is_fenced(command)),
             commands: core::mem::take(&mut self.commands),
             stamp_ms,

@@ -31,6 +31,7 @@ pub(super) struct Round {
     pub(super) seed: u64,
     /// One of the commands uses a prefix that another keyspace has claimed.
     pub(super) is_fenced: bool,
+    pub(super) is_out_of_memory: bool,
     pub(super) encoding: Encoding,
 }
 
@@ -148,6 +149,10 @@ impl Round {
             Ok(trial) => trial,
             Err(failure) => return Ran::Ended(Err(failure)),
         };
+        let exceeds = |command| partition.storage().exceeds_bookkeeping(command, self.stamp_ms);
+        if self.is_out_of_memory && self.commands.iter().any(exceeds) {
+            return Ran::Ended(Err(Response::Refused(Reply(errors::out_of_memory()))));
+        }
         let replies =
             trial.try_evaluate(partition, self.seed, &self.commands).map_or_else(Value::Error, Value::Array);
         if refusal::is_refusal(&replies) && (!is_in_job || meter::is_contended()) {

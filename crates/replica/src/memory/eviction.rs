@@ -7,7 +7,7 @@
 use core::ops::ControlFlow;
 
 use keypact_catalog::{Eviction, KeyspaceId};
-use keypact_data::internal::spill::Occupancy;
+use keypact_data::internal::spill::{BookkeepingLimit, Occupancy};
 use keypact_data::{Command, EvictionPolicy, entry, transaction};
 use keypact_protocol::{GroupId, RequestId};
 use keypact_shared::env::{Env, Shared};
@@ -202,6 +202,18 @@ impl Evictions {
     #[inline]
     pub fn is_out_of_memory(&self, shared: &Shared) -> bool {
         shared.limits.refuse(self.limited, || self.evicts(shared))
+    }
+
+    /// Tells the partition of a disk keyspace how far its pending entries, consumers and field deadlines may grow.
+    ///
+    /// A keyspace's own limit does not count here, because the node's memory is not at stake, and a full queue must drain.
+    pub(crate) fn limit_bookkeeping(&self, core: &mut Core, shared: &Shared) {
+        let Some(partition) = core.partition_mut().filter(|_| self.is_on_disk) else { return };
+        let node = shared.limits.node();
+        let limit = node.refuses(|| self.evicts(shared)).then(|| {
+            BookkeepingLimit::of_full_node(node.limit_bytes(), node.used_bytes(), shared.spills.groups.len())
+        });
+        partition.spiller().limit_bookkeeping(limit);
     }
 
     /// Whether writes have outrun eviction and must wait for it.

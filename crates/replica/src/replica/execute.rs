@@ -134,14 +134,7 @@ impl Replica {
         env: &mut Env<'_>,
     ) -> Option<Ending> {
         let command = write.command;
-        let is_repeat =
-            |partition: &Partition| partition.is_repeat(command, self.core.context(env.context).wall_ms);
-        if Reason::OutOfMemory.applies(self, write, env.shared)
-            && command.spec().flags.contains(Flags::DENYOOM)
-            && !self.core.partition().is_some_and(is_repeat)
-            // Its first copy may be in the log.
-            && !is_resent_write(command)
-        {
+        if Reason::OutOfMemory.applies(self, write, env.shared) && self.needs_memory(command, env) {
             return Some(Ending::Reply(errors::out_of_memory(), None));
         }
         if Reason::FeedSetting.applies(self, write, env.shared)
@@ -168,6 +161,19 @@ impl Replica {
         );
         self.stop_if_in_doubt(env);
         ending
+    }
+
+    /// Whether a write is refused while memory is full.
+    #[cold]
+    fn needs_memory(&mut self, write: &Command, env: &Env<'_>) -> bool {
+        self.evictions.limit_bookkeeping(&mut self.core, env.shared);
+        let wall_ms = self.core.context(env.context).wall_ms;
+        let exceeds = |partition: &Partition| partition.storage().exceeds_bookkeeping(write, wall_ms);
+        let is_repeat = |partition: &Partition| partition.is_repeat(write, wall_ms);
+        (write.spec().flags.contains(Flags::DENYOOM) || self.core.partition().is_some_and(exceeds))
+            && !self.core.partition().is_some_and(is_repeat)
+            // Its first copy may be in the log.
+            && !is_resent_write(write)
     }
 
     fn propose_write(&mut self, ticket: Ticket, client: Client, command: &Command, env: &mut Env<'_>) {

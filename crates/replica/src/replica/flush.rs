@@ -62,6 +62,7 @@ impl Replica {
         self.account.report(&mut self.core, &self.storage, &self.shipping, &self.executor.searches, env);
         if self.residency.is_on_disk() {
             self.misses.end_batch();
+            self.evictions.limit_bookkeeping(&mut self.core, env.shared);
             self.residency.flush(self.storage.checkpoints.is_writing(), &mut self.core, env);
         }
         // A job takes the partition away, and all phases above need it.

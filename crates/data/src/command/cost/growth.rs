@@ -67,7 +67,7 @@ impl Estimates<'_> {
             return if grows {
                 growth_bytes(&self.store.view(0), command).min(command.headroom_bytes())
             } else {
-                0
+                self.store.added_bookkeeping_bytes(command)
             };
         };
         let is_once = command.id() == GROWING_ONCE;

@@ -19,6 +19,8 @@ const RUNS_BYTES_MIN: usize = 128 << 10;
 const TINY_RUNS_BYTES_MIN: usize = 768;
 /// A hash that leaves whole also frees its deadlines, so it does that up to so many times the size.
 const DEADLINES_FACTOR: usize = 16;
+/// It is enough for a stream's header, and a few groups and consumers.
+const SMALL_INDEX_BYTES: usize = 1 << 10;
 
 impl Collection<'_> {
     /// Whether some of it is in runs, so that a lookup may need the disk.
@@ -46,6 +48,16 @@ impl Collection<'_> {
         let Some([items, index]) = self.trees().filter(|_| self.kind.spec().runs.is_some()) else { return 0 };
         let index_bytes = if self.has_index_of_names() { index.memory_bytes() } else { 0 };
         items.memory_bytes() + index_bytes - self.sealed_bytes()
+    }
+
+    /// The memory of an index that stays while the items leave, beyond what any small stream has.
+    #[inline]
+    pub(crate) fn bookkeeping_bytes(&self) -> usize {
+        let bytes = self.index.memory_bytes().saturating_sub(SMALL_INDEX_BYTES);
+        let spec = self.kind.spec();
+        let stays =
+            || spec.runs.is_some() && !self.has_index_of_names() && (!spec.may_spill || self.has_runs());
+        if bytes > 0 && stays() { bytes } else { 0 }
     }
 
     fn has_index_of_names(&self) -> bool {

@@ -4,6 +4,7 @@
 //! names. `HSET` is described to the change feed with its own arguments, and a command on one field, such as `HSETNX`, by
 //! the resulting value and deadline.
 
+mod bookkeeping;
 pub(crate) mod expiry;
 mod options;
 

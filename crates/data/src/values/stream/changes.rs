@@ -59,12 +59,12 @@ fn pending_items<'a>(stream: &'a Collection<'_>) -> impl Iterator<Item = Item<'a
 
 /// Whether an entry that was deleted or trimmed is still pending in some group.
 fn has_deleted_pending(stream: &Collection<'_>) -> bool {
-    let mut find = stream.entry_finder();
-    pending_items(stream).any(|(key, _)| find(u128_at(key, 9)).is_none())
+    let mut exists = stream.entry_tester();
+    pending_items(stream).any(|(key, _)| !exists(u128_at(key, 9)))
 }
 
 fn entry_id(stream: &Collection<'_>, rank: usize) -> Id {
-    stream.at(rank).map_or(Id::MAX, |(id, _)| u128_at(id, 0))
+    stream.id_at(rank).unwrap_or(Id::MAX)
 }
 
 impl Edit<'_> {
@@ -207,7 +207,7 @@ impl Edit<'_> {
     fn entries_difference(&mut self, before: &Collection<'_>) {
         let (after, mut expected) = (self.after, before.header());
         let newest = before.len().checked_sub(1).map(|rank| entry_id(before, rank));
-        let kept = newest.map_or(0, |id| after.entry_ranks(0, id).end);
+        let kept = newest.map_or(0, |id| after.count_through(id));
         for (id, fields) in after.entries(kept..after.len(), false) {
             self.entry(id, fields);
             (expected.last, expected.added) = (id, expected.added.saturating_add(1));
@@ -238,10 +238,10 @@ fn find_removed(
     ids: &mut Vec<Id>,
 ) {
     if new.is_empty() {
-        ids.extend(before.entries(old, false).map(|(id, _)| id));
+        ids.extend(before.ids(old));
     } else if old.len() > new.len() {
         let middle = new.start + new.len() / 2;
-        let rank = before.entry_ranks(entry_id(after, middle), Id::MAX).start;
+        let rank = before.count_before(entry_id(after, middle));
         find_removed(streams, old.start..rank, new.start..middle, ids);
         find_removed(streams, rank + 1..old.end, middle + 1..new.end, ids);
     }
@@ -285,7 +285,7 @@ fn next_items<'a>(
 /// The entries and placeholders of the next ids from `first` on. Returns the id at which to continue, if any.
 fn continue_entries(edit: &mut Edit<'_>, first: Id) -> Option<Id> {
     let stream = edit.after;
-    let ranks = chunk(stream, first.checked_sub(1).map_or(0, |previous| stream.entry_ranks(0, previous).end));
+    let ranks = chunk(stream, stream.count_before(first));
     let last = if ranks.end == stream.len() { Id::MAX } else { entry_id(stream, ranks.end - 1) };
     // A capped stream can have far more pending entries than entries.
     let last = stream.groups().fold(last, |last, (_, group)| {
@@ -334,9 +334,10 @@ pub(super) fn continue_value(
         }
         _ => {
             // Those before the first entry are trimmed instead, which leaves the greatest deleted id alone.
-            let ((items, is_last), mut find) = (next_items(stream, b'p', rank), stream.entry_finder());
+            let (items, is_last) = next_items(stream, b'p', rank);
+            let mut exists = stream.entry_tester();
             let ids = items.map(|(key, _)| u128_at(key, 9)).filter(|id| *id > entry_id(stream, 0));
-            edit.add(Operation::DeleteEntries, ids.filter(|id| find(*id).is_none()).map(id_text));
+            edit.add(Operation::DeleteEntries, ids.filter(|id| !exists(*id)).map(id_text));
             if is_last {
                 finish_value(edit);
                 return true;

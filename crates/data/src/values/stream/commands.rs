@@ -3,6 +3,7 @@
 //! `XADD`, describe themselves.
 
 mod add;
+mod bookkeeping;
 mod claim;
 mod delete;
 mod group;
@@ -12,6 +13,7 @@ mod nack;
 pub(crate) mod parse;
 mod reach;
 mod read;
+mod references;
 
 use core::ops::Range;
 
@@ -52,7 +54,7 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(176 "xsetid" -3, GROW_FAST, ONE CHANGE, Stream "5.0.0" "O(log N)",
         "Sets the last id and the counters of a stream.",
         "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-entry-id]", &[], Mutate(xsetid),
-        CONSTANT),
+        CONSTANT).reaching(reach::groups),
     row!(177 "xread" -4, Flags::READONLY.and(Flags::BLOCKING), STREAMS LOOK, Stream "5.0.0" "O(log N + M)",
         "Lists the entries after an id, or waits for one.",
         "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]", &[], Read(read::xread),
@@ -65,7 +67,7 @@ pub(crate) const ROWS: &[Spec] = &[
          [key ...] id [id ...]",
         &[], Mutate(read::xreadgroup), Data(KEY, read::xreadgroup_cost))
         .newer_options(read::has_claim).options_from(1).across(Across::ReadStreams).changed_in_version_5()
-        .reaching(reach::xreadgroup),
+        .reaching(reach::xreadgroup).with_bookkeeping(bookkeeping::xreadgroup),
     row!(179 "xack" -4, WRITE_FAST, ONE CHANGE, Stream "5.0.0" "O(log N) per id",
         "Acknowledges delivered entries.", "key group id [id ...]", &[], Mutate(group::xack),
         Cost::Arguments(2.0 * TREE_WRITE)).reaching(reach::groups),
@@ -77,11 +79,13 @@ pub(crate) const ROWS: &[Spec] = &[
         "Hands unacknowledged entries to another consumer.",
         "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT \
          count] [FORCE] [JUSTID] [LASTID id]",
-        &[VARIES], Mutate(claim::xclaim), Data(DELIVERY, claim::xclaim_cost)).changed_in_version_5(),
+        &[VARIES], Mutate(claim::xclaim), Data(DELIVERY, claim::xclaim_cost)).changed_in_version_5()
+        .reaching(claim::xclaim_reach).with_bookkeeping(bookkeeping::xclaim),
     row!(182 "xautoclaim" -6, WRITE_FAST, ONE DELETE, Stream "6.2.0" "O(M log N)",
         "Finds idle unacknowledged entries and claims them.",
         "key group consumer min-idle-time start [COUNT count] [JUSTID]", &[VARIES], Mutate(claim::xautoclaim),
-        Data(WORD, claim::xautoclaim_cost)),
+        Data(WORD, claim::xautoclaim_cost))
+        .reaching(claim::xautoclaim_reach).with_bookkeeping(bookkeeping::xautoclaim),
     row!(183 "xgroup" -2, Flags::CONTAINER, NONE &[], Stream "5.0.0" "as its subcommands",
         "Manages consumer groups.", "", &[], Node),
     row!(184 "xgroup|create" -5, GROW, SECOND INSERT, Stream "5.0.0" "O(log N)",
@@ -120,22 +124,25 @@ pub(crate) const ROWS: &[Spec] = &[
         "Deletes entries, with regard to the groups that refer to them.",
         "key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]", &[],
         Mutate(|write, arguments| delete::delete(write, arguments, false)),
-        Data(2.0 * TREE_WRITE, |meter| delete::cost(meter, false))),
+        Data(2.0 * TREE_WRITE, |meter| delete::cost(meter, false)))
+        .reaching(|target| delete::reach(target, false)),
     row!(1576 "xackdel" -6, WRITE_FAST, ONE &["RW", "update", "delete"], Stream "8.2.0" "O(log N) per id and group",
         "Acknowledges entries and deletes them.", "key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]", &[],
         Mutate(|write, arguments| delete::delete(write, arguments, true)),
-        Data(2.0 * TREE_WRITE + DELIVERY, |meter| delete::cost(meter, true))),
+        Data(2.0 * TREE_WRITE + DELIVERY, |meter| delete::cost(meter, true)))
+        .reaching(|target| delete::reach(target, true)),
     row!(1577 "xnack" -7, WRITE_FAST, ONE CHANGE, Stream "8.8.0" "O(log N) per id",
         "Releases unacknowledged entries for other consumers.",
         "key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]", &[],
-        Mutate(nack::xnack), Data(LISTED_DELIVERY, nack::cost)),
+        Mutate(nack::xnack), Data(LISTED_DELIVERY, nack::cost))
+        .reaching(nack::reach).with_bookkeeping(bookkeeping::xnack),
     row!(1578 "xcfgset" -2, WRITE_FAST, ONE CHANGE, Stream "8.6.0" "O(N)",
         "Sets how long and how many idempotent ids a stream remembers.",
         "key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]", &[], Mutate(idempotence::xcfgset),
-        Data(WORD, idempotence::xcfgset_cost)),
+        Data(WORD, idempotence::xcfgset_cost)).reaching(reach::groups),
     row!(1579 "xidmprecord" 5, GROW_FAST, ONE CHANGE, Stream "8.6.2" "O(log N)",
         "Records the idempotent id of an existing entry.", "key pid iid stream-id", &[],
-        Mutate(idempotence::xidmprecord), Cost::Arguments(2.0 * TREE_WRITE)),
+        Mutate(idempotence::xidmprecord), Cost::Arguments(2.0 * TREE_WRITE)).reaching(reach::xidmprecord),
 ];
 
 fn id_reply(id: Id) -> Value {
@@ -269,7 +276,7 @@ fn xsetid(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
             "The ID specified in XSETID is smaller than current max_deleted_entry_id",
         )?;
         require(
-            stream.ranks_after(last).is_empty(),
+            !stream.has_entry_after(last),
             "The ID specified in XSETID is smaller than the target stream top item",
         )?;
         let added = added.unwrap_or(old.added);

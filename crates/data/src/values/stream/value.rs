@@ -21,7 +21,7 @@ mod tests;
 use core::ops::Range;
 
 use crate::containers::tree::MIN_BULK_ITEMS;
-use crate::containers::tree::runs::access;
+use crate::containers::tree::runs::{Position, access};
 use crate::containers::{Joined, join, tail, u64_at, u128_at};
 use crate::values::collection::Collection;
 use index::{few_with_prefix, remove_with_prefix, take, update};
@@ -188,13 +188,61 @@ impl Collection<'_> {
         self.put_metadata(b"h", &[&last.to_be_bytes(), &max_deleted.to_be_bytes(), &added.to_be_bytes()]);
     }
 
+    /// Where an entry is. Unlike its fields, that is mostly known without the disk.
+    fn locate(&self, id: Id) -> Position {
+        self.trees().map_or(Err(0), |[entries, _]| entries.locate(id))
+    }
+
+    /// The rank of an entry, if it exists.
+    pub(crate) fn entry_rank(&self, id: Id) -> Option<usize> {
+        self.locate(id).ok()
+    }
+
+    /// The number of entries with a smaller id.
+    pub(crate) fn count_before(&self, id: Id) -> usize {
+        self.locate(id).unwrap_or_else(|rank| rank)
+    }
+
+    /// The number of entries with this id or a smaller one.
+    pub(crate) fn count_through(&self, id: Id) -> usize {
+        self.locate(id).map_or_else(|rank| rank, |rank| rank + 1)
+    }
+
     /// The ranks of the entries from `first` to `last`, both included.
     pub(crate) fn entry_ranks(&self, first: Id, last: Id) -> Range<usize> {
-        self.trees().map_or(0..0, |[entries, _]| entries.between(&first.to_be_bytes(), &last.to_be_bytes()))
+        let start = self.count_before(first);
+        start..start.max(self.count_through(last))
     }
 
     pub(crate) fn ranks_after(&self, id: Id) -> Range<usize> {
-        id.checked_add(1).map_or(0..0, |first| self.rank_of(&first.to_be_bytes())..self.len())
+        self.count_through(id)..self.len()
+    }
+
+    /// The id of the entry with this rank.
+    pub(crate) fn id_at(&self, rank: usize) -> Option<Id> {
+        self.trees().and_then(|[entries, _]| entries.key_at(rank))
+    }
+
+    /// The ids of the entries with these ranks.
+    pub(crate) fn ids(&self, ranks: Range<usize>) -> impl Iterator<Item = Id> {
+        self.trees().map(|[entries, _]| entries.keys(ranks)).into_iter().flatten()
+    }
+
+    /// Finds where entries are. It is quickest for ascending ids.
+    pub(crate) fn entry_locator(&self) -> impl FnMut(Id) -> Position {
+        let mut locator = self.trees().map(|[entries, _]| entries.locator());
+        move |id| locator.as_mut().map_or(Err(0), |locate| locate(id))
+    }
+
+    /// Tells whether entries exist, without their fields. It is quickest for ascending ids.
+    pub(crate) fn entry_tester(&self) -> impl FnMut(Id) -> bool {
+        let has_runs = self.has_runs();
+        let mut locate = self.entry_locator();
+        let mut cursor = self.trees().map(|[entries, _]| entries.cursor());
+        move |id| match &mut cursor {
+            Some(cursor) if !has_runs => cursor.get(&id.to_be_bytes()).is_some(),
+            _ => locate(id).is_ok(),
+        }
     }
 
     /// Ids with their packed fields.
@@ -205,7 +253,12 @@ impl Collection<'_> {
     /// Looks up the fields of entries. It is quickest for ascending ids.
     pub(crate) fn entry_finder<'s>(&'s self) -> impl FnMut(Id) -> Option<&'s [u8]> {
         let mut cursor = self.trees().map(|[entries, _]| entries.cursor());
-        move |id| cursor.as_mut()?.get(&id.to_be_bytes())
+        // The search for a missing entry would read a run for nothing.
+        let mut locator = self.has_runs().then(|| self.entry_locator());
+        move |id| {
+            let is_missing = locator.as_mut().is_some_and(|locate| locate(id).is_err());
+            if is_missing { None } else { cursor.as_mut()?.get(&id.to_be_bytes()) }
+        }
     }
 
     /// Looks up a group's pending entries. It is quickest for ascending ids.
@@ -224,7 +277,7 @@ impl Collection<'_> {
         self.trees().and_then(|[entries, _]| entries.last_prefix()).is_some_and(|last| last > id)
     }
 
-    /// The number of entries with a greater id. It never needs the disk, and so may count the other entries of one run too.
+    /// The number of entries with a greater id. It never needs the disk, and so may count the other entries of a run too.
     pub(crate) fn count_after(&self, id: Id) -> usize {
         match self.has_runs() {
             false => self.ranks_after(id).len(),

@@ -128,6 +128,10 @@ impl Limits {
         self.is_plan_due |= self.node.surplus_bytes() > 0;
     }
 
+    pub fn node(&self) -> &Limit {
+        &self.node
+    }
+
     pub fn request_recount(&mut self) {
         self.is_recount_due = true;
     }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! list    the tree's largest item, then each link
-//! link    file, offset, length, items, packed size, usage, length of the first key, checksum u64, first prefix u128, last prefix u128, first key
+//! link    file, offset, length, items, packed size, usage, length of the first key, length of the list of keys,
+//!         checksum u64, first prefix u128, last prefix u128, first key, list of keys
 //! ```
 //! Numbers without a type are variable-length integers, and the others are little-endian. This is a stored format.
 
@@ -12,6 +13,7 @@ use std::sync::{Arc, Weak};
 use bytes::{Buf, BufMut};
 
 use super::files::{Extent, Segment};
+use super::keys::KeyList;
 use super::{Place, Run, RunFiles, RunLocation, Usage, encoding};
 use crate::containers::packed;
 use crate::containers::tree::{MAX_CHILDREN, Node, Subtree, Tree};
@@ -33,6 +35,8 @@ pub(crate) struct RunLink<'a> {
     first_prefix: u128,
     last_prefix: u128,
     first_key: &'a [u8],
+    /// The bytes of a [`KeyList`]. It is empty if the run has none.
+    keys: &'a [u8],
 }
 
 impl<'a> RunLink<'a> {
@@ -42,10 +46,12 @@ impl<'a> RunLink<'a> {
         for number in [self.length, self.items, self.bytes, self.usage as usize, self.first_key.len()] {
             put_number(out, number as u64);
         }
+        put_number(out, self.keys.len() as u64);
         out.put_u64_le(self.checksum);
         out.put_u128_le(self.first_prefix);
         out.put_u128_le(self.last_prefix);
         out.extend_from_slice(self.first_key);
+        out.extend_from_slice(self.keys);
     }
 
     /// Removes the first link from `bytes`. Returns `None` if it is malformed.
@@ -58,6 +64,7 @@ impl<'a> RunLink<'a> {
         let packed_bytes = size().filter(|bytes| *bytes > 0)?;
         let usage = *[Usage::Sequence, Usage::Log, Usage::Map].get(size()?)?;
         let key_length = size()?;
+        let list_length = size()?;
         Some(RunLink {
             file,
             offset,
@@ -69,6 +76,7 @@ impl<'a> RunLink<'a> {
             first_prefix: bytes.try_get_u128_le().ok()?,
             last_prefix: bytes.try_get_u128_le().ok()?,
             first_key: bytes.split_off(..key_length)?,
+            keys: bytes.split_off(..list_length)?,
         })
     }
 
@@ -150,6 +158,7 @@ impl Tree {
                 first_prefix: branch.prefix(),
                 last_prefix: run.last_prefix(),
                 first_key: &run.first_key,
+                keys: run.keys.as_ref().map_or(&[], KeyList::as_bytes),
             };
             link.encode(&mut stretch.bytes);
             stretch.items += branch.len;
@@ -215,6 +224,7 @@ impl RunLoader {
                 files: Arc::clone(files),
                 usage: link.usage,
                 first_key: link.first_key.into(),
+                keys: KeyList::from_bytes(link.keys),
                 last_prefix: link.last_prefix.to_ne_bytes(),
                 memory_bytes: Subtree::memory_bytes_of(link.items, link.bytes) as u64,
                 state: Lock::new(RunLocation {

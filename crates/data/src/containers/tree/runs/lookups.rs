@@ -171,6 +171,17 @@ impl Tree {
         is_short
     }
 
+    /// Fetches the runs that the removal of `ranks` unseals, which are those that lose only some of their items.
+    pub(crate) fn touch_removal(&self, ranks: Range<usize>) {
+        for rank in [ranks.clone().next(), ranks.clone().next_back()].into_iter().flatten() {
+            let keeps_items =
+                |(_, whole): (_, Range<usize>)| whole.start < ranks.start || ranks.end < whole.end;
+            if self.lowest_branch(rank).is_some_and(keeps_items) {
+                self.touch(rank..rank + 1);
+            }
+        }
+    }
+
     /// Fetches the runs that are needed to put or delete a key of a sorted tree, also after other such changes. Returns false if those cannot
     /// be known.
     pub(crate) fn touch_key(&self, key: &[u8]) -> bool {

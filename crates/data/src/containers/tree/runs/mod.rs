@@ -19,6 +19,7 @@
 pub(crate) mod access;
 mod encoding;
 mod files;
+mod keys;
 pub(crate) mod links;
 mod lookups;
 mod pins;
@@ -33,6 +34,8 @@ use keypact_protocol::Bug;
 use self::access::Mode;
 use self::files::Extent;
 pub(crate) use self::files::RunFiles;
+use self::keys::KeyList;
+pub(crate) use self::keys::Position;
 pub(super) use self::pins::Pins;
 pub(crate) use self::sealing::{Part, Usage};
 use super::{Node, Subtree, prefix};
@@ -41,7 +44,7 @@ use crate::disk::lock::{Lock, lock};
 
 /// A run keeps at most this much of its first key.
 const FIRST_KEY_BYTES_MAX: usize = 128;
-/// About the memory that a run takes while it is on disk, besides its first key.
+/// About the memory that a run takes while it is on disk, besides its keys.
 const RUN_BYTES: u64 = 288;
 
 /// Some neighbouring leaves of a tree.
@@ -53,6 +56,8 @@ pub(crate) struct Run {
     first_key: Box<[u8]>,
     /// The [`prefix`] of the last key, as bytes.
     last_prefix: [u8; 16],
+    /// All keys of a log's run, if they take little memory. Without them, lookups of keys read the run.
+    keys: Option<KeyList>,
     /// The memory that its pages take.
     memory_bytes: u64,
     state: Lock<RunLocation>,
@@ -94,6 +99,7 @@ impl Run {
             usage,
             first_key: first_key[..first_key.len().min(FIRST_KEY_BYTES_MAX)].into(),
             last_prefix: prefix(last_key).to_ne_bytes(),
+            keys: if usage == Usage::Log { KeyList::of(&branch) } else { None },
             memory_bytes: branch.memory_bytes() as u64,
             state: Lock::new(RunLocation {
                 pages: Arc::downgrade(&branch.node),
@@ -116,7 +122,8 @@ impl Run {
 
     /// The memory that it counts while it is on disk. A tiny run counts no more than it saves.
     fn stub_bytes(&self) -> u64 {
-        self.memory_bytes.min(RUN_BYTES + self.first_key.len() as u64)
+        let key_bytes = self.first_key.len() + self.keys.as_ref().map_or(0, |list| list.as_bytes().len());
+        self.memory_bytes.min(RUN_BYTES + key_bytes as u64)
     }
 
     fn last_prefix(&self) -> u128 {

@@ -22,7 +22,7 @@ const TINY_WRITE_BEHIND_RUNS: usize = 4;
 pub(crate) enum Usage {
     /// Its items have no order, and are mostly used in sequence.
     Sequence = 0,
-    /// Its items are sorted, and are mostly used in sequence.
+    /// Its items are sorted by keys of 16 bytes, and are mostly used in sequence.
     Log = 1,
     /// Its items are sorted, and are used one at a time. A miss should then read little.
     Map = 2,

@@ -22,22 +22,26 @@ pub(crate) const ROWS: &[Spec] = &[
         "Sets when fields expire, in seconds from now.",
         "key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         &[], Mutate(|write, arguments| hexpire(write, arguments, Clock::SECONDS, "hexpire")), SETS_DEADLINES)
-        .differs(VALKEY_CONDITIONS),
+        .differs(VALKEY_CONDITIONS)
+        .with_bookkeeping(|view, command| bookkeeping::hexpire(view, command, Clock::SECONDS)),
     row!(1541 "hpexpire" -6, WRITE_FAST, ONE CHANGE, Hash "7.4.0" "O(log N) per field",
         "Sets when fields expire, in milliseconds from now.",
         "key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         &[], Mutate(|write, arguments| hexpire(write, arguments, Clock::MILLISECONDS, "hpexpire")), SETS_DEADLINES)
-        .differs(VALKEY_CONDITIONS),
+        .differs(VALKEY_CONDITIONS)
+        .with_bookkeeping(|view, command| bookkeeping::hexpire(view, command, Clock::MILLISECONDS)),
     row!(1542 "hexpireat" -6, WRITE_FAST, ONE CHANGE, Hash "7.4.0" "O(log N) per field",
         "Sets when fields expire, as a Unix time in seconds.",
         "key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         &[], Mutate(|write, arguments| hexpire(write, arguments, Clock::UNIX_SECONDS, "hexpireat")), SETS_DEADLINES)
-        .differs(VALKEY_CONDITIONS),
+        .differs(VALKEY_CONDITIONS)
+        .with_bookkeeping(|view, command| bookkeeping::hexpire(view, command, Clock::UNIX_SECONDS)),
     row!(1543 "hpexpireat" -6, WRITE_FAST, ONE CHANGE, Hash "7.4.0" "O(log N) per field",
         "Sets when fields expire, as a Unix time in milliseconds.",
         "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         &[], Mutate(|write, arguments| hexpire(write, arguments, Clock::UNIX_MILLISECONDS, "hpexpireat")),
-        SETS_DEADLINES).differs(VALKEY_CONDITIONS),
+        SETS_DEADLINES).differs(VALKEY_CONDITIONS)
+        .with_bookkeeping(|view, command| bookkeeping::hexpire(view, command, Clock::UNIX_MILLISECONDS)),
     row!(1544 "httl" -5, READ_FAST, ONE LOOK, Hash "7.4.0" "O(log N) per field",
         "Returns how many seconds fields have left.", "key FIELDS numfields field [field ...]",
         &[VARIES], Read(|view, arguments| deadlines(view, arguments, view.now_ms, 1000)), READS_DEADLINES),
@@ -57,7 +61,8 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns the values of fields, and may change their expiry.",
         "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] \
          FIELDS numfields field [field ...]",
-        &[], Mutate(hgetex), Elements(FIELD_DEADLINE, values_cost)).options_from(2).changed_in_version_5(),
+        &[], Mutate(hgetex), Elements(FIELD_DEADLINE, values_cost)).options_from(2).changed_in_version_5()
+        .with_bookkeeping(bookkeeping::hgetex),
     row!(1550 "hsetex" -6, GROW_FAST, ONE CHANGE, Hash "8.0.0" "O(log N) per field",
         "Sets fields and their expiry.",
         "key [NX | XX] [FNX | FXX] \

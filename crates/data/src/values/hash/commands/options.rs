@@ -34,7 +34,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes the count and the fields that follow the keyword.
-    fn take(
+    pub(super) fn take(
         words: &mut Words<'_>,
         arguments: &'a Arguments,
         width: usize,

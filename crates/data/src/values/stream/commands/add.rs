@@ -1,7 +1,8 @@
 //! This module implements `XADD` and `XTRIM`, which share their trimming options. By default, trimming with `~` removes
 //! whole units of 100 entries: of a new stream's 250 entries, `MAXLEN ~ 120` removes 100 and leaves 150.
 
-use super::delete::{Policy, References};
+use super::delete::Policy;
+use super::references::{References, Removal};
 use super::*;
 use crate::command::reach::Target;
 use crate::containers::packed;
@@ -10,6 +11,8 @@ use crate::values::stream::value::producers::{EXPIRED_PER_RECORD, Message};
 /// `~` trims in units of this many entries, the size of a node in Redis.
 pub(super) const TRIM_UNIT: usize = 100;
 const DEFAULT_TRIM_LIMIT: usize = 100 * TRIM_UNIT;
+/// Trimming that removes more separate ranges has no reach, because each may need two runs.
+const REACHED_RANGES_MAX: usize = 32;
 
 #[derive(Clone, Copy)]
 enum Threshold {
@@ -22,7 +25,7 @@ impl Threshold {
     fn beyond(self, stream: &Collection<'_>, further: usize) -> usize {
         match self {
             Threshold::MaxLen(len) => (stream.len() + further).saturating_sub(len),
-            Threshold::MinId(id) => stream.entry_ranks(id, Id::MAX).start,
+            Threshold::MinId(id) => stream.count_before(id),
         }
     }
 }
@@ -159,30 +162,62 @@ impl<'a> Options<'a> {
 
     /// Returns the number of entries removed.
     fn trim(&self, stream: &mut Collection<'_>) -> usize {
-        let (excess, policy) = (self.excess(stream), self.policy.unwrap_or_default());
-        if excess > 0 && policy != Policy::KeepReferences {
-            let references = References::of(stream, policy);
-            if policy == Policy::OnlyAcknowledged {
-                let end = self.candidates(stream).min(stream.entry_ranks(0, references.read_by_all).end);
-                let free = stream
-                    .entries(0..end, false)
-                    .enumerate()
-                    .filter(|(_, (id, _))| !references.include(stream, *id));
-                let ranks: Vec<usize> = free.map(|(rank, _)| rank).take(excess).collect();
-                stream.remove_each(&ranks);
-                return ranks.len();
-            }
-            let ids: Vec<Id> = stream.entries(0..excess, false).map(|(id, _)| id).collect();
-            references.remove(stream, &ids);
+        let excess = self.excess(stream);
+        let policy = self.policy.unwrap_or_default();
+        if excess == 0 || policy == Policy::KeepReferences {
+            stream.remove(0..excess);
+            return excess;
         }
-        stream.remove(0..excess);
-        excess
+        let references = References::of(stream, policy);
+        let removal = self.plan(stream, &references, excess, usize::MAX).expect("the plan has no limit");
+        references.remove(stream, &removal.pending);
+        removal.ranges.iter().rev().for_each(|ranks| stream.remove(ranks.clone()));
+        removal.ranges.iter().map(Range::len).sum()
+    }
+
+    /// What `DELREF` or `ACKED` makes of `excess` entries. Returns `None` if that depends on more than `visited_max` pending entries.
+    fn plan(
+        &self,
+        stream: &Collection<'_>,
+        references: &References,
+        excess: usize,
+        visited_max: usize,
+    ) -> Option<Removal> {
+        match self.policy {
+            Some(Policy::OnlyAcknowledged) => {
+                references.first_acknowledged(stream, excess, self.candidates(stream), visited_max)
+            }
+            _ => references.first_entries(stream, excess, visited_max),
+        }
+    }
+
+    /// Touches what it takes to trim `excess` entries. Returns false if that cannot be known quickly.
+    fn touch_trimmed(&self, target: &Target<'_>, excess: usize) -> bool {
+        let stream = target.collection;
+        let policy = self.policy.unwrap_or_default();
+        if excess == 0 || policy == Policy::KeepReferences {
+            target.items().touch_removal(0..excess);
+            return true;
+        }
+        let visited_max = reach::VISITED_MAX / stream.group_count().max(1);
+        if visited_max == 0 {
+            return false;
+        }
+        let removal = self.plan(stream, &References::of(stream, policy), excess, visited_max);
+        let Some(Removal { ranges, .. }) = removal else { return false };
+        // A feed finds entries that were not the first ones by bisection, which can lead anywhere.
+        let leaves_gap = ranges.last().is_some_and(|last| last.start > 0);
+        if ranges.len() > REACHED_RANGES_MAX || (target.has_feed && leaves_gap) {
+            return false;
+        }
+        ranges.into_iter().for_each(|ranks| target.items().touch_removal(ranks));
+        true
     }
 
     /// How many of the first entries the threshold allows `ACKED` to choose from.
     fn candidates(&self, stream: &Collection<'_>) -> usize {
         match self.threshold {
-            Some(Threshold::MinId(id)) => stream.entry_ranks(id, Id::MAX).start,
+            Some(Threshold::MinId(id)) => stream.count_before(id),
             _ => stream.len(),
         }
     }
@@ -272,25 +307,20 @@ pub(super) fn xtrim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     write.edit_stream(argument(arguments, 1), None, "xtrim", |stream| Ok(number(options.trim(stream))))
 }
 
-/// Only the runs at the end, and at the entry where trimming stops, are changed.
+/// Only the last run, and those in which a trimmed range begins or ends, are changed.
 pub(super) fn reach(target: &Target<'_>, is_add: bool) -> bool {
     let mut words = Words::new(target.arguments(), 2);
     let Ok(options) = Options::parse(&mut words, is_add, target.command.is_revised()) else { return true };
     let stream = target.collection;
     let further = usize::from(is_add);
-    let touch_border = |beyond: usize| {
-        let excess = options.limited(beyond, stream, further);
-        excess == 0 || target.items().touch(excess - 1..excess + 1)
-    };
+    let touch_border =
+        |beyond: usize| options.touch_trimmed(target, options.limited(beyond, stream, further));
     let touch_borders = |threshold: Threshold| {
         let beyond = threshold.beyond(stream, further);
         // If all entries are below `MINID`, the new one may be too.
         touch_border(beyond) && (beyond != stream.len() || touch_border(beyond + further))
     };
-    options.policy.unwrap_or_default() == Policy::KeepReferences
-        && target.items().touch(stream.end(further, true))
-        && options.threshold.is_none_or(touch_borders)
-        && super::reach::groups(target)
+    target.items().touch(stream.end(further, true)) && options.threshold.is_none_or(touch_borders)
 }
 
 pub(super) fn cost(meter: &Meter<'_>, is_add: bool) -> Estimate {

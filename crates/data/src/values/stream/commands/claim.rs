@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::command::reach::Target;
 
 /// `XAUTOCLAIM` inspects at most this many pending entries for each one that it may claim.
 const INSPECTED_PER_CLAIM: usize = 10;
@@ -115,16 +116,26 @@ impl Claim {
     }
 }
 
+/// The ids that an `XCLAIM` names. Its options follow them.
+pub(super) fn claimed_ids(arguments: &Arguments) -> Vec<Id> {
+    arguments.iter().skip(5).map_while(|text| strict_id(text).ok()).collect()
+}
+
+/// Whether an `XCLAIM` has this option without a value. No id or number can be mistaken for it.
+pub(super) fn has_flag(arguments: &Arguments, name: &str) -> bool {
+    arguments.iter().skip(5).any(|word| is(word, name))
+}
+
 pub(super) fn xclaim(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     let view = write.view();
     let (group, mut claim) = (named_group(&view, arguments)?, Claim::new(&view, arguments, "XCLAIM")?);
-    let ids: Vec<Id> = arguments.iter().skip(5).map_while(|text| strict_id(text).ok()).collect();
+    let ids = claimed_ids(arguments);
     claim.parse_options(&view, Words::new(arguments, 5 + ids.len()))?;
     let stream = view.collection(argument(arguments, 1), Kind::Stream)?;
-    let (mut entry, mut pending) = (stream.entry_finder(), stream.pending_finder(group));
-    ids.into_iter().for_each(|id| claim.consider(id, entry(id).is_some(), pending(id), view.now_ms));
+    let (mut exists, mut pending) = (stream.entry_tester(), stream.pending_finder(group));
+    ids.into_iter().for_each(|id| claim.consider(id, exists(id), pending(id), view.now_ms));
     let reply = claim.reply(&view, &stream)?;
-    drop((entry, pending));
+    drop((exists, pending));
     drop(stream);
     claim.execute(write, arguments, group).map(|()| reply)
 }
@@ -151,19 +162,44 @@ pub(super) fn xautoclaim(write: &mut Write<'_>, arguments: &Arguments) -> Reply 
     (count, claim.just_id) = parse_automatic(arguments)?;
     let (group, stream) =
         (named_group(&view, arguments)?, view.collection(argument(arguments, 1), Kind::Stream)?);
-    let (mut next, mut entry) = (0, stream.entry_finder());
+    let (mut next, mut exists) = (0, stream.entry_tester());
     for (inspected, pending) in stream.pending_between(group, None, first, Id::MAX).enumerate() {
         if inspected == count * INSPECTED_PER_CLAIM || claim.claimed.len() + claim.deleted.len() == count {
             next = pending.id;
             break;
         }
-        claim.consider(pending.id, entry(pending.id).is_some(), Some(pending), view.now_ms);
+        claim.consider(pending.id, exists(pending.id), Some(pending), view.now_ms);
     }
     let claimed = claim.reply(&view, &stream)?;
-    drop(entry);
+    drop(exists);
     drop(stream);
     claim.execute(write, arguments, group)?;
     Ok(array([id_reply(next), claimed, array(claim.deleted.into_iter().map(id_reply))]))
+}
+
+/// Without `JUSTID`, the time decides which entries are read.
+pub(super) fn xclaim_reach(target: &Target<'_>) -> bool {
+    let is_known = target.has_few_arguments() && has_flag(target.arguments(), "justid");
+    if is_known {
+        reach::touch_ids(target, claimed_ids(target.arguments()));
+    }
+    is_known
+}
+
+/// The same holds here.
+pub(super) fn xautoclaim_reach(target: &Target<'_>) -> bool {
+    let stream = target.collection;
+    let arguments = target.arguments();
+    let Ok(first) = start_id(argument(arguments, 5)) else { return true };
+    let Ok((count, just_id)) = parse_automatic(arguments) else { return true };
+    let Some(group) = stream.group(argument(arguments, 2)) else { return true };
+    let mut inspected = stream.pending_ranks(group, None, first, Id::MAX);
+    inspected.end = inspected.end.min(inspected.start + count * INSPECTED_PER_CLAIM);
+    let is_known = inspected.is_empty() || (just_id && inspected.len() <= reach::VISITED_MAX);
+    if is_known {
+        reach::touch_ids(target, stream.pending_at(group, None, inspected).map(|pending| pending.id));
+    }
+    is_known
 }
 
 pub(super) fn xclaim_cost(meter: &Meter<'_>) -> Estimate {

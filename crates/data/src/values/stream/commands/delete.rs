@@ -1,7 +1,9 @@
 //! This module implements `XDELEX` and `XACKDEL`, and the policies that decide what deleting an entry means for the groups
 //! that refer to it.
 
+use super::references::References;
 use super::*;
+use crate::command::reach::Target;
 
 const NOT_FOUND: i64 = -1;
 const DELETED: i64 = 1;
@@ -39,40 +41,13 @@ impl Policy {
     }
 }
 
-/// The groups of a stream, as far as a policy concerns them.
-pub(super) struct References {
-    groups: Vec<Group>,
-    /// Every group has read the entries up to this one.
-    pub(super) read_by_all: Id,
-}
-
-impl References {
-    pub(super) fn of(stream: &Collection<'_>, policy: Policy) -> References {
-        let groups = stream.groups().take_while(|_| policy != Policy::KeepReferences);
-        let groups: Vec<Group> = groups.map(|(_, group)| group).collect();
-        References { read_by_all: groups.iter().map(|group| group.last).min().unwrap_or(Id::MAX), groups }
-    }
-
-    pub(super) fn include(&self, stream: &Collection<'_>, id: Id) -> bool {
-        id > self.read_by_all || self.groups.iter().any(|group| stream.pending(*group, id).is_some())
-    }
-
-    pub(super) fn remove(&self, stream: &mut Collection<'_>, ids: &[Id]) {
-        for group in &self.groups {
-            stream.acknowledge_all(*group, ids.to_vec());
-        }
-    }
-}
-
 /// Returns whether the entry existed.
 pub(super) fn delete_entry(stream: &mut Collection<'_>, id: Id) -> bool {
-    let (ranks, header) = (stream.entry_ranks(id, id), stream.header());
-    let exists = !ranks.is_empty();
-    if exists {
-        stream.remove(ranks);
-        stream.set_header(Header { max_deleted: header.max_deleted.max(id), ..header });
-    }
-    exists
+    let Some(rank) = stream.entry_rank(id) else { return false };
+    let header = stream.header();
+    stream.remove(rank..rank + 1);
+    stream.set_header(Header { max_deleted: header.max_deleted.max(id), ..header });
+    true
 }
 
 /// The policy, and the indices of the ids. The options start at `from`.
@@ -120,6 +95,28 @@ pub(super) fn delete(write: &mut Write<'_>, arguments: &Arguments, acknowledges:
         write.store.notify(Class::Stream, "xdel", key);
     }
     Ok(reply)
+}
+
+/// The entries that stay in the stream need no run.
+pub(super) fn reach(target: &Target<'_>, acknowledges: bool) -> bool {
+    let stream = target.collection;
+    let arguments = target.arguments();
+    let Ok((policy, indices)) = parse(arguments, 2 + usize::from(acknowledges)) else { return true };
+    let own = acknowledges.then(|| stream.group(argument(arguments, 2))).flatten();
+    if acknowledges && own.is_none() {
+        return true;
+    }
+    let groups = if policy == Policy::OnlyAcknowledged { stream.group_count() } else { 0 };
+    if !target.has_few_arguments() || groups * indices.len() > reach::VISITED_MAX {
+        return false;
+    }
+    let others = (groups > 0).then(|| References::of(stream, policy).without(own));
+    let is_deleted = |id: &Id| {
+        own.is_none_or(|group| stream.pending(group, *id).is_some())
+            && others.as_ref().is_none_or(|others| !others.include(stream, *id))
+    };
+    let ids = parse::ids_at(arguments, indices).unwrap_or_default();
+    reach::touch_deleted(target, ids.into_iter().filter(is_deleted))
 }
 
 pub(super) fn cost(meter: &Meter<'_>, acknowledges: bool) -> Estimate {

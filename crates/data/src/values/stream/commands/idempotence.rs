@@ -57,7 +57,7 @@ pub(super) fn xidmprecord(write: &mut Write<'_>, arguments: &Arguments) -> Reply
         if !stream.exists() {
             return Err(NO_SUCH_KEY);
         }
-        require(!stream.entry_ranks(id, id).is_empty(), "No such message in stream")?;
+        require(stream.entry_rank(id).is_some(), "No such message in stream")?;
         match stream.recorded_id(message, unix_ms) {
             None => stream.record_message(message, id, unix_ms),
             Some(recorded) => {

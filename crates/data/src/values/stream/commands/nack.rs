@@ -1,6 +1,7 @@
 //! `XNACK` releases pending entries, so that any consumer can claim them at once.
 
 use super::*;
+use crate::command::reach::Target;
 
 #[derive(Clone, Copy)]
 enum Deliveries {
@@ -52,7 +53,7 @@ pub(super) fn xnack(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     write.edit_stream(argument(arguments, 1), Some(argument(arguments, 2)), "", |stream| {
         let mut released = 0usize;
         for id in release.ids {
-            let is_forced = release.force && !stream.entry_ranks(id, id).is_empty();
+            let is_forced = release.force && stream.entry_rank(id).is_some();
             let deliveries = |before: Option<u64>| {
                 before.or(is_forced.then_some(0)).map(|before| match release.deliveries {
                     Deliveries::Decrement => before.saturating_sub(1),
@@ -64,6 +65,18 @@ pub(super) fn xnack(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
         }
         Ok(number(released))
     })
+}
+
+/// The ids that become pending if their entries exist.
+pub(super) fn forced_ids(arguments: &Arguments) -> Vec<Id> {
+    parse(arguments).ok().filter(|release| release.force).map_or_else(Vec::new, |release| release.ids)
+}
+
+pub(super) fn reach(target: &Target<'_>) -> bool {
+    if target.has_few_arguments() {
+        reach::touch_ids(target, forced_ids(target.arguments()));
+    }
+    target.has_few_arguments()
 }
 
 pub(super) fn cost(meter: &Meter<'_>) -> Estimate {

@@ -80,12 +80,14 @@ impl Delivery {
     }
 
     fn claim(&mut self, stream: &Collection<'_>, until_ms: u64, count: usize) {
-        let mut find = stream.entry_finder();
+        let mut exists = stream.entry_tester();
         for id in stream.idle_ids(self.group, until_ms) {
-            match find(id) {
-                _ if self.claimed.len() == count => break,
-                Some(_) => self.claimed.extend(stream.pending(self.group, id)),
-                None => self.deleted.push(id),
+            if self.claimed.len() == count {
+                break;
+            } else if exists(id) {
+                self.claimed.extend(stream.pending(self.group, id));
+            } else {
+                self.deleted.push(id);
             }
         }
     }
@@ -211,9 +213,9 @@ fn record(
         if is_new {
             stream.advance_group(&mut group, ids.iter().map(|(id, _)| *id), options.revised);
         }
-        let mut find = stream.entry_finder();
+        let mut exists = stream.entry_tester();
         let recorded =
-            ids.into_iter().filter(move |(id, _)| if is_new { !options.no_ack } else { find(*id).is_some() });
+            ids.into_iter().filter(move |(id, _)| if is_new { !options.no_ack } else { exists(*id) });
         let entries: Vec<Pending> = recorded.map(pending).collect();
         stream.set_all_pending(group, &entries);
         stream.set_group(name, group);
@@ -233,10 +235,10 @@ pub(super) fn xread_cost(meter: &Meter<'_>) -> Estimate {
 
 /// The time of the entry is not known yet, so every pending entry may be idle.
 fn claim_ns(stream: &Collection<'_>, group: Group, count: usize) -> f64 {
-    let (idle, mut find) = (stream.idle_count(group, u64::MAX), stream.entry_finder());
+    let idle = stream.idle_count(group, u64::MAX);
     let meets_no_deleted = count <= cost::PROBED
         && stream.has_idle_list(group)
-        && stream.idle_ids(group, u64::MAX).take(count).all(|id| find(id).is_some());
+        && stream.idle_ids(group, u64::MAX).take(count).all(stream.entry_tester());
     let visited = if meets_no_deleted { idle.min(count) } else { idle };
     idle_list_ns(stream, group) + visited as f64 * LISTED_DELIVERY + scattered_ns(stream, idle.min(count))
 }
