@@ -308,6 +308,12 @@ impl Partition {
         self.store.walks.snapshot.as_ref().map(|snapshot| snapshot.progress())
     }
 
+    /// The same in bytes of the data, so that it also advances within a large value. It counts only what is in chunks. O(1).
+    #[doc(hidden)]
+    pub fn snapshot_progress_bytes(&self) -> Option<(u64, u64)> {
+        self.store.walks.snapshot.as_ref().map(|snapshot| snapshot.progress_bytes())
+    }
+
     /// Checks what must hold between the parts of the state. O(n): for tests and simulators.
     ///
     /// # Panics

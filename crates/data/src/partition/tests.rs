@@ -582,3 +582,35 @@ fn what_a_snapshot_has_passed_is_written_in_place() {
     assert_eq!(loaded(&all).state_hash(), before);
     partition.assert_invariants();
 }
+
+#[test]
+fn a_snapshots_progress_follows_its_bytes_however_they_are_divided_among_keys() {
+    const CHUNK_BYTES: usize = 10_000;
+    let value = "x".repeat(1_000);
+    let shapes: [(&str, Vec<String>); 4] = [
+        ("one list", (0..1_000).map(|_| format!("RPUSH list {value}")).collect()),
+        ("one hash", (0..1_000).map(|n| format!("HSET hash {n} {value}")).collect()),
+        ("one string", vec![format!("SET string {}", value.repeat(1_000))]),
+        ("many keys", (0..1_000).map(|n| format!("SET string:{n} {value}")).collect()),
+    ];
+    for (shape, lines) in shapes {
+        // By their number, these keys would be nearly all of the work.
+        let mut partition = filled(100);
+        for line in lines {
+            write(&mut partition, &line);
+        }
+        partition.begin_snapshot();
+        let mut percents = Vec::new();
+        while let Some((done, total)) = partition.snapshot_progress_bytes() {
+            percents.push((100 * done / total) as usize);
+            partition.next_chunk(CHUNK_BYTES);
+        }
+        for (chunk, percent) in percents.iter().enumerate() {
+            let expected = 100 * chunk / percents.len();
+            assert!(
+                percent.abs_diff(expected) <= 15,
+                "{shape}: {percent} % after {expected} % of the chunks"
+            );
+        }
+    }
+}

@@ -152,9 +152,14 @@ impl Contents {
 
     #[inline]
     pub(crate) fn memory_bytes(&self) -> u64 {
+        self.entries_bytes() + self.ordered.memory_bytes() as u64
+    }
+
+    /// The sum of [`entry_bytes`] over all entries.
+    #[inline]
+    pub(crate) fn entries_bytes(&self) -> u64 {
         let deadlines = self.deadlines.len() + self.field_deadlines.len();
-        let indexes = deadlines as u64 * DEADLINE_BYTES + self.ordered.memory_bytes() as u64;
-        self.payload_bytes + self.len as u64 * ENTRY_BYTES + indexes
+        self.payload_bytes + self.len as u64 * ENTRY_BYTES + deadlines as u64 * DEADLINE_BYTES
     }
 
     /// The total length of the keys.

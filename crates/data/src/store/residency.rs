@@ -24,6 +24,16 @@ pub(crate) fn spillable_bytes(slot: &Slot) -> u64 {
     }
 }
 
+/// What an entry adds to [`Residency::cold_bytes`].
+pub(crate) fn cold_bytes(slot: &Slot) -> i64 {
+    match slot.stub().filter(|stub| stub.position().is_some()) {
+        Some(stub) => {
+            (u64::from(stub.value_bytes) + UNUSED_ENTRY_BYTES).cast_signed() - slot.stub_bytes() as i64
+        }
+        None => slot.sealed_bytes().cast_signed(),
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Residency {
     /// Smaller values stay in memory.

@@ -64,7 +64,7 @@ impl Piece {
     }
 }
 
-/// A piece, with the entries that precede it and the entries in total.
+/// A piece, with the bytes of the data that precede it and those in total.
 pub(crate) type Encoded = (Piece, (u64, u64));
 
 /// Begins the snapshot of a checkpoint. With `links`, it refers to the partition's files in that area.
@@ -112,7 +112,7 @@ struct Checkpoint {
     written_bytes: usize,
     /// The size of the group's log at capture.
     log_bytes: usize,
-    /// Entries written, and entries in total.
+    /// Bytes of the data written, and those in total. Counting keys would show no progress within a large one.
     progress: (u64, u64),
     /// The size of the data at capture.
     data_bytes: u64,
@@ -125,7 +125,7 @@ impl Checkpoint {
         let (done, total) = self.progress;
         // A write replaces about as many bytes as it logs.
         let replaced = (log_bytes.saturating_sub(self.log_bytes) as u64).min(size);
-        // The eighth stands for the final sync. Gossip does not count its entries.
+        // The eighth stands for the final sync. Gossip reports no progress.
         let work = match total {
             0 => remaining_work(size, self.written_bytes as u64),
             _ => {
@@ -140,7 +140,7 @@ impl Checkpoint {
 }
 
 fn encode(partition: &mut Partition, chunk_bytes: usize) -> Encoded {
-    let progress = partition.snapshot_progress().unwrap_or((1, 1));
+    let progress = partition.snapshot_progress_bytes().unwrap_or((1, 1));
     match partition.next_chunk(chunk_bytes) {
         Some(chunk) => (Piece::Chunk(chunk), progress),
         None => (Piece::End(partition.walker().take_linked_files()), progress),

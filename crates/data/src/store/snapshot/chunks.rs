@@ -40,7 +40,7 @@ impl Chunker {
         self.sequence
     }
 
-    fn len_bytes(&self) -> usize {
+    pub(super) fn len_bytes(&self) -> usize {
         self.pieces_bytes + self.open.len()
     }
 

@@ -66,6 +66,12 @@ pub(crate) struct Snapshot {
     pub(crate) records: Records,
     /// The number of entries when the snapshot began.
     entries: usize,
+    /// The size of the data at that time, with that of the sections.
+    total_bytes: u64,
+    /// The part of it that was on disk.
+    cold_bytes: i64,
+    /// The size of the sections that are encoded.
+    section_bytes: u64,
     /// The sections that have yet to be encoded. They precede the entries.
     sections: VecDeque<SharedSection>,
     output: Chunker,
@@ -87,10 +93,15 @@ impl Snapshot {
         if let Some(changed_index) = store.changed_index {
             sections::encode(store, changed_index, piece);
         }
+        let sections = sections::shared(store);
+        let shared_bytes: u64 = sections.iter().map(|section| section.value.len_bytes()).sum();
         Snapshot {
             records: Records::default(),
             entries,
-            sections: sections::shared(store),
+            total_bytes: shared_bytes + store.contents.entries_bytes(),
+            cold_bytes: store.contents.residency.cold_bytes,
+            section_bytes: 0,
+            sections,
             output,
             large_piece: None,
         }
@@ -100,6 +111,7 @@ impl Snapshot {
     pub(crate) fn link(&mut self, area: SpillArea) {
         assert!(self.output.sequence() == 0 && self.records.entries == 0, "all chunks have one version");
         self.output.magic = MAGIC_3;
+        self.total_bytes = self.total_bytes.saturating_sub_signed(self.cold_bytes);
         self.records.links = Some(LinkWriter::new(area));
     }
 
@@ -117,6 +129,13 @@ impl Snapshot {
     pub(crate) fn progress(&self) -> (u64, u64) {
         assert!(self.records.entries <= self.entries, "no more is encoded than there was at the beginning");
         (self.records.entries as u64, self.entries as u64)
+    }
+
+    /// How much of the size of the data is in chunks, and that size. A large string is encoded at once, but leaves chunk by chunk.
+    pub(crate) fn progress_bytes(&self) -> (u64, u64) {
+        let encoded_bytes = self.section_bytes + self.records.encoded_bytes();
+        let sent_bytes = encoded_bytes.saturating_sub(self.output.len_bytes() as u64);
+        (sent_bytes.min(self.total_bytes), self.total_bytes)
     }
 
     /// Whether it can give no chunk until values arrive from disk. None are read while it still has chunks of a large value to give.
@@ -155,6 +174,7 @@ impl Snapshot {
                 };
                 self.output
                     .push_record(Record { tag: SECTION, key, value: &value, number: *number }, value.clone());
+                self.section_bytes += value.len() as u64;
                 self.sections.pop_front();
                 continue;
             }

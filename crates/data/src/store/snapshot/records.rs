@@ -19,8 +19,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::linked::LinkWriter;
 use crate::containers::{packed, tail};
-use crate::store::contents::{Contents, is_huge};
+use crate::store::contents::{Contents, entry_bytes, is_huge};
 use crate::store::garbage::Garbage;
+use crate::store::residency::cold_bytes;
 use crate::store::slot::{self, Paged, Slot};
 use crate::store::spill::read_ahead::is_large;
 use crate::store::walk::Walk;
@@ -235,6 +236,11 @@ pub(crate) fn entry_hash(slot: &Slot) -> u64 {
     sum
 }
 
+/// What an entry counts in the progress of a snapshot. A linked one does not write what is on disk.
+fn weight_bytes(slot: &Slot, is_linked: bool) -> u64 {
+    entry_bytes(slot).saturating_sub_signed(if is_linked { cold_bytes(slot) } else { 0 })
+}
+
 /// Produces the records of one point in time, in bounded steps.
 #[derive(Default)]
 pub(crate) struct Records {
@@ -243,6 +249,10 @@ pub(crate) struct Records {
     large: Vec<(Slot, usize)>,
     /// Entries completed.
     pub(super) entries: usize,
+    /// What those count in the size of the data.
+    completed_bytes: u64,
+    /// The size of the records so far of the large entry that has begun.
+    partial_bytes: u64,
     pub(crate) hash_sum: u64,
     /// If it is set, the records refer to the values on disk.
     pub(super) links: Option<LinkWriter>,
@@ -251,6 +261,12 @@ pub(crate) struct Records {
 impl Records {
     pub(crate) fn is_finished(&self) -> bool {
         self.walk.is_finished() && self.large.is_empty() && self.walk.cold.is_empty()
+    }
+
+    /// How much of the size of the data is encoded. It advances within a large entry too.
+    pub(super) fn encoded_bytes(&self) -> u64 {
+        let begun = self.large.last().map_or(0, |(slot, _)| weight_bytes(slot, self.links.is_some()));
+        self.completed_bytes + self.partial_bytes.min(begun)
     }
 
     pub(crate) fn can_step(&self) -> bool {
@@ -301,9 +317,13 @@ impl Records {
             }
             let shared = || (slot.paged().is_none() && !slot.is_small()).then(|| slot.value());
             let links = self.links.as_mut().filter(|_| offset > 0 && LinkWriter::takes_runs_of(&slot));
+            let mut emit_part = |record: Record<'_>, shared| {
+                self.partial_bytes += record.encoded_len() as u64;
+                emit(record, shared);
+            };
             let step = || match links {
-                Some(links) => links.emit_stretch(&slot, offset, &mut |record| emit(record, None)),
-                None => emit_record(&slot, offset, &mut |record| emit(record, shared())),
+                Some(links) => links.emit_stretch(&slot, offset, &mut |record| emit_part(record, None)),
+                None => emit_record(&slot, offset, &mut |record| emit_part(record, shared())),
             };
             // A step that waits for runs is repeated.
             let repeated = Some(offset).filter(|_| !Bug::WalkSkipsRun.is_planted());
@@ -314,6 +334,8 @@ impl Records {
                 }
                 None => {
                     self.entries += 1;
+                    self.completed_bytes += weight_bytes(&slot, self.links.is_some());
+                    self.partial_bytes = 0;
                     self.walk.cold.set_paused(false);
                     self.walk.cold.release_runs();
                     garbage.add_slot(slot);
@@ -327,6 +349,7 @@ impl Records {
                 if let Some(links) = self.links.as_mut().filter(|_| slot.is_cold()) {
                     links.emit_stub(slot, &mut |record| emit(record, None));
                     self.entries += 1;
+                    self.completed_bytes += weight_bytes(slot, true);
                 } else if slot.is_cold() {
                     stubs.push(slot.clone());
                 } else if slot.paged().is_some() || slot.is_stub() || slot.payload_bytes() > SMALL_ENTRY_BYTES
@@ -335,6 +358,7 @@ impl Records {
                 } else {
                     emit_record(slot, 0, &mut |record| emit(record, None));
                     self.entries += 1;
+                    self.completed_bytes += entry_bytes(slot);
                 }
             }
         });
