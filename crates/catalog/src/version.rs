@@ -240,6 +240,8 @@ features! {
     InheritedReaders = 6,
     /// The checkpoints of a disk keyspace refer to its spill files, in place of holding their values.
     LinkedCheckpoints = 6,
+    /// A node whose disk is full reports its free space.
+    FreeSpaceReports = 6,
 }
 
 impl Feature {

@@ -93,12 +93,14 @@ pub mod internal {
     pub use crate::partition::detach::Detached;
     pub use crate::partition::retired::RetiredTable;
     pub use crate::rdb::file::{FileEncoder, LibrarySource};
+    pub use crate::script::drain::{DiskCredit, DiskDebt};
     pub use crate::script::limits::{COMPILE_NS_PER_BYTE, Capacity, KillSwitch};
     pub use crate::script::overlap::{Footprint, LogEnd};
     pub use crate::script::source::Selects;
     pub use crate::sort::CompactSort;
     pub use crate::store::eviction::Cohort;
     pub use crate::summary::{RequestSummary, escaped};
+    pub use crate::table::Growth;
     pub use crate::table::across::Across;
     pub use crate::table::owner::Owner;
     pub use crate::values::rdb::format::FileFormat;

@@ -110,6 +110,18 @@ impl BitOr for Flags {
     }
 }
 
+/// What a command can add to the data, which decides whether a full disk refuses it.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Growth {
+    /// It reads, removes, or sets an expiry time.
+    Nothing,
+    /// It moves an element to another key, or notes its delivery. A worker needs that before it can remove a job.
+    Delivery,
+    /// New keys, elements or longer values.
+    Data,
+}
+
 /// Who carries a command out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Place {
@@ -214,6 +226,8 @@ pub struct Spec {
     pub(crate) reach: Option<Reach>,
     /// What a write without [`Flags::DENYOOM`] adds to the parts of a collection that cannot leave memory.
     pub(crate) bookkeeping: Option<Bookkeeping>,
+    /// Unless the row says otherwise, the calls that add data are those that the memory limit refuses.
+    pub(crate) growth: fn(&Arguments) -> Growth,
 }
 
 type KeyFlags = fn(&Arguments) -> &'static [&'static str];
@@ -285,6 +299,21 @@ impl Spec {
     /// States what a write adds to the parts of a collection that cannot leave memory.
     pub(crate) const fn with_bookkeeping(self, bookkeeping: Bookkeeping) -> Spec {
         Spec { bookkeeping: Some(bookkeeping), ..self }
+    }
+
+    /// Marks a command with which a worker takes a job without removing it.
+    pub(crate) const fn taking_jobs(self) -> Spec {
+        self.growth_by(|_| Growth::Delivery)
+    }
+
+    /// Marks a write that Redis allows at the memory limit, but that frees nothing and can need much space on disk.
+    pub(crate) const fn adding_data(self) -> Spec {
+        self.growth_by(|_| Growth::Data)
+    }
+
+    /// Marks a command whose options decide what it adds.
+    pub(crate) const fn growth_by(self, growth: fn(&Arguments) -> Growth) -> Spec {
+        Spec { growth, ..self }
     }
 
     /// Marks a command that takes `BY` and `GET` patterns.

@@ -21,7 +21,7 @@ pub(crate) enum Level {
 pub enum Refusal {
     #[default]
     Nothing = 0,
-    /// Except deletions, which are how a client frees space.
+    /// Those that add data. The others are how a client frees space.
     Writes = 1,
     /// Also the other commands that applications keep appending to the log: there is no space for another segment.
     Appends = 2,

@@ -48,7 +48,7 @@ exemptions! {
     FullCache, "full-cache", "build/caching.md",
         "Above a limit, a command that adds data gets `OOM` unless eviction can make room for it.";
     FullDisk, "full-disk", "operate/capacity.md",
-        "Other partitions answer writes with `DISKFULL`, and apply nothing.";
+        "Other partitions answer writes that add data with `DISKFULL`, and apply nothing.";
     StoppedNode, "stopped-node", "operate/nodes.md",
         "It answers commands in flight within `drain_ms`, with `UNCERTAIN` if it has no result by then.";
     ReplacedPartition, "replaced-partition", "build/clients.md",

@@ -148,6 +148,8 @@ bugs! {
     (MissDeletesExpired, "miss-deletes-expired", "swarm", "a gossip command that writes nothing deletes an expired value, whose deadline another replica has extended"),
     (FailedUndoIgnored, "failed-undo-ignored", "swarm", "a leader keeps its state although a panic has interrupted an edit of a script, or its undo"),
     (RefusalSplitsTransaction, "refusal-splits-transaction", "swarm", "a transaction applies its other commands although a full disk or a memory limit has refused its script"),
+    (FullDiskRefusesRemoval, "full-disk-refuses-removal", "swarm", "a full disk refuses a command that frees space"),
+    (FullDiskRefusesWorker, "full-disk-refuses-worker", "swarm", "a full disk refuses a script that removes more than it adds"),
     (ReservationLeaks, "reservation-leaks", "swarm", "the memory of a job that was undone never returns to the account"),
     (WaiterKeepsReservation, "waiter-keeps-reservation", "swarm", "a job that was undone keeps its memory while it waits for more"),
     (RedirectKeepsDatabase, "redirect-keeps-database", "swarm", "a script that has selected another database is sent to the connection's own again, and runs there"),

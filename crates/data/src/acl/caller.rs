@@ -5,6 +5,7 @@ use keypact_resp::ErrorReply;
 
 use super::Permissions;
 use crate::command::parts::Caller;
+use crate::table::Growth;
 
 /// The reply to a write while a node is short of disk space.
 pub const DISK_FULL: ErrorReply = ErrorReply::fixed(
@@ -14,6 +15,19 @@ pub const DISK_FULL: ErrorReply = ErrorReply::fixed(
 
 /// The ids of a client's node and session.
 pub type Origin = (u64, u64);
+
+/// Where a caller has its [`DiskRule`].
+const DISK_RULE_OFFSET: usize = 16;
+
+/// What a script may write, given the space on its partition's disks.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum DiskRule {
+    #[default]
+    Anything = 0,
+    Nothing = 1,
+    /// What [drains](crate::script::drain) a queue. An earlier release takes this for `Nothing`.
+    Draining = 2,
+}
 
 impl Caller {
     /// With `is_disk_full`, the script's writes fail with [`DISK_FULL`].
@@ -25,6 +39,14 @@ impl Caller {
         )
     }
 
+    /// Lets a script commit on a full disk if it drains a queue.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn draining(mut self) -> Caller {
+        self.0[DISK_RULE_OFFSET] = DiskRule::Draining as u8;
+        self
+    }
+
     /// Adds the user's name, which stays at the client's node.
     #[doc(hidden)]
     #[must_use]
@@ -34,6 +56,12 @@ impl Caller {
 }
 
 impl crate::Command {
+    /// What it can add to the data.
+    #[doc(hidden)]
+    pub fn growth(&self) -> Growth {
+        (self.spec().growth)(self.arguments())
+    }
+
     /// The permissions that [`crate::Command::set_caller`] has given it.
     #[doc(hidden)]
     pub fn caller_permissions(&self) -> Option<Permissions> {
@@ -52,7 +80,7 @@ impl crate::Command {
 pub(crate) struct Restrictions {
     pub(crate) origin: Origin,
     pub(crate) permissions: Permissions,
-    pub(crate) is_disk_full: bool,
+    pub(crate) disk_rule: DiskRule,
 }
 
 impl Restrictions {
@@ -61,7 +89,11 @@ impl Restrictions {
         let Some((mut header, rules)) = caller.split_at_checked(17) else { return Restrictions::default() };
         Restrictions {
             origin: (header.get_u64_le(), header.get_u64_le()),
-            is_disk_full: header.get_u8() != 0,
+            disk_rule: match header.get_u8() {
+                0 => DiskRule::Anything,
+                2 => DiskRule::Draining,
+                _ => DiskRule::Nothing,
+            },
             permissions: Permissions::decode(rules).unwrap_or_default(),
         }
     }

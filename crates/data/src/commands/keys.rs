@@ -104,12 +104,13 @@ pub(crate) const ROWS: &[Spec] = &[
         "Renames a key.", "key newkey",
         &[], Mutate(|write, arguments| rename(write, arguments, true)),
         Data(KEY, duplicate_cost)).other_keys(REPLACE).across(Across::Transfer)
-        .gossip_since_3(scratch::copy, Work::Rewrite).gossip_differs(reasons::REWRITES).changed_in_version_5(),
+        .gossip_since_3(scratch::copy, Work::Rewrite).gossip_differs(reasons::REWRITES).changed_in_version_5()
+        .adding_data(),
     row!(231 "renamenx" 3, WRITE_FAST, TWO TAKE, Generic "1.0.0" "O(1)",
         "Renames a key unless the new name exists.", "key newkey",
         &[], Mutate(|write, arguments| rename(write, arguments, false)),
         Data(KEY, duplicate_cost)).other_keys(CREATE).across(Across::Transfer).not_in_gossip(reasons::CONDITIONAL)
-        .changed_in_version_5(),
+        .changed_in_version_5().adding_data(),
     row!(232 "copy" -3, GROW, TWO LOOK, Generic "6.2.0" "O(1)",
         "Copies a key.", "source destination [DB destination-db] [REPLACE]",
         &[], Mutate(copy), Data(KEY, duplicate_cost)).other_keys(REPLACE)
@@ -163,7 +164,7 @@ pub(crate) const ROWS: &[Spec] = &[
     // The node runs it as a transaction, so only a script reaches the handler.
     row!(244 "move" 3, WRITE_FAST, ONE STEP, Generic "1.0.0" "O(N)",
         "Moves a key to another database.", "key db", &[], Mutate(|_, _| Err(OTHER_DATABASE)), CONSTANT)
-        .differs("Refused in scripts.").across(Across::Transfer).changed_in_version_5(),
+        .differs("Refused in scripts.").across(Across::Transfer).changed_in_version_5().adding_data(),
     // The node changes the catalog instead. Only a script, or a node of an earlier release, reaches the handler.
     row!(245 "swapdb" 3, FLUSH.and(Flags::FAST), NONE &[], Server "4.0.0" "O(N) in partitions",
         "Exchanges two databases.", "index1 index2", &[], Mutate(|_, _| Err(NO_SWAP)), CONSTANT)

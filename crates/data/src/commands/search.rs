@@ -23,13 +23,17 @@ pub fn part(arguments: [&[u8]; 4]) -> Command {
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &[
     row!(2340 "ft.create" -5, DEFINE, NONE &[], Search "8.0.0" "O(N) in the background", "Creates an index over hashes or JSON documents.",
-        "index [ON type] [PREFIX count prefix [prefix ...]] SCHEMA field [field ...]", &[], Node).differs(SUBSET),
+        "index [ON type] [PREFIX count prefix [prefix ...]] SCHEMA field [field ...]", &[], Node).differs(SUBSET)
+        .adding_data(),
     row!(2341 "ft.alter" -6, DEFINE, NONE &[], Search "8.0.0" "O(N) in the background", "Adds fields to an index.",
-        "index SCHEMA ADD field [field ...]", &[], Node).differs("A query that names an added field waits until that field is indexed."),
+        "index SCHEMA ADD field [field ...]", &[], Node).differs("A query that names an added field waits until that field is indexed.")
+        .adding_data(),
     row!(2342 "ft.dropindex" -2, DEFINE, NONE &[], Search "8.0.0" "O(1), or O(N) with DD", "Drops an index, and with DD its documents.",
         "index [DD]", &[], Node),
-    row!(2343 "ft.aliasadd" 3, DEFINE, NONE &[], Search "8.0.0" "O(1)", "Gives an index another name.", "alias index", &[], Node),
-    row!(2344 "ft.aliasupdate" 3, DEFINE, NONE &[], Search "8.0.0" "O(1)", "Points an alias at an index.", "alias index", &[], Node),
+    row!(2343 "ft.aliasadd" 3, DEFINE, NONE &[], Search "8.0.0" "O(1)", "Gives an index another name.", "alias index", &[], Node)
+        .adding_data(),
+    row!(2344 "ft.aliasupdate" 3, DEFINE, NONE &[], Search "8.0.0" "O(1)", "Points an alias at an index.", "alias index", &[], Node)
+        .adding_data(),
     row!(2345 "ft.aliasdel" 2, DEFINE, NONE &[], Search "8.0.0" "O(1)", "Removes an alias.", "alias", &[], Node),
     row!(3350 "ft.explain" -3, QUERY, NONE &[], Search "8.0.0" "O(N) in the query", "Returns the tree of a query as text.",
         "index query [option [option ...]]", &[], Node),

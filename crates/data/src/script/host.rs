@@ -2,13 +2,14 @@
 
 use keypact_resp::{Arguments, ErrorReply, Value};
 
+use super::drain::{DiskCredit, Drain};
 use super::limits::{Budget, Capacity, Exceeded};
 use super::overlap::{LogEnd, keeps_to_its_keys};
 use super::segment::{SELECT_VERSION, Segment};
 use super::source::ScriptFlags;
 use super::wait::{WAIT_VERSION, wait};
 use crate::account::meter::{self, Part};
-use crate::acl::{DISK_FULL, DatabaseSet, Denial, Origin, Restrictions};
+use crate::acl::{DISK_FULL, DatabaseSet, Denial, DiskRule, Origin, Restrictions};
 use crate::command::allowance::Tally;
 use crate::command::context::{REPLY_COPIES, counted_bytes};
 use crate::command::refusal;
@@ -79,6 +80,12 @@ pub trait Environment {
     #[doc(hidden)]
     fn splits_transactions(&self) -> bool {
         false
+    }
+
+    /// What scripts may take of the reserve, while the node knows of a full disk.
+    #[doc(hidden)]
+    fn disk_credit(&self) -> Option<&DiskCredit> {
+        None
     }
 
     /// Whether [`Called::command`] is wanted.
@@ -189,6 +196,8 @@ pub(super) struct Host<'a> {
     pub(super) refusal: Option<ErrorReply>,
     /// Set while a script runs that may leave the partition.
     pub(super) segment: Option<Box<Segment>>,
+    /// Set while a script runs for which a disk is full.
+    pub(super) drain: Option<Box<Drain>>,
 }
 
 /// The state of one running script.
@@ -201,6 +210,13 @@ pub(super) struct Caller<'a> {
     pub(super) partition_database: Option<u8>,
     may_write: bool,
     pub(super) may_grow: bool,
+}
+
+impl Caller<'_> {
+    /// Has a full disk refuse each of the script's writes.
+    pub(super) fn refuse_writes(&mut self) {
+        self.restrictions.get_or_insert_default().disk_rule = DiskRule::Nothing;
+    }
 }
 
 impl<'a> Host<'a> {
@@ -230,6 +246,7 @@ impl<'a> Host<'a> {
             violation: None,
             refusal: None,
             segment: None,
+            drain: None,
         }
     }
 
@@ -279,6 +296,8 @@ impl<'a> Host<'a> {
             Some(_) => return Err(self.refuse(OUT_OF_MEMORY)),
         };
         let restrictions = (!call.user.is_empty()).then(|| Box::new(Restrictions::decode(call.user)));
+        let must_drain = restrictions.as_ref().is_some_and(|it| it.disk_rule == DiskRule::Draining);
+        self.drain = must_drain.then(|| Box::new(Drain::begin(self)));
         let declared = Declared::new(call.keys);
         let database = self.segment.as_ref().map_or_else(|| self.environment.database(), |it| it.selected);
         Ok(Caller {
@@ -351,7 +370,10 @@ impl<'a> Host<'a> {
                 if self.partition.changed_keys().is_enabled() && spec.flags.contains(Flags::READONLY) {
                     command.keys().for_each(|key| self.reads.record(key));
                 }
-                self.evaluate(&command, false)
+                match self.drain {
+                    None => self.evaluate(&command, false),
+                    Some(_) => self.evaluate_in_drain(&command),
+                }
             }
             Place::Partition if self.segment.is_some() => {
                 self.suspend(&command, caller.database);
@@ -434,7 +456,9 @@ impl<'a> Host<'a> {
         command: &Command,
     ) -> Result<(), ErrorReply> {
         match restrictions.permissions.check_in(DatabaseSet::of(database), command, b"") {
-            Ok(()) if restrictions.is_disk_full && command.spec().is_write() => Err(self.refuse(DISK_FULL)),
+            Ok(()) if restrictions.disk_rule == DiskRule::Nothing && command.spec().is_write() => {
+                Err(self.refuse(DISK_FULL))
+            }
             Ok(()) => Ok(()),
             Err(denial) => {
                 let error = denial.script_error();
@@ -463,7 +487,7 @@ impl<'a> Host<'a> {
         self.evaluate(command, true)
     }
 
-    fn evaluate(&mut self, command: &Command, is_queued: bool) -> Value {
+    pub(super) fn evaluate(&mut self, command: &Command, is_queued: bool) -> Value {
         if self.budget.expect(|| self.partition.estimates().inline_cost_ns(command)).is_err() {
             // The caller's next check of the budget ends the request.
             return Value::Null;

@@ -10,6 +10,7 @@ mod bridge;
 mod concat;
 mod convert;
 mod depth;
+pub(crate) mod drain;
 mod engine;
 mod host;
 mod info;

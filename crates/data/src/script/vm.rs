@@ -11,6 +11,7 @@ use mlua::{Error, Function, Lua, LuaString, Table, Value};
 
 use super::bridge::Bridge;
 use super::convert::{TAGS, ToReply, to_error};
+use super::drain::Verdict;
 use super::host::{Caller, Host};
 use super::limits::{
     Allowance, Budget, COMPILE_NS_PER_BYTE, Exceeded, MAX_SOURCE_BYTES, STANDARD_HEAP_BYTES,
@@ -213,7 +214,14 @@ impl Vm {
         let caller = host.admit(*flags, call)?;
         self.lua.remove_app_data::<json::Settings>();
         (host.has_called_write, host.has_left_keys) = (false, false);
-        let result = self.execute(body, call, host, caller);
+        let mut result = self.execute(body, call, host, caller);
+        if host.drain.is_some() && host.end_drain() == Verdict::RepeatWithoutWrites {
+            let mut caller = host.admit(*flags, call)?;
+            caller.refuse_writes();
+            host.drain = None;
+            self.lua.remove_app_data::<json::Settings>();
+            result = self.execute(body, call, host, caller);
+        }
         has_written.store(has_written.load().max(Some(host.has_called_write)));
         has_left_keys.store(has_left_keys.load().max(Some(host.has_left_keys)));
         result.map_err(|error| self.error("", &error))

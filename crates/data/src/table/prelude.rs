@@ -106,6 +106,11 @@ macro_rules! row {
             uses_values: |_| true,
             reach: None,
             bookkeeping: None,
+            growth: if $flags.contains(Flags::DENYOOM) {
+                |_| crate::table::Growth::Data
+            } else {
+                |_| crate::table::Growth::Nothing
+            },
             is_access: !matches!(Family::$group, Family::Generic | Family::Server) || $flags.contains(Flags::WRITE),
             since: $since,
             complexity: $complexity,

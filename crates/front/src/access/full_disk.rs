@@ -1,9 +1,10 @@
-//! Decides which commands are refused because a disk that would log them is full. Deletions pass for as long as possible, since they
-//! are how a client frees space.
+//! Decides which commands are refused because a disk that would log them is full. Writes that add no data pass for as long as they can
+//! be logged, since they are how a client frees space.
 
 use keypact_data::Command;
+use keypact_data::acl::{Caller, Origin, Permissions};
 use keypact_node::Node;
-use keypact_node::internal::Feature;
+use keypact_node::internal::{Feature, NodeBug};
 
 use crate::disk::Refusal;
 use crate::host::Host;
@@ -30,9 +31,21 @@ pub(super) fn lacks_space(node: &Node, refusal: Refusal, command: &Command) -> b
     match (refusal, command.spec().name) {
         (Refusal::Nothing, _) | (_, "flushdb" | "flushall") => false,
         // A transaction on one partition is logged even if it only reads.
-        (refusal, "del" | "unlink" | "watch" | "once" | "exec") => refusal == Refusal::Appends,
+        (refusal, "watch" | "once" | "exec") => refusal == Refusal::Appends,
         (_, "backup|restore" | "backup|load") => true,
         (_, "publish") => node.publishes_to_topic(command),
-        _ => command.spec().is_write(),
+        (Refusal::Writes, _) => command.spec().is_write() && !may_use_reserve(node, command),
+        (Refusal::Appends, _) => command.spec().is_write(),
     }
+}
+
+fn may_use_reserve(node: &Node, write: &Command) -> bool {
+    node.members().may_use_reserve(write) && !NodeBug::FullDiskRefusesRemoval.is_planted()
+}
+
+/// Tells a script's partition what it may write. Only its evaluation there shows whether it frees space.
+pub(super) fn restricted_caller(origin: Origin, permissions: &Permissions, refusal: Refusal) -> Caller {
+    let caller = Caller::new(origin, permissions, refusal != Refusal::Nothing);
+    let may_drain = refusal == Refusal::Writes && !NodeBug::FullDiskRefusesWorker.is_planted();
+    if may_drain { caller.draining() } else { caller }
 }

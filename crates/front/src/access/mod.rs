@@ -17,7 +17,7 @@ use keypact_node::{Node, SessionId};
 use keypact_resp::ErrorReply;
 
 use self::exposure::Exposure;
-use self::full_disk::{lacks_space, refusal_for};
+use self::full_disk::{lacks_space, refusal_for, restricted_caller};
 use self::log::{Event, Log};
 use self::login::Certainty;
 use crate::connection::registry::Clients;
@@ -128,12 +128,11 @@ impl Access {
         {
             connection.note_refusal(refusal);
         }
-        let is_disk_full = refusal != Refusal::Nothing;
         if lacks_space(&host.node, refusal, command) || lacks_space(&host.node, refusal, effective) {
             return Err(DISK_FULL);
         }
         let is_script = effective.spec().family() == Family::Scripting;
-        attach_caller(&host.node, id, &account, database, command, is_script, is_disk_full);
+        attach_caller(&host.node, id, &account, database, command, is_script, refusal);
         Ok(())
     }
 
@@ -331,7 +330,7 @@ fn attach_caller(
     database: u8,
     command: &mut Command,
     is_script: bool,
-    is_disk_full: bool,
+    refusal: Refusal,
 ) {
     let spec = command.spec();
     let finds_keys = matches!(spec.name, "feed|read" | "feed|scan") || spec.family() == Family::Search;
@@ -341,7 +340,8 @@ fn attach_caller(
     }
     let permissions = account.user.permissions();
     let narrowed = finds_keys.then(|| permissions.within(used_by(node, command, database)));
-    let mut caller = Caller::new((node.id().0, id.0), narrowed.as_ref().unwrap_or(permissions), is_disk_full);
+    let mut caller =
+        restricted_caller((node.id().0, id.0), narrowed.as_ref().unwrap_or(permissions), refusal);
     if changes_reader {
         caller = caller.named(account.name.as_ref());
     }

@@ -42,13 +42,22 @@ pub struct Space {
     pub(crate) level: Level,
     /// The most data since the last compaction, which the checkpoints may still hold.
     peak_data_bytes: u64,
+    /// The least size of the log since the last compaction, or since the disk became full.
+    least_log_bytes: u64,
     next_compaction_ns: u64,
 }
 
 impl Space {
     /// Takes a measurement, and passes its consequences on to the node and the peers. The cores of a service see the same free space,
     /// so they keep one reserve for all of their logs and data, and divide what is above it.
-    pub fn update(&mut self, usage: DiskUsage, host: &mut Host, setup: &Setup, cores: &Cores) {
+    pub fn update(
+        &mut self,
+        usage: DiskUsage,
+        log_bytes: u64,
+        host: &mut Host,
+        setup: &Setup,
+        cores: &Cores,
+    ) {
         let data_bytes = host.node.replicas().stored_bytes();
         let segment_bytes = setup.options.segment_bytes;
         let for_log = (usage.total_bytes / 8).min(256 * MIB * cores.count());
@@ -58,6 +67,36 @@ impl Space {
         let available_bytes = usage.available_bytes;
         let reserve_bytes = setup.options.disk_reserve_bytes.unwrap_or(automatic);
         let level = self.level.next(available_bytes, reserve_bytes);
+        self.log_change(level, available_bytes, reserve_bytes);
+        if level != self.level {
+            // This causes a batch, in which the node acts on it.
+            host.inbox.push(Event::Wake);
+        }
+        let was_full = self.level == Level::Full;
+        self.usage = Some(usage);
+        self.reserve_bytes = reserve_bytes;
+        self.level = level;
+        let state = match level {
+            Level::Full if available_bytes < (segment_bytes + 2 * MIB) * cores.count() => {
+                DiskSpace::Exhausted
+            }
+            Level::Full => DiskSpace::Full,
+            Level::Ample | Level::Low => DiskSpace::Ample,
+        };
+        host.node.set_disk_space(state, available_bytes);
+        host.node.set_disk_headroom(available_bytes.saturating_sub(reserve_bytes) / cores.count());
+        host.world.driver.set_own_refusal(state.into());
+
+        self.peak_data_bytes = self.peak_data_bytes.max(data_bytes);
+        self.least_log_bytes = if was_full { self.least_log_bytes.min(log_bytes) } else { log_bytes };
+        let is_due = self.has_shrunk(data_bytes) || self.has_log_grown(log_bytes, for_log / cores.count());
+        if is_due && self.compact_if_fits(host, data_bytes, available_bytes) {
+            self.peak_data_bytes = data_bytes;
+            self.least_log_bytes = log_bytes;
+        }
+    }
+
+    fn log_change(&self, level: Level, available_bytes: u64, reserve_bytes: u64) {
         if self.level == Level::Ample && level > Level::Ample {
             tracing::warn!(
                 available_bytes,
@@ -74,41 +113,29 @@ impl Space {
         } else if self.level == Level::Full && level < Level::Full {
             tracing::info!(available_bytes, reserve_bytes, "disk space is available again");
         }
-        if level != self.level {
-            // This causes a batch, in which the node acts on it.
-            host.inbox.push(Event::Wake);
-        }
-        self.usage = Some(usage);
-        self.reserve_bytes = reserve_bytes;
-        self.level = level;
-        let state = match level {
-            Level::Full if available_bytes < (segment_bytes + 2 * MIB) * cores.count() => {
-                DiskSpace::Exhausted
-            }
-            Level::Full => DiskSpace::Full,
-            Level::Ample | Level::Low => DiskSpace::Ample,
-        };
-        host.node.set_disk_space(state, available_bytes);
-        host.node.set_disk_headroom(available_bytes.saturating_sub(reserve_bytes) / cores.count());
-        host.world.driver.set_own_refusal(state.into());
-
-        self.compact_if_useful(host, data_bytes, available_bytes);
     }
 
-    /// On a full disk, asks for checkpoints if the data has shrunk and they fit. They return the space of deleted keys.
-    fn compact_if_useful(&mut self, host: &mut Host, data_bytes: u64, available_bytes: u64) {
-        self.peak_data_bytes = self.peak_data_bytes.max(data_bytes);
-        let has_shrunk = data_bytes + data_bytes / 8 + MIB < self.peak_data_bytes;
+    fn has_shrunk(&self, data_bytes: u64) -> bool {
+        data_bytes + data_bytes / 8 + MIB < self.peak_data_bytes
+    }
+
+    /// Removals can log more than they free. The log's own limit would let them take the space that the next checkpoint needs.
+    fn has_log_grown(&self, log_bytes: u64, reserved_bytes: u64) -> bool {
+        log_bytes >= self.least_log_bytes + reserved_bytes / 2
+    }
+
+    /// On a full disk, asks for checkpoints if they fit. They return the space of deleted keys and of the log. Returns whether it did.
+    fn compact_if_fits(&mut self, host: &mut Host, data_bytes: u64, available_bytes: u64) -> bool {
         if self.level == Level::Full
-            && has_shrunk
             && data_bytes < available_bytes
             && host.platform.now_ns() >= self.next_compaction_ns
         {
-            self.peak_data_bytes = data_bytes;
             self.next_compaction_ns = host.platform.now_ns() + COMPACTION_INTERVAL_NS;
             let replicas = host.node.replica_reports(host.platform.context());
             host.inbox.extend(replicas.iter().map(|replica| Event::LogLong(GroupId(replica.group))));
+            return true;
         }
+        false
     }
 }
 

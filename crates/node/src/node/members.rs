@@ -2,6 +2,7 @@
 
 use keypact_catalog::{Core, CoreRow, Feature, Member, PlacementState, System, coordinators, host_name};
 use keypact_data::Command;
+use keypact_data::internal::Growth;
 use keypact_protocol::{Context, GroupId, NodeId};
 use keypact_shared::api::io::{NodeIo, Traffic};
 use keypact_shared::api::status::{NodeStatus, Role};
@@ -205,6 +206,18 @@ impl<'a> Members<'a> {
     #[inline]
     pub fn knows_of_full_disk(self) -> bool {
         self.shared.disks.is_any_full()
+    }
+
+    /// Whether a write may be logged on a disk that is full.
+    #[must_use]
+    pub fn may_use_reserve(self, write: &Command) -> bool {
+        let disks = &self.shared.disks;
+        let may_grow = match write.growth() {
+            Growth::Nothing => true,
+            Growth::Delivery => !disks.is_any_overgrown(),
+            Growth::Data => false,
+        };
+        may_grow && disks.credit().is_none_or(|credit| credit.can_log(write.encoded_len()))
     }
 
     /// The state of the fullest disk that the command would be logged on. O(keys), or O(groups) for a restore.

@@ -5,7 +5,7 @@
 //! outdate one checkpoint after the other, so the replica waits until its data has stopped shrinking quickly.
 
 use keypact_data::Partition;
-use keypact_shared::env::Env;
+use keypact_shared::env::{Env, Shared};
 use keypact_shared::timers::{ReplicaTimer, TimerKey};
 use keypact_support::units::MS;
 
@@ -16,6 +16,12 @@ const INTERVAL_NS: u64 = 2_000 * MS;
 const QUICK_DIVISOR: u64 = 64;
 /// A checkpoint must free at least this fraction of `checkpoint_after_bytes`.
 const GAIN_DIVISOR: u64 = 16;
+
+/// Whether a keyspace in memory should do the same, because the disk is full. A checkpoint that does not fit would take the rest of it.
+#[inline]
+pub(crate) fn relieves_full_disk(core: &Core, shared: &Shared) -> bool {
+    shared.disks.is_own_full() && core.checkpoint_bytes() < shared.disks.available_bytes / 2
+}
 
 #[derive(Debug, Default)]
 pub struct Shrinking {

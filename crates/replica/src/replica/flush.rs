@@ -23,6 +23,7 @@ use keypact_support::units::MS;
 use super::core::entries;
 use super::core::loan::{Borrower, Terms};
 use super::{Replica, draft};
+use crate::checkpoints::shrinking::relieves_full_disk;
 use crate::executor::CommandExecutor;
 use crate::health::monitor;
 use crate::maintenance;
@@ -119,9 +120,10 @@ impl Replica {
         }
         if self.residency.is_on_disk() {
             self.core.links_checkpoints = env.shared.links_checkpoints();
-            if self.storage.take_shrinking(&self.core, env) {
-                self.rewrite_checkpoint(env);
-            }
+        }
+        let returns_space = self.residency.is_on_disk() || relieves_full_disk(&self.core, env.shared);
+        if returns_space && self.storage.take_shrinking(&self.core, env) {
+            self.rewrite_checkpoint(env);
         }
         self.account.manage_log(&mut self.core, &mut self.storage, env);
     }

@@ -623,15 +623,17 @@ fn reads_behind(id: RequestId, requests: &Requests) -> &[Read] {
 pub fn borrow_runner(core: &Core, evictions: &Evictions, env: &mut Env<'_>) -> Runner {
     let stamp_ms = core.context(env.context).wall_ms;
     let is_out_of_memory = evictions.is_out_of_memory(env.shared);
-    let Shared { interpreters, catalog, options, memory, jobs, .. } = &mut *env.shared;
-    interpreters.borrow_runner(
+    let Shared { interpreters, catalog, options, memory, jobs, disks, .. } = &mut *env.shared;
+    let mut runner = interpreters.borrow_runner(
         core.group,
         stamp_ms,
         is_out_of_memory,
         catalog,
         options,
         (memory, jobs.account()),
-    )
+    );
+    runner.set_disk_credit(disks.credit());
+    runner
 }
 
 /// Whether a batch may begin, because the partition is here and has applied the whole log.

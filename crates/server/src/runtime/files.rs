@@ -26,7 +26,14 @@ impl Engine {
             // A network file system can take long to answer.
             if let Ok(Ok(usage)) = tokio::task::spawn_blocking(move || measure(&directory)).await {
                 let core = &mut *self.core.borrow_mut();
-                core.front.space.update(usage, &mut core.front.host, &core.front.setup, &core.front.cores);
+                let log_bytes = core.io().log.thread.len_bytes();
+                core.front.space.update(
+                    usage,
+                    log_bytes,
+                    &mut core.front.host,
+                    &core.front.setup,
+                    &core.front.cores,
+                );
                 let segment_bytes = core.setup.limits.segment_bytes;
                 let cores = core.setup.options.core_count();
                 if should_preallocate(usage, core.front.space.reserve_bytes, segment_bytes, cores) {

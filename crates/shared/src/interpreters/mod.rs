@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use keypact_catalog::{Catalog, Feature, Table};
 use keypact_data::internal::account::{Account, meter};
-use keypact_data::internal::{Capacity, KillSwitch, LogEnd, Program, program};
+use keypact_data::internal::{Capacity, DiskCredit, KillSwitch, LogEnd, Program, program};
 use keypact_data::script::{Attempt, Called, Engine, Evaluation};
 use keypact_data::{Command, Partition};
 use keypact_protocol::GroupId;
@@ -92,6 +92,11 @@ impl Runner {
     /// Has the batch follow the unapplied entries up to `end`. [`Engine::can_overlap`] must hold for each of its requests.
     pub fn follow(&mut self, end: LogEnd) {
         self.scope.log_end = Some(end);
+    }
+
+    /// Limits what scripts may take of a full disk's reserve.
+    pub fn set_disk_credit(&mut self, credit: Option<DiskCredit>) {
+        self.scope.disk_credit = credit;
     }
 
     /// Has scripts run at `stamp_ms`, or at the time of the partition's last entry if that is later.
@@ -226,6 +231,7 @@ impl Interpreters {
             kept_reply_bytes_max: memory.kept_reply_bytes_max(),
             allows_large_values: options.allows_large_values(catalog),
             is_out_of_memory,
+            disk_credit: None,
             is_monitored: self.is_monitored,
             attempt: Attempt::First,
             cluster_version: catalog.version(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use keypact_catalog::{Routes, topic_of};
 use keypact_data::internal::glob::Budget;
-use keypact_data::internal::{Capacity, LogEnd};
+use keypact_data::internal::{Capacity, DiskCredit, LogEnd};
 use keypact_data::script::{Attempt, Environment};
 use keypact_data::{Command, Limits};
 use keypact_protocol::GroupId;
@@ -70,6 +70,7 @@ pub(super) struct Scope {
     pub(super) headroom_bytes: usize,
     pub(super) kept_reply_bytes_max: usize,
     pub(super) is_out_of_memory: bool,
+    pub(super) disk_credit: Option<DiskCredit>,
     pub(super) is_monitored: bool,
     pub(super) attempt: Attempt,
     pub(super) cluster_version: u32,
@@ -105,6 +106,10 @@ impl Environment for Scope {
 
     fn is_out_of_memory(&self) -> bool {
         self.is_out_of_memory
+    }
+
+    fn disk_credit(&self) -> Option<&DiskCredit> {
+        self.disk_credit.as_ref()
     }
 
     fn allows_large_values(&self) -> bool {

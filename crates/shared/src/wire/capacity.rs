@@ -25,6 +25,13 @@ pub enum Message {
     Tick {
         group: u64,
     },
+    /// `Disk` with the sender's free space, and whether its data has grown too far into the reserve. From cluster version 6 on.
+    MeasuredDisk {
+        space: DiskSpace,
+        shrunk_groups: Vec<u64>,
+        available_bytes: u64,
+        is_overgrown: bool,
+    },
 }
 
 /// A leader's report on one group.

@@ -79,12 +79,13 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(94 "lmove" 5, GROW, TWO TAKE, List "6.2.0" "O(log N)",
         "Moves an element between the ends of two lists.", "source destination <LEFT | RIGHT> <LEFT | RIGHT>",
         &[], Mutate(lmove), Elements(KEY, pop::end_cost)).other_keys(INSERT).across(Across::MoveElement)
-        .gossip_since_3(gossip::lmove, Work::Named).gossip_differs(reasons::MAY_REPEAT).reaching(reach::lmove),
+        .gossip_since_3(gossip::lmove, Work::Named).gossip_differs(reasons::MAY_REPEAT).reaching(reach::lmove)
+        .taking_jobs(),
     row!(95 "rpoplpush" 3, GROW, TWO TAKE, List "1.2.0" "O(log N)",
         "Moves one list's last element to the head of another.", "source destination",
         &[], Mutate(rpoplpush), Elements(KEY, pop::end_cost)).other_keys(INSERT).across(Across::MoveElement)
         .gossip_since_3(|call| gossip::move_element(call, true, false, 3), Work::Named)
-        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::move_element(target, RIGHT)),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::move_element(target, RIGHT)).taking_jobs(),
     row!(96 "lmpop" -4, Flags::WRITE, COUNT_1 TAKE, List "7.0.0" "O(log N + M)",
         "Takes elements from the first list that exists.",
         "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
@@ -105,12 +106,13 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(99 "blmove" 6, GROW.and(Flags::BLOCKING), TWO TAKE, List "6.2.0" "O(log N)",
         "LMOVE that waits for an element.", "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
         &[], Mutate(lmove), Elements(KEY, pop::end_cost)).other_keys(INSERT).across(Across::MoveElement)
-        .gossip_since_3(gossip::lmove, Work::Named).gossip_differs(reasons::MAY_REPEAT).reaching(reach::lmove),
+        .gossip_since_3(gossip::lmove, Work::Named).gossip_differs(reasons::MAY_REPEAT).reaching(reach::lmove)
+        .taking_jobs(),
     row!(100 "brpoplpush" 4, GROW.and(Flags::BLOCKING), TWO TAKE, List "2.2.0" "O(log N)",
         "RPOPLPUSH that waits for an element.", "source destination timeout",
         &[], Mutate(rpoplpush), Elements(KEY, pop::end_cost)).other_keys(INSERT).across(Across::MoveElement)
         .gossip_since_3(|call| gossip::move_element(call, true, false, 3), Work::Named)
-        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::move_element(target, RIGHT)),
+        .gossip_differs(reasons::MAY_REPEAT).reaching(|target| reach::move_element(target, RIGHT)).taking_jobs(),
     row!(101 "blmpop" -5, Flags::WRITE.and(Flags::BLOCKING), COUNT_2 TAKE, List "7.0.0" "O(log N + M)",
         "LMPOP that waits for an element.", "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
         &[], Mutate(|write, arguments| multi_pop(write, arguments, 2)),
@@ -121,7 +123,8 @@ pub(crate) const ROWS: &[Spec] = &[
         "Moves several elements between the ends of two lists.",
         "source destination <LEFT | RIGHT> <LEFT | RIGHT> [<COUNT count | EXACTLY exactly> <OBO | BULK>]",
         &[], Mutate(lmovem), Data(KEY, lmovem_cost)).other_keys(INSERT).across(Across::MoveElements)
-        .gossip_since_3(gossip::lmovem, Work::Elements(gossip::lmovem_elements)).gossip_differs(reasons::MAY_REPEAT),
+        .gossip_since_3(gossip::lmovem, Work::Elements(gossip::lmovem_elements)).gossip_differs(reasons::MAY_REPEAT)
+        .taking_jobs(),
 ];
 
 fn list<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {

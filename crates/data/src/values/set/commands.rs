@@ -42,7 +42,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Moves a member to another set.", "source destination member", &[], Mutate(smove),
         Cost::Arguments(TREE_WRITE)).other_keys(INSERT).across(Across::MoveMember)
         .gossip_since_3(gossip::smove, Work::Named)
-        .gossip_differs("Concurrent moves may put the member into several sets."),
+        .gossip_differs("Concurrent moves may put the member into several sets.").taking_jobs(),
     row!(117 "spop" -2, WRITE_FAST, ONE TAKE, Set "1.0.0" "O(M log N)",
         "Takes members at random.", "key [count]", &[VARIES], Mutate(spop), Data(WORD, spop_cost))
         .gossip(gossip::spop, Work::NamedUnlessCounted).gossip_differs(reasons::MAY_REPEAT),

@@ -14,6 +14,7 @@ use super::value::Scored;
 use crate::commands::pop::{self, MultiPop};
 use crate::convergent::commands::{collections, pops, scratch};
 use crate::float;
+use crate::table::Growth;
 use crate::table::prelude::*;
 use crate::values::set::commands as set;
 use crate::values::set::commands::Operation::{Difference, Intersection, Union};
@@ -30,7 +31,7 @@ pub(crate) const ROWS: &[Spec] = &[
         &[], Mutate(|write, arguments| add(write, arguments, false)), Cost::Arguments(TREE_WRITE))
         .gossip_since_3(gossip::add, Work::Named)
         .gossip_differs("The last of concurrent writes wins. NX, XX, GT and LT compare with one replica's copy.")
-        .reaching(|target| reach::add(target, false)),
+        .reaching(|target| reach::add(target, false)).growth_by(growth_of_add),
     row!(131 "zincrby" 4, GROW_FAST, ONE STEP, SortedSet "1.2.0" "O(log N)",
         "Adds to a member's score.", "key increment member",
         &[], Mutate(|write, arguments| add(write, arguments, true)), Cost::Arguments(TREE_WRITE))
@@ -219,8 +220,15 @@ pub(crate) const ROWS: &[Spec] = &[
         "Moves the lowest or highest members, or those between two scores, to another sorted set.",
         "source destination <MIN | MAX | BYSCORE score-min score-max> [COUNT count]",
         &[], Mutate(moves::zmove), Data(KEY, moves::cost)).other_keys(CHANGE).across(Across::MoveScored)
-        .gossip_since_3(gossip::zmove, Work::Elements(gossip::moved_elements)).gossip_differs(reasons::MAY_REPEAT),
+        .gossip_since_3(gossip::zmove, Work::Elements(gossip::moved_elements)).gossip_differs(reasons::MAY_REPEAT)
+        .taking_jobs(),
 ];
+
+/// With `XX`, `ZADD` only changes scores, as a worker does to extend its lease on a job. Its options are the words before the first score.
+fn growth_of_add(arguments: &Arguments) -> Growth {
+    let mut options = arguments.iter().skip(2).take_while(|word| word.iter().all(u8::is_ascii_alphabetic));
+    if options.any(|option| option.eq_ignore_ascii_case(b"xx")) { Growth::Nothing } else { Growth::Data }
+}
 
 pub(super) fn sorted_set<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {
     view.collection(argument(arguments, 1), Kind::SortedSet)

@@ -67,7 +67,7 @@ pub(crate) const ROWS: &[Spec] = &[
          [key ...] id [id ...]",
         &[], Mutate(read::xreadgroup), Data(KEY, read::xreadgroup_cost))
         .newer_options(read::has_claim).options_from(1).across(Across::ReadStreams).changed_in_version_5()
-        .reaching(reach::xreadgroup).with_bookkeeping(bookkeeping::xreadgroup),
+        .reaching(reach::xreadgroup).with_bookkeeping(bookkeeping::xreadgroup).taking_jobs(),
     row!(179 "xack" -4, WRITE_FAST, ONE CHANGE, Stream "5.0.0" "O(log N) per id",
         "Acknowledges delivered entries.", "key group id [id ...]", &[], Mutate(group::xack),
         Cost::Arguments(2.0 * TREE_WRITE)).reaching(reach::groups),
@@ -80,12 +80,12 @@ pub(crate) const ROWS: &[Spec] = &[
         "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT \
          count] [FORCE] [JUSTID] [LASTID id]",
         &[VARIES], Mutate(claim::xclaim), Data(DELIVERY, claim::xclaim_cost)).changed_in_version_5()
-        .reaching(claim::xclaim_reach).with_bookkeeping(bookkeeping::xclaim),
+        .reaching(claim::xclaim_reach).with_bookkeeping(bookkeeping::xclaim).taking_jobs(),
     row!(182 "xautoclaim" -6, WRITE_FAST, ONE DELETE, Stream "6.2.0" "O(M log N)",
         "Finds idle unacknowledged entries and claims them.",
         "key group consumer min-idle-time start [COUNT count] [JUSTID]", &[VARIES], Mutate(claim::xautoclaim),
         Data(WORD, claim::xautoclaim_cost))
-        .reaching(claim::xautoclaim_reach).with_bookkeeping(bookkeeping::xautoclaim),
+        .reaching(claim::xautoclaim_reach).with_bookkeeping(bookkeeping::xautoclaim).taking_jobs(),
     row!(183 "xgroup" -2, Flags::CONTAINER, NONE &[], Stream "5.0.0" "as its subcommands",
         "Manages consumer groups.", "", &[], Node),
     row!(184 "xgroup|create" -5, GROW, SECOND INSERT, Stream "5.0.0" "O(log N)",

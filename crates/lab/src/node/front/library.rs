@@ -12,6 +12,11 @@ use keypact_resp::{ErrorReply, Limits, Value, ValueParser, encode_command};
 use crate::exemptions::Exemption;
 use crate::node::driver::PUSH;
 
+/// The commands that the manual promises on a full disk. The checker has its own list, so that a wrong row of the command table shows.
+const DRAINING: &str = "del unlink getdel expire pexpire expireat pexpireat hdel hgetdel hexpire hpexpire lpop rpop lmpop blpop brpop blmpop \
+    lrem ltrim lmove blmove rpoplpush brpoplpush spop srem smove zrem zpopmin zpopmax zmpop bzpopmin bzpopmax bzmpop zremrangebyrank \
+    zremrangebyscore xreadgroup xack xclaim xautoclaim xdel xtrim";
+
 const CLIENT_TERMINAL: &[u8] = b"a terminal on the client port";
 const OWN_TERMINAL: &[u8] = b"a terminal on the node's own port";
 const SENTINEL_TERMINAL: &[u8] = b"a terminal on the Sentinel port";
@@ -233,11 +238,12 @@ impl Library {
         }
     }
 
-    /// Reports a transaction that could not be queued by its first error, and a full disk as one more reason to try again.
+    /// Reports a transaction that could not be queued by its first error, and a full disk as one more reason to try adding data again.
     fn explain(&mut self, name: &str, reply: &mut Value) {
         self.is_queueing |= name == "multi";
         if let Value::Error(error) = reply {
-            if Exemption::FullDisk.applies(self.expects_full_disk && error.code == "DISKFULL") {
+            let may_be_refused = self.expects_full_disk && !DRAINING.split(' ').any(|it| it == name);
+            if Exemption::FullDisk.applies(may_be_refused && error.code == "DISKFULL") {
                 error.code = "TRYAGAIN".into();
             }
             if error.code == "EXECABORT" && error.message.ends_with(&*CatalogCheck::REFUSAL.message) {

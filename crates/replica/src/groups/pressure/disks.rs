@@ -1,10 +1,10 @@
 //! Has replicas leave their groups while this node's disk is full, and rejoin them afterwards.
 
-use keypact_catalog::{CATALOG, PlacementState};
+use keypact_catalog::{CATALOG, Feature, PlacementState};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::resources::capacity;
-use keypact_shared::resources::capacity::disks::FullPeer;
+use keypact_shared::resources::capacity::disks::{FullPeer, Reserve};
 use keypact_shared::wire::capacity::{DiskSpace, Message};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
@@ -29,12 +29,19 @@ pub fn greet_with_capacity(peer: NodeId, env: &mut Env<'_>) {
 
 fn report(shared: &Shared) -> Message {
     let shrunk_groups = shared.disks.shrunk_groups.iter().map(|group| group.0).collect();
-    Message::Disk { space: shared.disks.own, shrunk_groups }
+    let space = shared.disks.own;
+    if shared.catalog.supports(Feature::FreeSpaceReports) {
+        let Reserve { available_bytes, is_overgrown } = shared.disks.own_reserve();
+        Message::MeasuredDisk { space, shrunk_groups, available_bytes, is_overgrown }
+    } else {
+        Message::Disk { space, shrunk_groups }
+    }
 }
 
 pub(super) fn on_report(
     from: NodeId,
     space: DiskSpace,
+    reserve: Reserve,
     shrunk: Vec<u64>,
     groups: &mut Groups,
     env: &mut Env<'_>,
@@ -50,13 +57,17 @@ pub(super) fn on_report(
             replica.step(Step::Compact, env);
         }
     }
-    env.shared.disks.peers.insert(from, FullPeer { space, shrunk_groups, reported_ns: env.context.now_ns });
+    env.shared
+        .disks
+        .peers
+        .insert(from, FullPeer { space, reserve, shrunk_groups, reported_ns: env.context.now_ns });
 }
 
 /// Expires the peers' reports, repeats this node's, and has its replicas leave or rejoin their groups. O(1) while all have space.
 pub(super) fn tick(groups: &mut Groups, env: &mut Env<'_>) {
     let now_ns = env.now_ns();
     let lasts_ns = REPORT_LASTS_TIMEOUTS * env.config().election_timeout_ms * MS;
+    follow_growth(groups, env);
     let disks = &mut env.shared.disks;
     disks.peers.retain(|_, peer| now_ns < peer.reported_ns + lasts_ns);
     if !capacity::is_supported(&env.shared.catalog) {
@@ -75,6 +86,22 @@ pub(super) fn tick(groups: &mut Groups, env: &mut Env<'_>) {
         groups.for_each(env, &|_| true, &mut follow_disk);
         env.shared.disks.has_bypassed_replicas = groups.iter().any(|replica| replica.core.is_bypassed());
     }
+}
+
+/// Measures how far the writes that full disks admit have grown the data.
+fn follow_growth(groups: &Groups, env: &mut Env<'_>) {
+    let mut led = Vec::new();
+    let mut led_bytes = 0;
+    if env.shared.disks.is_own_full() {
+        for replica in groups.iter().filter(|replica| replica.core.leads()) {
+            led.push(replica.group());
+            led_bytes += replica.core.memory_bytes();
+        }
+    }
+    let segment_bytes = env.shared.options.log_segment_bytes;
+    env.shared.disks.follow_growth(led, led_bytes, segment_bytes, env.context.now_ns);
+    let stored_bytes = env.shared.stored_bytes();
+    env.shared.disks.settle_debt(stored_bytes);
 }
 
 fn shrunk_groups(groups: &Groups, shared: &Shared) -> SortedSet<GroupId> {

@@ -10,6 +10,7 @@ mod usage;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_shared::api::io::Traffic;
 use keypact_shared::env::Env;
+use keypact_shared::resources::capacity::disks::Reserve;
 use keypact_shared::resources::capacity::is_supported;
 use keypact_shared::wire::Frame;
 use keypact_shared::wire::capacity::Message;
@@ -44,7 +45,19 @@ pub fn receive_capacity(from: NodeId, message: Message, groups: &mut Groups, env
                 replica.log_tick(env);
             }
         }
-        Message::Disk { space, shrunk_groups } => disks::on_report(from, space, shrunk_groups, groups, env),
+        Message::Disk { space, shrunk_groups } => {
+            disks::on_report(from, space, Reserve::default(), shrunk_groups, groups, env)
+        }
+        Message::MeasuredDisk { space, shrunk_groups, available_bytes, is_overgrown } => {
+            disks::on_report(
+                from,
+                space,
+                Reserve { available_bytes, is_overgrown },
+                shrunk_groups,
+                groups,
+                env,
+            );
+        }
     }
 }
 

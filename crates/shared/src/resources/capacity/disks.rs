@@ -4,9 +4,12 @@
 //! forwards its clients' commands. To the protocols that is a planned handover and message loss, so safety does not depend on it.
 //!
 //! A group that cannot bypass its full nodes replicates to them out of their reserve, and takes only writes that free space.
+//! Workers' scripts may also add a little, which a [`DiskCredit`] bounds.
 
+use keypact_data::internal::{DiskCredit, DiskDebt};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_support::sorted::{SortedMap, SortedSet};
+use keypact_support::units::MS;
 
 use crate::wire::capacity::DiskSpace;
 
@@ -14,10 +17,26 @@ use crate::wire::capacity::DiskSpace;
 const SMALL_MESSAGE_BYTES: u64 = 4 << 10;
 /// An incoming snapshot leaves this much of the disk free.
 const SNAPSHOT_MARGIN_BYTES: u64 = 1 << 20;
+/// A disk that is full but not exhausted has at least this much free.
+const FULL_DISK_BYTES_MIN: u64 = 2 << 20;
+/// Writes that were admitted before a disk became full may arrive for this long.
+const SETTLING_NS: u64 = 1_000 * MS;
+/// Less growth than this never stops a worker.
+const HARMLESS_GROWTH_BYTES: u64 = 512 << 10;
+
+/// What a full node knows of its reserve.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Reserve {
+    pub available_bytes: u64,
+    /// The data has grown so far since the disk became full that the rest is kept for removals.
+    pub is_overgrown: bool,
+}
 
 #[derive(Debug)]
 pub struct FullPeer {
     pub space: DiskSpace,
+    /// The default before cluster version 6, where it is not reported.
+    pub reserve: Reserve,
     pub shrunk_groups: SortedSet<GroupId>,
     pub reported_ns: u64,
 }
@@ -40,6 +59,14 @@ pub struct Disks {
     /// Some local replica has yet to rejoin its group.
     pub has_bypassed_replicas: bool,
     pub peers: SortedMap<NodeId, FullPeer>,
+    debt: DiskDebt,
+    /// The size of the node's data when it last had no debt.
+    debt_free_data_bytes: u64,
+    /// The groups that this node leads on a full disk, when their earlier writes have arrived, and the least size of their data since.
+    led_groups: Vec<GroupId>,
+    settled_ns: u64,
+    least_data_bytes: u64,
+    is_overgrown: bool,
 }
 
 impl Disks {
@@ -69,6 +96,55 @@ impl Disks {
             self.overdraft_bytes += if fits { bytes } else { 0 };
             fits
         }
+    }
+
+    /// What requests may take of the reserves, if a disk is full. An exhausted one does not count, since its groups bypass it or take
+    /// no writes.
+    #[inline]
+    pub fn credit(&self) -> Option<DiskCredit> {
+        self.is_any_full()
+            .then(|| DiskCredit { available_bytes: self.least_available_bytes(), debt: self.debt.clone() })
+    }
+
+    #[cold]
+    fn least_available_bytes(&self) -> u64 {
+        let peers = self.peers.values().map(|peer| (peer.space, peer.reserve.available_bytes));
+        let disks = peers.chain([(self.own, self.available_bytes)]);
+        let full = disks.filter(|(space, _)| *space == DiskSpace::Full);
+        full.map(|(_, bytes)| bytes.max(FULL_DISK_BYTES_MIN)).min().unwrap_or(u64::MAX)
+    }
+
+    /// Takes from the scripts' debt what other commands have freed, given the size of the node's data. It ends when all disks have space.
+    pub fn settle_debt(&mut self, data_bytes: u64) {
+        let growth_bytes = data_bytes.saturating_sub(self.debt_free_data_bytes);
+        self.debt.limit_to(if self.is_any_full() { growth_bytes } else { 0 });
+        if self.debt.bytes() == 0 {
+            self.debt_free_data_bytes = data_bytes;
+        }
+    }
+
+    /// Follows the data of the groups that this node leads while its disk is full. Taking jobs can grow that without end too, for example
+    /// under ever new names of consumers. Other replicas do not count, because they also grow when they catch up.
+    pub fn follow_growth(&mut self, led: Vec<GroupId>, data_bytes: u64, log_segment_bytes: u64, now_ns: u64) {
+        if led != self.led_groups {
+            self.led_groups = led;
+            self.settled_ns = now_ns + SETTLING_NS;
+        }
+        let is_settled = now_ns >= self.settled_ns;
+        self.least_data_bytes = if is_settled { self.least_data_bytes.min(data_bytes) } else { data_bytes };
+        let usable_bytes = self.available_bytes.saturating_sub(log_segment_bytes + FULL_DISK_BYTES_MIN);
+        // What is added must be logged, and then written to a checkpoint.
+        let growth_bytes_max = (usable_bytes / 4).max(HARMLESS_GROWTH_BYTES);
+        self.is_overgrown = data_bytes - self.least_data_bytes > growth_bytes_max;
+    }
+
+    pub fn own_reserve(&self) -> Reserve {
+        Reserve { available_bytes: self.available_bytes, is_overgrown: self.is_overgrown }
+    }
+
+    /// Whether some full disk takes nothing but removals.
+    pub fn is_any_overgrown(&self) -> bool {
+        self.is_overgrown || self.peers.values().any(|peer| peer.reserve.is_overgrown)
     }
 
     pub fn is_own_full(&self) -> bool {

@@ -6,6 +6,7 @@
 //! | `refusal-applies-nothing` | a transfer with `OOM` or `DISKFULL` anywhere in its reply has changed no key |
 //! | `transfer-is-whole` | any other transfer has deleted its ticket, and has incremented its counter once |
 //! | `fitting-request-is-served` | outside of the full keyspace, only a request that may not fit alone gets `OOM` |
+//! | `removal-is-served` | neither `DEL` nor a script that shrinks the data gets `DISKFULL` |
 //! | `request-is-answered` | while no disk is full, no request times out or must be repeated |
 //! | `account-is-returned` | at the end, no node has a reservation, except for a spill that is running |
 

@@ -5,7 +5,7 @@ use keypact_node::Node;
 use keypact_resp::{ErrorReply, Value};
 use keypact_simulator::{MILLISECOND_NS, Random, SECOND_NS, Violation};
 
-use super::requests::{BLOB_BYTES, Keys, Request, Size, command, load_library};
+use super::requests::{BLOB_BYTES, Form, Keys, Request, Size, command, load_library};
 use crate::clients::{self, Answer, Workload, is_unavailable, require, unexpected};
 use crate::cluster::feeds::change::parse;
 use crate::cluster::history::items;
@@ -156,10 +156,20 @@ impl Owner {
         } else if is_unavailable(reply) {
             // A full node leaves its chains and gives up its leaderships.
             require(fills_disks, "request-is-answered", || format!("{request:?} got {error:?}"))?;
-        } else if !(fills_disks && has_cause(error, "DISKFULL")) {
+        } else if fills_disks && has_cause(error, "DISKFULL") {
+            require(!self.frees_space(request), "removal-is-served", || {
+                format!("{request:?} got {error:?}")
+            })?;
+        } else {
             return Err(unexpected(&error.clone().into()));
         }
         Ok(if is_uncertain(reply) { Outcome::Uncertain } else { Outcome::Refused(error.clone()) })
+    }
+
+    /// Whether the request is a script that runs to its end, and so deletes the ticket and only changes an existing counter.
+    fn frees_space(&self, request: &Request) -> bool {
+        let is_script = matches!(request.form, Form::Script | Form::Function);
+        is_script && request.size == Size::Fitting && !self.is_limited && self.transfers > 0
     }
 
     fn audit(&mut self, request: &Request, outcome: &Outcome, replies: &[Value]) -> Result<(), Violation> {
@@ -220,6 +230,10 @@ impl Transfers {
                 Outcome::Uncertain => Phase::Finished,
                 outcome => Phase::Auditing(request, outcome),
             });
+        }
+        if matches!(phase, Phase::Preparing) {
+            let refusal = first_error(&answer.replies[0]).filter(|error| error.code == "DISKFULL");
+            require(refusal.is_none(), "removal-is-served", || format!("DEL got {refusal:?}"))?;
         }
         let is_repeated_creation = |error: &&ErrorReply| error.message.contains("exists");
         let mut errors = answer.replies.iter().filter_map(first_error);
