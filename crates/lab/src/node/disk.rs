@@ -34,6 +34,8 @@ pub struct NodeDisk {
     /// The machine's workers. Like the directory, they outlast a process.
     pub(crate) workers: WorkerModel,
     pub(crate) aimed_faults: AimedFaults,
+    /// For this long from the beginning of the run, each boot may lose its power while it uses a spill file.
+    pub(crate) power_fails_for_ms: u64,
     /// How far the machine's wall clock is ahead, besides the simulator's own errors.
     pub(crate) clock_error_ms: i64,
     /// The error is corrected once the simulator's wall clock is this far from its start.
@@ -68,6 +70,7 @@ impl NodeDisk {
             full_during_ns: 0..0,
             workers: WorkerModel::default(),
             aimed_faults: AimedFaults::default(),
+            power_fails_for_ms: 0,
             clock_error_ms: 0,
             clock_error_lasts_ms: u64::MAX,
             must_upgrade: false,

@@ -7,11 +7,13 @@ mod disk_queue;
 mod feed_files;
 pub(crate) mod guards;
 mod jobs;
+pub(crate) mod power;
 mod repairs;
 mod spill;
 mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use feed_files::FeedDisk;
@@ -28,6 +30,7 @@ use keypact_resp::Value;
 use keypact_simulator::{ClientId, Counters, DiskWork, Effects, Process, Traffic};
 use keypact_storage::checkpoint_jobs::{CheckpointJobs, Received};
 use keypact_storage::{Appender, Batch, Checkpoints, MemoryDisk, Wal, WalOptions};
+use power::Power;
 use spill::Thread;
 
 use self::disk_queue::{CheckpointJob, DiskQueue, Job};
@@ -93,6 +96,7 @@ pub(crate) struct World {
     writing: Option<Batch>,
     checkpoints: CheckpointJobs<MemoryDisk>,
     checkpoint_links: CheckpointLinks,
+    power: Arc<Power>,
     feed_files: FeedDisk,
     jobs: DiskQueue,
     /// Peers whose address it knows; as the server, it reaches nobody else.
@@ -196,7 +200,9 @@ fn recover(
     now_ns: u64,
 ) -> Result<(Node, World), String> {
     disk.boot(&mut options);
-    let found_files = spill::configure(&mut options, disk.memory(), seed).map_err(to_text)?;
+    let power = Arc::new(Power::new(disk.memory().clone(), disk.power_fails_for_ms, seed));
+    let found_files =
+        spill::configure(&mut options, disk.memory(), Arc::clone(&power), seed).map_err(to_text)?;
     if !disk.keeps_log {
         options.log_segment_bytes = wal.segment_bytes;
     }
@@ -213,12 +219,17 @@ fn recover(
     let checkpoint_links = recovery.take_links();
     let node = recovery.finish(durable).map_err(to_text)?;
     found_files.into_iter().for_each(FoundFiles::release);
+    // Only a machine with guards has its spill files damaged on purpose.
+    if disk.guards.is_none() {
+        spill::assert_links_are_intact(&checkpoints, &checkpoint_links);
+    }
     let world = World {
         appender: recovered.appender,
         wal: recovered.wal,
         writing: None,
         checkpoints: CheckpointJobs::new(checkpoints),
         checkpoint_links,
+        power,
         feed_files: FeedDisk::new(disk.memory().clone()),
         jobs: DiskQueue::default(),
         links: node.roster().nodes().iter().map(Member::node_id).collect(),
@@ -334,6 +345,10 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
         }
         if world.failed {
             out.stop("the disk failed");
+        }
+        world.power.follow_time(context.wall_ms);
+        if world.power.failure().is_some() {
+            out.stop("the power failed");
         }
     }
 

@@ -119,6 +119,7 @@ impl<E: Engine + ?Sized> NodeDriver<E> {
         if let Some(area) = &self.node().options().spill_area {
             counters.add("value-read-from-disk", area.counts().misses);
         }
+        self.world().power.failure().into_iter().for_each(|counter| counters.add(counter, 1));
         let (waits, retries) = self.node().replicas().memory_waits_and_retries();
         for (name, count) in [
             ("job-waited-for-memory", waits),

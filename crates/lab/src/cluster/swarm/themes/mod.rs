@@ -16,6 +16,7 @@ mod lasting;
 mod listings;
 mod model;
 mod pauses;
+mod power;
 mod resources;
 mod sessions;
 
@@ -62,7 +63,7 @@ const THEMES: [(&dyn Theme, u64); 8] = [
 /// Any salt would do. This one spares the recorded seeds of the injected bugs that are rarely caught.
 const SALT: u64 = 375_902;
 /// Each of these themes takes so many parts per million of the seeds that are left. It has its own salt, for the same reason.
-const LATER_THEMES: [(&dyn Theme, u32, u64); 9] = [
+const LATER_THEMES: [(&dyn Theme, u32, u64); 10] = [
     (&builds::SlowBuilds, 40_000, 3_168),
     (&hosts::SharedHosts, 25_000, 3),
     (&cores::Cores, 20_000, 21),
@@ -72,6 +73,7 @@ const LATER_THEMES: [(&dyn Theme, u32, u64); 9] = [
     (&backups::KeptMoments, 15_000, 170),
     (&resources::ScarceResources, 30_000, 158),
     (&listings::Listings, 15_000, 212),
+    (&power::PowerFailures, 40_000, 167),
 ];
 
 /// Draws the seed's theme, if it has one. The generator is left as it is.
