@@ -20,10 +20,13 @@ import release_fixtures_2
 import release_fixtures_3
 import release_fixtures_4
 import release_fixtures_5
+import test_disk_storage
+from backlogs import file_bytes
 from etcd import Etcd
 from followed_backup import ranges
 from harness import BINARY, Connection, Error, Node, keypact, up, wait_for
 from joining import FlagNode, address
+from observing import metric
 from ports import free_port
 from release_fixtures_2 import running
 from sample_data import run
@@ -566,3 +569,21 @@ def test_a_release_cannot_enter_a_new_cluster(make_cluster, tmp_path, commit, ve
     restart(added, BINARY)
     wait_for(lambda: "raised the data directory" in added.log())
     assert_refuses_directory(added, released)
+
+
+@pytest.mark.long
+def test_a_disk_keyspace_of_5076ae5_is_stored_once_without_a_further_copy(make_cluster):
+    node = make_cluster(1, binary=release("5076ae5"), maxmemory="4mb", **PATIENT).nodes[0]
+    numbers = range(8192)
+    data_bytes = len(numbers) * 4096
+    feeds.create(node, d="STORAGE disk")
+    with node.connect(timeout=60) as connection:
+        test_disk_storage.write(connection, numbers)
+        assert connection("SAVE") == "OK"
+    assert file_bytes(node, "checkpoint-*") > data_bytes
+    restart(node, BINARY)
+    wait_for_newest([node])
+    wait_for(lambda: file_bytes(node, "checkpoint-*") < data_bytes / 4, "a linked checkpoint", timeout=60)
+    assert metric(node, "spill_written_bytes_total") < 1.2 * data_bytes
+    node.kill()
+    test_disk_storage.check(node.start().wait_ready(), numbers)

@@ -225,8 +225,8 @@ fn memory(policy: &Policy) -> String {
 }
 
 const ON_DISK: &str = "Near the node's maxmemory, the least recently used values move to disk, and a command that needs one waits \
-    until all of it is read. Their files take up to 1.5 times their size, and a restart writes them again. Keys, values under 64 bytes, \
-    streams and Bloom filters stay in memory; if those alone exceed maxmemory, writes are refused with OOM.";
+    until it is read. Their files take up to a third more than their size. Keys, values under 64 bytes, \
+    consumer groups and Bloom filters stay in memory; if those alone exceed maxmemory, writes are refused with OOM.";
 
 pub(crate) fn refused_commands(policy: &Policy) -> Vec<String> {
     let refused = TABLE.iter().filter(|spec| {

@@ -76,7 +76,7 @@ pub(in crate::leader) fn in_place(
         estimate.notes.extend(index_note(cx, &keyspace.name));
     }
     if policy.is_on_disk() && !keyspace.policy.is_on_disk() {
-        estimate.notes.push("Values leave memory only as a node nears its limit. Their files take up to 1.5 times their size, beside the checkpoints.".to_owned());
+        estimate.notes.push("Values leave memory only as a node nears its limit. Their files take up to a third more than their size.".to_owned());
     }
     reply(cx, (&keyspace.name, "alter"), keyspace, (policy, replicas), (estimate, 0))
 }

@@ -97,7 +97,7 @@ pub(super) static SUBJECTS: &[Subject] = &[
         about: "memory limits, disk keyspaces, large values and long commands",
         parts: 8,
         units: "e2e/test_memory e2e/test_disk_ e2e/test_backlog e2e/test_large_ e2e/test_long_commands \
-                e2e/test_eviction e2e/test_restart",
+                e2e/test_eviction e2e/test_restart e2e/test_stored_once",
         paths: "crates/shared/src/resources/memory crates/shared/src/jobs crates/data/src/disk crates/data/src/store/spill",
     },
     Subject {
