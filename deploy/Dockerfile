@@ -3,13 +3,16 @@ FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --profile dist -p keypact-cli --no-default-features
+RUN cargo xtask notices --out /licenses
 
 FROM debian:bookworm-slim
 # Health checks call redis-cli.
 RUN apt-get update && apt-get install --yes --no-install-recommends redis-tools && rm -r /var/lib/apt/lists
 RUN useradd --uid 10001 --user-group keypact && install -d -o keypact -g keypact /data
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=build /usr/share/doc/ca-certificates/copyright /usr/share/doc/ca-certificates/
 COPY --from=build /src/target/dist/keypact /usr/local/bin/
+COPY --from=build /licenses /usr/share/doc/keypact
 COPY --from=build /src/deploy/entrypoint.sh /usr/local/bin/keypact-entrypoint
 RUN cd /usr/local/bin && ln -s keypact redis-server && ln -s keypact valkey-server && ln -s /usr/bin/redis-cli valkey-cli
 USER 10001:10001

@@ -26,6 +26,7 @@ import pytest
 import yaml
 from harness import BINARY, ROOT, Connection, up, wait_for
 from hosts import HOME, named_hosts
+from notices import LICENSE_FILES, check_notices, check_notices_text
 from private_root import container, copy_of_this_system
 from test_manual import check_readme_example
 
@@ -154,7 +155,7 @@ def check_installed_files(system, prefix, zsh_functions):
     assert ".nf\n  keypact up " in pages["keypact-up.1.gz"]
     assert "keypact-command-table.1.gz" not in pages
     assert (share / "doc/keypact/docs/start/tutorial.md").is_file()
-    assert (share / "doc/keypact/LICENSE-APACHE").is_file()
+    check_notices(share / "doc/keypact")
     for name in ("deploy/alerts.yaml", "deploy/grafana.json"):
         assert filecmp.cmp(share / "doc/keypact" / name, ROOT / name, shallow=False)
 
@@ -185,6 +186,7 @@ def test_the_debian_package_serves_and_keeps_settings_and_data(packages, system,
     assert system.run("dpkg", "--verify", "keypact") == ""
     assert system.path(SETTINGS).stat().st_mode & 0o777 == 0o600
     check_installed_files(system, "/usr", "vendor-completions")
+    check_notices_text(system.path("/usr/share/doc/keypact/copyright").read_text())
     check_example(system.command("keypact", user=NOBODY), scratch)
     check_units(system, "/usr")
 
@@ -246,6 +248,9 @@ def test_the_wheel_installs_a_command_and_a_module(packages, scratch):
     run(sys.executable, "-m", "venv", "--without-pip", scratch / "venv")
     run(sys.executable, "-m", "pip", "--python", python, "install", "--no-index", "--disable-pip-version-check", wheel)
     assert filecmp.cmp(python.with_name("keypact"), BINARY, shallow=False)
+    [info] = scratch.glob("venv/lib/*/site-packages/keypact-*.dist-info")
+    assert re.findall(r"^License-File: (.*)$", (info / "METADATA").read_text(), re.MULTILINE) == LICENSE_FILES
+    check_notices(info / "licenses")
     assert run("keypact", "--version", env={"PATH": str(python.parent)}) == f"keypact {VERSION}\n"
     assert subprocess.run([python, "-m", "keypact", "--no-such-flag"], cwd=scratch, capture_output=True).returncode == 2
     check_example([python, "-m", "keypact"], scratch)
@@ -315,6 +320,34 @@ def test_the_image_runs_from_its_own_root(packages, scratch, network):
         with serving(default_command, 7001, env["KEYPACT_PASSWORD"]) as node:
             assert node("SET", "key", "value") == "OK"
             image.run(*pod["lifecycle"]["preStop"]["exec"]["command"], env=env, **process)
+
+
+def test_the_image_has_the_notices_of_all_its_programs(packages, scratch):
+    unpack_image(package(packages, ".oci.tar"), scratch)
+    check_notices(scratch / "usr/share/doc/keypact")
+    libraries = [f"/{path.relative_to(scratch)}" for path in scratch.rglob("*.so*")]
+    assert libraries
+    for library in libraries:
+        # dpkg knows a file either below /usr or below the links that lead there.
+        name = os.path.realpath(library).removeprefix("/usr")
+        owner = run("dpkg-query", "--search", f"*{name}").partition(":")[0]
+        assert (scratch / "usr/share/doc" / owner / "copyright").is_file(), library
+
+
+def test_the_context_of_the_dockerfile_gives_the_notices(scratch):
+    """Without Docker: Cargo must accept the files that the build gets, and they must include what the notices read."""
+    rules = (ROOT / "deploy/Dockerfile.dockerignore").read_text().splitlines()
+    included = [rule.removeprefix("!") for rule in rules if rule.startswith("!")]
+    files = run("git", "ls-files", "--", *included, cwd=ROOT).splitlines()
+    run("cp", "--parents", "--no-dereference", *files, scratch, cwd=ROOT)
+    run("cargo", "metadata", "--format-version=1", "--locked", "--filter-platform=host-tuple", cwd=scratch)
+    assert {".cargo/config.toml", "LICENSE", "LICENSE-APACHE", "LICENSE-MIT"} <= set(files)
+
+    dockerfile = (ROOT / "deploy/Dockerfile").read_text()
+    [directory] = re.findall(r"^RUN cargo xtask notices --out (\S+)$", dockerfile, re.MULTILINE)
+    assert f"\nCOPY --from=build {directory} /usr/share/doc/keypact\n" in dockerfile
+    run(XTASK, "notices", "--out", scratch / "licenses")
+    check_notices(scratch / "licenses")
 
 
 def test_the_image_stands_in_for_that_of_redis(packages, scratch, network):

@@ -41,6 +41,8 @@ enum TaskName {
     Api,
     /// Builds a Linux archive, a Debian package, a Python wheel and a container image, and prints their paths.
     Dist(dist::Options),
+    /// Writes the licences and third-party notices that must accompany the binary, and prints their paths.
+    Notices(dist::notices::Options),
     /// Builds the binary of the packages, with profile-guided optimization, and prints its path.
     Pgo,
     /// Formats, applies clippy's own repairs, and writes improved style figures down.
@@ -167,6 +169,7 @@ fn run(task: &TaskName) -> Result<ExitCode, Failure> {
         TaskName::Api => verify::record_api(&repository)?,
         TaskName::Seeds { names, choice } => verify::rewrite_seeds(&repository, choice, names)?,
         TaskName::Dist(options) => drop(dist::build(&repository, options)?),
+        TaskName::Notices(options) => dist::notices::write(&repository, options)?,
         TaskName::Pgo => println!("{}", dist::pgo::build(&repository)?.display()),
         TaskName::Fix => fix(&repository)?,
         TaskName::Plant => build(&repository, Build::Plant)?,

@@ -13,7 +13,8 @@ const SETTINGS: &str = "etc/keypact/keypact.env";
 pub(super) fn build(job: &Job) -> Result<String, Failure> {
     let tree = job.tree("debian")?;
     Prefix { path: "/usr", zsh_functions: "share/zsh/vendor-completions" }.fill(job, &tree, "usr")?;
-    tree.copy("usr/share/doc/keypact/copyright", DATA, &job.source("LICENSE"))?;
+    // A system that omits documentation keeps only this file.
+    tree.write("usr/share/doc/keypact/copyright", DATA, job.notices.concatenated())?;
     // For `dpkg --verify`. dpkg records the checksum of the settings itself.
     let contents = regular_files(&tree)?;
     let sums = job.tool("md5sum").directory(tree.root()).arguments(&contents).output()?;

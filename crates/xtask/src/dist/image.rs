@@ -8,7 +8,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::tree::{DATA, EXECUTABLE, Tree, files, sha256};
-use super::{Job, LICENSE, LICENSE_FILES, SUMMARY, VERSION, find_program};
+use super::{Job, LICENSE, SUMMARY, VERSION, find_program};
 use crate::process::{Failure, read_file, write_file};
 
 /// The public authorities. The system's bundle may also have private ones.
@@ -148,9 +148,7 @@ fn add_program(job: &Job, root: &Tree, name: &str, program: &Path) -> Result<(),
 
 /// Adds the licences, and the packages' versions where vulnerability scanners look for them.
 fn add_provenance(job: &Job, root: &Tree) -> Result<(), Failure> {
-    for name in LICENSE_FILES {
-        root.copy(format!("usr/share/doc/keypact/{name}"), DATA, &job.source(name))?;
-    }
+    job.notices.add_to(root, "usr/share/doc/keypact")?;
     root.copy("etc/os-release", DATA, Path::new("/etc/os-release"))?;
     root.copy_directory("usr/share/common-licenses", Path::new("/usr/share/common-licenses"))?;
     let native = job.platform.architecture.debian;

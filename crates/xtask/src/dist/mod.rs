@@ -5,6 +5,7 @@
 mod archive;
 mod debian;
 mod image;
+pub(crate) mod notices;
 pub(crate) mod pgo;
 mod platform;
 mod prefix;
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use self::notices::{Graph, Notices};
 use self::platform::Platform;
 use self::tree::{Tree, at, sha256};
 use crate::binary::existing_file;
@@ -24,7 +26,6 @@ use crate::repository::Repository;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const LICENSE: &str = env!("CARGO_PKG_LICENSE");
-const LICENSE_FILES: [&str; 3] = ["LICENSE", "LICENSE-APACHE", "LICENSE-MIT"];
 const SUMMARY: &str = "Replicated in-memory data store that speaks the Redis protocol";
 const DEFAULT_COMPRESSION: u8 = 9;
 
@@ -77,6 +78,7 @@ struct Job<'a> {
     repository: &'a Repository,
     binary: PathBuf,
     platform: Platform,
+    notices: Notices,
     /// The time of every packaged file, in seconds since 1970.
     epoch_s: u64,
     compression: u8,
@@ -96,6 +98,8 @@ impl Drop for Scratch {
 pub(crate) fn build(repository: &Repository, options: &Options) -> Result<PathBuf, Failure> {
     check_tools()?;
     let epoch_s = source_date(repository)?;
+    // A missing notice must not wait for the end of the long build.
+    let notices = Notices::collect(repository, &Graph::read(repository)?)?;
     let out = options.out.clone().unwrap_or_else(|| repository.target.join("distrib"));
     let out = std::path::absolute(&out).map_err(at(&out))?;
     fs::create_dir_all(&out).map_err(at(&out))?;
@@ -107,7 +111,8 @@ pub(crate) fn build(repository: &Repository, options: &Options) -> Result<PathBu
     let platform = Platform::of(repository, &binary)?;
     check_native(&platform)?;
     let scratch = Scratch(out.join(format!(".incomplete-{}", std::process::id())));
-    let job = Job { repository, binary, platform, epoch_s, compression: options.compression, scratch };
+    let job =
+        Job { repository, binary, platform, notices, epoch_s, compression: options.compression, scratch };
     let mut names = Vec::new();
     let formats = [
         ("archive", archive::build as fn(&Job) -> _),

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use super::Job;
 use super::tree::{DATA, EXECUTABLE, Tree, files};
-use super::{Job, LICENSE_FILES};
 use crate::process::{Failure, Task, read_file};
 
 const PROGRAM: &str = "bin/keypact";
@@ -73,7 +73,8 @@ fn add_documents(job: &Job, tree: &Tree, directory: &str) -> Result<(), Failure>
     let manual =
         files(&job.source("docs"))?.into_iter().filter(is_document).map(|file| Path::new("docs").join(file));
     let examples = ["deploy/keypact.env", "deploy/alerts.yaml", "deploy/grafana.json"];
-    let others = LICENSE_FILES.into_iter().chain(["README.md"]).chain(examples).map(PathBuf::from);
+    let others = ["README.md"].into_iter().chain(examples).map(PathBuf::from);
+    job.notices.add_to(tree, directory)?;
     manual
         .chain(others)
         .try_for_each(|file| tree.copy(Path::new(directory).join(&file), DATA, &job.source(&file)))

@@ -1,7 +1,7 @@
 //! The Python wheel: the binary as a script, which pip puts on the path, and the module in `deploy/python`.
 
 use super::tree::{DATA, EXECUTABLE, files, sha256};
-use super::{Job, LICENSE, LICENSE_FILES, SUMMARY, VERSION};
+use super::{Job, LICENSE, SUMMARY, VERSION};
 use crate::process::{Failure, read_file};
 
 /// Writes the wheel and returns its name.
@@ -13,9 +13,7 @@ pub(super) fn build(job: &Job) -> Result<String, Failure> {
     for name in ["keypact/__init__.py", "keypact/__main__.py", "keypact/py.typed"] {
         tree.copy(name, DATA, &job.source(format!("deploy/python/{name}")))?;
     }
-    for name in LICENSE_FILES {
-        tree.copy(format!("{info}/licenses/{name}"), DATA, &job.source(name))?;
-    }
+    job.notices.add_to(&tree, &format!("{info}/licenses"))?;
     tree.write(&format!("{info}/METADATA"), DATA, metadata(job)?)?;
     let wheel = format!("Wheel-Version: 1.0\nGenerator: keypact-xtask\nRoot-Is-Purelib: false\nTag: {tag}\n");
     tree.write(&format!("{info}/WHEEL"), DATA, wheel)?;
@@ -40,7 +38,8 @@ pub(super) fn build(job: &Job) -> Result<String, Failure> {
 }
 
 fn metadata(job: &Job) -> Result<String, Failure> {
-    let licenses = LICENSE_FILES.map(|name| format!("License-File: {name}\n")).concat();
+    let licenses =
+        job.notices.names().map(|name| format!("License-File: {name}\n")).collect::<Vec<_>>().concat();
     let readme = read_file(&job.source("README.md"))?;
     Ok(format!(
         "\
