@@ -41,7 +41,7 @@ jobs:
           apt-get update
           apt-get upgrade --yes
           apt-get install --yes --no-install-recommends \
-            adduser binutils busybox ca-certificates dpkg-dev iproute2 openssl prometheus python3-venv \
+            adduser binutils busybox ca-certificates dpkg-dev git iproute2 openssl prometheus python3-venv \
             redis-server redis-tools systemd zip
           rustup component add llvm-tools
 
@@ -54,8 +54,24 @@ jobs:
           path: target/distrib
           if-no-files-found: error
 
+  # The gate cannot check advisories, because it runs without the internet.
+  dependencies:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container:
+      image: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - name: Check the advisories, licences and sources of the dependencies
+        run: |
+          cargo install --locked cargo-deny@0.19.0
+          cargo deny --locked check advisories licenses sources
+
   attach:
-    needs: build
+    needs: [build, dependencies]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

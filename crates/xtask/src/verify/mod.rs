@@ -13,6 +13,7 @@ mod fuzz;
 mod gate;
 mod install;
 mod ledger;
+mod licenses;
 mod long;
 mod patterns;
 mod platforms;
@@ -162,6 +163,11 @@ const STEPS: &[Step] = &[
         name: "version",
         about: "the version is a compatible successor of the latest release's, everywhere",
         units: One(version::check),
+    },
+    Step {
+        name: "licenses",
+        about: "every dependency has an allowed licence and source, and a notice for the packages",
+        units: One(licenses::check),
     },
     Step {
         name: "sharing",
