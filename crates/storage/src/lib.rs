@@ -69,7 +69,8 @@
 //! | `wal-<sequence>.log`, `spare-<number>.log` | log segments; files for future segments |
 //! | `checkpoint-<group>-<id>.snap` | a checkpoint |
 //! | `feed-<number>.seg` | changes that a feed's reader has yet to read |
-//! | `spill-<boot>-<number>.tmp` | cold values, which are deleted at each start |
+//! | `spill-<id>.dat` | cold values that a checkpoint refers to; the id has 8 hexadecimal digits |
+//! | `spill-<boot>-<number>.tmp` | other data that has left memory, which each start deletes |
 //!
 //! Numbers in names have 16 hexadecimal digits. The metadata files, except `lock`, consist of a magic number,
 //! version, length, checksum and contents.

@@ -17,6 +17,9 @@ const KEPT_SUFFIX: &str = ".dat";
 /// once, and the log's syncs would wait behind them.
 const WRITE_BACK_BYTES: u64 = 1 << 20;
 
+/// The number and the size of a file.
+type KeptFile = (u32, u64);
+
 fn kept_name(file: u32) -> String {
     format!("{PREFIX}{file:08x}{KEPT_SUFFIX}")
 }
@@ -44,11 +47,11 @@ pub struct SpillFiles<D> {
 }
 
 impl<D: Disk> SpillFiles<D> {
-    /// Deletes the temporary files of earlier runs. Also returns the number and the size of each file that they have kept.
+    /// Deletes the temporary files of earlier runs. Also returns the files that they have kept.
     ///
     /// # Errors
     /// [`StorageError::Io`] if that fails.
-    pub fn open(disk: D, boot: u64) -> Result<(SpillFiles<D>, Vec<(u32, u64)>), StorageError> {
+    pub fn open(disk: D, boot: u64) -> Result<(SpillFiles<D>, Vec<KeptFile>), StorageError> {
         let names = disk.list().map_err(|error| StorageError::io("list", disk.describe(""), error))?;
         let mut found = Vec::new();
         for name in names.iter().filter(|name| name.starts_with(PREFIX)) {
@@ -175,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_file_whose_sync_has_failed_is_never_durable() {
-        let disk = MemoryDisk::new();
+        let mut disk = MemoryDisk::new();
         let (files, _) = SpillFiles::open(disk.clone(), 1).unwrap();
         files.write(7, 0, b"old").unwrap();
         disk.fail_syncs(1);

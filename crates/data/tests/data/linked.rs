@@ -33,9 +33,9 @@ fn checkpoint(
         chunks.push(chunk);
         meanwhile(replica);
     }
-    let files = replica.partition.walker().take_linked_files().unwrap();
-    files.sync().unwrap();
-    Checkpoint { chunks, files: files.name(area).unwrap() }
+    let files = replica.partition.walker().take_linked_files().expect("it is linked");
+    files.sync().expect("the disk has no faults");
+    Checkpoint { chunks, files: files.name(area).expect("the disk has no faults") }
 }
 
 /// Starts from a copy of the disk, as a node would.
@@ -47,10 +47,10 @@ fn restart(checkpoint: &Checkpoint, disk: &Disk) -> (Partition, SpillArea, Disk)
     let area = SpillArea::new(Box::new(copy.clone()), true);
     let found = area.begin_start(sizes, 1 << 20);
     let mut loader = Loader::new().with_links(Some(area.clone()));
-    checkpoint.chunks.iter().for_each(|chunk| loader.chunk(chunk.clone()).unwrap());
-    drop(loader.take_linked_files().unwrap().into_named());
+    checkpoint.chunks.iter().for_each(|chunk| loader.chunk(chunk.clone()).expect("it is intact"));
+    drop(loader.take_linked_files().expect("it is linked").into_named());
     found.release();
-    let partition = loader.finish().unwrap();
+    let partition = loader.finish().expect("it is whole");
     assert_eq!((area.counts().read_bytes, area.counts().written_bytes), (0, 0));
     (partition, area, copy)
 }

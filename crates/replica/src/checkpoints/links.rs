@@ -146,7 +146,7 @@ impl CheckpointLinks {
         self.named.get(&group).map(NamedFiles::files)
     }
 
-    /// Returns a chunk of the snapshot that the group's linked checkpoint stands for, or `None` if there is no such chunk. `source` reads
+    /// Returns a chunk of the snapshot that the group's linked checkpoint stands for, or `None` if the peer must start again. `source` reads
     /// the checkpoint itself.
     ///
     /// # Errors
@@ -160,12 +160,23 @@ impl CheckpointLinks {
     ) -> Result<Option<ExpandedChunk>, ExpandError<E>> {
         let Some(files) = self.files(group) else { return Ok(None) };
         let start = Expander::new(Arc::clone(files), self.chunk_bytes);
-        let mut transfer = self.take_transfer(group, to, &start);
+        let at = self.transfers.iter().position(|transfer| (transfer.group, transfer.to) == (group, to));
+        let mut transfer = match at.and_then(|at| self.transfers.remove(at)) {
+            Some(transfer) => transfer,
+            None if number == 0 => {
+                Transfer { group, to, expander: start.clone(), bookmarks: VecDeque::new() }
+            }
+            // The peer has the chunks of an earlier checkpoint, so it must start again anyway.
+            None => return Ok(None),
+        };
         transfer.seek(number, start);
         let chunk = transfer.read(number, source)?;
         let is_last = transfer.expander.is_finished();
         if is_last {
             self.forget_oldest_finished();
+        }
+        if self.transfers.len() == TRANSFERS_MAX {
+            self.transfers.pop_front();
         }
         self.transfers.push_back(transfer);
         Ok(chunk.map(|chunk| (chunk, is_last)))
@@ -179,14 +190,58 @@ impl CheckpointLinks {
             self.transfers.remove(at);
         }
     }
+}
 
-    fn take_transfer(&mut self, group: GroupId, to: NodeId, start: &Expander) -> Transfer {
-        let at = self.transfers.iter().position(|transfer| (transfer.group, transfer.to) == (group, to));
-        at.and_then(|at| self.transfers.remove(at)).unwrap_or_else(|| {
-            if self.transfers.len() == TRANSFERS_MAX {
-                self.transfers.pop_front();
-            }
-            Transfer { group, to, expander: start.clone(), bookmarks: VecDeque::new() }
-        })
+#[cfg(test)]
+mod tests {
+    use core::convert::Infallible;
+
+    use keypact_data::{Command, Loader, Partition};
+
+    use super::*;
+
+    const GROUP: GroupId = GroupId(3);
+    const PEER: NodeId = NodeId(2);
+
+    /// A checkpoint that expands into far more chunks than the bookmarks span.
+    fn checkpoint() -> (CheckpointLinks, Vec<Bytes>) {
+        let mut partition = Partition::new([1; 16]);
+        for index in 1..=200 {
+            let key = format!("k{index}");
+            partition.apply(index, 1, 0, &Command::from_parts(&[b"SET", key.as_bytes(), &[7; 40]]).unwrap());
+        }
+        partition.begin_snapshot();
+        let chunks = core::iter::from_fn(|| partition.next_chunk(1_000)).collect();
+        let mut links = CheckpointLinks { chunk_bytes: 64, ..CheckpointLinks::default() };
+        links.on_replaced(GROUP, Some(LinkedFiles::default().into_named()));
+        (links, chunks)
+    }
+
+    fn read(links: &mut CheckpointLinks, stored: &[Bytes], number: u32) -> Option<ExpandedChunk> {
+        let source = &mut |index: u32| Ok::<_, Infallible>(stored.get(index as usize).cloned());
+        links.read(GROUP, PEER, number, source).unwrap()
+    }
+
+    #[test]
+    fn a_transfer_repeats_any_chunk_exactly() {
+        let (mut links, stored) = checkpoint();
+        let sent: Vec<ExpandedChunk> = (0..).map_while(|number| read(&mut links, &stored, number)).collect();
+        let mut loader = Loader::new();
+        sent.iter().for_each(|(chunk, _)| loader.chunk(chunk.clone()).unwrap());
+        assert_eq!(loader.finish().unwrap().len(), 200);
+        let last = sent.len() - 1;
+        assert_eq!(sent.iter().position(|(_, is_last)| *is_last), Some(last));
+        for number in [last, last - 32, last - 1, 0, last - 5, 1, 100, 99, last] {
+            assert_eq!(read(&mut links, &stored, number as u32).as_ref(), Some(&sent[number]), "{number}");
+        }
+    }
+
+    #[test]
+    fn a_peer_starts_again_after_the_checkpoint_is_replaced() {
+        let (mut links, stored) = checkpoint();
+        assert!((0..20).all(|number| read(&mut links, &stored, number).is_some()));
+        links.on_replaced(GROUP, Some(LinkedFiles::default().into_named()));
+        assert_eq!(read(&mut links, &stored, 20), None);
+        assert!(read(&mut links, &stored, 0).is_some());
     }
 }

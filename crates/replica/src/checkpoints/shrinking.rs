@@ -70,13 +70,16 @@ impl Shrinking {
         }
         let bytes = core.checkpoint_bytes();
         let gain_bytes_min = (bytes / 2).max(env.config().checkpoint_after_bytes as u64 / GAIN_DIVISOR);
-        if self.stored_bytes <= bytes + gain_bytes_min && !frees_files(core, bytes / 2) {
+        let is_urgent = relieves_full_disk(core, env.shared) && frees_files(core, 0);
+        if self.stored_bytes <= bytes + gain_bytes_min && !is_urgent && !frees_files(core, bytes / 2) {
             self.next_look = None;
             return false;
         }
         let earlier = self.next_look.take_if(|(at_ns, _)| *at_ns <= env.now_ns());
         let (at_ns, _) = *self.next_look.get_or_insert((env.now_ns() + INTERVAL_NS, bytes));
         env.shared.timers.set_no_later(TimerKey::Replica(core.group, ReplicaTimer::Background), at_ns);
-        earlier.is_some_and(|(_, earlier_bytes)| earlier_bytes - earlier_bytes / QUICK_DIVISOR <= bytes)
+        earlier.is_some_and(|(_, earlier_bytes)| {
+            is_urgent || earlier_bytes - earlier_bytes / QUICK_DIVISOR <= bytes
+        })
     }
 }

@@ -49,13 +49,16 @@ impl ReplicaStorage {
     pub(crate) fn take_shrinking(&mut self, core: &Core, env: &mut Env<'_>) -> bool {
         !self.is_replacing_checkpoint()
             && self.checkpoints.shrinking.take_due(core, env)
-            && !self.is_sending(core, env)
+            && !self.is_sending_links(core, env)
     }
 
-    /// Whether a new checkpoint would restart a peer's snapshot, or drop the entries that follow it.
-    pub(crate) fn is_sending(&self, core: &Core, env: &Env<'_>) -> bool {
-        self.outgoing.remaining_work(env.now_ns()) > 0
-            || env.shared.budgets.is_sending_snapshot(core.group, env.now_ns())
+    /// Whether a peer is catching up from a linked checkpoint. Such checkpoints are cheap and frequent, but each would restart the
+    /// transfer of all the data, or drop the entries that follow it.
+    pub(crate) fn is_sending_links(&self, core: &Core, env: &Env<'_>) -> bool {
+        let now_ns = env.now_ns();
+        core.links_checkpoints
+            && (self.outgoing.remaining_work(now_ns) > 0
+                || env.shared.budgets.is_sending_snapshot(core.group, now_ns))
     }
 
     /// Whether the checkpoint on disk has all data that the replica had when the node had captured `checkpoints` of them.

@@ -27,7 +27,12 @@ impl Groups {
         costly.compact_sort();
         let mut left_ns = self.replay_ns;
         for (Reverse(replay_ns), group) in costly {
-            self.activate(group, env.shared).expect("it was just listed").shorten_replay(env);
+            let replica = self.activate(group, env.shared).expect("it was just listed");
+            if replica.storage.is_sending_links(&replica.core, env) {
+                replica.storage.checkpoints.replay.on_requested(replica.core.applied_cost_ns);
+            } else {
+                replica.shorten_replay(env);
+            }
             left_ns -= replay_ns;
             if left_ns <= limit_ns / 2 {
                 break;

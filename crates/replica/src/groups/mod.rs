@@ -453,20 +453,13 @@ impl Groups {
         self.is_compacted = true;
         self.next_compaction_bytes = next_bytes;
         self.journal.compact(self.durable);
-        // With a log shorter than the checkpoints, those would write more than twice as much as the log does.
-        let grown_bytes = env.shared.checkpoint_bytes().min(env.shared.options.log_ceiling_bytes);
-        // A restart of a disk keyspace should cost about what is in memory, so its groups do not wait for the limit.
-        let is_long = bytes
-            >= env.shared.checkpoint_bytes().max(SHORT_LOG_SEGMENTS * env.shared.options.log_segment_bytes);
-        let is_over_limit = bytes >= env.shared.options.log_limit_bytes.max(grown_bytes);
         let small_bytes = SMALL_GROUP_BYTES.min(env.shared.options.log_segment_bytes as usize);
         let middle = Lsn(self.dropped_before.0.midpoint(self.durable.0));
         let is_due = |replica: &&Replica| {
             let is_small = replica.core.snapshot_bytes() < small_bytes as u64
                 && replica.core.view().log_bytes < small_bytes / 8;
             let is_cheap = replica.group() == CATALOG || is_small;
-            let is_linked = replica.core.links_checkpoints && !replica.storage.is_sending(&replica.core, env);
-            let must_release = is_over_limit || (is_long && is_linked);
+            let must_release = bytes >= log_limit_bytes(replica, env);
             is_cheap || (must_release && replica.storage.oldest_needed_lsn(&replica.core) <= middle)
         };
         let mut due: Vec<(Lsn, GroupId)> = self
@@ -478,6 +471,22 @@ impl Groups {
         for (_, group) in due {
             self.activate(group, env.shared).expect("it was just listed").compact(env);
         }
+    }
+}
+
+/// The size of the log files at which a replica gives up its older records. With a log shorter than the checkpoints, those would write more
+/// than twice as much as the log does.
+fn log_limit_bytes(replica: &Replica, env: &Env<'_>) -> u64 {
+    let options = &env.shared.options;
+    let grown_to = |data_bytes: u64| options.log_limit_bytes.max(data_bytes.min(options.log_ceiling_bytes));
+    let checkpoint_bytes = env.shared.checkpoint_bytes();
+    if replica.storage.is_sending_links(&replica.core, env) {
+        grown_to(env.shared.stored_bytes())
+    } else if replica.core.links_checkpoints {
+        // A restart of a disk keyspace should cost about what is in memory.
+        grown_to(checkpoint_bytes).min(checkpoint_bytes.max(SHORT_LOG_SEGMENTS * options.log_segment_bytes))
+    } else {
+        grown_to(checkpoint_bytes)
     }
 }
 

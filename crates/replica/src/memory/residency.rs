@@ -19,6 +19,7 @@ use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
 
 use super::misses::MissTally;
+use crate::checkpoints::shrinking::relieves_full_disk;
 use crate::replica::Core;
 
 /// About the most that one spill frees.
@@ -76,6 +77,20 @@ fn take_spilled(output: Output, group: GroupId, env: &mut Env<'_>) -> Spilled {
         );
     }
     spilled
+}
+
+/// A file that a checkpoint names is freed only by the next one. So on a full disk, a compaction must leave room for that checkpoint, and
+/// waits for it once the files that it has emptied take the replica's part of a quarter of the free space.
+fn has_room_to_compact(core: &Core, shared: &Shared) -> bool {
+    if shared.disks.is_own_exhausted() {
+        return false;
+    }
+    if !shared.disks.is_own_full() || !core.links_checkpoints {
+        return true;
+    }
+    let retired_bytes = core.partition().map_or(0, |partition| partition.storage().retired_file_bytes());
+    relieves_full_disk(core, shared)
+        && retired_bytes * (shared.spills.groups.len() as u64) < shared.disks.available_bytes / 4
 }
 
 /// A loader for a snapshot of the replica.
@@ -177,7 +192,12 @@ impl Residency {
         let group = core.group;
         let Some(partition) = core.partition_mut() else { return };
         env.shared.options.spill_area.iter().for_each(|area| partition.spiller().allow_spills(area));
-        partition.spiller().release_spill_files();
+        if partition.spiller().release_spill_files() {
+            // The next flush decides whether a checkpoint should free them.
+            env.shared
+                .timers
+                .set_no_later(TimerKey::Replica(group, ReplicaTimer::Background), env.now_ns() + REVIEW_NS);
+        }
         // Values can leave for the disk much faster than the main thread frees them in slices.
         if core::mem::take(&mut self.has_spilled)
             && let Some(values) = partition.take_discarded()
@@ -226,10 +246,9 @@ impl Residency {
         let group = core.group;
         let wall_ms = core.context(env.context).wall_ms;
         let now_ns = env.now_ns();
+        let may_compact = has_room_to_compact(core, env.shared);
         let Some(partition) = core.partition_mut() else { return };
-        let spill = if partition.storage().needs_compaction(self.requested_bytes.is_some())
-            && !env.shared.disks.is_own_exhausted()
-        {
+        let spill = if may_compact && partition.storage().needs_compaction(self.requested_bytes.is_some()) {
             partition.spiller().plan_compaction()
         } else if let Some(bytes) = self.requested_bytes.take() {
             partition.spiller().plan_spill(bytes, wall_ms).inspect(|spill| {

@@ -1,7 +1,7 @@
 //! Turns a [linked checkpoint](super::linked) into the snapshot that a peer gets, by reading the values that it refers to.
 //!
 //! Other records are copied as they are. Stubs are set aside until there are many, and their values are then read in the order of their
-//! positions. The memory in use does not depend on the size of a string or a collection.
+//! positions. A long string is read in pieces, but any other value that has left memory whole is read whole.
 //!
 //! Invariant: one checkpoint and one size of chunks always give the same chunks, so a transfer can repeat any of them.
 
@@ -75,7 +75,9 @@ enum Phase {
     },
     /// The stubs are being read. The next one is last.
     Stubs,
-    /// Among those, a string that is read in pieces, with the hash of its record so far.
+    /// Among those, the values of one read, with the offset of the next record in the last.
+    Values(Vec<Slot>, usize),
+    /// Or a string that is read in pieces, with the hash of its record so far.
     LongString(Box<(Bytes, StringReader, Xxh3)>),
 }
 
@@ -130,6 +132,7 @@ impl Expander {
                 Phase::Copying(bytes) => self.copy(bytes, source)?,
                 Phase::Runs { tag, key, rank, links } => self.read_run(tag, key, rank, links)?,
                 Phase::Stubs => self.read_stubs()?,
+                Phase::Values(values, offset) => self.emit_value(values, offset),
                 Phase::LongString(string) => self.read_piece(string)?,
             };
         }
@@ -220,13 +223,21 @@ impl Expander {
             bytes += stub.value_bytes();
             batch.push(stub);
         }
-        for value in self.read_values(batch)? {
-            let mut next = Some(0);
-            while let Some(offset) = next {
-                next = emit_record(&value, offset, &mut |record| self.emit(record));
-            }
+        if batch.is_empty() {
+            return Ok(Phase::BetweenRecords);
         }
-        Ok(if self.stubs.is_empty() { Phase::BetweenRecords } else { Phase::Stubs })
+        let mut values = self.read_values(batch)?;
+        values.reverse();
+        Ok(Phase::Values(values, 0))
+    }
+
+    fn emit_value(&mut self, mut values: Vec<Slot>, offset: usize) -> Phase {
+        let Some(value) = values.last() else { return Phase::Stubs };
+        let next = emit_record(value, offset, &mut |record| self.emit(record));
+        if next.is_none() {
+            values.pop();
+        }
+        Phase::Values(values, next.unwrap_or(0))
     }
 
     fn read_values<E>(&self, stubs: Vec<Slot>) -> Result<Vec<Slot>, ExpandError<E>> {

@@ -177,14 +177,15 @@ impl Spiller<'_> {
         self.store.spill.iter().for_each(|files| files.condemn_all());
     }
 
-    /// Gives up the files that no key refers to, once the walks in progress have ended.
-    pub fn release_spill_files(&mut self) {
+    /// Gives up the files that no key refers to, once the walks in progress have ended. Returns whether there were any.
+    pub fn release_spill_files(&mut self) -> bool {
         let store = &mut *self.store;
         assert!(!store.is_evaluating(), "an undo log may refer to any file");
-        let Some(files) = &mut store.spill else { return };
+        let Some(files) = &mut store.spill else { return false };
         let unused = files.take_unused(&store.contents.residency);
         if !unused.is_empty() {
             store.for_each_read_ahead(|queue| queue.pin(&unused));
         }
+        !unused.is_empty()
     }
 }
