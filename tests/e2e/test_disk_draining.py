@@ -162,7 +162,9 @@ def test_each_replication_drains_through_any_node_and_a_gateway(make_cluster, tm
 def pop_job(connection):
     job = connection("LMOVE", "jobs:list", "jobs:taken", "LEFT", "RIGHT")
     assert not isinstance(job, Error), job
-    return job is not None and connection("LREM", "jobs:taken", 1, job) == 1
+    if job is not None:
+        assert connection("LREM", "jobs:taken", 1, job) == 1
+    return job is not None
 
 
 def acknowledge_job(connection):
@@ -171,7 +173,8 @@ def acknowledge_job(connection):
     if reply is None:
         return False
     [[_, [[job, _]]]] = reply
-    return connection("XACK", "jobs:stream", "workers", job) == connection("XDEL", "jobs:stream", job) == 1
+    assert connection("XACK", "jobs:stream", "workers", job) == connection("XDEL", "jobs:stream", job) == 1
+    return True
 
 
 # For each kind of queue, the command that adds a job, and a worker's steps for one.

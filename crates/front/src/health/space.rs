@@ -62,8 +62,11 @@ impl Space {
         let segment_bytes = setup.options.segment_bytes;
         let for_log = (usage.total_bytes / 8).min(256 * MIB * cores.count());
         let for_data = data_bytes + cores.siblings_stored_bytes();
-        let automatic =
-            (for_log + for_data).min(usage.total_bytes / 2).max((segment_bytes + MIB) * cores.count());
+        // Workers go on logging while a checkpoint is written.
+        let for_draining = (for_data / 4).min(for_log / 2);
+        let automatic = (for_log + for_data + for_draining)
+            .min(usage.total_bytes / 2)
+            .max((segment_bytes + MIB) * cores.count());
         let available_bytes = usage.available_bytes;
         let reserve_bytes = setup.options.disk_reserve_bytes.unwrap_or(automatic);
         let level = self.level.next(available_bytes, reserve_bytes);
@@ -76,10 +79,9 @@ impl Space {
         self.usage = Some(usage);
         self.reserve_bytes = reserve_bytes;
         self.level = level;
+        let exhausted_bytes = (segment_bytes + 2 * MIB) * cores.count();
         let state = match level {
-            Level::Full if available_bytes < (segment_bytes + 2 * MIB) * cores.count() => {
-                DiskSpace::Exhausted
-            }
+            Level::Full if available_bytes < exhausted_bytes => DiskSpace::Exhausted,
             Level::Full => DiskSpace::Full,
             Level::Ample | Level::Low => DiskSpace::Ample,
         };
@@ -89,7 +91,10 @@ impl Space {
 
         self.peak_data_bytes = self.peak_data_bytes.max(data_bytes);
         self.least_log_bytes = if was_full { self.least_log_bytes.min(log_bytes) } else { log_bytes };
-        let is_due = self.has_shrunk(data_bytes) || self.has_log_grown(log_bytes, for_log / cores.count());
+        // A checkpoint that exhausts the disk stops the workers until it ends, so a smaller one is worth waiting for.
+        let would_stop_workers = state == DiskSpace::Full && data_bytes + exhausted_bytes > available_bytes;
+        let frees_data = self.has_shrunk(data_bytes) && !would_stop_workers;
+        let is_due = frees_data || self.has_log_grown(log_bytes, for_log / cores.count());
         if is_due && self.compact_if_fits(host, data_bytes, available_bytes) {
             self.peak_data_bytes = data_bytes;
             self.least_log_bytes = log_bytes;

@@ -116,9 +116,20 @@ struct Checkpoint {
     progress: (u64, u64),
     /// The size of the data at capture.
     data_bytes: u64,
+    /// On a full disk, what the log may grow by until this checkpoint has returned space.
+    log_growth_bytes_max: Option<u64>,
 }
 
 impl Checkpoint {
+    /// Whether the log takes a full disk's space too fast for it. Half of the limit is free, and the rest follows its progress.
+    fn is_outrun_by_log(&self, log_bytes: usize) -> bool {
+        self.log_growth_bytes_max.filter(|_| self.has_begun).is_some_and(|limit_bytes| {
+            let (done, total) = self.progress;
+            let earned_bytes = u128::from(limit_bytes / 2) * u128::from(done) / u128::from(total.max(1));
+            log_bytes.saturating_sub(self.log_bytes) as u64 > limit_bytes / 2 + earned_bytes as u64
+        })
+    }
+
     /// What it uses of the memory budget, given the current size of the log.
     fn usage(&self, log_bytes: usize) -> Usage {
         let size = self.data_bytes;
@@ -196,7 +207,9 @@ impl Checkpoints {
             // The last eighth is for entries already proposed, and for the time that the final sync takes.
             let capacity = (limit_bytes / 8 * 7).saturating_sub(checkpoint.log_bytes) as u128;
             let allowed = || (capacity * u128::from(done.min(total)) / u128::from(total.max(1))) as usize;
-            free > 0 && view.log_bytes > free && view.log_bytes > checkpoint.log_bytes + allowed()
+            let is_long =
+                free > 0 && view.log_bytes > free && view.log_bytes > checkpoint.log_bytes + allowed();
+            is_long || checkpoint.is_outrun_by_log(view.log_bytes)
         })
     }
 
@@ -306,6 +319,11 @@ impl Checkpoints {
             log_bytes: core.view.log_bytes,
             progress: (0, core.partition.exists().into()),
             data_bytes: core.checkpoint_bytes(),
+            log_growth_bytes_max: env
+                .shared
+                .disks
+                .log_bytes_beside(core.checkpoint_bytes(), env.shared.options.log_segment_bytes)
+                .filter(|_| core.partition.exists()),
         });
         self.replay.on_captured(core.applied_cost_ns);
         env.shared.budgets.queue_checkpoint(core.group, stored_meta, env.io);

@@ -138,6 +138,15 @@ impl Disks {
         self.is_overgrown = data_bytes - self.least_data_bytes > growth_bytes_max;
     }
 
+    /// What the log may take of this node's full disk while a checkpoint of this size is written, so that it does not become exhausted.
+    /// `None` if it has space, or if the checkpoint may never end, so that nothing should wait for it.
+    pub fn log_bytes_beside(&self, checkpoint_bytes: u64, log_segment_bytes: u64) -> Option<u64> {
+        let left_bytes = self.available_bytes.checked_sub(checkpoint_bytes).filter(|_| self.is_own_full())?;
+        // One segment must stay free, and the log allocates another ahead of its use.
+        let usable_bytes = left_bytes.saturating_sub(2 * log_segment_bytes + FULL_DISK_BYTES_MIN);
+        Some(usable_bytes.max(log_segment_bytes / 2))
+    }
+
     pub fn own_reserve(&self) -> Reserve {
         Reserve { available_bytes: self.available_bytes, is_overgrown: self.is_overgrown }
     }
