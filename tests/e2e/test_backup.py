@@ -90,6 +90,15 @@ def test_refusals_change_nothing(node, tmp_path):
     keypact("restore", tmp_path, "--check")
 
 
+def test_a_restore_without_the_permission_says_that_nothing_was_restored(node, tmp_path):
+    back_up_strings(node, tmp_path, count=10)
+    assert node("FLUSHALL") == "OK"
+    assert node("ACL", "SETUSER", "ada", "on", ">secret", "~*", "&*", "+@all", "-backup|restore") == "OK"
+    done = node.cli("restore", tmp_path, "--user", "ada", "--password", "secret", check=False)
+    assert done.returncode == 1 and "NOPERM" in done.stderr and "Nothing was restored" in done.stderr, done.stderr
+    assert "--abort" not in done.stderr
+
+
 @pytest.mark.parametrize("replication", ["raft", "gossip"])
 def test_an_interrupted_restore_serves_nothing_and_can_be_rerun(make_cluster, tmp_path, replication):
     cluster = make_cluster(init=("--replication", replication, "--partitions", "2"))

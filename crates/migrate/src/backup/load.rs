@@ -45,7 +45,14 @@ impl Load<'_> {
                 Some(name) => Plan::for_keyspace(saved, name, &info, self.regions)?,
                 None => Plan::new(saved, &info, self.regions)?,
             };
-            match self.attempt(session, &plan, LOAD_BYTES.min(info.value_limit)) {
+            let result = match self.begin(session) {
+                Ok(()) => self.attempt(session, &plan, LOAD_BYTES.min(info.value_limit)),
+                Err(error) if attempt == 1 && is_refused_outright(&error) => {
+                    return Err(Failure::cannot(format!("{error}\nNothing was restored.")));
+                }
+                Err(error) => Err(error),
+            };
+            match result {
                 Ok(tally) => {
                     readers::announce(&self.readers);
                     return Ok((plan.warnings, tally));
@@ -80,13 +87,16 @@ impl Load<'_> {
         })
     }
 
-    fn attempt(&self, session: &mut Session, plan: &Plan, load_bytes: usize) -> Result<Option<Tally>, Error> {
+    fn begin(&self, session: &mut Session) -> Result<(), Error> {
         let mut begin: Vec<&[u8]> = vec![b"BACKUP", b"RESTORE", FORMAT.as_bytes()];
         if let Some(name) = self.contents.only() {
             begin.extend([b"KEYSPACE", name.as_bytes()]);
             begin.extend(self.replaces.then_some(&b"REPLACE"[..]));
         }
-        session.call(&begin)?;
+        session.call(&begin).map(drop)
+    }
+
+    fn attempt(&self, session: &mut Session, plan: &Plan, load_bytes: usize) -> Result<Option<Tally>, Error> {
         plan.warnings.iter().for_each(|warning| note(format!("warning: {warning}")));
         match change_keyspaces(session, &plan.before_loading) {
             // The keyspace could not be created, so nothing is half done.
@@ -113,6 +123,12 @@ impl Load<'_> {
         session.call(&[b"BACKUP", b"FINISH"])?;
         Ok(tally)
     }
+}
+
+/// Whether `BACKUP RESTORE` has certainly begun nothing, for a reason that [`Load::explain`] has no words of its own for.
+fn is_refused_outright(error: &Error) -> bool {
+    let Error::Refused(reply) = error else { return false };
+    ["NOPERM", "NOAUTH", "DISKFULL", "ERR"].contains(&&*reply.code)
 }
 
 /// The restore of one existing keyspace does not wait for the others.
