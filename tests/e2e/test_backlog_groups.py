@@ -55,13 +55,12 @@ def test_sweeps_and_safe_trimming_read_no_pending_entry(make_cluster, nodes):
 
 def test_a_group_that_never_acknowledges_is_refused_while_the_others_go_on(make_cluster):
     node = make_cluster(1, maxmemory="2mb", **PATIENT).nodes[0]
-    # The partitions share what a full node allows, so with these a few thousand pending entries are too many.
     create(node, q="STORAGE disk PARTITIONS 16")
     key, entries = "q:events", 4000
     groups = [f"slow{n}" for n in range(12)]
     with node.connect(timeout=120) as connection:
         pipeline(connection, [("XADD", key, n, "n", n) for n in range(1, entries + 1)])
-        pipeline(connection, [("XGROUP", "CREATE", key, name, 0) for name in [*groups, "quick"]])
+        pipeline(connection, [("XGROUP", "CREATE", key, name, 0) for name in [*groups, "quick", "crowded"]])
         others = [f"q:other{n}" for n in range(4)]
         pipeline(connection, [("XGROUP", "CREATE", other, "slow0", 0, "MKSTREAM") for other in others])
         for name in groups:
@@ -70,6 +69,12 @@ def test_a_group_that_never_acknowledges_is_refused_while_the_others_go_on(make_
                 break
 
         read = ("XREADGROUP", "GROUP", "slow0", "one", "COUNT", 100)
+        assert is_out_of_memory(connection("SET", "probe", 1))
+        assert len(ask(connection, *read, "STREAMS", key, ">")[0][1]) == 100, "the node is within its allowance"
+
+        # Consumers with long names use up the allowance faster than pending entries do.
+        joins = (("XREADGROUP", "GROUP", "crowded", f"{n:060000}", "STREAMS", key, 0) for n in range(200))
+        assert any(is_out_of_memory(connection(*join)) for join in joins)
         assert is_out_of_memory(connection(*read, "STREAMS", key, ">"))
         assert is_out_of_memory(connection(*read, "BLOCK", 0, "STREAMS", key, ">"))
         assert is_out_of_memory(connection(*read, "STREAMS", key, *others, *">>>>>"))
@@ -77,7 +82,7 @@ def test_a_group_that_never_acknowledges_is_refused_while_the_others_go_on(make_
         for command in ("XLEN", key), ("EVAL", "return 1", 1, key):
             pipeline(connection, ["MULTI", command, (*read, "STREAMS", key, ">")])
             assert is_out_of_memory(connection("EXEC"))
-        assert ask(connection, "XPENDING", key, "slow0")[0] == 2500
+        assert ask(connection, "XPENDING", key, "slow0")[0] == 2600
 
         assert ask(connection, "EVAL", DELIVER, 1, key, "quick", 1000) == 1000
         assert ask(connection, "XACK", key, "quick", *range(1, 1001)) == 1000
@@ -86,6 +91,6 @@ def test_a_group_that_never_acknowledges_is_refused_while_the_others_go_on(make_
         assert ask(connection, "XACK", key, "slow0", *claimed) == 1000
         assert len(ask(connection, *read, "STREAMS", key, ">")[0][1]) == 100
 
-        pipeline(connection, [("XGROUP", "DESTROY", key, name) for name in groups])
+        pipeline(connection, [("XGROUP", "DESTROY", key, name) for name in [*groups, "crowded"]])
         wait_for(lambda: connection("SET", "probe", 1) == "OK", "writes to be accepted again")
     assert_within_figure([node], 2)

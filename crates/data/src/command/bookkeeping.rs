@@ -3,12 +3,14 @@
 //! These stay in memory while their items are on disk, and the commands that add to them lack `DENYOOM`, as in Redis. Such commands cannot
 //! simply be refused while memory is full, because the consumers of a queue must go on. So a leader refuses them in steps:
 //!
-//! | the node | the partition's bookkeeping | what may not add to it |
+//! | the node | its bookkeeping | what may not add to it |
 //! |---|---|---|
 //! | within its limit | any | nothing |
-//! | over it | within its share | nothing |
-//! | over it | over its share | a group or hash that holds much already |
-//! | far over it | over its share | any group or hash |
+//! | over it | within the allowance | nothing |
+//! | over it | over the allowance | a group or hash that holds much already |
+//! | far over it | over the allowance | any group or hash |
+//!
+//! A partition that holds no more than an equal share of the allowance is never refused.
 //!
 //! Invariant: only a leader refuses, and before it logs the command. No entry's result depends on the limit.
 
@@ -18,7 +20,7 @@ use crate::command::cost::entries::MAX_DEPTH;
 use crate::store::Store;
 use crate::store::spill::{Spiller, Storage};
 
-/// The partitions of a full node share an eighth of its limit, or this much.
+/// The allowance of a full node is an eighth of its limit, or this much.
 const SHARED_BYTES_MIN: u64 = 8 << 20;
 /// A node is far over its limit by an eighth of that, or by this much.
 const EXCESS_BYTES_MIN: u64 = 32 << 20;
@@ -54,12 +56,19 @@ pub struct BookkeepingLimit {
 }
 
 impl BookkeepingLimit {
-    /// The limit of each of so many partitions in disk keyspaces, at a node whose data exceeds `limit_bytes`.
-    pub fn of_full_node(limit_bytes: u64, used_bytes: u64, partitions: usize) -> BookkeepingLimit {
-        BookkeepingLimit {
-            share_bytes: (limit_bytes / 8).max(SHARED_BYTES_MIN) / partitions.max(1) as u64,
+    /// The limit of each of so many partitions in disk keyspaces, at a node whose data exceeds `limit_bytes`. There is none while their
+    /// `bookkeeping_bytes` are within the allowance.
+    pub fn of_full_node(
+        limit_bytes: u64,
+        used_bytes: u64,
+        bookkeeping_bytes: u64,
+        partitions: usize,
+    ) -> Option<BookkeepingLimit> {
+        let allowance_bytes = (limit_bytes / 8).max(SHARED_BYTES_MIN);
+        (bookkeeping_bytes > allowance_bytes).then(|| BookkeepingLimit {
+            share_bytes: allowance_bytes / partitions.max(1) as u64,
             is_far_over: used_bytes.saturating_sub(limit_bytes) > (limit_bytes / 8).max(EXCESS_BYTES_MIN),
-        }
+        })
     }
 }
 

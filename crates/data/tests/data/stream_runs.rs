@@ -218,6 +218,26 @@ fn random_commands_on_groups_have_the_same_results_in_runs() {
 }
 
 #[test]
+fn the_estimate_of_trimming_counts_the_pending_ids_of_deleted_entries() {
+    let [short, long] = [10, ENTRIES].map(|deleted| {
+        let mut replica = Replica::new();
+        for n in 1..=deleted + 2 {
+            run(&mut replica, &format!("XADD s {n} f v"));
+        }
+        run(&mut replica, "XGROUP CREATE s slow 0");
+        run(&mut replica, "XREADGROUP GROUP slow one STREAMS s >");
+        for n in 2..=deleted + 1 {
+            run(&mut replica, &format!("XDEL s {n}"));
+        }
+        replica
+    });
+    for line in ["XTRIM s MAXLEN 0 ACKED", "XTRIM s MAXLEN 0 DELREF", "XADD s MAXLEN 1 DELREF * f v"] {
+        let [short_ns, long_ns] = [&short, &long].map(|it| it.partition.estimates().cost_ns(&revised(line)));
+        assert!(long_ns > 10 * short_ns, "{line}: {short_ns} and {long_ns} ns");
+    }
+}
+
+#[test]
 fn a_full_node_refuses_only_what_adds_to_large_bookkeeping() {
     let mut replica = Replica::new();
     attach(&mut replica);
@@ -257,17 +277,19 @@ fn a_full_node_refuses_only_what_adds_to_large_bookkeeping() {
         ([false, false], "HEXPIRE h 0 FIELDS 1 field5500"),
         ([false, false], "HGETEX h PERSIST FIELDS 1 field5500"),
     ];
-    let mut is_refused = |write: &Command, used_mib: u64, partitions| {
-        let limit = BookkeepingLimit::of_full_node(16 * MIB, used_mib * MIB, partitions);
-        replica.partition.spiller().limit_bookkeeping(Some(limit));
+    let mut is_refused = |write: &Command, used_mib: u64, bookkeeping_mib: u64, partitions| {
+        let limit =
+            BookkeepingLimit::of_full_node(16 * MIB, used_mib * MIB, bookkeeping_mib * MIB, partitions);
+        replica.partition.spiller().limit_bookkeeping(limit);
         replica.partition.storage().exceeds_bookkeeping(write, replica.now_ms)
     };
     for (expected, line) in expectations {
         let alone = revised(line);
         let transaction = entry::batch(None, &[revised("XLEN s"), alone.clone()]);
         for write in [alone, transaction] {
-            assert_eq!([17, 64].map(|used_mib| is_refused(&write, used_mib, 16)), expected, "{line}");
-            assert!(!is_refused(&write, 64, 1), "{line} is within the share of a lone partition");
+            assert_eq!([17, 64].map(|used_mib| is_refused(&write, used_mib, 9, 16)), expected, "{line}");
+            assert!(!is_refused(&write, 64, 7, 16), "{line} is within the node's allowance");
+            assert!(!is_refused(&write, 64, 9, 1), "{line} is within the share of a lone partition");
         }
     }
     replica.partition.assert_invariants();

@@ -107,6 +107,7 @@ impl Evictions {
         let mut occupancy = searches.occupancy_with(core);
         if !self.is_on_disk {
             occupancy.spillable_bytes = 0;
+            occupancy.bookkeeping_bytes = 0;
         }
         self.replace_sizes(core.memory_bytes(), occupancy, shared);
         let releasing_bytes = searches.memory().releasing_bytes;
@@ -168,6 +169,8 @@ impl Evictions {
             let spills = &mut shared.spills;
             spills.spillable_bytes = spills.spillable_bytes - old.spillable_bytes + new.spillable_bytes;
             spills.cold_bytes = spills.cold_bytes - old.cold_bytes + new.cold_bytes;
+            spills.bookkeeping_bytes =
+                spills.bookkeeping_bytes - old.bookkeeping_bytes + new.bookkeeping_bytes;
             shared.second_copies.account(self.second_copy, fixed_bytes(old), fixed_bytes(new));
             shared.limits.account(self.counted_in, (before, bytes), shared.counted_memory());
         }
@@ -210,9 +213,14 @@ impl Evictions {
     pub(crate) fn limit_bookkeeping(&self, core: &mut Core, shared: &Shared) {
         let Some(partition) = core.partition_mut().filter(|_| self.is_on_disk) else { return };
         let node = shared.limits.node();
-        let limit = node.refuses(|| self.evicts(shared)).then(|| {
-            BookkeepingLimit::of_full_node(node.limit_bytes(), node.used_bytes(), shared.spills.groups.len())
-        });
+        let spills = &shared.spills;
+        let limit = BookkeepingLimit::of_full_node(
+            node.limit_bytes(),
+            node.used_bytes(),
+            spills.bookkeeping_bytes,
+            spills.groups.len(),
+        );
+        let limit = limit.filter(|_| node.refuses(|| self.evicts(shared)));
         partition.spiller().limit_bookkeeping(limit);
     }
 

@@ -54,6 +54,8 @@ pub struct Occupancy {
     pub cold_bytes: u64,
     /// The keys whose values are on disk, whole or in part.
     pub cold_keys: u64,
+    /// The memory of pending entries, consumers and field deadlines, which cannot be written to disk.
+    pub bookkeeping_bytes: u64,
 }
 
 impl Occupancy {
@@ -65,7 +67,7 @@ impl Occupancy {
             resident_bytes: self.resident_bytes + bytes,
             spillable_bytes: self.spillable_bytes + unwritten_bytes,
             cold_bytes: self.cold_bytes.saturating_sub(bytes),
-            cold_keys: self.cold_keys,
+            ..self
         }
     }
 }
@@ -137,11 +139,16 @@ impl<'a> Storage<'a> {
     /// Where the data is. It takes O(1) time.
     #[inline]
     pub fn occupancy(&self) -> Occupancy {
-        let Residency { spillable_bytes, saved_bytes, cold_bytes, cold_keys, .. } =
+        let Residency { spillable_bytes, saved_bytes, cold_bytes, cold_keys, bookkeeping_bytes, .. } =
             self.store.contents.residency;
         let resident_bytes = self.store.contents.memory_bytes().saturating_sub_signed(saved_bytes);
-        let occupancy =
-            Occupancy { resident_bytes, spillable_bytes, cold_bytes: cold_bytes.cast_unsigned(), cold_keys };
+        let occupancy = Occupancy {
+            resident_bytes,
+            spillable_bytes,
+            cold_bytes: cold_bytes.cast_unsigned(),
+            cold_keys,
+            bookkeeping_bytes,
+        };
         self.store.spill.as_ref().map_or(occupancy, |files| occupancy.with_runs(&files.runs))
     }
 

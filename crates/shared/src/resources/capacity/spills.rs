@@ -51,6 +51,8 @@ pub struct Spills {
     /// The values in memory that could leave it, and those that have left.
     pub spillable_bytes: u64,
     pub cold_bytes: u64,
+    /// The pending entries, consumers and field deadlines of `groups`.
+    pub bookkeeping_bytes: u64,
     /// The cache of runs, which is a part of `spillable_bytes`.
     cache_bytes: u64,
     /// How much should leave now.

@@ -191,6 +191,25 @@ impl<'a> Options<'a> {
         }
     }
 
+    /// The [plan](Options::plan), if it depends on few pending entries.
+    fn quick_plan(&self, stream: &Collection<'_>, excess: usize) -> Option<Removal> {
+        let visited_max = reach::VISITED_MAX / stream.group_count().max(1);
+        if visited_max == 0 {
+            return None;
+        }
+        self.plan(stream, &References::of(stream, self.policy.unwrap_or_default()), excess, visited_max)
+    }
+
+    /// Whether trimming passes over many pending ids, once the stream has so many `further` entries.
+    fn visits_many_pending(&self, stream: &Collection<'_>, further: usize) -> bool {
+        let Some(threshold) = self.threshold else { return false };
+        if stream.total_pending() <= reach::VISITED_MAX {
+            return false;
+        }
+        let excess = self.limited(threshold.beyond(stream, further), stream, further);
+        excess > 0 && self.quick_plan(stream, excess).is_none()
+    }
+
     /// Touches what it takes to trim `excess` entries. Returns false if that cannot be known quickly.
     fn touch_trimmed(&self, target: &Target<'_>, excess: usize) -> bool {
         let stream = target.collection;
@@ -199,12 +218,7 @@ impl<'a> Options<'a> {
             target.items().touch_removal(0..excess);
             return true;
         }
-        let visited_max = reach::VISITED_MAX / stream.group_count().max(1);
-        if visited_max == 0 {
-            return false;
-        }
-        let removal = self.plan(stream, &References::of(stream, policy), excess, visited_max);
-        let Some(Removal { ranges, .. }) = removal else { return false };
+        let Some(Removal { ranges, .. }) = self.quick_plan(stream, excess) else { return false };
         // A feed finds entries that were not the first ones by bisection, which can lead anywhere.
         let leaves_gap = ranges.last().is_some_and(|last| last.start > 0);
         if ranges.len() > REACHED_RANGES_MAX || (target.has_feed && leaves_gap) {
@@ -330,6 +344,10 @@ pub(super) fn cost(meter: &Meter<'_>, is_add: bool) -> Estimate {
     let options = Options::parse(&mut Words::new(meter.arguments, 2), is_add, meter.command.is_revised())?;
     let stream = meter.first(Kind::Stream)?;
     let (excess, policy) = (options.excess(&stream), options.policy.unwrap_or_default());
+    // The ids of deleted entries stay pending, so the stream's length does not bound how many are passed over.
+    let has_long_walk =
+        policy != Policy::KeepReferences && options.visits_many_pending(&stream, usize::from(is_add));
+    let walk_ns = if has_long_walk { stream.total_pending() as f64 * TREE_READ } else { 0.0 };
     // `ACKED` passes over pending entries, and removes the others one run at a time.
     let (visited, removal_ns) = match policy {
         Policy::OnlyAcknowledged => {
@@ -340,6 +358,7 @@ pub(super) fn cost(meter: &Meter<'_>, is_add: bool) -> Estimate {
     let record_ns = options.producer.map_or(0.0, |_| (EXPIRED_PER_RECORD + 2) as f64 * DELIVERY);
     Ok(TREE_WRITE
         + record_ns
+        + walk_ns
         + removal_ns
         + policy.cost_ns(&stream, visited)
         + stream.bytes_in(0..excess) as f64 * FREED_BYTE)
