@@ -58,7 +58,7 @@ DRAINING = """
     HDEL q:hash a; HEXPIRE q:hash 100 FIELDS 1 b; GETDEL q:a; EXPIRE q:b 100; UNLINK q:c"""
 ADDING = """
     RPUSH q:list job; ZADD q:sorted 1 xx; XADD q:stream MAXLEN 1 * job 1; SET q:b 1; ONCE another RPUSH q:list job
-    COPY q:list q:copy; RENAME q:list other:list; MOVE q:list 1"""
+    ZADD q:sorted inf xx 1 member; COPY q:list q:copy; RENAME q:list other:list; MOVE q:list 1"""
 
 
 def commands_of(text):
@@ -131,6 +131,11 @@ def test_a_full_disk_judges_a_script_by_what_it_does(make_cluster):
             assert is_refused(connection("EVAL", script, 0)), script
         catching = "return {redis.pcall('SET', 'new', 1).err:sub(1, 8), redis.call('LLEN', 'list')}"
         assert connection("EVAL", catching, 0) == [b"DISKFULL", 2]
+        assert connection("EVAL", f"redis.call('SELECT', 0) {catching}", 0) == [b"DISKFULL", 2]
+        # Whether or not it may go on in the other database, its write is not applied.
+        leaving = "redis.pcall('SET', 'new', 1) redis.call('SELECT', 1) return redis.call('EXISTS', 'key')"
+        reply = connection("EVAL", leaving, 0)
+        assert reply == 0 or is_refused(reply), reply
         assert connection("LRANGE", "list", 0, -1) == [b"a", b"b"] and connection("DBSIZE") == keys
 
 
@@ -214,9 +219,7 @@ def test_what_a_full_disk_lets_through_does_not_use_up_its_reserve(make_cluster,
     with node.start().wait_ready().connect() as connection:
         assert connection("RPUSH", "queue", "job") == 1
         assert connection("RPUSH", "long", *["job"] * 1_000) == 1_000
-        wait_for(lambda: any(filler.parent.glob("data/spare-*")), "the next log segment, which takes space")
-        leave_free(filler, 7 * MIB)
-        wait_for(lambda: refuses_writes(node), "the disk to count as full")
+        fill_disk(filler, node)
         growing, count = ["EVAL", GROW, 2, "queue", "grown", os.urandom(2_000)], 0
         while (reply := connection(*growing)) == count + 1:
             count += 1
@@ -231,6 +234,69 @@ def test_what_a_full_disk_lets_through_does_not_use_up_its_reserve(make_cluster,
 
         wait_for(move_to_new_key, "moves to be refused")
         assert connection("LPOP", "long") == b"job"
+
+
+def fill_disk(filler, node):
+    wait_for(lambda: any(filler.parent.glob("data/spare-*")), "the next log segment, which takes space")
+    leave_free(filler, 7 * MIB)
+    wait_for(lambda: refuses_writes(node), "the disk to count as full")
+
+
+def test_a_full_disk_limits_what_a_move_logs_but_not_a_deletion(make_cluster, on_small_disk):  # noqa: F811
+    node = make_cluster(1, start=False, **PATIENT).nodes[0]
+    filler = on_small_disk(node)
+    with node.start().wait_ready().connect() as connection:
+        assert connection("KEYSPACE", "CREATE", "other") == "OK"
+        assert connection("RPUSH", "jobs", *[os.urandom(100_000)] * 45) == 45
+        leave_free(filler, 7 * MIB)
+        wait_for(lambda: refuses_writes(node), "the disk to count as full")
+        move = ["LMOVEM", "jobs", "other:jobs", "LEFT", "RIGHT", "COUNT"]
+        assert is_refused(connection(*move, 44, "BULK"))
+        assert (connection("LLEN", "jobs"), connection("LLEN", "other:jobs")) == (45, 0)
+        assert len(connection(*move, 1, "BULK")) == 1
+        # Together, the names take more than half of the free space.
+        names = [f"{n:060000}" for n in range(62)]
+        assert is_refused(connection("HDEL", "hash", *names))
+        assert connection("DEL", "jobs", *names) == 1
+
+
+def test_a_script_that_is_undone_repays_no_growth(make_cluster, on_small_disk):  # noqa: F811
+    node = make_cluster(1, start=False, **PATIENT).nodes[0]
+    filler = on_small_disk(node)
+    with node.start().wait_ready().connect() as connection:
+        assert connection("RPUSH", "queue", "job") == 1
+        assert connection("SET", "large", os.urandom(MIB)) == "OK"
+        fill_disk(filler, node)
+        growing = ["EVAL", GROW, 2, "queue", "grown", os.urandom(6_000)]
+        assert any(is_refused(connection(*growing)) for _ in range(200))
+        freeing = ["EVAL", "return redis.call('DEL', 'large')", 0]
+        pipeline(connection, [["MULTI"], freeing, ["EVAL", ADD, 1, "q:", "job"]])
+        assert "DISKFULL" in connection("EXEC")
+        assert any(is_refused(connection(*growing)) for _ in range(50))
+
+
+def test_a_leader_with_space_stops_deliveries_for_a_full_follower_but_not_claims(make_cluster, on_small_disk):  # noqa: F811
+    cluster = make_cluster(start=False)
+    leader, other, small = cluster.nodes
+    filler = on_small_disk(small)
+    cluster.start()
+    leader.lead()
+    assert leader("RPUSH", "long", *["job"] * 1_000) == 1_000
+    assert leader("XGROUP", "CREATE", "stream", "workers", 0, "MKSTREAM") == "OK"
+    assert [leader("XADD", "stream", n, "job", n) for n in (1, 2)] == [b"1-0", b"2-0"]
+    read = ["XREADGROUP", "GROUP", "workers", "crashed", "COUNT", 1, "STREAMS", "stream"]
+    assert len(leader(*read, ">")) == 1
+    other.stop()
+    fill_disk(filler, small)
+    wait_for(lambda: is_refused(small("LMOVE", "long", os.urandom(40_000), "LEFT", "LEFT")), "moves to be refused")
+    for node in (leader, small):
+        assert is_refused(node(*read, ">"))
+        assert is_refused(node("XCLAIM", "stream", "workers", "two", 0, 2, "FORCE"))
+        assert is_refused(node("XNACK", "stream", "workers", "FAIL", "IDS", 1, 2, "FORCE"))
+    assert small(*read, 0) == [[b"stream", [[b"1-0", [b"job", b"1"]]]]]
+    assert small("XCLAIM", "stream", "workers", "two", 0, 1, "JUSTID") == [b"1-0"]
+    assert small("XAUTOCLAIM", "stream", "workers", "three", 0, 0, "JUSTID")[1] == [b"1-0"]
+    assert small("XACK", "stream", "workers", 1) == 1
 
 
 def written_bytes(node):

@@ -69,7 +69,8 @@ def test_a_full_disk_refuses_all_of_a_request(node, form):
     node.configure(disk_reserve="100tb")
     node.start().wait_ready()
     wait_for(lambda: refuses_writes(node), "the disk to count as full")
-    reply = finish_job(node, form, ["SET result done"])
+    # A script may write as much as it has deleted.
+    reply = finish_job(node, form, [f"SET result {'done' * 1000}"])
     assert node("MGET", "job", "other:job", "result") == [b"mail", b"mail", None], reply
     assert is_refused(reply, "DISKFULL"), reply
     assert node("EVAL", "return redis.call('GET', KEYS[1])", 1, "job") == b"mail"

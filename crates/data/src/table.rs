@@ -114,6 +114,8 @@ impl BitOr for Flags {
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Growth {
+    /// It deletes whole keys, and carries nothing but their names. Its size is never held against it.
+    Deletion,
     /// It reads, removes, or sets an expiry time.
     Nothing,
     /// It moves an element to another key, or notes its delivery. A worker needs that before it can remove a job.
@@ -299,6 +301,11 @@ impl Spec {
     /// States what a write adds to the parts of a collection that cannot leave memory.
     pub(crate) const fn with_bookkeeping(self, bookkeeping: Bookkeeping) -> Spec {
         Spec { bookkeeping: Some(bookkeeping), ..self }
+    }
+
+    /// Marks a command that only deletes keys.
+    pub(crate) const fn deleting_keys(self) -> Spec {
+        self.growth_by(|_| Growth::Deletion)
     }
 
     /// Marks a command with which a worker takes a job without removing it.

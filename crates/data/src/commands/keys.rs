@@ -30,11 +30,11 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(40 "del" -2, Flags::WRITE, REST &["RM", "delete"], Generic "1.0.0" "O(N) in keys",
         "Deletes keys.", "key ...", &[MULTI, SUM], Mutate(del), Elements(KEY, cost::drops_keys))
         .across(Across::ByPartition).gossip(gossip_keys::del, Work::Whole).gossip_differs(reasons::WRITES_SURVIVE)
-        .ignoring_values(),
+        .ignoring_values().deleting_keys(),
     row!(41 "unlink" -2, WRITE_FAST, REST &["RM", "delete"], Generic "4.0.0" "O(N) in keys",
         "Deletes keys, like DEL.", "key ...", &[MULTI, SUM], Mutate(del), Elements(KEY, cost::drops_keys))
         .across(Across::ByPartition).gossip(gossip_keys::del, Work::Whole).gossip_differs(reasons::WRITES_SURVIVE)
-        .ignoring_values(),
+        .ignoring_values().deleting_keys(),
     row!(42 "exists" -2, READ_FAST, REST META, Generic "1.0.0" "O(N) in keys",
         "Counts which of the keys exist; one named twice counts twice.", "key ...", &[MULTI, SUM], Read(exists),
         Cost::Arguments(KEY)).across(Across::ByPartition).gossip(gossip_keys::exists, Work::Named).ignoring_values(),
@@ -85,11 +85,11 @@ pub(crate) const ROWS: &[Spec] = &[
     row!(55 "flushall" -1, FLUSH, NONE &[], Server "1.0.0" "O(1), memory is freed later",
         "Deletes all keys.", "[ASYNC | SYNC]", &[SHARDS, ALL_OK], Mutate(flush),
         Data(WORD, cost::entries::checks_watches)).across(Across::Everywhere).gossip(gossip_keys::flush, Work::Flush)
-        .gossip_differs(reasons::WRITES_SURVIVE),
+        .gossip_differs(reasons::WRITES_SURVIVE).deleting_keys(),
     row!(56 "flushdb" -1, FLUSH, NONE &[], Server "1.0.0" "O(1), memory is freed later",
         "Deletes all keys.", "[ASYNC | SYNC]", &[SHARDS, ALL_OK], Mutate(flush),
         Data(WORD, cost::entries::checks_watches)).across(Across::Everywhere).gossip(gossip_keys::flush, Work::Flush)
-        .gossip_differs(reasons::WRITES_SURVIVE),
+        .gossip_differs(reasons::WRITES_SURVIVE).deleting_keys(),
     row!(57 "keys" 2, Flags::READONLY.and(Flags::DANGEROUS).and(WHOLE), NONE &[], Generic "1.0.0" "O(N) in all keys",
         "Lists all keys that match a pattern.", "pattern", &[SHARDS, ORDER_VARIES], Read(scan::keys),
         Data(WORD, scan::keys_cost)).gossip(gossip_keys::keys, Work::AllKeys),

@@ -26,7 +26,9 @@ const GROWTH_PER_ELEMENT_BYTES: u64 = 8 << 10;
 /// Scripts may grow the data by this fraction of the free space. Each byte is also logged, and written to two checkpoints.
 const GROWTH_DIVISOR: u64 = 8;
 
-/// The growth that a node's scripts have caused while a disk is full, less what they have freed. Clones share it.
+/// The growth that a node's scripts have caused while a disk is full. Clones share it.
+///
+/// Only the measured size of the data repays it, since a script that frees space may yet be undone with its transaction.
 #[derive(Clone, Debug, Default)]
 pub struct DiskDebt(Arc<AtomicU64>);
 
@@ -43,10 +45,10 @@ impl DiskDebt {
     }
 
     /// Returns false, with no change, if a growth would take it beyond `limit_bytes`.
-    fn add(&self, growth_bytes: i64, limit_bytes: u64) -> bool {
+    fn add(&self, growth_bytes: u64, limit_bytes: u64) -> bool {
         let added = |bytes: u64| {
-            let sum = bytes.saturating_add_signed(growth_bytes);
-            (growth_bytes <= 0 || sum <= limit_bytes).then_some(sum)
+            let sum = bytes.saturating_add(growth_bytes);
+            (growth_bytes == 0 || sum <= limit_bytes).then_some(sum)
         };
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, added).is_ok()
     }
@@ -79,6 +81,8 @@ pub(super) struct Drain {
     /// The sizes of the data and of the batch's writes when the script began.
     data_bytes: u64,
     effects_bytes: usize,
+    /// The seed of `math.random` when the script began.
+    seed: u64,
     has_added: bool,
     has_tried_removal: bool,
     taken_elements: u64,
@@ -93,6 +97,7 @@ impl Drain {
             denials: host.denials.len(),
             data_bytes: host.partition.memory_bytes(),
             effects_bytes: host.partition.effects_bytes(),
+            seed: host.seed,
             has_added: false,
             has_tried_removal: false,
             taken_elements: 0,
@@ -117,9 +122,9 @@ impl Drain {
 
     /// Whether the script may commit. If so, its growth is charged. A leader that knows of no full disk has no `credit` to check.
     fn admit(&self, partition: &Partition, credit: Option<&DiskCredit>) -> bool {
-        let growth_bytes = partition.memory_bytes() as i64 - self.data_bytes as i64;
+        let growth_bytes = partition.memory_bytes().saturating_sub(self.data_bytes);
         let earned_bytes = self.taken_elements.saturating_mul(GROWTH_PER_ELEMENT_BYTES);
-        let is_little = growth_bytes <= 0 || growth_bytes.unsigned_abs() <= earned_bytes;
+        let is_little = growth_bytes <= earned_bytes;
         if self.has_added && !(self.has_tried_removal && is_little) {
             return false;
         }
@@ -155,15 +160,19 @@ impl Host<'_> {
     pub(super) fn end_drain(&mut self) -> Verdict {
         let drain = self.drain.take().expect("the script began with a full disk");
         // One that was stopped only to continue in another database keeps its writes here.
-        let is_stopped = self.budget.failure().is_some() && self.segment.is_none();
+        let is_stopped = self.budget.failure().is_some() && !self.budget.is_suspended();
         let is_discarded = is_stopped || self.violation.is_some();
         if is_discarded || drain.admit(self.partition, self.environment.disk_credit()) {
             return Verdict::Final;
         }
-        if self.segment.is_some() {
-            // Its earlier segments cannot be repeated from here.
-            self.violation = Some(DISK_FULL);
-            return Verdict::Final;
+        if let Some(segment) = &mut self.segment {
+            if !segment.restart() {
+                self.violation = Some(DISK_FULL);
+                return Verdict::Final;
+            }
+            // Later segments take this seed from the transcript.
+            self.seed = drain.seed;
+            self.budget.end_suspension();
         }
         self.partition.roll_back_to(drain.savepoint);
         self.messages.truncate(drain.messages);

@@ -379,9 +379,13 @@ impl Budget {
         mlua::Error::runtime("script limit exceeded")
     }
 
+    pub(super) fn is_suspended(&self) -> bool {
+        self.exceeded.load(Relaxed) == Exceeded::Suspended as u8
+    }
+
     /// Lets the request go on after one of its scripts was [suspended](Exceeded::Suspended).
     pub(super) fn end_suspension(&self) {
-        if self.exceeded.load(Relaxed) == Exceeded::Suspended as u8 {
+        if self.is_suspended() {
             self.exceeded.store(0, Relaxed);
         }
     }

@@ -48,6 +48,10 @@ pub(super) struct Segment {
     has_used_partition: bool,
     /// Where the command belongs at which the script was stopped.
     exit: Option<Location>,
+    /// No segment has come before it.
+    is_first: bool,
+    /// It runs again, with its writes refused for a full disk.
+    is_restarted: bool,
 }
 
 /// Runs a [`SelectingCall`]. If the whole request must be discarded, it leaves the reason in [`Host::violation`].
@@ -74,6 +78,8 @@ pub(super) fn run(
         has_used_data: false,
         has_used_partition: false,
         exit: None,
+        is_first: first_seed.is_none(),
+        is_restarted: false,
     }));
     let result = execute(vm, host, &call);
     host.seed = own_seed.wrapping_add(1);
@@ -83,6 +89,21 @@ pub(super) fn run(
 }
 
 impl Segment {
+    /// Forgets the script's calls, so that it can run again. Returns false after earlier segments, which cannot be undone from here.
+    pub(super) fn restart(&mut self) -> bool {
+        if !self.is_first {
+            return false;
+        }
+        if let Some(recorded) = &mut self.recorded {
+            // The seed stays.
+            recorded.truncate(size_of::<u64>());
+        }
+        self.has_used_partition = false;
+        self.exit = None;
+        self.is_restarted = true;
+        true
+    }
+
     fn end(
         self,
         call: &SelectingCall,
@@ -174,7 +195,9 @@ impl Host<'_> {
         if is_elsewhere {
             caller.may_grow = may_grow;
         }
-        let is_data = data_command.is_some() && result.is_ok();
+        // A write that only this partition knows to refuse ties the script to it, as the write itself would.
+        let is_tied = self.segment_mut().is_restarted && !is_elsewhere;
+        let is_data = data_command.is_some() && (result.is_ok() || is_tied);
         let reply = result.unwrap_or_else(Value::Error);
         if self.segment_mut().exit.is_none() {
             self.output_bytes += self.segment_mut().record(fingerprint, caller.database, is_data, &reply);

@@ -25,7 +25,7 @@ use keypact_support::sorted::SortedMap;
 use super::link::Link;
 use super::message::{AttemptId, Call, Claim, Reply, Response};
 use super::proposals::StagedWrites;
-use super::round::{self, Encoding, Evaluated, Round, Start};
+use super::round::{self, DiskLimit, Encoding, Evaluated, Round, Start};
 use super::runs::{self, Finished, Started};
 
 /// A reservation ends after this many ticks without a renewal. Counting ticks excuses a stall of this node.
@@ -57,6 +57,8 @@ struct Reservation {
     commands: Vec<Command>,
     /// The estimated cost of the rounds so far, whose writes each further round repeats.
     spent_ns: u64,
+    /// The size of the deletions in its rounds on a full disk.
+    deletion_bytes: usize,
     /// Its scripts, while a job runs them.
     scripts: Option<RunId>,
     /// The commands that its scripts have run. They count once it is prepared or confirmed.
@@ -115,8 +117,12 @@ impl Reservation {
         let ownership = cx.replica(group).ok_or(Response::Failed)?.ownership;
         let stamp_ms = cx.group_wall_ms(group);
         let started_ms = *self.started_ms.get_or_insert(stamp_ms);
+        let credit = cx.disk_credit(group);
+        let disk_limit =
+            credit.and_then(|credit| DiskLimit::of_round(credit, &self.commands, &mut self.deletion_bytes));
         Ok(Round {
             start,
+            disk_limit,
             is_out_of_memory,
             is_fenced: self.commands.iter().any(|command| ownership.is_fenced(command)),
             commands: core::mem::take(&mut self.commands),
@@ -266,6 +272,7 @@ impl Reservations {
             memory: None,
             commands,
             spent_ns: 0,
+            deletion_bytes: 0,
             scripts: None,
             called: Vec::new(),
             load: None,

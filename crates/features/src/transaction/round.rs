@@ -1,8 +1,10 @@
 //! One round of a transaction at one partition. It owns its inputs, so it runs the same on the main thread and in a job.
 
 use bytes::Bytes;
+use keypact_data::acl::DISK_FULL;
 use keypact_data::containment::{Panic, contain};
 use keypact_data::internal::account::{meter, refusal};
+use keypact_data::internal::{DiskCredit, Growth};
 use keypact_data::script::{self, Called, Evaluation};
 use keypact_data::transaction::Trial;
 use keypact_data::{Command, Partition, entry};
@@ -32,7 +34,34 @@ pub(super) struct Round {
     /// One of the commands uses a prefix that another keyspace has claimed.
     pub(super) is_fenced: bool,
     pub(super) is_out_of_memory: bool,
+    pub(super) disk_limit: Option<DiskLimit>,
     pub(super) encoding: Encoding,
+}
+
+/// Bounds what a transaction logs on a full disk. Its commands do not show that, since a move across partitions logs the elements.
+pub(super) struct DiskLimit {
+    credit: DiskCredit,
+    /// The size of the transaction's deletions so far, which is not held against it.
+    deletion_bytes: usize,
+}
+
+impl DiskLimit {
+    /// The limit for a round, unless all of its writes are deletions. Adds their size to `deletion_bytes`.
+    pub(super) fn of_round(
+        credit: DiskCredit,
+        commands: &[Command],
+        deletion_bytes: &mut usize,
+    ) -> Option<DiskLimit> {
+        let is_deletion = |command: &&Command| command.growth() == Growth::Deletion;
+        *deletion_bytes += commands.iter().filter(is_deletion).map(Command::encoded_len).sum::<usize>();
+        let has_other_write =
+            commands.iter().any(|command| command.spec().is_write() && !is_deletion(&command));
+        has_other_write.then_some(DiskLimit { credit, deletion_bytes: *deletion_bytes })
+    }
+
+    fn is_exceeded_by(&self, trial: &Trial) -> bool {
+        !self.credit.can_log(trial.bytes().saturating_sub(self.deletion_bytes))
+    }
 }
 
 /// What a round encodes, because that would take too long on the main thread later.
@@ -158,7 +187,7 @@ impl Round {
         if refusal::is_refusal(&replies) && (!is_in_job || meter::is_contended()) {
             return Ran::Undone(Round { start: Start::Later(trial), ..self });
         }
-        Ran::Ended(Evaluated::new(trial, replies, Vec::new(), self.encoding))
+        Ran::Ended(Evaluated::new(trial, replies, Vec::new(), self.encoding, self.disk_limit))
     }
 
     /// About the memory for the writes of the earlier rounds, which this one repeats.
@@ -194,7 +223,7 @@ impl Round {
         };
         trial.close(partition, evaluation.entry.take());
         let messages = core::mem::take(&mut evaluation.messages);
-        let result = Evaluated::new(trial, replies, messages, self.encoding);
+        let result = Evaluated::new(trial, replies, messages, self.encoding, self.disk_limit);
         let result =
             result.map(|round| Evaluated { called: core::mem::take(&mut evaluation.called).into(), ..round });
         (Ran::Ended(result), evaluation)
@@ -208,10 +237,14 @@ impl Evaluated {
         replies: Value,
         messages: Vec<Command>,
         encoding: Encoding,
+        disk_limit: Option<DiskLimit>,
     ) -> Result<Evaluated, Response> {
         let Value::Array(each) = &replies else { return Err(Response::Refused(Reply(replies))) };
         if each.iter().any(entry::is_wrong_partition) {
             return Err(Response::Failed);
+        }
+        if disk_limit.is_some_and(|limit| limit.is_exceeded_by(&trial)) {
+            return Err(Response::Refused(Reply(DISK_FULL.into())));
         }
         let replies = if encoding.replies { Replies::encode(&replies) } else { Replies::Decoded(replies) };
         let operations = (trial.bytes() > encoding.operations_over_bytes).then(|| trial.to_operations());

@@ -27,20 +27,20 @@ pub(super) fn refusal_for(host: &Host, database: u8, command: &Command) -> Refus
 }
 
 /// Whether the refusal covers this command.
-pub(super) fn lacks_space(node: &Node, refusal: Refusal, command: &Command) -> bool {
+pub(super) fn lacks_space(node: &Node, refusal: Refusal, database: u8, command: &Command) -> bool {
     match (refusal, command.spec().name) {
         (Refusal::Nothing, _) | (_, "flushdb" | "flushall") => false,
         // A transaction on one partition is logged even if it only reads.
         (refusal, "watch" | "once" | "exec") => refusal == Refusal::Appends,
         (_, "backup|restore" | "backup|load") => true,
         (_, "publish") => node.publishes_to_topic(command),
-        (Refusal::Writes, _) => command.spec().is_write() && !may_use_reserve(node, command),
+        (Refusal::Writes, _) => command.spec().is_write() && !may_use_reserve(node, database, command),
         (Refusal::Appends, _) => command.spec().is_write(),
     }
 }
 
-fn may_use_reserve(node: &Node, write: &Command) -> bool {
-    node.members().may_use_reserve(write) && !NodeBug::FullDiskRefusesRemoval.is_planted()
+fn may_use_reserve(node: &Node, database: u8, write: &Command) -> bool {
+    node.members().may_use_reserve(database, write) && !NodeBug::FullDiskRefusesRemoval.is_planted()
 }
 
 /// Tells a script's partition what it may write. Only its evaluation there shows whether it frees space.

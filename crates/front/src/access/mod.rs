@@ -128,7 +128,9 @@ impl Access {
         {
             connection.note_refusal(refusal);
         }
-        if lacks_space(&host.node, refusal, command) || lacks_space(&host.node, refusal, effective) {
+        if lacks_space(&host.node, refusal, database, command)
+            || lacks_space(&host.node, refusal, database, effective)
+        {
             return Err(DISK_FULL);
         }
         let is_script = effective.spec().family() == Family::Scripting;

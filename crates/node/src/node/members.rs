@@ -210,14 +210,17 @@ impl<'a> Members<'a> {
 
     /// Whether a write may be logged on a disk that is full.
     #[must_use]
-    pub fn may_use_reserve(self, write: &Command) -> bool {
-        let disks = &self.shared.disks;
+    pub fn may_use_reserve(self, database: u8, write: &Command) -> bool {
         let may_grow = match write.growth() {
+            Growth::Deletion => return true,
             Growth::Nothing => true,
-            Growth::Delivery => !disks.is_any_overgrown(),
+            Growth::Delivery => !self.shared.disks.is_any_overgrown(),
             Growth::Data => false,
         };
-        may_grow && disks.credit().is_none_or(|credit| credit.can_log(write.encoded_len()))
+        let can_log = |group: GroupId| {
+            self.shared.disk_credit(group).is_none_or(|credit| credit.can_log(write.encoded_len()))
+        };
+        may_grow && self.groups_of_keys(database, write).into_iter().all(can_log)
     }
 
     /// The state of the fullest disk that the command would be logged on. O(keys), or O(groups) for a restore.
@@ -231,10 +234,7 @@ impl<'a> Members<'a> {
             }
             // A node logs its own FIFO and causal messages before it sends them.
             "publish" => return self.shared.disk_space(self.id()),
-            _ => {
-                let keys = command.keys().chain(command.keys().next().is_none().then_some(&[][..]));
-                keys.filter_map(|key| catalog.resolve(database, key)).collect()
-            }
+            _ => self.groups_of_keys(database, command),
         };
         groups.compact_sort();
         groups.dedup();
@@ -245,6 +245,12 @@ impl<'a> Members<'a> {
             _ => groups.extend(coordinators::group_for(catalog, groups.iter().copied())),
         }
         groups.into_iter().map(|group| self.shared.group_disk_space(group)).max().unwrap_or_default()
+    }
+
+    /// The group of each key, or that of the empty key for a command without keys.
+    fn groups_of_keys(self, database: u8, command: &Command) -> Vec<GroupId> {
+        let keys = command.keys().chain(command.keys().next().is_none().then_some(&[][..]));
+        keys.filter_map(|key| self.shared.catalog.resolve(database, key)).collect()
     }
 
     /// Those of this node and its live peers.

@@ -134,6 +134,26 @@ fn only_the_partitions_that_need_the_full_node_refuse_writes() {
 }
 
 #[test]
+fn a_peer_that_reports_no_free_space_is_taken_to_have_a_log_segment() {
+    let mut cluster = Cluster::current(3, |options| {
+        (options.format, options.highest_version) = (5, 5);
+        options.log_segment_bytes = 4 << 20;
+    });
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE k").is_ok());
+    cluster.advance(2_000);
+    set_space(&mut cluster, 2, Full);
+    set_space(&mut cluster, 3, Full);
+    cluster.advance(3_000);
+    let is_served = |name: &str, bytes: usize| {
+        let write = command(&format!("{name} k:a k:{}", "x".repeat(bytes)));
+        cluster.nodes[&1].members().may_use_reserve(0, &write)
+    };
+    assert!(is_served("HDEL", 2 << 20));
+    assert!(!is_served("HDEL", 4 << 20));
+    assert!(is_served("DEL", 4 << 20));
+}
+
+#[test]
 fn deletions_reach_a_node_that_is_bypassed() {
     for replication in subset(&REPLICATIONS, &[0, 4]) {
         let mut cluster = cluster_with(&format!("REPLICATION {replication}"));

@@ -623,7 +623,8 @@ fn reads_behind(id: RequestId, requests: &Requests) -> &[Read] {
 pub fn borrow_runner(core: &Core, evictions: &Evictions, env: &mut Env<'_>) -> Runner {
     let stamp_ms = core.context(env.context).wall_ms;
     let is_out_of_memory = evictions.is_out_of_memory(env.shared);
-    let Shared { interpreters, catalog, options, memory, jobs, disks, .. } = &mut *env.shared;
+    let disk_credit = env.shared.disk_credit(core.group);
+    let Shared { interpreters, catalog, options, memory, jobs, .. } = &mut *env.shared;
     let mut runner = interpreters.borrow_runner(
         core.group,
         stamp_ms,
@@ -632,7 +633,7 @@ pub fn borrow_runner(core: &Core, evictions: &Evictions, env: &mut Env<'_>) -> R
         options,
         (memory, jobs.account()),
     );
-    runner.set_disk_credit(disks.credit());
+    runner.set_disk_credit(disk_credit);
     runner
 }
 

@@ -1,6 +1,7 @@
 //! The node's memory and disks.
 
 use keypact_catalog::{Eviction, KeyspaceDescriptor};
+use keypact_data::internal::DiskCredit;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_shared::resources::capacity;
 use keypact_shared::resources::capacity::spills::ResidencyFigures;
@@ -55,6 +56,11 @@ impl Services<'_> {
     /// The keyspace's own `EVICTION`, or else this node's `maxmemory_policy`.
     pub fn eviction_of(&self, keyspace: &KeyspaceDescriptor) -> Eviction {
         self.env.shared.configured_eviction(keyspace)
+    }
+
+    /// What a write to the group may take of the reserves, if it would reach a full disk.
+    pub fn disk_credit(&self, group: GroupId) -> Option<DiskCredit> {
+        self.env.shared.disk_credit(group)
     }
 
     /// Whether the node is this one or a live peer, and has a full disk. Its replicas then fall behind.

@@ -4,6 +4,7 @@
 //! node, but not while another member is down.
 
 use keypact_catalog::GroupDescriptor;
+use keypact_data::internal::DiskCredit;
 use keypact_protocol::{GroupId, NodeId};
 
 use super::Shared;
@@ -44,6 +45,22 @@ impl Shared {
             self.catalog.group(group).filter(|descriptor| !self.has_quorum_with_space(descriptor));
         let members = descriptor.into_iter().flat_map(|descriptor| &descriptor.replicas);
         members.map(|placement| self.disk_space(placement.node)).max().unwrap_or_default()
+    }
+
+    /// What a write to the group may take of the reserves, if it would reach a full disk.
+    #[inline]
+    pub fn disk_credit(&self, group: GroupId) -> Option<DiskCredit> {
+        if self.disks.is_any_full() { self.credit_of_members(group) } else { None }
+    }
+
+    #[cold]
+    fn credit_of_members(&self, group: GroupId) -> Option<DiskCredit> {
+        if capacity::is_supported(&self.catalog) && self.group_disk_space(group) == DiskSpace::Ample {
+            return None;
+        }
+        let members = self.catalog.group(group)?.replicas.iter().map(|placement| placement.node);
+        let full = members.filter(|node| self.disk_space(*node) != DiskSpace::Ample);
+        self.disks.credit(full, self.options.config.id)
     }
 
     pub fn bypasses(&self, group: GroupId, node: NodeId) -> bool {

@@ -224,10 +224,10 @@ pub(crate) const ROWS: &[Spec] = &[
         .taking_jobs(),
 ];
 
-/// With `XX`, `ZADD` only changes scores, as a worker does to extend its lease on a job. Its options are the words before the first score.
+/// With `XX`, `ZADD` only changes scores, as a worker does to extend its lease on a job.
 fn growth_of_add(arguments: &Arguments) -> Growth {
-    let mut options = arguments.iter().skip(2).take_while(|word| word.iter().all(u8::is_ascii_alphabetic));
-    if options.any(|option| option.eq_ignore_ascii_case(b"xx")) { Growth::Nothing } else { Growth::Data }
+    let [_, xx, ..] = Words::new(arguments, 2).flags(ADD_FLAGS);
+    if xx { Growth::Nothing } else { Growth::Data }
 }
 
 pub(super) fn sorted_set<'a>(view: &View<'a>, arguments: &Arguments) -> Result<Collection<'a>, ErrorReply> {
@@ -243,6 +243,8 @@ fn members_reply<'a>(view: &View<'_>, members: impl Iterator<Item = Scored<'a>>,
         false => array(members.map(|(member, _)| view.bulk(member))),
     }
 }
+
+const ADD_FLAGS: [&str; 6] = ["nx", "xx", "gt", "lt", "ch", "incr"];
 
 /// The flags of `ZADD`, by their names.
 #[derive(Default)]
@@ -267,7 +269,7 @@ pub(crate) fn parse_add(
     increment: bool,
 ) -> Result<(AddOptions, smallvec::SmallVec<[Scored<'_>; 4]>), ErrorReply> {
     let mut words = Words::new(arguments, 2);
-    let [nx, xx, gt, lt, ch, incr] = words.flags(["nx", "xx", "gt", "lt", "ch", "incr"]);
+    let [nx, xx, gt, lt, ch, incr] = words.flags(ADD_FLAGS);
     if words.is_empty() || !words.left().is_multiple_of(2) {
         return Err(SYNTAX);
     }

@@ -7,6 +7,7 @@ mod bookkeeping;
 mod claim;
 mod delete;
 mod group;
+mod growth;
 mod idempotence;
 mod info;
 mod nack;
@@ -67,7 +68,7 @@ pub(crate) const ROWS: &[Spec] = &[
          [key ...] id [id ...]",
         &[], Mutate(read::xreadgroup), Data(KEY, read::xreadgroup_cost))
         .newer_options(read::has_claim).options_from(1).across(Across::ReadStreams).changed_in_version_5()
-        .reaching(reach::xreadgroup).with_bookkeeping(bookkeeping::xreadgroup).taking_jobs(),
+        .reaching(reach::xreadgroup).with_bookkeeping(bookkeeping::xreadgroup).growth_by(growth::xreadgroup),
     row!(179 "xack" -4, WRITE_FAST, ONE CHANGE, Stream "5.0.0" "O(log N) per id",
         "Acknowledges delivered entries.", "key group id [id ...]", &[], Mutate(group::xack),
         Cost::Arguments(2.0 * TREE_WRITE)).reaching(reach::groups),
@@ -80,12 +81,12 @@ pub(crate) const ROWS: &[Spec] = &[
         "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT \
          count] [FORCE] [JUSTID] [LASTID id]",
         &[VARIES], Mutate(claim::xclaim), Data(DELIVERY, claim::xclaim_cost)).changed_in_version_5()
-        .reaching(claim::xclaim_reach).with_bookkeeping(bookkeeping::xclaim).taking_jobs(),
+        .reaching(claim::xclaim_reach).with_bookkeeping(bookkeeping::xclaim).growth_by(growth::xclaim),
     row!(182 "xautoclaim" -6, WRITE_FAST, ONE DELETE, Stream "6.2.0" "O(M log N)",
         "Finds idle unacknowledged entries and claims them.",
         "key group consumer min-idle-time start [COUNT count] [JUSTID]", &[VARIES], Mutate(claim::xautoclaim),
         Data(WORD, claim::xautoclaim_cost))
-        .reaching(claim::xautoclaim_reach).with_bookkeeping(bookkeeping::xautoclaim).taking_jobs(),
+        .reaching(claim::xautoclaim_reach).with_bookkeeping(bookkeeping::xautoclaim),
     row!(183 "xgroup" -2, Flags::CONTAINER, NONE &[], Stream "5.0.0" "as its subcommands",
         "Manages consumer groups.", "", &[], Node),
     row!(184 "xgroup|create" -5, GROW, SECOND INSERT, Stream "5.0.0" "O(log N)",
@@ -135,7 +136,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Releases unacknowledged entries for other consumers.",
         "key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]", &[],
         Mutate(nack::xnack), Data(LISTED_DELIVERY, nack::cost))
-        .reaching(nack::reach).with_bookkeeping(bookkeeping::xnack),
+        .reaching(nack::reach).with_bookkeeping(bookkeeping::xnack).growth_by(growth::xnack),
     row!(1578 "xcfgset" -2, WRITE_FAST, ONE CHANGE, Stream "8.6.0" "O(N)",
         "Sets how long and how many idempotent ids a stream remembers.",
         "key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]", &[], Mutate(idempotence::xcfgset),

@@ -4,7 +4,7 @@ use keypact_catalog::{CATALOG, Feature, PlacementState};
 use keypact_protocol::{GroupId, NodeId};
 use keypact_shared::env::{Env, Shared};
 use keypact_shared::resources::capacity;
-use keypact_shared::resources::capacity::disks::{FullPeer, Reserve};
+use keypact_shared::resources::capacity::disks::{FullPeer, LedGroups, Reserve};
 use keypact_shared::wire::capacity::{DiskSpace, Message};
 use keypact_support::sorted::SortedSet;
 use keypact_support::units::MS;
@@ -46,6 +46,11 @@ pub(super) fn on_report(
     groups: &mut Groups,
     env: &mut Env<'_>,
 ) {
+    if reserve.is_overgrown {
+        env.shared.disks.overgrown_peers.insert(from, env.context.now_ns);
+    } else {
+        env.shared.disks.overgrown_peers.remove(&from);
+    }
     let known = env.shared.disks.peers.remove(&from).map(|peer| peer.shrunk_groups).unwrap_or_default();
     if space == DiskSpace::Ample {
         return;
@@ -57,10 +62,15 @@ pub(super) fn on_report(
             replica.step(Step::Compact, env);
         }
     }
-    env.shared
-        .disks
-        .peers
-        .insert(from, FullPeer { space, reserve, shrunk_groups, reported_ns: env.context.now_ns });
+    env.shared.disks.peers.insert(
+        from,
+        FullPeer {
+            space,
+            available_bytes: reserve.available_bytes,
+            shrunk_groups,
+            reported_ns: env.context.now_ns,
+        },
+    );
 }
 
 /// Expires the peers' reports, repeats this node's, and has its replicas leave or rejoin their groups. O(1) while all have space.
@@ -70,13 +80,17 @@ pub(super) fn tick(groups: &mut Groups, env: &mut Env<'_>) {
     follow_growth(groups, env);
     let disks = &mut env.shared.disks;
     disks.peers.retain(|_, peer| now_ns < peer.reported_ns + lasts_ns);
+    disks.overgrown_peers.retain(|_, reported_ns| now_ns < *reported_ns + lasts_ns);
     if !capacity::is_supported(&env.shared.catalog) {
         return;
     }
     let was_full = core::mem::replace(&mut disks.announced, disks.own) != DiskSpace::Ample;
     let is_full = disks.is_own_full();
     let has_bypassed_replicas = disks.has_bypassed_replicas;
-    if is_full || was_full {
+    let is_overgrown =
+        disks.own_reserve().is_overgrown && env.shared.catalog.supports(Feature::FreeSpaceReports);
+    let was_overgrown = core::mem::replace(&mut disks.has_announced_overgrowth, is_overgrown);
+    if is_full || was_full || is_overgrown || was_overgrown {
         env.shared.disks.shrunk_groups = shrunk_groups(groups, env.shared);
         let alive: Vec<NodeId> =
             env.shared.peers.others().filter(|peer| env.shared.peers.is_alive(*peer)).collect();
@@ -90,16 +104,17 @@ pub(super) fn tick(groups: &mut Groups, env: &mut Env<'_>) {
 
 /// Measures how far the writes that full disks admit have grown the data.
 fn follow_growth(groups: &Groups, env: &mut Env<'_>) {
-    let mut led = Vec::new();
-    let mut led_bytes = 0;
-    if env.shared.disks.is_own_full() {
+    let mut led = LedGroups { groups: Vec::new(), data_bytes: 0, available_bytes: u64::MAX };
+    if env.shared.disks.is_any_full() {
         for replica in groups.iter().filter(|replica| replica.core.leads()) {
-            led.push(replica.group());
-            led_bytes += replica.core.memory_bytes();
+            let Some(credit) = env.shared.disk_credit(replica.group()) else { continue };
+            led.groups.push(replica.group());
+            led.data_bytes += replica.core.memory_bytes();
+            led.available_bytes = led.available_bytes.min(credit.available_bytes);
         }
     }
     let segment_bytes = env.shared.options.log_segment_bytes;
-    env.shared.disks.follow_growth(led, led_bytes, segment_bytes, env.context.now_ns);
+    env.shared.disks.follow_growth(led, segment_bytes, env.context.now_ns);
     let stored_bytes = env.shared.stored_bytes();
     env.shared.disks.settle_debt(stored_bytes);
 }

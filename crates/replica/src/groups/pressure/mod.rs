@@ -46,7 +46,8 @@ pub fn receive_capacity(from: NodeId, message: Message, groups: &mut Groups, env
             }
         }
         Message::Disk { space, shrunk_groups } => {
-            disks::on_report(from, space, Reserve::default(), shrunk_groups, groups, env)
+            let reserve = Reserve::assumed(env.shared.options.log_segment_bytes);
+            disks::on_report(from, space, reserve, shrunk_groups, groups, env)
         }
         Message::MeasuredDisk { space, shrunk_groups, available_bytes, is_overgrown } => {
             disks::on_report(

@@ -24,21 +24,35 @@ const SETTLING_NS: u64 = 1_000 * MS;
 /// Less growth than this never stops a worker.
 const HARMLESS_GROWTH_BYTES: u64 = 512 << 10;
 
-/// What a full node knows of its reserve.
-#[derive(Clone, Copy, Debug, Default)]
+/// What a node reports besides the state of its disk.
+#[derive(Clone, Copy, Debug)]
 pub struct Reserve {
     pub available_bytes: u64,
-    /// The data has grown so far since the disk became full that the rest is kept for removals.
+    /// A group that the node leads has grown so far into a reserve that the rest is kept for removals.
     pub is_overgrown: bool,
+}
+
+impl Reserve {
+    /// That of a peer before cluster version 6, which does not report it. With less space, its disk would be exhausted.
+    pub fn assumed(log_segment_bytes: u64) -> Reserve {
+        Reserve { available_bytes: log_segment_bytes + FULL_DISK_BYTES_MIN, is_overgrown: false }
+    }
 }
 
 #[derive(Debug)]
 pub struct FullPeer {
     pub space: DiskSpace,
-    /// The default before cluster version 6, where it is not reported.
-    pub reserve: Reserve,
+    pub available_bytes: u64,
     pub shrunk_groups: SortedSet<GroupId>,
     pub reported_ns: u64,
+}
+
+/// The groups that a node leads and that write to a full disk.
+pub struct LedGroups {
+    pub groups: Vec<GroupId>,
+    pub data_bytes: u64,
+    /// The least free space among those disks.
+    pub available_bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -56,13 +70,16 @@ pub struct Disks {
     has_changed: bool,
     /// What the peers were last told.
     pub announced: DiskSpace,
+    pub has_announced_overgrowth: bool,
     /// Some local replica has yet to rejoin its group.
     pub has_bypassed_replicas: bool,
     pub peers: SortedMap<NodeId, FullPeer>,
+    /// The leaders that have reported overgrown groups, and when. Their own disks may have space.
+    pub overgrown_peers: SortedMap<NodeId, u64>,
     debt: DiskDebt,
     /// The size of the node's data when it last had no debt.
     debt_free_data_bytes: u64,
-    /// The groups that this node leads on a full disk, when their earlier writes have arrived, and the least size of their data since.
+    /// The groups that this node leads and that write to a full disk, when their earlier writes have arrived, and the least size of their data since.
     led_groups: Vec<GroupId>,
     settled_ns: u64,
     least_data_bytes: u64,
@@ -98,20 +115,16 @@ impl Disks {
         }
     }
 
-    /// What requests may take of the reserves, if a disk is full. An exhausted one does not count, since its groups bypass it or take
-    /// no writes.
-    #[inline]
-    pub fn credit(&self) -> Option<DiskCredit> {
-        self.is_any_full()
-            .then(|| DiskCredit { available_bytes: self.least_available_bytes(), debt: self.debt.clone() })
-    }
-
-    #[cold]
-    fn least_available_bytes(&self) -> u64 {
-        let peers = self.peers.values().map(|peer| (peer.space, peer.reserve.available_bytes));
-        let disks = peers.chain([(self.own, self.available_bytes)]);
-        let full = disks.filter(|(space, _)| *space == DiskSpace::Full);
-        full.map(|(_, bytes)| bytes.max(FULL_DISK_BYTES_MIN)).min().unwrap_or(u64::MAX)
+    /// What requests may take of the reserves of these nodes, if one is full. An exhausted one does not count, since its groups bypass
+    /// it or take no writes.
+    pub(crate) fn credit(&self, nodes: impl Iterator<Item = NodeId>, own_id: NodeId) -> Option<DiskCredit> {
+        let disk_of = |node: NodeId| match node == own_id {
+            true => Some((self.own, self.available_bytes)),
+            false => self.peers.get(&node).map(|peer| (peer.space, peer.available_bytes)),
+        };
+        let full = nodes.filter_map(disk_of).filter(|(space, _)| *space == DiskSpace::Full);
+        let available_bytes = full.map(|(_, bytes)| bytes.max(FULL_DISK_BYTES_MIN)).min()?;
+        Some(DiskCredit { available_bytes, debt: self.debt.clone() })
     }
 
     /// Takes from the scripts' debt what other commands have freed, given the size of the node's data. It ends when all disks have space.
@@ -123,16 +136,17 @@ impl Disks {
         }
     }
 
-    /// Follows the data of the groups that this node leads while its disk is full. Taking jobs can grow that without end too, for example
-    /// under ever new names of consumers. Other replicas do not count, because they also grow when they catch up.
-    pub fn follow_growth(&mut self, led: Vec<GroupId>, data_bytes: u64, log_segment_bytes: u64, now_ns: u64) {
+    /// Follows the data of the groups that this node leads and that write to a full disk. Taking jobs can grow that without end too, for
+    /// example under ever new keys. Followers do not measure it, because they also grow when they catch up.
+    pub fn follow_growth(&mut self, led: LedGroups, log_segment_bytes: u64, now_ns: u64) {
+        let LedGroups { groups: led, data_bytes, available_bytes } = led;
         if led != self.led_groups {
             self.led_groups = led;
             self.settled_ns = now_ns + SETTLING_NS;
         }
         let is_settled = now_ns >= self.settled_ns;
         self.least_data_bytes = if is_settled { self.least_data_bytes.min(data_bytes) } else { data_bytes };
-        let usable_bytes = self.available_bytes.saturating_sub(log_segment_bytes + FULL_DISK_BYTES_MIN);
+        let usable_bytes = available_bytes.saturating_sub(log_segment_bytes + FULL_DISK_BYTES_MIN);
         // What is added must be logged, and then written to a checkpoint.
         let growth_bytes_max = (usable_bytes / 4).max(HARMLESS_GROWTH_BYTES);
         self.is_overgrown = data_bytes - self.least_data_bytes > growth_bytes_max;
@@ -153,7 +167,7 @@ impl Disks {
 
     /// Whether some full disk takes nothing but removals.
     pub fn is_any_overgrown(&self) -> bool {
-        self.is_overgrown || self.peers.values().any(|peer| peer.reserve.is_overgrown)
+        self.is_overgrown || !self.overgrown_peers.is_empty()
     }
 
     pub fn is_own_full(&self) -> bool {
