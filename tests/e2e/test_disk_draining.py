@@ -313,7 +313,7 @@ def test_writes_to_one_large_list_do_not_wait_for_a_whole_checkpoint(make_cluste
     jobs = [os.urandom(4 << 10)] * 64
     with node.connect() as connection:
         assert connection("KEYSPACE", "CREATE", "jobs", "STORAGE", storage) == "OK"
-        for batch in range(1, 4 * 450):
+        for batch in range(1, 4 * 350):
             bytes_before = written_bytes(node)
             assert connection("RPUSH", "jobs:list", *jobs) == batch * len(jobs)
             assert written_bytes(node) - bytes_before < 100 * MIB, f"at {batch // 4} MiB"

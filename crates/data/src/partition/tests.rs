@@ -606,9 +606,10 @@ fn a_snapshots_progress_follows_its_bytes_however_they_are_divided_among_keys() 
             partition.next_chunk(CHUNK_BYTES);
         }
         for (chunk, percent) in percents.iter().enumerate() {
+            // The size of a collection is a quarter more than its records, and that part counts only at its end.
             let expected = 100 * chunk / percents.len();
             assert!(
-                percent.abs_diff(expected) <= 15,
+                percent.abs_diff(expected) <= 25,
                 "{shape}: {percent} % after {expected} % of the chunks"
             );
         }

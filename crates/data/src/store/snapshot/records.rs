@@ -281,12 +281,21 @@ impl Records {
     }
 
     pub(crate) fn old_value_bytes(&self, store: &Store) -> u64 {
-        self.walk.old_value_bytes() + self.pending_bytes(store)
+        self.walk.old_value_bytes() + store.outdated_bytes(self.large.iter().map(|(slot, _)| slot))
     }
 
     /// The size of the large values that it has reached but not finished, and that the table no longer has in memory.
+    ///
+    /// A changed collection shares its pages with the table's, so only what it has lost counts. Otherwise one push to a huge list would
+    /// seem to double it. Pages that writes replace are not included, because a checkpoint estimates those from its log.
     pub(crate) fn pending_bytes(&self, store: &Store) -> u64 {
-        store.outdated_bytes(self.large.iter().map(|(slot, _)| slot))
+        let is_collection = |slot: &Slot| matches!(slot.paged(), Some(Paged::Collection(_)));
+        let unshared_bytes = |clone: &Slot| {
+            let live = store.find(clone.key()).filter(|live| is_collection(live) && is_collection(clone));
+            let shared_bytes = live.map_or(0, |live| live.payload_bytes() - live.sealed_bytes());
+            store.outdated_bytes([clone].into_iter()).saturating_sub(shared_bytes)
+        };
+        self.large.iter().map(|(clone, _)| unshared_bytes(clone)).sum()
     }
 
     pub(crate) fn awaits_disk(&self) -> bool {
