@@ -10,6 +10,7 @@ from test_backup import FORMAT, back_up_strings, stream
 from test_disk_space import MIB, leave_free, on_small_disk  # noqa: F401
 from test_health import create
 from test_incidents_nodes import wait_for_write
+from test_self_repair_values import NO_MEMORY, fill, flip_value
 
 HANGING_SYNC = """
 #include <stdlib.h>
@@ -127,3 +128,16 @@ def test_a_restore_is_interrupted(node, tmp_path):
         incident.follow(skip=[other_step], SOURCE=backup)
         incident.wait_until_over()
         assert node("DBSIZE") == keys
+
+
+@rehearses("value_damaged")
+def test_the_only_copy_of_a_value_is_damaged(make_cluster, tmp_path):
+    cluster = make_cluster(1, env=NO_MEMORY, scrub_interval_ms=100)
+    operator = Operator(cluster.nodes, tmp_path)
+    node = fill(cluster)
+    flip_value(node, "d:7")
+    incident = operator.notice("value_damaged", node=node.id)
+    assert "'d:7'" in incident.message and "checksum" in incident.message
+    incident.follow(KEY="d:7")
+    incident.wait_until_over()
+    assert node("GET", "d:7") is None

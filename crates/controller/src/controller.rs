@@ -449,6 +449,8 @@ impl Controller {
             Message::Builds(report) => builds::take_report(cx, from, report),
             Message::StoppedAt { group, entry } => stops::answer(cx, from, GroupId(group), entry),
             Message::StrandedAt { group, index } => stops::answer_stranded(cx, from, GroupId(group), index),
+            Message::Damaged(inquiry) => stops::damage::answer(cx, from, inquiry),
+            Message::Soundness(inquiry, soundness) => self.stops.on_soundness(cx, from, inquiry, soundness),
             Message::Applied { group, index } => cx.yield_stopped_role(GroupId(group), index, from),
             other => unreachable!("{other:?} is handled by the caller"),
         }

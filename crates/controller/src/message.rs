@@ -170,6 +170,20 @@ pub(crate) enum Message {
         group: u64,
         index: u64,
     },
+    /// From a replica with damaged values, which exist from cluster version 6 on.
+    Damaged(Inquiry),
+    /// The answer of a member.
+    Soundness(Inquiry, keypact_router::replica::Soundness),
+}
+
+/// From a damaged replica to the other members of this version of its group. Only one that has applied `index` answers.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Inquiry {
+    pub(crate) group: u64,
+    pub(crate) version: u64,
+    pub(crate) index: u64,
+    /// Nothing but an inspection is missing for the rebuild.
+    pub(crate) needs_proof: bool,
 }
 
 impl Message {

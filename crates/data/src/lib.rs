@@ -38,6 +38,7 @@ mod float;
 pub mod glob;
 mod indexing;
 mod integer;
+mod interruption;
 mod key_log;
 mod limits;
 pub mod once;
@@ -175,12 +176,15 @@ pub mod internal {
     pub mod spill {
         pub use crate::command::bookkeeping::BookkeepingLimit;
         pub use crate::containers::tree::runs::access::unless_read_fails;
+        pub use crate::disk::damage::{DAMAGED, Damage, catch as catch_damage, naming, shown_key};
         pub use crate::disk::{
             Block, BlockStream, BlockUse, FoundFiles, LinkedFiles, NamedFiles, PinnedBlock, SpillArea,
             SpillCounts, SpillDisk, Spool,
         };
         pub use crate::store::EmptyTable;
         pub use crate::store::snapshot::expand::{ChunkSource, ExpandError, Expander};
+        pub use crate::store::snapshot::scrub::ValueScrub;
+        pub use crate::store::spill::damage::{DamageReview, DamagedValue};
         pub use crate::store::spill::{Load, Loaded, Needs, Occupancy, PinnedFiles, Spill, Spilled};
     }
 

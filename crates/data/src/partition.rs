@@ -16,9 +16,11 @@ use keypact_resp::Value;
 use crate::arguments::argument;
 use crate::command::Command;
 use crate::command::context::Write;
+use crate::disk::damage::{self, naming};
 use crate::limits::Limits;
 use crate::store::Store;
 use crate::store::listing::ListingId;
+use crate::store::slot::Slot;
 use crate::store::snapshot::{Snapshot, SnapshotMeta, records};
 use crate::table::Flags;
 use crate::values::hash::commands::named_fields;
@@ -232,7 +234,9 @@ impl Partition {
 
     /// A hash of all keys, values and deadlines, whatever their order. O(n) in bytes. Index and stamp are not in it.
     pub fn state_hash(&self) -> u64 {
-        let hash = |slot| self.store.read_through(slot).map_or(0, |slot| records::entry_hash(&slot));
+        let read = |slot| self.store.read_through(slot).map_or(0, |slot| records::entry_hash(&slot));
+        // A value that cannot be read is left out, so that the hash differs from those of the other replicas.
+        let hash = |slot| damage::catch(|| naming(Slot::key(slot), || read(slot))).unwrap_or(0);
         self.store.contents.iter().map(hash).fold(0, u64::wrapping_add)
     }
 

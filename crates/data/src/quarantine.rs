@@ -1,9 +1,9 @@
 //! What a replica needs after an entry has panicked: a description of the entry, a substitute for it, and one for the partition.
 
 use crate::commands::internal::{EFFECTS, GROWING_ONCE, ONCE, STAGED_EFFECTS};
+use crate::disk::damage::shown_key;
 use crate::entry::sequence::{Obstacle, look_up};
 use crate::store::Store;
-use crate::store::expiry::SHOWN_KEY_BYTES;
 use crate::{Command, Partition, entry};
 
 /// Whether the entry is a client's command, transaction or script, and nothing else. Other entries are steps of protocols such as
@@ -63,10 +63,7 @@ fn name_and_key(command: &Command) -> String {
 }
 
 fn quoted(key: &[u8]) -> String {
-    match key.len() > SHOWN_KEY_BYTES {
-        true => format!("'{}...'", key[..SHOWN_KEY_BYTES].escape_ascii()),
-        false => format!("'{}'", key.escape_ascii()),
-    }
+    format!("'{}'", shown_key(key))
 }
 
 /// Empties a partition that a panic has left in doubt, and that was last intact at `applied_index`. It keeps its local settings for the

@@ -2,9 +2,9 @@
 //!
 //! Users' text in them is escaped and of bounded length.
 
+use crate::disk::damage::SHOWN_KEY_BYTES;
 use crate::entry::script::{self, Program};
 use crate::entry::selecting::SelectingCall;
-use crate::store::expiry::SHOWN_KEY_BYTES;
 use crate::{Command, entry};
 
 /// A transaction is described by this many of its commands.

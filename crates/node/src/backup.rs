@@ -14,6 +14,8 @@ use crate::Node;
 #[derive(Default)]
 pub struct Salvage {
     copies: BestCopies,
+    /// The logs that could not be applied because of a damaged value, each with its end and the reason.
+    stopped: Vec<(keypact_protocol::GroupId, (u64, u64), String)>,
 }
 
 impl Salvage {
@@ -31,7 +33,10 @@ impl Salvage {
             );
             let Some(tail) = replica.core.adapter.tail() else { continue };
             let last = (tail.last().term, tail.last().index);
-            if self.copies.prefers(group, last) {
+            if let Some(entry) = replica.quarantine.entry() {
+                let reason = format!("node {} cannot apply its log, because {}", id.0, entry.commands);
+                self.stopped.push((group, last, format!("{reason}, which is damaged on disk")));
+            } else if self.copies.prefers(group, last) {
                 let slots = tail.slots_from(tail.base().index + 1).into_iter().flatten();
                 let entries = slots.map(|slot| slot.entry.clone()).collect();
                 let mut partition = Partition::new([0; 16]);
@@ -46,8 +51,12 @@ impl Salvage {
     /// Applies the logs and settles the transactions. `now_ms` is the Unix time.
     ///
     /// # Errors
-    /// An entry cannot be decoded, or no node knows the catalog.
+    /// An entry cannot be decoded or needs a damaged value, or no node knows the catalog.
     pub fn finish(self, now_ms: u64) -> Result<Salvaged, String> {
-        self.copies.finish(now_ms)
+        // Another survivor may have all of such a log.
+        match self.stopped.into_iter().find(|(group, last, _)| self.copies.prefers(*group, *last)) {
+            Some((.., reason)) => Err(reason),
+            None => self.copies.finish(now_ms),
+        }
     }
 }

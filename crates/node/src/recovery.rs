@@ -18,7 +18,7 @@ use keypact_catalog::NODES_MAX;
 use keypact_catalog::Refusal;
 use keypact_catalog::Roster;
 use keypact_coordination::raft;
-use keypact_data::internal::spill::LinkedFiles;
+use keypact_data::internal::spill::{Damage, LinkedFiles};
 use keypact_data::{Loader, Partition};
 use keypact_log::Kind;
 use keypact_protocol::{GroupId, Incarnation, Lsn, Recover, RecoveryError, Wire};
@@ -94,6 +94,8 @@ struct GroupRecovery {
     /// Whether entries were applied for a hint that no mark has confirmed, and whether such a hint has turned out wrong.
     relies_on_hint: bool,
     is_spoiled: bool,
+    /// An entry has needed a damaged value. The partition is then only a placeholder, and its replica begins in quarantine.
+    damage: Option<Damage>,
 }
 
 impl Protocol {
@@ -286,7 +288,10 @@ impl NodeRecovery {
         match loader.finish().map_err(bad)? {
             Loaded::Catalog(catalog) if group == MANIFEST => self.described = *catalog,
             Loaded::Catalog(catalog) => self.checkpointed = *catalog,
-            Loaded::Data(partition) => {
+            Loaded::Data(mut partition) => {
+                let members = self.described.group(group).map_or(&[][..], |descriptor| &descriptor.replicas);
+                let is_only_member = matches!(members, [member] if member.node == self.options.config.id);
+                partition.spiller().set_only_member(is_only_member);
                 let recovery = self.groups.entry(group).or_default();
                 recovery.stored_bytes = match linked_files {
                     Some(_) => partition.storage().occupancy().resident_bytes,
@@ -364,7 +369,7 @@ impl NodeRecovery {
                 });
             }
             self.protocol(group)?;
-            let GroupRecovery { protocol, partition, marks, stored_bytes, .. } =
+            let GroupRecovery { protocol, partition, marks, stored_bytes, damage, .. } =
                 self.groups.remove(&group).unwrap_or_default();
             let protocol = protocol.expect("it was just begun");
             let adapter = protocol.finish(durable).map_err(|what| StartError::Checkpoint { group, what })?;
@@ -379,6 +384,7 @@ impl NodeRecovery {
                 config,
             );
             replica.storage.checkpoints.shrinking.on_stored(stored_bytes);
+            damage.into_iter().for_each(|damage| replica.stop_at_recovered_damage(&damage));
             groups.insert(replica);
         }
         for (group, refusal) in Refusal::all(self.described.tables()) {
@@ -391,7 +397,10 @@ impl NodeRecovery {
         let mut catalog = self.described;
         catalog.adopt(self.checkpointed);
         let roster = initial_roster(&self.options, &catalog, self.mentioned);
-        Ok(Node::new(Shared::new(self.options, self.seed, catalog, roster), groups, lifecycle))
+        let mut shared = Shared::new(self.options, self.seed, catalog, roster);
+        let stopped = groups.iter().filter(|replica| replica.quarantine.entry().is_some());
+        shared.stopped.extend(stopped.map(Replica::group));
+        Ok(Node::new(shared, groups, lifecycle))
     }
 
     fn protocol(&mut self, group: GroupId) -> Result<&mut Protocol, StartError> {

@@ -53,6 +53,7 @@ pub use crate::groups::manifest::Manifest;
 pub use crate::groups::pressure::blocks::on_blocks_spilled;
 pub use crate::groups::pressure::disks::greet_with_capacity;
 pub use crate::groups::pressure::{flush_pressure, receive_capacity, tick_pressure};
+pub use crate::health::damage::{DamageWatch, Soundness};
 pub use crate::health::holdings::Holdings;
 pub use crate::health::monitor::{count_copies, replica_status};
 pub use crate::health::obstruction::{
@@ -71,7 +72,7 @@ pub use crate::protocols::leader_follower::{LISTED_BYTES_MAX, RENEW_MS, leader_f
 pub use crate::protocols::raft::begin_founding_raft;
 pub use crate::replica::admission::{Admission, Candidate, StreamHead};
 pub use crate::replica::core::Core;
-pub use crate::replica::core::entries::replay_entry;
+pub use crate::replica::core::entries::{ReplayError, replay_entry};
 pub use crate::replica::core::loan::loan_overdue_ns;
 pub use crate::replica::execute::draft;
 pub use crate::replica::{Replica, begin_recovery, empty_partition};

@@ -40,7 +40,7 @@ pub use crate::stream::resend::RETENTION_MARGIN_MS;
 /// What the controller and the features may name of the replicas, on whose crate they do not depend.
 pub mod replica {
     pub use keypact_replica::{
-        Culprit, HandoverState, Holds, LISTED_BYTES_MAX, Order, RENEW_MS, Recovered, Sender, StoppedEntry,
-        first_view, leader_follower_durability, quiescence_hint,
+        Culprit, HandoverState, Holds, LISTED_BYTES_MAX, Order, RENEW_MS, Recovered, Sender, Soundness,
+        StoppedEntry, first_view, leader_follower_durability, quiescence_hint,
     };
 }

@@ -270,7 +270,9 @@ impl Question {
         let arguments = self.part.arguments();
         if purpose == Purpose::Info {
             return info::answer(reader, self.moment.scanned);
-        } else if purpose == Purpose::Keys {
+        }
+        reader.require_no_damage()?;
+        if purpose == Purpose::Keys {
             reader.charge(reader.contents.len() * DOCUMENT_NS)?;
             let ids = reader.contents.ids_by_key().filter(|id| reader.is_visible(*id)).take(KEYS_PER_ROUND);
             return Ok(rows::encode(0, ids.map(|id| vec![copied(reader.key(id))])));

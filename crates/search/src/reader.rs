@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 use keypact_data::internal::handlers::*;
 use keypact_data::internal::indexing::Moment;
+use keypact_data::internal::spill::{DAMAGED, naming};
 use keypact_data::internal::values::Slot;
 
 use crate::account::Account;
@@ -68,6 +69,20 @@ impl<'a> Reader<'a> {
             })
     }
 
+    /// Fails if the index lacks a document that the query could find, because its value is damaged.
+    pub(crate) fn require_no_damage(&self) -> Fallible<()> {
+        for (key, message) in self.contents.damaged.iter() {
+            self.charge(DOCUMENT_NS)?;
+            if self.may_see(key) {
+                return Err(keypact_resp::ErrorReply::new(
+                    DAMAGED,
+                    String::from_utf8_lossy(message).into_owned(),
+                ));
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn is_visible(&self, id: u32) -> bool {
         !self.hides_keys()
             || (self.document(id).slot.is_visible(self.moment.at_ms) && self.may_see(self.key(id)))
@@ -114,13 +129,13 @@ impl<'a> Reader<'a> {
     /// See [`Source::value`].
     pub(crate) fn value(&self, slot: &Slot, locator: &Locator, as_list: bool) -> Fallible<Option<Value>> {
         self.charge_lookup(slot, locator)?;
-        Source::of(slot, self.moment.at_ms).value(locator, as_list, self.account)
+        naming(slot.key(), || Source::of(slot, self.moment.at_ms).value(locator, as_list, self.account))
     }
 
     /// See [`Source::cell`].
     pub(crate) fn cell(&self, slot: &Slot, locator: &Locator, as_list: bool) -> Reply {
         self.charge_lookup(slot, locator)?;
-        Source::of(slot, self.moment.at_ms).cell(locator, as_list, self.account)
+        naming(slot.key(), || Source::of(slot, self.moment.at_ms).cell(locator, as_list, self.account))
     }
 
     fn charge_lookup(&self, slot: &Slot, locator: &Locator) -> Fallible<()> {
@@ -135,6 +150,6 @@ impl<'a> Reader<'a> {
     /// See [`Source::whole`].
     pub(crate) fn whole(&self, slot: &Slot, as_list: bool) -> Fallible<Vec<(Value, Value)>> {
         self.charge(4 * slot.value_bytes() as usize)?;
-        Source::of(slot, self.moment.at_ms).whole(as_list, self.account)
+        naming(slot.key(), || Source::of(slot, self.moment.at_ms).whole(as_list, self.account))
     }
 }

@@ -91,6 +91,15 @@ impl<D: Disk> Scrub<D> {
         }
     }
 
+    /// Passes the chunks of a group's checkpoint to `visit`, until that returns false. It ends early if the checkpoint is replaced
+    /// meanwhile, or if it is damaged, which [`Scrub::suspects`] finds.
+    pub fn read_checkpoint(&self, group: GroupId, id: u64, visit: &mut dyn FnMut(&[u8]) -> bool) {
+        let name = checkpoint_name(group, id);
+        if let Ok(file) = self.disk.open(&name) {
+            _ = read_chunks(&file, &name, group, id, visit);
+        }
+    }
+
     fn damage(&self, file: NeededFile, pace: &mut dyn FnMut(u64) -> bool) -> Option<StorageError> {
         let error = file.verify(&self.disk, &self.extents(), pace).err()?;
         let is_needed =
@@ -223,7 +232,9 @@ impl NeededFile {
         let file = disk.open(&self.name()).map_err(|error| StorageError::io("open", name.clone(), error))?;
         file.evict();
         match self {
-            NeededFile::Checkpoint(group, id) => verify_checkpoint(&file, &name, group, id, pace),
+            NeededFile::Checkpoint(group, id) => {
+                read_chunks(&file, &name, group, id, &mut |chunk| pace(chunk.len() as u64))
+            }
             NeededFile::Segment(sequence) => {
                 read_segment(file, name, sequence, &extents.log, &mut |record| {
                     _ = pace(record.body.len() as u64)
@@ -243,12 +254,13 @@ impl NeededFile {
     }
 }
 
-fn verify_checkpoint(
+/// Verifies the chunks of a checkpoint, and passes each to `visit` until that returns false.
+fn read_chunks(
     file: &impl File,
     name: &str,
     group: GroupId,
     id: u64,
-    pace: &mut dyn FnMut(u64) -> bool,
+    visit: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Result<(), StorageError> {
     let mut bytes = Vec::new();
     for (index, chunk) in read_layout(file, name, group, id)?.chunks.iter().enumerate() {
@@ -261,7 +273,7 @@ fn verify_checkpoint(
         if index % CACHED_CHUNKS == CACHED_CHUNKS - 1 {
             file.evict();
         }
-        if !pace(length as u64) {
+        if !visit(&bytes[..length]) {
             break;
         }
     }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use crate::StorageError;
 use crate::disk::{Disk, File, read_full};
@@ -31,8 +31,9 @@ fn parse_kept_name(name: &str) -> Option<u32> {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The files that have their lasting names. The lock keeps a name from changing while it is used.
-    kept: RwLock<BTreeSet<u32>>,
+    /// The files that this run has created and not kept. Any other has its lasting name, also one that was missing at the start. The
+    /// lock keeps a name from changing while it is used.
+    temporary: RwLock<BTreeSet<u32>>,
     /// The files whose sync has failed. A later sync could succeed although their pages were lost.
     in_doubt: Mutex<BTreeSet<u32>>,
 }
@@ -62,13 +63,12 @@ impl<D: Disk> SpillFiles<D> {
                     Ok(bytes) => found.push((file, bytes)),
                     // The previous run may still be deleting its unused files.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    Err(error) => return Err(StorageError::io("open", disk.describe(name), error)),
+                    // Only the reads of its own values need to fail.
+                    Err(_) => found.push((file, 0)),
                 }
             }
         }
-        let kept = RwLock::new(found.iter().map(|(file, _)| *file).collect());
-        let state = Arc::new(State { kept, ..State::default() });
-        Ok((SpillFiles { disk, boot, state }, found))
+        Ok((SpillFiles { disk, boot, state: Arc::default() }, found))
     }
 
     fn temporary_name(&self, file: u32) -> String {
@@ -76,9 +76,18 @@ impl<D: Disk> SpillFiles<D> {
     }
 
     fn with_name<T>(&self, file: u32, work: impl FnOnce(&str) -> T) -> T {
-        let kept = self.state.kept.read().unwrap_or_else(PoisonError::into_inner);
-        let name = if kept.contains(&file) { kept_name(file) } else { self.temporary_name(file) };
+        let temporary = self.state.temporary.read().unwrap_or_else(PoisonError::into_inner);
+        let name = if temporary.contains(&file) { self.temporary_name(file) } else { kept_name(file) };
         work(&name)
+    }
+
+    fn temporary_mut(&self) -> RwLockWriteGuard<'_, BTreeSet<u32>> {
+        self.state.temporary.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn create(&self, file: u32) -> io::Result<D::File> {
+        self.temporary_mut().insert(file);
+        self.disk.create(&self.temporary_name(file))
     }
 
     fn open_file(&self, file: u32) -> io::Result<D::File> {
@@ -98,8 +107,7 @@ impl<D: Disk> SpillFiles<D> {
 
     /// Appends to a file, which is created if `offset` is 0.
     pub fn write(&self, file: u32, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let opened =
-            if offset == 0 { self.disk.create(&self.temporary_name(file)) } else { self.open_file(file) }?;
+        let opened = if offset == 0 { self.create(file) } else { self.open_file(file) }?;
         opened.write_at(offset, bytes)?;
         if (offset + bytes.len() as u64) / WRITE_BACK_BYTES > offset / WRITE_BACK_BYTES {
             self.sync_opened(file, &opened)?;
@@ -120,10 +128,10 @@ impl<D: Disk> SpillFiles<D> {
     pub fn keep(&self, files: &[u32]) -> io::Result<()> {
         let mut has_renamed = false;
         for &file in files {
-            let mut kept = self.state.kept.write().unwrap_or_else(PoisonError::into_inner);
-            if !kept.contains(&file) {
+            let mut temporary = self.temporary_mut();
+            if temporary.contains(&file) {
                 self.disk.rename(&self.temporary_name(file), &kept_name(file))?;
-                kept.insert(file);
+                temporary.remove(&file);
                 has_renamed = true;
             }
         }
@@ -136,11 +144,19 @@ impl<D: Disk> SpillFiles<D> {
         if is_filled { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
+    /// Whether the file is known to be gone, or to be shorter than `length`.
+    pub fn is_shorter(&self, file: u32, length: u64) -> bool {
+        match self.open_file(file).and_then(|opened| opened.len()) {
+            Ok(bytes) => bytes < length,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
     /// Deletes a file that nothing reads any more.
     pub fn remove(&self, file: u32) -> io::Result<()> {
         self.in_doubt().remove(&file);
-        let was_kept = self.state.kept.write().unwrap_or_else(PoisonError::into_inner).remove(&file);
-        let name = if was_kept { kept_name(file) } else { self.temporary_name(file) };
+        let was_temporary = self.temporary_mut().remove(&file);
+        let name = if was_temporary { self.temporary_name(file) } else { kept_name(file) };
         let opened = self.disk.open(&name)?;
         self.disk.remove(&name)?;
         opened.retire();

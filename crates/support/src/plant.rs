@@ -147,6 +147,7 @@ bugs! {
     (DigestDatedByArrival, "digest-dated-by-arrival", "swarm", "a late digest counts as proof that its gossip replica has extended no deadline until its arrival"),
     (MissDeletesExpired, "miss-deletes-expired", "swarm", "a gossip command that writes nothing deletes an expired value, whose deadline another replica has extended"),
     (FailedUndoIgnored, "failed-undo-ignored", "swarm", "a leader keeps its state although a panic has interrupted an edit of a script, or its undo"),
+    (DamagedValueMissing, "damaged-value-missing", "swarm", "a read of a value that is damaged on disk answers as if the key were missing"),
     (RefusalSplitsTransaction, "refusal-splits-transaction", "swarm", "a transaction applies its other commands although a full disk or a memory limit has refused its script"),
     (FullDiskRefusesRemoval, "full-disk-refuses-removal", "swarm", "a full disk refuses a command that frees space"),
     (FullDiskRefusesWorker, "full-disk-refuses-worker", "swarm", "a full disk refuses a script that removes more than it adds"),

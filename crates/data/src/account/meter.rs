@@ -20,7 +20,7 @@ use std::sync::Arc;
 use keypact_resp::ErrorReply;
 
 use super::{Reservation, Shortage};
-use crate::containment::Interruption;
+use crate::interruption::Interruption;
 
 /// The reply to a request that needs more memory than any may have.
 pub const TOO_LARGE: ErrorReply = ErrorReply::fixed(

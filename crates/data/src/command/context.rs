@@ -155,7 +155,8 @@ impl<'a> View<'a> {
         self.store.local.no_touch.set(command.last_mark.into());
         let view = View { resp3: command.is_resp3(), revised: command.is_revised(), counted: true, ..*self };
         // A read changes nothing, so its panic leaves nothing in doubt.
-        let reply = contain(|| handler(&view, command.arguments())).unwrap_or_else(|panic| Err(panic.into()));
+        let reply = contain(|| handler(&view, command.arguments()))
+            .unwrap_or_else(|panic| Err(self.store.reply_to_failed_read(panic, command)));
         self.store.local.no_touch.set(0);
         if self.reply_fits(0) { table::reply(reply) } else { REPLY_TOO_LARGE.into() }
     }
@@ -357,9 +358,15 @@ impl<'a> Write<'a> {
 
     #[inline(never)]
     fn load_and_execute(&mut self, command: &Command) -> Value {
+        self.minding_damage(command, |write| write.execute_with_disk(command))
+    }
+
+    #[inline]
+    fn execute_with_disk(&mut self, command: &Command) -> Value {
         if meter::is_in_command() && self.store.has_feed() && command.carried().is_none() {
             // An evaluation records nothing, so only the reach shows what the feed will need of the runs.
             touch_reach(command, command.keys().filter_map(|key| self.store.find(key)), true);
+            self.store.check_copied_runs(command);
         }
         match self.store.load_for(command) {
             Ok(stubs) => {
@@ -367,7 +374,7 @@ impl<'a> Write<'a> {
                 self.store.unload(stubs);
                 reply
             }
-            Err(failure) => ErrorReply::from(failure).into(),
+            Err(failure) => ErrorReply::from(failure.unless_damage()).into(),
         }
     }
 

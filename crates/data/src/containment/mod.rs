@@ -5,6 +5,9 @@
 //!
 //! Only a process that has called [`enable`] contains real panics. In tests, the simulator and the fuzzer they pass through and fail
 //! the run, and only the [`injected`] ones are contained.
+//!
+//! Work that meets a [damaged value](crate::disk::damage) is contained in the same way, in every process. Other
+//! [interruptions](crate::interruption) pass through.
 
 #![allow(
     clippy::disallowed_types,
@@ -21,6 +24,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use keypact_resp::ErrorReply;
 
+use crate::disk::damage::Damage;
+use crate::interruption::{Interruption, reason_of};
+
 /// A message can quote a value of any size, so only this many of its characters are kept.
 const MESSAGE_CHARS_MAX: usize = 200;
 
@@ -31,12 +37,15 @@ thread_local! {
     static IS_CONTAINING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The payload with which a lookup unwinds to the caller that has asked for that. It is no bug, so [`contain`] lets it pass.
-pub(crate) struct Interruption(pub(crate) Box<dyn Any + Send>);
-
 /// A panic that was contained. Its message may quote any user's data, so it is for the log and not for replies.
 #[derive(Clone, Debug)]
-pub struct Panic(Box<str>);
+pub struct Panic(Box<Cause>);
+
+#[derive(Clone, Debug)]
+enum Cause {
+    Bug(String),
+    Damage(Damage),
+}
 
 impl Panic {
     /// The reply to a command that has panicked and changed nothing.
@@ -45,28 +54,43 @@ impl Panic {
         "internal error: the command met a bug in Keypact, which the node has logged; nothing was applied",
     );
 
+    /// The damage that has ended the work, unless that was a bug.
+    #[doc(hidden)]
+    pub fn into_damage(self) -> Option<Damage> {
+        match *self.0 {
+            Cause::Bug(_) => None,
+            Cause::Damage(damage) => Some(damage),
+        }
+    }
+
     /// Continues to unwind unless this panic is to be contained.
     #[cold]
     fn caught(payload: Box<dyn Any + Send>) -> Panic {
+        if payload.is::<Interruption>() {
+            return Panic(Box::new(Cause::Damage(reason_of(payload))));
+        }
         let formatted = payload.downcast_ref::<String>().map(String::as_str);
         let message = formatted.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message");
-        if payload.is::<Interruption>() || (!is_enabled() && message != injected::MESSAGE) {
+        if !is_enabled() && message != injected::MESSAGE {
             resume_unwind(payload);
         }
         CONTAINED.fetch_add(1, Ordering::Relaxed);
-        Panic(message.chars().take(MESSAGE_CHARS_MAX).collect())
+        Panic(Box::new(Cause::Bug(message.chars().take(MESSAGE_CHARS_MAX).collect())))
     }
 }
 
 impl fmt::Display for Panic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0.escape_debug())
+        match &*self.0 {
+            Cause::Bug(message) => write!(f, "{}", message.escape_debug()),
+            Cause::Damage(damage) => write!(f, "{damage}"),
+        }
     }
 }
 
 impl From<Panic> for ErrorReply {
-    fn from(_: Panic) -> ErrorReply {
-        Panic::REPLY
+    fn from(panic: Panic) -> ErrorReply {
+        panic.into_damage().map_or(Panic::REPLY, |damage| damage.reply())
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use super::blocks::Pool;
 use super::cache::Cache;
+use super::damage::Findings;
 use super::file::File;
 use super::linked::{FoundFiles, LinkedFiles};
 use super::lock::{Lock, lock};
@@ -30,6 +31,11 @@ pub trait SpillDisk: Send + Sync + RefUnwindSafe + Debug {
     /// Makes the files outlast the process and a crash, if they do not yet. It may block.
     fn keep(&self, files: &[u32]) -> Result<(), String>;
 
+    /// After a failed read: whether the file is known to be gone, or to be shorter than `length`. It may block.
+    fn is_shorter(&self, _file: u32, _length: u64) -> bool {
+        false
+    }
+
     /// Deletes a file, if it exists. It must not block.
     fn remove(&self, file: u32);
 }
@@ -48,6 +54,10 @@ pub struct SpillCounts {
     pub misses: u64,
     /// The memory of the runs that are kept for later commands.
     pub cache_bytes: u64,
+    /// The files with values that are known to be damaged.
+    pub damaged_files: u64,
+    /// The files that have ceased to be among those.
+    pub repaired_files: u64,
 }
 
 #[derive(Debug)]
@@ -55,6 +65,7 @@ struct Shared {
     disk: Box<dyn SpillDisk>,
     value_bytes_min: u64,
     failure: OnceLock<String>,
+    findings: Findings,
     directory: Lock<Directory>,
     counters: Counters,
     pool: Pool,
@@ -100,6 +111,7 @@ impl SpillArea {
             disk,
             value_bytes_min,
             failure: OnceLock::new(),
+            findings: Findings::default(),
             directory: Lock::default(),
             counters: Counters::default(),
             pool: Pool::default(),
@@ -121,7 +133,7 @@ impl SpillArea {
         FoundFiles { area: self.clone(), files: files.into_named() }
     }
 
-    /// Describes the first read that has failed or has returned damaged bytes.
+    /// Describes the first failed read of bytes that a restart writes again. The others are [damage](super::damage).
     pub fn failure(&self) -> Option<&str> {
         self.0.failure.get().map(String::as_str)
     }
@@ -131,7 +143,22 @@ impl SpillArea {
         let Counters { file_bytes, written_bytes, read_bytes, misses, .. } = &self.0.counters;
         let [file_bytes, written_bytes, read_bytes, misses] =
             [file_bytes, written_bytes, read_bytes, misses].map(|counter| counter.load(Relaxed));
-        SpillCounts { file_bytes, written_bytes, read_bytes, misses, cache_bytes: self.cache_bytes() }
+        let (damaged_files, repaired_files) = self.findings().counts();
+        let cache_bytes = self.cache_bytes();
+        SpillCounts {
+            file_bytes,
+            written_bytes,
+            read_bytes,
+            misses,
+            cache_bytes,
+            damaged_files,
+            repaired_files,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn findings(&self) -> &Findings {
+        &self.0.findings
     }
 
     #[inline]

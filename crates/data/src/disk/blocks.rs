@@ -203,7 +203,7 @@ impl Block {
         match self.place() {
             Place::Memory(bytes) => Some(bytes),
             Place::Disk(Extent { file, offset, checksum }) => {
-                file.read_checked(offset, self.len_bytes() as usize, checksum)
+                file.read_checked(offset, self.len_bytes() as usize, checksum).ok()
             }
         }
     }

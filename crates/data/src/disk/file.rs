@@ -1,5 +1,6 @@
 //! One spill file. It only grows, and is deleted once nothing in memory refers to it and no checkpoint names it.
 
+use core::ops::Range;
 use core::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
@@ -7,11 +8,39 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::area::SpillArea;
+use super::damage::{Certainty, Damage, Note, Place};
 use super::lock::{Lock, lock};
+use crate::interruption::interrupt;
 
-/// A read has failed. [`SpillArea::failure`] says why.
+/// Why a read has failed.
 #[derive(Debug)]
-pub(crate) struct ReadFailed;
+pub(crate) enum ReadFailed {
+    /// The node must restart, which writes the bytes again. [`SpillArea::failure`] is set.
+    Rebuildable,
+    Damaged(Box<Damage>),
+}
+
+impl ReadFailed {
+    pub(crate) fn of_key(self, key: &[u8]) -> ReadFailed {
+        match self {
+            ReadFailed::Rebuildable => self,
+            ReadFailed::Damaged(damage) => ReadFailed::Damaged(Box::new(damage.of_key(key))),
+        }
+    }
+
+    /// Unwinds if it is damage. The node takes no result after any other failure, so the caller may then go on as it likes.
+    pub(crate) fn unless_damage(self) -> ReadFailed {
+        match self {
+            ReadFailed::Rebuildable => self,
+            ReadFailed::Damaged(damage) => damage.raise(),
+        }
+    }
+
+    /// Unwinds in either case.
+    pub(crate) fn raise(self) -> ! {
+        interrupt(self.unless_damage())
+    }
+}
 
 /// The synced length of a file of an earlier run. Nothing is added to such a file, and any part of it may be named.
 const FROM_EARLIER_RUN: u64 = u64::MAX;
@@ -28,6 +57,8 @@ pub(crate) struct File {
     names: AtomicU32,
     /// Whether its values must move to other files, however little of it is unused.
     is_condemned: AtomicBool,
+    /// Whether it holds the values of keys that were [given up](crate::store::spill::damage), which no restart makes readable.
+    holds_lost_values: AtomicBool,
 }
 
 impl File {
@@ -41,6 +72,7 @@ impl File {
             synced_bytes: AtomicU64::new(0),
             names: AtomicU32::new(0),
             is_condemned: AtomicBool::new(false),
+            holds_lost_values: AtomicBool::new(false),
         }
     }
 
@@ -116,25 +148,74 @@ impl File {
         self.is_condemned.load(Relaxed)
     }
 
-    pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> Result<(), ReadFailed> {
+    pub(crate) fn dedicate_to_lost_values(&self) {
+        self.holds_lost_values.store(true, Relaxed);
+    }
+
+    /// Whether some of it is known to be [damaged](super::damage), so that a compaction could not empty it.
+    pub(crate) fn has_damage(&self) -> bool {
+        self.area.findings().has_file(self.id)
+    }
+
+    /// Reads several values at once. After a failure, only their single reads show which of them are concerned.
+    pub(crate) fn try_read(&self, offset: u64, into: &mut [u8]) -> Result<(), String> {
         self.area.counters().read_bytes.fetch_add(into.len() as u64, Relaxed);
-        self.area.disk().read(self.id, offset, into).map_err(|reason| self.fail(offset, &reason))
+        self.area.disk().read(self.id, offset, into)
     }
 
-    /// Reads bytes whose XXH3 hash is `checksum`. Returns `None` after a failure.
-    pub(crate) fn read_checked(&self, offset: u64, length: usize, checksum: u64) -> Option<Bytes> {
-        let mut bytes = vec![0; length];
-        self.read(offset, &mut bytes).ok()?;
-        if xxh3_64(&bytes) != checksum {
-            self.fail(offset, "the checksum is wrong");
-            return None;
+    /// Reads one value or run.
+    pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> Result<(), ReadFailed> {
+        self.read_part(offset..offset + into.len() as u64, offset, into)
+    }
+
+    /// Reads a part of the value at `whole`.
+    pub(crate) fn read_part(
+        &self,
+        whole: Range<u64>,
+        offset: u64,
+        into: &mut [u8],
+    ) -> Result<(), ReadFailed> {
+        self.try_read(offset, into).map_err(|reason| {
+            let is_cut = self.area.disk().is_shorter(self.id, whole.end);
+            self.fail(whole, if is_cut { Certainty::Definite } else { Certainty::Suspected }, reason)
+        })
+    }
+
+    /// Takes the result of checking the value or run at `whole`, which has just been read.
+    pub(crate) fn confirm(&self, whole: Range<u64>, has_checksum: bool) -> Result<(), ReadFailed> {
+        if !has_checksum {
+            return Err(self.fail(whole, Certainty::Definite, String::from("the checksum is wrong")));
         }
-        Some(bytes.into())
+        self.area.findings().forget(Place { file: self.id, offset: whole.start });
+        Ok(())
     }
 
-    pub(crate) fn fail(&self, offset: u64, reason: &str) -> ReadFailed {
+    /// Reads bytes whose XXH3 hash is `checksum`.
+    pub(crate) fn read_checked(
+        &self,
+        offset: u64,
+        length: usize,
+        checksum: u64,
+    ) -> Result<Bytes, ReadFailed> {
+        let mut bytes = vec![0; length];
+        self.read(offset, &mut bytes)?;
+        self.confirm(offset..offset + length as u64, xxh3_64(&bytes) == checksum)?;
+        Ok(bytes.into())
+    }
+
+    #[cold]
+    fn fail(&self, whole: Range<u64>, certainty: Certainty, reason: String) -> ReadFailed {
+        let offset = whole.start;
+        if self.is_kept(offset) || self.holds_lost_values.load(Relaxed) {
+            let note = Note { length: whole.end - offset, certainty, reason, key: None };
+            return ReadFailed::Damaged(Box::new(Damage::found(
+                &self.area,
+                Place { file: self.id, offset },
+                note,
+            )));
+        }
         self.area.set_failure(|| format!("cannot read spill file {:x} at byte {offset}: {reason}", self.id));
-        ReadFailed
+        ReadFailed::Rebuildable
     }
 }
 
@@ -147,6 +228,7 @@ impl Drop for File {
             self.area.disk().remove(self.id);
         }
         counters.condemned_files.fetch_sub(self.is_condemned().into(), Relaxed);
+        self.area.findings().forget_file(self.id);
         self.area.forget_file(self.id);
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod area;
 pub(crate) mod blocks;
 pub(crate) mod cache;
+pub(crate) mod damage;
 pub(crate) mod file;
 pub(crate) mod linked;
 pub(crate) mod lock;

@@ -36,7 +36,7 @@ impl Spool {
     /// Reads the records in order. It ends early after a failed read, which sets [`SpillArea::failure`].
     pub fn into_records(self) -> impl Iterator<Item = Bytes> {
         self.records.into_iter().scan(0, move |offset, (length, checksum)| {
-            let record = self.file.read_checked(*offset, length, checksum)?;
+            let record = self.file.read_checked(*offset, length, checksum).ok()?;
             *offset += length as u64;
             Some(record)
         })

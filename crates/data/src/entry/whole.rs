@@ -14,6 +14,7 @@ use crate::command::context::{View, Write};
 use crate::command::refusal;
 use crate::command::replies::whole_reply_bytes;
 use crate::containers::join;
+use crate::disk::damage;
 
 const FLAG: &[u8] = &[1];
 /// A reply counts at most this many bytes for one byte that a command has written.
@@ -52,8 +53,13 @@ pub(super) fn check(write: &mut Write<'_>, commands: &[Command]) -> Result<(), E
     let counts = [&local.random, &local.reply_bytes, &local.hits, &local.misses].map(|counter| counter.get());
     let depth = write.store.push_frame(None);
     let mut tally = Tally::default();
-    let refusal =
-        commands.iter().find_map(|command| refusal::find(command, &write.execute_part(command, &mut tally)));
+    let find = |command| refusal::find(command, &write.execute_part(command, &mut tally));
+    let refusal = match damage::catch(|| commands.iter().find_map(find)) {
+        Ok(refusal) => refusal,
+        // The commands meet it again when they run, and can then give their keys up.
+        Err(_) if write.store.local.is_only_member => None,
+        Err(damage) => damage.raise(),
+    };
     write.store.undo(depth);
     write.store.changed = had_changed;
     let local = &write.store.local;

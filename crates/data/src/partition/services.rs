@@ -193,6 +193,13 @@ impl Partition {
         self.store.walks.hashing.is_some()
     }
 
+    /// Begins to hash the present state at this replica alone, which reads every value. Damage ends that without a result.
+    #[doc(hidden)]
+    pub fn begin_hashing(&mut self) {
+        self.finished_hash = None;
+        self.store.begin_hashing(self.store.applied_index);
+    }
+
     /// Hashes about `bytes` more of the state as it was at the entry.
     pub fn continue_hashing(&mut self, bytes: usize) {
         let store = &mut self.store;
@@ -203,6 +210,9 @@ impl Partition {
         }
         if records.is_finished() {
             self.finished_hash = Some((*index, records.hash_sum));
+            store.walks.hashing = None;
+        } else if records.walk.cold.damage().is_some() {
+            records.walk.release(&mut store.garbage);
             store.walks.hashing = None;
         }
     }

@@ -10,10 +10,8 @@ use super::feed::{Cause, Operation};
 use super::trackers::Note;
 use super::{FIELDS_PER_KEY, Location, Store};
 use crate::containers::join;
+use crate::disk::damage::SHOWN_KEY_BYTES;
 use crate::key_log::Extent;
-
-/// Messages show this much of a key.
-pub(crate) const SHOWN_KEY_BYTES: usize = 80;
 
 /// The key whose expiry has panicked.
 pub(crate) struct FailedExpiry {

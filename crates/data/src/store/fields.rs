@@ -8,6 +8,7 @@ use super::slot::{Paged, Slot};
 use super::{FIELDS_PER_KEY, Location, Store};
 use crate::containers::join;
 use crate::containment::injected;
+use crate::disk::ReadFailed;
 use crate::events::Class;
 use crate::store::feed::effects::Edit;
 use crate::store::feed::{Cause, Operation};
@@ -39,13 +40,11 @@ impl Store {
                     self.discard(at, &key);
                     1
                 }
-                true if self.load_key(&key).is_err() => return,
-                true => self.expiring(at, &key, |store| {
-                    store.record_expiry(&key, |edit| {
-                        edit.add_many(Operation::DeleteFields, edit.after.expired_fields(now_ms).take(limit))
-                    });
-                    store.expire_fields(at, &key, |hash| hash.remove_expired(now_ms, limit))
-                }),
+                true => match self.or_give_up(&key, |store| store.load_and_expire_fields(at, &key, limit)) {
+                    Some(Ok(removed)) => removed,
+                    Some(Err(_)) => return,
+                    None => 1,
+                },
                 false => {
                     self.expire_key(at, &key);
                     1
@@ -53,6 +52,23 @@ impl Store {
             };
             limit = limit.saturating_sub(removed.max(FIELDS_PER_KEY));
         }
+    }
+
+    /// Removes up to `limit` expired fields of one hash, and returns their number.
+    fn load_and_expire_fields(
+        &mut self,
+        at: Location,
+        key: &[u8],
+        limit: usize,
+    ) -> Result<usize, ReadFailed> {
+        let now_ms = self.now_ms;
+        self.load_key(key)?;
+        Ok(self.expiring(at, key, |store| {
+            store.record_expiry(key, |edit| {
+                edit.add_many(Operation::DeleteFields, edit.after.expired_fields(now_ms).take(limit))
+            });
+            store.expire_fields(at, key, |hash| hash.remove_expired(now_ms, limit))
+        }))
     }
 
     /// About how much of `limit` [`Store::remove_expired_fields`] would use at `at_ms`.

@@ -8,6 +8,7 @@ use crossbeam_utils::atomic::AtomicCell;
 use super::eviction::EvictionPolicy;
 use super::expiry::FailedExpiry;
 use crate::command::bookkeeping::BookkeepingLimit;
+use crate::disk::damage::Damage;
 use crate::events::{EventClasses, KeyEvent};
 use crate::key_log::ChangedKeys;
 use crate::values::string::sketch::Estimates;
@@ -78,6 +79,10 @@ pub(crate) struct Local {
     pub(crate) repeated_index: u64,
     /// It is set from the panic until the state is discarded.
     pub(crate) failed_expiry: Option<Box<FailedExpiry>>,
+    /// The damage behind the error of the latest read that has met some.
+    pub(crate) read_damage: AtomicCell<Option<Box<Damage>>>,
+    /// Whether an entry may [give keys up](super::spill::damage).
+    pub(crate) is_only_member: bool,
     /// The [ranks](super::Location::rank) of the keys that have a [plain expiry](super::expiry).
     pub(crate) plain_expiries: Vec<u64>,
     /// An empty buffer for encoding replies.

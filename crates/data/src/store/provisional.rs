@@ -170,7 +170,9 @@ fn move_keys(write: &mut Write<'_>, moved: Moved<'_>) {
                 write.store.set_deadline(write.store.locate(&key), &key, deadline);
             }
             // A failed read stops the node.
-            if has_fields && write.store.load_key(&key).is_ok() {
+            if has_fields
+                && matches!(write.store.or_give_up(&key, |store| store.load_key(&key)), Some(Ok(())))
+            {
                 move_fields(write, &key, moved);
             }
         }

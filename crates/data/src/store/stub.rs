@@ -7,9 +7,12 @@
 //! A stub answers whatever expiry, eviction and blocked clients ask about a value, so that they need not decode it. Checkpoints hold the
 //! stubs of values on disk, so this is a stored format.
 
+use core::ops::Range;
+
 use bytes::Buf;
 use smallvec::SmallVec;
 
+use crate::disk::damage::Place;
 use crate::values::Kind;
 
 const KIND_MASK: u8 = 0x0f;
@@ -23,6 +26,17 @@ pub(crate) struct Position {
     pub(crate) file: u32,
     pub(crate) offset: u32,
     pub(crate) length: u32,
+}
+
+impl Position {
+    pub(crate) fn place(self) -> Place {
+        Place { file: self.file, offset: self.offset.into() }
+    }
+
+    /// Its bytes in the file.
+    pub(crate) fn range(self) -> Range<u64> {
+        self.offset.into()..u64::from(self.offset) + u64::from(self.length)
+    }
 }
 
 /// Where a stub's value is.

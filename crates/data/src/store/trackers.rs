@@ -137,6 +137,11 @@ impl Trackers {
         }
     }
 
+    /// Has the indexes read a key again.
+    pub fn repeat(&mut self, key: &[u8]) {
+        self.note(key, Note::Written);
+    }
+
     /// Also counts the bytes that defragmentation has copied.
     pub(crate) fn note_with_copy(&mut self, key: &[u8], note: Note, copied_bytes: usize) {
         self.prefixes.each_covering(key, |id| {

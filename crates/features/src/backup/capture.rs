@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use keypact_catalog::Member;
 use keypact_data::backup::put_database;
 use keypact_data::internal::feed::Point;
+use keypact_data::internal::spill::DAMAGED;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::Value;
 use keypact_router::Services;
@@ -332,6 +333,12 @@ impl Capture {
                 );
             }
             Answer::Lost => self.on_lost(cx, group, from),
+            Answer::Damaged(damage) => {
+                let partition = layout::describe(cx.catalog(), group);
+                let advice = "back up again once it is repaired, set or deleted";
+                let text = format!("{partition} on node {}: {damage}; {advice}", from.0);
+                self.reply = Some(Value::error(DAMAGED, text));
+            }
             Answer::Page { keys, is_last } => {
                 self.resume_ns = cx.charge_background(Work::Page(page.len()));
                 self.answer_page(cx, keys, page);

@@ -76,6 +76,8 @@ pub(super) enum Answer {
     },
     /// The partition has provisional deadlines, which a restore would take for passed. They exist from cluster version 5 on.
     AwaitsTime,
+    /// The snapshot needs a damaged value, which the text names. Only a node of cluster version 6 can have one.
+    Damaged(String),
 }
 
 /// Where a snapshot ends in its partition's feed.

@@ -290,6 +290,9 @@ impl Sources {
                 }
                 return;
             }
+            if let Some(damage) = cx.partition(group).and_then(|it| it.walks().export_damage(job)) {
+                return Message::Answer(subject, Answer::Damaged(damage.to_string())).send(cx, from);
+            }
             let page = lease.sources.get_mut(&group).and_then(|source| source.next_page(cx, subject));
             let Some(page) = page else { return lost.send(cx, from) };
             lease.page = (round, page);

@@ -235,6 +235,9 @@ impl Holder {
 
     fn decide(&mut self, cx: &mut Services<'_>, link: &mut Link, ask: &Ask, loaded: &Loaded) -> Reply {
         if let Question::Page { scan, number, count, pattern } = &ask.question {
+            if let Some(damage) = cx.partition(ask.keeper).and_then(|it| it.walks().feed_scan_damage(*scan)) {
+                return Err(Answer::Damaged(damage.to_string()).into());
+            }
             let page = self.scans.page(cx, (*scan, ask.keeper), *number, *count, pattern.as_deref());
             return page
                 .map(|page| (Answer::Page { is_last: page.is_last }, vec![page.changes]))

@@ -156,6 +156,8 @@ pub(super) enum Answer {
     },
     /// The partition serves as many scans as it can. From cluster version 4 on; before, the answer is `NotYet`.
     TooManyScans,
+    /// The scan needs a damaged value, which the text names. Only a node of cluster version 6 can have one.
+    Damaged(String),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

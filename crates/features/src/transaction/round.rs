@@ -141,8 +141,8 @@ impl Start {
     }
 }
 
-fn met_bug() -> Response {
-    Response::Refused(Reply(Panic::REPLY.into()))
+fn refused(error: keypact_resp::ErrorReply) -> Response {
+    Response::Refused(Reply(Value::Error(error)))
 }
 
 /// How an attempt at a round ended.
@@ -159,7 +159,8 @@ impl Round {
         is_fenced: bool,
         partition: &Partition,
     ) -> Result<Trial, Response> {
-        let trial = contain(|| start.into_trial(partition, stamp_ms)).map_err(|_| met_bug())??;
+        let trial =
+            contain(|| start.into_trial(partition, stamp_ms)).map_err(|panic| refused(panic.into()))??;
         if trial.is_valid(stamp_ms) && !is_fenced { Ok(trial) } else { Err(Response::Failed) }
     }
 
@@ -215,7 +216,7 @@ impl Round {
         runner.set_time(self.started_ms);
         let mut evaluation = runner.evaluate(partition, self.seed, &mut core::iter::once(call));
         if partition.is_in_doubt() {
-            return (Ran::Ended(Err(met_bug())), evaluation);
+            return (Ran::Ended(Err(refused(Panic::REPLY))), evaluation);
         }
         let Some(replies) = evaluation.replies.pop().filter(|_| !meter::is_contended()) else {
             trial.close(partition, None);

@@ -102,8 +102,10 @@ pub(super) const METRICS: &[Metric] = &[
     // Scrubs, disk keyspaces and search
     counter("scrub_passes", "Completed checks of all data files", &|r| r.driver.scrubs.passes),
     counter("scrub_bytes", "Bytes that those checks have counted against their rate", &|r| r.driver.scrubs.bytes),
-    gauge("files_damaged", "Damaged files that are not yet replaced", &|r| r.driver.scrubs.damaged.len()),
-    counter("files_repaired", "Damaged files that were replaced", &|r| r.driver.scrubs.repaired),
+    gauge("files_damaged", "Damaged files that are not yet replaced",
+        &|r| r.driver.scrubs.damaged.len() as u64 + r.residency.files.damaged_files),
+    counter("files_repaired", "Damaged files that were replaced",
+        &|r| r.driver.scrubs.repaired + r.residency.files.repaired_files),
     gauge("storage_resident_bytes", "Memory of a disk keyspace's local replicas",
         &|r| by_disk_keyspace(r, |it| it.resident_bytes)).info("storage_resident_bytes"),
     gauge("storage_stored_bytes", "Their data, in memory or on disk",

@@ -58,6 +58,10 @@ impl Samples {
             let is_due = index > 0 && index.is_multiple_of(COMPARED_EVERY) && node.raft(group).is_some();
             if is_due && !self.is_sampled(group, index) {
                 let state = partition.state_hash();
+                // The hash leaves out a value that cannot be read.
+                if partition.storage().may_have_damage() {
+                    continue;
+                }
                 self.add(Sample { group, index, state });
                 self.digest.add(state);
             }

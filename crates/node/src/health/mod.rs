@@ -12,6 +12,7 @@ mod causes;
 mod certificates;
 mod clock;
 mod condition;
+mod damage;
 mod doubts;
 mod hosts;
 mod imports;

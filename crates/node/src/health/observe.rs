@@ -177,6 +177,7 @@ impl Observer {
         reports.extend(pass.after.imports.stopped(context.now_ns));
         reports.extend(self.clock.observe(node, context));
         reports.extend(super::doubts::observe(node, context));
+        reports.extend(super::damage::observe(node));
         let mut tools = self.followers.observe(&readers, &shared.catalog, context.now_ns);
         tools.extend(
             pass.after.imports.has_suspended_expiry(context.now_ns).then_some(ToolFault::ExpirySuspended),

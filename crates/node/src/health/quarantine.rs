@@ -31,6 +31,7 @@ pub(super) fn outage(snapshot: &Snapshot, partition: &PartitionLayout) -> Option
     // A replica that cannot reload has tried the entry only once, so the others know better.
     let entry = entries.min_by_key(|entry| entry.reload_error.is_some())?;
     let case = match entry.can_be_refused && entry.reload_error.is_none() {
+        _ if entry.is_at_damage() => Case::StoppedAtDamage,
         true if entry.is_in_expiry() => Case::StoppedAtExpiry,
         true => Case::StoppedAtWrite,
         false => Case::StoppedUntilRestart,
@@ -42,8 +43,11 @@ pub(super) fn outage(snapshot: &Snapshot, partition: &PartitionLayout) -> Option
 /// The replicas that the partition continues without.
 pub(super) fn left_behind(snapshot: &Snapshot, partition: &PartitionLayout) -> Vec<Verdict> {
     let verdict = |(node, entry): (u64, &StoppedEntry)| {
-        let case =
-            if entry.reload_error.is_some() { Case::ReplicaCannotReload } else { Case::ReplicaStopped };
+        let case = match entry.reload_error {
+            _ if entry.is_at_damage() => Case::ReplicaStoppedAtDamage,
+            Some(_) => Case::ReplicaCannotReload,
+            None => Case::ReplicaStopped,
+        };
         Verdict::at(node, case, describe(entry))
     };
     stops(snapshot, partition).map(verdict).collect()

@@ -12,9 +12,10 @@ use keypact_catalog::CATALOG;
 use keypact_catalog::Feature;
 use keypact_catalog::Refusals;
 use keypact_data::Partition;
+use keypact_data::internal::quarantine::discard_state;
 use keypact_log::{CheckpointMeta, Position, Tail};
 use keypact_protocol::{GroupId, Lsn};
-use keypact_replica::{Label, Marks, decode_hints, empty_partition};
+use keypact_replica::{Label, Marks, ReplayError, decode_hints, empty_partition};
 use keypact_support::plant::NodeBug;
 
 use super::{GroupRecovery, NodeRecovery, StartError, spilling};
@@ -144,7 +145,11 @@ impl NodeRecovery {
         let recovery = self.groups.entry(group).or_default();
         let is_hinted = recovery.relies_on_hint;
         let GroupRecovery {
-            protocol: Some(protocol), partition: Some(partition), marks: Some(marks), ..
+            protocol: Some(protocol),
+            partition: Some(partition),
+            marks: Some(marks),
+            damage,
+            ..
         } = recovery
         else {
             return Err(StartError::Record { lsn, what: format!("{group} has no state for its entries") });
@@ -160,16 +165,21 @@ impl NodeRecovery {
         };
         let tail = protocol.recovering().tail().expect("a group with a partition has a log");
         let skipped = tail.slot(index).filter(|_| is_hinted && NodeBug::HintSkipsEntry.is_planted());
-        marks
-            .recover(
-                index - u64::from(skipped.is_some()),
-                tail,
-                &Refusals::of(self.described.tables(), group),
-                partition,
-                &after_entry,
-            )
-            .map_err(|what| StartError::Record { lsn, what })?;
-        skipped.into_iter().for_each(|slot| partition.skip(index, slot.entry.header().stamp_ms));
+        if damage.is_none() {
+            let refused = Refusals::of(self.described.tables(), group);
+            match marks.recover(index - u64::from(skipped.is_some()), tail, &refused, partition, &after_entry)
+            {
+                Ok(()) => {
+                    skipped.into_iter().for_each(|slot| partition.skip(index, slot.entry.header().stamp_ms))
+                }
+                Err(ReplayError::Damage(found)) => *damage = Some(found),
+                Err(ReplayError::Other(what)) => return Err(StartError::Record { lsn, what }),
+            }
+        }
+        if damage.is_some() {
+            discard_state(partition, index);
+            partition.reclaim(usize::MAX);
+        }
         marks.on_recovered(protocol.recovering_mut().compact(index, is_hinted), index);
         recount(recovery, &mut self.tail_bytes);
         Ok(())

@@ -106,6 +106,9 @@ fn read_log(
         }
     })?;
     result.map_err(|error| error.to_string())?;
+    if let Some(damage) = recovery.groups.get(&plan.group).and_then(|recovered| recovered.damage.as_ref()) {
+        return Err(damage.to_string());
+    }
     let applied = applied_index(recovery);
     if applied >= plan.base.index {
         return Ok(Vec::new());

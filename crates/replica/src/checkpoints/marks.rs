@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocols::adapter::{PeerProgress, SyncNeed};
 use crate::replica::Core;
-use crate::replica::core::entries::replay_entry;
+use crate::replica::core::entries::{ReplayError, replay_entry};
 
 /// The group of the marks in the write-ahead log. The catalog never allocates this id.
 pub const MARKS: GroupId = GroupId(u32::MAX as u64 - 1);
@@ -139,9 +139,10 @@ impl Marks {
         refused: &Refusals,
         partition: &mut Partition,
         after_entry: &dyn Fn(&mut Partition) -> Result<(), String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ReplayError> {
         let slots = tail.slots_from(partition.applied_index() + 1);
-        let entries = slots.ok_or("the log lacks entries that a mark covers")?.map(|slot| &slot.entry);
+        let slots = slots.ok_or_else(|| String::from("the log lacks entries that a mark covers"))?;
+        let entries = slots.map(|slot| &slot.entry);
         for entry in entries.take_while(|entry| entry.index() <= end_index) {
             let cost_ns = replay_entry(partition, entry, refused)?;
             after_entry(partition)?;

@@ -1,4 +1,4 @@
-//! Stops a replica whose entry has panicked, or whose evaluation could not be undone, and brings its state back.
+//! Stops a replica whose entry has panicked or met a damaged value, or whose evaluation could not be undone, and brings its state back.
 //!
 //! The entry may be half applied, so the partition's state is discarded. The protocol is not in doubt and keeps running. To the other
 //! components the partition is merely [lent](crate::replica::core::loan), and the entry stays first among the deliveries.
@@ -6,8 +6,9 @@
 //! ```text
 //! panic -> reload up to the entry -> apply it again -> panic -> wait -> refused by an operator -> reload -> skip it
 //! failed undo -> reload
+//! damage -> wait, for longer each time -> reload up to the entry -> apply it again
 //! ```
-//! A peer's snapshot also ends the wait. A replica that cannot reload asks the catalog for a new copy in its place.
+//! A peer's snapshot also ends the wait. A replica that cannot reload, or that has met damage, asks the catalog for a new copy in its place.
 //!
 //! Invariant: no reply, checkpoint or snapshot shows a half-applied entry.
 
@@ -15,6 +16,7 @@ use keypact_catalog::{Catalog, EntryId, Feature, Refusal, Refusals};
 use keypact_data::internal::quarantine::{
     describe, discard_state, is_from_client, note_repeated, take_failed_expiry,
 };
+use keypact_data::internal::spill::Damage;
 use keypact_data::{Command, Partition, containment};
 use keypact_log::{Entry, Position};
 use keypact_protocol::{Delivery, GroupId, Lsn, NodeId};
@@ -42,6 +44,11 @@ const REPORTED_FAILURES: u32 = 3;
 const BYTE_NS: u64 = 5;
 /// It precedes the key in the description of a failed expiry.
 const EXPIRY_OF: &str = "the expiry of key ";
+/// It begins the description of an entry that has met damage.
+const NEED_OF: &str = "it needs ";
+/// Such an entry is tried again after this long, in case the disk has recovered. The pause doubles so many times.
+const DAMAGE_RETRY_NS: u64 = 2_000 * MS;
+const DAMAGE_DOUBLINGS_MAX: u32 = 5;
 
 /// The entry at which a replica has stopped. Nodes send it to each other.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -70,6 +77,11 @@ impl StoppedEntry {
     pub fn is_in_expiry(&self) -> bool {
         self.commands.starts_with(EXPIRY_OF)
     }
+
+    /// Whether the entry needs a damaged value. The released encoding has no room for that either.
+    pub fn is_at_damage(&self) -> bool {
+        self.commands.starts_with(NEED_OF)
+    }
 }
 
 /// A panic that has just left the partition in doubt.
@@ -89,6 +101,14 @@ enum Cause {
     InternalEntry,
     /// The undo of an evaluation after the entry.
     Evaluation,
+    /// The entry needs a value that cannot be read.
+    Damage {
+        is_definite: bool,
+    },
+}
+
+fn describe_damage(damage: &Damage) -> (Cause, String) {
+    (Cause::Damage { is_definite: damage.is_definite() }, format!("{NEED_OF}{}", damage.subject()))
 }
 
 impl Failure {
@@ -98,12 +118,14 @@ impl Failure {
         partition: &mut Partition,
         delivery: &Delivery,
         command: Option<&Command>,
+        panic: containment::Panic,
     ) -> Box<Failure> {
-        let (cause, commands) = match (take_failed_expiry(partition), command) {
-            (Some((number, key)), _) => (Cause::Expiry(number), format!("{EXPIRY_OF}{key}")),
-            (None, Some(command)) if is_from_client(command) => (Cause::ClientWrite, describe(command)),
-            (None, Some(command)) => (Cause::InternalEntry, describe(command)),
-            (None, None) => (Cause::InternalEntry, String::from("a tick of the clock")),
+        let (cause, commands) = match (panic.into_damage(), take_failed_expiry(partition), command) {
+            (Some(damage), _, _) => describe_damage(&damage),
+            (None, Some((number, key)), _) => (Cause::Expiry(number), format!("{EXPIRY_OF}{key}")),
+            (None, None, Some(command)) if is_from_client(command) => (Cause::ClientWrite, describe(command)),
+            (None, None, Some(command)) => (Cause::InternalEntry, describe(command)),
+            (None, None, None) => (Cause::InternalEntry, String::from("a tick of the clock")),
         };
         let mut summary = Summary::of(partition);
         summary.applied_index = delivery.index - 1;
@@ -171,11 +193,40 @@ struct Stop {
     capture_at: Option<u64>,
     failed_reloads: u32,
     is_log_damaged: bool,
+    /// The entry needs a value that has stayed unreadable, so another reload is unlikely to help.
+    has_lasting_damage: bool,
     /// The nodes that have reported applying the entry.
     applied_by: SortedSet<NodeId>,
 }
 
 impl Stop {
+    /// Takes the partition away. The stop begins with a reload.
+    fn new(Failure { id, cause, commands, summary }: Failure, core: &mut Core) -> Stop {
+        let expiry = if let Cause::Expiry(key) = cause { Some(key) } else { None };
+        let entry = StoppedEntry {
+            group: core.group.0,
+            id,
+            commands,
+            can_be_refused: false,
+            is_applied_elsewhere: false,
+            reload_error: None,
+            expiry,
+        };
+        Stop {
+            entry,
+            has_remedy: matches!(cause, Cause::ClientWrite | Cause::Expiry(_))
+                && core.refused.covering(id, expiry).is_none(),
+            through: summary.applied_index,
+            phase: Phase::Due(0),
+            placeholder: Some(core.partition.withdraw(summary)),
+            capture_at: None,
+            failed_reloads: 0,
+            is_log_damaged: false,
+            has_lasting_damage: false,
+            applied_by: SortedSet::new(),
+        }
+    }
+
     fn fail_reload(&mut self, reason: String, core: &mut Core, env: &mut Env<'_>) {
         env.log(
             LogLevel::Warn,
@@ -216,6 +267,8 @@ pub struct Quarantine {
     stop: Option<Box<Stop>>,
     /// The entry that has panicked last, and the number of refusals at that time.
     last_failed: Option<(EntryId, usize)>,
+    /// How often it has failed again since.
+    repeats: u32,
 }
 
 impl Quarantine {
@@ -228,43 +281,43 @@ impl Quarantine {
         checkpoints: &mut Checkpoints,
         env: &mut Env<'_>,
     ) {
-        let Failure { id, cause, commands, summary } = failure;
-        let expiry = if let Cause::Expiry(key) = cause { Some(key) } else { None };
-        let entry = StoppedEntry {
-            group: core.group.0,
-            id,
-            commands,
-            can_be_refused: false,
-            is_applied_elsewhere: false,
-            reload_error: None,
-            expiry,
-        };
+        let cause = failure.cause;
         // A refusal earns another attempt, also if it has arrived while a job had the entry.
-        let attempt = (id, core.refused.len());
-        let is_lasting = cause != Cause::Evaluation && self.last_failed.replace(attempt) == Some(attempt);
+        let attempt = (failure.id, core.refused.len());
+        let is_repeat = cause != Cause::Evaluation && self.last_failed.replace(attempt) == Some(attempt);
+        self.repeats = if is_repeat { self.repeats + 1 } else { 0 };
+        let mut stop = Box::new(Stop::new(failure, core));
+        stop.capture_at = checkpoints.lose_capture();
         let consequence = match cause {
-            Cause::Evaluation => "and could not be undone; the replica reloads",
-            _ if is_lasting => "again; the replica stops",
-            _ => "once; the replica reloads and tries again",
+            Cause::Evaluation => "met a bug and could not be undone; the replica reloads",
+            Cause::Damage { is_definite } if is_definite || is_repeat => {
+                let pause_ns = DAMAGE_RETRY_NS << self.repeats.min(DAMAGE_DOUBLINGS_MAX);
+                stop.phase = Phase::Due(env.now_ns() + pause_ns);
+                stop.has_lasting_damage = true;
+                "met damage; the replica stops"
+            }
+            Cause::Damage { .. } => "met an error of the disk; the replica reloads and tries again",
+            _ if is_repeat => {
+                stop.phase = Phase::Waiting;
+                "met a bug again; the replica stops"
+            }
+            _ => "met a bug once; the replica reloads and tries again",
         };
-        let message = format!("entry {} ({}) met a bug {consequence}", entry.name(), entry.commands);
+        let message = format!("entry {} ({}) {consequence}", stop.entry.name(), stop.entry.commands);
         env.log(LogLevel::Error, "quarantine", Some(core.group), message);
-        self.stop = Some(Box::new(Stop {
-            entry,
-            has_remedy: matches!(cause, Cause::ClientWrite | Cause::Expiry(_))
-                && core.refused.covering(id, expiry).is_none(),
-            through: summary.applied_index,
-            phase: if is_lasting { Phase::Waiting } else { Phase::Due(0) },
-            placeholder: Some(core.partition.withdraw(summary)),
-            capture_at: checkpoints.lose_capture(),
-            failed_reloads: 0,
-            is_log_damaged: false,
-            applied_by: SortedSet::new(),
-        }));
+        self.stop = Some(stop);
         self.follow_version(&env.shared.catalog);
         env.shared.stopped.insert(core.group);
         // The commands of a burst assume that the partition stays.
         env.shared.burst.end();
+    }
+
+    /// The same for a replica that recovery could not bring up to its applied index. The caller must add it to the stopped ones.
+    pub(crate) fn begin_after_recovery(&mut self, damage: &Damage, core: &mut Core) {
+        let summary = core.partition.summary().expect("only a partition has values");
+        let (cause, commands) = describe_damage(damage);
+        let failure = Failure { id: EntryId::unknown_at(summary.applied_index), cause, commands, summary };
+        self.stop = Some(Box::new(Stop { has_lasting_damage: true, ..Stop::new(failure, core) }));
     }
 
     /// The entry at which the replica has stopped, if only for a reload.
@@ -276,7 +329,8 @@ impl Quarantine {
     #[inline]
     pub fn lasting(&self) -> Option<&StoppedEntry> {
         let stop = self.stop.as_ref()?;
-        (matches!(stop.phase, Phase::Waiting) || stop.entry.reload_error.is_some()).then_some(&stop.entry)
+        let is_waiting = matches!(stop.phase, Phase::Waiting) || stop.has_lasting_damage;
+        (is_waiting || stop.entry.reload_error.is_some()).then_some(&stop.entry)
     }
 
     /// Whether a command fails at once. If it waited, so would its connection's commands for other partitions.
@@ -284,6 +338,16 @@ impl Quarantine {
     pub(crate) fn turns_away(&self, command: &Command) -> bool {
         // The first copy of a resent write may be in the log.
         self.lasting().is_some() && is_from_client(command) && !is_resent_write(command)
+    }
+
+    /// The reply to such a command.
+    pub(crate) fn refusal(&self) -> Value {
+        let is_at_damage = self.entry().is_some_and(StoppedEntry::is_at_damage);
+        let cause = if is_at_damage { "a damaged value" } else { "a bug" };
+        let text = format!(
+            "STOPPED {cause} has stopped this partition, as `keypact status` explains; nothing was applied"
+        );
+        Value::error("CLUSTERDOWN", text)
     }
 
     /// Whether the replica is stopped and no job is reloading it, so that a peer's snapshot can take the state's place.
@@ -327,6 +391,7 @@ impl Quarantine {
     pub fn rescuers(&self) -> Option<&SortedSet<NodeId>> {
         let stop = self.stop.as_ref()?;
         let is_stranded = stop.entry.reload_error.is_some()
+            || stop.has_lasting_damage
             || (stop.is_log_damaged && matches!(stop.phase, Phase::Waiting));
         is_stranded.then_some(&stop.applied_by)
     }
@@ -420,12 +485,4 @@ impl Quarantine {
         loan.is_reported = core::mem::take(&mut core.is_left_behind);
         loan
     }
-}
-
-/// The reply to a command that is [turned away](Quarantine::turns_away).
-pub(crate) fn stopped() -> Value {
-    Value::error(
-        "CLUSTERDOWN",
-        "STOPPED a bug has stopped this partition, as `keypact status` explains; nothing was applied",
-    )
 }

@@ -7,6 +7,7 @@
 
 use keypact_catalog::CATALOG;
 use keypact_data::internal::account::Purpose;
+use keypact_data::internal::spill::Damage;
 use keypact_data::{Command, Partition};
 use keypact_protocol::Bug;
 use keypact_shared::api::job::JobId;
@@ -147,6 +148,11 @@ impl Replica {
         if let Some(failure) = Failure::of_evaluation(&mut self.core) {
             self.stop_at_panic(*failure, env);
         }
+    }
+
+    /// Stops a new replica whose recovery has met damage. Its partition must be a placeholder for the state that the protocol expects.
+    pub fn stop_at_recovered_damage(&mut self, damage: &Damage) {
+        self.quarantine.begin_after_recovery(damage, &mut self.core);
     }
 
     #[cold]

@@ -18,7 +18,6 @@ use super::admission::{Candidate, Reason};
 
 use super::{Freshness, Replica};
 use crate::changes::tracking::Client;
-use crate::health::quarantine;
 use crate::protocols::adapter::Step;
 
 use crate::requests::reads::is_incremental;
@@ -75,7 +74,7 @@ impl Replica {
         self.monitor.count_operation();
         let group = self.core.group;
         if self.quarantine.turns_away(&command) {
-            let ending = Ending::Reply(quarantine::stopped(), None);
+            let ending = Ending::Reply(self.quarantine.refusal(), None);
             return env.shared.completions.push_back(Completion { group, ticket, ending });
         }
         if Reason::ClaimedPrefix.applies(self, Candidate::new(client.1, &command, env), env.shared) {

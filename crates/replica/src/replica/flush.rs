@@ -56,6 +56,9 @@ impl Replica {
             self.flush_indexes(env);
         }
 
+        // This may propose an entry, or begin a hash, whose timer the maintenance sets.
+        let has_reviewed = self.residency.is_on_disk() && self.review_damage(env);
+
         // Maintenance spares the locks that were just granted, and waits until a new leader has recovered those of its predecessor.
         let has_proposed = self.maintain(env);
         // Readers get all that was delivered above. Shipping trims their backlog, which the usage includes, so it comes before that.
@@ -70,6 +73,7 @@ impl Replica {
         self.start_job(env);
         has_proposed
             || has_resumed
+            || has_reviewed
             || self.executor.scripts.has_due_work(&self.core, &self.executor.reads, env)
     }
 
@@ -168,6 +172,16 @@ impl Replica {
         let has_passed_locks = self.locks.advance(&self.core, self.executor.scripts.held_writes(), env);
         let has_passed_fence = self.ownership.advance(&self.core, self.executor.reads.has_listings(), env);
         has_passed_locks || has_passed_fence
+    }
+
+    /// Returns whether a review was due.
+    #[inline(never)]
+    fn review_damage(&mut self, env: &mut Env<'_>) -> bool {
+        let is_due = self.damage.is_review_due(&self.core, env);
+        if is_due && self.damage.review(self.storage.checkpoints.is_in_progress(), &mut self.core, env) {
+            self.rewrite_checkpoint(env);
+        }
+        is_due
     }
 
     #[inline(never)]

@@ -55,7 +55,7 @@ use crate::checkpoints::storage::ReplicaStorage;
 use crate::executor::CommandExecutor;
 use crate::health::monitor::Monitor;
 use crate::health::report::ReplicaReport;
-use crate::health::{monitor, quarantine};
+use crate::health::{damage, monitor, quarantine};
 use crate::maintenance;
 use crate::maintenance::Maintenance;
 use crate::memory::eviction::Evictions;
@@ -127,6 +127,7 @@ pub struct Replica {
     pub change_feed: ChangeFeed,
     pub storage: ReplicaStorage,
     pub quarantine: quarantine::Quarantine,
+    pub damage: damage::DamageWatch,
     pub(crate) account: Account,
     pub evictions: Evictions,
     pub residency: residency::Residency,
@@ -160,6 +161,7 @@ impl Replica {
             change_feed: ChangeFeed::default(),
             storage: ReplicaStorage::new(marks),
             quarantine: quarantine::Quarantine::default(),
+            damage: damage::DamageWatch::default(),
             account: Account::default(),
             evictions: Evictions::new(group),
             residency: residency::Residency::default(),
@@ -190,6 +192,8 @@ impl Replica {
             let descriptor = descriptor.clone();
             self.staleness.follow(&descriptor, self.core.is_reader());
             self.shipping.follow(&descriptor, &self.core);
+            let is_only_member = descriptor.replicas.len() == 1 && !self.core.is_reader();
+            self.core.partition.adjust(move |partition| partition.spiller().set_only_member(is_only_member));
             self.drive(env, |adapter, fx| adapter.reconfigure(&descriptor, fx));
             self.core.descriptor = Some(descriptor);
         }

@@ -74,6 +74,7 @@ impl Replica {
         if !self.storage.checkpoints.is_writing() {
             return;
         }
+        self.damage.on_checkpointed();
         if let Some(meta) = self.storage.checkpoints.finish(&mut self.core, env) {
             // A checkpoint that overtakes a batch is small, so its snapshot is cheap, unless the peer must then rebuild indexes.
             if self.executor.searches.has_indexes() {

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 
 use keypact_data::internal::Detached;
 use keypact_data::internal::account::{Purpose, meter, refusal};
-use keypact_data::internal::spill::{EmptyTable, Loaded};
+use keypact_data::internal::spill::{DAMAGED, EmptyTable, Loaded};
 use keypact_data::{Command, ListingId, entry, is_listing};
 use keypact_protocol::{Bug, RequestId};
 use keypact_resp::Value;
@@ -26,6 +26,7 @@ use keypact_shared::env::Env;
 use keypact_shared::env::completion::{Ending, Ticket};
 use keypact_shared::jobs::{Claim, Lane, Output, Owner};
 use keypact_shared::wire::Token;
+use keypact_support::plant::NodeBug;
 use keypact_support::sorted::{SortedMap, SortedSet};
 use keypact_support::units::MS;
 
@@ -90,6 +91,10 @@ struct DetachedResult {
 }
 
 pub(crate) fn ending_of(command: Command, value: Value) -> Ending {
+    let is_damaged = || matches!(&value, Value::Error(error) if error.code == DAMAGED);
+    if NodeBug::DamagedValueMissing.is_planted() && is_damaged() {
+        return Ending::Reply(Value::Null, None);
+    }
     match entry::is_wrong_partition(&value) {
         true => Ending::WrongPartition(Box::new(command)),
         false => Ending::Reply(value, None),

@@ -51,9 +51,12 @@ pub(crate) fn may_exceed_limits(write: &Command, core: &Core, shared: &Shared) -
 }
 
 /// Whether it may need much of what is on disk. That includes a `RENAME` of such data, so later writes wait until they can be judged.
+///
+/// A write also counts if its values are still on disk although it has waited for them, and damage may be the reason.
 #[inline]
 fn may_load_much(write: &Command, core: &Core) -> bool {
     let storage = core.partition().map(|partition| partition.storage());
-    let needs = storage.filter(|storage| storage.has_cold_values()).map(|storage| storage.needs(write));
-    needs.is_some_and(|needs| needs.is_unbounded() || needs.bytes() > LOAD_BYTES_MAX)
+    let Some(storage) = storage.filter(|storage| storage.has_cold_values()) else { return false };
+    let needs = storage.needs(write);
+    needs.is_unbounded() || needs.bytes() > LOAD_BYTES_MAX || (storage.may_have_damage() && !needs.is_empty())
 }

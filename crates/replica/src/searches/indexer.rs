@@ -78,6 +78,8 @@ pub(super) struct Indexer {
     has_backlog: bool,
     unscanned_keys: u64,
     failures: u64,
+    /// When the documents whose values were damaged are tried again.
+    damage_retry_ns: u64,
     /// The size of the partition when no key last waited for an update.
     indexed_data_bytes: u64,
     /// The index after its last update, and the removals that its backlog had counted at the last flush.
@@ -103,6 +105,7 @@ impl Indexer {
             has_backlog: false,
             unscanned_keys: 0,
             failures: 0,
+            damage_retry_ns: 0,
             indexed_data_bytes: 0,
             footprint: Footprint::default(),
             removals: 0,
@@ -269,6 +272,9 @@ impl Indexer {
         let timer = TimerKey::Replica(core.group, ReplicaTimer::Background);
         let partition = core.partition_mut()?;
         self.replace_tracker(partition);
+        if self.failures > 0 {
+            self.retry_damaged(partition, env.now_ns());
+        }
         if let Some(at_ns) = self.take_update(partition, env) {
             env.shared.timers.set_no_later(timer, at_ns);
         }
@@ -299,6 +305,19 @@ impl Indexer {
             self.end_waiting(|_| Ending::Reply(error.clone(), None), requests, env);
         }
         Some(unindexed_keys)
+    }
+
+    /// An error of the disk may have gone away, and queries fail until the index has read those documents.
+    #[cold]
+    fn retry_damaged(&mut self, partition: &mut Partition, now_ns: u64) {
+        const RETRY_NS: u64 = 1_000 * MS;
+        const RETRIED_KEYS_MAX: usize = 1_024;
+        if let IndexState::Here(index) = &self.index
+            && now_ns >= self.damage_retry_ns
+        {
+            self.damage_retry_ns = now_ns + RETRY_NS;
+            index.damaged_keys().take(RETRIED_KEYS_MAX).for_each(|key| partition.trackers().repeat(key));
+        }
     }
 
     /// How much the partition has grown since no key waited for an update.

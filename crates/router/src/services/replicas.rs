@@ -7,8 +7,8 @@ use keypact_coordination::raft::{self, Body, ChangeRefusal, Raft};
 use keypact_data::{Command, Partition};
 use keypact_protocol::{Draft, GroupId, Incarnation, NodeId};
 use keypact_replica::{
-    ChangeFeed, Core, LockQueue, Misses, Ownership, Quarantine, Replica, ReplicaReport, Snapshots, Step,
-    StoppedEntry, View, draft,
+    ChangeFeed, Core, LockQueue, Misses, Ownership, Quarantine, Replica, ReplicaReport, Snapshots, Soundness,
+    Step, StoppedEntry, View, draft,
 };
 use keypact_shared::env::notices::{Notice, Outcome};
 
@@ -89,6 +89,45 @@ impl Services<'_> {
         {
             nodes.retain(|node| *node == own || self.env.shared.peers.is_alive(*node));
             replica.yield_role(&nodes, &mut self.env);
+        }
+    }
+
+    /// Has the replicas of disk keyspaces look at what is known about damage. Returns those that only their peers can repair.
+    pub fn follow_damage(&mut self) -> Vec<GroupId> {
+        let shared = &*self.env.shared;
+        let replicas = || shared.spills.groups.iter().filter_map(|group| self.local(*group));
+        let has_damage = shared.options.spill_area.as_ref().is_some_and(|area| area.has_damage());
+        let is_damaged = |replica: &&Replica| match replica.quarantine.entry() {
+            // Damage may be why a replica cannot reload.
+            Some(entry) => replica.quarantine.rescuers().is_some() && (has_damage || entry.is_at_damage()),
+            None => !replica.damage.values().is_empty(),
+        };
+        let damaged = replicas().filter(is_damaged).map(Replica::group).collect();
+        let active: Vec<GroupId> =
+            replicas().filter(|replica| replica.damage.is_active(shared)).map(Replica::group).collect();
+        for group in active {
+            self.activate(group);
+        }
+        damaged
+    }
+
+    /// See [`keypact_replica::DamageWatch::soundness`].
+    pub fn soundness(&mut self, group: GroupId, needs_proof: bool) -> Option<Soundness> {
+        let now_ns = self.now_ns();
+        Some(self.plane.groups.get_mut(group)?.damage.soundness(needs_proof, now_ns))
+    }
+
+    /// Has a replica that still votes leave its role to one of `substitutes`. Call it repeatedly, until [`Services::resume_role`].
+    pub fn yield_role(&mut self, group: GroupId, mut substitutes: Vec<NodeId>) {
+        substitutes.push(self.id());
+        if let Some(replica) = self.plane.groups.activate(group, self.env.shared) {
+            replica.yield_role(&substitutes, &mut self.env);
+        }
+    }
+
+    pub fn resume_role(&mut self, group: GroupId) {
+        if let Some(replica) = self.plane.groups.activate(group, self.env.shared) {
+            replica.resume_role(&mut self.env);
         }
     }
 

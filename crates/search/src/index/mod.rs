@@ -18,7 +18,7 @@ use keypact_data::internal::account::{self, Purpose};
 use keypact_data::internal::containers::{Item, Joined, Tree, join};
 use keypact_data::internal::handlers::{error, require};
 use keypact_data::internal::indexing::{Change, Schema, Update};
-use keypact_data::internal::spill::PinnedFiles;
+use keypact_data::internal::spill::{DAMAGED, PinnedFiles};
 use keypact_data::internal::values::{Kind, Slot};
 
 use self::column::Column;
@@ -218,7 +218,9 @@ impl Index {
                 scratch,
             )
         })
-        .unwrap_or(Err(error(PANICKED)))?;
+        .unwrap_or_else(|panic| {
+            Err(panic.into_damage().map_or_else(|| error(PANICKED), |it| it.of_key(slot.key()).reply()))
+        })?;
         require(self.excluded.get(slot.key()).is_none_or(|hash| *hash != hash_of(&document)), PANICKED)?;
         Ok((Arc::new(document), vectors))
     }
@@ -258,6 +260,11 @@ impl Index {
         self.contents.failures.len() as u64
     }
 
+    /// The keys among those whose values it could not read.
+    pub fn damaged_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.contents.damaged.iter().map(|(key, _)| key)
+    }
+
     /// About the memory that it takes besides the partition's.
     pub fn memory_bytes(&self) -> u64 {
         self.contents.sizes().iter().sum::<usize>() as u64
@@ -277,6 +284,8 @@ pub(crate) struct Contents {
     pub(crate) codes: BTreeMap<usize, Codes>,
     /// The keys that could not be indexed, with the reasons.
     pub(crate) failures: Tree,
+    /// Those of them whose values are damaged, with their errors. A query would not be complete without them.
+    pub(crate) damaged: Tree,
     /// The sum of the documents' lengths.
     pub(crate) length: u64,
     document_bytes: usize,
@@ -316,6 +325,7 @@ impl Contents {
             vectors: Vec::new(),
             codes: BTreeMap::new(),
             failures: Tree::default(),
+            damaged: Tree::default(),
             length: 0,
             document_bytes: 0,
             vector_bytes: 0,
@@ -352,7 +362,10 @@ impl Contents {
                 + size_of_val(&self.vectors[..])
                 + self.vectors.iter().map(Column::memory_bytes).sum::<usize>(),
             self.document_bytes + self.documents.memory_bytes(),
-            self.ids.memory_bytes() + self.unused_ids.memory_bytes() + self.failures.memory_bytes(),
+            self.ids.memory_bytes()
+                + self.unused_ids.memory_bytes()
+                + self.failures.memory_bytes()
+                + self.damaged.memory_bytes(),
         ]
     }
 
@@ -389,7 +402,7 @@ impl Contents {
     fn put(&mut self, key: &[u8], likely_id: Option<u32>, extracted: Extracted) -> Option<Arc<Document>> {
         match extracted {
             Ok((document, vectors)) => {
-                self.failures.delete(key);
+                self.forget_failure(key);
                 let has_key = |id: &u32| self.documents.get(*id).is_some_and(|old| old.slot.key() == key);
                 let id = likely_id.filter(has_key).unwrap_or_else(|| self.find_or_add(key));
                 self.replace(id, Some(document), vectors)
@@ -398,8 +411,18 @@ impl Contents {
             Err(error) => {
                 let old = self.remove(key);
                 self.failures.put(key, error.message.as_bytes());
+                if error.code == DAMAGED {
+                    self.damaged.put(key, error.message.as_bytes());
+                }
                 old
             }
+        }
+    }
+
+    fn forget_failure(&mut self, key: &[u8]) {
+        if !self.failures.is_empty() {
+            self.failures.delete(key);
+            self.damaged.delete(key);
         }
     }
 
@@ -415,7 +438,7 @@ impl Contents {
     }
 
     fn remove(&mut self, key: &[u8]) -> Option<Arc<Document>> {
-        self.failures.delete(key);
+        self.forget_failure(key);
         let (rank, Some(id)) = self.ids.search(key) else { return None };
         let id = last_u32(id);
         self.ids.remove(rank..rank + 1);

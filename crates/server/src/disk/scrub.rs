@@ -1,14 +1,16 @@
 //! Reads the files of the data directory in the background, and has the node replace those that are damaged.
 //!
 //! A thread verifies one file after another at a limited rate. Once a second, a task reminds the node of each damaged file, until that
-//! is replaced.
+//! is replaced. After each checkpoint, the thread reads some of the values that it refers to. Their replicas see that damage by themselves.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use keypact_storage::scrub::{CONFIRMATION_DELAY, FeedExtents, Findings, LogExtent, Scrub};
+use keypact_data::internal::spill::{SpillArea, ValueScrub};
+use keypact_storage::scrub::{CONFIRMATION_DELAY, FeedExtents, Findings, LogExtent, NeededFile, Scrub};
 use keypact_storage::{FileDisk, RateLimit};
 
 use crate::Options;
@@ -28,6 +30,7 @@ impl Scrubber {
         disk: FileDisk,
         log: Arc<Mutex<LogExtent>>,
         feeds: FeedExtents,
+        area: Option<SpillArea>,
         options: &Options,
     ) -> io::Result<Scrubber> {
         let scrub = Arc::new(Scrub::new(disk, log, feeds));
@@ -44,7 +47,9 @@ impl Scrubber {
                 unpaced_bytes: 0,
                 is_stopped: false,
             };
-            std::thread::Builder::new().name("scrub".to_owned()).spawn(move || worker.run(interval))?;
+            std::thread::Builder::new()
+                .name("scrub".to_owned())
+                .spawn(move || worker.run(interval, area.as_ref()))?;
         }
         Ok(Scrubber { scrub, _stop: sender })
     }
@@ -65,9 +70,10 @@ struct Worker {
 }
 
 impl Worker {
-    /// Recovery has just read every file, so the first pass waits too.
-    fn run(mut self, interval: Duration) {
+    /// Recovery has just read most files, so the first pass waits too.
+    fn run(mut self, interval: Duration, area: Option<&SpillArea>) {
         let scrub = Arc::clone(&self.scrub);
+        let mut values = BTreeMap::<_, ValueScrub>::new();
         while self.pause(interval) {
             scrub.pass(|file| {
                 if self.pace(STEP_BYTES)
@@ -76,6 +82,10 @@ impl Worker {
                     && let Some(error) = scrub.confirm(file, &mut |bytes| self.pace(bytes))
                 {
                     tracing::error!(file = file.name(), ?error, "a file is damaged; replacing it");
+                }
+                if let (NeededFile::Checkpoint(group, id), Some(area)) = (file, area) {
+                    let read = |visit: &mut dyn FnMut(&[u8]) -> bool| scrub.read_checkpoint(group, id, visit);
+                    values.entry(group).or_default().take_turn(area, &mut |bytes| self.pace(bytes), read);
                 }
             });
         }

@@ -52,6 +52,10 @@ impl SpillDisk for Files {
         self.files.keep(files).map_err(|error| error.to_string())
     }
 
+    fn is_shorter(&self, file: u32, length: u64) -> bool {
+        self.files.is_shorter(file, length)
+    }
+
     fn remove(&self, file: u32) {
         let removals = self.removals.get_or_init(|| {
             let ((sender, queue), files) = (channel(), self.files.clone());

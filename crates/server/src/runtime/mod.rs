@@ -169,9 +169,14 @@ fn assemble(
     let (threads, [checkpoint_answers, feed_answers]) =
         spawn_disk_threads(checkpoints, links, folder, disk, &settings)?;
     let (checkpoints, mut feed_files) = threads;
-    let scrubber =
-        disk::scrub::Scrubber::spawn(unlocked_disk, log.extent(), feed_files.extents.clone(), &options)
-            .map_err(system("start the scrub thread"))?;
+    let scrubber = disk::scrub::Scrubber::spawn(
+        unlocked_disk,
+        log.extent(),
+        feed_files.extents.clone(),
+        node.options().spill_area.clone(),
+        &options,
+    )
+    .map_err(system("start the scrub thread"))?;
     let links = Links::new(node.id(), node.roster().nodes(), &settings.limits);
     let (workers, job_results) = Workers::new(&options);
     let io_threads = IoThreads::spawn(options.io_thread_count(), news.clone(), options.release_memory)

@@ -84,6 +84,9 @@ impl Copy {
     }
 
     fn step(&mut self, store: &mut Store, out: &mut Output<'_>) -> Result<(), CopyError> {
+        if let Some(damage) = self.cold.damage() {
+            return Err(CopyError::Unsupported(damage.to_string()));
+        }
         // Waiting until the end of the walk sends each changed key only once, but the changes must not overflow.
         let is_crowded = self.memory_bytes() > limit_bytes(store) / 4;
         let reserved = if is_crowded { out.budget / 2 } else { usize::MAX };
@@ -328,7 +331,8 @@ impl Walks {
         let is_idle =
             |copy: &Copy| copy.transfer.is_none() && copy.unsent.is_none() && copy.deferred.is_empty();
         let awaits_values = |copy: &Copy| is_idle(copy) && copy.cold.is_full() && !copy.cold.has_ready();
-        self.copy.as_ref().is_some_and(|copy| copy.cold.awaits_runs() || awaits_values(copy))
+        let copy = self.copy.as_ref().filter(|copy| copy.cold.damage().is_none());
+        copy.is_some_and(|copy| copy.cold.awaits_runs() || awaits_values(copy))
     }
 }
 

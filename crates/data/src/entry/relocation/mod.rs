@@ -128,6 +128,6 @@ pub struct CopyStatus {
 pub enum CopyError {
     /// The replica no longer knows what has changed. Restart with fresh targets.
     Lost,
-    /// The targets cannot hold a key, which the message names.
+    /// The targets cannot hold a key, or its value is damaged. The message names it.
     Unsupported(String),
 }

@@ -165,8 +165,8 @@ impl Transfer {
                 let trees = difference.trees().clone();
                 let mut rest = splice.clone();
                 let has_runs = trees.iter().any(Tree::has_runs);
-                if let Some(sent) =
-                    cold.attempt(has_runs, || send_part(&self.new, *tag, &trees, &mut rest, out))
+                if let Some(sent) = cold
+                    .attempt(self.new.key(), has_runs, || send_part(&self.new, *tag, &trees, &mut rest, out))
                 {
                     *unsent = sent?;
                     *splice = rest;

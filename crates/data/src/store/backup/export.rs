@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::disk::damage::Damage;
 use crate::entry::once;
 use crate::store::contents::Contents;
 use crate::store::garbage::Garbage;
@@ -130,11 +131,17 @@ impl Walks {
         self.exports.iter().any(|export| export.id == id)
     }
 
+    /// The damaged value without which the export cannot end.
+    pub fn export_damage(&self, id: u64) -> Option<&Damage> {
+        self.exports.iter().find(|export| export.id == id)?.records.walk.cold.damage()
+    }
+
     /// Whether the export's next page would be empty because it waits for values from disk.
     pub fn export_awaits_disk(&self, id: u64) -> bool {
-        self.exports.iter().any(|export| {
+        let waits = |export: &Export| {
             export.id == id && export.unsent.is_empty() && !export.is_ahead() && export.records.awaits_disk()
-        })
+        };
+        self.exports.iter().any(waits) && self.export_damage(id).is_none()
     }
 }
 

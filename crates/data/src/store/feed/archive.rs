@@ -109,7 +109,7 @@ pub(crate) fn read_export(view: &View<'_>, arguments: &Arguments) -> Reply {
         log.encode_header(&mut page);
     }
     let header_bytes = page.len();
-    log.copy_into(position, max_bytes, &mut page).ok_or(ReadFailed)?;
+    log.copy_into(position, max_bytes, &mut page).ok_or(ReadFailed::Rebuildable)?;
     let next = match position + (page.len() - header_bytes) as u64 {
         next if next < log.end_position() => Some([group, next]),
         _ => (group != own).then_some([group + 1, 0]),

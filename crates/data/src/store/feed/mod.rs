@@ -290,6 +290,15 @@ impl Store {
         committed
     }
 
+    /// Tells the readers that some changes of this entry cannot be described. A description may have been interrupted.
+    pub(crate) fn break_feed(&mut self) {
+        if self.has_feed() {
+            self.feed.changes = Changes::default();
+            self.feed.is_recording = true;
+            self.restart_feed();
+        }
+    }
+
     /// Drops all records, and makes every cursor invalid.
     fn restart_feed(&mut self) {
         let tag = self.feed.tag();

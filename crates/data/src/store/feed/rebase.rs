@@ -13,8 +13,9 @@ use crate::command::context::Write;
 use crate::command::cost::weights::{KEY, LOADED_BYTE};
 use crate::command::cost::{Estimate, Meter};
 use crate::commands::feed::REBASE_CLOCK;
-use crate::store::BUCKETS;
+use crate::disk::damage;
 use crate::store::slot::{Paged, Slot};
+use crate::store::{BUCKETS, Store};
 use crate::{Command, entry};
 
 /// Like [`entry::rebase_clock`], and records the new time of every deadline and every delivery to a consumer.
@@ -28,6 +29,16 @@ pub(crate) fn apply(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
     if !store.is_recording() {
         return reply;
     }
+    match damage::catch(|| describe_all(store)) {
+        Ok(()) => {}
+        // No peer's feed has these records, so it is enough that the readers see a gap.
+        Err(_) if store.local.is_only_member => store.break_feed(),
+        Err(damage) => damage.raise(),
+    }
+    reply
+}
+
+fn describe_all(store: &mut Store) {
     // Buckets keep their keys in an order that all replicas share.
     for bucket in 0..BUCKETS {
         store.record(|store, out| {
@@ -44,7 +55,6 @@ pub(crate) fn apply(write: &mut Write<'_>, arguments: &Arguments) -> Reply {
             store.end_record();
         }
     }
-    reply
 }
 
 /// No total counts the deadlines of fields or the pending entries, so any byte may belong to one.

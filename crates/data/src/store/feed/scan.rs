@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::effects::Progress;
 use super::record::{Cause, Changes};
+use crate::disk::damage::Damage;
 use crate::store::Store;
 use crate::store::contents::{Contents, is_huge};
 use crate::store::garbage::Garbage;
@@ -131,11 +132,9 @@ impl Scan {
     fn describe_next(&mut self, out: &mut Changes, garbage: &mut Garbage) {
         let Some(slot) = self.queue.last() else { return };
         let before = (self.progress, out.bytes.len(), out.count);
-        match self
-            .walk
-            .cold
-            .attempt(slot.has_runs(), || out.continue_value(slot, &mut self.progress, self.clock_offset_ms))
-        {
+        match self.walk.cold.attempt(slot.key(), slot.has_runs(), || {
+            out.continue_value(slot, &mut self.progress, self.clock_offset_ms)
+        }) {
             Some(false) => {}
             Some(true) => {
                 self.progress = Progress::default();
@@ -166,6 +165,11 @@ impl Walks {
     pub fn feed_scan_awaits_disk(&self, id: u64) -> bool {
         let waits = |scan: &Scan| scan.ahead.is_empty() && !scan.can_step() && !scan.walk.cold.is_empty();
         self.scans.iter().any(|scan| scan.id == id && waits(scan))
+    }
+
+    /// The damaged value without which the scan cannot end.
+    pub fn feed_scan_damage(&self, id: u64) -> Option<&Damage> {
+        self.scans.iter().find(|scan| scan.id == id)?.walk.cold.damage()
     }
 
     /// The number of scans that have not ended.

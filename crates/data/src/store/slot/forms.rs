@@ -89,6 +89,20 @@ impl Slot {
         Slot::new(self.key(), STUB, &[&head, image], None, self.deadline()).in_place_of(self)
     }
 
+    /// The entry of a key that was [given up](crate::store::spill::damage). A collection has one item, since none is empty.
+    pub(crate) fn lost(key: &[u8], kind: Kind, at: Position) -> Slot {
+        let stub = Stub {
+            kind,
+            value_bytes: at.length,
+            items: u32::from(kind != Kind::String),
+            first_field_deadline: None,
+            last_field_deadline: None,
+            may_exceed_gossip: false,
+            body: Body::OnDisk(at),
+        };
+        Slot::new(key, STUB, &[&stub.encode().0], None, None)
+    }
+
     /// Takes over the deadline, the access information and the tag of another form of the same entry.
     pub(crate) fn in_place_of(self, other: &Slot) -> Slot {
         self.set_access(other.access());

@@ -16,6 +16,7 @@ use super::linked::{ITEM_RUNS, STUB};
 use super::records::{HEADER_BYTES, INDEX, ITEMS, Record, STRING, emit_record};
 use super::{CHUNK_HEADER_BYTES, END, END_BYTES, MAGIC_2, MAX_CHUNK_BYTES, META_BYTES};
 use crate::containers::tree::runs::links::{RunLink, split_list};
+use crate::disk::ReadFailed;
 use crate::disk::linked::LinkedFiles;
 use crate::store::slot::Slot;
 use crate::store::spill::{Load, StringReader};
@@ -36,6 +37,12 @@ pub enum ExpandError<E> {
     Malformed,
     /// The value of this key cannot be read from its spill file.
     Unreadable(Bytes),
+}
+
+/// The replica learns of the damage from its note, which needs the key too.
+fn unreadable<E>(failure: ReadFailed, key: &Bytes) -> ExpandError<E> {
+    failure.of_key(key);
+    ExpandError::Unreadable(key.clone())
 }
 
 /// Gives a chunk of the checkpoint by its number, or `None` if there is no such chunk.
@@ -205,7 +212,7 @@ impl Expander {
         let mut rest = &links[..];
         let link = RunLink::take(&mut rest).ok_or(ExpandError::Malformed)?;
         let file = self.files.get(link.file).ok_or(ExpandError::Malformed)?;
-        let items = link.read_items(file).ok_or_else(|| ExpandError::Unreadable(key.clone()))?;
+        let items = link.read_items(file).map_err(|failure| unreadable(failure, &key))?;
         self.emit(Record { tag, key: &key, value: &items, number: rank });
         Ok(Phase::Runs { tag, key, rank: rank + link.items as u64, links: links.slice_ref(rest) })
     }
@@ -273,7 +280,7 @@ impl Expander {
         mut string: Box<(Bytes, StringReader, Xxh3)>,
     ) -> Result<Phase, ExpandError<E>> {
         let (key, reader, hash) = &mut *string;
-        let piece = reader.read(READ_BYTES).map_err(|_| ExpandError::Unreadable(key.clone()))?;
+        let piece = reader.read(READ_BYTES).map_err(|failure| unreadable(failure, key))?;
         hash.update(&piece);
         self.output.push_shared(piece);
         if reader.left_bytes() > 0 {

@@ -19,6 +19,7 @@ mod chunks;
 pub(crate) mod expand;
 pub(crate) mod linked;
 pub(crate) mod records;
+pub(crate) mod scrub;
 pub(crate) mod sections;
 
 use std::collections::VecDeque;

@@ -336,7 +336,7 @@ impl Records {
             };
             // A step that waits for runs is repeated.
             let repeated = Some(offset).filter(|_| !Bug::WalkSkipsRun.is_planted());
-            match self.walk.cold.attempt(slot.has_runs(), step).unwrap_or(repeated) {
+            match self.walk.cold.attempt(slot.key(), slot.has_runs(), step).unwrap_or(repeated) {
                 Some(next) => {
                     self.walk.cold.set_paused(is_large(slot.value_bytes()));
                     self.large.push((slot, next));

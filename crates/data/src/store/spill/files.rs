@@ -27,6 +27,8 @@ pub(crate) struct Files {
     /// The file that the next values are appended to.
     open: Option<u32>,
     pub(super) is_writing: bool,
+    /// The file for the values of the keys that are [given up](super::damage) next.
+    lost: Option<u32>,
     /// The rank at which the search for cold values continues.
     pub(super) hand: u64,
     /// The file that is being compacted, and the rank at which the search for its values continues.
@@ -48,6 +50,7 @@ impl Files {
             entries: BTreeMap::new(),
             open: None,
             is_writing: false,
+            lost: None,
             hand: 0,
             compaction: None,
             blocking_reads: (0, 0),
@@ -107,6 +110,17 @@ impl Files {
         true
     }
 
+    /// Writes a value that cannot be read. It blocks, and returns `None` if the write fails.
+    pub(super) fn append_lost(&mut self, bytes: &[u8]) -> Option<Position> {
+        let earlier = self.lost.take().and_then(|id| self.get(id).cloned());
+        let file = earlier.unwrap_or_else(|| self.area.new_file());
+        file.dedicate_to_lost_values();
+        let offset = u32::try_from(file.append(bytes).ok()?).ok()?;
+        let id = *self.lost.insert(file.id);
+        self.entries.entry(id).or_insert(Entry { file, bytes: 0, first_rank: 0 }).bytes += bytes.len() as u64;
+        Some(Position { file: id, offset, length: bytes.len() as u32 })
+    }
+
     /// Removes the files that the table does not refer to. It takes O(1) time if there are none.
     pub(super) fn take_unused(&mut self, residency: &Residency) -> Vec<Arc<File>> {
         if self.entries.len() == residency.live_bytes.len() {
@@ -123,7 +137,7 @@ impl Files {
     /// Whether over `1 / divisor` of the files' space is unused.
     pub(super) fn is_wasteful(&self, divisor: u64, residency: &Residency) -> bool {
         let total = self.total_bytes();
-        total.saturating_sub(residency.live_bytes.values().sum())
+        total.saturating_sub(residency.live_bytes.values().sum::<u64>() + self.stuck_bytes(residency))
             > (total / divisor).max(self.area.file_bytes_min())
     }
 
@@ -132,20 +146,40 @@ impl Files {
         self.area.has_condemned_files() && self.all().any(|file| file.is_condemned())
     }
 
+    /// The same for a file that a compaction can empty.
+    pub(super) fn has_movable_condemned(&self) -> bool {
+        self.area.has_condemned_files() && self.all().any(|file| file.is_condemned() && !file.has_damage())
+    }
+
+    /// The unused space of the files that no compaction can empty.
+    fn stuck_bytes(&self, residency: &Residency) -> u64 {
+        if !self.area.has_damage() {
+            return 0;
+        }
+        let damaged = self.entries.iter().filter(|(_, entry)| entry.file.has_damage());
+        damaged
+            .map(|(id, entry)| entry.bytes.saturating_sub(*residency.live_bytes.get(id).unwrap_or(&0)))
+            .sum()
+    }
+
     /// Has all files rewritten, and those that only a checkpoint keeps deleted.
     pub(super) fn condemn_all(&self) {
         let others = self.runs.files().chain(self.runs.retired().existing());
         self.all().cloned().chain(others).for_each(|file| file.condemn());
     }
 
-    /// The file to compact, and where to look for its values. A compaction continues until its file is unused.
+    /// The file to compact, and where to look for its values. A compaction continues until its file is unused or damaged.
     pub(super) fn next_compaction(&mut self, residency: &Residency) -> Option<(u32, u64)> {
-        if self.compaction.is_none() && (self.is_wasteful(WASTE_DIVISOR, residency) || self.has_condemned()) {
+        self.compaction.take_if(|(id, _)| self.area.findings().has_file(*id));
+        if self.compaction.is_none()
+            && (self.is_wasteful(WASTE_DIVISOR, residency) || self.has_movable_condemned())
+        {
             let order = |(id, entry): &(&u32, &Entry)| {
                 let used_share = (residency.live_bytes.get(id).unwrap_or(&0) << 10) / entry.bytes.max(1);
                 (!entry.file.is_condemned(), used_share)
             };
-            let (id, entry) = self.entries.iter().min_by_key(order)?;
+            let (id, entry) =
+                self.entries.iter().filter(|(_, entry)| !entry.file.has_damage()).min_by_key(order)?;
             self.open.take_if(|open| open == id);
             self.compaction = Some((*id, entry.first_rank));
         }

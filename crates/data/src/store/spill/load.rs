@@ -13,6 +13,7 @@ use crate::Command;
 use crate::account::meter;
 use crate::command::refusal::{TOO_LARGE, TOO_MANY_RUNS};
 use crate::containers::tree::runs::{HeldRun, Run};
+use crate::disk::damage::{self, Damage};
 use crate::disk::file::{File, ReadFailed};
 use crate::store::eviction::age_ms;
 use crate::store::slot::Slot;
@@ -37,15 +38,21 @@ pub(super) const MISSED_RUN_BYTES: u64 = 32 << 10;
 pub(crate) const UNREADABLE: ErrorReply = ErrorReply::fixed("ERR", "a value cannot be read from disk");
 
 impl From<ReadFailed> for ErrorReply {
-    fn from(_: ReadFailed) -> ErrorReply {
-        UNREADABLE
+    fn from(failure: ReadFailed) -> ErrorReply {
+        match failure {
+            ReadFailed::Rebuildable => UNREADABLE,
+            ReadFailed::Damaged(damage) => damage.reply(),
+        }
     }
 }
+
+/// A stub, with where its value is.
+type Located = (Position, Slot, Arc<File>);
 
 /// Values and runs to be read by a job. It keeps their files.
 #[derive(Default)]
 pub struct Load {
-    stubs: Vec<(Position, Slot, Arc<File>)>,
+    stubs: Vec<Located>,
     /// The runs that a walk needs.
     pub(super) runs: Vec<Arc<Run>>,
     /// They read the runs that commands need into the cache.
@@ -54,11 +61,13 @@ pub struct Load {
     pub(super) id: Option<u64>,
 }
 
-/// The result of a [`Load`]. It is empty if a read has failed.
+/// The result of a [`Load`]. It lacks whatever could not be read.
 #[derive(Default)]
 pub struct Loaded {
     pub(crate) values: Vec<(Position, Slot)>,
     pub(super) runs: Vec<HeldRun>,
+    /// The first damage that it has met.
+    pub(super) damage: Option<Damage>,
     id: Option<u64>,
 }
 
@@ -112,54 +121,111 @@ impl Load {
 
     /// Reads the values and the runs. It blocks.
     pub fn run(mut self) -> Loaded {
-        let runs = self.runs.iter().map(|run| run.hold()).collect();
+        let mut loaded = Loaded { id: self.id, ..Loaded::default() };
+        for run in &self.runs {
+            match damage::catch(|| run.hold()) {
+                Ok(held) => loaded.runs.push(held),
+                Err(damage) => {
+                    // A walk needs only the first run for certain.
+                    loaded.damage = loaded.runs.is_empty().then_some(damage);
+                    break;
+                }
+            }
+        }
         self.rehearsals.drain(..).for_each(Rehearsal::run);
-        self.read().map_or_else(|_| Loaded::default(), |loaded| Loaded { runs, ..loaded })
+        let result = self.read_each(|value| {
+            match value {
+                Ok(value) => loaded.values.push(value),
+                Err(ReadFailed::Damaged(damage)) => _ = loaded.damage.get_or_insert(*damage),
+                Err(failure) => return Err(failure),
+            }
+            Ok(())
+        });
+        result.map_or_else(|_| Loaded::default(), |()| loaded)
     }
 
-    /// Reads the values, and charges the running command for them. It blocks.
+    /// Reads all of the values, and charges the running command for them. It blocks.
     pub(crate) fn read(&self) -> Result<Loaded, ReadFailed> {
+        let mut values = Vec::with_capacity(self.stubs.len());
+        self.read_each(|value| value.map(|value| values.push(value)))?;
+        Ok(Loaded { values, id: self.id, ..Loaded::default() })
+    }
+
+    /// Checks the values without decoding them, and returns how much it has read. It blocks.
+    pub(crate) fn verify(&self) -> u64 {
+        let mut buffer = Vec::new();
+        let mut read_bytes = 0;
+        for neighbours in self.neighbours() {
+            _ = read_images(neighbours, &mut buffer, |_, _, _| Ok(()));
+            read_bytes += buffer.len() as u64;
+        }
+        read_bytes
+    }
+
+    /// Divides the values into those that are read together.
+    fn neighbours(&self) -> impl Iterator<Item = &[Located]> {
+        self.stubs.chunk_by(|(a, ..), (b, ..)| {
+            (a.file, a.offset / READ_BYTES_MAX) == (b.file, b.offset / READ_BYTES_MAX)
+                && b.offset - a.offset - a.length <= GAP_BYTES_MAX
+        })
+    }
+
+    /// Passes each value, or the failure of its read, to `take`, until that fails.
+    fn read_each(
+        &self,
+        mut take: impl FnMut(Result<(Position, Slot), ReadFailed>) -> Result<(), ReadFailed>,
+    ) -> Result<(), ReadFailed> {
         meter::charge(self.value_bytes() as usize);
         // The image of a value may exist beside it while it is decoded.
         meter::require_up_to(self.stubs.iter().map(|(at, ..)| at.length as usize).max().unwrap_or(0));
-        let mut values = Vec::with_capacity(self.stubs.len());
         let mut buffer = Vec::new();
-        let is_near = |a: &Position, b: &Position| {
-            (a.file, a.offset / READ_BYTES_MAX) == (b.file, b.offset / READ_BYTES_MAX)
-                && b.offset - a.offset - a.length <= GAP_BYTES_MAX
-        };
-        for run in self.stubs.chunk_by(|a, b| is_near(&a.0, &b.0)) {
-            if let [(at, stub, file)] = run
+        for neighbours in self.neighbours() {
+            if let [(at, stub, file)] = neighbours
                 && stub.kind() == Kind::String
                 && at.length >= LONG_STRING_BYTES
             {
-                values.push((*at, read_long_string(*at, stub, file)?));
+                let value = read_long_string(*at, stub, file).map_err(|failure| failure.of_key(stub.key()));
+                take(value.map(|value| (*at, value)))?;
                 continue;
             }
-            let ((first, _, file), (last, ..)) = (&run[0], &run[run.len() - 1]);
-            buffer.resize((last.offset + last.length - first.offset) as usize, 0);
-            file.read(first.offset.into(), &mut buffer)?;
-            for (at, stub, _) in run {
-                let stored = &buffer[(at.offset - first.offset) as usize..][..at.length as usize];
-                let image = checked_image(stored, *at, file)?;
-                let mut value = image::decode(stub.key(), stub.kind(), image).in_place_of(stub);
-                assert!(value.value_bytes() == stub.value_bytes(), "a value returns from disk with its size");
-                value.compact();
-                values.push((*at, value));
-            }
+            read_images(neighbours, &mut buffer, |at, stub, image| {
+                take(image.map(|image| (at, decode(stub, image))))
+            })?;
         }
-        Ok(Loaded { values, id: self.id, ..Loaded::default() })
+        Ok(())
     }
+}
+
+fn decode(stub: &Slot, image: &[u8]) -> Slot {
+    let mut value = image::decode(stub.key(), stub.kind(), image).in_place_of(stub);
+    assert!(value.value_bytes() == stub.value_bytes(), "a value returns from disk with its size");
+    value.compact();
+    value
+}
+
+/// Reads neighbouring values, at once if that succeeds. Passes each image, or the failure of its read, to `take`, until that fails.
+fn read_images(
+    neighbours: &[Located],
+    buffer: &mut Vec<u8>,
+    mut take: impl FnMut(Position, &Slot, Result<&[u8], ReadFailed>) -> Result<(), ReadFailed>,
+) -> Result<(), ReadFailed> {
+    let ((first, _, file), (last, ..)) = (&neighbours[0], &neighbours[neighbours.len() - 1]);
+    buffer.resize((last.offset + last.length - first.offset) as usize, 0);
+    let has_all = file.try_read(first.offset.into(), buffer).is_ok();
+    for (at, stub, _) in neighbours {
+        let stored = &mut buffer[(at.offset - first.offset) as usize..][..at.length as usize];
+        let result = if has_all { Ok(()) } else { file.read(at.offset.into(), stored) };
+        let image = result.and_then(|()| checked_image(stored, *at, file));
+        take(*at, stub, image.map_err(|failure| failure.of_key(stub.key())))?;
+    }
+    Ok(())
 }
 
 /// The image that follows its checksum.
 fn checked_image<'a>(stored: &'a [u8], at: Position, file: &File) -> Result<&'a [u8], ReadFailed> {
     let (sum, image) = stored.split_at(CHECKSUM_BYTES);
-    if sum == checksum(at, image) {
-        Ok(image)
-    } else {
-        Err(file.fail(at.offset.into(), "the checksum is wrong"))
-    }
+    file.confirm(at.range(), sum == checksum(at, image))?;
+    Ok(image)
 }
 
 /// Reads a string into the buffer that then holds it, so that it never exists twice.
@@ -217,12 +283,13 @@ impl Store {
         }
     }
 
-    /// An entry of the table with its value. It blocks if that is on disk, where it stays.
+    /// An entry of the table with its value. It blocks if that is on disk, where it stays. Damage unwinds.
     #[inline]
     pub(crate) fn read_through<'a>(&self, slot: &'a Slot) -> Result<Cow<'a, Slot>, ReadFailed> {
         match slot.is_cold() {
             true => {
-                let (_, value) = self.load_of([slot.clone()]).read()?.values.remove(0);
+                let (_, value) =
+                    self.load_of([slot.clone()]).read().map_err(ReadFailed::unless_damage)?.values.remove(0);
                 // Callers keep only one such value at a time.
                 meter::refund(value.value_bytes() as usize);
                 Ok(Cow::Owned(value))
@@ -231,11 +298,11 @@ impl Store {
         }
     }
 
-    /// Brings a key's value into memory. It blocks if that is on disk.
+    /// Brings a key's value into memory. It blocks if that is on disk. Damage unwinds.
     #[inline]
     pub(crate) fn load_key(&mut self, key: &[u8]) -> Result<(), ReadFailed> {
         match self.has_cold().then(|| self.find(key)).flatten().filter(|slot| slot.is_cold()).cloned() {
-            Some(stub) => self.load_now(&[stub]),
+            Some(stub) => self.load_now(&[stub]).map_err(ReadFailed::unless_damage),
             None => Ok(()),
         }
     }
@@ -300,7 +367,12 @@ impl Spiller<'_> {
     pub fn install(&mut self, mut loaded: Loaded) {
         match loaded.id {
             None => self.store.install(loaded.values),
-            Some(id) => self.store.for_each_read_ahead(|queue| queue.receive(id, &mut loaded)),
+            Some(id) => {
+                self.store.for_each_read_ahead(|queue| queue.receive(id, &mut loaded));
+                // A checkpoint reads only what it stores itself, so a restart gets the value from the last one.
+                let snapshot = self.store.walks.snapshot.as_ref();
+                snapshot.and_then(|it| it.records.walk.cold.damage()).inspect(|damage| damage.escalate());
+            }
         }
     }
 

@@ -16,9 +16,11 @@
 //!
 //! Invariant: residency affects no reply and no replicated state.
 //!
-//! Invariant: after a failed read, [`SpillArea::failure`] is set, and the caller must discard whatever the partitions have produced since.
+//! Invariant: a failed read is either [damage](crate::disk::damage), or it sets [`SpillArea::failure`]. The caller must then discard
+//! whatever the partitions have produced since.
 
 pub(crate) mod copy_ahead;
+pub(crate) mod damage;
 pub(crate) mod files;
 mod load;
 mod needs;

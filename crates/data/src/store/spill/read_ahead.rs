@@ -11,6 +11,7 @@ use super::files::Files;
 use super::load::{Load, Loaded};
 use crate::containers::tree::runs::access::{self, Miss};
 use crate::containers::tree::runs::{HeldRun, Run};
+use crate::disk::damage::Damage;
 use crate::disk::file::File;
 use crate::store::Store;
 use crate::store::slot::Slot;
@@ -40,8 +41,11 @@ pub(crate) struct ReadAhead {
     bytes: u64,
     /// The files that the table has given up since the walk began.
     pinned: BTreeMap<u32, Arc<File>>,
-    /// The runs that the walk waits for.
+    /// The runs that the walk waits for, and their key.
     missed: Vec<Arc<Run>>,
+    missed_key: Vec<u8>,
+    /// A value that the walk needs is damaged. It then never finishes, and its owner must end it.
+    damage: Option<Damage>,
     /// The runs of the latest loads, which are kept until the walk has passed them.
     held: VecDeque<Vec<HeldRun>>,
 }
@@ -61,8 +65,12 @@ impl ReadAhead {
         !self.missed.is_empty()
     }
 
+    pub(crate) fn damage(&self) -> Option<&Damage> {
+        self.damage.as_ref()
+    }
+
     /// Takes a step through a value, unless that needs runs from disk. The step must then have had no effect.
-    pub(crate) fn attempt<T>(&mut self, has_runs: bool, step: impl FnOnce() -> T) -> Option<T> {
+    pub(crate) fn attempt<T>(&mut self, key: &[u8], has_runs: bool, step: impl FnOnce() -> T) -> Option<T> {
         if !has_runs {
             return Some(step());
         }
@@ -74,6 +82,7 @@ impl ReadAhead {
             Err(Miss(mut runs)) => {
                 runs.truncate(if self.held.len() > HELD_LOADS { 1 } else { usize::MAX });
                 self.missed = runs;
+                self.missed_key = key.to_vec();
                 None
             }
         }
@@ -133,6 +142,9 @@ impl ReadAhead {
     }
 
     fn plan(&mut self, files: &Files) -> Option<Load> {
+        if self.damage.is_some() {
+            return None;
+        }
         if self.awaits_runs() && self.loading.is_none() {
             let mut load = Load::default();
             load.runs = self.missed.clone();
@@ -157,8 +169,9 @@ impl ReadAhead {
         Some(load)
     }
 
-    pub(super) fn receive(&mut self, id: u64, Loaded { values, runs, .. }: &mut Loaded) {
+    pub(super) fn receive(&mut self, id: u64, Loaded { values, runs, damage, .. }: &mut Loaded) {
         if self.loading.take_if(|awaited| *awaited == id).is_some() {
+            self.damage = damage.take().map(|damage| damage.of_key(&self.missed_key));
             if !runs.is_empty() {
                 self.missed.clear();
                 self.held.push_back(core::mem::take(runs));

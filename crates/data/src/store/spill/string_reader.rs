@@ -38,13 +38,18 @@ impl StringReader {
     pub(crate) fn read(&mut self, max_bytes: usize) -> Result<Bytes, ReadFailed> {
         let head_bytes = if self.read_bytes == 0 { HEAD_BYTES } else { 0 };
         let mut bytes = vec![0; head_bytes + self.left_bytes().min(max_bytes)];
-        self.file.read(u64::from(self.at.offset) + self.read_bytes as u64, &mut bytes)?;
+        self.file.read_part(
+            self.at.range(),
+            u64::from(self.at.offset) + self.read_bytes as u64,
+            &mut bytes,
+        )?;
         self.read_bytes += bytes.len();
         let (stored_checksum, image) = bytes.split_at(head_bytes.min(CHECKSUM_BYTES));
         self.stored_checksum[..stored_checksum.len()].copy_from_slice(stored_checksum);
         self.checksum.update(image);
-        if self.left_bytes() == 0 && self.checksum.digest().to_le_bytes() != self.stored_checksum {
-            return Err(self.file.fail(self.at.offset.into(), "the checksum is wrong"));
+        if self.left_bytes() == 0 {
+            self.file
+                .confirm(self.at.range(), self.checksum.digest().to_le_bytes() == self.stored_checksum)?;
         }
         Ok(Bytes::from(bytes).slice(head_bytes..))
     }

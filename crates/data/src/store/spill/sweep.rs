@@ -195,8 +195,9 @@ impl<'a> Storage<'a> {
     pub fn needs_compaction(&self, is_urgent: bool) -> bool {
         let Some(files) = &self.store.spill else { return false };
         let divisor = if is_urgent { URGENT_WASTE_DIVISOR } else { WASTE_DIVISOR };
-        let has_other_work =
-            || files.compaction.is_some() || files.has_condemned() || files.runs.has_condemned();
+        let has_other_work = || {
+            files.compaction.is_some() || files.has_movable_condemned() || files.runs.has_movable_condemned()
+        };
         (!is_urgent && has_other_work())
             || files.is_wasteful(divisor, &self.store.contents.residency)
             || files.runs.is_wasteful(divisor)
@@ -215,7 +216,7 @@ impl Spiller<'_> {
         self.release_spill_files();
         let store = &mut *self.store;
         let files = store.spill.as_mut().filter(|files| !files.is_writing)?;
-        if files.runs.is_wasteful(WASTE_DIVISOR) || files.runs.has_condemned() {
+        if files.runs.is_wasteful(WASTE_DIVISOR) || files.runs.has_movable_condemned() {
             return Some(Spill::compacting(&files.runs));
         }
         let (file, rank) = files.next_compaction(&store.contents.residency)?;

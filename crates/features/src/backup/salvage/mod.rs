@@ -16,6 +16,7 @@ use keypact_catalog::{
     Refusals, Replication, Update,
 };
 use keypact_data::backup::put_database;
+use keypact_data::internal::spill::catch_damage;
 use keypact_data::{Command, Partition, Place, convergent};
 use keypact_log::{Entry, Kind};
 use keypact_protocol::{GroupId, Incarnation, NodeId};
@@ -297,14 +298,16 @@ impl Log {
             let header = entry.header();
             let bytes = payload(&entry);
             if bytes.is_empty() {
-                self.partition.skip(header.index, header.stamp_ms);
+                catch_damage(|| self.partition.skip(header.index, header.stamp_ms))
+                    .map_err(|it| it.to_string())?;
                 continue;
             }
             let command =
                 Command::decode(bytes).ok().filter(|command| command.spec().place() == Place::Partition);
             let command = command.ok_or_else(|| undecodable(group, &entry))?;
             let command = refused.substitute(EntryId::of_logged(&entry), &command).unwrap_or(command);
-            self.partition.apply(header.index, header.stamp_ms, header.seed, &command);
+            let apply = || self.partition.apply(header.index, header.stamp_ms, header.seed, &command);
+            catch_damage(apply).map_err(|damage| damage.to_string())?;
         }
         Ok(())
     }
@@ -340,9 +343,12 @@ impl Salvaged {
     /// Describes a failed read of a disk keyspace's value in a partition that is still to be read. Check it before each [`Salvaged::read`].
     #[doc(hidden)]
     #[must_use]
-    pub fn failure(&self) -> Option<&str> {
+    pub fn failure(&self) -> Option<String> {
         self.unread.iter().find_map(|(_, source)| match source {
-            Source::Log(partition) => partition.storage().spill_failure(),
+            Source::Log(partition) => {
+                let damage = partition.walks().export_damage(0).map(ToString::to_string);
+                damage.or_else(|| partition.storage().spill_failure().map(str::to_owned))
+            }
             Source::Gossip(_) => None,
         })
     }

@@ -1,6 +1,7 @@
 //! A task's inputs: the leaders' answers and reports, and the results of its jobs.
 
 use bytes::Bytes;
+use keypact_data::internal::spill::DAMAGED;
 use keypact_protocol::{GroupId, NodeId};
 use keypact_resp::ErrorReply;
 use keypact_router::Services;
@@ -117,6 +118,10 @@ impl Task {
                 self.questions.repeat(ask, cx.now_ns())
             }
             (Answer::TooManyScans, _) => return Err(too_many_scans(merge.plan.keyspace_of(index).name())),
+            (Answer::Damaged(damage), _) => {
+                let text = format!("{damage}; scan again once it is repaired, set or deleted");
+                return Err(ErrorReply::new(DAMAGED, text));
+            }
             (_, Question::Page { .. }) => {
                 return Err(gap("the scan has timed out, or its replica has moved to another node"));
             }

@@ -146,6 +146,8 @@ pub(super) struct Stage {
     /// By index, the replications with which keyspaces are created, unless they are left to chance.
     pub(super) first_replications: BTreeMap<usize, Replication>,
     pub(super) loses_disks: bool,
+    /// Whether bits were flipped in the values of disk keyspaces.
+    pub(super) has_damaged_values: bool,
     /// Whether gossip keyspaces have `ACKS 1` although no disk is lost.
     pub(super) has_gossip_acks: bool,
     /// Whether each link keeps the order of its frames, as TCP does.
@@ -330,6 +332,7 @@ impl Stage {
         let mut keyspaces = sites.iter().map(|site| self.keyspace(*site));
         match &*error.code {
             "TRYAGAIN" | "CLUSTERDOWN" => Exemption::Refused.applies(true),
+            "DAMAGED" => Exemption::Refused.applies(self.has_damaged_values),
             "UNCERTAIN" => Exemption::Uncertain.applies(true),
             "LOADING" => Exemption::Restoring.applies(
                 self.conditions.restoring_ns >= Some(sent_ns) && keyspaces.any(|each| each.may_be_restored),
@@ -363,7 +366,7 @@ impl Stage {
                 if !self.explains(error, sites, answer.sent_ns) {
                     return Err(unexpected(reply));
                 }
-                if matches!(&*error.code, "LOADING" | "OOM") {
+                if matches!(&*error.code, "LOADING" | "OOM" | "DAMAGED") {
                     error.code = "TRYAGAIN".into();
                 }
             } else if Exemption::OverlapsReset.applies(!is_intact) {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use keypact_data::internal::spill::{SpillArea, ValueScrub};
 use keypact_protocol::{Context, Lsn, NodeId};
 use keypact_simulator::MILLISECOND_NS;
 use keypact_storage::scrub::{LogExtent, NeededFile, Scrub, SmallFile};
@@ -14,6 +15,7 @@ use keypact_storage::{
 };
 
 use super::repairs::repair_event;
+use super::spill::Thread;
 use super::{Engine, NodeDriver, World};
 use crate::node::disk::NodeDisk;
 
@@ -41,6 +43,13 @@ pub(crate) struct Machine {
     /// The consecutive scrubs that must yet find nothing wrong. To save time, none runs after those.
     pub(crate) passes_due: u32,
     pub(crate) repaired: Vec<NeededFile>,
+    /// As of the last round, whether the other members could rebuild each of its replicas of disk keyspaces.
+    pub(crate) may_lose_values: bool,
+    /// Has all groups write checkpoints in the next round, as the repair of the log does.
+    pub(crate) needs_checkpoints: bool,
+    /// Whether a scrub has found a damaged value.
+    pub(crate) has_found_value: bool,
+    area: Option<SpillArea>,
     pub(crate) is_fenced: bool,
     /// The peers whose latest greeting it has rejected.
     pub(crate) rejected: BTreeSet<NodeId>,
@@ -92,9 +101,17 @@ impl Machine {
             if self.scrub.suspects(file, &mut |_| true) {
                 self.suspects.push(file);
             }
+            // The values of a simulation fit one turn.
+            if let (NeededFile::Checkpoint(group, id), Some(area)) = (file, &self.area) {
+                let read =
+                    |visit: &mut dyn FnMut(&[u8]) -> bool| self.scrub.read_checkpoint(group, id, visit);
+                Thread::Neither.run(|| ValueScrub::default().take_turn(area, &mut |_| true, read));
+            }
         });
+        let has_damaged_value = self.area.as_ref().is_some_and(SpillArea::has_damage);
+        self.has_found_value |= has_damaged_value;
         let damaged = self.scrub.findings().damaged.clone();
-        let is_clean = self.suspects.is_empty() && damaged.is_empty();
+        let is_clean = self.suspects.is_empty() && damaged.is_empty() && !has_damaged_value;
         self.passes_due = if is_clean { self.passes_due - 1 } else { CLEAN_PASSES };
         damaged
     }
@@ -178,6 +195,10 @@ impl Guards {
             provable_end: driver.wal().provable_end(),
             passes_due: CLEAN_PASSES,
             repaired: Vec::new(),
+            may_lose_values: false,
+            needs_checkpoints: false,
+            has_found_value: false,
+            area: driver.node().options().spill_area.clone(),
             is_fenced: false,
             rejected: BTreeSet::new(),
             saved: BTreeMap::new(),
@@ -221,6 +242,14 @@ impl Guards {
                 return;
             }
             own.next_round_ns = context.now_ns + ROUND_NS;
+            let node = driver.node();
+            own.may_lose_values =
+                node.catalog().topology().placed_on(self.id, node.config().incarnation).all(|(group, _)| {
+                    !group.policy.is_on_disk() || group.has_quorum_among(&|member| member != self.id)
+                });
+            if std::mem::take(&mut own.needs_checkpoints) {
+                driver.step(keypact_node::Event::LogDamaged, context);
+            }
             for file in own.run_scrub(driver.world()) {
                 if let NeededFile::Small(file) = file {
                     let world = driver.world_mut();

@@ -118,6 +118,10 @@ impl SpillDisk for Files {
         self.files.keep(files).map_err(|error| error.to_string())
     }
 
+    fn is_shorter(&self, file: u32, length: u64) -> bool {
+        self.files.is_shorter(file, length)
+    }
+
     fn remove(&self, file: u32) {
         self.power.before(Step::Removal);
         // Its first write may not have run.

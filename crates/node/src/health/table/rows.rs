@@ -113,8 +113,9 @@ conditions! {
         }
     }
     PartitionStopped "partition_stopped", Critical, alert after 1 min {
-        meaning: "A write or an expiry has met a bug, and its partition has stopped.",
+        meaning: "A write or an expiry has met a bug or a damaged value, and its partition has stopped.",
         runbook: [
+            Step::advice("If the message names a damaged value, see [damaged values](nodes.md#damaged-values). The other steps are for a bug."),
             Step::advice("Stop the client that sends the command, because each new one stops the partition again."),
             Step::command("Refuse the entry that the message names. Its client gets an error, and no other write is lost.", "keypact keyspace refuse KEYSPACE ENTRY"),
             Step::advice("If that does not print `resumed`, [look up its answer](troubleshooting.md#a-partition-has-stopped)."),
@@ -129,6 +130,11 @@ conditions! {
             problem: "{partition} has stopped at entry {entry}[ ({command})] because of a bug",
             advice: "refuse the entry, which lets that key expire without an event",
             next: Anywhere("keypact keyspace refuse {keyspace} {entry}"),
+        }
+        StoppedAtDamage {
+            problem: "{partition} has stopped at entry {entry}[ ({command})] because of a damaged value",
+            advice: "start its other nodes, or repair the disk; the replica tries again by itself",
+            next: OnHost("journalctl -u keypact -n 50"),
         }
         StoppedUntilRestart {
             problem: "{partition} has stopped at entry {entry}[ ({command})] because of a bug[, and cannot reload ({detail})]",
@@ -335,8 +341,9 @@ conditions! {
         }
     }
     ReplicaStopped "replica_stopped", Degraded, alert after 5 min {
-        meaning: "One replica has met a bug in a write that others have applied.",
+        meaning: "One replica has met a bug or a damaged value in a write that others have applied.",
         runbook: [
+            Step::advice("If the message names a damaged value, see [damaged values](nodes.md#damaged-values). The other steps are for a bug."),
             Step::command("Save the node's log, on its host, and report the bug.", "journalctl -u keypact -n 500"),
             Step::advice("If the message says that it cannot reload, do not restart it. [The cluster rebuilds it](troubleshooting.md#a-replica-cannot-reload)."),
             Step::command("Otherwise restart the node, once the others can do without it.", "keypact node can-stop NODE --wait 600 && systemctl restart keypact"),
@@ -346,6 +353,11 @@ conditions! {
             problem: "{partition} has a replica on node {node} that has stopped at entry {entry}[ ({command})] because of a bug",
             advice: "others have applied it, so restart, upgrade or replace that node",
             next: OnHost("keypact node can-stop {node} --wait 600 && systemctl restart keypact"),
+        }
+        ReplicaStoppedAtDamage {
+            problem: "{partition} has a replica on node {node} that has stopped at entry {entry}[ ({command})] because of a damaged value",
+            advice: "others have applied it, so wait for its rebuild, and check that node's disk",
+            next: Anywhere("keypact status --check"),
         }
         ReplicaCannotReload {
             problem: "{partition} has a replica on node {node} that has stopped at entry {entry}[ ({command})] because of a bug, and cannot reload ({detail})",
@@ -433,6 +445,25 @@ conditions! {
         FileDamaged {
             problem: "node {node} is replacing its damaged file {detail}",
             advice: "do not stop it meanwhile, and check its disk",
+            next: OnHost("journalctl -u keypact -n 50"),
+        }
+    }
+    ValueDamaged "value_damaged", Degraded, alert after 5 min {
+        meaning: "A replica of a disk keyspace cannot read a value.",
+        runbook: [
+            Step::command("If the partition has other replicas, they [rebuild this one](nodes.md#damaged-values). See whether nodes are down, and start them.", "keypact status"),
+            Step::command("Otherwise set the key again, from the application or a backup, or delete it.", "redis-cli -h HOST -p PORT DEL KEY"),
+            READ_LOG,
+            Step::advice("If values are damaged repeatedly, replace the disk, and then [the node](nodes.md#replace-a-failed-node)."),
+        ],
+        ValueDamaged {
+            problem: "{partition} has a damaged value[ of the key '{key}'] on node {node} ({detail})",
+            advice: "wait for the other replicas to rebuild that one, and check its disk",
+            next: Anywhere("keypact status --check"),
+        }
+        OnlyValueDamaged {
+            problem: "{partition} has a damaged value[ of the key '{key}'] on node {node} ({detail})",
+            advice: "no other replica has it, so set or delete the key, and check the disk",
             next: OnHost("journalctl -u keypact -n 50"),
         }
     }

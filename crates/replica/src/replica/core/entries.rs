@@ -8,7 +8,7 @@ use keypact_catalog::{EntryId, Refusals};
 use keypact_data::containment::contain;
 use keypact_data::internal::account::{Account, Purpose};
 use keypact_data::internal::quarantine::note_repeated;
-use keypact_data::internal::spill::{Needs, unless_read_fails};
+use keypact_data::internal::spill::{Damage, Needs, unless_read_fails};
 use keypact_data::internal::stated_bytes;
 use keypact_data::{Command, Partition, Place, entry};
 use keypact_log::{Entry, Kind};
@@ -141,7 +141,7 @@ pub(crate) fn apply(
     command: Option<&Command>,
 ) -> Result<Applied, Box<Failure>> {
     contain(|| execute(partition, delivery, command))
-        .map_err(|_| Failure::of_entry(partition, delivery, command))
+        .map_err(|panic| Failure::of_entry(partition, delivery, command, panic))
 }
 
 #[inline(always)]
@@ -156,8 +156,34 @@ fn execute(partition: &mut Partition, delivery: &Delivery, command: Option<&Comm
     Applied { index, value, has_command: true, misrouted }
 }
 
+/// Why recovery cannot apply an entry. The partition's state must then be discarded.
+pub enum ReplayError {
+    /// The entry needs a damaged value. That concerns only its replica.
+    Damage(Damage),
+    Other(String),
+}
+
+impl From<String> for ReplayError {
+    fn from(reason: String) -> ReplayError {
+        ReplayError::Other(reason)
+    }
+}
+
+impl From<ReplayError> for String {
+    fn from(error: ReplayError) -> String {
+        match error {
+            ReplayError::Damage(damage) => damage.to_string(),
+            ReplayError::Other(reason) => reason,
+        }
+    }
+}
+
 /// Applies an entry during recovery, and returns its estimated cost.
-pub fn replay_entry(partition: &mut Partition, entry: &Entry, refused: &Refusals) -> Result<u64, String> {
+pub fn replay_entry(
+    partition: &mut Partition,
+    entry: &Entry,
+    refused: &Refusals,
+) -> Result<u64, ReplayError> {
     let delivery = &delivery_of(entry);
     let mut command = None;
     decode(delivery, refused, &mut command)?;
@@ -166,7 +192,10 @@ pub fn replay_entry(partition: &mut Partition, entry: &Entry, refused: &Refusals
     refused.prepare(partition);
     unless_read_fails(|| contain(|| execute(partition, delivery, command.as_ref())))
         .ok_or_else(|| partition.storage().spill_failure().unwrap_or_default().to_owned())?
-        .map_err(|_| format!("entry {} met a bug", delivery.index))?;
+        .map_err(|panic| match panic.into_damage() {
+            Some(damage) => ReplayError::Damage(damage),
+            None => ReplayError::Other(format!("entry {} met a bug", delivery.index)),
+        })?;
     if partition.has_discarded() {
         _ = partition.reclaim(usize::MAX);
     }

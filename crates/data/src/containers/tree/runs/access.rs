@@ -14,12 +14,12 @@
 
 use core::any::Any;
 use core::cell::Cell;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use super::Run;
-use crate::containment::Interruption;
-use crate::disk::ReadFailed;
+use crate::disk::{ReadFailed, damage};
+use crate::interruption::{interrupt, reason_of};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mode {
@@ -54,17 +54,7 @@ fn run_in<Reason: Any, T>(mode: Mode, work: impl FnOnce() -> T) -> Result<T, Rea
     let outer = MODE.replace(mode);
     let result = catch_unwind(AssertUnwindSafe(work));
     MODE.set(outer);
-    result.map_err(|payload| match payload.downcast::<Interruption>() {
-        Ok(interruption) if interruption.0.is::<Reason>() => {
-            *interruption.0.downcast().expect("its type was just checked")
-        }
-        Ok(interruption) => resume_unwind(interruption),
-        Err(payload) => resume_unwind(payload),
-    })
-}
-
-fn interrupt(reason: impl Any + Send) -> ! {
-    resume_unwind(Box::new(Interruption(Box::new(reason))))
+    result.map_err(reason_of)
 }
 
 /// Runs an estimator. It misses only if it changes a clone of a tree.
@@ -93,9 +83,10 @@ pub(crate) fn step_walk<T>(work: impl FnOnce() -> T) -> Result<T, Miss> {
 }
 
 /// Runs work that may read runs from disk. Returns `None` if a read has failed, which sets `SpillArea::failure`. The caller must then
-/// discard everything that `work` could change.
+/// discard everything that `work` could change. Damage that `work` does not handle counts as such a failure.
 pub fn unless_read_fails<T>(work: impl FnOnce() -> T) -> Option<T> {
-    run_in::<ReadFailed, T>(mode(), work).ok()
+    let result = run_in::<ReadFailed, _>(mode(), || damage::catch(work)).ok()?;
+    result.inspect_err(damage::Damage::escalate).ok()
 }
 
 /// Whether the thread may wait for the disk.
@@ -113,8 +104,4 @@ pub(super) fn skip(run: &Run) {
 pub(super) fn miss(run: &Arc<Run>, mut following: Vec<Arc<Run>>) -> ! {
     following.insert(0, Arc::clone(run));
     interrupt(Miss(following))
-}
-
-pub(super) fn fail_read() -> ! {
-    interrupt(ReadFailed)
 }

@@ -13,7 +13,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Place, Run, encoding};
 use crate::disk::SpillArea;
-use crate::disk::file::File;
+use crate::disk::damage;
+use crate::disk::file::{File, ReadFailed};
 use crate::disk::linked::RetiredFiles;
 use crate::disk::lock::{Lock, lock};
 
@@ -75,8 +76,8 @@ impl Address {
         &self.segment.file
     }
 
-    /// It blocks, and returns `None` after a failure.
-    pub(super) fn read(&self) -> Option<Bytes> {
+    /// It blocks.
+    pub(super) fn read(&self) -> Result<Bytes, ReadFailed> {
         self.segment.file.read_checked(self.offset, self.length, self.checksum)
     }
 }
@@ -90,6 +91,10 @@ impl Extent {
             live_bytes.fetch_add(length as u64, Relaxed);
         }
         Extent(Address { segment: Arc::clone(segment), offset, length, checksum })
+    }
+
+    pub(super) fn place(&self) -> damage::Place {
+        damage::Place { file: self.0.segment.file.id, offset: self.0.offset }
     }
 
     pub(super) fn address(&self) -> Address {
@@ -114,8 +119,8 @@ struct Batch {
 }
 
 impl Batch {
-    /// Takes runs from a queue until it is full. Returns `None` if a read has failed.
-    fn take_from(queue: &Lock<VecDeque<Weak<Run>>>) -> Option<Batch> {
+    /// Takes runs from a queue until it is full. It ends before one that cannot be read.
+    fn take_from(queue: &Lock<VecDeque<Weak<Run>>>) -> Batch {
         let mut batch = Batch::default();
         while batch.bytes.len() < WRITE_BYTES {
             let Some(next) = lock(queue).pop_front() else { break };
@@ -129,11 +134,15 @@ impl Batch {
                 encoding::encode(&pages, &mut batch.bytes);
             }
             if let Some(address) = address {
-                batch.bytes.extend_from_slice(&address.read()?);
+                let Ok(bytes) = address.read() else {
+                    lock(queue).push_front(next);
+                    break;
+                };
+                batch.bytes.extend_from_slice(&bytes);
             }
             batch.runs.push((run, batch.bytes.len()));
         }
-        Some(batch)
+        batch
     }
 
     fn return_to(self, queue: &Lock<VecDeque<Weak<Run>>>) {
@@ -215,6 +224,28 @@ impl RunFiles {
         self.area.has_condemned_files() && self.files().any(|file| file.is_condemned())
     }
 
+    /// The same for a file that a compaction can empty.
+    pub(crate) fn has_movable_condemned(&self) -> bool {
+        self.area.has_condemned_files() && self.files().any(|file| file.is_condemned() && !file.has_damage())
+    }
+
+    /// Whether a run is at this place. It takes time in proportion to the runs of that file.
+    pub(crate) fn has_run_at(&self, place: damage::Place) -> bool {
+        let listed = lock(&self.totals.segments).get(&place.file).cloned();
+        let Some(segment) = listed.and_then(|segment| segment.upgrade()) else { return false };
+        let runs = lock(&segment.runs).clone();
+        runs.iter().filter_map(Weak::upgrade).any(|run| run.is_at(place))
+    }
+
+    /// The unused space of the files that no compaction can empty.
+    fn stuck_bytes(&self) -> u64 {
+        if !self.area.has_damage() {
+            return 0;
+        }
+        let damaged = self.segments().into_iter().filter(|segment| segment.file.has_damage());
+        damaged.map(|it| it.bytes.load(Relaxed).saturating_sub(it.live_bytes.load(Relaxed))).sum()
+    }
+
     pub(super) fn remove(&self, run: &Run, is_unwritten: bool) {
         self.stub_bytes.fetch_sub(run.stub_bytes(), Relaxed);
         if is_unwritten {
@@ -240,7 +271,7 @@ impl RunFiles {
     /// Whether over `1 / divisor` of the files' space is unused.
     pub(crate) fn is_wasteful(&self, divisor: u64) -> bool {
         let total = self.totals.file_bytes.load(Relaxed);
-        total.saturating_sub(self.totals.live_bytes.load(Relaxed))
+        total.saturating_sub(self.totals.live_bytes.load(Relaxed) + self.stuck_bytes())
             > (total / divisor).max(self.area.file_bytes_min())
     }
 
@@ -254,7 +285,8 @@ impl RunFiles {
             let used_share = (segment.live_bytes.load(Relaxed) << 10) / segment.bytes.load(Relaxed).max(1);
             (!segment.file.is_condemned(), used_share)
         };
-        let Some(sparsest) = self.segments().into_iter().min_by_key(order) else {
+        let Some(sparsest) = self.segments().into_iter().filter(|it| !it.file.has_damage()).min_by_key(order)
+        else {
             return Ok(());
         };
         if open.as_ptr() == Arc::as_ptr(&sparsest) {
@@ -269,9 +301,10 @@ impl RunFiles {
         queue: &Lock<VecDeque<Weak<Run>>>,
         open: &mut Weak<Segment>,
     ) -> Result<bool, String> {
-        let Some(batch) = Batch::take_from(queue).filter(|batch| !batch.runs.is_empty()) else {
+        let batch = Batch::take_from(queue);
+        if batch.runs.is_empty() {
             return Ok(false);
-        };
+        }
         // After a failure, the next write begins another file.
         let segment = self.writable_segment(&core::mem::take(open));
         let offset = match segment.file.append(&batch.bytes) {

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, Bytes};
 
 use super::files::{Extent, Segment};
 use super::keys::KeyList;
@@ -18,7 +18,7 @@ use super::{Place, Run, RunFiles, RunLocation, Usage, encoding};
 use crate::containers::packed;
 use crate::containers::tree::{MAX_CHILDREN, Node, Subtree, Tree};
 use crate::disk::cache::Ticket;
-use crate::disk::file::File;
+use crate::disk::file::{File, ReadFailed};
 use crate::disk::linked::LinkedFiles;
 use crate::disk::lock::{Lock, lock};
 use crate::integer::{put_number, take_number};
@@ -27,7 +27,7 @@ use crate::integer::{put_number, take_number};
 pub(crate) struct RunLink<'a> {
     pub(crate) file: u32,
     offset: u64,
-    length: usize,
+    pub(crate) length: usize,
     checksum: u64,
     pub(crate) items: usize,
     bytes: usize,
@@ -80,9 +80,14 @@ impl<'a> RunLink<'a> {
         })
     }
 
-    /// Reads the run's packed items. It blocks, and returns `None` after a failure.
-    pub(crate) fn read_items(&self, file: &File) -> Option<Vec<u8>> {
-        file.read_checked(self.offset, self.length, self.checksum).map(|bytes| encoding::packed_items(&bytes))
+    /// Reads and checks the run. It blocks.
+    pub(crate) fn read(&self, file: &File) -> Result<Bytes, ReadFailed> {
+        file.read_checked(self.offset, self.length, self.checksum)
+    }
+
+    /// Reads the run's packed items. It blocks.
+    pub(crate) fn read_items(&self, file: &File) -> Result<Vec<u8>, ReadFailed> {
+        self.read(file).map(|bytes| encoding::packed_items(&bytes))
     }
 }
 

@@ -8,6 +8,7 @@ use super::{FIRST_KEY_BYTES_MAX, Pins, Run, access};
 use crate::account::meter;
 use crate::containers::tree::leaf::Leaf;
 use crate::containers::tree::{Node, Subtree, Tree, child_at, child_of, prefix};
+use crate::disk::damage;
 
 /// A walk that misses a run asks for up to so many further ones, with this much memory.
 const WALK_AHEAD_RUNS: usize = 128;
@@ -196,8 +197,21 @@ impl Tree {
     /// Reads the first runs at `ranks` into the cache, or the last ones, if the thread may wait for that.
     pub(crate) fn read_ahead(&self, ranks: Range<usize>, reverse: bool) {
         if self.has_runs() && access::may_block() {
-            self.runs(ranks, reverse, READ_AHEAD_RUNS).for_each(|run| _ = run.fetch(Vec::new));
+            // The command may not need a damaged run.
+            let fetch = |run: &Arc<Run>| _ = damage::catch(|| run.fetch(Vec::new));
+            self.runs(ranks, reverse, READ_AHEAD_RUNS).for_each(fetch);
         }
+    }
+
+    /// Reads the runs that are in damaged files, and so unwinds if one of them is damaged itself. It blocks.
+    pub(crate) fn read_damaged_runs(&self) {
+        let runs = self.runs(0..self.len(), false, usize::MAX);
+        runs.filter(|run| run.is_in_damaged_file()).for_each(|run| _ = run.hold());
+    }
+
+    /// Whether one of its runs is at this place on disk. O(runs).
+    pub(crate) fn has_run_at(&self, place: damage::Place) -> bool {
+        self.has_runs() && self.runs(0..self.len(), false, usize::MAX).any(|run| run.is_at(place))
     }
 
     /// Ends metered work that cannot hold a copy of all runs.

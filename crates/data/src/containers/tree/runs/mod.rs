@@ -40,6 +40,7 @@ pub(super) use self::pins::Pins;
 pub(crate) use self::sealing::{Part, Usage};
 use super::{Node, Subtree, prefix};
 use crate::disk::cache::Ticket;
+use crate::disk::damage;
 use crate::disk::lock::{Lock, lock};
 
 /// A run keeps at most this much of its first key.
@@ -139,6 +140,15 @@ impl Run {
         }
     }
 
+    fn is_at(&self, place: damage::Place) -> bool {
+        matches!(&lock(&self.state).place, Place::Disk(extent) if extent.place() == place)
+    }
+
+    fn is_in_damaged_file(&self) -> bool {
+        let findings = self.files.area().findings();
+        matches!(&lock(&self.state).place, Place::Disk(extent) if findings.has_file(extent.place().file))
+    }
+
     /// Its pages, if they are in memory.
     fn resident(&self) -> Option<Arc<Node>> {
         let mut state = lock(&self.state);
@@ -178,7 +188,7 @@ impl Run {
                 (None, Place::Disk(extent)) => extent.address(),
             }
         };
-        let Some(bytes) = address.read() else { access::fail_read() };
+        let bytes = address.read().unwrap_or_else(|failure| failure.raise());
         let pages = Arc::new(encoding::decode(&bytes));
         let area = self.files.area();
         let mut ticket = Ticket::default();

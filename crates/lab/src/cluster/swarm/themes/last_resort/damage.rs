@@ -1,4 +1,5 @@
-//! Flips bits in the files of all running nodes, crashes them, and then starts one on an older copy of its directory.
+//! Flips bits in the values of one node and in the other files of all, crashes them, and then starts one on an older copy of its
+//! directory.
 //!
 //! | property | must hold |
 //! |---|---|
@@ -16,17 +17,20 @@ use keypact_simulator::{Counters, MILLISECOND_NS, Outage, Random, Violation};
 use keypact_storage::scrub::{NeededFile, SmallFile};
 use keypact_storage::{Disk, MemoryDisk, Witness};
 
+use super::values::{Call, ColdValues};
 use crate::clients::{self, Answer, Workload, require};
+use crate::cluster::swarm::features::Feature;
 use crate::cluster::swarm::stage::Shared;
 use crate::node::disk::rot_log;
 use crate::node::driver::guards::{CLEAN_PASSES, Machine, Machines, Substitute};
 
-type Client<'a> = clients::Client<'a, ()>;
+type Client<'a> = clients::Client<'a, Call>;
 
 pub(super) const COUNTERS: &[&str] = &[
     "damaged-checkpoint-repaired",
     "damaged-log-repaired",
     "damaged-small-file-repaired",
+    "damaged-value-repaired",
     "crash-not-fenced",
     "rollback-fenced",
 ];
@@ -36,6 +40,10 @@ pub(super) const COUNTERS: &[&str] = &[
 enum Step {
     Pause,
     FlipBits,
+    WriteValues,
+    CheckpointAll,
+    DamageValues,
+    ReadValues,
     AwaitRepairs,
     CrashAll,
     CrashOne,
@@ -55,6 +63,7 @@ pub(super) struct Damage {
     victim: NodeId,
     /// Its older directory, and the last record there.
     copy: Option<(MemoryDisk, Lsn)>,
+    values: ColdValues,
     counters: Counters,
 }
 
@@ -80,6 +89,30 @@ fn flip_bits(machine: &mut Machine, random: &mut Random) -> Vec<String> {
     names
 }
 
+/// Flips bits in the spill files that checkpoints name. Returns whether there are any.
+fn damage_values(machine: &mut Machine, random: &mut Random) -> bool {
+    // No checkpoint refers to the unsynced end of a file, whose damage has the node restart instead.
+    let (synced, _) = machine.copy();
+    let mut names = synced.list().expect("the copy has no faults");
+    names.retain(|name| name.starts_with("spill-") && name.ends_with(".dat"));
+    for name in &names {
+        let content = synced.content(name).expect("the file exists");
+        // Syncs pad the files with zeros, which belong to no value.
+        let used: Vec<usize> = (0..content.len()).filter(|offset| content[*offset] != 0).collect();
+        if used.is_empty() {
+            continue;
+        }
+        let count = if random.chance(300_000) { used.len() } else { random.between(1, 8) as usize };
+        for _ in 0..count {
+            let offset = random.pick(&used) as u64;
+            let mask = 1 << random.below(8);
+            machine.files.rot(name, offset, mask);
+        }
+    }
+    machine.passes_due = CLEAN_PASSES;
+    !names.is_empty()
+}
+
 fn crash(client: &mut Client<'_>, nodes: Vec<NodeId>, longest_ms: u64) {
     let length_ns = client.random.between(1, longest_ms) * MILLISECOND_NS;
     client.controls.outage_at(client.now_ns, Outage::Down, nodes, length_ns);
@@ -87,9 +120,20 @@ fn crash(client: &mut Client<'_>, nodes: Vec<NodeId>, longest_ms: u64) {
 
 impl Damage {
     pub(super) fn new(stage: Shared, machines: Machines, random: &mut Random) -> Damage {
-        use Step::{AwaitRepairs, CrashAll, CrashOne, FlipBits, Pause, Replace, RollBack, TakeCopy};
+        use Step::{
+            AwaitRepairs, CrashAll, CrashOne, DamageValues, FlipBits, Pause, Replace, RollBack, TakeCopy,
+        };
+        let mut steps = vec![Pause];
+        // These come first, because their checkpoints would hide a failure to repair the other files.
+        if stage.borrow().has(Feature::Storage) {
+            for _ in 0..2 {
+                steps.extend([Step::WriteValues; 4]);
+                steps.extend([Pause, Step::CheckpointAll, Pause]);
+                steps.extend([DamageValues, Step::ReadValues, AwaitRepairs, Step::ReadValues]);
+            }
+        }
         // The first repairs leave more checkpoints for the second damage.
-        let mut steps = vec![Pause, FlipBits, AwaitRepairs, FlipBits, AwaitRepairs];
+        steps.extend([FlipBits, AwaitRepairs, FlipBits, AwaitRepairs]);
         // The copy stems from the victim's latest start, or from an earlier one.
         let crashes =
             random.pick(&[[CrashAll, Pause, CrashOne, TakeCopy], [TakeCopy, CrashOne, CrashAll, CrashOne]]);
@@ -106,6 +150,7 @@ impl Damage {
             damaged: BTreeSet::new(),
             victim,
             copy: None,
+            values: ColdValues::default(),
             counters: Counters::default(),
         }
     }
@@ -141,7 +186,25 @@ impl Damage {
             };
             self.counters.add(counter, 1);
         }
+        for machine in machines.values_mut().filter(|machine| machine.passes_due == 0) {
+            self.counters.add("damaged-value-repaired", std::mem::take(&mut machine.has_found_value).into());
+        }
         machines.values().all(|machine| machine.passes_due == 0)
+    }
+
+    /// The manual promises a repair only if the other members of each group are sound, so one node is damaged at a time.
+    fn damage_values_of_one(&mut self, client: &mut Client<'_>) {
+        let node = NodeId(client.random.between(1, self.stage.borrow().nodes));
+        let damage = |machine: &mut Machine| machine.may_lose_values && damage_values(machine, client.random);
+        if !self.machines.with(node, damage) {
+            return;
+        }
+        self.stage.borrow_mut().has_damaged_values = true;
+        // Its log may then need the damaged values.
+        if client.random.chance(400_000) {
+            crash(client, vec![node], 50);
+            self.resume_ns = client.now_ns + 100 * MILLISECOND_NS;
+        }
     }
 
     /// Waits until each peer is a witness, since the manual promises nothing without one. Returns whether it has rolled the node back.
@@ -174,6 +237,12 @@ impl Damage {
                     }
                 }
             }
+            Step::WriteValues => self.values.write(&self.stage.borrow(), client),
+            Step::ReadValues => return Ok(self.values.read_next(&self.stage.borrow(), client)),
+            Step::CheckpointAll => {
+                self.machines.lock().values_mut().for_each(|it| it.needs_checkpoints = true)
+            }
+            Step::DamageValues => self.damage_values_of_one(client),
             Step::AwaitRepairs => return Ok(self.are_repairs_done()),
             Step::CrashAll | Step::CrashOne => {
                 let mut nodes: Vec<NodeId> = self.machines.lock().keys().copied().collect();
@@ -200,7 +269,7 @@ impl Damage {
 }
 
 impl Workload for Damage {
-    type Purpose = ();
+    type Purpose = Call;
 
     fn clients(&self) -> usize {
         1
@@ -221,8 +290,8 @@ impl Workload for Damage {
         }
     }
 
-    fn answered(&mut self, _: &mut Client<'_>, (): (), _: Answer) -> Result<(), Violation> {
-        unreachable!("it makes no calls")
+    fn answered(&mut self, _: &mut Client<'_>, call: Call, answer: Answer) -> Result<(), Violation> {
+        self.values.answered(&self.stage.borrow(), call, answer)
     }
 
     fn pause_ns(&mut self, client: &mut Client<'_>) -> Option<u64> {

@@ -10,6 +10,7 @@ mod outcome;
 mod recoveries;
 mod restores;
 mod samples;
+mod values;
 
 use keypact_simulator::{FaultKind, FaultSet, MICROSECOND_NS, Random, SECOND_NS, Swarm};
 
