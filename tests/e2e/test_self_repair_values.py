@@ -91,11 +91,18 @@ def test_only_the_commands_that_need_a_damaged_value_fail(make_cluster, tmp_path
     assert_readable(node, KEYS[2:])
     backup = node.cli("backup", tmp_path / "failed", check=False)
     assert backup.returncode != 0 and "the value of key 'd:" in backup.stderr
-    with node.connect() as connection:
-        reply = connection("FEED", "SCAN", "d", 0)
-        while not isinstance(reply, Error):
-            reply = connection("FEED", "SCAN", "d", reply[0])
-    assert is_damaged(reply, "d:0") or is_damaged(reply, "d:1")
+
+    def scan_as(user):
+        with node.connect() as connection:
+            assert connection("AUTH", user, "any") == "OK"
+            reply = connection("FEED", "SCAN", "d", 0)
+            while not isinstance(reply, Error):
+                reply = connection("FEED", "SCAN", "d", reply[0])
+        return reply
+
+    assert is_damaged(reply := scan_as("default"), "d:0") or is_damaged(reply, "d:1")
+    assert node("ACL", "SETUSER", "narrow", "on", "nopass", "+feed", "~d:2") == "OK"
+    assert "DAMAGED a value of the keyspace" in str(scan_as("narrow"))
     wait_for(lambda: "value_damaged" in conditions(node), "the condition")
 
     assert run(node, ("SET", "d:0", value("d:0")), "DEL d:1") == ["OK", 1]
@@ -144,6 +151,8 @@ def test_the_other_runs_of_a_collection_stay_in_use(make_cluster):
 def test_a_start_gives_up_the_keys_whose_logged_writes_need_damaged_values(make_cluster, has_marks):
     node = fill(make_cluster(1, env=NO_MEMORY, **UNSCRUBBED, **MARKED), "FEED 8mb" if has_marks else "")
     assert run(node, "APPEND d:0 x", "COPY d:1 d:copy", "SET d:later v") == [401, 1, "OK"]
+    assert node("EVAL", "return redis.call('APPEND', KEYS[1], 'y')", 1, "d:0") == 402
+    assert node("GETDEL", "d:0").endswith(b"xy") and node("MSETNX", "d:0", "a", "d:new", "b") == 1
     if has_marks:
         log_marks(node)
     node.kill()
@@ -151,7 +160,7 @@ def test_a_start_gives_up_the_keys_whose_logged_writes_need_damaged_values(make_
     node.start().wait_ready()
     assert node("GET", "d:later") == b"v"
     assert_readable(node, KEYS[2:])
-    for key in ("d:0", "d:1", "d:copy"):
+    for key in ("d:0", "d:1", "d:copy", "d:new"):
         assert is_damaged(node("GET", key), key)
 
     # The old value must not come back without the write that followed it.

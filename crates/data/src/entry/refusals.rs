@@ -18,6 +18,7 @@ use crate::command::context::Write;
 use crate::commands::feed::BOUNDARY;
 use crate::commands::internal::{EFFECTS, KEEP_READS, KEEP_REPLY, STAGED_EFFECTS};
 use crate::containers::tail;
+use crate::store::Store;
 use crate::store::spill::UNREADABLE;
 use crate::table::CommandId;
 
@@ -133,13 +134,15 @@ impl Replay {
         if is_wrong_partition(&reply) && matches!(command.id(), KEEP_REPLY | KEEP_READS | BOUNDARY) {
             return;
         }
-        for_each_error(command, &reply, &mut |refused, error| self.on_error(refused, error));
+        for_each_error(command, &reply, &mut |refused, error| self.on_error(write.store, refused, error));
     }
 
     #[cold]
-    fn on_error(&mut self, command: &Command, error: &ErrorReply) {
-        // The node discards the result of a job whose read from disk has failed.
-        self.refusals_left.take_if(|_| *error == UNREADABLE);
+    fn on_error(&mut self, store: &Store, command: &Command, error: &ErrorReply) {
+        // The node discards the result of a job whose read from disk has failed. And a replica that may have given keys up no longer has
+        // the state in which the writes were evaluated.
+        let may_have_given_up = store.local.is_only_member && store.storage().may_have_damage();
+        self.refusals_left.take_if(|_| *error == UNREADABLE || may_have_given_up);
         if let Some(left) = self.refusals_left.as_mut().filter(|_| command.spec().is_write()) {
             assert!(*left > 0, "an evaluated {} was refused in its replay: {error}", command.spec().name);
             *left -= 1;

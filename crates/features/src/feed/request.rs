@@ -150,6 +150,10 @@ pub(super) struct Filter {
 }
 
 impl Filter {
+    pub(super) fn may_see_all_keys(&self) -> bool {
+        self.readable.is_none()
+    }
+
     #[inline]
     pub(super) fn allows(&self, key: &[u8]) -> bool {
         self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key))

@@ -59,7 +59,9 @@ pub fn save(mut salvaged: Salvaged, cluster: &str, location: Location) -> Result
     let mut progress = Progress::keys("saving", keyspaces.iter().map(|keyspace| keyspace.keys).sum());
     loop {
         if let Some(failure) = salvaged.failure() {
-            return Err(Failure::cannot(format!("{failure}; the survivors' data is unchanged")));
+            return Err(Failure::cannot(format!(
+                "{failure}; the survivors' data is unchanged. If several survivors have that data, name another of them first."
+            )));
         }
         let Some((count, bytes)) = salvaged.read() else { break };
         writer.write(&bytes)?;

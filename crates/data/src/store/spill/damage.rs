@@ -22,6 +22,7 @@ use crate::store::Store;
 use crate::store::slot::{Paged, Slot};
 use crate::store::stub::Position;
 use crate::table::Family;
+use crate::table::across::Across;
 use crate::table::keys::key_flags;
 use crate::values::Kind;
 
@@ -111,6 +112,14 @@ impl Store {
         {
             collection.trees().into_iter().flatten().for_each(Tree::read_damaged_runs);
         }
+    }
+
+    /// Whether a command must read its values although it only asks whether they exist. A key that was given up exists, even if the
+    /// skipped write has deleted it, and that must not silently decide a write to other keys.
+    pub(super) fn must_meet_damage(&self, command: &Command) -> bool {
+        self.local.is_only_member
+            && command.spec().across == Across::SetIfAbsent
+            && self.storage().may_have_damage()
     }
 
     /// Whether the entry in progress may continue without a damaged value.

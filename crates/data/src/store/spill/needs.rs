@@ -51,7 +51,7 @@ impl Store {
         command: &'c Command,
     ) -> impl Iterator<Item = &'s Slot> + use<'s, 'c> {
         let uses_values = self.has_cold()
-            && (command.spec().uses_values)(command.arguments())
+            && ((command.spec().uses_values)(command.arguments()) || self.must_meet_damage(command))
             && command.carried().is_none();
         uses_values
             .then(|| command.keys())

@@ -119,6 +119,8 @@ impl Task {
             }
             (Answer::TooManyScans, _) => return Err(too_many_scans(merge.plan.keyspace_of(index).name())),
             (Answer::Damaged(damage), _) => {
+                let may_see_key = self.options.filter.may_see_all_keys();
+                let damage = if may_see_key { &damage } else { "a value of the keyspace is damaged on disk" };
                 let text = format!("{damage}; scan again once it is repaired, set or deleted");
                 return Err(ErrorReply::new(DAMAGED, text));
             }
