@@ -95,7 +95,7 @@ def test_a_restore_without_the_permission_says_that_nothing_was_restored(node, t
     assert node("FLUSHALL") == "OK"
     assert node("ACL", "SETUSER", "ada", "on", ">secret", "~*", "&*", "+@all", "-backup|restore") == "OK"
     done = node.cli("restore", tmp_path, "--user", "ada", "--password", "secret", check=False)
-    assert done.returncode == 1 and "NOPERM" in done.stderr and "Nothing was restored" in done.stderr, done.stderr
+    assert done.returncode == 2 and "NOPERM" in done.stderr and "Nothing was restored" in done.stderr, done.stderr
     assert "--abort" not in done.stderr
 
 

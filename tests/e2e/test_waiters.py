@@ -3,7 +3,7 @@
 import re
 import resource
 import select
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -33,8 +33,9 @@ def main_thread_ns(node):
     return int(Path(f"/proc/{node.process.pid}/schedstat").read_text().split()[0])
 
 
-def cost_of_jobs(node, connect, count):
-    """The main thread's CPU time for handing out jobs, one at a time, to workers that wait on 20 queues."""
+@contextmanager
+def idle_workers(node, connect, count):
+    """Blocks workers on 20 queues. Yields a function that hands them jobs, and returns the main thread's CPU time."""
     queues = [f"queue{count}.{number}" for number in range(20)]
     wait, producer = encode("BRPOP", *queues, 0), connect(node)
     before = blocked(producer)
@@ -43,20 +44,28 @@ def cost_of_jobs(node, connect, count):
         worker.socket.sendall(wait)
     wait_for(lambda: blocked(producer) == before + count, "the workers to block")
     by_descriptor = {worker.socket.fileno(): worker for worker in workers}
-    with select.epoll() as poll:
-        for descriptor in by_descriptor:
-            poll.register(descriptor, select.EPOLLIN)
+
+    def cost_of_jobs(jobs):
         started_ns = main_thread_ns(node)
-        for job in range(JOBS):
+        for job in range(jobs):
             producer("LPUSH", queues[job % 20], job)
             worker = by_descriptor[poll.poll(30)[0][0]]
             assert worker.read()[1] == b"%d" % job
             worker.socket.sendall(wait)
         return main_thread_ns(node) - started_ns
 
+    with select.epoll() as poll:
+        for descriptor in by_descriptor:
+            poll.register(descriptor, select.EPOLLIN)
+        yield cost_of_jobs
 
-def test_a_job_costs_the_same_among_few_and_many_idle_workers(node, connect):
-    few, many = (cost_of_jobs(node, connect, count) for count in (20, 2000))
+
+def test_a_job_costs_the_same_among_few_and_many_idle_workers(make_cluster, connect):
+    # The cost of a wake-up varies severalfold with the machine's load, so the two nodes take turns.
+    one, other = (make_cluster(1).nodes[0] for _ in range(2))
+    with idle_workers(one, connect, 20) as among_few, idle_workers(other, connect, 2000) as among_many:
+        rounds = [(among_few(JOBS // 10), among_many(JOBS // 10)) for _ in range(10)]
+    few, many = map(sum, zip(*rounds, strict=True))
     assert many < 4 * few
 
 
