@@ -281,8 +281,6 @@ def disk_sizes(results: Results) -> Rows:
     for work, name, unit in (
         ("peak memory, MiB", "Peak resident memory", "MiB"),
         ("counted bytes per cold key", "What a cold key of 14 bytes takes of `maxmemory`", "bytes"),
-        ("files, MiB", "Data directory", "MiB"),
-        ("restart after a kill, s", "Restart after a kill", "s"),
     ):
         rows.append([name, f"{results.median('disk', work):,.0f} {unit}"])
     return rows
