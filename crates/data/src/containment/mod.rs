@@ -6,8 +6,8 @@
 //! Only a process that has called [`enable`] contains real panics. In tests, the simulator and the fuzzer they pass through and fail
 //! the run, and only the [`injected`] ones are contained.
 //!
-//! Work that meets a [damaged value](crate::disk::damage) is contained in the same way, in every process. Other
-//! [interruptions](crate::interruption) pass through.
+//! Work that meets a damaged value is contained in the same way, in every process. Other
+//! interruptions pass through.
 
 #![allow(
     clippy::disallowed_types,

@@ -133,7 +133,7 @@ impl SpillArea {
         FoundFiles { area: self.clone(), files: files.into_named() }
     }
 
-    /// Describes the first failed read of bytes that a restart writes again. The others are [damage](super::damage).
+    /// Describes the first failed read of bytes that a restart writes again. The others are damage.
     pub fn failure(&self) -> Option<&str> {
         self.0.failure.get().map(String::as_str)
     }

@@ -41,7 +41,7 @@ pub struct DamagedValue {
     pub cause: String,
 }
 
-/// The result of [`Spiller::review_damage`].
+/// The result of `Spiller::review_damage`.
 #[derive(Default, Debug)]
 pub struct DamageReview {
     /// Some of the damaged values. It is empty only if none is known.
