@@ -157,7 +157,7 @@ impl SpillArea {
         !self.findings().is_empty()
     }
 
-    /// A job that reads again where the disk has returned an error. Returns `None` if there is no such place, or a job is under way.
+    /// A job that reads again where the disk has returned an error. Returns `None` if there is no such place, or a job is in progress.
     pub fn plan_recheck(&self) -> Option<impl FnOnce() + Send + use<>> {
         let places = self.findings().doubtful();
         if places.is_empty() || self.findings().is_rechecking.swap(true, Relaxed) {
