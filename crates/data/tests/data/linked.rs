@@ -207,6 +207,31 @@ fn more_stubs_than_are_read_at_once_are_all_expanded() {
 }
 
 #[test]
+fn a_collection_with_a_long_key_is_linked_and_its_key_is_seldom_repeated() {
+    const ITEMS: usize = 2_000;
+    let key = "k".repeat(6_000);
+    let mut replica = Replica::new();
+    let (area, disk) = attach(&mut replica);
+    for numbers in (0..ITEMS).collect::<Vec<_>>().chunks(100) {
+        let items: Vec<String> = numbers.iter().map(|number| format!("{number:040}")).collect();
+        replica.run(&format!("RPUSH {key} {}", items.join(" ")));
+    }
+    spill_all(&mut replica);
+    // Runs on disk and pages in memory now alternate.
+    (0..ITEMS).step_by(10).for_each(|rank| _ = replica.run(&format!("LSET {key} {rank} changed")));
+    let stored = checkpoint(&mut replica, &area, |_| {});
+    let expanded = expand(&stored, 1 << 16).unwrap();
+
+    let total_bytes = |chunks: &[Bytes]| chunks.iter().map(Bytes::len).sum::<usize>();
+    assert!(total_bytes(&stored.chunks) < 4 * 40 * ITEMS, "{}", total_bytes(&stored.chunks));
+    assert!(total_bytes(&expanded) < 4 * 40 * ITEMS, "{}", total_bytes(&expanded));
+    for partition in [load(&expanded).unwrap(), restart(&stored, &disk).0] {
+        partition.assert_invariants();
+        assert_eq!(partition.state_hash(), replica.partition.state_hash());
+    }
+}
+
+#[test]
 fn a_peer_cannot_send_links() {
     let (mut replica, area, _) = with_strings(1, 300);
     assert_eq!(load(&checkpoint(&mut replica, &area, |_| {}).chunks).err(), Some(LoadError::Version));

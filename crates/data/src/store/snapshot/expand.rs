@@ -15,7 +15,7 @@ use super::chunks::Chunker;
 use super::linked::{ITEM_RUNS, STUB};
 use super::records::{HEADER_BYTES, INDEX, ITEMS, Record, STRING, emit_record};
 use super::{CHUNK_HEADER_BYTES, END, END_BYTES, MAGIC_2, MAX_CHUNK_BYTES, META_BYTES};
-use crate::containers::tree::runs::links::{RunLink, split_list};
+use crate::containers::tree::runs::links::{Piece, split_list};
 use crate::disk::ReadFailed;
 use crate::disk::linked::LinkedFiles;
 use crate::store::slot::Slot;
@@ -78,7 +78,7 @@ enum Phase {
         tag: u8,
         key: Bytes,
         rank: u64,
-        links: Bytes,
+        pieces: Bytes,
     },
     /// The stubs are being read. The next one is last.
     Stubs,
@@ -137,7 +137,7 @@ impl Expander {
             self.phase = match core::mem::replace(&mut self.phase, Phase::BetweenRecords) {
                 Phase::BetweenRecords => self.begin_record(source)?,
                 Phase::Copying(bytes) => self.copy(bytes, source)?,
-                Phase::Runs { tag, key, rank, links } => self.read_run(tag, key, rank, links)?,
+                Phase::Runs { tag, key, rank, pieces } => self.read_runs(tag, key, rank, pieces)?,
                 Phase::Stubs => self.read_stubs()?,
                 Phase::Values(values, offset) => self.emit_value(values, offset),
                 Phase::LongString(string) => self.read_piece(string)?,
@@ -183,12 +183,12 @@ impl Expander {
             self.stubs.push(stub);
             return Some(Phase::BetweenRecords);
         }
-        let (_, links) = split_list(record.value)?;
+        let (_, pieces) = split_list(record.value)?;
         Some(Phase::Runs {
             tag: if record.tag == ITEM_RUNS { ITEMS } else { INDEX },
             key: bytes.slice_ref(record.key),
             rank: record.number,
-            links: bytes.slice_ref(links),
+            pieces: bytes.slice_ref(pieces),
         })
     }
 
@@ -205,16 +205,35 @@ impl Expander {
         record.encode(&mut self.output.open);
     }
 
-    fn read_run<E>(&mut self, tag: u8, key: Bytes, rank: u64, links: Bytes) -> Result<Phase, ExpandError<E>> {
-        if links.is_empty() {
+    /// Emits one record. It has one piece, or as many as make it longer than the key that it repeats.
+    fn read_runs<E>(
+        &mut self,
+        tag: u8,
+        key: Bytes,
+        rank: u64,
+        pieces: Bytes,
+    ) -> Result<Phase, ExpandError<E>> {
+        if pieces.is_empty() {
             return Ok(Phase::BetweenRecords);
         }
-        let mut rest = &links[..];
-        let link = RunLink::take(&mut rest).ok_or(ExpandError::Malformed)?;
-        let file = self.files.get(link.file).ok_or(ExpandError::Malformed)?;
-        let items = link.read_items(file).map_err(|failure| unreadable(failure, &key))?;
+        let mut rest = &pieces[..];
+        let mut items = Vec::new();
+        let mut count = 0;
+        while !rest.is_empty() && items.len() <= key.len() {
+            count += match Piece::take(&mut rest).ok_or(ExpandError::Malformed)? {
+                Piece::Run(link) => {
+                    let file = self.files.get(link.file).ok_or(ExpandError::Malformed)?;
+                    link.read_items(file, &mut items).map_err(|failure| unreadable(failure, &key))?;
+                    link.items
+                }
+                Piece::Items(packed, count) => {
+                    items.extend_from_slice(packed);
+                    count
+                }
+            };
+        }
         self.emit(Record { tag, key: &key, value: &items, number: rank });
-        Ok(Phase::Runs { tag, key, rank: rank + link.items as u64, links: links.slice_ref(rest) })
+        Ok(Phase::Runs { tag, key, rank: rank + count as u64, pieces: pieces.slice_ref(rest) })
     }
 
     fn read_stubs<E>(&mut self) -> Result<Phase, ExpandError<E>> {

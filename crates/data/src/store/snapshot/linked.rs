@@ -5,14 +5,15 @@
 //! ```text
 //! tag     value                                                   number
 //! 6       the stub of a value on disk                             deadline (0: none)
-//! 7, 8    a list of links to runs, in the items (7) or index (8)  rank of the first item
+//! 7, 8    a list with runs, in the items (7) or index (8)         rank of the first item
 //! ```
 //! Such a checkpoint never leaves its node. A peer gets its [expansion](super::expand).
 
 use std::sync::Arc;
 
 use super::records::{ITEMS, ITEMS_BYTES, Record, index_tag};
-use crate::containers::tree::runs::links::{RunLink, RunLoader, split_list};
+use crate::containers::packed;
+use crate::containers::tree::runs::links::{LinkedRun, Piece, RunLoader, split_list};
 use crate::disk::SpillArea;
 use crate::disk::file::File;
 use crate::disk::linked::LinkedFiles;
@@ -22,9 +23,6 @@ use crate::store::slot::{Paged, Slot};
 pub(super) const STUB: u8 = 6;
 pub(super) const ITEM_RUNS: u8 = 7;
 pub(super) const INDEX_RUNS: u8 = 8;
-
-/// Each record repeats its key, and an expansion has a record for each run. So a collection with a longer key is stored by its items.
-const LINKED_KEY_BYTES_MAX: usize = 4 << 10;
 
 impl Record<'_> {
     /// Whether it refers to a spill file.
@@ -54,11 +52,6 @@ impl LinkWriter {
         LinkWriter { area, files: LinkedFiles::default() }
     }
 
-    /// Whether the entry's records come from [`LinkWriter::emit_stretch`], after the first.
-    pub(super) fn takes_runs_of(slot: &Slot) -> bool {
-        slot.has_runs() && slot.key().len() <= LINKED_KEY_BYTES_MAX
-    }
-
     pub(super) fn emit_stub(&mut self, slot: &Slot, emit: &mut dyn FnMut(Record<'_>)) {
         let id = slot.position().expect("the value is on disk").file;
         if self.files.get(id).is_none() {
@@ -85,11 +78,19 @@ impl LinkWriter {
             None => (items, offset - 1, ITEMS, ITEM_RUNS),
             Some(rank) => (index, rank, index_tag(slot.kind()), INDEX_RUNS),
         };
-        let stretch = tree.stretch_from(rank, ITEMS_BYTES, &mut self.files);
+        // Each record repeats the key, so it should not be shorter than that.
+        let key_bytes = slot.key().len();
+        let stretch = tree.stretch_from(rank, key_bytes, ITEMS_BYTES.max(key_bytes), &mut self.files);
         let tag = if stretch.is_linked { linked_tag } else { plain_tag };
         emit(Record { tag, key: slot.key(), value: &stretch.bytes, number: rank as u64 });
         Some(offset + stretch.items).filter(|next| *next <= items.len() + index.len())
     }
+}
+
+/// A piece of a list that is ready for its tree.
+enum Addition<'a> {
+    Run(LinkedRun),
+    Items(&'a [u8]),
 }
 
 /// Loads the links of one checkpoint, and collects their files.
@@ -133,22 +134,31 @@ impl LinkLoader {
 
     fn load_runs(&mut self, record: Record<'_>, store: &mut Store) -> Option<()> {
         let run_files = Arc::clone(&store.spill.as_ref()?.runs);
-        let (largest_bytes, mut links) = split_list(record.value)?;
-        let mut runs = Vec::new();
-        while !links.is_empty() {
-            let link = RunLink::take(&mut links)?;
-            let file = self.file(link.file)?;
-            runs.push(self.runs.load(&link, &file, &run_files));
+        let (largest_bytes, mut pieces) = split_list(record.value)?;
+        let mut additions = Vec::new();
+        while !pieces.is_empty() {
+            additions.push(match Piece::take(&mut pieces)? {
+                Piece::Run(link) => {
+                    let file = self.file(link.file)?;
+                    Addition::Run(self.runs.load(&link, &file, &run_files))
+                }
+                Piece::Items(items, _) => Addition::Items(items),
+            });
         }
         let append = |slot: &mut Slot| {
             let Some(Paged::Collection(collection)) = slot.paged_mut() else { return false };
             let Some([items, index]) = collection.trees_mut() else { return false };
             let tree = if record.tag == ITEM_RUNS { items } else { index };
-            let follows = tree.len() as u64 == record.number;
-            if follows {
-                tree.append_runs(runs, largest_bytes);
+            if tree.len() as u64 != record.number {
+                return false;
             }
-            follows
+            for addition in additions {
+                match addition {
+                    Addition::Run(run) => tree.append_run(run, largest_bytes),
+                    Addition::Items(items) => tree.extend(packed::Reader(items), false),
+                }
+            }
+            true
         };
         store.find(record.key).filter(|slot| !slot.is_cold())?;
         store.modify(store.locate(record.key), record.key, append).then_some(())

@@ -325,7 +325,7 @@ impl Records {
                 garbage.add_clone(core::mem::replace(&mut slot, flat));
             }
             let shared = || (slot.paged().is_none() && !slot.is_small()).then(|| slot.value());
-            let links = self.links.as_mut().filter(|_| offset > 0 && LinkWriter::takes_runs_of(&slot));
+            let links = self.links.as_mut().filter(|_| offset > 0 && slot.has_runs());
             let mut emit_part = |record: Record<'_>, shared| {
                 self.partial_bytes += record.encoded_len() as u64;
                 emit(record, shared);

@@ -9,7 +9,7 @@ use bytes::{Buf, BytesMut};
 use super::linked::STUB;
 use super::records::{HEADER_BYTES, Record};
 use super::{CHECKSUM_BYTES, CHUNK_HEADER_BYTES, END, MAGIC_3, META_BYTES};
-use crate::containers::tree::runs::links::{RunLink, split_list};
+use crate::containers::tree::runs::links::{Piece, split_list};
 use crate::disk::SpillArea;
 use crate::disk::linked::LinkedFiles;
 use crate::store::slot::Slot;
@@ -132,10 +132,11 @@ impl Turn<'_, '_> {
 
     /// Here and below, a file is gone only if the checkpoint has been replaced meanwhile.
     fn read_runs(&mut self, record: Record<'_>) -> Option<()> {
-        let (_, mut links) = split_list(record.value)?;
-        while !links.is_empty() {
-            let link = RunLink::take(&mut links)?;
-            if let Some(file) = self.area.file(link.file) {
+        let (_, mut pieces) = split_list(record.value)?;
+        while !pieces.is_empty() {
+            if let Piece::Run(link) = Piece::take(&mut pieces)?
+                && let Some(file) = self.area.file(link.file)
+            {
                 _ = link.read(&file).map_err(|failure| failure.of_key(record.key));
                 self.charge(link.length as u64)?;
             }

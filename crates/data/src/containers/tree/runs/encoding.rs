@@ -41,9 +41,8 @@ pub(super) fn decode(bytes: &[u8]) -> Node {
     Node::Branch(leaves)
 }
 
-/// The items of all leaves, one after the other.
-pub(super) fn packed_items(bytes: &[u8]) -> Vec<u8> {
-    let mut items = Vec::with_capacity(bytes.len());
-    leaves_in(bytes).for_each(|(_, data)| items.extend_from_slice(data));
-    items
+/// Appends the packed items of all leaves to `out`.
+pub(super) fn push_items(bytes: &[u8], out: &mut Vec<u8>) {
+    out.reserve(bytes.len());
+    leaves_in(bytes).for_each(|(_, data)| out.extend_from_slice(data));
 }

@@ -1,7 +1,8 @@
 //! Describes the runs on disk for a [linked checkpoint](crate::store::snapshot::linked), and builds a tree from such descriptions.
 //!
 //! ```text
-//! list    the tree's largest item, then each link
+//! list    the tree's largest item, then each piece
+//! piece   0 and a link, or the length of some packed items and those
 //! link    file, offset, length, items, packed size, usage, length of the first key, length of the list of keys,
 //!         checksum u64, first prefix u128, last prefix u128, first key, list of keys
 //! ```
@@ -55,7 +56,7 @@ impl<'a> RunLink<'a> {
     }
 
     /// Removes the first link from `bytes`. Returns `None` if it is malformed.
-    pub(crate) fn take(bytes: &mut &'a [u8]) -> Option<RunLink<'a>> {
+    fn take(bytes: &mut &'a [u8]) -> Option<RunLink<'a>> {
         let file = u32::try_from(take_number(bytes)?).ok()?;
         let offset = take_number(bytes)?;
         let mut size = || u32::try_from(take_number(bytes)?).ok().map(|size| size as usize);
@@ -85,13 +86,33 @@ impl<'a> RunLink<'a> {
         file.read_checked(self.offset, self.length, self.checksum)
     }
 
-    /// Reads the run's packed items. It blocks.
-    pub(crate) fn read_items(&self, file: &File) -> Result<Vec<u8>, ReadFailed> {
-        self.read(file).map(|bytes| encoding::packed_items(&bytes))
+    /// Appends the run's packed items to `out`. It blocks.
+    pub(crate) fn read_items(&self, file: &File, out: &mut Vec<u8>) -> Result<(), ReadFailed> {
+        self.read(file).map(|bytes| encoding::push_items(&bytes, out))
     }
 }
 
-/// Divides a list into the size of its tree's largest item, and its links.
+/// A part of a list.
+pub(crate) enum Piece<'a> {
+    Run(RunLink<'a>),
+    /// Items that were in memory, with their number.
+    Items(&'a [u8], usize),
+}
+
+impl<'a> Piece<'a> {
+    /// Removes the first piece from `bytes`. Returns `None` if it is malformed.
+    pub(crate) fn take(bytes: &mut &'a [u8]) -> Option<Piece<'a>> {
+        match usize::try_from(take_number(bytes)?).ok()? {
+            0 => RunLink::take(bytes).map(Piece::Run),
+            length => {
+                let items = bytes.split_off(..length)?;
+                Some(Piece::Items(items, packed::count(items)?))
+            }
+        }
+    }
+}
+
+/// Divides a list into the size of its tree's largest item, and its pieces.
 pub(crate) fn split_list(mut list: &[u8]) -> Option<(usize, &[u8])> {
     let largest_bytes = take_number(&mut list)?;
     Some((usize::try_from(largest_bytes).ok()?, list))
@@ -99,20 +120,51 @@ pub(crate) fn split_list(mut list: &[u8]) -> Option<(usize, &[u8])> {
 
 /// Some consecutive items of a tree, as a checkpoint stores them.
 pub(crate) struct Stretch {
-    /// Whether `bytes` is a list of links. If not, it has the packed items themselves.
+    /// Whether `bytes` is a list. If not, it has only the packed items.
     pub(crate) is_linked: bool,
     pub(crate) bytes: Vec<u8>,
     pub(crate) items: usize,
 }
 
 impl Tree {
-    /// The items from `rank` on, in about `max_bytes`. `rank` must be 0 or the end of another stretch. It reads no run, and adds the files
-    /// that it refers to to `files`.
-    pub(crate) fn stretch_from(&self, rank: usize, max_bytes: usize, files: &mut LinkedFiles) -> Stretch {
-        let links = self.links_from(rank, max_bytes, files);
-        if links.items > 0 {
-            return links;
+    /// The items from `rank` on, which must be 0 or the end of another stretch. It reads no run, and adds the files that it refers to
+    /// to `files`.
+    ///
+    /// A stretch ends at about `max_bytes`. Once it has `min_bytes`, it also ends between items on disk and items in memory.
+    pub(crate) fn stretch_from(
+        &self,
+        rank: usize,
+        min_bytes: usize,
+        max_bytes: usize,
+        files: &mut LinkedFiles,
+    ) -> Stretch {
+        let mut list = Stretch { is_linked: true, bytes: Vec::new(), items: 0 };
+        put_number(&mut list.bytes, self.largest_bytes as u64);
+        let is_complete = |stretch: &Stretch| {
+            stretch.items > 0 && (stretch.bytes.len() >= min_bytes || rank + stretch.items == self.len())
+        };
+        while !is_complete(&list) {
+            let linked_items = self.push_links(rank + list.items, max_bytes, &mut list.bytes, files);
+            list.items += linked_items;
+            if linked_items > 0 {
+                continue;
+            }
+            let resident = self.resident_from(rank + list.items, max_bytes);
+            if list.items == 0 && is_complete(&resident) {
+                return resident;
+            }
+            // It is empty if a job has just written the next run.
+            if resident.items > 0 {
+                put_number(&mut list.bytes, resident.bytes.len() as u64);
+                list.bytes.extend_from_slice(&resident.bytes);
+                list.items += resident.items;
+            }
         }
+        list
+    }
+
+    /// The items in memory that follow each other from `rank` on. There may be none.
+    fn resident_from(&self, rank: usize, max_bytes: usize) -> Stretch {
         let mut stretch = Stretch { is_linked: false, bytes: Vec::new(), items: 0 };
         while stretch.bytes.len() < max_bytes
             && let Some((branch, ranks)) = self.lowest_branch(rank + stretch.items)
@@ -135,18 +187,23 @@ impl Tree {
                 }
             }
         }
-        if stretch.items > 0 { stretch } else { self.links_from(rank, max_bytes, files) }
+        stretch
     }
 
-    /// The runs on disk that follow each other from `rank` on. There may be none.
-    fn links_from(&self, rank: usize, max_bytes: usize, files: &mut LinkedFiles) -> Stretch {
-        let mut stretch = Stretch { is_linked: true, bytes: Vec::new(), items: 0 };
-        put_number(&mut stretch.bytes, self.largest_bytes as u64);
-        while stretch.bytes.len() < max_bytes
-            && let Some((branch, ranks)) = self.lowest_branch(rank + stretch.items)
+    /// Adds the runs on disk that follow each other from `rank` on to a list. Returns the number of their items, which may be 0.
+    fn push_links(
+        &self,
+        rank: usize,
+        max_bytes: usize,
+        list: &mut Vec<u8>,
+        files: &mut LinkedFiles,
+    ) -> usize {
+        let mut items = 0;
+        while list.len() < max_bytes
+            && let Some((branch, ranks)) = self.lowest_branch(rank + items)
             && let Some(run) = branch.node.run()
         {
-            assert!(ranks.start == rank + stretch.items, "no stretch ends within a run");
+            assert!(ranks.start == rank + items, "no stretch ends within a run");
             let address = match &lock(&run.state).place {
                 Place::Disk(extent) => extent.address(),
                 Place::Memory(_) => break,
@@ -165,28 +222,27 @@ impl Tree {
                 first_key: &run.first_key,
                 keys: run.keys.as_ref().map_or(&[], KeyList::as_bytes),
             };
-            link.encode(&mut stretch.bytes);
-            stretch.items += branch.len;
+            put_number(list, 0);
+            link.encode(list);
+            items += branch.len;
         }
-        stretch
+        items
     }
 
-    /// Appends runs. No item of theirs is larger than `largest_bytes`.
-    pub(crate) fn append_runs(&mut self, runs: Vec<LinkedRun>, largest_bytes: usize) {
+    /// Appends a run. No item of it is larger than `largest_bytes`.
+    pub(crate) fn append_run(&mut self, LinkedRun(run): LinkedRun, largest_bytes: usize) {
         self.largest_bytes = self.largest_bytes.max(largest_bytes);
-        for LinkedRun(run) in runs {
-            let Some(mut root) = self.root.take() else {
-                self.root = Some(run);
-                continue;
-            };
-            if matches!(*root.node, Node::Leaf(_)) {
-                root = Subtree::new(Node::Branch(vec![root]));
-            }
-            self.root = Some(match root.attach_run(run) {
-                Some(sibling) => Subtree::new(Node::Branch(vec![root, sibling])),
-                None => root,
-            });
+        let Some(mut root) = self.root.take() else {
+            self.root = Some(run);
+            return;
+        };
+        if matches!(*root.node, Node::Leaf(_)) {
+            root = Subtree::new(Node::Branch(vec![root]));
         }
+        self.root = Some(match root.attach_run(run) {
+            Some(sibling) => Subtree::new(Node::Branch(vec![root, sibling])),
+            None => root,
+        });
     }
 }
 
