@@ -12,6 +12,8 @@ use crate::store::stub::Position;
 /// Files are compacted while over this fraction of their space is unused, and before any spill while over the second is.
 pub(super) const WASTE_DIVISOR: u64 = 5;
 pub(super) const URGENT_WASTE_DIVISOR: u64 = 4;
+/// The second limit for the files of runs. It allows more, because a change to one item leaves a whole run unused.
+pub(super) const URGENT_RUN_WASTE_DIVISOR: u64 = 3;
 
 struct Entry {
     file: Arc<File>,

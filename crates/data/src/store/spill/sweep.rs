@@ -7,7 +7,7 @@
 
 use smallvec::SmallVec;
 
-use super::files::{URGENT_WASTE_DIVISOR, WASTE_DIVISOR};
+use super::files::{URGENT_RUN_WASTE_DIVISOR, URGENT_WASTE_DIVISOR, WASTE_DIVISOR};
 use super::write::{Spill, Spilled};
 use crate::store::eviction::age_ms;
 use crate::store::residency::spillable_bytes;
@@ -195,12 +195,13 @@ impl<'a> Storage<'a> {
     pub fn needs_compaction(&self, is_urgent: bool) -> bool {
         let Some(files) = &self.store.spill else { return false };
         let divisor = if is_urgent { URGENT_WASTE_DIVISOR } else { WASTE_DIVISOR };
+        let run_divisor = if is_urgent { URGENT_RUN_WASTE_DIVISOR } else { WASTE_DIVISOR };
         let has_other_work = || {
             files.compaction.is_some() || files.has_movable_condemned() || files.runs.has_movable_condemned()
         };
         (!is_urgent && has_other_work())
             || files.is_wasteful(divisor, &self.store.contents.residency)
-            || files.runs.is_wasteful(divisor)
+            || files.runs.is_wasteful(run_divisor)
     }
 }
 
