@@ -55,20 +55,19 @@ struct Sealer<'a> {
     ranks: Range<usize>,
     /// How much more memory should be sealed.
     left_bytes: usize,
-    /// The leaves of the next run, and their packed size.
+    /// The neighbouring leaves of the next runs.
     leaves: Vec<Subtree>,
-    leaves_bytes: usize,
 }
 
 impl Sealer<'_> {
-    /// Adds to `out` what takes the place of a subtree that is not a leaf, apart from the leaves of the next run.
+    /// Adds to `out` what takes the place of a subtree that is not a leaf, apart from the leaves of the next runs.
     fn visit(&mut self, subtree: Subtree, first: usize, out: &mut Vec<Subtree>) {
         let is_wanted = self.left_bytes > 0
             && subtree.sealed_bytes < subtree.bytes
             && (first < self.ranks.end && self.ranks.start < first + subtree.len)
             && (self.takes_shared || Arc::strong_count(&subtree.node) == 1);
         if !is_wanted {
-            self.close_run(out);
+            self.close_runs(out);
             return out.push(subtree);
         }
         let has_leaves = subtree.is_branch_of_leaves();
@@ -79,7 +78,7 @@ impl Sealer<'_> {
             unreachable!("a run is sealed, and a leaf has a parent");
         };
         if has_leaves {
-            return children.into_iter().for_each(|leaf| self.add_leaf(leaf, out));
+            return children.into_iter().for_each(|leaf| self.add_leaf(leaf));
         }
         let mut replaced = Vec::with_capacity(children.len());
         let mut rank = first;
@@ -88,32 +87,45 @@ impl Sealer<'_> {
             self.visit(child, rank, &mut replaced);
             rank += len;
         }
-        self.close_run(&mut replaced);
+        self.close_runs(&mut replaced);
         out.extend(parents_of(replaced));
     }
 
-    fn add_leaf(&mut self, leaf: Subtree, out: &mut Vec<Subtree>) {
+    fn add_leaf(&mut self, leaf: Subtree) {
         let run_bytes = self.usage.run_bytes(self.files);
         if run_bytes < PAGE_BYTES && leaf.len > 1 && leaf.bytes > run_bytes / 2 {
-            return halves_of(leaf.leaf()).into_iter().for_each(|half| self.add_leaf(half, out));
+            return halves_of(leaf.leaf()).into_iter().for_each(|half| self.add_leaf(half));
         }
-        if self.leaves.len() == MAX_CHILDREN || self.leaves_bytes + leaf.bytes > run_bytes {
-            self.close_run(out);
-        }
-        self.leaves_bytes += leaf.bytes;
         self.leaves.push(leaf);
     }
 
-    fn close_run(&mut self, out: &mut Vec<Subtree>) {
-        if self.leaves.is_empty() {
-            return;
+    /// Divides the leaves into runs of about equal size. If the first were filled, each later insertion into it would split off a tiny one.
+    fn close_runs(&mut self, out: &mut Vec<Subtree>) {
+        let max_bytes = self.usage.run_bytes(self.files);
+        let mut left_bytes: usize = self.leaves.iter().map(|leaf| leaf.bytes).sum();
+        let mut leaves = self.leaves.drain(..).peekable();
+        while let Some(first) = leaves.next() {
+            let share_bytes = left_bytes / left_bytes.div_ceil(max_bytes);
+            let mut bytes = first.bytes;
+            let mut taken = vec![first];
+            while bytes < share_bytes
+                && taken.len() < MAX_CHILDREN
+                && let Some(leaf) = leaves.next_if(|leaf| bytes + leaf.bytes <= max_bytes)
+            {
+                bytes += leaf.bytes;
+                taken.push(leaf);
+            }
+            left_bytes -= bytes;
+            out.push(run_of(taken, self.usage, self.files));
         }
-        self.leaves_bytes = 0;
-        let branch = Subtree::new(Node::Branch(core::mem::take(&mut self.leaves)));
-        let Subtree { prefix, len, bytes, .. } = branch;
-        let run = Run::new(branch, self.usage, self.files);
-        out.push(Subtree { prefix, len, bytes, sealed_bytes: bytes, node: Arc::new(Node::Run(run)) });
     }
+}
+
+fn run_of(leaves: Vec<Subtree>, usage: Usage, files: &Arc<RunFiles>) -> Subtree {
+    let branch = Subtree::new(Node::Branch(leaves));
+    let Subtree { prefix, len, bytes, .. } = branch;
+    let run = Run::new(branch, usage, files);
+    Subtree { prefix, len, bytes, sealed_bytes: bytes, node: Arc::new(Node::Run(run)) }
 }
 
 fn halves_of(leaf: &Leaf) -> [Subtree; 2] {
@@ -154,11 +166,10 @@ impl Tree {
             ranks,
             left_bytes: bytes,
             leaves: Vec::new(),
-            leaves_bytes: 0,
         };
         let mut roots = Vec::new();
         sealer.visit(root, 0, &mut roots);
-        sealer.close_run(&mut roots);
+        sealer.close_runs(&mut roots);
         while roots.len() > 1 {
             roots = parents_of(roots);
         }

@@ -122,6 +122,18 @@ fn writes_match_a_vector_and_leave_clones_unchanged() {
 }
 
 #[test]
+fn random_insertions_leave_the_runs_over_half_full() {
+    let random = Counter::default();
+    let (files, mut tree) = (new_files(false), Tree::default());
+    for _ in 0..10_000 {
+        tree.put(&random.draw(1 << 40).to_be_bytes(), &[7; 100]);
+        move_to_disk(&mut tree, Part::All, usize::MAX, &files);
+    }
+    let runs = tree.windows(0..tree.len(), false).count();
+    assert!(tree.bytes_before(tree.len()) / runs > 9 << 10, "{runs} runs");
+}
+
+#[test]
 fn a_difference_reads_only_the_runs_that_differ() {
     let (files, mut old) = (new_files(false), numbered(20_000));
     move_to_disk(&mut old, Part::All, usize::MAX, &files);
