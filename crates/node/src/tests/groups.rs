@@ -123,6 +123,37 @@ fn a_shutdown_hands_over_every_group() {
     assert!(is_finished && cluster.nodes[&1].only_follows());
 }
 
+/// Has these nodes hand over their groups for a second, as they do while they stop.
+fn hand_over_for_a_second(cluster: &mut Cluster, stopping: &[u64]) {
+    for _ in 0..100 {
+        for id in stopping {
+            let context = cluster.context();
+            let world = cluster.worlds.get_mut(id).unwrap();
+            cluster.nodes.get_mut(id).unwrap().transfer_leadership(context, world);
+            cluster.input(*id, Event::Wake);
+        }
+        cluster.advance(10);
+    }
+}
+
+#[test]
+fn nodes_that_all_stop_do_not_pass_leadership_around() {
+    let mut cluster = Cluster::current(3, |_| ());
+    let first_term = cluster.raft(1).term();
+    hand_over_for_a_second(&mut cluster, &[1, 2, 3]);
+    let elections = cluster.raft(1).term() - first_term;
+    assert!((1..=9).contains(&elections), "{elections} elections");
+}
+
+#[test]
+fn two_nodes_that_stop_leave_every_group_to_the_third() {
+    let mut cluster = Cluster::current(3, |_| ());
+    assert!(cluster.call(1, 1, "KEYSPACE CREATE a PARTITIONS 12").is_ok());
+    cluster.advance(10_000);
+    hand_over_for_a_second(&mut cluster, &[1, 2]);
+    assert!(cluster.nodes[&1].only_follows() && cluster.nodes[&2].only_follows());
+}
+
 #[test]
 fn a_full_cache_evicts_only_its_own_keys() {
     let mut cluster = Cluster::current(3, |_| ());

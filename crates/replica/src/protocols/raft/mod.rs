@@ -68,6 +68,7 @@ impl Recovering for raft::Recovering {
             recovered_index: raft.last().index,
             logged_membership: raft.membership_index(),
             is_leaving: false,
+            terms_while_stopping: Vec::new(),
             yielding_since: None,
             is_draining: false,
             announced: 0,
@@ -128,6 +129,8 @@ pub(crate) struct RaftAdapter {
     logged_membership: u64,
     /// This replica led when the node began to shut down.
     is_leaving: bool,
+    /// The terms in which it has led since then. Leadership comes back from a successor that is stopping too.
+    terms_while_stopping: Vec<u64>,
     /// The term in which this replica leads although its node is slow, and since when.
     yielding_since: Option<(u64, u64)>,
     /// It takes no writes, so that a successor can catch up. Over a slow link none would count as caught up otherwise.
@@ -187,6 +190,15 @@ impl RaftAdapter {
         // New promises need a bound that is known to be on disk.
         self.distances_as_of = None;
         self.follow_distances(fx);
+    }
+
+    /// Notes that this replica leads, and returns how often leadership has come back to it while the node is stopping.
+    fn count_returns(&mut self, fx: &Effects<'_>) -> usize {
+        let term = self.protocol().term();
+        if fx.shared.is_leaving && self.terms_while_stopping.last() != Some(&term) {
+            self.terms_while_stopping.push(term);
+        }
+        self.terms_while_stopping.len().saturating_sub(1)
     }
 
     fn log_membership(&mut self, fx: &mut Effects<'_>) {
@@ -364,9 +376,14 @@ impl Adapter for RaftAdapter {
             // The successor may need this node's vote.
             return self.is_leaving && raft.leader().is_none();
         }
-        if !raft.is_handing_over() {
+        // Once each successor has had its turn, all are stopping, and would pass leadership around until they end.
+        let returns = self.count_returns(fx);
+        if returns >= successors.len() {
+            return false;
+        }
+        if !self.protocol().is_handing_over() {
             // Groups prefer different successors. One that lacks entries is refused, and is tried again by the next call.
-            let first = fx.group.0 as usize % successors.len();
+            let first = (fx.group.0 as usize + returns) % successors.len();
             successors.rotate_left(first);
             if let Some(group) = fx.shared.catalog.group(fx.group) {
                 successors.compact_sort_by_key(|node| {
